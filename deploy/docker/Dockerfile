@@ -1,7 +1,7 @@
 # One image, four processes: `oah-api --api-only`, `oah-worker`, `oah-controller`, `oah-gateway`.
 #
 # Users: 10001 `oah` runs API and controller without privileges. The worker starts as root with the few capabilities it
-# needs to run agents as 10002 `agent` (SETUID, SETGID, KILL, CHOWN, DAC_OVERRIDE): an agent can then neither read the
+# needs to run agents as 10002 `agent` (SETUID, SETGID, KILL, CHOWN, FOWNER, DAC_OVERRIDE): an agent can then neither read the
 # worker's secrets nor signal worker and host.
 FROM python:3.12-slim AS build
 WORKDIR /src

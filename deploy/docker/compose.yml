@@ -47,7 +47,7 @@ services:
     command: [oah-worker]
     user: "0:0"
     cap_drop: [ALL]
-    cap_add: [SETUID, SETGID, KILL, CHOWN, DAC_OVERRIDE]
+    cap_add: [SETUID, SETGID, KILL, CHOWN, FOWNER, DAC_OVERRIDE]
     environment:
       <<: *env
       OAH_WORKER__HOST: 0.0.0.0

@@ -145,7 +145,7 @@ class TestPods:
                 assert container["securityContext"]["capabilities"]["drop"] == ["ALL"], where
                 if container["name"] == "worker":
                     added = set(container["securityContext"]["capabilities"]["add"])
-                    assert added == {"SETUID", "SETGID", "KILL", "CHOWN", "DAC_OVERRIDE"}, where
+                    assert added == {"SETUID", "SETGID", "KILL", "CHOWN", "FOWNER", "DAC_OVERRIDE"}, where
                     assert pods["automountServiceAccountToken"] is False, where  # agents run here
                 else:
                     assert pods["securityContext"]["runAsNonRoot"] is True, where

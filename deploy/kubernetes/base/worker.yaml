@@ -57,7 +57,7 @@ spec:
           securityContext:
             runAsUser: 0 # to run agents as another uid, and for nothing else
             allowPrivilegeEscalation: false
-            capabilities: {drop: [ALL], add: [SETUID, SETGID, KILL, CHOWN, DAC_OVERRIDE]}
+            capabilities: {drop: [ALL], add: [SETUID, SETGID, KILL, CHOWN, FOWNER, DAC_OVERRIDE]}
           resources: {requests: {cpu: "1", memory: 1Gi}, limits: {memory: 8Gi}}
           volumeMounts: [{name: data, mountPath: /var/lib/oah}]
   volumeClaimTemplates:

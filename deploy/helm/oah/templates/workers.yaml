@@ -77,7 +77,7 @@ spec:
           securityContext:
             runAsUser: 0 # to run agents as another uid, and for nothing else
             allowPrivilegeEscalation: false
-            capabilities: {drop: [ALL], add: [SETUID, SETGID, KILL, CHOWN, DAC_OVERRIDE]}
+            capabilities: {drop: [ALL], add: [SETUID, SETGID, KILL, CHOWN, FOWNER, DAC_OVERRIDE]}
           resources: {{ toYaml $of.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/oah}

@@ -53,8 +53,8 @@ def fork_in_terminal(spec: dict[str, Any], tag: int) -> Forked:
     try:
         fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", spec["rows"], spec["cols"], 0, 0))
         if spec["uid"] is not None:
-            os.fchown(slave, spec["uid"], spec["gid"] if spec["gid"] is not None else -1)
             os.fchmod(slave, 0o620)
+            os.fchown(slave, spec["uid"], spec["gid"] if spec["gid"] is not None else -1)
         reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
     except OSError:
         os.close(master)

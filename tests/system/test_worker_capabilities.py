@@ -1,0 +1,60 @@
+"""A real worker runs agents with exactly the Linux capabilities that each deployment grants."""
+
+import subprocess
+import sys
+
+import pytest
+
+from oah.cli.children import execute
+from tests.support import eventually
+from tests.support.manifests import TREES, build, containers, load, render
+from tests.support.source import ROOT
+
+
+def worker_capabilities(deployment):
+    if deployment == "compose":
+        (compose,) = load((ROOT / "deploy/docker/compose.yml").read_text())
+        return compose["services"]["worker"]["cap_add"]
+    documents = render({"secret": {"existing": "oah"}}) if deployment == "helm" else build(TREES / "base")
+    (worker,) = [container for _, _, container in containers(documents) if container["name"] == "worker"]
+    return worker["securityContext"]["capabilities"]["add"]
+
+
+def restricted_starter(capabilities):
+    def start(words, *, lifeline, env, cwd):
+        if words[0] != "worker":
+            return execute(words, lifeline=lifeline, env=env, cwd=cwd)
+        bounding_set = ",".join(["-all", *(f"+{name.lower()}" for name in capabilities)])
+        setpriv = ["setpriv", "--no-new-privs", "--inh-caps=-all", f"--bounding-set={bounding_set}"]
+        return subprocess.Popen(
+            [*setpriv, sys.executable, "-m", "oah.cli.child", str(lifeline), *words],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            env=env,
+            cwd=cwd,
+            start_new_session=True,
+            pass_fds=(lifeline,),
+        )
+
+    return start
+
+
+@pytest.mark.parametrize("deployment", ["helm", "kustomize", "compose"])
+def test_worker_runs_an_agent_and_removes_its_home(deployment, short_tmp, start_fleet):
+    short_tmp.chmod(0o711)
+    env = {
+        "OAH_WORKER__AGENT_UID": "10002",
+        "OAH_WORKER__AGENT_GID": "10002",
+        "OAH_RETENTION__EVERY_SECONDS": "1",
+        "OAH_RETENTION__HOMES_DAYS": "0.00001",
+    }
+    fleet = start_fleet(workers=1, env=env, starter=restricted_starter(worker_capabilities(deployment)))
+    session = fleet.client.create_session("shell")["id"]
+
+    run = fleet.client.submit(session, "mkdir ~/cache && touch ~/cache/marker && chmod 500 ~/cache && id -u")["id"]
+
+    assert fleet.client.wait(run, timeout=60)["status"] == "completed"
+    assert fleet.client.output(run).strip() == "10002"
+    (marker,) = fleet.data_dir.rglob("marker")
+    fleet.client.close_session(session)
+    eventually(lambda: not marker.exists(), within=30, what="the closed session's home is removed")
