@@ -6,7 +6,6 @@ A bird in a mine: an update of the program that its profile does not fit is to b
 from __future__ import annotations
 
 import contextlib
-import os
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
@@ -223,8 +222,3 @@ class _Alone:
 
     def on_output(self, text: str) -> None:
         pass
-
-
-def path_here() -> str:
-    """Where programs of this machine's user are found."""
-    return os.environ.get("PATH", os.defpath)

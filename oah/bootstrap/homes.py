@@ -7,7 +7,7 @@ from datetime import timedelta
 from oah.adapters.homes.directory import HomeDirectories
 from oah.adapters.homes.leftovers import DirectoryLeftovers
 from oah.adapters.homes.worktree import GitWorktrees
-from oah.adapters.pty.agents import DEFAULT_PATH
+from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.kit import Kit
 from oah.controller.rules import retention_rules
 from oah.core.policy.retention import homes_age
@@ -27,7 +27,7 @@ def home_directories(settings: Settings) -> HomeDirectories:
         gid=section.agent_gid,
         worktrees=GitWorktrees(
             allowed=section.repositories,
-            path=section.path or DEFAULT_PATH,
+            path=agent_path(settings),
             timeout=timedelta(seconds=section.git_seconds),
             uid=section.agent_uid,
             gid=section.agent_gid,

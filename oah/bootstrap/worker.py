@@ -12,7 +12,7 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.hooks.caller import HookCalls
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgents
-from oah.adapters.pty.agents import DEFAULT_PATH, Surroundings
+from oah.adapters.pty.agents import Surroundings
 from oah.adapters.pty.factory import PtyAgents
 from oah.adapters.pty.host import PtyHost
 from oah.adapters.pty.live import Lives
@@ -22,6 +22,7 @@ from oah.adapters.pty.recording import RecordingWriter
 from oah.adapters.sql.history import HistoryFile
 from oah.adapters.system.figures import ProcessGauge
 from oah.adapters.system.machine import MachineGauge
+from oah.bootstrap.agent_path import agent_path
 from oah.bootstrap.answers import WorkspaceRules, profile_rules, wait_timeouts
 from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.hardening import shield_worker
@@ -142,6 +143,7 @@ def worker_of(
         takes_messages=_takes_messages(catalogue),
         message_attempts=settings.mail.max_attempts,
         wait_timeout=wait_timeouts(settings, catalogue),
+        on_ready=identity.mark_ready,
         on_drain=on_drain or _stay,
         embedded=on_drain is None,
     )
@@ -155,7 +157,7 @@ def withdrawn_profiles(
     wish = settings.worker.check_profiles
     if wish == "off":
         return {}
-    programs = Programs(settings.worker.path or DEFAULT_PATH, memory=settings.data_dir / "programs.json")
+    programs = Programs(agent_path(settings), memory=settings.data_dir / "programs.json")
     chosen = [catalogue[name] for name in profiles if name in catalogue]
     withdrawn = _homeless(settings, chosen)
     for name, found in programs.look_all(chosen, within=CHECKING).items():
@@ -236,7 +238,7 @@ def _agents(
         blobs,
         writer,
         identity.directory / "scratch",
-        path=kit.settings.worker.path or DEFAULT_PATH,
+        path=agent_path(kit.settings),
         head_bytes=limits.recording_head_bytes,
         tail_bytes=limits.recording_tail_bytes,
         lives=lives,

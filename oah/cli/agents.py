@@ -108,14 +108,15 @@ def _tried(
     connection: Connection, name: str, env: dict[str, str], home: Path | None, *, converse: bool, timeout: float
 ) -> dict[str, Any]:
     from oah.adapters.pty.profiles import load_profiles
-    from oah.bootstrap.canary import Trial, path_here, try_agent
+    from oah.bootstrap.agent_path import agent_path
+    from oah.bootstrap.canary import Trial, try_agent
 
     settings = connection.settings
     profiles = load_profiles(settings.data_dir / PROFILES)
     if name not in profiles:
         raise NotFound(f"no agent {name!r}", code="unknown_agent", hint=f"known: {', '.join(sorted(profiles))}")
     trial = Trial(
-        path=settings.worker.path or path_here(),
+        path=agent_path(settings),
         env=env,
         home=home.resolve() if home is not None else None,
         converse=converse,
@@ -127,11 +128,11 @@ def _tried(
 def _show_here(connection: Connection, *, as_json: bool) -> None:
     from oah.adapters.pty.profiles import load_profiles
     from oah.adapters.pty.programs import ASKING_SECONDS, Programs
-    from oah.bootstrap.canary import path_here
+    from oah.bootstrap.agent_path import agent_path
 
     settings = connection.settings
     profiles = load_profiles(settings.data_dir / PROFILES)
-    found = Programs(settings.worker.path or path_here()).look_all(profiles.values(), within=ASKING_SECONDS)
+    found = Programs(agent_path(settings)).look_all(profiles.values(), within=ASKING_SECONDS)
     items = [
         {
             "name": name,

@@ -20,6 +20,7 @@ from oah.cli.children import Child, ChildSpec, LineSink, Starter, execute
 from oah.cli.connection import ADMIN_KEY_FILE
 from oah.cli.endpoint import answers
 from oah.errors import Conflict, Unavailable
+from oah.worker.identity import is_ready
 
 if TYPE_CHECKING:
     from oah.settings import Settings
@@ -256,6 +257,11 @@ class Fleet:
             return False
         self._answered_at = self._answered_at if self._answered_at is not None else self._clock()
         return key_path(self.plan.data_dir).exists() or self._clock() - self._answered_at > KEY_SECONDS
+
+    def can_run(self) -> bool:
+        """Return whether at least one worker accepts runs, or no worker process is wanted."""
+        pids = self.worker_pids()
+        return not self.worker_names or any(is_ready(self.plan.data_dir, name, pid) for name, pid in pids.items())
 
     def _answers(self) -> bool:
         return answers(f"{self.plan.url}/readyz", timeout=2)

@@ -84,7 +84,7 @@ def _supervise(fleet: Fleet, lines: Lines, interrupts: Interrupts, crew: Crew | 
             tell(death, lines)
         if crew is not None:
             crew()
-        if not ready and fleet.ready():
+        if not ready and fleet.can_run() and fleet.ready():
             ready = True
             _greet(fleet, lines)
         interrupts.pause(0.1 if not ready else 0.25)

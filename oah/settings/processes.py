@@ -76,7 +76,7 @@ class WorkerSettings(Section):
     """At the start, profiles are not served whose program is not on the PATH (``program``), or also whose program is of
     a version that their rules were not made for (``version``)."""
     path: str | None = None
-    """PATH of agents; None: the usual directories of a system. A session's environment may say otherwise."""
+    """PATH for agents. Defaults to the worker's own PATH plus the system directories. A session can override it."""
     repositories: tuple[Path, ...] = ()
     """Directories of which the git repositories may be given to sessions as worktrees; none: no worktrees."""
     git_seconds: float = Field(default=120, gt=0)

@@ -17,7 +17,6 @@ import contextlib
 import json
 import os
 import select
-import signal
 import socket
 import struct
 import subprocess
@@ -27,6 +26,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
+from oah.adapters.pty.hostside.pidfd import open_pidfd
 from oah.cli.children import Started, execute
 from oah.errors import Unavailable
 
@@ -151,7 +151,7 @@ class Fork:
         self._nursery = nursery
         self._code: int | None = None
         self._guard = threading.Lock()
-        self._descriptor = os.pidfd_open(pid)
+        self._descriptor = open_pidfd(pid)
 
     def poll(self) -> int | None:
         """Its exit code, negative for a signal; None while it runs. Raises Unavailable when the nursery cannot say."""
@@ -169,7 +169,7 @@ class Fork:
         with self._guard:
             if self._code is None:
                 with contextlib.suppress(ProcessLookupError):
-                    signal.pidfd_send_signal(self._descriptor, sig)
+                    os.kill(self.pid, sig)
 
     def _seen(self, timeout: float | None) -> int | None:
         if self._code is None and self._ended(timeout):

@@ -155,6 +155,8 @@ class WorkerContext:
     """Given to an agent so often, a message becomes a dead letter."""
     wait_timeout: Callable[[str], timedelta] = lambda profile: timedelta(days=1)
     """How long a question of that profile's program stands."""
+    on_ready: Callable[[], None] = lambda: None
+    """Called once, when the worker starts to accept runs."""
     on_drain: Callable[[], None] = lambda: None
     """An operator has drained this worker: a process of its own ends, an embedded one only takes no more."""
     embedded: bool = False

@@ -6,6 +6,7 @@ they left. The same name on another host is another worker.
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 from dataclasses import dataclass
@@ -30,6 +31,11 @@ class Identity:
         """The id of this incarnation."""
         return WorkerId(f"{self.name}.{nonce[:12]}")
 
+    def mark_ready(self) -> None:
+        """Record that this process has started its PTY host and accepts runs. A full disk only loses the record."""
+        with contextlib.suppress(OSError):
+            os.pwrite(self.descriptor, f"{os.getpid():<10}".encode(), 0)
+
     def release(self) -> None:
         """Give the name back before the process ends."""
         os.close(self.descriptor)
@@ -53,3 +59,11 @@ def take_name(data_dir: Path, base: str, *, exact: bool) -> Identity:
         code="worker_name_taken",
         hint="stop the other worker, or choose another name with --name",
     )
+
+
+def is_ready(data_dir: Path, name: str, pid: int) -> bool:
+    """Return whether the worker process `pid` has marked itself ready under `name`."""
+    try:
+        return (data_dir / "workers" / name / "lock").read_text().strip() == str(pid)
+    except FileNotFoundError:
+        return False

@@ -217,6 +217,7 @@ class Worker(ThreadComponent):
             part.start()
         self._phase = WorkerState.IDLE
         self._heartbeat_loop.wake()
+        self._context.on_ready()
         log.info("worker %s serves %s", self.id, ", ".join(map(str, self._context.lanes)))
         while not self.stopping.wait(BEAT) and self._crash is None:
             self._vigil.beat()

@@ -261,3 +261,38 @@ def test_settings_that_are_refused_end_it_at_once(start: Start, short_tmp: Path)
     assert up.process.wait(60) == 2
     assert up.said("cannot run with these settings") and up.said("'mysql' is no database we know")
     assert not up.said("starting it again"), "it would be refused again"
+
+
+def run_in_shell(up, command):
+    up.wait_for("ready: http")
+    with up.client as client:
+        run = client.submit(client.create_session("shell")["id"], command)["id"]
+        assert client.wait(run, timeout=120)["status"] == "completed"
+        return client.output(run).strip()
+
+
+def test_agents_are_found_on_the_users_path(start, tmp_path):
+    program = tmp_path / "my-agent"
+    program.write_text("#!/bin/sh\necho found\n")
+    program.chmod(0o755)
+    up = start("--workers", "1", env={"PATH": f"{tmp_path}:{os.environ['PATH']}"})
+    assert run_in_shell(up, "my-agent") == "found"
+
+
+@pytest.mark.parametrize(
+    "patch",
+    ["vars(os).pop('pidfd_open', None)", "def refuse(pid): raise OSError(38, 'no')\nos.pidfd_open = refuse"],
+    ids=["missing-in-python", "missing-in-kernel"],
+)
+def test_workers_run_without_pidfd_open(start, tmp_path, patch):
+    (tmp_path / "sitecustomize.py").write_text(f"import os\n{patch}\n")
+    up = start("--workers", "1", env={"PYTHONPATH": str(tmp_path)})
+    assert run_in_shell(up, "echo hello") == "hello"
+
+
+def test_up_is_not_ready_while_workers_crash(start, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text("import os\nos.pidfd_open = None\n")
+    up = start("--workers", "1", env={"PYTHONPATH": str(tmp_path)})
+    assert up.process.wait(180) != 0
+    up.wait_for("worker-1 does not come up")
+    assert not up.said("ready: http")

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import oah
+from oah.adapters.pty.hostside.pidfd import open_pidfd_if_supported
 from oah.adapters.pty.terminal import Reader
 from oah.errors import AgentError, Unavailable
 
@@ -58,7 +59,7 @@ class Connection:
         self.recovered = threading.Event()
         """Set by the owner once everything that this host left was killed."""
         self._process, self._socket = _launch(margin_seconds=margin_seconds, deadman_enabled=deadman_enabled)
-        self._pidfd = os.pidfd_open(self._process.pid)
+        self._pidfd = open_pidfd_if_supported(self._process.pid)
 
     @property
     def pid(self) -> int:
@@ -84,7 +85,8 @@ class Connection:
         self.acknowledged = boottime()
         self.opened = True
         self._reader.watch(self._socket.fileno(), self._hear)
-        self._reader.watch(self._pidfd, lambda: self.give_up("the PTY host ended"))
+        if self._pidfd >= 0:
+            self._reader.watch(self._pidfd, lambda: self.give_up("the PTY host ended"))
 
     def give_up(self, reason: str) -> None:
         """This host is lost. Its answers are heard no more; whoever waits is told."""

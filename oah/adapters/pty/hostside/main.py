@@ -23,6 +23,7 @@ import time
 
 from oah.adapters.pty.hostside import forking, tree
 from oah.adapters.pty.hostside.deadman import Deadman
+from oah.adapters.pty.hostside.pidfd import open_pidfd_if_supported
 
 TYPE_CHECKING = False  # the host starts faster without the module typing
 if TYPE_CHECKING:
@@ -58,7 +59,7 @@ class Host:
 
     def __init__(self, sock: socket.socket, worker: int, *, margin: float, enabled: bool) -> None:
         self.sock = sock
-        self.worker_fd = os.pidfd_open(worker)
+        self.worker_fd = open_pidfd_if_supported(worker)
         self.deadman = Deadman(margin=margin, now=boottime(), used=time.process_time(), enabled=enabled)
         self.scanner = tree.Scanner(os.getsid(0))
         self.agents: dict[str, Agent] = {}
@@ -76,7 +77,8 @@ class Host:
         self.ending = False  # orphaned, or told to stop: kill all, then leave
         self.poller = select.epoll()
         self.poller.register(sock.fileno(), select.EPOLLIN)
-        self.poller.register(self.worker_fd, select.EPOLLIN)
+        if self.worker_fd >= 0:
+            self.poller.register(self.worker_fd, select.EPOLLIN)
         self.wake_reader, self.wake_writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         self.poller.register(self.wake_reader, select.EPOLLIN)
         signal.set_wakeup_fd(self.wake_writer, warn_on_full_buffer=False)

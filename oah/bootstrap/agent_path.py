@@ -1,0 +1,17 @@
+"""Choose the PATH on which agent programs are found."""
+
+import os
+
+from oah.adapters.pty.agents import DEFAULT_PATH
+from oah.settings import Settings
+
+
+def agent_path(settings: Settings) -> str:
+    """Return `worker.path` if it is set, or else this process's PATH followed by the system directories.
+
+    Inherited relative entries are dropped, because they would resolve inside a session's working directory.
+    """
+    if settings.worker.path:
+        return settings.worker.path
+    entries = [*os.get_exec_path(), *DEFAULT_PATH.split(os.pathsep)]
+    return os.pathsep.join(dict.fromkeys(entry for entry in entries if os.path.isabs(entry)))
