@@ -17,14 +17,15 @@ KEEP    ?= /tmp/oah-chaos
 
 # Deferred variables: asked only by the recipes that use them.
 PIP     = $(VENV)/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
+PYTEST  = $(VENV)/bin/python -m pytest --numprocesses $(JOBS) --dist loadfile
 RUN_OK := $(VENV)/.installed-run
 DEV_OK := $(VENV)/.installed-dev
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-full agents test-agents chaos lint format reference bench clean
+.PHONY: help setup demo test system-packages test-system test-full agents test-agents chaos lint format reference bench clean
 
 help: ## This list
-	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z]+):.*## /  make \1\t/' | expand -t 20
+	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 20
 
 $(VENV)/bin/python:
 	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(0 if v >= (3, 11) else "OAH needs Python 3.11 or newer, %s is %d.%d; try: make PYTHON=python3.12 ..." % (sys.executable, v[0], v[1]))'
@@ -48,11 +49,18 @@ setup: $(DEV_OK) ## Create the environment with everything that tests and lint n
 demo: $(RUN_OK) ## The main job on this machine: queues, terminals, a worker killed, its run recovered
 	@$(DEMO)
 
-test: $(DEV_OK) ## Set-up and the whole test suite (ARGS="tests/unit -x" narrows it)
-	@$(VENV)/bin/python -m pytest --numprocesses $(JOBS) --dist loadfile $(ARGS)
+test: $(DEV_OK) ## Run the tests that need only Python (narrow them with ARGS="tests/unit -x")
+	@$(PYTEST) -m "not system" $(ARGS)
 
-test-full: $(DEV_OK) ## The same with the large counts: thousands of runs, starts and requeues, 200 MB floods (about twice as long)
-	@OAH_TEST_FULL=1 $(VENV)/bin/python -m pytest --numprocesses $(JOBS) --dist loadfile $(ARGS)
+system-packages: $(DEV_OK)
+	@tests/system/install.sh
+
+test-system: system-packages ## Install servers and agent programs, then run the system tests (needs root)
+	@$(VENV)/bin/python -m tests.support.real_agents quick
+	@$(PYTEST) -m system $(ARGS)
+
+test-full: system-packages ## The same with the large counts: thousands of runs, starts and requeues, 200 MB floods (about twice as long)
+	@OAH_TEST_FULL=1 $(PYTEST) $(ARGS)
 
 agents: $(DEV_OK) ## Install the real agent programs that tests can drive (AGENTS="qwen pi" for some, quick for those of make test), below OAH_AGENTS_DIR
 	@$(VENV)/bin/python -m tests.support.real_agents $(AGENTS)
@@ -61,7 +69,7 @@ test-agents: $(DEV_OK) ## Drive all of them through the queue, and terminals wit
 	@OAH_TEST_AGENTS="$(or $(AGENTS),all)" OAH_TEST_FULL=1 $(VENV)/bin/python -m pytest tests/process/test_real_agents.py \
 	  tests/process/test_real_homes.py tests/process/test_terminal_leaks.py tests/process/test_terminal_scenarios.py tests/golden $(ARGS)
 
-chaos: $(DEV_OK) ## Stores and processes fail by seed, a judge looks for what is lost or doubled (SEEDS=10 SECONDS=60, or SEED=7)
+chaos: system-packages ## Stores and processes fail by seed, a judge looks for what is lost or doubled (SEEDS=10 SECONDS=60, or SEED=7)
 	@$(VENV)/bin/python -m tests.support.chaos $(or $(SEED),$(FIRST)) $(if $(SEED),1,$(SEEDS)) $(SECONDS) $(KEEP)
 
 lint: $(DEV_OK) ## ruff, mypy --strict, import contracts

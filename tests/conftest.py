@@ -5,11 +5,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support import nats_clients
-from tests.support.real_agents import settle, told
+from tests.support.real_agents import told
 
 pytest_plugins = [
     "tests.support.pace",
+    "tests.support.suites",
     "tests.support.warm",
     "tests.support.servers_redis",
     "tests.support.servers_sql",
@@ -27,13 +27,11 @@ def pytest_configure() -> None:
     """What is decided here, the processes of pytest-xdist inherit."""
     # Tests keep a machine busy: that is no pressure for the workers in them, unless a test says so.
     os.environ.setdefault("OAH_WORKER__PRESSURE__LOAD", "0")
-    settle(os.environ)
-    nats_clients.settle(os.environ)
 
 
-def pytest_report_header() -> list[str]:
+def pytest_report_header(config: pytest.Config) -> list[str]:
     """Which real programs this run drives is said, not left to be found out."""
-    return [told(), nats_clients.told()]
+    return [] if config.option.markexpr == "not system" else [told()]
 
 
 @pytest.fixture(autouse=True)

@@ -30,12 +30,12 @@ def _check(seen: dict[str, Any]) -> None:
     assert seen["shared"] == 2
 
 
-@pytest.mark.parametrize("client", nats_clients.clients())
+@pytest.mark.parametrize("client", ["nats-py", pytest.param("nats.js", marks=pytest.mark.system)])
 def test_a_client_that_others_wrote(gateway: Gateway, client: str) -> None:
     _check(nats_clients.run(client, gateway.url))
 
 
-@pytest.mark.parametrize("client", nats_clients.clients())
+@pytest.mark.parametrize("client", ["nats-py", pytest.param("nats.js", marks=pytest.mark.system)])
 def test_with_tls_and_an_api_key(make_gateway: MakeGateway, client: str, certificate: tuple[Path, Path]) -> None:
     gateway = make_gateway(strangers=False, token="t", certificate=str(certificate[0]), key=str(certificate[1]))
     secret = keys.create(

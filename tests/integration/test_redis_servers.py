@@ -52,7 +52,7 @@ def real_desk(real_server: RealServer) -> Iterator[Desk]:
     broker.close()
 
 
-@pytest.fixture(params=["valkey", "redis7"])
+@pytest.fixture(params=["valkey", pytest.param("redis7", marks=pytest.mark.system)])
 def own_server(request: pytest.FixtureRequest) -> Iterator[RealServer]:
     """One that a test may stop and start."""
     server = RealServer(f"own-{request.param}", valkey_binary() if request.param == "valkey" else REDIS_7)

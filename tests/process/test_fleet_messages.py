@@ -191,6 +191,7 @@ def test_a_shell_takes_no_messages_for_commands(fleet: Fleet) -> None:
     assert agent.client.output(done["run_id"]) == "asked for\n"
 
 
+@pytest.mark.system
 def test_a_run_of_one_session_speaks_to_another_and_hears_what_fails(fleet: Fleet) -> None:
     other = Agent(fleet, "diary", wake="lazy")
     speaker = Agent(fleet, "exec")

@@ -1,12 +1,11 @@
 """Real agent programs through the queue, offline: a fleet, their own terminals, and a model that can be foretold.
 
-`make test` runs those that install quickly (tests/support/real_agents.py says which), `make test-agents` all of them.
+`make test-system` runs those that install quickly, and `make test-agents` runs all of them.
 One conversation with each program goes through all tests, because their starts are what costs.
 """
 
 from __future__ import annotations
 
-import os
 import re
 import secrets
 import signal
@@ -19,9 +18,11 @@ import pytest
 
 from oah.testing.fleet import Fleet
 from tests.support.mock_llm import Asked, MockModel, mock_model
-from tests.support.real_agents import PROGRAMS, chosen, environment, path, settle, told
+from tests.support.real_agents import PROGRAMS, chosen, environment, path, told
 from tests.support.waiting import eventually
 from tests.support.warm import warm
+
+pytestmark = pytest.mark.system
 
 NAMES = chosen()
 ONE_LINE = {"llm"}
@@ -245,16 +246,3 @@ def test_the_run_says_which_programs_it_tries() -> None:
     assert all(name in first for name in NAMES)
     assert all(name in rest for name in PROGRAMS if name not in NAMES)
     assert NAMES
-
-
-def test_without_npm_the_others_run_and_it_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.support.real_agents.CACHE", tmp_path)
-    monkeypatch.setenv("npm_config_registry", "http://127.0.0.1:9/")
-    for variable in ("OAH_TEST_AGENTS", "OAH_TEST_AGENTS_MISSED"):
-        monkeypatch.delenv(variable, raising=False)
-    settle(os.environ)
-    assert chosen() == ("llm",)
-    assert "real agents: llm; NPM COULD NOT BE REACHED FOR: codex, qwen; not in this run: claude-code" in told()
-    monkeypatch.setenv("OAH_TEST_AGENTS", "codex")
-    settle(os.environ)
-    assert chosen() == ("codex",), "what was asked for by name must be there"

@@ -21,7 +21,7 @@ from tests.support.real_agents import few, housed, path
 from tests.support.servers_redis import RealServer
 from tests.support.servers_sql import PostgresServer
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.process, pytest.mark.system, pytest.mark.timeout(900)]
 
 NAMES = few()
 FIRST, SECOND = "worker-1", "worker-2"

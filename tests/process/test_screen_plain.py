@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import shutil
 import time
 from collections.abc import Iterator
 
 import pytest
 
-from oah.adapters.pty.agents import PtyAgent
 from oah.core.model.delivery import Outcome
 from oah.ports.agent import TurnStatus
 from tests.support import eventually
@@ -71,12 +69,6 @@ def desk(shared: Bench) -> Iterator[Bench]:
     shared.close_agents()
 
 
-def opened(desk: Bench, name: str) -> PtyAgent:
-    if name == "sqlite" and shutil.which("sqlite3") is None:
-        name = "repl"  # the same questions to a prompt that is always there
-    return desk.open(name)
-
-
 _TALKS = {
     "bash": [
         ("echo hi there", "hi there"),
@@ -89,10 +81,12 @@ _TALKS = {
 }
 
 
-@pytest.mark.parametrize("name", list(_TALKS))
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.system if name == "sqlite" else ()) for name in _TALKS]
+)
 def test_an_interpreter_confirms_and_answers(desk: Bench, name: str) -> None:
-    agent = opened(desk, name)
-    talk = _TALKS[name] if agent.profile.name == name else _TALKS["python"]
+    agent = desk.open(name)
+    talk = _TALKS[name]
     for text, answer in talk:
         result = desk.turn(agent, text)
         assert (result.status, result.delivery, result.keep_warm) == (DONE, Outcome.CONFIRMED, True), (text, result)
@@ -137,8 +131,3 @@ def test_lines_that_it_would_cut_are_refused_and_nothing_is_typed(desk: Bench) -
         result = desk.turn(agent, text)
         assert (result.status, result.error_code, result.keep_warm) == (TurnStatus.FAILED, "line_too_long", True)
     assert desk.turn(agent, "short").output.strip().splitlines()[-1] == "short"
-
-
-def test_the_programs_that_were_there() -> None:
-    """sqlite3 is stood for by a Python prompt where it is missing."""
-    assert all(shutil.which(name) for name in ("bash", "cat", str(node())))

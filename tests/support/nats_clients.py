@@ -11,7 +11,6 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import MutableMapping
 from pathlib import Path
 from typing import Any
 
@@ -20,35 +19,6 @@ from tests.support.real_agents import CACHE, node, npm
 PACKAGE = "nats@2.29.3"
 HERE = Path(__file__).parent
 SECONDS = 60
-
-_MISSED = "OAH_TEST_NATS_MISSED"
-_NPM_SECONDS = 20
-
-
-def clients() -> tuple[str, ...]:
-    """Those of this run."""
-    return ("nats-py",) if os.environ.get(_MISSED) else ("nats-py", "nats.js")
-
-
-def settle(env: MutableMapping[str, str]) -> None:
-    """Decide once for all processes of a run of the tests: without npm's registry nats.js is left out, and said so."""
-    if _MISSED in env:
-        return
-    env[_MISSED] = "" if _installed() or _published() else "nats.js"
-
-
-def _published() -> bool:
-    try:
-        npm("view", "--fetch-retries=0", PACKAGE, "version", seconds=_NPM_SECONDS)
-    except RuntimeError:
-        return False
-    return True
-
-
-def told() -> str:
-    """One line about that, for the head of a run."""
-    left = "" if "nats.js" in clients() else "; NPM COULD NOT BE REACHED FOR: nats.js"
-    return f"NATS clients: {', '.join(clients())}{left}"
 
 
 def run(client: str, url: str, *, token: str | None = None, ca: Path | None = None) -> dict[str, Any]:

@@ -16,7 +16,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, MutableMapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -162,8 +162,7 @@ PROGRAMS: Mapping[str, Program] = {
 QUICK = ("llm", "codex", "qwen")
 """What an ordinary run of the tests installs by itself: free software that is there in seconds."""
 
-_WISH, _MISSED = "OAH_TEST_AGENTS", "OAH_TEST_AGENTS_MISSED"
-_NPM_SECONDS = 20
+_WISH = "OAH_TEST_AGENTS"
 
 
 def chosen() -> tuple[str, ...]:
@@ -175,35 +174,14 @@ def chosen() -> tuple[str, ...]:
 def few() -> tuple[str, ...]:
     """Of these, what dear tests take: in an ordinary run one."""
     names = chosen()
-    return names if _MISSED not in os.environ else names[1:2] or names
-
-
-def settle(env: MutableMapping[str, str]) -> None:
-    """Decide once for all processes of a run of the tests, before the first test is collected.
-
-    What was asked for by name must be there, or its tests fail. Of the quick ones, those that npm would have to install
-    and cannot are left out, and the run says so."""
-    if env.get(_WISH):
-        return
-    missed = [name for name in QUICK if not (PROGRAMS[name].pip or installed(name) or _published(name))]
-    env[_WISH], env[_MISSED] = " ".join(name for name in QUICK if name not in missed), " ".join(missed)
-
-
-def _published(name: str) -> bool:
-    """Whether the registry that npm is configured for answers for it."""
-    try:
-        npm("view", "--fetch-retries=0", PROGRAMS[name].package, "version", seconds=_NPM_SECONDS)
-    except RuntimeError:
-        return False
-    return True
+    return names if os.environ.get(_WISH) else names[1:2] or names
 
 
 def told() -> str:
     """One line about that, for the head of a run."""
-    names, missed = chosen(), os.environ.get(_MISSED, "").split()
-    left = [name for name in PROGRAMS if name not in names and name not in missed]
-    unreached = f"; NPM COULD NOT BE REACHED FOR: {', '.join(missed)}" if missed else ""
-    return f"real agents: {', '.join(names)}{unreached}; not in this run: {', '.join(left) or 'none'} (node {_node()})"
+    names = chosen()
+    left = [name for name in PROGRAMS if name not in names]
+    return f"real agents: {', '.join(names)}; not in this run: {', '.join(left) or 'none'} (node {_node()})"
 
 
 # --- node ---

@@ -129,7 +129,7 @@ def fake_server() -> FakeServer:
     return FakeServer()
 
 
-@pytest.fixture(params=["fakeredis", "valkey", "redis7"])
+@pytest.fixture(params=["fakeredis", "valkey", pytest.param("redis7", marks=pytest.mark.system)])
 def redis_server(request: pytest.FixtureRequest) -> Any:
     """Each kind in turn, empty."""
     fixture = {"fakeredis": "fake_server", "valkey": "valkey_server", "redis7": "redis7_server"}[request.param]
@@ -138,7 +138,7 @@ def redis_server(request: pytest.FixtureRequest) -> Any:
     return server
 
 
-@pytest.fixture(params=["valkey", "redis7"])
+@pytest.fixture(params=["valkey", pytest.param("redis7", marks=pytest.mark.system)])
 def real_server(request: pytest.FixtureRequest) -> RealServer:
     """The real ones in turn, empty."""
     server: RealServer = request.getfixturevalue(f"{request.param}_server")
