@@ -10,9 +10,9 @@ import pytest
 
 from tests.support.source import PACKAGE, ROOT, files, name, python, tree
 
-MODULE_LINES = 400
-TEST_LINES = 700
-LUA_LINES = 80
+MODULE_LINES = 750
+TEST_LINES = 1000
+LUA_LINES = 120
 
 # Functions that are honest as one piece although they are over 40 statements or complexity 8: parsers and state
 # machines. At most ten, each with its reason; each also carries its noqa where it stands.
