@@ -61,7 +61,7 @@ def _sends(post: Post, threads: int, count: int) -> dict[str, Any]:
 
 def _told(w: World, post: Post, box: MailboxId, count: int) -> dict[str, Any]:
     broker = open_broker(w.redis_url)
-    watch = MailWatch(w.store, broker, SystemClock())
+    watch = MailWatch(w.store.mailboxes, broker, SystemClock())
     heard, done = threading.Event(), threading.Event()
     at: list[float] = []
     wanted = [0]
@@ -81,7 +81,7 @@ def _told(w: World, post: Post, box: MailboxId, count: int) -> dict[str, Any]:
     time.sleep(0.5)  # it has subscribed and looked
     answers, calls = [], []
     for _ in range(count):
-        head = w.store.heads([box])[box]
+        head = w.store.mailboxes.heads([box])[box]
         heard.clear()
         wanted[0] = head.last_seq + 1
         began = time.perf_counter()

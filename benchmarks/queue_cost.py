@@ -74,8 +74,8 @@ def sql_figures(sessions: int, runs: int) -> None:
                 clerk.send(*(clerk.new(name) for name in names[begin : begin + CHUNK]))
         for name in names[:32]:
             clerk.start(name)
-        timed(f"store.lane_runs, {sessions * runs} queued", store.lane_runs)
-        timed(f"store.counts, {sessions * runs} queued", lambda: store.counts(None, lease=timedelta(seconds=30)))
+        timed(f"store.lane_runs, {sessions * runs} queued", store.stats.lane_runs)
+        timed(f"store.counts, {sessions * runs} queued", lambda: store.stats.counts(None, lease=timedelta(seconds=30)))
         assert RunId("r0001") == clerk.run("r0001").id
         store.close()
 

@@ -104,7 +104,7 @@ class World:
         until = time.monotonic() + within
         while True:
             with suppress(OahError):
-                epoch = self.store.current_epoch()
+                epoch = self.store.recovery.current_epoch()
                 view = self.broker.view()
                 if epoch is not None and view.id == epoch and str(view.state) == "open":
                     return epoch
@@ -117,7 +117,7 @@ class World:
         now = SystemClock().now()
         made = [SessionId(self.ids.new("ses")) for _ in range(count)]
         for session_id in made:
-            self.store.create_session(Session(session_id, DEFAULT_WORKSPACE, LANE, SessionState.OPEN, now))
+            self.store.sessions.create_session(Session(session_id, DEFAULT_WORKSPACE, LANE, SessionState.OPEN, now))
         return made
 
     def run(self, session_id: SessionId, text: str = "x" * 190) -> NewRun:
@@ -126,7 +126,7 @@ class World:
 
     def submit(self, runs: Sequence[NewRun], epoch: EpochId | None) -> None:
         """Commit a batch, and let the broker hear of it unless `epoch` is None."""
-        replies = self.store.submit(runs, limits=LIMITS)
+        replies = self.store.submissions.submit(runs, limits=LIMITS)
         if epoch is not None:
             placed = self.broker.enqueue(epoch, [hear(reply) for reply in replies])
             self.broker.look({each.owner for each in placed if each.owner is not None})  # as an API does

@@ -95,12 +95,12 @@ class Keyring:
 
     def look_up(self, secret: str) -> ApiKey:
         """Ask SQL. Raises Unauthorized, Unavailable."""
-        return self._keep(keys.digest(secret), keys.known(self._context.store, self._context.clock, secret))
+        return self._keep(keys.digest(secret), keys.known(self._context.store.access, self._context.clock, secret))
 
     def check(self, digest: str) -> None:
         """Whether a key that was good still is, for those who stay for long. Raises Unauthorized, Unavailable."""
         if self._remembered(digest) is None:
-            self._keep(digest, keys.known_by(self._context.store, self._context.clock, digest))
+            self._keep(digest, keys.known_by(self._context.store.access, self._context.clock, digest))
 
     def _keep(self, digest: str, key: ApiKey) -> ApiKey:
         with self._lock:
@@ -112,7 +112,7 @@ class Keyring:
     def open_run(self, secret: str) -> RunFence:
         """The attempt that a run's key speaks for; asked of SQL each time, for it ends with the attempt. Raises
         Unauthorized, Unavailable."""
-        return run_keys.opened(self._context.store, secret)
+        return run_keys.opened(self._context.store.steps, secret)
 
     def forget(self, key_id: KeyId) -> None:
         """A key was revoked here: at once."""

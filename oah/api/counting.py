@@ -14,7 +14,7 @@ class Counting:
 
     def __init__(self, context: ApiContext) -> None:
         self._lock = threading.Lock()
-        self._counts = Sparing(context.clock, lambda: count(context.store, context.broker, lease=context.lease))
+        self._counts = Sparing(context.clock, lambda: count(context.store.stats, context.broker, lease=context.lease))
 
     def __call__(self) -> Counted:
         """Of all workspaces; a little old where counting takes long. Raises Unavailable."""

@@ -24,8 +24,8 @@ def seen_run(desk: ApiState, caller: Principal, run_id: str) -> Run:
     """A run that the caller may see. Raises NotFound."""
     store = desk.context.store
     if caller.fence is not None:
-        return children.child(store, caller.fence.run_id, RunId(run_id))
-    return store.run(RunId(run_id), caller.workspace_id)
+        return children.child(store.runs, caller.fence.run_id, RunId(run_id))
+    return store.runs.run(RunId(run_id), caller.workspace_id)
 
 
 def where_to_look(desk: ApiState, caller: Principal, run_id: str) -> WorkspaceId | None:
@@ -37,4 +37,4 @@ def seen_session(desk: ApiState, caller: Principal, session_id: str) -> Session:
     """A session that the caller may see. Raises NotFound."""
     if caller.fence is not None:
         return lineage(desk, caller.fence).session(SessionId(session_id))
-    return desk.context.store.session(SessionId(session_id), caller.workspace_id)
+    return desk.context.store.sessions.session(SessionId(session_id), caller.workspace_id)

@@ -8,13 +8,13 @@ from pathlib import Path
 
 from oah.errors import OahError
 from oah.ports.clock import Clock, Ids
-from oah.ports.store import Store
+from oah.ports.store import AccessStore
 from oah.services import keys
 
 FILE = "admin.key"
 
 
-def ensure_admin_key(store: Store, clock: Clock, ids: Ids, data_dir: Path) -> Path | None:
+def ensure_admin_key(store: AccessStore, clock: Clock, ids: Ids, data_dir: Path) -> Path | None:
     """`<data>/admin.key` with a key that the store knows; None when keys exist and the file was never made here.
 
     A file whose key the store does not know (another database) is replaced only if the store has no keys at all. The
@@ -30,7 +30,7 @@ def ensure_admin_key(store: Store, clock: Clock, ids: Ids, data_dir: Path) -> Pa
     return path
 
 
-def _known(store: Store, clock: Clock, path: Path) -> bool:
+def _known(store: AccessStore, clock: Clock, path: Path) -> bool:
     try:
         secret = path.read_text(encoding="ascii").strip()
     except (OSError, UnicodeDecodeError):

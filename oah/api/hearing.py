@@ -112,6 +112,6 @@ class Hearing(ThreadComponent):
         if not heard or under is None:
             return
         try:
-            self._store.heard(heard, under)
+            self._store.submissions.heard(heard, under)
         except Unavailable:
             return  # unmarked runs are heard again by the relay: harmless

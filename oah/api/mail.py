@@ -41,7 +41,7 @@ def workspace_of(desk: ApiState, caller: Principal, named: str | None) -> Worksp
     own = caller.workspace_id
     if caller.fence is not None:
         own = desk.workspace_of(caller.fence.session_id)
-    return workspaces.resolve(desk.context.store, named, own)
+    return workspaces.resolve(desk.context.store.access, named, own)
 
 
 def readable(desk: ApiState, caller: Principal, named: str | None, address: str) -> Mailbox:
@@ -67,7 +67,7 @@ def permission(desk: ApiState, caller: Principal) -> Allowed:
     """Asked while somebody reads on and on."""
     fence, store = caller.fence, desk.context.store
     if fence is not None:
-        return until_over(lambda: store.active_fence(fence.run_id) == fence)
+        return until_over(lambda: store.steps.active_fence(fence.run_id) == fence)
     return always if caller.key is None else partial(desk.keyring.check, caller.digest)
 
 

@@ -57,7 +57,7 @@ class ApiState:
         self._workspaces: dict[SessionId, WorkspaceId] = {}
 
     def _commit(self, runs: Sequence[NewRun]) -> list[Accepted | RequestError]:
-        return commit(self.context.store, runs, self.context.limits)
+        return commit(self.context.store.submissions, runs, self.context.limits)
 
     def _committed(self, accepted: Sequence[Accepted]) -> None:
         for one in accepted:
@@ -91,7 +91,7 @@ class ApiState:
         """A session's workspace, which never changes. Raises NotFound, Unavailable."""
         found = self._workspaces.get(session_id)
         if found is None:
-            found = self.context.store.session(session_id, None).workspace_id
+            found = self.context.store.sessions.session(session_id, None).workspace_id
             if len(self._workspaces) >= REMEMBERED_SESSIONS:
                 self._workspaces.clear()
             self._workspaces[session_id] = found
@@ -100,7 +100,7 @@ class ApiState:
     def epoch(self) -> EpochId | None:
         """The epoch of SQL, for the rare calls that cannot wait for a repair; None before the first, or SQL is away."""
         try:
-            return self.context.store.current_epoch()
+            return self.context.store.recovery.current_epoch()
         except Unavailable:
             return None
 

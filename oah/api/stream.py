@@ -78,7 +78,7 @@ class Streams:
     def __init__(self, context: ApiContext, waiters: Waiters | None = None) -> None:
         self._context = context
         self._waiters = waiters or Waiters()
-        self.tailer = Tailer(context.store, context.broker, context.clock, self._deliver)
+        self.tailer = Tailer(context.store.events, context.broker, context.clock, self._deliver)
         self._feeds: dict[SessionId, set[Feed]] = {}
         self._of_runs: Counter[str] = Counter()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -194,7 +194,7 @@ class _Stream:
     async def _reset(self) -> AsyncIterator[bytes]:
         if self._after is None:
             return
-        lost = await run_in_threadpool(stream.lost_before, self._store, self._about, after=self._after)
+        lost = await run_in_threadpool(stream.lost_before, self._store.events, self._about, after=self._after)
         if lost is not None:
             self._last = lost
             yield _frame("reset", lost, {"type": "reset", "number": lost})
@@ -218,7 +218,7 @@ class _Stream:
 
     async def _pages(self) -> AsyncIterator[bytes]:
         while True:
-            events = await run_in_threadpool(stream.page, self._store, self._about, after=self._last)
+            events = await run_in_threadpool(stream.page, self._store.events, self._about, after=self._last)
             for event in events:
                 self._last = event.number
                 yield self._render(event)
@@ -254,7 +254,12 @@ class _Stream:
     async def _look(self) -> None:
         run = self._about.run
         self._about = await run_in_threadpool(
-            stream.subject, self._store, self._about.session_id, run.id if run else None, None
+            stream.subject,
+            self._store.sessions,
+            self._store.runs,
+            self._about.session_id,
+            run.id if run else None,
+            None,
         )
 
     @property

@@ -18,7 +18,7 @@ from oah.core.model.ids import SessionId
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker import Broker
 from oah.ports.clock import Clock
-from oah.ports.store import Store
+from oah.ports.store import EventStore
 from oah.runtime.component import ThreadComponent
 
 EVERY = timedelta(seconds=1)
@@ -33,7 +33,7 @@ Deliver = Callable[[Sequence[Event]], None]
 class Tailer(ThreadComponent):
     """Delivers the events of watched sessions in order, from the tailer's thread."""
 
-    def __init__(self, store: Store, broker: Broker, clock: Clock, deliver: Deliver) -> None:
+    def __init__(self, store: EventStore, broker: Broker, clock: Clock, deliver: Deliver) -> None:
         super().__init__("api-tailer")
         self._store = store
         self._broker = broker

@@ -208,7 +208,7 @@ class View:
 
     async def _look_after_session(self) -> None:
         try:
-            session = await run_in_threadpool(self._context.store.session, self._room.session_id, None)
+            session = await run_in_threadpool(self._context.store.sessions.session, self._room.session_id, None)
         except NotFound:
             raise _Over(ENDED, "the session is gone") from None
         except Unavailable:
@@ -219,7 +219,7 @@ class View:
 
     async def _look_after(self, run_id: RunId, dark: float) -> None:
         try:
-            run = await run_in_threadpool(self._context.store.run, run_id, None)
+            run = await run_in_threadpool(self._context.store.runs.run, run_id, None)
         except NotFound:
             raise _Over(ENDED, "the run is gone") from None
         except Unavailable:
@@ -315,7 +315,7 @@ class View:
     @asynccontextmanager
     async def _lease(self, *, takeover: bool) -> AsyncIterator[Line]:
         context = self._context
-        place = await run_in_threadpool(place_of, context.store, context.broker, self._room.session_id)
+        place = await run_in_threadpool(place_of, context.store.owners, context.broker, self._room.session_id)
         if place is None:
             raise NotFound("no worker has the session")
         async with context.lines.keyboard(place, by=self._wish.by, takeover=takeover) as line:
@@ -354,7 +354,7 @@ class View:
 
         def write() -> None:
             with suppress(OahError):
-                number = context.store.note_writer(
+                number = context.store.terminal_audit.note_writer(
                     session_id,
                     note,
                     by=self._wish.by,

@@ -14,7 +14,7 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.policy.answers import Rule, rules_from
 from oah.errors import InvalidRequest, OahError
 from oah.ports.clock import Clock
-from oah.ports.store import Store
+from oah.ports.store import AccessStore
 from oah.settings import Settings
 
 log = logging.getLogger(__name__)
@@ -51,7 +51,7 @@ class WorkspaceRules:
     a rule that was not read lately: a person is asked.
     """
 
-    def __init__(self, store: Store, clock: Clock) -> None:
+    def __init__(self, store: AccessStore, clock: Clock) -> None:
         self._store = store
         self._clock = clock
         self._lock = threading.Lock()

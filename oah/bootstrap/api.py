@@ -74,7 +74,7 @@ def _children(settings: ChildSettings) -> children.Rules:
 
 def _prepare_api(kit: Kit) -> None:
     kit.store.migrate()
-    ensure_admin_key(kit.store, kit.clock, kit.ids, kit.settings.data_dir)
+    ensure_admin_key(kit.store.access, kit.clock, kit.ids, kit.settings.data_dir)
 
 
 def _api_context(kit: Kit, workers: Sequence[Worker], jobs: JobQueue, *, prepared: Callable[[], None]) -> ApiContext:

@@ -49,12 +49,12 @@ def gateway_of(
     kit: Kit, rules: GatewayRules, listener: socket.socket, tls: ssl.SSLContext | None
 ) -> Sequence[Component]:
     """The components of a gateway: who watches the mailboxes, and the server. Raises NotFound for a workspace."""
-    rules = replace(rules, workspace=kit.store.workspace(rules.workspace).id)
+    rules = replace(rules, workspace=kit.store.access.workspace(rules.workspace).id)
     post, watch = post_of(kit)
     block = BrokerOptions().longest_block
 
     def make() -> Hub:
-        mail = Mail(post, kit.store, watch, kit.clock, kit.ids, kit.telemetry)
+        mail = Mail(post, kit.store.mailboxes, watch, kit.clock, kit.ids, kit.telemetry)
         return Hub(mail=mail, access=Access(kit.store, kit.clock, rules), rules=rules, ids=kit.ids)
 
     def listen() -> timedelta:

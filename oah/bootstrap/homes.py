@@ -39,7 +39,7 @@ def tidy_here(kit: Kit) -> Tidy:
     """What is this host's own: for its workers."""
     at = home_directories(kit.settings)
     leftovers = DirectoryLeftovers(at.own, at.work, at.worktrees)
-    return Tidy(kit.store, leftovers, kit.telemetry, homes_age(retention_rules(kit.settings)))
+    return Tidy(kit.store.retention, leftovers, kit.telemetry, homes_age(retention_rules(kit.settings)))
 
 
 def tidy_shared(kit: Kit) -> Tidy | None:
@@ -48,4 +48,4 @@ def tidy_shared(kit: Kit) -> Tidy | None:
     if at.shared is None or at.shared_work is None:
         return None
     leftovers = DirectoryLeftovers(at.shared, at.shared_work, at.worktrees)
-    return Tidy(kit.store, leftovers, kit.telemetry, homes_age(retention_rules(kit.settings)))
+    return Tidy(kit.store.retention, leftovers, kit.telemetry, homes_age(retention_rules(kit.settings)))

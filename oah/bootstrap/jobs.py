@@ -42,14 +42,14 @@ log = logging.getLogger(__name__)
 
 def works(kit: Kit) -> Works:
     """Kind of job → what does one chunk of it."""
-    epoch = kit.store.current_epoch
+    epoch = kit.store.recovery.current_epoch
     letters = {act.value: redrive.work_of(kit.store, kit.broker, act, epoch=epoch) for act in redrive.Act}
     return {requeue.KIND: requeue.RequeueWork(kit.store, kit.broker, epoch), **letters}
 
 
 def handlers(kit: Kit, *, going_on: Callable[[], bool]) -> Handlers:
     """Task → who performs it for one row."""
-    run_job = RunJob(kit.store, works(kit), kit.clock, kit.ids, kit.holder, stale_for(kit.settings), going_on)
+    run_job = RunJob(kit.store.jobs, works(kit), kit.clock, kit.ids, kit.holder, stale_for(kit.settings), going_on)
     return {TASK: run_job, webhooks.TASK: deliver_webhook(kit, going_on=going_on)}
 
 
@@ -57,8 +57,8 @@ def lost(kit: Kit) -> Mapping[str, Lost]:
     """Task → open rows that nobody has been seen to work on; the leader lets the queue hear of them again."""
     stale = stale_for(kit.settings)
     return {
-        TASK: lambda: kit.store.waiting_jobs(stale_for=stale, limit=LOOKED_AT),
-        webhooks.TASK: lambda: kit.store.due_webhooks(limit=LOOKED_AT),
+        TASK: lambda: kit.store.jobs.waiting_jobs(stale_for=stale, limit=LOOKED_AT),
+        webhooks.TASK: lambda: kit.store.deliveries.due_webhooks(limit=LOOKED_AT),
     }
 
 
@@ -161,11 +161,11 @@ def requeue_here(
     job = requeue.ask_requeue(store, UntoldQueue(), ids, workspace_id=None, where=where, by=by, reason=reason)
 
     def going_on() -> bool:
-        seen(store.job(job.id, None))
+        seen(store.jobs.job(job.id, None))
         return True
 
     work = requeue.RequeueWork(store, None, lambda: None)
-    run_job = RunJob(store, {requeue.KIND: work}, clock, ids, by, timedelta(seconds=30), going_on)
+    run_job = RunJob(store.jobs, {requeue.KIND: work}, clock, ids, by, timedelta(seconds=30), going_on)
     while run_job(job.id) is not None:
         pass
-    return store.job(job.id, None)
+    return store.jobs.job(job.id, None)

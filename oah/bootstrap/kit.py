@@ -84,7 +84,16 @@ class Kit:
     def recover(self) -> RecoverOwners:
         """Recovery under the deployment's policy, and that of the profiles known here."""
         rules, profiles = recovery_rules(self.settings), self.profile_policies()
-        return RecoverOwners(self.store, self.places, self.epochs, self.telemetry, rules, self.decisions, profiles)
+        return RecoverOwners(
+            self.store.owners,
+            self.store.recovery,
+            self.places,
+            self.epochs,
+            self.telemetry,
+            rules,
+            self.decisions,
+            profiles,
+        )
 
     def profile_policies(self) -> dict[str, recovery.Override]:
         """What the profiles known here say about recovery."""
@@ -97,11 +106,11 @@ class Kit:
     @property
     def host_bound(self) -> HostBound:
         """Who asks about hosts of local homes."""
-        return HostBound(self.store, self.broker, timedelta(seconds=self.settings.home_wait_seconds))
+        return HostBound(self.store.conversations, self.broker, timedelta(seconds=self.settings.home_wait_seconds))
 
     def promote(self) -> None:
         """What an ear does when nobody ticks: promotion, and the wake tokens with it."""
-        PromoteRuns(self.store, self.places, self.host_bound)(self.epochs.current())
+        PromoteRuns(self.store.queues, self.places, self.host_bound)(self.epochs.current())
 
     def close(self) -> None:
         """Close the stores."""
@@ -166,7 +175,7 @@ def open_kit(settings: Settings, *, process: str) -> Kit:
         store=store,
         broker=broker,
         witness_broker=witness,
-        epochs=EpochKeeper(store, broker, ids, telemetry),
+        epochs=EpochKeeper(store.recovery, broker, ids, telemetry),
         decisions=Decisions(clock),
         secrets=secrets,
         holder=f"{socket.gethostname()}.{os.getpid()}.{ids.nonce()[:8]}",

@@ -34,7 +34,7 @@ def mail_rules(settings: Settings) -> MailRules:
 
 def post_of(kit: Kit) -> tuple[Post, MailWatch]:
     """One of each per process. Somebody has to call ``MailWatch.step`` again and again."""
-    watch = MailWatch(kit.store, kit.broker, kit.clock)
+    watch = MailWatch(kit.store.mailboxes, kit.broker, kit.clock)
     post = Post(
         kit.store,
         kit.broker,

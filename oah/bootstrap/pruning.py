@@ -22,4 +22,4 @@ def open_prune(settings: Settings) -> Iterator[Prune]:
         blobs = DirectoryBlobs(settings.blobs)
         rules = retention_rules(settings)
         rows = settings.retention.batch_rows
-        yield Prune(store, blobs, broker, NullTelemetry(), rules, window=rows, windows=None)
+        yield Prune(store.retention, blobs, broker, NullTelemetry(), rules, window=rows, windows=None)

@@ -27,7 +27,9 @@ def scale_fleets(kit: Kit, *, trust: timedelta) -> list[ScaleFleet]:
         ScaleFleet(
             store=kit.store,
             broker=kit.broker,
-            signals=PoolSignals(kit.store, kit.broker, kit.clock, trust=trust, weigh=_weigh(kit, own)),
+            signals=PoolSignals(
+                kit.store.recovery, kit.store.stats, kit.broker, kit.clock, trust=trust, weigh=_weigh(kit, own)
+            ),
             target=scale_target(kit.settings, pool, own),
             rules=scale_rules(kit.settings, pool, own),
             clock=kit.clock,

@@ -40,7 +40,7 @@ def deliver_webhook(kit: Kit, *, going_on: Callable[[], bool]) -> DeliverWebhook
         longest_pause=timedelta(seconds=section.longest_pause_seconds),
     )
     return DeliverWebhook(
-        kit.store,
+        kit.store.deliveries,
         http_sender(kit.settings),
         kit.clock,
         kit.ids,

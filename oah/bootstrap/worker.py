@@ -139,7 +139,7 @@ def worker_of(
         api_url=api_url or (lambda: settings.api_url),
         nats_url=settings.gateway.url,
         answers=profile_rules(catalogue),
-        workspace_answers=WorkspaceRules(kit.store, kit.clock),
+        workspace_answers=WorkspaceRules(kit.store.access, kit.clock),
         takes_messages=_takes_messages(catalogue),
         message_attempts=settings.mail.max_attempts,
         wait_timeout=wait_timeouts(settings, catalogue),

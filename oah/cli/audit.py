@@ -44,7 +44,7 @@ class Audit:
 
 def audit(store: Store, broker: Broker, *, lease: timedelta, pause: Callable[[float], None]) -> Audit:
     """The whole walk. Raises Unavailable, EpochMismatch (a rebuild began meanwhile)."""
-    epoch = store.current_epoch()
+    epoch = store.recovery.current_epoch()
     if epoch is None:
         return Audit(None)
     report = Report()
@@ -57,7 +57,7 @@ def audit(store: Store, broker: Broker, *, lease: timedelta, pause: Callable[[fl
 
 def epoch_findings(store: Store, broker: Broker) -> Iterator[Finding]:
     """Whether both stores speak of the same epoch."""
-    wanted, view = store.current_epoch(), broker.view()
+    wanted, view = store.recovery.current_epoch(), broker.view()
     if wanted is None:
         yield warn(
             "epoch", "SQL has none yet: no leader has ever run", "start oah-controller, or oah-api without --api-only"

@@ -232,7 +232,9 @@ def _with_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             yield from judge_leader({"leader": broker.leader()})
             yield from poison(broker)
             yield from audit(store, broker, lease=settings.lease, pause=time.sleep).findings()
-            yield from judge_diagnosis(explain.told(explain.diagnose(store, broker, None, lease=settings.lease)))
+            yield from judge_diagnosis(
+                explain.told(explain.diagnose(store.wait_reasons, store.recovery, broker, None, lease=settings.lease))
+            )
     except InvalidRequest as error:
         yield warn("broker", error.message, error.hint)
 

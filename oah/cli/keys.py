@@ -79,8 +79,8 @@ def list_(connection: Connection, /, *, workspace: str | None, direct: bool, as_
     """Keys without their secrets."""
     if direct:
         with direct_store(connection.settings) as store:
-            scope = None if workspace is None else store.workspace(workspace).id
-            items: Sequence[Any] = [_document(each) for each in store.keys(scope)]
+            scope = None if workspace is None else store.access.workspace(workspace).id
+            items: Sequence[Any] = [_document(each) for each in store.access.keys(scope)]
     else:
         items = connection.client.keys(**given(workspace=workspace))
     listing(items, _COLUMNS, as_json=as_json)
@@ -98,7 +98,7 @@ def revoke(connection: Connection, /, key_id: str, *, direct: bool, as_json: boo
         from oah.services import keys
 
         with direct_store(connection.settings) as store:
-            ended: Any = _document(keys.revoke(store, KeyId(key_id), by=actor()))
+            ended: Any = _document(keys.revoke(store.access, KeyId(key_id), by=actor()))
     else:
         ended = connection.client.revoke_key(key_id)
     if as_json:
@@ -125,7 +125,7 @@ def _create_directly(
     with direct_store(settings) as store:
         store.migrate()
         made = keys.create(
-            store, system_ids(), name=name, workspace_id=place, scopes=wanted, expires_at=expires_at, by=actor()
+            store.access, system_ids(), name=name, workspace_id=place, scopes=wanted, expires_at=expires_at, by=actor()
         )
     return {**_document(made.key), "secret": made.secret}
 

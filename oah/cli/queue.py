@@ -97,9 +97,9 @@ def _inspect_directly(settings: Settings, session_id: str) -> dict[str, Any]:
 
     name = SessionId(session_id)
     with direct_store(settings) as store, direct_broker(settings) as broker:
-        session = store.session(name, None)
-        owner, place = of_session(store, broker, name)
-        runs = store.queue_of(name, limit=1_000)
+        session = store.sessions.session(name, None)
+        owner, place = of_session(store.owners, store.recovery, broker, name)
+        runs = store.runs.queue_of(name, limit=1_000)
     return {
         "session": plain(session),
         "owner": plain(owner),
@@ -161,7 +161,7 @@ def _pages_directly(settings: Settings, *, dry_run: bool, reconcile: bool) -> It
             repaired = [] if dry_run else ready.mend(look)
             if repaired or reconciled:
                 data = {"part": look.part, "repaired": len(repaired), "reconciled": reconciled}
-                store.note_action(actor(), "queue.repaired", "queue", data)
+                store.audit_log.note_action(actor(), "queue.repaired", "queue", data)
             faults = {str(fault): list(names) for fault, names in look.faults.items()}
             yield {"part": look.part, "looked": look.looked, "faults": faults, "repaired": repaired}
             cursor = look.next_cursor

@@ -190,7 +190,7 @@ class _Direct:
         from oah.core.model.ids import RunId
 
         with direct_store(self._settings) as store:
-            run = store.requeue(RunId(run_id), None, by=actor(), reason=reason).run
+            run = store.requeues.requeue(RunId(run_id), None, by=actor(), reason=reason).run
         return {"id": run.id, "session_id": run.session_id, "status": run.status, "position": run.position}
 
     def some(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> Document:
@@ -204,7 +204,7 @@ class _Direct:
         with direct_store(self._settings) as store:
             for begin in range(0, len(wanted), AT_ONCE):
                 chunk = wanted[begin : begin + AT_ONCE]
-                done += store.requeue_runs(chunk, None, by=actor(), reason=reason, dry_run=dry_run)
+                done += store.requeues.requeue_runs(chunk, None, by=actor(), reason=reason, dry_run=dry_run)
         items = [
             {
                 "id": each.run_id,
@@ -220,7 +220,7 @@ class _Direct:
     def look(self, which: dict[str, Any]) -> Document:
         """How many, and the first of them."""
         with direct_store(self._settings) as store:
-            found = store.count_requeue(_where(store, which))
+            found = store.requeues.count_requeue(_where(store, which))
         return {"dry_run": True, "total": found.total, "items": [], "sample": [plain(run) for run in found.sample]}
 
     def all(self, which: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
@@ -231,7 +231,7 @@ class _Direct:
             ended = requeue_here(
                 store, _where(store, which), by=actor(), reason=reason, seen=lambda job: advance(_document(job))
             )
-            outcomes = store.job_outcomes(ended.id)
+            outcomes = store.requeues.job_outcomes(ended.id)
         return told({**_document(ended), "outcomes": outcomes}, as_json=as_json)
 
 
@@ -242,7 +242,7 @@ def _where(store: Store, which: dict[str, Any]) -> Any:
 
     workspace, session, state = which.get("workspace"), which.get("session"), which.get("recovery_state")
     fields = given(
-        workspace_id=None if workspace is None else store.workspace(workspace).id,
+        workspace_id=None if workspace is None else store.access.workspace(workspace).id,
         session_id=None if session is None else SessionId(session),
         recovery_state=None if state is None else RecoveryState(state),
         status=tuple(RunStatus(status) for status in which.get("status", ())),

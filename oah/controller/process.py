@@ -159,35 +159,44 @@ def create_services(context: ControllerContext, *, going_on: Callable[[], bool] 
     store, broker, telemetry, rules = context.store, context.broker, context.telemetry, context.rules
     decisions = context.decisions
     places = Places(store, broker)
-    recover = RecoverOwners(store, places, context.epochs, telemetry, rules.recovery, decisions, rules.profiles)
+    recover = RecoverOwners(
+        store.owners, store.recovery, places, context.epochs, telemetry, rules.recovery, decisions, rules.profiles
+    )
     clocks = WatchClocks(store, broker, context.clock, telemetry, rules.clocks, decisions)
     judge = JudgeOwners(broker, places, recover, clocks, rules.orphan, decisions, context.holder)
     rehydrate = Rehydrate(store, places, rules.lease, decisions)
     return Services(
         keep_epoch=KeepEpoch(context.epochs, rehydrate, telemetry, decisions, going_on=going_on),
         clocks=clocks,
-        sweep=SweepLeases(store, broker, places, judge, decisions),
-        audit=AuditOwners(store, judge, rules.lease),
-        reconcile=Reconcile(store, broker, places, context.clock, telemetry, decisions, rules.placement),
+        sweep=SweepLeases(store.owners, broker, places, judge, decisions),
+        audit=AuditOwners(store.owners, judge, rules.lease),
+        reconcile=Reconcile(
+            store.queues, store.stats, broker, places, context.clock, telemetry, decisions, rules.placement
+        ),
         caps=RecomputeCaps(store, broker, telemetry),
-        governed=KeepGoverned(store, broker),
-        forget=ForgetWorkers(store, broker, telemetry),
+        governed=KeepGoverned(store.pauses, store.access, broker),
+        forget=ForgetWorkers(store.owners, broker, telemetry),
         children=CancelChildren(store, broker),
         measure=MeasureQueues(store, broker, telemetry, rules.lease, context.clock),
         ready=TendReady(store, broker, context.clock, telemetry, decisions, rules.lease),
         pools=MeasurePools(
-            telemetry, PoolSignals(store, broker, context.clock, trust=rules.lease, weigh=context.weigh)
+            telemetry,
+            PoolSignals(store.recovery, store.stats, broker, context.clock, trust=rules.lease, weigh=context.weigh),
         ),
-        jobs=MeasureJobs(store, telemetry),
-        promote=PromoteRuns(store, places, HostBound(store, broker, rules.home_wait)),
-        relay=RelayRuns(store, places, telemetry, rules.relay_older_than),
+        jobs=MeasureJobs(store.jobs, telemetry),
+        promote=PromoteRuns(store.queues, places, HostBound(store.conversations, broker, rules.home_wait)),
+        relay=RelayRuns(store.queues, places, telemetry, rules.relay_older_than),
         recover=recover,
-        expire=ExpireRuns(store, broker, places, telemetry, decisions),
-        letters=EvictLetters(store, broker, telemetry, rules.dead_letters),
-        poison=BuryPoison(store, broker),
+        expire=ExpireRuns(store.timeouts, store.queues, broker, places, telemetry, decisions),
+        letters=EvictLetters(store.dead_letters, broker, telemetry, rules.dead_letters),
+        poison=BuryPoison(store.dead_letters, broker),
         messages=TendMessages(store, broker, telemetry, decisions, rules.wake, rules.overdue),
-        mail=SweepMail(store, broker, telemetry, TellAgents(store, broker, context.epochs.current)),
-        prune=None if context.blobs is None else Prune(store, context.blobs, broker, telemetry, *rules.pruning),
+        mail=SweepMail(
+            store.mailboxes, store.message_expiry, broker, telemetry, TellAgents(store, broker, context.epochs.current)
+        ),
+        prune=None
+        if context.blobs is None
+        else Prune(store.retention, context.blobs, broker, telemetry, *rules.pruning),
         rollouts=DriveRollouts(store, broker, telemetry, decisions),
         going_on=going_on,
     )

@@ -97,15 +97,15 @@ class Access:
         secret = next((each for each in (token, password, user) if each.startswith(prefixes)), "")
         if run_keys.is_run_key(secret):
             return self._agent(secret)
-        key = keys.known(self._store, self._clock, secret)
+        key = keys.known(self._store.access, self._clock, secret)
         if not key.may(Scope.READ):
             raise Unauthorized("the key may not read")
         workspace_id = key.workspace_id or self._rules.workspace
         return Identity(workspace_id, f"key:{key.id}", writes=key.may(Scope.RUN), secret=secret)
 
     def _agent(self, secret: str) -> Identity:
-        fence = run_keys.opened(self._store, secret)
-        session = self._store.session(fence.session_id, None)
+        fence = run_keys.opened(self._store.steps, secret)
+        session = self._store.sessions.session(fence.session_id, None)
         return Identity(session.workspace_id, f"run:{fence.run_id}", secret=secret, run=fence)
 
     def revoked(self, secrets: Collection[str]) -> set[str]:
@@ -117,7 +117,9 @@ class Access:
 
     def _holding(self, secrets: Collection[str]) -> set[str]:
         of_runs = {secret for secret in secrets if run_keys.is_run_key(secret)}
-        return run_keys.holding(self._store, of_runs) | keys.holding(self._store, self._clock, set(secrets) - of_runs)
+        return run_keys.holding(self._store.steps, of_runs) | keys.holding(
+            self._store.access, self._clock, set(secrets) - of_runs
+        )
 
 
 def _shown(options: Mapping[str, Any]) -> tuple[str, str, str]:

@@ -31,7 +31,7 @@ class Child:
     by: str
 
 
-class ChildrenStore(Protocol):
+class ChildRunStore(Protocol):
     """Each child is cancelled in a transaction of its own."""
 
     def open_child_session(self, session: Session, parent: Parent) -> tuple[Session, bool]:

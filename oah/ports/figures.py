@@ -34,7 +34,7 @@ class LaneRuns:
     """Those that wait for an answer, parked: an agent lives, no slot is held."""
 
 
-class FigureStore(Protocol):
+class RunStatsStore(Protocol):
     """Aggregates for people and for scaling."""
 
     def lane_runs(self) -> Mapping[Lane, LaneRuns]:

@@ -188,6 +188,17 @@ class MailboxStore(Protocol):
         """With its messages. False: there was none. Raises Conflict for a session's."""
         ...
 
+    def heads(self, known: Mapping[MailboxId, Head | None]) -> Mapping[MailboxId, Head]:
+        """What has become of all that a process has readers of, in one statement: those that are not as they were
+        known (None: not at all). What has expired, was deleted or never was is gone, also when that is known."""
+        ...
+
+    def mail_figures(self) -> MailFigures: ...
+
+
+class MessageSendStore(Protocol):
+    """Append messages to mailboxes."""
+
     def send_messages(
         self, messages: Sequence[NewMessage], *, session_messages: int = 256
     ) -> list[Sent | RequestError]:
@@ -195,6 +206,10 @@ class MailboxStore(Protocol):
         LimitReached ``mailbox_full``, Conflict ``session_closed``. ``session_messages``: unsettled ones that a session
         may have; its mailbox is made by the first."""
         ...
+
+
+class MessageReadStore(Protocol):
+    """Read and delete stored messages."""
 
     def ready_messages(
         self,
@@ -236,10 +251,9 @@ class MailboxStore(Protocol):
         """Delete all, the delayed ones too; how many. Raises NotFound, Conflict ``session_mailbox``."""
         ...
 
-    def heads(self, known: Mapping[MailboxId, Head | None]) -> Mapping[MailboxId, Head]:
-        """What has become of all that a process has readers of, in one statement: those that are not as they were
-        known (None: not at all). What has expired, was deleted or never was is gone, also when that is known."""
-        ...
+
+class QueueGroupStore(Protocol):
+    """Lease messages to the members of queue groups."""
 
     def lease_messages(
         self,
@@ -281,16 +295,18 @@ class MailboxStore(Protocol):
         """A member that lives keeps what it holds."""
         ...
 
-    def ended_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
-        """In which of them a lease is over that no sweep has ended yet: one statement, by index."""
-        ...
-
     def release_holder(self, holder: str) -> list[tuple[MailboxId, int]]:
         """A member has gone: what it held is free again; the mailboxes, with their last numbers."""
+        ...
+
+
+class MessageExpiryStore(Protocol):
+    """Expire messages, mailboxes and leases."""
+
+    def ended_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
+        """In which of them a lease is over that no sweep has ended yet: one statement, by index."""
         ...
 
     def sweep_mail(self, *, limit: int = 500) -> Swept:
         """Delete what has expired, number delayed messages that are due, end leases. By index, bounded."""
         ...
-
-    def mail_figures(self) -> MailFigures: ...

@@ -91,7 +91,7 @@ class MailSwept:
     told: tuple[tuple[SessionId, int], ...] = field(default_factory=tuple)
 
 
-class MessageStore(Protocol):
+class AgentMessageStore(Protocol):
     """Rows of ``agent_messages`` and the wake columns of ``sessions``. Sending is ``MailboxStore.send_messages``."""
 
     def agent_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> AgentMessage:
@@ -136,6 +136,10 @@ class MessageStore(Protocol):
         """By hand: failures and pause are forgotten, and if messages wait a wake is made, of a lazy session as well.
         Raises NotFound, Conflict ``session_closed``."""
         ...
+
+
+class MessageRecoveryStore(Protocol):
+    """Recover stalled agent messages and report overdue ones."""
 
     def sweep_messages(self, rules: Rules, *, limit: int = 500) -> MailSwept:
         """Whatever time and lost runs ask for: expiry (state, events, dead letter), deliveries whose run is over, runs

@@ -117,6 +117,10 @@ class ScheduleStore(Protocol):
         """With its firings. Raises NotFound."""
         ...
 
+
+class FiringStore(Protocol):
+    """Find due schedules and record their firings."""
+
     def firings(self, schedule_id: str, *, limit: int = 100) -> list[Firing]:
         """Newest first."""
         ...

@@ -142,6 +142,10 @@ class StepStore(Protocol):
         """A ``hook.notice`` event; its number. Not fenced: it also tells of what follows a run's end."""
         ...
 
+
+class TimeoutStore(Protocol):
+    """Expire queued runs and stop active runs that exceed a time limit."""
+
     def expire_queued(self, *, limit: int) -> list[Expired]:
         """End queued runs whose start time-out (first attempt only) or deadline has passed, by the database's clock."""
         ...

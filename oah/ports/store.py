@@ -26,15 +26,15 @@ from oah.core.model.session import HoldReason, Session, SessionState
 from oah.core.model.workspace import ApiKey, Scope, Workspace
 from oah.errors import RequestError
 from oah.ports.audit import AuditStore
-from oah.ports.children import ChildrenStore
+from oah.ports.children import ChildRunStore
 from oah.ports.commands import CommandKind, CommandStore, WorkerCommand
 from oah.ports.conversations import ConversationStore
 from oah.ports.cordons import CordonStore
 from oah.ports.dead_letters import DeadLetterStore
-from oah.ports.figures import FigureStore
+from oah.ports.figures import RunStatsStore
 from oah.ports.jobs import JobStore
-from oah.ports.mailboxes import MailboxStore
-from oah.ports.messages import MessageStore
+from oah.ports.mailboxes import MailboxStore, MessageExpiryStore, MessageReadStore, MessageSendStore, QueueGroupStore
+from oah.ports.messages import AgentMessageStore, MessageRecoveryStore
 from oah.ports.orphans import OwnerRow, QueuedSession, RecoveryAction, RecoveryWrite
 from oah.ports.pauses import PauseStore
 from oah.ports.questions import QuestionStore
@@ -68,13 +68,13 @@ from oah.ports.rows import (
     SubmitLimits,
 )
 from oah.ports.scaling import ScalingStore
-from oah.ports.schedules import ScheduleStore
-from oah.ports.steps import StepStore
+from oah.ports.schedules import FiringStore, ScheduleStore
+from oah.ports.steps import StepStore, TimeoutStore
 from oah.ports.stops import Cancelled, CancelResult
-from oah.ports.traces import TraceStore
-from oah.ports.viewing import WriterStore
-from oah.ports.waits import WaitStore
-from oah.ports.webhooks import WebhookStore
+from oah.ports.traces import MessageTraceStore
+from oah.ports.viewing import TerminalAuditStore
+from oah.ports.waits import WaitReasonStore
+from oah.ports.webhooks import DeliveryStore, WebhookStore
 
 __all__ = [
     "EXCERPT",
@@ -83,7 +83,6 @@ __all__ = [
     "AlreadyActive",
     "CancelResult",
     "Cancelled",
-    "CatalogStore",
     "CommandKind",
     "DeferredRun",
     "IsElsewhere",
@@ -97,7 +96,6 @@ __all__ = [
     "Page",
     "QueuedSession",
     "RecoveryAction",
-    "RecoveryStore",
     "RecoveryWrite",
     "RetryPlan",
     "RunFence",
@@ -111,18 +109,31 @@ __all__ = [
     "Store",
     "StoreCounts",
     "SubmitLimits",
-    "WorkStore",
+    "SubmissionStore",
+    "AttemptStore",
+    "QueueStore",
+    "OwnerStore",
+    "RecoveryStore",
+    "StatsStore",
+    "AccessStore",
+    "SessionStore",
+    "RunStore",
+    "EventStore",
     "WorkerCommand",
 ]
 
 
-class WorkStore(Protocol):
-    """The hot path: accept, start, settle, mark."""
+class SubmissionStore(Protocol):
+    """Accept new runs and record their dispatch to the broker."""
 
     def submit(self, runs: Sequence[NewRun], *, limits: SubmitLimits) -> list[Accepted | RequestError]: ...
     def heard(self, runs: Sequence[RunId], epoch: EpochId) -> None:
         """The broker has heard of these runs under this epoch (``dispatched_epoch``)."""
         ...
+
+
+class AttemptStore(Protocol):
+    """Start, settle and release run attempts, and record worker liveness."""
 
     def start(self, worker_id: WorkerId, epoch: EpochId, claims: Sequence[StartClaim]) -> list[StartReply]:
         """Two statements: lock the session rows in id order, then choose with a new snapshot and update (HN2)."""
@@ -157,26 +168,13 @@ class WorkStore(Protocol):
         """The liveness mark of all owner rows of the worker that match the table. Own connection, bounded time."""
         ...
 
+
+class QueueStore(Protocol):
+    """List queued sessions and promote deferred runs."""
+
     def promote(self, runs: Sequence[RunId], holds_ended: Sequence[SessionId], epoch: EpochId) -> list[QueuedSession]:
         """Clear ``deferred`` (with a new position) of runs that are due and end holds that have ended; idempotent.
         Returns the sessions concerned for ``ensure``/``hold`` (also those with nothing left: ``ready_class`` None)."""
-        ...
-
-
-class RecoveryStore(Protocol):
-    """What the leader and a starting worker do."""
-
-    def owners(
-        self, *, stale_for: timedelta | None = None, limit: int = 1_000, after: SessionId | None = None
-    ) -> list[OwnerRow]: ...
-    def owners_of(self, sessions: Sequence[SessionId]) -> list[OwnerRow]: ...
-    def owners_by_worker(self, workers: Sequence[WorkerId]) -> list[OwnerRow]: ...
-    def owning_names(self, names: Collection[str], *, host: str | None = None) -> set[str]:
-        """Those of which any incarnation (on this host) owns sessions."""
-        ...
-
-    def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[AfterRun]:
-        """Each in a savepoint; ``applied`` False where the compare-and-set lost."""
         ...
 
     def queued_sessions(
@@ -189,21 +187,49 @@ class RecoveryStore(Protocol):
     def deferred(self, *, after: RunId | None, limit: int) -> list[DeferredRun]: ...
     def unheard(self, epoch: EpochId, *, older_than: timedelta, limit: int) -> list[Accepted]: ...
 
+
+class OwnerStore(Protocol):
+    """Look up the workers that own sessions."""
+
+    def owners(
+        self, *, stale_for: timedelta | None = None, limit: int = 1_000, after: SessionId | None = None
+    ) -> list[OwnerRow]: ...
+    def owners_of(self, sessions: Sequence[SessionId]) -> list[OwnerRow]: ...
+    def owners_by_worker(self, workers: Sequence[WorkerId]) -> list[OwnerRow]: ...
+    def owning_names(self, names: Collection[str], *, host: str | None = None) -> set[str]:
+        """Those of which any incarnation (on this host) owns sessions."""
+        ...
+
+
+class RecoveryStore(Protocol):
+    """What the leader and a starting worker do."""
+
+    def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[AfterRun]:
+        """Each in a savepoint; ``applied`` False where the compare-and-set lost."""
+        ...
+
     def current_epoch(self) -> EpochId | None: ...
     def mint_epoch(self, new: EpochId, *, over: EpochId | None) -> bool:
         """Compare-and-set of the newest row of ``dispatch_epochs``."""
         ...
 
     def knows_epoch(self, epoch: EpochId) -> bool: ...
-    def recount(self) -> int:
-        """Set the workspaces' counters of queued runs to what is queued; how many were off (reconcile, once a lap)."""
-        ...
 
     def record_worker(self, worker_id: WorkerId, name: str, host: str) -> None: ...
 
 
-class CatalogStore(Protocol):
-    """Workspaces, keys, sessions, runs, events as people and the API see them."""
+class StatsStore(RunStatsStore, Protocol):
+    """Count runs and sessions, and repair the queued-run counters."""
+
+    def recount(self) -> int:
+        """Set the workspaces' counters of queued runs to what is queued; how many were off (reconcile, once a lap)."""
+        ...
+
+    def counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta) -> StoreCounts: ...
+
+
+class AccessStore(Protocol):
+    """Manage workspaces and API keys."""
 
     def create_workspace(
         self,
@@ -242,6 +268,10 @@ class CatalogStore(Protocol):
     def keys(self, workspace_id: WorkspaceId | None) -> list[ApiKey]: ...
     def revoke_key(self, key_id: KeyId, *, by: str = "system") -> ApiKey: ...
 
+
+class SessionStore(Protocol):
+    """Create, read, hold and close sessions."""
+
     def create_session(self, session: Session) -> Session: ...
     def session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
         """Raises NotFound, also for another workspace's session."""
@@ -272,6 +302,10 @@ class CatalogStore(Protocol):
         self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason
     ) -> Session: ...
 
+
+class RunStore(Protocol):
+    """Read, cancel and annotate runs."""
+
     def run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run: ...
     def runs(self, where: RunFilter) -> Page[Run]:
         """Newest first, as excerpts: inputs are cut after ``EXCERPT`` + 1 characters and results left out."""
@@ -294,44 +328,99 @@ class CatalogStore(Protocol):
     def annotate_run(
         self, run_id: RunId, workspace_id: WorkspaceId | None, note: str, *, by: str = "system"
     ) -> Run: ...
+
+
+class EventStore(Protocol):
+    """Read session events."""
+
     def events(self, session_id: SessionId, *, after: int, limit: int, run_id: RunId | None = None) -> list[Event]: ...
     def events_since(self, cursors: Mapping[SessionId, int], *, limit: int) -> list[Event]:
         """For a tailer: events of many sessions after their cursors, in one statement, each session's in order. A
         session gets at least its share, ``limit // len(cursors)``, if it has that many."""
         ...
 
-    def counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta) -> StoreCounts: ...
 
-
-class Store(
-    WorkStore,
-    ConversationStore,
-    RecoveryStore,
-    CatalogStore,
-    WaitStore,
-    CommandStore,
-    ChildrenStore,
-    StepStore,
-    QuestionStore,
-    WriterStore,
-    DeadLetterStore,
-    JobStore,
-    WebhookStore,
-    RequeueStore,
-    AuditStore,
-    FigureStore,
-    RetentionStore,
-    MailboxStore,
-    MessageStore,
-    TraceStore,
-    ScalingStore,
-    RolloutStore,
-    PauseStore,
-    ScheduleStore,
-    CordonStore,
-    Protocol,
-):
+class Store(Protocol):
     """Everything the store offers; one object per process, safe to use from many threads."""
+
+    @property
+    def submissions(self) -> SubmissionStore: ...
+    @property
+    def attempts(self) -> AttemptStore: ...
+    @property
+    def runs(self) -> RunStore: ...
+    @property
+    def sessions(self) -> SessionStore: ...
+    @property
+    def events(self) -> EventStore: ...
+    @property
+    def steps(self) -> StepStore: ...
+    @property
+    def questions(self) -> QuestionStore: ...
+    @property
+    def timeouts(self) -> TimeoutStore: ...
+    @property
+    def child_runs(self) -> ChildRunStore: ...
+    @property
+    def conversations(self) -> ConversationStore: ...
+    @property
+    def owners(self) -> OwnerStore: ...
+    @property
+    def queues(self) -> QueueStore: ...
+    @property
+    def recovery(self) -> RecoveryStore: ...
+    @property
+    def access(self) -> AccessStore: ...
+    @property
+    def audit_log(self) -> AuditStore: ...
+    @property
+    def terminal_audit(self) -> TerminalAuditStore: ...
+    @property
+    def stats(self) -> StatsStore: ...
+    @property
+    def wait_reasons(self) -> WaitReasonStore: ...
+    @property
+    def commands(self) -> CommandStore: ...
+    @property
+    def cordons(self) -> CordonStore: ...
+    @property
+    def rollouts(self) -> RolloutStore: ...
+    @property
+    def scaling(self) -> ScalingStore: ...
+    @property
+    def pauses(self) -> PauseStore: ...
+    @property
+    def jobs(self) -> JobStore: ...
+    @property
+    def requeues(self) -> RequeueStore: ...
+    @property
+    def dead_letters(self) -> DeadLetterStore: ...
+    @property
+    def retention(self) -> RetentionStore: ...
+    @property
+    def schedules(self) -> ScheduleStore: ...
+    @property
+    def firings(self) -> FiringStore: ...
+    @property
+    def webhooks(self) -> WebhookStore: ...
+    @property
+    def deliveries(self) -> DeliveryStore: ...
+    @property
+    def mailboxes(self) -> MailboxStore: ...
+    @property
+    def message_sends(self) -> MessageSendStore: ...
+    @property
+    def messages(self) -> MessageReadStore: ...
+    @property
+    def queue_groups(self) -> QueueGroupStore: ...
+    @property
+    def message_expiry(self) -> MessageExpiryStore: ...
+    @property
+    def message_traces(self) -> MessageTraceStore: ...
+    @property
+    def agent_messages(self) -> AgentMessageStore: ...
+    @property
+    def message_recovery(self) -> MessageRecoveryStore: ...
 
     def migrate(self) -> None: ...
     def check(self) -> None:

@@ -65,7 +65,7 @@ class MessageTrace:
     events: Sequence[Event]
 
 
-class TraceStore(Protocol):
+class MessageTraceStore(Protocol):
     """Looks into everything that names a message; for people, not for loops."""
 
     def trace_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> MessageTrace:

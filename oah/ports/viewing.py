@@ -120,7 +120,7 @@ class WriterNote(StrEnum):
     DETACHED = "terminal.detached"
 
 
-class WriterStore(Protocol):
+class TerminalAuditStore(Protocol):
     """Events and rows of the audit about those who type."""
 
     def note_writer(

@@ -61,7 +61,7 @@ class Diagnosis:
     """Names of lists that would have been longer."""
 
 
-class WaitStore(Protocol):
+class WaitReasonStore(Protocol):
     """Reads only, each by an index."""
 
     def waits(self, runs: Sequence[RunId]) -> dict[RunId, WaitFacts]:

@@ -150,6 +150,10 @@ class WebhookStore(Protocol):
         """With its deliveries, whatever their state."""
         ...
 
+
+class DeliveryStore(Protocol):
+    """Queue, claim and complete webhook deliveries."""
+
     def deliveries(
         self,
         webhook_id: str,

@@ -6,11 +6,11 @@ from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Run
 from oah.errors import Conflict, NotFound
 from oah.ports.broker import Broker
-from oah.ports.store import Store
+from oah.ports.store import OwnerStore, RunStore
 from oah.ports.viewing import WorkerPlace
 
 
-def place_of(store: Store, broker: Broker, session_id: SessionId) -> WorkerPlace | None:
+def place_of(store: OwnerStore, broker: Broker, session_id: SessionId) -> WorkerPlace | None:
     """None: nobody owns the session, or its owner has not reported itself. Raises Unavailable."""
     owners = store.owners_of([session_id])
     if not owners:
@@ -21,7 +21,7 @@ def place_of(store: Store, broker: Broker, session_id: SessionId) -> WorkerPlace
     return None
 
 
-def viewable(store: Store, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
+def viewable(store: RunStore, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
     """A run that has a terminal, or will have. Raises NotFound, Unavailable; Conflict `run_not_active` when it has
     ended."""
     run = store.run(run_id, workspace_id)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.ids import EpochId, SessionId
-from oah.ports.store import RecoveryStore
+from oah.ports.store import OwnerStore
 from oah.services.orphans import Judged, JudgeOwners
 
 
@@ -15,7 +15,7 @@ from oah.services.orphans import Judged, JudgeOwners
 class AuditOwners:
     """Finds owners whose lease is in no list any more (flushed, lost, another's)."""
 
-    store: RecoveryStore
+    store: OwnerStore
     judge: JudgeOwners
     lease: timedelta
     page: int = 1_000

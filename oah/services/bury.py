@@ -10,8 +10,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.ports.broker import Broker, PoisonValue
-from oah.ports.dead_letters import NO_WORKSPACE, Evicted, LetterKind, NewLetter
-from oah.ports.store import Store
+from oah.ports.dead_letters import NO_WORKSPACE, DeadLetterStore, Evicted, LetterKind, NewLetter
 from oah.ports.telemetry import Telemetry
 
 LOOK_BACK = timedelta(minutes=5)
@@ -24,7 +23,7 @@ class EvictLetters:
     keep the leader from what is urgent. It looks everywhere until it found nothing once: there may have been nobody
     to look for a while. Raises Unavailable."""
 
-    store: Store
+    store: DeadLetterStore
     broker: Broker
     telemetry: Telemetry
     keep: int
@@ -62,7 +61,7 @@ class BuryPoison:
     """Carry values that were set aside from Redis into SQL. Written first, removed second: a death in between writes
     the same letter again, which changes nothing but its count. Raises Unavailable."""
 
-    store: Store
+    store: DeadLetterStore
     broker: Broker
 
     def __call__(self) -> int:

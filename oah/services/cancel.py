@@ -20,7 +20,7 @@ from oah.core.model.run import StopReason
 from oah.errors import LeaseError, NotFound, Unavailable
 from oah.ports.broker import Broker
 from oah.ports.children import Child
-from oah.ports.commands import CommandKind
+from oah.ports.commands import CommandKind, CommandStore
 from oah.ports.store import Cancelled, CancelResult, Store
 from oah.services.place import Places, awake
 
@@ -46,7 +46,7 @@ def cancel(
     """
     found = cancel_one(store, broker, epoch, run_id, workspace_id, by=by, reason=StopReason.CANCEL)
     if found.result is CancelResult.SIGNALLED and kill_after is not None:
-        _hurry(store, broker, found, kill_after, by=by)
+        _hurry(store.commands, broker, found, kill_after, by=by)
     if found.result is not CancelResult.TOO_LATE:
         cancel_children(store, broker, epoch, run_id)
     return found
@@ -57,7 +57,7 @@ def cancel_children(store: Store, broker: Broker, epoch: EpochId | None, parent:
     level, done = [parent], 0
     with contextlib.suppress(Unavailable):
         while level and done < WITH_THE_PARENT:
-            children = store.children_to_cancel(level, limit=WITH_THE_PARENT - done)
+            children = store.child_runs.children_to_cancel(level, limit=WITH_THE_PARENT - done)
             for child in children:
                 _cancel_child(store, broker, epoch, child)
             done += len(children)
@@ -77,8 +77,8 @@ class CancelChildren:
         after: RunId | None = None
         cancelled = 0
         while going_on():
-            parents = self.store.parents_of_live(after=after, limit=PAGE)
-            children = self.store.children_to_cancel(parents, limit=PAGE)
+            parents = self.store.child_runs.parents_of_live(after=after, limit=PAGE)
+            children = self.store.child_runs.children_to_cancel(parents, limit=PAGE)
             for child in children:
                 cancelled += _cancel_child(self.store, self.broker, epoch, child)
             if len(children) == PAGE:
@@ -89,7 +89,7 @@ class CancelChildren:
         return cancelled
 
 
-def _hurry(store: Store, broker: Broker, found: Cancelled, kill_after: timedelta, *, by: str) -> None:
+def _hurry(store: CommandStore, broker: Broker, found: Cancelled, kill_after: timedelta, *, by: str) -> None:
     if found.owner is None:
         return
     data = {"after_ms": kill_after // timedelta(milliseconds=1)}
@@ -117,7 +117,7 @@ def cancel_one(
     reason: StopReason,
 ) -> Cancelled:
     """Without its children. Raises NotFound, Unavailable (of the store)."""
-    found = store.cancel(run_id, workspace_id, by=by, reason=reason)
+    found = store.runs.cancel(run_id, workspace_id, by=by, reason=reason)
     # Should this fail: the mark is in SQL. The owner's next mark reads it, a start finds nothing, reconcile repairs the
     # ready set.
     with contextlib.suppress(Unavailable, LeaseError):
@@ -142,7 +142,7 @@ def _forget(store: Store, broker: Broker, epoch: EpochId, found: Cancelled) -> N
     if found.run.due_at is not None:  # it may have waited for its time; it does not any more
         broker.undue(epoch, [found.run.id])
     if found.unheld:
-        Places(store, broker).put(epoch, [awake(each) for each in store.queued_sessions_of([session_id], epoch)])
+        Places(store, broker).put(epoch, [awake(each) for each in store.queues.queued_sessions_of([session_id], epoch)])
     elif found.after is not None and found.after.waiting is None:
         broker.cancel(epoch, [session_id])
-        Places(store, broker).put(epoch, store.queued_sessions_of([session_id], epoch))
+        Places(store, broker).put(epoch, store.queues.queued_sessions_of([session_id], epoch))

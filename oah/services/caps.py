@@ -16,7 +16,7 @@ from oah.core.model.ids import EpochId, SessionId
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker import Broker, GroupCap, WorkspaceLimit
 from oah.ports.pauses import PauseStore
-from oah.ports.store import CatalogStore, Store
+from oah.ports.store import AccessStore, Store
 from oah.ports.telemetry import Telemetry
 
 
@@ -28,31 +28,31 @@ class Governed:
     groups: tuple[GroupCap, ...]
 
     @classmethod
-    def read(cls, catalog: CatalogStore, pauses: PauseStore) -> Governed:
+    def read(cls, access: AccessStore, pauses: PauseStore) -> Governed:
         """As SQL has it. Raises Unavailable."""
         paused = {pause.group for pause in pauses.pauses()}
         workspaces = tuple(
             WorkspaceLimit(w.id, w.weight, 0 if of_workspace(w.id) in paused else w.max_active_runs)
-            for w in catalog.workspaces()
+            for w in access.workspaces()
         )
         caps = {cap.group: cap.max_active_runs for cap in pauses.caps()}
         caps |= {group: 0 for group in paused if group.kind is not GroupKind.WORKSPACE}
         return cls(workspaces, tuple(GroupCap(group, most) for group, most in sorted(caps.items())))
 
 
-def tell(store: Store, broker: Broker, epoch: EpochId) -> Governed:
+def tell(pause_store: PauseStore, access_store: AccessStore, broker: Broker, epoch: EpochId) -> Governed:
     """All of it. Raises Unavailable, EpochMismatch."""
-    governed = Governed.read(store, store)
+    governed = Governed.read(access_store, pause_store)
     broker.limits(epoch, governed.workspaces)
     broker.caps(epoch, governed.groups)
     return governed
 
 
-def tell_now(store: Store, broker: Broker, epoch: EpochId | None) -> bool:
+def tell_now(pause_store: PauseStore, access_store: AccessStore, broker: Broker, epoch: EpochId | None) -> bool:
     """After a change, best effort: what the broker was not told, reconcile tells it within seconds."""
     if epoch is not None:
         with contextlib.suppress(Unavailable, LeaseError):
-            tell(store, broker, epoch)
+            tell(pause_store, access_store, broker, epoch)
             return True
     return False
 
@@ -62,17 +62,18 @@ class KeepGoverned:
     """A broker that was away while something was paused or capped hears of it soon after its return. One pass costs two
     small reads while nothing has changed. Raises Unavailable, EpochMismatch: the next pass tells it."""
 
-    store: Store
+    pause_store: PauseStore
+    access_store: AccessStore
     broker: Broker
     _told: object = None
 
     def __call__(self, epoch: EpochId) -> bool:
         """Whether there was something to tell."""
-        rows = (epoch, self.store.pauses(), self.store.caps())
+        rows = (epoch, self.pause_store.pauses(), self.pause_store.caps())
         if rows == self._told:
             return False
         self._told = None
-        tell(self.store, self.broker, epoch)
+        tell(self.pause_store, self.access_store, self.broker, epoch)
         self._told = rows
         return True
 
@@ -88,12 +89,12 @@ class RecomputeCaps:
 
     def __call__(self, epoch: EpochId) -> int:
         """How many sessions stopped counting."""
-        governed = tell(self.store, self.broker, epoch)
+        governed = tell(self.store.pauses, self.store.access, self.broker, epoch)
         groups = [ALL, *(of_workspace(w.workspace_id) for w in governed.workspaces)]
         groups += [cap.group for cap in governed.groups if cap.group.kind is GroupKind.PROFILE]
         counted = dict(zip(groups, self.broker.active(groups), strict=True))
         everywhere = sorted({session for sessions in counted.values() for session in sessions})
-        owned = {row.session_id for row in self.store.owners_of(everywhere)} if everywhere else set()
+        owned = {row.session_id for row in self.store.owners.owners_of(everywhere)} if everywhere else set()
         missing = {group: frozenset(sessions) - owned for group, sessions in counted.items() if sessions}
         dropped: set[SessionId] = set()
         for group, sessions in missing.items():

@@ -17,7 +17,7 @@ from oah.core.policy import admission, children
 from oah.errors import NotFound
 from oah.ports.children import Parent
 from oah.ports.clock import Clock, Ids
-from oah.ports.store import RunFence, Store
+from oah.ports.store import RunFence, RunStore, Store
 from oah.services import sessions
 from oah.services.submit import Asked
 
@@ -58,7 +58,7 @@ class Lineage:
         return self._entered(session_id)
 
     def _entered(self, session_id: SessionId) -> Session:
-        session = self.store.session(session_id, self.workspace_id)
+        session = self.store.sessions.session(session_id, self.workspace_id)
         if not children.may_enter(session, self.own, self.fence.run_id):
             raise NotFound(f"no session {session_id}")
         return session
@@ -86,7 +86,7 @@ class Lineage:
         ``sessions.create`` raises, Forbidden, and what the store's ``open_child_session`` raises."""
         if asked.workspace_id != self.workspace_id:
             raise NotFound(f"no workspace '{asked.workspace_id[:80]}'")
-        session = sessions.prepare(self.store, clock, ids, asked, agents=agents, rules=rules)
+        session = sessions.prepare(self.store.access, clock, ids, asked, agents=agents, rules=rules)
         self.rules.reach.check(session.lane, self.own.lane)
         children.check_surroundings(asked.env, asked.worktree, self.own, wake=asked.wake)
         if session.worktree is not None and not children.has_repository(session.worktree, self.own):
@@ -94,15 +94,15 @@ class Lineage:
         session = replace(session, parent_run_id=self.fence.run_id)
         if admission.idempotency_key(key) is not None:
             session = replace(session, id=SessionId(f"ses_{_digest(self.fence.run_id, str(key))[:26]}"))
-        return self.store.open_child_session(session, self.parent)
+        return self.store.child_runs.open_child_session(session, self.parent)
 
 
 def lineage(store: Store, fence: RunFence, rules: Rules) -> Lineage:
     """Of the agent that a run's key names. Raises NotFound, Unavailable."""
-    return Lineage(store, fence, rules, store.session(fence.session_id, None))
+    return Lineage(store, fence, rules, store.sessions.session(fence.session_id, None))
 
 
-def child(store: Store, parent: RunId, run_id: RunId) -> Run:
+def child(store: RunStore, parent: RunId, run_id: RunId) -> Run:
     """A run that has this parent. Raises NotFound, as for one that does not exist."""
     run = store.run(run_id, None)
     if run.parent_run_id != parent:

@@ -10,8 +10,7 @@ from oah.core.model.ids import WorkerId
 from oah.core.model.worker import WorkerReport
 from oah.errors import Conflict, NotFound, Unavailable
 from oah.ports.broker import Broker
-from oah.ports.commands import CommandKind
-from oah.ports.store import Store
+from oah.ports.commands import CommandKind, CommandStore
 
 AS_SET = Drain()
 """As the worker's own settings have it."""
@@ -42,7 +41,7 @@ def of_pool(broker: Broker, pool: str) -> list[WorkerReport]:
 
 
 def command(
-    store: Store, broker: Broker, named: str, kind: CommandKind, *, by: str, drain: Drain = AS_SET
+    store: CommandStore, broker: Broker, named: str, kind: CommandKind, *, by: str, drain: Drain = AS_SET
 ) -> WorkerReport:
     """The row is committed before this returns. Raises NotFound, Unavailable."""
     report = find(broker, named)
@@ -51,7 +50,7 @@ def command(
 
 
 def command_pool(
-    store: Store, broker: Broker, pool: str, kind: CommandKind, *, by: str, drain: Drain = AS_SET
+    store: CommandStore, broker: Broker, pool: str, kind: CommandKind, *, by: str, drain: Drain = AS_SET
 ) -> list[WorkerReport]:
     """The same to every worker of a pool that is alive now. Raises NotFound, Unavailable."""
     reports = of_pool(broker, pool)
@@ -60,7 +59,13 @@ def command_pool(
 
 
 def order(
-    store: Store, broker: Broker, workers: Sequence[WorkerId], kind: CommandKind, *, by: str, drain: Drain = AS_SET
+    store: CommandStore,
+    broker: Broker,
+    workers: Sequence[WorkerId],
+    kind: CommandKind,
+    *,
+    by: str,
+    drain: Drain = AS_SET,
 ) -> None:
     """A row each, then one hint to all: they read their rows within a second wherever they run, or at their next
     heartbeat should the hint be lost. ``drain``: of a drain, how long and what then. Raises Unavailable."""

@@ -10,7 +10,7 @@ from oah.core.model.ids import WorkerId
 from oah.core.model.worker import WorkerReport
 from oah.errors import Conflict, NotFound
 from oah.ports.broker import Broker
-from oah.ports.store import Store
+from oah.ports.cordons import CordonStore
 from oah.services.commands import find, hint, of_pool
 
 
@@ -23,18 +23,18 @@ class Told:
     alive: bool = True
 
 
-def cordon(store: Store, broker: Broker, named: str, *, lasting: timedelta | None, by: str) -> Told:
+def cordon(store: CordonStore, broker: Broker, named: str, *, lasting: timedelta | None, by: str) -> Told:
     """`lasting`: from now on; None: until it is uncordoned. Raises NotFound, Conflict ``ambiguous_worker``,
     Unavailable."""
     return _cordon(store, broker, [find(broker, named)], lasting=lasting, by=by)[0]
 
 
-def cordon_pool(store: Store, broker: Broker, pool: str, *, lasting: timedelta | None, by: str) -> list[Told]:
+def cordon_pool(store: CordonStore, broker: Broker, pool: str, *, lasting: timedelta | None, by: str) -> list[Told]:
     """Those that are alive now. Raises NotFound, Unavailable."""
     return _cordon(store, broker, of_pool(broker, pool), lasting=lasting, by=by)
 
 
-def uncordon(store: Store, broker: Broker, named: str, *, by: str) -> Told:
+def uncordon(store: CordonStore, broker: Broker, named: str, *, by: str) -> Told:
     """Also the end of a drain that has not ended the worker. Of one that is gone, what was kept for the next one.
     Raises as `cordon`."""
     try:
@@ -56,7 +56,7 @@ def uncordon(store: Store, broker: Broker, named: str, *, by: str) -> Told:
     return _uncordon(store, broker, [], gone, by=by)[0]
 
 
-def uncordon_pool(store: Store, broker: Broker, pool: str, *, by: str) -> list[Told]:
+def uncordon_pool(store: CordonStore, broker: Broker, pool: str, *, by: str) -> list[Told]:
     """Its workers, and what is kept for those that will come. Raises NotFound, Unavailable."""
     kept = store.cordons(pool)
     try:
@@ -69,21 +69,23 @@ def uncordon_pool(store: Store, broker: Broker, pool: str, *, by: str) -> list[T
     return _uncordon(store, broker, alive, [each for each in kept if (each.host, each.name) not in there], by=by)
 
 
-def listed(store: Store, broker: Broker) -> list[tuple[Cordon, bool]]:
+def listed(store: CordonStore, broker: Broker) -> list[tuple[Cordon, bool]]:
     """All that stand, and whether a worker of that name is alive. Raises Unavailable."""
     there = {(each.host, each.name) for each in broker.workers()}
     return [(each, (each.host, each.name) in there) for each in store.cordons()]
 
 
 def _cordon(
-    store: Store, broker: Broker, workers: list[WorkerReport], *, lasting: timedelta | None, by: str
+    store: CordonStore, broker: Broker, workers: list[WorkerReport], *, lasting: timedelta | None, by: str
 ) -> list[Told]:
     store.cordon_workers(workers, lasting=lasting, by=by)
     hint(broker, [each.id for each in workers])
     return [Told(each.id, each.name) for each in workers]
 
 
-def _uncordon(store: Store, broker: Broker, workers: list[WorkerReport], gone: list[Cordon], *, by: str) -> list[Told]:
+def _uncordon(
+    store: CordonStore, broker: Broker, workers: list[WorkerReport], gone: list[Cordon], *, by: str
+) -> list[Told]:
     store.uncordon_workers(workers, gone, by=by)
     hint(broker, [each.id for each in workers])
     told = [Told(each.id, each.name) for each in workers]

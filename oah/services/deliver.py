@@ -15,9 +15,8 @@ from oah.core.policy import signatures
 from oah.core.policy.webhooks import TEST, Again, Delivered, GivenUp, Rules, Verdict, judge, pause
 from oah.ports.clock import Clock, Ids
 from oah.ports.http import HttpAnswer, HttpCall, HttpFailed, HttpSender
-from oah.ports.store import Store
 from oah.ports.telemetry import Telemetry
-from oah.ports.webhooks import Round, Sending, Tried
+from oah.ports.webhooks import DeliveryStore, Round, Sending, Tried
 
 log = logging.getLogger(__name__)
 
@@ -33,7 +32,7 @@ EXCERPT = 500
 class DeliverWebhook:
     """The handler of the task ``webhook``. ``at_once``: deliveries of one round."""
 
-    store: Store
+    store: DeliveryStore
     sender: HttpSender
     clock: Clock
     ids: Ids

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 from oah.core.model.ids import EpochId
 from oah.ports.broker import Broker
-from oah.ports.steps import Expired, Overdue
-from oah.ports.store import Store
+from oah.ports.steps import Expired, Overdue, TimeoutStore
+from oah.ports.store import QueueStore
 from oah.ports.telemetry import Telemetry
 from oah.services.decisions import Decisions
 from oah.services.place import Places, awake
@@ -23,7 +23,8 @@ from oah.services.place import Places, awake
 class ExpireRuns:
     """One bounded pass."""
 
-    store: Store
+    timeout_store: TimeoutStore
+    queue_store: QueueStore
     broker: Broker
     places: Places
     telemetry: Telemetry
@@ -33,8 +34,8 @@ class ExpireRuns:
     def __call__(self, epoch: EpochId) -> int:
         """How many were ended or asked to stop. Raises Unavailable and EpochMismatch; what the broker was not told then
         finds reconcile, and an owner its next mark."""
-        expired = self.store.expire_queued(limit=self.limit)
-        overdue = self.store.stop_overdue(limit=self.limit)
+        expired = self.timeout_store.expire_queued(limit=self.limit)
+        overdue = self.timeout_store.stop_overdue(limit=self.limit)
         for each in expired:
             self.telemetry.count("oah_timeouts_total", code=each.reason.value)
             self.telemetry.count("oah_runs_settled_total", status="timed_out", class_=each.run.run_class.value)
@@ -60,10 +61,12 @@ class ExpireRuns:
             self.broker.undue(epoch, deferred)
         unheld = sorted({each.run.session_id for each in expired if each.unheld})
         if unheld:
-            self.places.put(epoch, [awake(one) for one in self.store.queued_sessions_of(unheld, epoch)])
+            self.places.put(epoch, [awake(one) for one in self.queue_store.queued_sessions_of(unheld, epoch)])
         # Read again: the look that each was answered with may be older than another member's end.
         touched = sorted({each.run.session_id for each in expired})
-        empty = [one.session_id for one in self.store.queued_sessions_of(touched, epoch) if one.ready_class is None]
+        empty = [
+            one.session_id for one in self.queue_store.queued_sessions_of(touched, epoch) if one.ready_class is None
+        ]
         if empty:
             self.broker.cancel(epoch, empty)
-            self.places.put(epoch, self.store.queued_sessions_of(empty, epoch))
+            self.places.put(epoch, self.queue_store.queued_sessions_of(empty, epoch))

@@ -19,8 +19,9 @@ from oah.core.policy.waiting import WaitCode, WaitReason
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.broker import Broker
 from oah.ports.dispatch import QueueFigures
-from oah.ports.store import Store
-from oah.ports.waits import Diagnosis, Stuck, WaitFacts
+from oah.ports.steps import StepStore
+from oah.ports.store import RecoveryStore
+from oah.ports.waits import Diagnosis, Stuck, WaitFacts, WaitReasonStore
 
 LADDER = timedelta(seconds=20)
 """The longest that the owner of a run takes to end it once it knows: key, INT, TERM with 5 s each, and the kill."""
@@ -48,11 +49,13 @@ def dispatch(broker: Broker) -> Dispatch:
         return Dispatch(away=True)
 
 
-def wait_reasons(store: Store, look: Callable[[], Dispatch], runs: Sequence[Run]) -> dict[RunId, WaitReason]:
+def wait_reasons(
+    wait_reason_store: WaitReasonStore, step_store: StepStore, look: Callable[[], Dispatch], runs: Sequence[Run]
+) -> dict[RunId, WaitReason]:
     """Of those of the runs that wait. ``look``: at the broker; two statements and one look, or none when no run is
     queued, and one statement for all that wait for an answer."""
     found: dict[RunId, WaitReason] = {}
-    asking = store.waits_for([run.id for run in runs if run.status is RunStatus.WAITING_TOOL])
+    asking = step_store.waits_for([run.id for run in runs if run.status is RunStatus.WAITING_TOOL])
     for run in runs:
         if run.status is RunStatus.WAITING_TOOL:
             reason = waiting.why(waiting.View(status=run.status, lane=_NO_LANE))
@@ -60,10 +63,12 @@ def wait_reasons(store: Store, look: Callable[[], Dispatch], runs: Sequence[Run]
             step = asking.get(run.id)
             found[run.id] = reason if step is None else _asked(reason, step)
     queued = [run.id for run in runs if run.status is RunStatus.QUEUED]
-    return {**found, **_reasons_of(store, look, queued)}
+    return {**found, **_reasons_of(wait_reason_store, look, queued)}
 
 
-def _reasons_of(store: Store, look: Callable[[], Dispatch], queued: Sequence[RunId]) -> dict[RunId, WaitReason]:
+def _reasons_of(
+    store: WaitReasonStore, look: Callable[[], Dispatch], queued: Sequence[RunId]
+) -> dict[RunId, WaitReason]:
     """Of those that are still queued."""
     facts = store.waits(queued) if queued else {}
     if not facts:
@@ -82,7 +87,7 @@ def _asked(reason: WaitReason, step: Step) -> WaitReason:
     return replace(reason, data=data)
 
 
-def question_of(store: Store, run: Run) -> Step | None:
+def question_of(store: StepStore, run: Run) -> Step | None:
     """The open question of a run's program."""
     if run.status is not RunStatus.WAITING_TOOL:
         return None
@@ -139,7 +144,8 @@ class Explained:
 
 
 def diagnose(
-    store: Store,
+    wait_reason_store: WaitReasonStore,
+    recovery_store: RecoveryStore,
     broker: Broker,
     workspace_id: WorkspaceId | None,
     *,
@@ -151,11 +157,11 @@ def diagnose(
 ) -> Explained:
     """Raises Unavailable when SQL is away; what only the broker knows is left out when it is. ``at`` and ``figures``:
     the broker's side, for a caller that has just looked."""
-    found = store.diagnosis(
+    found = wait_reason_store.diagnosis(
         workspace_id, lease=lease, unheeded_for=LADDER + lease, waiting_for=waiting_for, limit=limit
     )
     at = at or dispatch(broker)
-    waits = store.waits([each.run_id for each in found.waiting if each.run_id is not None])
+    waits = wait_reason_store.waits([each.run_id for each in found.waiting if each.run_id is not None])
     reasons = {run_id: _reason(each, at) for run_id, each in waits.items()}
     # Started, cancelled or held meanwhile: it does not wait any more.
     still = tuple(each for each in found.waiting if each.run_id in waits)
@@ -170,7 +176,7 @@ def diagnose(
         withdrawn={lane: waiting.withdrawn(at.workers, lane) for lane in unserved},
         leader=at.leader,
         broker_away=at.away,
-        unplaced=() if at.away else _unplaced(store, broker, still, reasons),
+        unplaced=() if at.away else _unplaced(recovery_store, broker, still, reasons),
     )
 
 
@@ -179,7 +185,7 @@ _PLACELESS = frozenset({WaitCode.SESSION_HELD, WaitCode.BEHIND_RUN, WaitCode.REB
 
 
 def _unplaced(
-    store: Store, broker: Broker, waiting: Sequence[Stuck], reasons: Mapping[RunId, WaitReason]
+    store: RecoveryStore, broker: Broker, waiting: Sequence[Stuck], reasons: Mapping[RunId, WaitReason]
 ) -> tuple[SessionId, ...]:
     asked = [each.session_id for each in waiting if each.run_id and reasons[each.run_id].code not in _PLACELESS]
     epoch = store.current_epoch() if asked else None

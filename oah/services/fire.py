@@ -56,7 +56,7 @@ class FireSchedules:
 
     def __call__(self, going_on: Callable[[], bool] = lambda: True) -> bool:
         """Whether there may be more to fire at once."""
-        now, due = self.clerk.store.due_schedules(limit=LIMIT)
+        now, due = self.clerk.store.firings.due_schedules(limit=LIMIT)
         since = self.backlog.since(now, self.rules.catch_up)
         more = len(due) == LIMIT
         for each in due:
@@ -98,7 +98,7 @@ class FireSchedules:
     def _write(
         self, schedule: Schedule, firings: Sequence[Firing], due: DueRun | None, *, following: datetime | None
     ) -> None:
-        fired = self.clerk.store.fire(
+        fired = self.clerk.store.firings.fire(
             schedule, firings, due=due, next_at=following, limits=self.clerk.limits, keep=KEPT
         )
         if fired is None:
@@ -113,7 +113,7 @@ class FireSchedules:
         if found.previous is None:
             return None
         try:
-            return self.clerk.store.run(found.previous, None).status
+            return self.clerk.store.runs.run(found.previous, None).status
         except NotFound:
             return None
 

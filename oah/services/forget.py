@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from oah.ports.broker import Broker
-from oah.ports.store import Store
+from oah.ports.store import OwnerStore
 from oah.ports.telemetry import Telemetry
 
 
@@ -13,7 +13,7 @@ from oah.ports.telemetry import Telemetry
 class ForgetWorkers:
     """Recovery comes first: a record that somebody may still need is never removed. Raises Unavailable."""
 
-    store: Store
+    store: OwnerStore
     broker: Broker
     telemetry: Telemetry
 

@@ -14,7 +14,7 @@ from datetime import timedelta
 from oah.core.model.ids import EpochId
 from oah.core.model.lane import Lane
 from oah.ports.broker import Bind, Bound, Broker, Claimed, Release, Unbind
-from oah.ports.store import Store
+from oah.ports.conversations import ConversationStore
 
 SOONEST = timedelta(seconds=1)
 """A host is asked about at most so often."""
@@ -24,7 +24,7 @@ SOONEST = timedelta(seconds=1)
 class HostBound:
     """Raises Unavailable and EpochMismatch: what was not finished is met again."""
 
-    store: Store
+    store: ConversationStore
     broker: Broker
     wait: timedelta
 

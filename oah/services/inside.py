@@ -42,12 +42,12 @@ class Speaking:
         name = admission.clean(name, what="name", limit=NAME_BYTES, empty=False)
         limit = admission.duration(timeout, what="timeout_seconds", rules=self.rules)
         step = NewStep(StepKind(kind), name, limit, self._document(data))
-        return self.store.begin_step(self.inside, step)
+        return self.store.steps.begin_step(self.inside, step)
 
     def end(self, number: int, *, failed: bool, data: Mapping[str, Any]) -> Step:
         """A step has ended."""
         outcome = StepOutcome.FAILED if failed else StepOutcome.COMPLETED
-        return self.store.end_step(self.inside, number, outcome, self._document(data))
+        return self.store.steps.end_step(self.inside, number, outcome, self._document(data))
 
     def progress(self, text: str | None, percent: float | None) -> Told:
         """A sign of life; the event carries what is given."""
@@ -56,14 +56,14 @@ class Speaking:
         if text is not None:
             admission.clean(text, what="text", limit=REASON_BYTES)
         data = {name: value for name, value in (("text", text), ("percent", percent)) if value is not None}
-        return self._told(self.store.note_progress(self.inside, data))
+        return self._told(self.store.steps.note_progress(self.inside, data))
 
     def wait(self, reason: str, *, timeout: float | None, children: bool = False) -> Told:
         """The run waits for a person or for something outside; its slot stays occupied. ``children``: for its own
         child runs; its slot is free meanwhile."""
         reason = admission.clean(reason, what="reason", limit=REASON_BYTES, empty=False)
         limit = admission.duration(timeout, what="timeout_seconds", rules=self.rules)
-        told = self._told(self.store.wait_run(self.inside, reason, timeout=limit, children=children))
+        told = self._told(self.store.steps.wait_run(self.inside, reason, timeout=limit, children=children))
         if children and told.event_number and told.run.worker_id is not None:
             with contextlib.suppress(Unavailable):
                 self.broker.look([told.run.worker_id], quick=True)
@@ -71,7 +71,7 @@ class Speaking:
 
     def resume(self) -> Told:
         """What it waited for is over."""
-        return self._told(self.store.resume_run(self.inside))
+        return self._told(self.store.steps.resume_run(self.inside))
 
     def answer(self, text: str, request: RunId, pause: Callable[[], object], *, tries: int) -> tuple[Run, Delivery]:
         """Say it to the run that waits; the run afterwards. ``pause``: called between ``tries`` looks for the answer.
@@ -81,13 +81,13 @@ class Speaking:
         """
         admission.run_input(text, self.rules)
         admission.spoken(text)
-        owner = self.store.ask_input(self.inside, text, request_id=request)
+        owner = self.store.steps.ask_input(self.inside, text, request_id=request)
         if owner is not None:
             with contextlib.suppress(Unavailable):
                 self.broker.look([owner], quick=True)
         try:
             delivery = self._answered(request, pause, tries)
-            run = self.store.run(self.inside.run_id, self.inside.workspace_id)
+            run = self.store.runs.run(self.inside.run_id, self.inside.workspace_id)
         except Unavailable as error:
             if error.code == steer.SILENT:
                 raise
@@ -100,11 +100,11 @@ class Speaking:
 
     def _answered(self, request: RunId, pause: Callable[[], object], tries: int) -> Delivery:
         for _ in range(tries):
-            found = steer.answer(self.store, request)
+            found = steer.answer(self.store.commands, request)
             if found is not None:
                 return found
             pause()
-        return steer.last_answer(self.store, request)
+        return steer.last_answer(self.store.commands, request)
 
     def _told(self, told: Told) -> Told:
         if told.event_number:

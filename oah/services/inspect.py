@@ -18,7 +18,7 @@ from oah.core.policy.quantiles import merged, quantile
 from oah.errors import Unavailable
 from oah.ports.broker import Broker, LaneDepth, QueueFigures
 from oah.ports.figures import RecoveryFigures
-from oah.ports.store import RunFilter, Store, StoreCounts
+from oah.ports.store import RecoveryStore, RunFilter, RunStore, StatsStore, StoreCounts
 
 SHOWN = 20
 """Quarantined runs that the overview shows; the list of runs has all."""
@@ -94,7 +94,7 @@ class Counted:
         return max(0, self.ready_sessions - self.counts.ready_sessions)
 
 
-def count(store: Store, broker: Broker, *, lease: timedelta) -> Counted:
+def count(store: StatsStore, broker: Broker, *, lease: timedelta) -> Counted:
     """Count, at the cost of what is queued. Raises Unavailable."""
     ready = sum(depth.sessions for depth in broker.figures().ready)
     return Counted(store.counts(None, lease=lease), ready)
@@ -181,14 +181,16 @@ class RecoveryOverview:
     stale_owners: int
 
 
-def recovery_overview(store: Store, workspace_id: WorkspaceId | None, *, lease: timedelta) -> RecoveryOverview:
+def recovery_overview(
+    stats_store: StatsStore, run_store: RunStore, workspace_id: WorkspaceId | None, *, lease: timedelta
+) -> RecoveryOverview:
     """Counts by state, quarantine, latest times, main reasons. Raises Unavailable."""
-    figures = store.recovery_figures(workspace_id)
-    latest = store.runs(RunFilter(workspace_id=workspace_id, recovery_state=RecoveryState.QUARANTINED, limit=SHOWN))
+    figures = stats_store.recovery_figures(workspace_id)
+    latest = run_store.runs(RunFilter(workspace_id=workspace_id, recovery_state=RecoveryState.QUARANTINED, limit=SHOWN))
     return RecoveryOverview(
         figures=figures,
         quarantine=latest.items,
-        stale_owners=store.counts(workspace_id, lease=lease).stale_owners,
+        stale_owners=stats_store.counts(workspace_id, lease=lease).stale_owners,
     )
 
 
@@ -202,10 +204,13 @@ class ControllerView:
     workers: int
 
 
-def controller_view(store: Store, broker: Broker) -> ControllerView:
+def controller_view(store: RecoveryStore, broker: Broker) -> ControllerView:
     """Raises Unavailable."""
     return ControllerView(
-        leader=broker.leader(), epoch=store.current_epoch(), broker=broker.view(), workers=len(broker.workers())
+        leader=broker.leader(),
+        epoch=store.current_epoch(),
+        broker=broker.view(),
+        workers=len(broker.workers()),
     )
 
 

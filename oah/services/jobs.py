@@ -15,7 +15,7 @@ from typing import Any
 from oah.core.model.ids import WorkspaceId
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.clock import Clock, Ids
-from oah.ports.jobs import Job, JobFence, JobQueue, JobState
+from oah.ports.jobs import Job, JobFence, JobQueue, JobState, JobStore
 from oah.ports.store import Store
 from oah.ports.telemetry import Telemetry
 
@@ -47,7 +47,9 @@ def ask(
     total: int = 0,
 ) -> Job:
     """A new job, committed; that the queue hears of it is best effort. Raises InvalidRequest, Unavailable (SQL)."""
-    job = store.create_job(ids.new("job"), kind, workspace_id=workspace_id, arguments=arguments, total=total, by=by)
+    job = store.jobs.create_job(
+        ids.new("job"), kind, workspace_id=workspace_id, arguments=arguments, total=total, by=by
+    )
     try:
         queue.enqueue(TASK, job.id)
     except Unavailable as error:
@@ -59,7 +61,7 @@ def ask(
 class RunJob:
     """The handler of jobs. ``holder`` names this process; ``stale_for``: how long a silent holder is believed."""
 
-    store: Store
+    store: JobStore
     works: Works
     clock: Clock
     ids: Ids
@@ -116,7 +118,7 @@ class RunJob:
 class MeasureJobs:
     """Leader: how many jobs there are, and how those ended that ended while it leads."""
 
-    store: Store
+    store: JobStore
     telemetry: Telemetry
     _since: datetime | None = None
 

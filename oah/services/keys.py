@@ -12,7 +12,7 @@ from oah.core.model.workspace import ApiKey, Scope
 from oah.core.policy import admission
 from oah.errors import InvalidRequest, NotFound, Unauthorized
 from oah.ports.clock import Clock, Ids
-from oah.ports.store import Store
+from oah.ports.store import AccessStore
 
 PREFIX = "oahk_"
 LONGEST = 256
@@ -32,7 +32,7 @@ def digest(secret: str) -> str:
 
 
 def create(
-    store: Store,
+    store: AccessStore,
     ids: Ids,
     *,
     name: str,
@@ -65,19 +65,19 @@ def create(
     return NewKey(key, secret)
 
 
-def create_admin(store: Store, ids: Ids, *, name: str = "admin") -> NewKey:
+def create_admin(store: AccessStore, ids: Ids, *, name: str = "admin") -> NewKey:
     """A key for everything: the first one, or one made beside the API with ``--direct``. Raises Unavailable."""
     return create(store, ids, name=name, workspace_id=None, scopes=frozenset({Scope.ADMIN}))
 
 
-def known(store: Store, clock: Clock, secret: str) -> ApiKey:
+def known(store: AccessStore, clock: Clock, secret: str) -> ApiKey:
     """The key that a secret opens. Raises Unauthorized, Unavailable."""
     if not secret or len(secret) > LONGEST or not secret.isascii():
         raise Unauthorized("the key is unknown")
     return known_by(store, clock, digest(secret))
 
 
-def known_by(store: Store, clock: Clock, secret_digest: str) -> ApiKey:
+def known_by(store: AccessStore, clock: Clock, secret_digest: str) -> ApiKey:
     """The key whose secret has this digest. Raises Unauthorized, Unavailable."""
     key = store.key_by_digest(secret_digest)
     if key is None:
@@ -85,7 +85,7 @@ def known_by(store: Store, clock: Clock, secret_digest: str) -> ApiKey:
     return valid(clock, key)
 
 
-def holding(store: Store, clock: Clock, secrets: Iterable[str]) -> set[str]:
+def holding(store: AccessStore, clock: Clock, secrets: Iterable[str]) -> set[str]:
     """Those of the keys that are neither revoked nor expired, of many. Raises Unavailable."""
     digests = {secret: digest(secret) for secret in secrets}
     found = store.keys_by_digest(set(digests.values()))
@@ -105,7 +105,7 @@ def valid(clock: Clock, key: ApiKey) -> ApiKey:
     return key
 
 
-def revoke(store: Store, key_id: KeyId, *, by: str = "system") -> ApiKey:
+def revoke(store: AccessStore, key_id: KeyId, *, by: str = "system") -> ApiKey:
     """End a key. Repeatable. Raises NotFound."""
     if len(key_id) > LONGEST:
         raise NotFound("no such key")

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.ports.broker import Signals
-from oah.ports.mailboxes import AGAIN, GONE, MailboxStore, Sent, Swept
+from oah.ports.mailboxes import AGAIN, GONE, MailboxStore, MessageExpiryStore, Sent, Swept
 from oah.ports.telemetry import Telemetry
 
 
@@ -15,7 +15,8 @@ from oah.ports.telemetry import Telemetry
 class SweepMail:
     """A leader's loop; two at once do no harm. ``for_agents`` hears of delayed messages that agents have now."""
 
-    store: MailboxStore
+    mailbox_store: MailboxStore
+    message_expiry_store: MessageExpiryStore
     signals: Signals
     telemetry: Telemetry
     for_agents: Callable[[Sequence[Sent]], None] = lambda sent: None
@@ -23,7 +24,7 @@ class SweepMail:
 
     def __call__(self) -> timedelta | None:
         """One bounded pass; zero when there may be more to do. Raises Unavailable."""
-        swept = self.store.sweep_mail(limit=self.limit)
+        swept = self.message_expiry_store.sweep_mail(limit=self.limit)
         self._count(swept)
         hints = [(mailbox_id, number or AGAIN) for mailbox_id, number in swept.changed]
         self.signals.publish_mail([*hints, *((mailbox_id, GONE) for mailbox_id in swept.gone)])
@@ -34,7 +35,7 @@ class SweepMail:
 
     def measure(self) -> None:
         """How much there is."""
-        figures = self.store.mail_figures()
+        figures = self.mailbox_store.mail_figures()
         self.telemetry.gauge("oah_mailboxes", figures.mailboxes)
         self.telemetry.gauge("oah_mailbox_messages", figures.messages)
 

@@ -58,7 +58,7 @@ class MeasureQueues:
     _unserved: frozenset[str] = field(default_factory=frozenset)
 
     def __post_init__(self) -> None:
-        self._count = Sparing(self.clock, lambda: count(self.store, self.broker, lease=self.lease))
+        self._count = Sparing(self.clock, lambda: count(self.store.stats, self.broker, lease=self.lease))
 
     def __call__(self) -> None:
         """SQL, then the broker, then the registry."""
@@ -84,7 +84,16 @@ class MeasureQueues:
     def _stuck(self, figures: QueueFigures, workers: tuple[WorkerReport, ...]) -> None:
         """What has not moved for too long."""
         at = Dispatch(workers)
-        found = diagnose(self.store, self.broker, None, lease=self.lease, limit=_LOOKED_AT, at=at, figures=figures)
+        found = diagnose(
+            self.store.wait_reasons,
+            self.store.recovery,
+            self.broker,
+            None,
+            lease=self.lease,
+            limit=_LOOKED_AT,
+            at=at,
+            figures=figures,
+        )
         gauge = self.telemetry.gauge
         gauge("oah_cancels_unheeded", len(found.found.unheeded))
         gauge("oah_unkillable_sessions", len(found.found.unkillable))
@@ -113,7 +122,7 @@ class MeasureQueues:
         self.telemetry.gauge("oah_poison_values", len(self.broker.poison()))
 
     def _webhooks(self) -> None:
-        backlog = self.store.webhook_backlog()
+        backlog = self.store.deliveries.webhook_backlog()
         self.telemetry.gauge("oah_webhook_deliveries_pending", backlog.pending)
         self.telemetry.gauge("oah_webhook_oldest_pending_age_seconds", backlog.oldest.total_seconds())
         self.telemetry.gauge("oah_webhooks_off", backlog.off)

@@ -12,14 +12,15 @@ from oah.core.model.ids import EpochId, WorkspaceId
 from oah.core.policy import admission
 from oah.errors import Forbidden, InvalidRequest
 from oah.ports.broker import Broker
-from oah.ports.store import Store
+from oah.ports.pauses import PauseStore
+from oah.ports.store import AccessStore
 from oah.services import caps, workspaces
 
 REASON_BYTES = 2_000
 LARGEST = 1_000_000_000
 
 
-def named(store: Store, kind: GroupKind, name: str | None, *, bound_to: WorkspaceId | None) -> Group:
+def named(store: AccessStore, kind: GroupKind, name: str | None, *, bound_to: WorkspaceId | None) -> Group:
     """The group that a request speaks of. ``bound_to``: the caller's workspace, which is all that it governs.
 
     Raises InvalidRequest, NotFound, Forbidden.
@@ -39,7 +40,8 @@ def named(store: Store, kind: GroupKind, name: str | None, *, bound_to: Workspac
 class Govern:
     """One operator's deeds. Raises Unavailable (the store)."""
 
-    store: Store
+    pause_store: PauseStore
+    access_store: AccessStore
     broker: Broker
     epoch: EpochId | None
     by: str
@@ -48,13 +50,13 @@ class Govern:
         """Start no run of the group. Raises NotFound, InvalidRequest."""
         if reason is not None:
             admission.clean(reason, what="reason", limit=REASON_BYTES)
-        made = self.store.pause_group(group, by=self.by, reason=reason)
+        made = self.pause_store.pause_group(group, by=self.by, reason=reason)
         self.tell()
         return made
 
     def resume(self, group: Group) -> bool:
         """Undo it; whether it was paused."""
-        was = self.store.resume_group(group, by=self.by)
+        was = self.pause_store.resume_group(group, by=self.by)
         self.tell()
         return was
 
@@ -63,13 +65,13 @@ class Govern:
         if most is not None and not 1 <= most <= LARGEST:
             raise InvalidRequest(f"max_active_runs must be 1 to {LARGEST}, or null for no cap", hint="0: pause it")
         if most is None:
-            self.store.drop_cap(group, by=self.by)
+            self.pause_store.drop_cap(group, by=self.by)
             made = None
         else:
-            made = self.store.set_cap(group, most, by=self.by)
+            made = self.pause_store.set_cap(group, most, by=self.by)
         self.tell()
         return made
 
     def tell(self) -> None:
         """The broker, as SQL has it now."""
-        caps.tell_now(self.store, self.broker, self.epoch)
+        caps.tell_now(self.pause_store, self.access_store, self.broker, self.epoch)

@@ -75,7 +75,7 @@ class Places:
     def heard(self, epoch: EpochId, runs: Sequence[RunId]) -> None:
         """Mark them, a statement per ``HEARD_AT_ONCE``."""
         for begin in range(0, len(runs), HEARD_AT_ONCE):
-            self.store.heard(runs[begin : begin + HEARD_AT_ONCE], epoch)
+            self.store.submissions.heard(runs[begin : begin + HEARD_AT_ONCE], epoch)
 
     def hear(self, epoch: EpochId, hears: Sequence[Hear]) -> None:
         """``enqueue``, and the owners of parked sessions told. Raises Backpressure too."""
@@ -115,7 +115,7 @@ class Places:
                 for row in rows
             ],
         )
-        still = {row.session_id: row.token for row in self.store.owners_of([row.session_id for row in rows])}
+        still = {row.session_id: row.token for row in self.store.owners.owners_of([row.session_id for row in rows])}
         gone = [DeadLease(row.session_id, row.token) for row in rows if still.get(row.session_id) != row.token]
         self.hand_back(epoch, gone)
         return done
@@ -125,14 +125,14 @@ class Places:
         if not leases:
             return 0
         tokens = {lease.session_id: lease.token for lease in leases}
-        queued = {s.session_id: s for s in self.store.queued_sessions_of(list(tokens), epoch)}
+        queued = {s.session_id: s for s in self.store.queues.queued_sessions_of(list(tokens), epoch)}
         freed = self.broker.recover(
             epoch, [_recover(session_id, token, queued.get(session_id)) for session_id, token in tokens.items()]
         )
         # A run may have been accepted after our look, and heard of before the lease ended.
         idle = [each for each, result in zip(tokens, freed, strict=True) if result.place is Place.IDLE]
         if idle:
-            self.put(epoch, self.store.queued_sessions_of(idle, epoch))
+            self.put(epoch, self.store.queues.queued_sessions_of(idle, epoch))
         return sum(each.place is not None for each in freed)
 
 

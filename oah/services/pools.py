@@ -12,7 +12,7 @@ from oah.core.policy.quantiles import merged, quantile
 from oah.errors import NotFound, Unavailable
 from oah.ports.broker import Broker
 from oah.ports.clock import Clock
-from oah.ports.scaling import DecisionFilter, ScaleDecision
+from oah.ports.scaling import DecisionFilter, ScaleDecision, ScalingStore
 from oah.ports.store import Store
 from oah.services.signals import PoolSignals, PoolView, Said
 
@@ -73,18 +73,20 @@ class Pools:
         return view
 
     def _signals(self) -> PoolSignals:
-        return PoolSignals(self.store, self.broker, self.clock, trust=self.trust, weigh=self.weigh)
+        return PoolSignals(
+            self.store.recovery, self.store.stats, self.broker, self.clock, trust=self.trust, weigh=self.weigh
+        )
 
     def _snapshot(self, view: PoolView) -> PoolSnapshot:
         waits = merged(buckets for worker in view.workers for buckets in worker.waits.values())
         return PoolSnapshot(
             view=view,
-            decisions=_decisions(self.store, view.pool),
+            decisions=_decisions(self.store.scaling, view.pool),
             wait_p50=quantile(waits, 0.5),
             wait_p95=quantile(waits, 0.95),
         )
 
 
-def _decisions(store: Store, pool: str) -> tuple[ScaleDecision, ...]:
+def _decisions(store: ScalingStore, pool: str) -> tuple[ScaleDecision, ...]:
     found: Sequence[ScaleDecision] = store.scale_decisions(DecisionFilter(pool=pool, limit=SHOWN)).items
     return tuple(found)

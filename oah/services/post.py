@@ -24,7 +24,6 @@ from oah.ports.mailboxes import (
     Created,
     Hint,
     Leased,
-    MailboxStore,
     NewMailbox,
     NewMessage,
     Outgoing,
@@ -32,6 +31,7 @@ from oah.ports.mailboxes import (
     Watermarks,
 )
 from oah.ports.rows import Page
+from oah.ports.store import Store
 from oah.ports.telemetry import Telemetry
 
 LONGEST_WORD = 256
@@ -76,7 +76,7 @@ class Post:
 
     def __init__(
         self,
-        store: MailboxStore,
+        store: Store,
         signals: Signals,
         ids: Ids,
         rules: MailRules,
@@ -128,25 +128,25 @@ class Post:
             max_messages=self.rules.max_messages,
             description=_text("description", description, 2_000),
         )
-        return self._store.create_mailbox(new, most=self.rules.max_mailboxes)
+        return self._store.mailboxes.create_mailbox(new, most=self.rules.max_mailboxes)
 
     def mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
         """Raises NotFound (``mailbox_not_found``, ``mailbox_expired``)."""
-        return self._store.mailbox(workspace_id, address)
+        return self._store.mailboxes.mailbox(workspace_id, address)
 
     def mailboxes(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100, public: bool = True
     ) -> Page[Mailbox]:
         """By address."""
-        return self._store.mailboxes(workspace_id, cursor=cursor, limit=limit, public=public)
+        return self._store.mailboxes.mailboxes(workspace_id, cursor=cursor, limit=limit, public=public)
 
     def delete_mailbox(self, workspace_id: WorkspaceId, address: str) -> bool:
         """With its messages; its readers are told. False: there was none. Raises Conflict for a session's."""
         try:
-            mailbox = self._store.mailbox(workspace_id, address)
+            mailbox = self._store.mailboxes.mailbox(workspace_id, address)
         except RequestError:
             return False
-        deleted = self._store.delete_mailbox(workspace_id, address)
+        deleted = self._store.mailboxes.delete_mailbox(workspace_id, address)
         if deleted:
             self._tell([(mailbox.id, GONE)])
         return deleted
@@ -202,7 +202,7 @@ class Post:
         return letter.ttl
 
     def _commit(self, messages: Sequence[NewMessage]) -> list[Sent | RequestError]:
-        answers = self._store.send_messages(messages, session_messages=self.rules.session_messages)
+        answers = self._store.message_sends.send_messages(messages, session_messages=self.rules.session_messages)
         sent = [answer for answer in answers if isinstance(answer, Sent)]
         newest: dict[MailboxId, int] = {}
         for message, answer in zip(messages, answers, strict=True):
@@ -230,7 +230,9 @@ class Post:
         most_bytes: int = MOST_BYTES,
     ) -> list[Message]:
         """What a reader has not had. Raises NotFound when the mailbox is gone."""
-        return self._store.ready_messages(mailbox_id, had, limit=limit, priorities=priorities, most_bytes=most_bytes)
+        return self._store.messages.ready_messages(
+            mailbox_id, had, limit=limit, priorities=priorities, most_bytes=most_bytes
+        )
 
     def listing(
         self,
@@ -243,21 +245,21 @@ class Post:
         since: datetime | None = None,
     ) -> Page[Message]:
         """A snapshot in priority order, without payloads."""
-        return self._store.list_messages(mailbox_id, cursor=cursor, limit=limit, key=key, tag=tag, since=since)
+        return self._store.messages.list_messages(mailbox_id, cursor=cursor, limit=limit, key=key, tag=tag, since=since)
 
     def peek(self, mailbox_id: MailboxId, seq: int) -> Message:
         """The whole of one. Raises NotFound."""
-        return self._store.peek_message(mailbox_id, seq)
+        return self._store.messages.peek_message(mailbox_id, seq)
 
     def delete(self, mailbox_id: MailboxId, seq: int) -> bool:
         """Whether something was deleted."""
-        deleted = self._store.delete_message(mailbox_id, seq)
+        deleted = self._store.messages.delete_message(mailbox_id, seq)
         self._telemetry.count("oah_messages_deleted_total", int(deleted))
         return deleted
 
     def purge(self, mailbox_id: MailboxId) -> int:
         """How many were deleted."""
-        count = self._store.purge_messages(mailbox_id)
+        count = self._store.messages.purge_messages(mailbox_id)
         self._telemetry.count("oah_messages_deleted_total", count)
         return count
 
@@ -274,7 +276,7 @@ class Post:
         most_bytes: int = MOST_BYTES,
     ) -> list[Leased]:
         """Messages that nobody of the group has, for a member; they are its own for ``rules.lease``."""
-        leased = self._store.lease_messages(
+        leased = self._store.queue_groups.lease_messages(
             mailbox_id,
             _word("group", group),
             holder=_word("holder", holder),
@@ -289,7 +291,7 @@ class Post:
 
     def leased_mailbox(self, lease_id: str) -> Mailbox:
         """Whose message a lease is for. Raises NotFound ``lease_not_found``."""
-        return self._store.leased_mailbox(lease_id)
+        return self._store.queue_groups.leased_mailbox(lease_id)
 
     def settle(
         self,
@@ -303,22 +305,22 @@ class Post:
         """See MailboxStore.settle_lease; who waits hears of what was given back."""
         if not timedelta(0) <= delay <= LONGEST_DELAY:
             raise InvalidRequest(f"a delay may be 0 to {LONGEST_DELAY.total_seconds():g} seconds", code="invalid_delay")
-        settled = self._store.settle_lease(mailbox_id, lease_id, ack=ack, delay=delay, untried=untried)
+        settled = self._store.queue_groups.settle_lease(mailbox_id, lease_id, ack=ack, delay=delay, untried=untried)
         if settled and not ack and not delay:
             self._tell([(mailbox_id, AGAIN)])
         return settled
 
     def extend(self, holder: str) -> int:
         """A member that lives keeps what it holds for another ``rules.lease``."""
-        return self._store.extend_leases(holder, lease=self.rules.lease)
+        return self._store.queue_groups.extend_leases(holder, lease=self.rules.lease)
 
     def ended_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
         """Those of the mailboxes in which a lease is over that nobody has ended yet."""
-        return self._store.ended_leases(mailboxes)
+        return self._store.message_expiry.ended_leases(mailboxes)
 
     def leave(self, holder: str) -> int:
         """A member has gone: others get what it held. In how many mailboxes."""
-        free = self._store.release_holder(holder)
+        free = self._store.queue_groups.release_holder(holder)
         self._tell([(mailbox_id, AGAIN) for mailbox_id, _ in free])
         return len(free)
 

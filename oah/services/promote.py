@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from oah.core.model.ids import EpochId
 from oah.ports.broker import TickReply
-from oah.ports.store import Store
+from oah.ports.store import QueueStore
 from oah.services.host_bound import HostBound
 from oah.services.place import Places, awake
 
@@ -19,7 +19,7 @@ from oah.services.place import Places, awake
 class PromoteRuns:
     """``tick`` in the broker, promotion in SQL, ``ensure`` in the broker."""
 
-    store: Store
+    store: QueueStore
     places: Places
     bound: HostBound | None = None
     """Who asks about hosts that are waited for."""

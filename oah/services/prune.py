@@ -15,8 +15,7 @@ from oah.core.model.ids import RunId
 from oah.core.policy.retention import Aged, Due, Rules, plan
 from oah.ports.blobs import Blobs
 from oah.ports.broker import Registry
-from oah.ports.retention import Mark
-from oah.ports.store import Store
+from oah.ports.retention import Mark, RetentionStore
 from oah.ports.telemetry import Telemetry
 
 
@@ -27,7 +26,7 @@ class Prune:
     Where a lap stands is remembered between the passes. Raises Unavailable: the next pass goes on there.
     """
 
-    store: Store
+    store: RetentionStore
     blobs: Blobs
     registry: Registry | None
     telemetry: Telemetry

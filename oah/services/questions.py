@@ -13,22 +13,24 @@ from oah.core.model.run import Run, Step
 from oah.core.policy import admission
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.broker import Broker
+from oah.ports.questions import QuestionStore
 from oah.ports.steps import Inside
-from oah.ports.store import Store
+from oah.ports.store import RunStore
 
 
 @dataclass(frozen=True, slots=True)
 class Answering:
     """One caller, one run."""
 
-    store: Store
+    question_store: QuestionStore
+    run_store: RunStore
     broker: Broker
     rules: admission.Rules
     inside: Inside
 
     def question(self) -> Step | None:
         """What the run's program asks now. Raises NotFound."""
-        return self.store.question_of(self.inside)
+        return self.question_store.question_of(self.inside)
 
     def answer(self, asked: Step, text: str, *, number: int | None) -> Run:
         """The run as it waits for its slot. ``number``: of the question that is meant; None: the one that stands.
@@ -44,11 +46,11 @@ class Answering:
             )
         chosen = question.chosen(text)
         given = text if chosen is None else chosen.key
-        owner = self.store.answer_question(self.inside, asked.number if number is None else number, given)
+        owner = self.question_store.answer_question(self.inside, asked.number if number is None else number, given)
         if owner is not None:
             with contextlib.suppress(Unavailable):
                 self.broker.look([owner])
-        return self.store.run(self.inside.run_id, self.inside.workspace_id)
+        return self.run_store.run(self.inside.run_id, self.inside.workspace_id)
 
 
 def _choices(question: Question) -> str:

@@ -20,7 +20,7 @@ from oah.core.policy.ready_faults import Fault, Owned
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.broker import Broker, LeaseView
 from oah.ports.ready import EVERY, Fit, ReadyEntry, ReadySet
-from oah.ports.store import OwnerRow, QueuedSession, Store
+from oah.ports.store import OwnerRow, OwnerStore, QueuedSession, RecoveryStore, Store
 from oah.services.place import Places
 
 SECOND_LOOK = 2.0
@@ -138,7 +138,7 @@ class ReadyQueue:
             self._broker.weed(look.epoch, look.strays)
         asked = sorted({*gone, *placed})
         if asked:  # what became eligible since is ready again
-            self._places.put(look.epoch, self._store.queued_sessions_of(asked, look.epoch))
+            self._places.put(look.epoch, self._store.queues.queued_sessions_of(asked, look.epoch))
         return sorted({*asked, *(entry.session_id for entry in look.strays)})
 
     def reconcile(self, cursor: str | None = None, *, limit: int = PAGE) -> int:
@@ -147,14 +147,14 @@ class ReadyQueue:
         if where.part is not Part.SESSIONS:
             return 0
         epoch = self.epoch()
-        page = self._store.queued_sessions(epoch, after=_after(where), limit=limit)
+        page = self._store.queues.queued_sessions(epoch, after=_after(where), limit=limit)
         free = [each for each in page if each.owner is None]
         self._places.put(epoch, free)
         return len(free)
 
     def epoch(self) -> EpochId:
         """Raises NotFound."""
-        epoch = self._store.current_epoch()
+        epoch = self._store.recovery.current_epoch()
         if epoch is None:
             raise NotFound("SQL has no epoch yet: no leader has ever run", hint="start oah-controller")
         return epoch
@@ -173,9 +173,9 @@ class ReadyQueue:
 
     def _sessions(self, epoch: EpochId, where: _Where, limit: int, again: _Found | None) -> _Found:
         if again is None:
-            page = self._store.queued_sessions(epoch, after=_after(where), limit=limit)
+            page = self._store.queues.queued_sessions(epoch, after=_after(where), limit=limit)
         else:
-            page = self._store.queued_sessions_of(_suspects(again), epoch)
+            page = self._store.queues.queued_sessions_of(_suspects(again), epoch)
         full = len(page) == limit
         found = _Found(len(page), _Where(Part.SESSIONS, page[-1].session_id) if full else _Where(Part.OWNERS))
         free = [each for each in page if each.owner is None]
@@ -187,9 +187,9 @@ class ReadyQueue:
     def _owners(self, epoch: EpochId, where: _Where, limit: int, again: _Found | None) -> _Found:
         rows: Sequence[OwnerRow]
         if again is None:
-            rows = self._store.owners(after=_after(where), limit=limit)
+            rows = self._store.owners.owners(after=_after(where), limit=limit)
         else:
-            rows = self._store.owners_of(_suspects(again))
+            rows = self._store.owners.owners_of(_suspects(again))
         full = len(rows) == limit
         found = _Found(len(rows), _Where(Part.OWNERS, rows[-1].session_id) if full else _Where(Part.READY))
         for row, view in zip(rows, self._views(epoch, [row.session_id for row in rows]), strict=True):
@@ -199,7 +199,7 @@ class ReadyQueue:
 
     def _ready(self, epoch: EpochId, where: _Where, limit: int) -> _Found:
         """As many sets as fit into the page; a set that is longer goes on with the next."""
-        sets = self._broker.ready_sets([each.id for each in self._store.workspaces()])
+        sets = self._broker.ready_sets([each.id for each in self._store.access.workspaces()])
         found, left = _Found(0, None), limit
         for each in sets:
             if where.ready_set is not None and each < where.ready_set:
@@ -225,8 +225,10 @@ class ReadyQueue:
         if where.workspace_id != EVERY:
             return  # each stands in the set of all, too, or is torn
         names = [entry.session_id for entry in entries if entry.fit is not Fit.STRAY]
-        queued = {each.session_id: each for each in self._store.queued_sessions_of(names, epoch)} if names else {}
-        known = self._store.known_sessions([name for name in names if name not in queued])
+        queued = (
+            {each.session_id: each for each in self._store.queues.queued_sessions_of(names, epoch)} if names else {}
+        )
+        known = self._store.stats.known_sessions([name for name in names if name not in queued])
         for name in names:
             found.add(_against(queued.get(name), known=name in queued or name in known), name)
 
@@ -278,10 +280,12 @@ def _parse(cursor: str | None) -> _Where:
     raise InvalidRequest("this is no cursor of ours", hint="pass next_cursor of the page before")
 
 
-def of_session(store: Store, broker: Broker, session_id: SessionId) -> tuple[OwnerRow | None, LeaseView | None]:
+def of_session(
+    owner_store: OwnerStore, recovery_store: RecoveryStore, broker: Broker, session_id: SessionId
+) -> tuple[OwnerRow | None, LeaseView | None]:
     """Its owner in SQL and its place in the broker; None before the first epoch. Raises Unavailable, EpochMismatch."""
-    epoch = store.current_epoch()
-    owners = store.owners_of([session_id])
+    epoch = recovery_store.current_epoch()
+    owners = owner_store.owners_of([session_id])
     return (owners[0] if owners else None), (None if epoch is None else broker.leases(epoch, [session_id])[0])
 
 

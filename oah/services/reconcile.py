@@ -16,7 +16,7 @@ from oah.core.policy import placement
 from oah.core.policy.placement import InPlace, PutHeld, PutLeased, PutReady
 from oah.ports.broker import Broker, Hear, LeaseView
 from oah.ports.clock import Clock
-from oah.ports.store import QueuedSession, Store
+from oah.ports.store import QueuedSession, QueueStore, StatsStore
 from oah.ports.telemetry import Telemetry
 from oah.services.decisions import Decisions
 from oah.services.place import Places
@@ -38,7 +38,8 @@ class Reconcile:
 
     def __init__(
         self,
-        store: Store,
+        queue_store: QueueStore,
+        stats_store: StatsStore,
         broker: Broker,
         places: Places,
         clock: Clock,
@@ -50,7 +51,7 @@ class Reconcile:
         page: int = 1_000,
         parts: int = 6,
     ) -> None:
-        self._store = store
+        self._queue_store, self._stats_store = queue_store, stats_store
         self._broker = broker
         self._places = places
         self._clock = clock
@@ -69,11 +70,11 @@ class Reconcile:
         """The next part of the lap; how many sessions were looked at."""
         looked = self._unheard(epoch, going_on)
         if self._after is None:
-            counts = self._store.counts(None, lease=self._rules.lease)
+            counts = self._stats_store.counts(None, lease=self._rules.lease)
             self._share = max(self._page, -(-(counts.queued_eligible + counts.deferred) // self._parts))
         seen = 0
         while seen < self._share and going_on():
-            sessions = self._store.queued_sessions(epoch, after=self._after, limit=self._page)
+            sessions = self._queue_store.queued_sessions(epoch, after=self._after, limit=self._page)
             self._first_look(epoch, sessions)
             seen += len(sessions)
             self._after = sessions[-1].session_id if len(sessions) == self._page else None
@@ -88,7 +89,7 @@ class Reconcile:
         ripe = {s: doubt for s, doubt in self._doubts.items() if now - doubt.since >= self._second_look}
         if not ripe:
             return 0
-        sessions = self._store.queued_sessions_of(list(ripe), epoch)
+        sessions = self._queue_store.queued_sessions_of(list(ripe), epoch)
         misplaced = self._misplaced(epoch, sessions)
         same = [
             (session, decision)
@@ -106,7 +107,7 @@ class Reconcile:
         count = 0
         after: SessionId | None = None
         while going_on():
-            sessions = self._store.queued_sessions(epoch, after=after, limit=self._page, wrong_epoch_only=True)
+            sessions = self._queue_store.queued_sessions(epoch, after=after, limit=self._page, wrong_epoch_only=True)
             self._places.put_unheard(epoch, [each for each in sessions if each.owner is None])
             count += len(sessions)
             if len(sessions) < self._page:
@@ -161,7 +162,7 @@ class Reconcile:
 
     def _hear_deferred(self, epoch: EpochId) -> None:
         """Entries of ``due`` are idempotent: an entry that is there keeps its moment, a lost one comes back."""
-        runs = self._store.deferred(after=self._deferred_after, limit=self._share)
+        runs = self._queue_store.deferred(after=self._deferred_after, limit=self._share)
         self._deferred_after = runs[-1].run_id if len(runs) == self._share else None
         self._places.hear(
             epoch,

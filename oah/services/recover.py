@@ -14,7 +14,7 @@ from oah.core.policy import recovery
 from oah.core.policy.recovery import Cancel, DropOwner, Fail, Quarantine, Requeue
 from oah.errors import EpochMismatch, LeaseError, OahError, Unavailable
 from oah.ports.epochs import EpochSource
-from oah.ports.store import AfterRun, OwnerRow, RecoveryAction, RecoveryStore, RecoveryWrite
+from oah.ports.store import AfterRun, OwnerRow, OwnerStore, RecoveryAction, RecoveryStore, RecoveryWrite
 from oah.ports.telemetry import Telemetry
 from oah.services.decisions import Decisions
 from oah.services.place import DeadLease, Places
@@ -54,7 +54,8 @@ class RecoverOwners:
     ``rules``: the deployment's; ``profiles``: what the profiles that this process knows say, by name.
     """
 
-    store: RecoveryStore
+    owner_store: OwnerStore
+    recovery_store: RecoveryStore
     places: Places
     epochs: EpochSource
     telemetry: Telemetry
@@ -76,7 +77,7 @@ class RecoverOwners:
         """All owner rows of incarnations whose trees the caller has killed and verified: orphans at once."""
         if not workers:
             return []
-        return self(self.store.owners_by_worker(workers), cause="worker_restarted", by=by)
+        return self(self.owner_store.owners_by_worker(workers), cause="worker_restarted", by=by)
 
     def _decide(self, owner: OwnerRow, *, cause: str, by: str) -> RecoveryWrite:
         view = recovery.View(owner.run_status, owner.recovery_attempts, owner.cancel_requested)
@@ -99,7 +100,7 @@ class RecoverOwners:
 
     def _apply(self, writes: Sequence[RecoveryWrite]) -> list[AfterRun | OahError]:
         try:
-            return list(self.store.apply_recovery(writes))
+            return list(self.recovery_store.apply_recovery(writes))
         except Unavailable:
             raise
         except OahError:
@@ -107,7 +108,7 @@ class RecoverOwners:
 
     def _apply_one(self, write: RecoveryWrite) -> AfterRun | OahError:
         try:
-            return self.store.apply_recovery([write])[0]
+            return self.recovery_store.apply_recovery([write])[0]
         except Unavailable:
             raise
         except OahError as error:

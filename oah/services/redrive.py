@@ -86,7 +86,7 @@ class ManageLetters:
         found: list[DeadLetter] = []
         cursor: str | None = None
         while len(found) <= MOST:
-            page = self.store.dead_letters(replace(where, cursor=cursor, limit=PAGE))
+            page = self.store.dead_letters.dead_letters(replace(where, cursor=cursor, limit=PAGE))
             found += page.items
             cursor = page.next_cursor
             if cursor is None:
@@ -97,7 +97,9 @@ class ManageLetters:
         found: list[DeadLetter] = []
         for begin in range(0, len(names), PAGE):
             ids = tuple(names[begin : begin + PAGE])
-            found += self.store.dead_letters(LetterFilter(workspace_id=workspace_id, ids=ids, limit=PAGE)).items
+            found += self.store.dead_letters.dead_letters(
+                LetterFilter(workspace_id=workspace_id, ids=ids, limit=PAGE)
+            ).items
         return found
 
     def _ask(self, act: Act, names: Sequence[str], workspace_id: WorkspaceId | None, *, by: str) -> Job:
@@ -157,7 +159,7 @@ def _chunk(
     by: str,
     fence: JobFence | None,
 ) -> list[LetterDone]:
-    commit = store.redrive_chunk if act is Act.REDRIVE else store.purge_chunk
+    commit = store.dead_letters.redrive_chunk if act is Act.REDRIVE else store.dead_letters.purge_chunk
     done = commit(names, workspace_id, by=by, fence=fence)
     accepted = [each.accepted for each in done if each.accepted is not None]
     if accepted:
@@ -165,7 +167,7 @@ def _chunk(
             under = hear(broker, store, epoch(), accepted)
             if under is not None:  # as after a requeue: who waited for a retry waits no longer
                 sessions = {each.run.session_id for each in accepted}
-                Places(store, broker).put(under, store.queued_sessions_of(list(sessions), under))
+                Places(store, broker).put(under, store.queues.queued_sessions_of(list(sessions), under))
         except (Unavailable, LeaseError):
             return done  # committed: the relay lets the broker hear of them
     return done

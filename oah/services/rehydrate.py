@@ -49,7 +49,7 @@ class Rehydrate:
         """All of it. Raises Unavailable and EpochMismatch: the next pass begins again."""
         owners = self._restore_owners(epoch, going_on)
         held, waiting, rest = self._hold(epoch, going_on)
-        caps.tell(self.store, self.places.broker, epoch)
+        caps.tell(self.store.pauses, self.store.access, self.places.broker, epoch)
         opened = going_on() and self.places.broker.open(epoch)
         ready = deferred = 0
         if opened:
@@ -65,7 +65,7 @@ class Rehydrate:
         count = 0
         after: SessionId | None = None
         while going_on():
-            rows = self.store.owners(limit=self.page, after=after)
+            rows = self.store.owners.owners(limit=self.page, after=after)
             count += sum(self.places.restore(epoch, rows, {row.session_id: self.lease for row in rows}))
             if len(rows) < self.page:
                 break
@@ -79,7 +79,7 @@ class Rehydrate:
         after: SessionId | None = None
         rest: SessionId | None = None
         while going_on():
-            sessions = self.store.queued_sessions(epoch, after=after, limit=self.page)
+            sessions = self.store.queues.queued_sessions(epoch, after=after, limit=self.page)
             holding = [each for each in sessions if each.holds]  # with an owner: parked, and held where it stands
             self.places.put(epoch, holding)
             held += len(holding)
@@ -107,7 +107,7 @@ class Rehydrate:
     def _fill_rest(self, epoch: EpochId, after: SessionId | None, going_on: Callable[[], bool]) -> int:
         count = 0
         while after is not None and going_on():
-            sessions = self.store.queued_sessions(epoch, after=after, limit=self.page)
+            sessions = self.store.queues.queued_sessions(epoch, after=after, limit=self.page)
             waiting = [each for each in sessions if each.ready_class is not None and not each.holds]
             waiting.sort(key=lambda each: each.oldest_age, reverse=True)
             count += self._fill(epoch, waiting, going_on)
@@ -118,7 +118,7 @@ class Rehydrate:
         count = 0
         after: RunId | None = None
         while going_on():
-            runs = self.store.deferred(after=after, limit=self.page)
+            runs = self.store.queues.deferred(after=after, limit=self.page)
             self.places.hear(
                 epoch,
                 [Hear(r.hear_session, r.run_id, r.lane, r.workspace_id, r.ready_class, due_in=r.due_in) for r in runs],

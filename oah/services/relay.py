@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from oah.core.model.ids import EpochId
 from oah.ports.broker import Hear
-from oah.ports.store import Accepted, Store
+from oah.ports.store import Accepted, QueueStore
 from oah.ports.telemetry import Telemetry
 from oah.services.place import Places
 
@@ -30,7 +30,7 @@ def hear(accepted: Accepted) -> Hear:
 class RelayRuns:
     """``older_than``: younger ones are their submit's own business."""
 
-    store: Store
+    store: QueueStore
     places: Places
     telemetry: Telemetry
     older_than: timedelta

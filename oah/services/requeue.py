@@ -42,7 +42,7 @@ def requeue(
     reason: str | None = None,
 ) -> Accepted:
     """The run as it waits now. Raises NotFound, Conflict ``run_requeue_invalid_status``, Unavailable (the store)."""
-    accepted = store.requeue(run_id, workspace_id, by=by, reason=reason)
+    accepted = store.requeues.requeue(run_id, workspace_id, by=by, reason=reason)
     _tell(broker, store, epoch, [accepted])
     return accepted
 
@@ -59,7 +59,7 @@ def requeue_some(
     dry_run: bool = False,
 ) -> list[Requeued]:
     """At most ``AT_ONCE``, an answer each in the order given; a dry run only judges. Raises Unavailable (the store)."""
-    done = store.requeue_runs(run_ids, workspace_id, by=by, reason=reason, dry_run=dry_run)
+    done = store.requeues.requeue_runs(run_ids, workspace_id, by=by, reason=reason, dry_run=dry_run)
     _tell(broker, store, epoch, [each.accepted for each in done if each.accepted is not None])
     return done
 
@@ -152,7 +152,7 @@ class RequeueWork:
         if job.cursor != LISTED:
             self._list(job, fence)
             return False
-        accepted = self.store.requeue_items(
+        accepted = self.store.requeues.requeue_items(
             fence, job.workspace_id, by=job.created_by, reason=job.arguments.get("reason"), limit=AT_ONCE
         )
         if accepted is None:
@@ -163,10 +163,10 @@ class RequeueWork:
 
     def _list(self, job: Job, fence: JobFence) -> None:
         if (kept := job.arguments.get("filter")) is not None:
-            self.store.list_requeue(fence, read(kept), last=LISTED)
+            self.store.requeues.list_requeue(fence, read(kept), last=LISTED)
             return
         run_ids = [RunId(run_id) for run_id in job.arguments["run_ids"]]
-        self.store.list_requeue_of(fence, run_ids, job.workspace_id, last=LISTED)
+        self.store.requeues.list_requeue_of(fence, run_ids, job.workspace_id, last=LISTED)
 
     def _epoch(self) -> EpochId | None:
         try:
@@ -182,7 +182,7 @@ def _tell(broker: Broker, store: Store, epoch: EpochId | None, accepted: Sequenc
         under = hear(broker, store, epoch, accepted)
         if under is not None:  # who hears of a run does not hear that its session waits for no retry any more
             places, sessions = Places(store, broker), {each.run.session_id for each in accepted}
-            places.put(under, store.queued_sessions_of(list(sessions), under))
+            places.put(under, store.queues.queued_sessions_of(list(sessions), under))
             places.heard(under, [each.run.id for each in accepted])
     except (Unavailable, LeaseError):
         return  # committed: the relay lets the broker hear of it, reconcile repairs the rest

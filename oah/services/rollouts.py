@@ -30,8 +30,11 @@ TRIES = 5
 """How often an abort is tried against a leader that moves the row at the same time."""
 
 
-class RolloutClock(RolloutStore, Protocol):
+class RolloutClock(Protocol):
     """Its moments are the database's."""
+
+    @property
+    def rollouts(self) -> RolloutStore: ...
 
     def now(self) -> float: ...
 
@@ -55,13 +58,13 @@ def abort(store: RolloutClock, broker: Broker, rollout_id: str, *, by: str) -> R
     """No more of it: who drains serves again, who has not been restarted never is. Raises NotFound, Conflict
     (``rollout_ended``), Unavailable."""
     for _ in range(TRIES):
-        found = store.rollout(rollout_id)
+        found = store.rollouts.rollout(rollout_id)
         if not found.state.open:
             raise Conflict(f"rollout {rollout_id} has ended: {found.state}", code="rollout_ended")
         moment = datetime.fromtimestamp(store.now(), UTC)
         step = policy.end(found, RolloutState.ABORTED, f"by {by}", broker.workers(), moment)
-        if _save(store, broker, step, by=by):
-            return store.rollout(rollout_id)
+        if _save(store.rollouts, broker, step, by=by):
+            return store.rollouts.rollout(rollout_id)
     raise Conflict(f"rollout {rollout_id} moves too fast", code="rollout_moves", hint="once more")
 
 
@@ -76,7 +79,7 @@ class DriveRollouts:
 
     def __call__(self) -> None:
         """One look. Raises Unavailable; nothing is half done then."""
-        found = self.store.open_rollouts()
+        found = self.store.rollouts.open_rollouts()
         self.telemetry.gauge("oah_rollouts_open", len(found))
         if not found:
             return
@@ -91,7 +94,7 @@ class DriveRollouts:
 
     def _drive(self, rollout: Rollout, alive: Sequence[WorkerReport], moment: datetime) -> None:
         step = policy.advance(rollout, alive, moment)
-        if step.rollout == rollout or not _save(self.store, self.broker, step, by=f"rollout:{rollout.id}"):
+        if step.rollout == rollout or not _save(self.store.rollouts, self.broker, step, by=f"rollout:{rollout.id}"):
             return
         for before, after in zip(rollout.members, step.rollout.members, strict=True):
             if before.stage is not after.stage:

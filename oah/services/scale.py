@@ -81,7 +81,7 @@ class ScaleFleet:
         self._pool = rules.pool
         self._clock = clock
         self._holder = holder
-        self._book = ScaleBook(store, ids, telemetry, pool=rules.pool, target=self._target_name, holder=holder)
+        self._book = ScaleBook(store.scaling, ids, telemetry, pool=rules.pool, target=self._target_name, holder=holder)
         self._lookout = Lookout(store, signals, target, clock, rules.pool)
         self._begins = False
         self._forget()
@@ -159,7 +159,7 @@ class ScaleFleet:
     # --- look ---
 
     def _remembered(self, now: float) -> History:
-        rows = self._store.scale_decisions(DecisionFilter(pool=self._pool, limit=20)).items
+        rows = self._store.scaling.scale_decisions(DecisionFilter(pool=self._pool, limit=20)).items
         return remembered(rows, today=self._store.now(), now=now) if rows else History()
 
     # --- act ---
@@ -207,7 +207,7 @@ class ScaleFleet:
         reason = decision.reason if decision.desired != look.staying else "instead"
         new = self._book.row(look.state.size, decision.desired, reason, Outcome.BEGUN)
         new = replace(new, inputs=story, detail=detail, going=leaving)
-        row = self._store.add_decision(new, over=look.open, orders=orders)
+        row = self._store.scaling.add_decision(new, over=look.open, orders=orders)
         log.info("pool %s: %d units, %d wanted: %s", self._pool, look.state.size, decision.desired, decision.reason)
         self._hint(orders)
         if not resized:
@@ -225,7 +225,7 @@ class ScaleFleet:
         orders = [Order(each, CommandKind.UNCORDON) for each in told if each is not None]
         new = self._book.row(look.state.size, look.state.size, "target", Outcome.HELD)
         why_not = {"why": f"the target was '{row.target}' and is '{self._target_name}' now"}
-        self._store.add_decision(replace(new, detail=why_not), over=row, orders=orders)
+        self._store.scaling.add_decision(replace(new, detail=why_not), over=row, orders=orders)
         log.warning("pool %s: %s; %d workers serve again", self._pool, why_not["why"], len(orders))
         self._hint(orders)
 
@@ -247,12 +247,12 @@ class ScaleFleet:
         """Of those who are going who is empty, and has been for a moment."""
         leaving = {each.name: each for each in look.members if each.going is not None}
         known = {name: _incarnation(each) for name, each in leaving.items()}
-        owners = self._store.owners_by_worker(sorted({each for each in known.values() if each is not None}))
+        owners = self._store.owners.owners_by_worker(sorted({each for each in known.values() if each is not None}))
         owns = {owner.worker_id for owner in owners}
         works = {owner.worker_id for owner in owners if owner.run_id is not None}
         silent = [name for name, each in leaving.items() if each.report is None]
         # Who reports no more may be an incarnation that this leader has never heard of: all of its name count.
-        named = self._store.owning_names(silent, host=look.state.host) if silent else set()
+        named = self._store.owners.owning_names(silent, host=look.state.host) if silent else set()
         found = set()
         for name, each in leaving.items():
             owning = known[name] in owns or name in named
@@ -268,7 +268,7 @@ class ScaleFleet:
         removing = {name for name, each in look.going.items() if each.removing} | set(names)
         marked = {name: replace(row.going[name], removing=name in removing) for name in look.going}
         if marked != row.going:
-            row = self._store.change_decision(
+            row = self._store.scaling.change_decision(
                 row, outcome=Outcome.DRAINING, detail=row.detail, going=marked, by=self._holder
             )
         size = look.state.size - len(names)
@@ -321,7 +321,7 @@ class ScaleFleet:
             orders.append(Order(report.id, CommandKind.DRAIN, self._drain))
             going[each.name] = replace(leaves, worker_id=report.id, ours=True)
         if orders:
-            row = self._store.change_decision(
+            row = self._store.scaling.change_decision(
                 row, outcome=row.outcome, detail=row.detail, going=going, by=self._holder, orders=orders
             )
             self._hint(orders)

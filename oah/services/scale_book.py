@@ -10,8 +10,7 @@ from typing import Any
 from oah.core.policy.scaling import Decision
 from oah.errors import OahError
 from oah.ports.clock import Ids
-from oah.ports.scaling import DecisionFilter, NewDecision, Outcome, ScaleDecision
-from oah.ports.store import Store
+from oah.ports.scaling import DecisionFilter, NewDecision, Outcome, ScaleDecision, ScalingStore
 from oah.ports.telemetry import Telemetry
 from oah.services.scale_look import Look
 from oah.services.scale_story import OUTSIDE, why
@@ -24,7 +23,9 @@ _SHOWN = ("size", "desired", "going", "reporting")
 class ScaleBook:
     """Of one pool and one leader; for one thread."""
 
-    def __init__(self, store: Store, ids: Ids, telemetry: Telemetry, *, pool: str, target: str, holder: str) -> None:
+    def __init__(
+        self, store: ScalingStore, ids: Ids, telemetry: Telemetry, *, pool: str, target: str, holder: str
+    ) -> None:
         self._store = store
         self._ids = ids
         self._telemetry = telemetry

@@ -116,11 +116,11 @@ class Lookout:
         with asking():
             state = None if target is None else target.read()
         view = self._signals.view(self._pool)
-        if any(each.pool == self._pool for each in self._store.open_rollouts()):
+        if any(each.pool == self._pool for each in self._store.rollouts.open_rollouts()):
             view = replace(view, signals=replace(view.signals, sure=False), doubts=(*view.doubts, ROLLING))
         if state is None:  # nobody says what is wanted: what there is
             state = TargetState(len(view.workers), {each.name: each.id for each in view.workers})
-        row = self._store.open_decision(self._pool)
+        row = self._store.scaling.open_decision(self._pool)
         today = None if row is None else self.today()
         reports = {
             each.name: each

@@ -66,7 +66,7 @@ class Clerk:
         """Raises InvalidRequest (``invalid_cron``, ``unknown_timezone``, ``unknown_agent``), PayloadTooLarge, NotFound,
         Conflict ``name_taken``."""
         self.times.check(asked.cron, asked.timezone)
-        return self.store.create_schedule(
+        return self.store.schedules.create_schedule(
             NewSchedule(
                 id=self.ids.new("sch"),
                 workspace_id=asked.workspace_id,
@@ -86,10 +86,12 @@ class Clerk:
         """`changes` as in `AskedSchedule`. One whose times change, or that goes on after a pause, fires next at the
         first time from now on. Raises as `create`."""
         for tries in count(1):
-            before = self.store.schedule(named, workspace_id)
+            before = self.store.schedules.schedule(named, workspace_id)
             values = self._changed(before, changes)
             try:
-                return self.store.update_schedule(before.id, workspace_id, values, by=by, seen=before.updated_at)
+                return self.store.schedules.update_schedule(
+                    before.id, workspace_id, values, by=by, seen=before.updated_at
+                )
             except Conflict as error:  # what follows from the change follows from what it was
                 if error.code != "schedule_changed" or tries == TRIES:
                     raise
@@ -97,9 +99,9 @@ class Clerk:
 
     def trigger(self, named: str, workspace_id: WorkspaceId | None, *, by: str) -> Firing:
         """Fire it now, whatever its overlap says; it does not move. Raises NotFound, and what a submit raises."""
-        schedule = self.store.schedule(named, workspace_id)
+        schedule = self.store.schedules.schedule(named, workspace_id)
         due = self.due(schedule, self.moment(), by=by)
-        accepted = self.store.trigger(schedule, due, limits=self.limits, by=by)
+        accepted = self.store.firings.trigger(schedule, due, limits=self.limits, by=by)
         self.hear(accepted)
         return Firing(
             schedule_id=schedule.id,
@@ -118,7 +120,7 @@ class Clerk:
             session_id = schedule.session_id if session is None else session.id
             assert session_id is not None  # one of them is
             run = submit.prepare(
-                self.store,
+                self.store.runs,
                 self.clock,
                 self.ids,
                 _asked(schedule.template.get("run") or {}, session_id),
@@ -164,7 +166,7 @@ class Clerk:
     def _own_session(self, schedule: Schedule) -> Session:
         asked = _asked_session(schedule.template.get("session") or {}, schedule.workspace_id)
         known = self.agents or (lambda: frozenset({asked.agent}))
-        return sessions.prepare(self.store, self.clock, self.ids, asked, agents=known, rules=self.rules)
+        return sessions.prepare(self.store.access, self.clock, self.ids, asked, agents=known, rules=self.rules)
 
     def _template(
         self,
@@ -179,13 +181,13 @@ class Clerk:
         if unknown := (set(run) - RUN_FIELDS) | (set(session or {}) - SESSION_FIELDS):
             raise InvalidRequest(f"a schedule's run or session has no {', '.join(sorted(unknown))}")
         if session_id is not None:
-            if self.store.session(session_id, workspace_id).state is not SessionState.OPEN:
+            if self.store.sessions.session(session_id, workspace_id).state is not SessionState.OPEN:
                 raise Conflict(f"session {session_id} is closed: it takes no runs", code="session_closed")
         else:
             asked = _asked_session(session or {}, workspace_id)
             sessions.judge(asked, agents=self.agents or (lambda: frozenset({asked.agent})), rules=self.rules)
         submit.prepare(
-            self.store,
+            self.store.runs,
             self.clock,
             self.ids,
             _asked(run, session_id or SessionId("ses_none")),

@@ -16,8 +16,8 @@ from oah.core.policy import admission
 from oah.errors import InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker import Broker, Hold
 from oah.ports.clock import Clock, Ids
-from oah.ports.commands import CommandKind
-from oah.ports.store import Store
+from oah.ports.commands import CommandKind, CommandStore
+from oah.ports.store import AccessStore, SessionStore, Store
 from oah.services.cancel import cancel
 from oah.services.place import Places, awake
 
@@ -43,7 +43,8 @@ class AskedSession:
 
 
 def create(
-    store: Store,
+    access_store: AccessStore,
+    session_store: SessionStore,
     clock: Clock,
     ids: Ids,
     asked: AskedSession,
@@ -52,11 +53,11 @@ def create(
     rules: admission.Rules,
 ) -> Session:
     """A new, open session. Raises InvalidRequest (``unknown_agent``), PayloadTooLarge, NotFound (workspace)."""
-    return store.create_session(prepare(store, clock, ids, asked, agents=agents, rules=rules))
+    return session_store.create_session(prepare(access_store, clock, ids, asked, agents=agents, rules=rules))
 
 
 def prepare(
-    store: Store,
+    store: AccessStore,
     clock: Clock,
     ids: Ids,
     asked: AskedSession,
@@ -114,7 +115,7 @@ def check_worktree(worktree: Worktree) -> None:
 
 
 def change(
-    store: Store,
+    store: SessionStore,
     session_id: SessionId,
     workspace_id: WorkspaceId | None,
     changes: Mapping[str, Any],
@@ -159,21 +160,21 @@ def close(
 ) -> Session:
     """Take no more runs. Raises NotFound; Conflict ``session_busy`` while a run is active, unless ``cancelling``:
     all of them, or ``children_of`` a run; others then come to their ends."""
-    session = store.session(session_id, workspace_id)
+    session = store.sessions.session(session_id, workspace_id)
     if session.state is SessionState.CLOSED:
         return session
     # Closed to new runs first, so that none slips in behind the last one that is cancelled.
-    closing = store.close_session(session_id, workspace_id, cancelling=cancelling)
-    _end_agent(store, broker, session_id, by=by)
+    closing = store.sessions.close_session(session_id, workspace_id, cancelling=cancelling)
+    _end_agent(store.commands, broker, session_id, by=by)
     if not cancelling or closing.state is SessionState.CLOSED:
         return closing
-    for run in store.queue_of(session_id, limit=CANCELLED_AT_ONCE):
+    for run in store.runs.queue_of(session_id, limit=CANCELLED_AT_ONCE):
         if children_of is None or run.parent_run_id == children_of:
             cancel(store, broker, epoch, run.id, workspace_id, by=by)
-    return store.session(session_id, workspace_id)
+    return store.sessions.session(session_id, workspace_id)
 
 
-def _end_agent(store: Store, broker: Broker, session_id: SessionId, *, by: str) -> None:
+def _end_agent(store: CommandStore, broker: Broker, session_id: SessionId, *, by: str) -> None:
     """Its warm agent, now or after the last run. Should this fail, the agent ends when it has been idle for long."""
     with contextlib.suppress(Unavailable, LeaseError):
         owner = store.command_session(session_id, CommandKind.CLOSE, by=by)
@@ -182,7 +183,7 @@ def _end_agent(store: Store, broker: Broker, session_id: SessionId, *, by: str) 
 
 
 def pause(
-    store: Store, broker: Broker, epoch: EpochId | None, session_id: SessionId, workspace_id: WorkspaceId | None
+    store: SessionStore, broker: Broker, epoch: EpochId | None, session_id: SessionId, workspace_id: WorkspaceId | None
 ) -> Session:
     """Start no further run of this session; the active one goes on. Raises NotFound, Unavailable (the store)."""
     session = store.hold_session(session_id, workspace_id, HoldReason.PAUSED, until_in=None)
@@ -207,12 +208,14 @@ def resume(
 
     ``unkillable``: somebody has looked and says that the process which could not be killed is gone.
     """
-    session = store.unhold_session(session_id, workspace_id, HoldReason.PAUSED)
+    session = store.sessions.unhold_session(session_id, workspace_id, HoldReason.PAUSED)
     if unkillable:
-        session = store.unhold_session(session_id, workspace_id, HoldReason.UNKILLABLE)
+        session = store.sessions.unhold_session(session_id, workspace_id, HoldReason.UNKILLABLE)
     if epoch is not None:
         try:
-            Places(store, broker).put(epoch, [awake(each) for each in store.queued_sessions_of([session_id], epoch)])
+            Places(store, broker).put(
+                epoch, [awake(each) for each in store.queues.queued_sessions_of([session_id], epoch)]
+            )
         except (Unavailable, LeaseError):
             return session  # reconcile finds it eligible and without a place
     return session

@@ -44,13 +44,13 @@ class SettleRuns:
         refuses in a repeated call may be what the first one wrote, so it is looked up as well.
         """
         try:
-            replies = self.store.settle(batch)
+            replies = self.store.attempts.settle(batch)
         except InDoubt:
-            replies = self.store.settle_outcome(batch)
-            self._merge(batch, replies, self._open(replies), self.store.settle)
+            replies = self.store.attempts.settle_outcome(batch)
+            self._merge(batch, replies, self._open(replies), self.store.attempts.settle)
         if repeated:
             refused = [i for i, reply in enumerate(replies) if not reply.applied]
-            self._merge(batch, replies, refused, self.store.settle_outcome)
+            self._merge(batch, replies, refused, self.store.attempts.settle_outcome)
         for reply in replies:
             if not reply.applied:
                 self.telemetry.count("oah_writes_refused_total", write="settle")
@@ -75,10 +75,10 @@ class SettleRuns:
     def release(self, fences: Sequence[RunFence]) -> list[AfterRun]:
         """Back to queued, nothing counted. The caller has verified that the trees are empty."""
         try:
-            replies = self.store.release(fences)
+            replies = self.store.attempts.release(fences)
         except InDoubt:
             # A repeated release of a released run is refused by the fence and changes nothing.
-            replies = self.store.release(fences)
+            replies = self.store.attempts.release(fences)
         for reply in replies:
             if not reply.applied:
                 self.telemetry.count("oah_writes_refused_total", write="release")
@@ -87,13 +87,13 @@ class SettleRuns:
     def ask(self, asked: Sequence[Asked]) -> list[AskReply]:
         """The runs wait for somebody's answer. Raises Unavailable: call again, it is found by its key."""
         try:
-            return self.store.ask(asked)
+            return self.store.questions.ask(asked)
         except InDoubt:
-            return self.store.ask(asked)
+            return self.store.questions.ask(asked)
 
     def output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
         """Append ``run.output`` events; what the fence refuses is counted."""
-        numbers = self.store.output(chunks)
+        numbers = self.store.attempts.output(chunks)
         for number in numbers:
             if number is None:
                 self.telemetry.count("oah_writes_refused_total", write="event")
@@ -124,7 +124,7 @@ class SettleRuns:
         """Whoever ended the hold of a backoff between our commit and our free has told the broker too early."""
         if sessions:
             places = Places(self.store, self.broker)
-            places.put(epoch, [awake(each) for each in self.store.queued_sessions_of(sessions, epoch)])
+            places.put(epoch, [awake(each) for each in self.store.queues.queued_sessions_of(sessions, epoch)])
 
     @staticmethod
     def _free(item: Ended) -> Free:

@@ -25,7 +25,7 @@ from oah.ports.broker import Broker
 from oah.ports.clock import Clock
 from oah.ports.dispatch import LaneDepth, QueueFigures
 from oah.ports.figures import LaneRuns
-from oah.ports.store import Store
+from oah.ports.store import RecoveryStore, StatsStore
 
 MANY = 3
 """One part in so many of the workers of a pool that vanish at once is a blip of the registry until it has lasted."""
@@ -94,14 +94,15 @@ class PoolSignals:
 
     def __init__(
         self,
-        store: Store,
+        recovery_store: RecoveryStore,
+        stats_store: StatsStore,
         broker: Broker,
         clock: Clock,
         *,
         trust: timedelta,
         weigh: Callable[[str], int] = lambda profile: 1,
     ) -> None:
-        self._store = store
+        self._recovery_store, self._stats_store = recovery_store, stats_store
         self._broker = broker
         self._clock = clock
         self._trust = trust
@@ -132,8 +133,8 @@ class PoolSignals:
         """SQL between two looks at the queues: what starts, or ends and is ready again, meanwhile counts twice rather
         than never."""
         before = said.figures if said is not None else self._broker.figures()
-        runs = self._store.lane_runs()
-        epoch = self._store.current_epoch()
+        runs = self._stats_store.lane_runs()
+        epoch = self._recovery_store.current_epoch()
         after = said.figures if said is not None else self._broker.figures()
         workers = said.workers if said is not None else self._broker.workers()
         seen = self._broker.view()

@@ -83,14 +83,14 @@ class StartRuns:
 
     def choose(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
         """One transaction. Raises InDoubt (ask ``outcome``) and Unavailable (release the claims)."""
-        replies = self.store.start(worker_id, self.epochs.current(), claims)
+        replies = self.store.attempts.start(worker_id, self.epochs.current(), claims)
         self._count(replies)
         return replies
 
     def outcome(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
         """What an ``InDoubt`` start did, read under the lock. Raises Unavailable: ask again, release nothing."""
         self.telemetry.count("oah_starts_total", len(claims), answer="in_doubt")
-        return self.store.start_outcome(worker_id, claims)
+        return self.store.attempts.start_outcome(worker_id, claims)
 
     def place(self, claimed: Sequence[Claimed], replies: Sequence[StartReply], *, in_doubt: bool = False) -> bool:
         """Put right in Redis what was not started. False: Redis did not answer."""
@@ -104,7 +104,7 @@ class StartRuns:
             self._restore(active)
             epoch = self.epochs.current()
             if any(isinstance(reply, IsPaused) for reply in replies):  # else it would be claimed again at once
-                caps.tell(self.store, self.broker, epoch)
+                caps.tell(self.store.pauses, self.store.access, self.broker, epoch)
             self.bound.hand_over(
                 epoch, [(c, r.lane) for c, r in zip(claimed, replies, strict=True) if isinstance(r, IsElsewhere)]
             )
@@ -139,7 +139,7 @@ class StartRuns:
         if not claims:
             return
         over = dict(claims)
-        owners = {row.session_id: row for row in self.store.owners_of(list(over))}
+        owners = {row.session_id: row for row in self.store.owners.owners_of(list(over))}
         restores = [
             Restore(
                 session_id=row.session_id,

@@ -14,8 +14,8 @@ from oah.core.model.run import OnBusy, ReadyClass, Run
 from oah.core.model.session import Session
 from oah.errors import Conflict, NotFound, Unavailable
 from oah.ports.broker import Broker
-from oah.ports.commands import Delivery
-from oah.ports.store import Accepted, NewRun, Store
+from oah.ports.commands import CommandStore, Delivery
+from oah.ports.store import Accepted, NewRun, SessionStore
 
 SILENT = "worker_silent"
 """No worker took the text, and none will."""
@@ -23,7 +23,7 @@ PATIENCE = timedelta(seconds=10)
 """How long the asker waits for the worker's answer; longer than the worker needs (``worker/speaker.py``)."""
 
 
-def call(store: Store, broker: Broker, accepted: Accepted) -> int:
+def call(store: SessionStore, broker: Broker, accepted: Accepted) -> int:
     """Tell the owner of the run to look; the number after which the session's events may bring the answer."""
     owner = accepted.run.worker_id
     if owner is not None and not accepted.replayed:
@@ -34,7 +34,7 @@ def call(store: Store, broker: Broker, accepted: Accepted) -> int:
     return store.session(accepted.run.session_id, None).event_seq
 
 
-def answer(store: Store, request: RunId) -> Delivery | None:
+def answer(store: CommandStore, request: RunId) -> Delivery | None:
     """What is known now. Raises NotFound, Unavailable."""
     spoken = store.spoken(request)
     if spoken is None:
@@ -42,7 +42,7 @@ def answer(store: Store, request: RunId) -> Delivery | None:
     return spoken.answer
 
 
-def last_answer(store: Store, request: RunId) -> Delivery:
+def last_answer(store: CommandStore, request: RunId) -> Delivery:
     """The answer once patience is at its end. Raises Unavailable: no worker took it, nothing was and will be said."""
     spoken = store.spoken(request)
     if spoken is None:

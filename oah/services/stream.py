@@ -9,7 +9,7 @@ from oah.core.model.event import Event
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Run
 from oah.core.model.session import Session
-from oah.ports.store import Store
+from oah.ports.store import EventStore, RunStore, SessionStore
 
 PAGE = 500
 
@@ -24,23 +24,27 @@ class Subject:
 
 
 def subject(
-    store: Store, session_id: SessionId | None, run_id: RunId | None, workspace_id: WorkspaceId | None
+    session_store: SessionStore,
+    run_store: RunStore,
+    session_id: SessionId | None,
+    run_id: RunId | None,
+    workspace_id: WorkspaceId | None,
 ) -> Subject:
     """Look up a session's or a run's stream. Raises NotFound, Unavailable.
 
     The run is read before the number: if it is terminal here, its last event is at or below ``seen``.
     """
-    run = None if run_id is None else store.run(run_id, workspace_id)
-    session: Session = store.session(session_id or (run.session_id if run else SessionId("")), workspace_id)
+    run = None if run_id is None else run_store.run(run_id, workspace_id)
+    session: Session = session_store.session(session_id or (run.session_id if run else SessionId("")), workspace_id)
     return Subject(session.id, run, session.event_seq)
 
 
-def page(store: Store, about: Subject, *, after: int) -> list[Event]:
+def page(store: EventStore, about: Subject, *, after: int) -> list[Event]:
     """Events after a number, at most PAGE; fewer means that there were no more."""
     return store.events(about.session_id, after=after, limit=PAGE, run_id=about.run.id if about.run else None)
 
 
-def lost_before(store: Store, about: Subject, *, after: int) -> int | None:
+def lost_before(store: EventStore, about: Subject, *, after: int) -> int | None:
     """Where a stream that asks for events after ``after`` must begin anew; None when nothing is missing.
 
     Events are numbered without gaps, so a hole behind ``after`` was made by retention; a number beyond the session's
@@ -55,7 +59,7 @@ def lost_before(store: Store, about: Subject, *, after: int) -> int | None:
     return oldest - 1 if oldest > after + 1 else None
 
 
-def exhausted(store: Store, about: Subject, *, after: int) -> bool:
+def exhausted(store: EventStore, about: Subject, *, after: int) -> bool:
     """Whether a run has ended and nothing of it is left to say."""
     if about.run is None or not about.run.status.terminal or after > about.seen:
         return False

@@ -20,7 +20,7 @@ from oah.errors import EpochMismatch, InvalidRequest, RequestError
 from oah.ports.broker import Broker
 from oah.ports.children import Parent
 from oah.ports.clock import Clock, Ids
-from oah.ports.store import Accepted, NewRun, Store, SubmitLimits
+from oah.ports.store import Accepted, NewRun, RunStore, Store, SubmissionStore, SubmitLimits
 from oah.services.place import Places
 from oah.services.relay import hear as hear_of
 
@@ -54,7 +54,7 @@ class Asked:
 
 
 def prepare(
-    store: Store,
+    store: RunStore,
     clock: Clock,
     ids: Ids,
     asked: Asked,
@@ -154,7 +154,7 @@ def fingerprint(asked: Asked) -> str:
     return hashlib.sha256(json.dumps(wish, sort_keys=True, separators=(",", ":")).encode()).hexdigest()
 
 
-def commit(store: Store, runs: Sequence[NewRun], limits: SubmitLimits) -> list[Accepted | RequestError]:
+def commit(store: SubmissionStore, runs: Sequence[NewRun], limits: SubmitLimits) -> list[Accepted | RequestError]:
     """One transaction for all; a member's fault is its own answer. Answers in the order given. Raises Unavailable."""
     order = sorted(range(len(runs)), key=lambda index: runs[index].session_id)
     answers = store.submit([runs[index] for index in order], limits=limits)
@@ -175,7 +175,7 @@ def hear(broker: Broker, store: Store, epoch: EpochId | None, accepted: Sequence
     try:
         places.hear(epoch, hears)
     except EpochMismatch:
-        current = store.current_epoch()
+        current = store.recovery.current_epoch()
         if current is None or current == epoch:
             raise
         epoch = current

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from oah.core.model.ids import EpochId
 from oah.ports.broker import Broker
-from oah.ports.store import RecoveryStore
+from oah.ports.store import OwnerStore
 from oah.services.decisions import Decisions
 from oah.services.orphans import Judged, JudgeOwners
 from oah.services.place import NO_TOKEN, DeadLease, Places
@@ -16,7 +16,7 @@ from oah.services.place import NO_TOKEN, DeadLease, Places
 class SweepLeases:
     """A passed lease with an owner row is judged; without one it is a claim that never started or a lost free."""
 
-    store: RecoveryStore
+    store: OwnerStore
     broker: Broker
     places: Places
     judge: JudgeOwners

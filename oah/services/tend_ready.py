@@ -41,7 +41,7 @@ class TendReady:
 
     def look(self) -> int:
         """The next page; how many entries. While one is in doubt, none."""
-        if self._doubts is not None or self.store.current_epoch() is None:
+        if self._doubts is not None or self.store.recovery.current_epoch() is None:
             return 0
         doubts = self._queue().begin(self._cursor, limit=self.page)
         if doubts.found.faults:

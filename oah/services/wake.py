@@ -55,7 +55,7 @@ def wake(
     by: str,
 ) -> Woken:
     """By hand. Raises NotFound, Conflict ``session_closed``, Unavailable (the store)."""
-    woken = store.wake_session(session_id, workspace_id, by=by)
+    woken = store.agent_messages.wake_session(session_id, workspace_id, by=by)
     with contextlib.suppress(Unavailable, LeaseError):
         if woken.accepted is not None:
             hear(broker, store, epoch, [woken.accepted])
@@ -78,7 +78,7 @@ class TendMessages:
 
     def __call__(self, epoch: EpochId) -> MailSwept:
         """One bounded pass. Raises Unavailable; what the broker did not hear of the relay repeats."""
-        swept = self.store.sweep_messages(self.rules, limit=self.limit)
+        swept = self.store.message_recovery.sweep_messages(self.rules, limit=self.limit)
         for what, count in (("expired", swept.expired), ("dead", swept.dead), ("returned", swept.returned)):
             if count:
                 self.telemetry.count("oah_agent_messages_ended_total", count, what=what)
@@ -92,7 +92,7 @@ class TendMessages:
 
     def watch(self) -> int:
         """Messages that nobody delivers although their recipient is ready; how many."""
-        late = self.store.overdue_messages(longer_than=self.overdue)
+        late = self.store.message_recovery.overdue_messages(longer_than=self.overdue)
         count = sum(each.count for each in late)
         self.telemetry.gauge("oah_messages_overdue", count)
         for each in late:

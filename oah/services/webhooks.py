@@ -13,8 +13,7 @@ from oah.core.policy import addresses, admission, signatures, webhooks
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.clock import Ids
 from oah.ports.jobs import JobQueue
-from oah.ports.store import Store
-from oah.ports.webhooks import Delivery, NewWebhook, Webhook
+from oah.ports.webhooks import Delivery, DeliveryStore, NewWebhook, Webhook, WebhookStore
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +40,7 @@ class Made:
 
 
 def create(
-    store: Store,
+    store: WebhookStore,
     ids: Ids,
     limits: Limits,
     *,
@@ -73,7 +72,7 @@ def create(
 
 
 def change(
-    store: Store,
+    store: WebhookStore,
     limits: Limits,
     webhook_id: str,
     workspace_id: WorkspaceId | None,
@@ -109,7 +108,9 @@ def _timeout(seconds: float) -> timedelta:
     return timedelta(seconds=seconds)
 
 
-def test(store: Store, queue: JobQueue, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Delivery:
+def test(
+    store: DeliveryStore, queue: JobQueue, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str
+) -> Delivery:
     """Something to deliver now, tried once. Raises NotFound, Conflict ``webhook_inactive``."""
     delivery = store.add_test_delivery(webhook_id, workspace_id, by=by)
     _tell(queue, webhook_id)
@@ -117,7 +118,13 @@ def test(store: Store, queue: JobQueue, webhook_id: str, workspace_id: Workspace
 
 
 def redeliver(
-    store: Store, queue: JobQueue, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None, *, by: str
+    store: DeliveryStore,
+    queue: JobQueue,
+    webhook_id: str,
+    delivery_id: str,
+    workspace_id: WorkspaceId | None,
+    *,
+    by: str,
 ) -> Delivery:
     """Deliver once more, whatever became of it. Raises NotFound, Conflict ``webhook_inactive``."""
     delivery = store.redeliver(webhook_id, delivery_id, workspace_id, by=by)

@@ -12,7 +12,7 @@ from oah.core.model.workspace import DEFAULT_WORKSPACE, Workspace
 from oah.core.policy import admission
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.clock import Ids
-from oah.ports.store import Store
+from oah.ports.store import AccessStore
 from oah.services.sessions import check_worktree
 
 _LARGEST = 1_000_000_000
@@ -25,7 +25,7 @@ _BOUNDS = {
 
 
 def create(
-    store: Store,
+    store: AccessStore,
     ids: Ids,
     name: str,
     *,
@@ -64,7 +64,7 @@ def create(
     )
 
 
-def change(store: Store, workspace: WorkspaceId, changes: Mapping[str, Any], *, by: str = "system") -> Workspace:
+def change(store: AccessStore, workspace: WorkspaceId, changes: Mapping[str, Any], *, by: str = "system") -> Workspace:
     """Change weight, caps, rates and what it says about recovery. Raises NotFound, InvalidRequest."""
     _bounds(
         {name: value for name, value in changes.items() if name not in ("recovery_strategy", "answers", "worktree")}
@@ -85,7 +85,7 @@ def _bounds(values: Mapping[str, int | None]) -> None:
             raise InvalidRequest(f"{name} must be {least} to {largest}, or null for no word of its own")
 
 
-def resolve(store: Store, named: str | None, bound_to: WorkspaceId | None) -> WorkspaceId:
+def resolve(store: AccessStore, named: str | None, bound_to: WorkspaceId | None) -> WorkspaceId:
     """The workspace that a request speaks of, by id or name; the caller's own (else ``default``) when not said.
 
     Raises NotFound, also for a workspace that is not the caller's.

@@ -45,7 +45,7 @@ class Asking:
             each = self._answers[0]
             data = {"by": "policy", "rule": each.rule, "how": each.how, "choice": each.choice}
             question = {"name": each.question.name, "kind": each.question.kind.value, "text": each.question.text}
-            number = self._context.store.note_answer(each.fence, {**data, "question": question})
+            number = self._context.store.questions.note_answer(each.fence, {**data, "question": question})
             with self._lock:
                 self._answers.popleft()
             self._context.telemetry.count("oah_questions_total", kind=each.question.kind.value, outcome=each.how)

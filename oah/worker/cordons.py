@@ -79,7 +79,7 @@ class Cordons:
         with self._looking:
             now, said = self._context.clock.monotonic(), self._said
             if not self._prepared or now >= self._look_at:
-                self._found(self._context.store.cordon_of(self._context.host, self._context.name), now, said)
+                self._found(self._context.store.cordons.cordon_of(self._context.host, self._context.name), now, said)
 
     def _found(self, kept: Cordon | None, now: float, said: int) -> None:
         with self._lock:

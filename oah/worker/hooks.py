@@ -118,7 +118,7 @@ class Hooks:
         fence = assignment.fence
         for _ in range(NOTICES):
             try:
-                number = self._context.store.notice(fence.session_id, fence.run_id, fence.attempt, data)
+                number = self._context.store.steps.notice(fence.session_id, fence.run_id, fence.attempt, data)
             except Unavailable:
                 threading.Event().wait(1.0)
                 continue

@@ -91,7 +91,7 @@ class Keeper:
 
     def _waiting(self) -> list[QueuedSession]:
         """Those that have something to run."""
-        sessions = self._context.store.queued_sessions_of(self.parked.sessions(), self._context.epochs.current())
+        sessions = self._context.store.queues.queued_sessions_of(self.parked.sessions(), self._context.epochs.current())
         return [queued for queued in sessions if queued.ready_class is not None and not queued.holds]
 
     def _hand_on_blocked(self, now: float, window: float) -> None:

@@ -72,8 +72,10 @@ class Mail:
             return False
         try:
             if session.unsettled and not takes:
-                self._told(assignment, self._context.store.lose_messages(assignment.fence, code=NO_MESSAGES))
-            self._context.store.end_wake(assignment.fence)
+                self._told(
+                    assignment, self._context.store.agent_messages.lose_messages(assignment.fence, code=NO_MESSAGES)
+                )
+            self._context.store.agent_messages.end_wake(assignment.fence)
         except Unavailable as error:
             log.warning("session %s: its wake did nothing: %s", session.id, error)
         return True
@@ -90,7 +92,7 @@ class Mail:
         if takes and (kind != AgentKind.FRESH or agent.opening.reason == "first"):
             return
         code = UNRECOVERABLE if takes else NO_MESSAGES
-        number = self._context.store.lose_messages(assignment.fence, code=code, after_turns=takes)
+        number = self._context.store.agent_messages.lose_messages(assignment.fence, code=code, after_turns=takes)
         self._told(assignment, number)
         if number and run.kind is RunKind.WAKE:
             raise AgentError(f"its messages cannot be delivered: {code}", code=code)
@@ -102,7 +104,7 @@ class Mail:
         if not assignment.letters:
             return False
         try:
-            taken = self._context.store.take_messages(
+            taken = self._context.store.agent_messages.take_messages(
                 assignment.fence, limit=1, most_attempts=self._context.message_attempts
             )
         except Unavailable as error:
@@ -187,14 +189,14 @@ class Mail:
     def _give_up(self, assignment: Assignment) -> None:
         """A wake that ends early for a reason that passes: what waits makes another."""
         try:
-            self._context.store.end_wake(assignment.fence)
+            self._context.store.agent_messages.end_wake(assignment.fence)
         except OahError as error:
             log.warning("session %s: %s", assignment.fence.session_id, error)
 
     def _write(self, assignment: Assignment, done: Injected, tries: int) -> None:
         for left in reversed(range(tries)):
             try:
-                settled = self._context.store.injected(assignment.fence, [done])
+                settled = self._context.store.agent_messages.injected(assignment.fence, [done])
             except Unavailable as error:
                 if not left or assignment.is_lost():
                     log.warning("message %s: what became of it is not written down: %s", done.message_id, error)

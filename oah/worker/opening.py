@@ -153,7 +153,7 @@ class Openings:
         if not opening.resumable:
             return
         try:
-            self._context.store.opened(
+            self._context.store.conversations.opened(
                 assignment.fence,
                 OpenedAgent(
                     agent=str(opening.kind),

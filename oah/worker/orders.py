@@ -46,7 +46,7 @@ class Orders:
         """Raises Unavailable, when all that was taken has been obeyed: nobody is told anything twice."""
         failed: Unavailable | None = None
         with self._lock:
-            for command in self._context.store.take_commands(self._context.worker_id):
+            for command in self._context.store.commands.take_commands(self._context.worker_id):
                 log.info("%s by %s", command.kind, command.by)
                 try:
                     self._obey(command)

@@ -35,7 +35,7 @@ def prepare(
     context.agent_host.start(host_lost, on_frozen=mark_now)
     us = context.worker_id
     before = [WorkerId(each) for each in context.outcomes.worker_ids()]
-    _persist(lambda: context.store.record_worker(us, context.name, context.host), stopping)
+    _persist(lambda: context.store.recovery.record_worker(us, context.name, context.host), stopping)
     _persist(settler.deliver_kept, stopping)
     if before:
         _persist(lambda: context.recover.known_dead(before, by=us), stopping)

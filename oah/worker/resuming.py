@@ -43,7 +43,7 @@ class Resuming:
         fences = [self._table.resuming(claim.session_id, claim.token) for claim in claimed]
         asked = [(fence, self._waiting.question(fence.session_id)) for fence in fences if fence is not None]
         try:
-            replies = self._context.store.resume_answered(self._context.worker_id, asked)
+            replies = self._context.store.questions.resume_answered(self._context.worker_id, asked)
         except (InDoubt, Unavailable) as error:
             log.warning("go on again: %s", error)
             return [Free(each.session_id, each.token, Target.PARKED, ReadyClass.RESUME) for each in claimed], False

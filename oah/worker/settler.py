@@ -315,7 +315,9 @@ class Settler:
 
     def _own_rows(self, tokens: Mapping[SessionId, ClaimToken]) -> list[OwnerRow]:
         """Owner rows that still carry these tokens."""
-        return [row for row in self._context.store.owners_of(list(tokens)) if row.token == tokens[row.session_id]]
+        return [
+            row for row in self._context.store.owners.owners_of(list(tokens)) if row.token == tokens[row.session_id]
+        ]
 
     def _ask(self, items: Sequence[Asks]) -> None:
         self._unplaced += self._asking.ask(items, self._refused_agent)
@@ -323,10 +325,10 @@ class Settler:
     def _unpark(self, items: Sequence[Unparked]) -> None:
         for item in items:
             if not item.empty:  # held before it is free: nobody starts a second tree beside the one that stays
-                self._context.store.hold_session(item.session_id, None, HoldReason.UNKILLABLE, until_in=None)
+                self._context.store.sessions.hold_session(item.session_id, None, HoldReason.UNKILLABLE, until_in=None)
         pairs = [(item.session_id, item.token) for item in items]
         for (session_id, token), after in zip(
-            pairs, self._context.store.drop_owner(self._context.worker_id, pairs), strict=True
+            pairs, self._context.store.attempts.drop_owner(self._context.worker_id, pairs), strict=True
         ):
             self._move(session_id, token, after)
 

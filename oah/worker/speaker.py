@@ -51,7 +51,7 @@ class Speaker:
         if command.kind is not CommandKind.INPUT:
             delivery = Delivery.MISSED if assignment is None else self._say(assignment, command)
             self._answer(
-                command, assignment, lambda: self._context.store.answer_command(command.id, delivery), delivery
+                command, assignment, lambda: self._context.store.commands.answer_command(command.id, delivery), delivery
             )
             return
         resumed = assignment is not None and self._resumed(command, assignment)
@@ -62,7 +62,7 @@ class Speaker:
         """Whether the run waited and goes on now: before it is told what it waited for, or it could be over sooner."""
         fence = assignment.fence
         try:
-            told = self._context.store.resume_run(Inside(fence.run_id, fence=fence, by=command.by))
+            told = self._context.store.steps.resume_run(Inside(fence.run_id, fence=fence, by=command.by))
         except OahError as error:
             log.info("run %s takes no input: %s", fence.run_id, error)
             return False
@@ -123,7 +123,7 @@ class Speaker:
         """There is an event only when the run waits again."""
         assert command.run_id is not None  # an input is about a run
         inside = Inside(command.run_id, fence=None if assignment is None else assignment.fence, by=command.by)
-        return self._context.store.input_given(inside, command.id, delivery, resumed=resumed).event_number
+        return self._context.store.steps.input_given(inside, command.id, delivery, resumed=resumed).event_number
 
 
 def _text(command: WorkerCommand) -> str:

@@ -43,7 +43,10 @@ class Starting:
         self._table = table
         self._slots = slots
         self._stopped = stopped
-        bound, lease = HostBound(context.store, context.broker, context.rules.home_wait), context.rules.lease
+        bound, lease = (
+            HostBound(context.store.conversations, context.broker, context.rules.home_wait),
+            context.rules.lease,
+        )
         self._start = StartRuns(context.store, context.broker, context.epochs, context.telemetry, lease, bound)
         self._resuming = Resuming(context, table, slots, waiting)
         self._store_down = False

@@ -162,7 +162,7 @@ class Waiting:
         self._gone.discard(fence.session_id)
         try:
             inside = Inside(fence.run_id, fence=fence, by=TERMINAL)
-            self._context.store.answer_question(inside, waited.number, "")
+            self._context.store.questions.answer_question(inside, waited.number, "")
         except (Conflict, NotFound) as error:
             log.debug("run %s: %s", fence.run_id, error)  # somebody was faster, and is heard
         else:
@@ -193,9 +193,9 @@ class Waiting:
     def _look(self, waiting: list[Assignment]) -> None:
         """Which of them are answered, or have no live children any more: those are called."""
         by_run = {each.fence.run_id: each for each in waiting}
-        steps = self._context.store.waits_for(list(by_run))
+        steps = self._context.store.steps.waits_for(list(by_run))
         parents = [run_id for run_id, step in steps.items() if "children" in step.data]
-        over = set(parents) - self._context.store.with_live_children(parents) if parents else set()
+        over = set(parents) - self._context.store.child_runs.with_live_children(parents) if parents else set()
         now = self._context.clock.monotonic()
         due: list[Assignment] = []
         with self._lock:

@@ -192,7 +192,9 @@ class Mark:
         if not view:
             return
         try:
-            reply = self._context.store.mark(self._context.worker_id, view, timeout=self._context.rules.period / 2)
+            reply = self._context.store.attempts.mark(
+                self._context.worker_id, view, timeout=self._context.rules.period / 2
+            )
         except Unavailable:
             self._context.telemetry.count("oah_marks_total", outcome="error")
             raise

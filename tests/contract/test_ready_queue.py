@@ -33,7 +33,7 @@ class Scene:
         self.meanwhile: Callable[[], object] = lambda: None
         self.pauses = 0
         self.queue = ReadyQueue(clerk.store, desk.broker, lease=LEASE, pause=self._pause)
-        assert clerk.store.mint_epoch(desk.epoch, over=None)
+        assert clerk.store.recovery.mint_epoch(desk.epoch, over=None)
 
     def _pause(self, seconds: float) -> None:
         self.pauses += 1
@@ -88,7 +88,7 @@ def test_nothing_is_wrong_page_by_page(scene: Scene) -> None:
 def test_what_was_forgotten_gets_its_place_and_what_is_held_loses_it(scene: Scene) -> None:
     scene.session("lost", heard=False)
     held = scene.session("held")
-    scene.clerk.store.hold_session(held, None, HoldReason.PAUSED, until_in=None)
+    scene.clerk.store.sessions.hold_session(held, None, HoldReason.PAUSED, until_in=None)
     assert scene.faults() == {Fault.NO_PLACE: ["lost"], Fault.READY_WHILE_HELD: ["held"]}
     assert scene.mend() == ["held", "lost"]
     assert (scene.desk.place("lost"), scene.desk.place("held")) == (Place.READY, Place.HELD)

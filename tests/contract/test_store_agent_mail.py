@@ -36,14 +36,14 @@ def test_a_message_for_a_lazy_session_waits_and_goes_before_the_next_prompt(mail
     assert run.kind is RunKind.PROMPT
     one = mail.taken(fence)
     assert (one.payload, one.attempts, one.redelivered, one.state) == (b"one", 1, False, MessageState.QUEUED)
-    assert mail.store.cursors(mail.session).received == 0
+    assert mail.store.agent_messages.cursors(mail.session).received == 0
     assert mail.done(fence, one) is MessageState.DELIVERED
-    cursors = mail.store.cursors(mail.session)
+    cursors = mail.store.agent_messages.cursors(mail.session)
     assert (cursors.received, cursors.acked, cursors.last) == (1, 0, 2)
     assert mail.over(fence, one) is MessageState.ACKED
     assert mail.deliver_all(fence) == ["two"]
     assert mail.states() == ["acked", "acked"]
-    cursors = mail.store.cursors(mail.session)
+    cursors = mail.store.agent_messages.cursors(mail.session)
     assert (cursors.received, cursors.acked, cursors.last) == (2, 2, 2)
     mail.end(fence)
     delivered = ["message.queued"] * 2 + ["message.delivered", "message.acked"] * 2
@@ -166,13 +166,13 @@ def test_tried_too_often_it_is_a_dead_letter_and_the_sender_hears_of_it(mail: Ag
     assert after.payload == b"next"
     dead = mail.all()[0]
     assert (dead.state, dead.reason, dead.attempts) == (MessageState.DEAD, "attempts_spent", 2)
-    [letter] = mail.store.dead_letters(LetterFilter(kind=LetterKind.MESSAGE)).items
-    whole = mail.store.dead_letter(letter.id, None)
+    [letter] = mail.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.MESSAGE)).items
+    whole = mail.store.dead_letters.dead_letter(letter.id, None)
     assert (letter.code, letter.attempts, whole.payload_bytes) == ("attempts_spent", 2, b"poison")
     assert whole.payload["sender"]["session_id"] == "origin"
-    [failed] = mail.store.events(SessionId("origin"), after=0, limit=9)
+    [failed] = mail.store.events.events(SessionId("origin"), after=0, limit=9)
     assert (failed.type, failed.data["code"], failed.data["to"]) == ("message.failed", "attempts_spent", "ses_1")
-    assert mail.store.cursors(mail.session).acked == 1, "cursors pass what is dead"
+    assert mail.store.agent_messages.cursors(mail.session).acked == 1, "cursors pass what is dead"
     mail.audit()
 
 
@@ -189,7 +189,7 @@ def test_expired_within_one_sweep_with_a_letter_and_a_word_to_the_sender(mail: A
     assert mail.states() == ["expired", "queued"]
     assert mail.events()[-1] == "message.expired"
     assert mail.clerk.events("origin") == ["message.failed"]
-    [letter] = mail.store.dead_letters(LetterFilter(kind=LetterKind.MESSAGE)).items
+    [letter] = mail.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.MESSAGE)).items
     assert letter.code == "expired"
     assert mail.sweep().expired == 0
     mail.audit()
@@ -201,14 +201,14 @@ def test_a_redriven_message_keeps_its_name_and_gets_a_new_delivery(mail: AgentMa
     before = mail.one(sent.message_id)
     mail.expire(sent.message_id)
     mail.sweep()
-    [letter] = mail.store.dead_letters(LetterFilter(kind=LetterKind.MESSAGE)).items
-    [done] = mail.store.redrive_chunk([letter.id], None, by="key:op")
+    [letter] = mail.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.MESSAGE)).items
+    [done] = mail.store.dead_letters.redrive_chunk([letter.id], None, by="key:op")
     assert done.code is None, done
     after = mail.one(sent.message_id)
     assert (after.state, after.attempts, after.seq, after.expires_at) == (MessageState.QUEUED, 0, 1, None)
     assert after.delivery_id != before.delivery_id
     assert after.created_at == before.created_at
-    [again] = mail.store.redrive_chunk([letter.id], None, by="key:op")
+    [again] = mail.store.dead_letters.redrive_chunk([letter.id], None, by="key:op")
     assert again.code == "already_redriven"
     _, fence = mail.start()
     assert mail.deliver_all(fence) == ["again please"]
@@ -233,7 +233,7 @@ def test_the_newest_is_refused_when_too_many_wait_and_none_is_lost(mail: AgentMa
 
 def test_a_closed_session_takes_none_and_gives_back_what_waits(mail: AgentMail) -> None:
     mail.send("too late")
-    mail.store.close_session(mail.session, None)
+    mail.store.sessions.close_session(mail.session, None)
     [refused] = mail.try_send("no")
     assert isinstance(refused, Conflict)
     assert refused.code == "session_closed"
@@ -265,11 +265,11 @@ def test_an_attempt_whose_conversation_is_lost_ends_what_waits(mail: AgentMail) 
     mail.resumable().eager()
     mail.send("one", "two")
     _, fence = mail.start()
-    assert mail.store.lose_messages(fence, code="session_unrecoverable", after_turns=True) > 0
+    assert mail.store.agent_messages.lose_messages(fence, code="session_unrecoverable", after_turns=True) > 0
     assert mail.states() == ["dead", "dead"]
     mail.end(fence, RunStatus.FAILED)
     assert mail.sweep().stopped == ()
-    assert mail.store.session(mail.session, None).wake_failures == 0
+    assert mail.store.sessions.session(mail.session, None).wake_failures == 0
     mail.audit()
 
 
@@ -280,21 +280,21 @@ def test_wakes_that_fail_are_spaced_counted_and_stopped_until_somebody_wakes(mai
         _, fence = mail.start()
         mail.end(fence, RunStatus.FAILED)
         swept = mail.sweep(rules)
-        assert mail.store.session(mail.session, None).wake_failures == failures
+        assert mail.store.sessions.session(mail.session, None).wake_failures == failures
         assert (len(swept.wakes), len(swept.stopped)) == ((1, 0) if failures < 3 else (0, 1))
-    session = mail.store.session(mail.session, None)
+    session = mail.store.sessions.session(mail.session, None)
     assert session.wake_stopped is not None
     assert "agent_not_ready" in session.wake_stopped
     assert mail.events("wake.") == ["wake.stopped"]
     assert mail.send("more")[0].wake is None
     assert mail.sweep(rules).wakes == ()
-    woken = mail.store.wake_session(mail.session, None, by="key:op")
+    woken = mail.store.agent_messages.wake_session(mail.session, None, by="key:op")
     assert woken.run_id is not None
     assert woken.waiting == 2
     _, fence = mail.start()
     assert mail.deliver_all(fence) == ["hello", "more"]
     mail.end(fence)
-    assert mail.store.session(mail.session, None).wake_failures == 0
+    assert mail.store.sessions.session(mail.session, None).wake_failures == 0
     assert mail.events("wake.") == ["wake.stopped", "wake.resumed"]
     mail.audit()
 
@@ -322,7 +322,7 @@ def test_a_missing_wake_is_made(mail: AgentMail) -> None:
     mail.eager()
     run = mail.clerk.submit(mail.session)
     mail.send("hello")
-    mail.store.cancel(run.id, None, by="x")
+    mail.store.runs.cancel(run.id, None, by="x")
     assert mail.nothing_to_start()
     [wake] = mail.sweep().wakes
     assert wake.run.kind is RunKind.WAKE
@@ -336,9 +336,9 @@ def test_steered_into_the_live_turn(mail: AgentMail) -> None:
     [sent] = mail.send("listen", mode=MessageMode.STEER)
     assert sent.look == "w.1"
     assert mail.take(fence) is None, "it is being said"
-    [command] = mail.store.take_commands(sent.look)
+    [command] = mail.store.commands.take_commands(sent.look)
     assert (command.data["text"], command.data["message_id"]) == ("listen", sent.message_id)
-    assert mail.store.answer_command(command.id, Delivery.UNVERIFIED)
+    assert mail.store.commands.answer_command(command.id, Delivery.UNVERIFIED)
     assert (mail.one(sent.message_id).state, mail.one(sent.message_id).outcome) == ("delivered", "unverified")
     mail.end(fence)
     mail.sweep()
@@ -350,8 +350,8 @@ def test_what_was_said_into_a_turn_that_was_lost_comes_again_and_says_so(mail: A
     mail.resumable().clerk.submit(mail.session)
     mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
-    [command] = mail.store.take_commands(sent.look)
-    mail.store.answer_command(command.id, Delivery.DELIVERED)
+    [command] = mail.store.commands.take_commands(sent.look)
+    mail.store.commands.answer_command(command.id, Delivery.DELIVERED)
     mail.clerk.recover(mail.clerk.owner(mail.session))  # the worker is gone, and with it the turn
     _, again = mail.start()
     message = mail.taken(again)
@@ -368,11 +368,11 @@ def test_what_came_too_late_for_the_turn_waits(mail: AgentMail) -> None:
     _, fence = mail.start()
     assert mail.deliver_all(fence) == ["nobody works"]
     [late] = mail.send("missed", mode=MessageMode.STEER)
-    [command] = mail.store.take_commands(late.look)
-    mail.store.answer_command(command.id, Delivery.MISSED)
+    [command] = mail.store.commands.take_commands(late.look)
+    mail.store.commands.answer_command(command.id, Delivery.MISSED)
     assert mail.deliver_all(fence) == ["missed"]
     [lost] = mail.send("its worker dies", mode=MessageMode.STEER)
-    mail.store.take_commands(lost.look)
+    mail.store.commands.take_commands(lost.look)
     mail.end(fence)
     mail.sweep()
     assert mail.one(lost.message_id).redelivered, "a worker had taken it"
@@ -399,13 +399,13 @@ def test_what_was_said_is_acknowledged_however_late_its_worker_says_so(mail: Age
     mail.resumable().clerk.submit(mail.session)
     _, fence = mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
-    [command] = mail.store.take_commands(sent.look)
+    [command] = mail.store.commands.take_commands(sent.look)
     mail.end(fence)
     mail.sweep()
     assert mail.states() == ["queued"]
-    assert mail.store.answer_command(command.id, Delivery.DELIVERED)
+    assert mail.store.commands.answer_command(command.id, Delivery.DELIVERED)
     assert mail.states() == ["acked"]
-    assert mail.store.cursors(mail.session).acked == 1
+    assert mail.store.agent_messages.cursors(mail.session).acked == 1
     assert mail.events()[-2:] == ["message.delivered", "message.acked"]
     mail.audit()
 
@@ -414,8 +414,8 @@ def test_a_delayed_message_makes_no_run_in_a_session_that_was_closed_meanwhile(m
     origin = SessionId(mail.clerk.session("ses_2"))
     sender = Sender(by="run:r", session_id=origin)
     [sent] = mail.send("later", mode=MessageMode.RUN, delay=timedelta(milliseconds=1), sender=sender)
-    mail.store.close_session(mail.session, None)
-    eventually(lambda: mail.store.sweep_mail().due == 1, within=10)
+    mail.store.sessions.close_session(mail.session, None)
+    eventually(lambda: mail.store.message_expiry.sweep_mail().due == 1, within=10)
     found = mail.one(sent.message_id)
     assert (found.state, found.reason, found.run_id) == (MessageState.DEAD, "session_closed", None)
     assert mail.nothing_to_start()
@@ -429,7 +429,7 @@ def test_each_sender_hears_of_a_lost_conversation_whoever_finds_it_out(mail: Age
     mail.talked(keep=True)
     mail.send("one", sender=Sender(by="run:a", session_id=first))
     _, fence = mail.start_parked()
-    mail.store.end_wake(fence)
+    mail.store.agent_messages.end_wake(fence)
     mail.end(fence)
     mail.send("two", sender=Sender(by="run:b", session_id=second))
     mail.sweep()
@@ -449,7 +449,7 @@ def test_a_live_agent_that_somebody_types_to_is_not_woken_again_and_again(mail: 
         _, fence = mail.start_parked()
         message = mail.taken(fence)
         mail.done(fence, message, "failed", untried=True)
-        mail.store.end_wake(fence)
+        mail.store.agent_messages.end_wake(fence)
         mail.end(fence, keep=True)
     [wake] = mail.sweep(rules).wakes
     assert wake.due_in is not None and wake.due_in > timedelta(minutes=4)
@@ -470,7 +470,7 @@ def test_a_message_that_becomes_a_run(mail: AgentMail) -> None:
     assert mail.states() == ["acked"]
     [other] = mail.send("never mind", mode=MessageMode.RUN)
     assert other.wake is not None
-    mail.store.cancel(other.wake.run.id, None, by="x")
+    mail.store.runs.cancel(other.wake.run.id, None, by="x")
     mail.sweep()
     assert (mail.states()[-1], mail.all()[-1].reason) == ("dead", "run_not_started")
     mail.audit()
@@ -483,11 +483,11 @@ def test_the_agent_itself_says_what_it_has(mail: AgentMail) -> None:
     for _ in range(2):
         message = mail.taken(fence)
         mail.done(fence, message)
-    cursors, number = mail.store.ack_messages(mail.session, up_to=3, by="run:r1")
+    cursors, number = mail.store.agent_messages.ack_messages(mail.session, up_to=3, by="run:r1")
     assert (cursors.acked, cursors.received, cursors.last) == (2, 2, 3)
     assert number
     assert mail.states() == ["acked", "acked", "queued"], "what was never delivered is not skipped"
-    assert mail.store.ack_messages(mail.session, up_to=3, by="run:r1")[1] == 0
+    assert mail.store.agent_messages.ack_messages(mail.session, up_to=3, by="run:r1")[1] == 0
     assert mail.over(fence, message) is MessageState.ACKED
 
 
@@ -498,7 +498,7 @@ def test_a_delayed_message_has_no_number_until_it_is_due(mail: AgentMail) -> Non
     assert mail.sweep().wakes == ()
     moment = "1" if mail.clerk.url.startswith("sqlite") else "now() - interval '1 second'"
     mail.clerk.behind.query(f"UPDATE messages SET due_at = {moment}")
-    swept = mail.store.sweep_mail()
+    swept = mail.store.message_expiry.sweep_mail()
     assert [each.seq for each in swept.sent] == [1]
     _, fence = mail.start()
     assert mail.deliver_all(fence) == ["later"]
@@ -507,7 +507,7 @@ def test_a_delayed_message_has_no_number_until_it_is_due(mail: AgentMail) -> Non
 def test_messages_for_agents_are_texts(mail: AgentMail) -> None:
     for payload in (b"\xff\xfe", b"a\0b"):
         new = NewMessage(id=MessageId("m_x"), workspace_id=DEFAULT_WORKSPACE, address=mail.session, payload=payload)
-        [answer] = mail.store.send_messages([new])
+        [answer] = mail.store.message_sends.send_messages([new])
         assert isinstance(answer, InvalidRequest)
         assert answer.code == "not_text"
     assert mail.send("")[0].seq == 1, "an empty one is one"
@@ -516,15 +516,15 @@ def test_messages_for_agents_are_texts(mail: AgentMail) -> None:
 def test_overdue_is_told_once_and_repaired(mail: AgentMail) -> None:
     mail.eager()
     [sent] = mail.send("hello")
-    assert mail.store.overdue_messages(longer_than=timedelta(minutes=1)) == []
+    assert mail.store.message_recovery.overdue_messages(longer_than=timedelta(minutes=1)) == []
     mail.older(sent.message_id)
     for _ in range(2):
-        [late] = mail.store.overdue_messages(longer_than=timedelta(minutes=1))
+        [late] = mail.store.message_recovery.overdue_messages(longer_than=timedelta(minutes=1))
         assert (late.session_id, late.count) == (mail.session, 1)
         assert late.oldest > timedelta(hours=1)
     assert mail.events() == ["message.queued", "message.overdue"]
     _, fence = mail.start()
-    assert mail.store.overdue_messages(longer_than=timedelta(minutes=1)) == [], "somebody works on it"
+    assert mail.store.message_recovery.overdue_messages(longer_than=timedelta(minutes=1)) == [], "somebody works on it"
     assert mail.deliver_all(fence) == ["hello"]
 
 
@@ -543,7 +543,7 @@ def test_untried_and_refused(mail: AgentMail) -> None:
 
 
 def test_each_later_change_is_a_delivery_of_the_webhook_that_the_sender_named(mail: AgentMail) -> None:
-    hook = mail.store.create_webhook(
+    hook = mail.store.webhooks.create_webhook(
         NewWebhook(
             id="wh_1",
             workspace_id=DEFAULT_WORKSPACE,
@@ -560,5 +560,5 @@ def test_each_later_change_is_a_delivery_of_the_webhook_that_the_sender_named(ma
     mail.send("unknown", callback="wh_nowhere")
     _, fence = mail.start()
     mail.deliver_all(fence)
-    told = [each.type for each in mail.store.deliveries(hook.id, None).items]
+    told = [each.type for each in mail.store.deliveries.deliveries(hook.id, None).items]
     assert sorted(told) == ["message.acked", "message.delivered"]

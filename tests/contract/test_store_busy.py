@@ -20,7 +20,7 @@ STOPPING = (OnBusy.INTERRUPT, OnBusy.ROLLBACK)
 
 def order(clerk: Clerk) -> list[str]:
     """Queued and active runs in the order in which they will run."""
-    return [run.id for run in clerk.store.queue_of(S1, limit=100)]
+    return [run.id for run in clerk.store.runs.queue_of(S1, limit=100)]
 
 
 @pytest.mark.parametrize("on_busy", STOPPING)
@@ -51,7 +51,7 @@ def test_a_later_interrupt_goes_before_an_earlier_one_and_waits_for_nobody_else(
     for run_id in ("b", "x", "y"):
         clerk.submit(run_id=run_id, on_busy=OnBusy.ENQUEUE if run_id == "b" else OnBusy.INTERRUPT)
     assert order(clerk) == ["a", "y", "x", "b"]
-    assert len({run.position for run in clerk.store.queue_of(S1, limit=9)}) == 4
+    assert len({run.position for run in clerk.store.runs.queue_of(S1, limit=9)}) == 4
     clerk.audit()
 
 
@@ -82,13 +82,13 @@ def test_several_in_one_batch_keep_their_numbers(clerk: Clerk) -> None:
 def test_a_rollback_voids_what_a_cancel_has_stopped_already(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
-    clerk.store.cancel(RunId("a"), None, by="first")
+    clerk.store.runs.cancel(RunId("a"), None, by="first")
     clerk.submit(run_id="x", on_busy=OnBusy.ROLLBACK, by="second")
     run = clerk.run("a")
     assert (run.stop_reason, run.cancel_requested_by, run.voided) == (StopReason.CANCEL, "first", True)
     after = clerk.settle(start, RunStatus.COMPLETED, keep=True, output="too late")
     assert after.voided and clerk.run("a").result is None
-    clerk.store.drop_owner(WorkerId("w.1"), [(S1, fence_of(start).token)])
+    clerk.store.attempts.drop_owner(WorkerId("w.1"), [(S1, fence_of(start).token)])
     clerk.audit()
 
 
@@ -97,8 +97,8 @@ def test_a_settle_in_doubt_still_says_that_the_run_was_rolled_back(clerk: Clerk)
     start = clerk.start()
     clerk.submit(run_id="x", on_busy=OnBusy.ROLLBACK)
     settlement = Settlement(fence_of(start), Outcome(RunStatus.CANCELLED), keep_owner=True)
-    clerk.store.settle([settlement])
-    assert clerk.store.settle_outcome([settlement])[0].voided
+    clerk.store.attempts.settle([settlement])
+    assert clerk.store.attempts.settle_outcome([settlement])[0].voided
 
 
 @pytest.mark.parametrize("on_busy", STOPPING)
@@ -164,9 +164,9 @@ def test_a_text_for_the_active_run_is_a_command_to_its_worker(clerk: Clerk) -> N
     limits = SubmitLimits(queued_per_session=0)
     answer = accepted(clerk.send(clerk.new(run_id="x", on_busy=OnBusy.STEER, by="me", input="hello"), limits=limits)[0])
     assert (answer.run.id, answer.steer) == ("a", "x") and order(clerk) == ["a"]
-    spoken = clerk.store.spoken(RunId("x"))
+    spoken = clerk.store.commands.spoken(RunId("x"))
     assert spoken is not None and (spoken.run_id, spoken.taken, spoken.answer) == ("a", False, None)
-    (command,) = clerk.store.take_commands(WorkerId("w.9"))
+    (command,) = clerk.store.commands.take_commands(WorkerId("w.9"))
     assert (command.kind, command.by, command.run_id, command.attempt, command.data) == (
         CommandKind.STEER,
         "me",
@@ -174,12 +174,12 @@ def test_a_text_for_the_active_run_is_a_command_to_its_worker(clerk: Clerk) -> N
         start.run.attempt,
         {"text": "hello"},
     )
-    assert not clerk.store.withdraw_command(command.id)
-    number = clerk.store.answer_command(command.id, Delivery.DELIVERED)
-    assert number > 0 and clerk.store.answer_command(command.id, Delivery.MISSED) == 0
-    spoken = clerk.store.spoken(RunId("x"))
+    assert not clerk.store.commands.withdraw_command(command.id)
+    number = clerk.store.commands.answer_command(command.id, Delivery.DELIVERED)
+    assert number > 0 and clerk.store.commands.answer_command(command.id, Delivery.MISSED) == 0
+    spoken = clerk.store.commands.spoken(RunId("x"))
     assert spoken is not None and spoken.answer is Delivery.DELIVERED
-    event = clerk.store.events(S1, after=number - 1, limit=1)[0]
+    event = clerk.store.events.events(S1, after=number - 1, limit=1)[0]
     assert (event.type, event.run_id) == ("run.steered", "a")
     assert event.data == {"delivery": "delivered", "by": "me", "request_id": "x"}
     clerk.audit()
@@ -188,7 +188,7 @@ def test_a_text_for_the_active_run_is_a_command_to_its_worker(clerk: Clerk) -> N
 def test_a_text_is_a_run_where_nothing_is_active_or_the_active_one_is_about_to_end(clerk: Clerk) -> None:
     clerk.submit(run_id="a", on_busy=OnBusy.STEER)
     clerk.start()
-    clerk.store.cancel(RunId("a"), None, by="x")
+    clerk.store.runs.cancel(RunId("a"), None, by="x")
     answer = accepted(clerk.send(clerk.new(run_id="b", on_busy=OnBusy.STEER))[0])
     assert answer.steer is None and order(clerk) == ["a", "b"]
     clerk.audit()
@@ -218,7 +218,7 @@ def test_the_same_key_asks_for_the_same_text_once(clerk: Clerk) -> None:
     assert (first.replayed, again.replayed, again.steer, again.run.id) == (False, True, "x", "a")
     other = say("z", "another")
     assert isinstance(other, Conflict) and other.code == "idempotency_conflict"
-    assert len(clerk.store.take_commands(WorkerId("w.1"))) == 1
+    assert len(clerk.store.commands.take_commands(WorkerId("w.1"))) == 1
     clerk.audit()
 
 
@@ -226,21 +226,21 @@ def test_a_command_that_nobody_took_is_withdrawn_for_good(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     clerk.send(clerk.new(run_id="x", on_busy=OnBusy.STEER))
-    spoken = clerk.store.spoken(RunId("x"))
-    assert spoken is not None and clerk.store.withdraw_command(spoken.command_id)
-    assert clerk.store.take_commands(WorkerId("w.1")) == []
-    assert clerk.store.spoken(RunId("nothing")) is None
+    spoken = clerk.store.commands.spoken(RunId("x"))
+    assert spoken is not None and clerk.store.commands.withdraw_command(spoken.command_id)
+    assert clerk.store.commands.take_commands(WorkerId("w.1")) == []
+    assert clerk.store.commands.spoken(RunId("nothing")) is None
 
 
 def test_commands_about_runs_and_sessions_go_to_whoever_has_them(clerk: Clerk) -> None:
-    assert clerk.store.command_session(S1, CommandKind.CLOSE, by="me") is None
+    assert clerk.store.commands.command_session(S1, CommandKind.CLOSE, by="me") is None
     clerk.submit(run_id="a")
     start = clerk.start(worker="w.9")
-    assert clerk.store.command_session(S1, CommandKind.CLOSE, by="me") == "w.9"
-    clerk.store.command_run(WorkerId("w.9"), CommandKind.KILL, RunId("a"), 1, by="me", data={"after_ms": 0})
-    closes, kills = clerk.store.take_commands(WorkerId("w.9"))
+    assert clerk.store.commands.command_session(S1, CommandKind.CLOSE, by="me") == "w.9"
+    clerk.store.commands.command_run(WorkerId("w.9"), CommandKind.KILL, RunId("a"), 1, by="me", data={"after_ms": 0})
+    closes, kills = clerk.store.commands.take_commands(WorkerId("w.9"))
     assert (closes.kind, closes.run_id, closes.data) == (CommandKind.CLOSE, None, {"session_id": "s1"})
     assert (kills.kind, kills.run_id, kills.attempt, kills.data) == (CommandKind.KILL, "a", 1, {"after_ms": 0})
     clerk.settle(start)
     with pytest.raises(NotFound):
-        clerk.store.answer_command(closes.id, Delivery.DELIVERED)
+        clerk.store.commands.answer_command(closes.id, Delivery.DELIVERED)

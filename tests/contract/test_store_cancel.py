@@ -18,13 +18,13 @@ S1 = SessionId("s1")
 
 def last_event(clerk: Clerk) -> dict[str, Any]:
     """Its type and what it says."""
-    event = clerk.store.events(S1, after=0, limit=1_000)[-1]
+    event = clerk.store.events.events(S1, after=0, limit=1_000)[-1]
     return {"type": event.type, **event.data}
 
 
 def test_a_queued_run_says_who_and_why(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
-    found = clerk.store.cancel(RunId("a"), None, by="me", reason=StopReason.PARENT)
+    found = clerk.store.runs.cancel(RunId("a"), None, by="me", reason=StopReason.PARENT)
     assert (found.result, found.run.stop_reason) == (CancelResult.REMOVED, StopReason.PARENT)
     assert last_event(clerk) == {"type": "run.cancelled", "by": "me", "reason": "parent"}
     clerk.audit()
@@ -34,12 +34,12 @@ def test_a_queued_run_says_who_and_why(clerk: Clerk) -> None:
 def test_an_active_run_says_it_when_it_ends(clerk: Clerk, end: str) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
-    clerk.store.cancel(RunId("a"), None, by="me")
-    clerk.store.cancel(RunId("a"), None, by="another", reason=StopReason.PARENT)
+    clerk.store.runs.cancel(RunId("a"), None, by="me")
+    clerk.store.runs.cancel(RunId("a"), None, by="another", reason=StopReason.PARENT)
     if end == "settle":
         clerk.settle(start, RunStatus.CANCELLED)
     else:
-        clerk.store.release([fence_of(start)])
+        clerk.store.attempts.release([fence_of(start)])
     run = clerk.run("a")
     assert (run.status, run.stop_reason, run.cancel_requested_by) == (RunStatus.CANCELLED, StopReason.CANCEL, "me")
     assert last_event(clerk) == {"type": "run.cancelled", "by": "me", "reason": "cancel"}
@@ -49,10 +49,10 @@ def test_an_active_run_says_it_when_it_ends(clerk: Clerk, end: str) -> None:
 def test_a_run_that_was_faster_than_its_cancel_is_no_cancelled_run(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
-    assert clerk.store.cancel(RunId("a"), None, by="me").result is CancelResult.SIGNALLED
+    assert clerk.store.runs.cancel(RunId("a"), None, by="me").result is CancelResult.SIGNALLED
     clerk.settle(start)
     assert last_event(clerk) == {"type": "run.completed"}
-    assert clerk.store.cancel(RunId("a"), None, by="me").result is CancelResult.TOO_LATE
+    assert clerk.store.runs.cancel(RunId("a"), None, by="me").result is CancelResult.TOO_LATE
     clerk.audit()
 
 
@@ -61,16 +61,16 @@ def test_a_limit_of_one_attempt_gives_way_to_somebody_who_does_not_want_the_run(
     """A cancel that was answered `signalled` is not followed by another attempt."""
     clerk.submit(run_id="a")
     start = clerk.start()
-    clerk.store.cancel(RunId("a"), None, by="leader", reason=StopReason.STEP_TIMEOUT)
-    clerk.store.cancel(RunId("a"), None, by="leader", reason=StopReason.MODEL_TIMEOUT)
+    clerk.store.runs.cancel(RunId("a"), None, by="leader", reason=StopReason.STEP_TIMEOUT)
+    clerk.store.runs.cancel(RunId("a"), None, by="leader", reason=StopReason.MODEL_TIMEOUT)
     assert clerk.run("a").stop_reason is StopReason.STEP_TIMEOUT
     if how == "cancel":
-        clerk.store.cancel(RunId("a"), None, by="me")
+        clerk.store.runs.cancel(RunId("a"), None, by="me")
     else:
         clerk.submit(run_id="x", on_busy=OnBusy(how), by="me")
     run = clerk.run("a")
     assert (run.stop_reason, run.cancel_requested_by) == (StopReason(how), "me")
-    clerk.store.cancel(RunId("a"), None, by="leader", reason=StopReason.STEP_TIMEOUT)
+    clerk.store.runs.cancel(RunId("a"), None, by="leader", reason=StopReason.STEP_TIMEOUT)
     assert clerk.run("a").stop_reason is StopReason(how)
     plan = RetryPlan(delay=timedelta(hours=1), max_retries=3)
     assert clerk.settle(start, RunStatus.TIMED_OUT, retry=plan).status is RunStatus.TIMED_OUT
@@ -79,8 +79,8 @@ def test_a_limit_of_one_attempt_gives_way_to_somebody_who_does_not_want_the_run(
 
 def test_a_manual_requeue_wants_it_to_run(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
-    clerk.store.cancel(RunId("a"), None, by="me")
-    clerk.store.requeue(RunId("a"), None, by="operator")
+    clerk.store.runs.cancel(RunId("a"), None, by="me")
+    clerk.store.requeues.requeue(RunId("a"), None, by="operator")
     run = clerk.run("a")
     assert (run.status, run.stop_reason, run.cancel_requested_at, run.voided) == (RunStatus.QUEUED, None, None, False)
     clerk.audit()
@@ -90,11 +90,11 @@ def test_the_hold_of_a_retry_ends_with_its_run(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     clerk.settle(clerk.start(), RunStatus.FAILED, retry=RetryPlan(delay=timedelta(hours=1), max_retries=3))
-    assert HoldReason.BACKOFF in clerk.store.session(S1, None).holds
-    assert not clerk.store.cancel(RunId("b"), None, by="me").unheld
-    found = clerk.store.cancel(RunId("a"), None, by="me")
+    assert HoldReason.BACKOFF in clerk.store.sessions.session(S1, None).holds
+    assert not clerk.store.runs.cancel(RunId("b"), None, by="me").unheld
+    found = clerk.store.runs.cancel(RunId("a"), None, by="me")
     assert (found.result, found.unheld) == (CancelResult.REMOVED, True)
-    assert clerk.store.session(S1, None).holds == {}
+    assert clerk.store.sessions.session(S1, None).holds == {}
     clerk.audit()
 
 
@@ -116,20 +116,20 @@ def family(clerk: Clerk) -> None:
 
 def to_cancel(clerk: Clerk) -> set[str]:
     """What a leader's walk would find."""
-    parents = clerk.store.parents_of_live(after=None, limit=100)
-    return {child.run_id for child in clerk.store.children_to_cancel(parents, limit=100)}
+    parents = clerk.store.child_runs.parents_of_live(after=None, limit=100)
+    return {child.run_id for child in clerk.store.child_runs.children_to_cancel(parents, limit=100)}
 
 
 def test_children_of_a_stopping_run_are_to_be_cancelled(clerk: Clerk) -> None:
     family(clerk)
     assert to_cancel(clerk) == set()
-    clerk.store.cancel(RunId("p"), None, by="me")
+    clerk.store.runs.cancel(RunId("p"), None, by="me")
     assert to_cancel(clerk) == {"active", "queued"}
-    clerk.store.cancel(RunId("queued"), None, by="me", reason=StopReason.PARENT)
+    clerk.store.runs.cancel(RunId("queued"), None, by="me", reason=StopReason.PARENT)
     assert to_cancel(clerk) == {"active", "grand"}
-    clerk.store.cancel(RunId("active"), None, by="me", reason=StopReason.PARENT)
-    clerk.store.cancel(RunId("grand"), None, by="me", reason=StopReason.PARENT)
-    assert to_cancel(clerk) == set() == set(clerk.store.parents_of_live(after=None, limit=9))
+    clerk.store.runs.cancel(RunId("active"), None, by="me", reason=StopReason.PARENT)
+    clerk.store.runs.cancel(RunId("grand"), None, by="me", reason=StopReason.PARENT)
+    assert to_cancel(clerk) == set() == set(clerk.store.child_runs.parents_of_live(after=None, limit=9))
     clerk.audit()
 
 
@@ -148,14 +148,14 @@ def test_children_of_an_ended_run(clerk: Clerk, reason: StopReason, status: RunS
     start = clerk.start("s1")
     clerk.session("s2")
     clerk.submit("s2", "child", parent_run_id=RunId("p"))
-    clerk.store.cancel(RunId("p"), None, by="me", reason=reason)
+    clerk.store.runs.cancel(RunId("p"), None, by="me", reason=reason)
     clerk.settle(start, status)
     assert to_cancel(clerk) == ({"child"} if go else set())
 
 
 def test_children_of_a_run_that_recovery_ended_as_cancelled(clerk: Clerk) -> None:
     family(clerk)
-    clerk.store.cancel(RunId("p"), None, by="me")
+    clerk.store.runs.cancel(RunId("p"), None, by="me")
     clerk.recover(clerk.owner("s1"), RecoveryAction.REQUEUE)
     assert clerk.run("p").status is RunStatus.CANCELLED
     assert to_cancel(clerk) == {"active", "queued"}
@@ -166,11 +166,11 @@ def test_a_child_that_came_after_the_end_or_was_put_back_by_hand_stays(clerk: Cl
     clerk.submit(run_id="p")
     clerk.session("s2")
     clerk.submit("s2", "child", parent_run_id=RunId("p"))
-    clerk.store.cancel(RunId("p"), None, by="me")
+    clerk.store.runs.cancel(RunId("p"), None, by="me")
     clerk.submit("s2", "late", parent_run_id=RunId("p"))
     assert to_cancel(clerk) == {"child"}
-    clerk.store.cancel(RunId("child"), None, by="me", reason=StopReason.PARENT)
-    clerk.store.requeue(RunId("child"), None, by="operator")
+    clerk.store.runs.cancel(RunId("child"), None, by="me", reason=StopReason.PARENT)
+    clerk.store.requeues.requeue(RunId("child"), None, by="operator")
     assert to_cancel(clerk) == set()
 
 
@@ -179,12 +179,12 @@ def test_what_was_put_back_by_hand_stays_whatever_becomes_of_it(clerk: Clerk, th
     clerk.submit(run_id="p")
     clerk.session("s2")
     clerk.submit("s2", "child", parent_run_id=RunId("p"))
-    clerk.store.cancel(RunId("p"), None, by="me")
-    clerk.store.cancel(RunId("child"), None, by="me", reason=StopReason.PARENT)
-    clerk.store.requeue(RunId("child"), None, by="operator")
+    clerk.store.runs.cancel(RunId("p"), None, by="me")
+    clerk.store.runs.cancel(RunId("child"), None, by="me", reason=StopReason.PARENT)
+    clerk.store.requeues.requeue(RunId("child"), None, by="operator")
     start = clerk.start("s2")
     if then == "released":
-        assert clerk.store.release([fence_of(start)])[0].applied
+        assert clerk.store.attempts.release([fence_of(start)])[0].applied
     elif then == "recovered":
         assert clerk.recover(clerk.owner("s2")).applied
     else:
@@ -196,9 +196,9 @@ def test_what_was_put_back_before_its_parent_was_cancelled_goes_with_it(clerk: C
     clerk.submit(run_id="p")
     clerk.session("s2")
     clerk.submit("s2", "child", parent_run_id=RunId("p"))
-    clerk.store.cancel(RunId("child"), None, by="me")
-    clerk.store.requeue(RunId("child"), None, by="operator")
-    clerk.store.cancel(RunId("p"), None, by="me")
+    clerk.store.runs.cancel(RunId("child"), None, by="me")
+    clerk.store.requeues.requeue(RunId("child"), None, by="operator")
+    clerk.store.runs.cancel(RunId("p"), None, by="me")
     assert to_cancel(clerk) == {"child"}
 
 
@@ -208,7 +208,7 @@ def test_parents_come_in_pages(clerk: Clerk) -> None:
         clerk.submit(run_id=f"p{n}")
         clerk.submit("s2", f"c{n}", parent_run_id=RunId(f"p{n}"))
         clerk.submit("s2", f"d{n}", parent_run_id=RunId(f"p{n}"))
-    first = clerk.store.parents_of_live(after=None, limit=3)
+    first = clerk.store.child_runs.parents_of_live(after=None, limit=3)
     assert first == ["p0", "p1", "p2"]
-    assert clerk.store.parents_of_live(after=first[-1], limit=3) == ["p3", "p4"]
-    assert clerk.store.children_to_cancel([], limit=3) == []
+    assert clerk.store.child_runs.parents_of_live(after=first[-1], limit=3) == ["p3", "p4"]
+    assert clerk.store.child_runs.children_to_cancel([], limit=3) == []

@@ -40,14 +40,14 @@ PACKED = SessionHome(mode=HomeMode.ARCHIVED, host="h1", place="p1", cwd="/w", ar
 
 def ran(store: Store, clerk: Clerk, home: SessionHome, session: str = "s1") -> None:
     clerk.submit(session)
-    store.settle([Settlement(fence_of(clerk.start(session)), Outcome(RunStatus.COMPLETED, home=home))])
+    store.attempts.settle([Settlement(fence_of(clerk.start(session)), Outcome(RunStatus.COMPLETED, home=home))])
 
 
 def test_a_session_keeps_the_worktree_that_it_was_made_with(store: Store, clerk: Clerk) -> None:
-    found = store.session(S1, None)
+    found = store.sessions.session(S1, None)
     assert found.worktree is None
     wish = Worktree(repo="/repos/one", ref="main")
-    assert store.create_session(replace(found, id=S2, worktree=wish)).worktree == wish
+    assert store.sessions.create_session(replace(found, id=S2, worktree=wish)).worktree == wish
     clerk.submit("s2")
     assert clerk.start("s2").session.worktree == wish
 
@@ -57,23 +57,23 @@ def test_a_closed_session_is_over_once_it_is_old_and_nobody_has_it(store: Store,
     clerk.session("s2")
     wanted = [S1, S2, GONE]
     age_all(clerk, 2 * DAY)
-    assert store.over(wanted, DAY) == Over(unknown=frozenset({GONE})), "open"
-    store.close_session(S1, None)
-    assert store.over(wanted, DAY).closed == frozenset(), "young"
+    assert store.retention.over(wanted, DAY) == Over(unknown=frozenset({GONE})), "open"
+    store.sessions.close_session(S1, None)
+    assert store.retention.over(wanted, DAY).closed == frozenset(), "young"
     age_all(clerk, 2 * DAY)
-    assert store.over(wanted, DAY).closed == {S1}
-    store.hold_session(S1, None, HoldReason.UNKILLABLE, until_in=None)
-    assert store.over(wanted, DAY).closed == frozenset(), "a process of it may live"
-    assert store.over([], DAY) == Over()
+    assert store.retention.over(wanted, DAY).closed == {S1}
+    store.sessions.hold_session(S1, None, HoldReason.UNKILLABLE, until_in=None)
+    assert store.retention.over(wanted, DAY).closed == frozenset(), "a process of it may live"
+    assert store.retention.over([], DAY) == Over()
 
 
 def test_a_session_with_an_owner_is_not_over(store: Store, clerk: Clerk) -> None:
     clerk.submit()
     begun = clerk.start()
-    store.settle([Settlement(fence_of(begun), Outcome(RunStatus.COMPLETED), keep_owner=True)])
-    store.close_session(S1, None)
+    store.attempts.settle([Settlement(fence_of(begun), Outcome(RunStatus.COMPLETED), keep_owner=True)])
+    store.sessions.close_session(S1, None)
     age_all(clerk, 2 * DAY)
-    assert store.over([S1], DAY) == Over(), "its agent is warm"
+    assert store.retention.over([S1], DAY) == Over(), "its agent is warm"
 
 
 class Place:
@@ -99,12 +99,12 @@ def test_tidying_removes_what_is_over_and_of_the_unknown_only_what_is_old(
     store: Store, clerk: Clerk, old: timedelta, gone: list[SessionId]
 ) -> None:
     clerk.session("s2")
-    store.close_session(S1, None)
+    store.sessions.close_session(S1, None)
     age_all(clerk, 2 * DAY)
     place = Place(old)
-    assert Tidy(store, place, NullTelemetry(), DAY)() == len(gone)
+    assert Tidy(store.retention, place, NullTelemetry(), DAY)() == len(gone)
     assert place.removed == gone
-    assert Tidy(store, place, NullTelemetry(), None)() == 0, "for ever"
+    assert Tidy(store.retention, place, NullTelemetry(), None)() == 0, "for ever"
 
 
 def test_archives_of_closed_sessions_go_before_their_rows(store: Store, clerk: Clerk, tmp_path: Path) -> None:
@@ -115,11 +115,11 @@ def test_archives_of_closed_sessions_go_before_their_rows(store: Store, clerk: C
     ran(store, clerk, PACKED)
     age_all(clerk, 8 * DAY)
     assert Aged.HOMES not in prune(clerk, blobs), "open"
-    store.close_session(S1, None)
+    store.sessions.close_session(S1, None)
     age_all(clerk, 8 * DAY)
     assert prune(clerk, blobs)[Aged.HOMES] == 1
     assert list(blobs.keys("homes/")) == [archives(S2) + "1.tar"]
-    left = store.session(S1, None).home
+    left = store.sessions.session(S1, None).home
     assert left is not None and (left.archive, left.place) == (None, ""), "nobody has it"
     assert Aged.HOMES not in prune(clerk, blobs)
     blobs.put(KEY, b"x")
@@ -134,9 +134,9 @@ def test_a_session_is_started_where_its_home_is(store: Store, clerk: Clerk) -> N
     ran(store, clerk, LOCAL)
     assert here(clerk, "p2") == NothingEligible(S1), "there is no run"
     clerk.submit()
-    lane = store.session(S1, None).lane
+    lane = store.sessions.session(S1, None).lane
     assert here(clerk, "p2") == IsElsewhere(S1, lane.at("p1"))
-    assert clerk.store.attempts(store.queue_of(S1, limit=1)[0].id) == [], "nothing was begun"
+    assert clerk.store.runs.attempts(store.runs.queue_of(S1, limit=1)[0].id) == [], "nothing was begun"
     clerk.settle(started(here(clerk, "p1")))
     clerk.submit()
     started(here(clerk, None))
@@ -153,7 +153,7 @@ def test_who_has_the_session_comes_before_where_its_home_is(store: Store, clerk:
 def test_a_held_session_is_held_wherever_its_home_is(store: Store, clerk: Clerk) -> None:
     ran(store, clerk, LOCAL)
     clerk.submit()
-    store.hold_session(S1, None, HoldReason.PAUSED, until_in=None)
+    store.sessions.hold_session(S1, None, HoldReason.PAUSED, until_in=None)
     assert isinstance(here(clerk, "p2"), IsHeld)
 
 
@@ -172,9 +172,9 @@ def test_an_archived_home_that_could_not_be_packed_is_bound_to_its_host(store: S
 
 def test_a_home_whose_place_is_gone_binds_no_more(store: Store, clerk: Clerk) -> None:
     ran(store, clerk, LOCAL)
-    assert store.unbind_homes([(S1, "another"), (GONE, "p1")]) == 0
+    assert store.conversations.unbind_homes([(S1, "another"), (GONE, "p1")]) == 0
     clerk.submit()
     assert isinstance(here(clerk, "p2"), IsElsewhere)
-    assert store.unbind_homes([(S1, "p1")]) == 1
-    assert store.unbind_homes([(S1, "p1")]) == 0
+    assert store.conversations.unbind_homes([(S1, "p1")]) == 1
+    assert store.conversations.unbind_homes([(S1, "p1")]) == 0
     assert started(here(clerk, "p2")).session.home == replace(LOCAL, bound=False)

@@ -29,7 +29,7 @@ def send_all(
             mail.new(left.pop(0), to=chance.choice(boxes), priority=Priority(chance.randrange(3)))
             for _ in range(min(len(left), chance.randrange(1, 6)))
         ]
-        for message, answer in zip(batch, store.send_messages(batch), strict=True):
+        for message, answer in zip(batch, store.message_sends.send_messages(batch), strict=True):
             assert isinstance(answer, Sent), answer
             assert answer.seq is not None
             told[message.address].append((message.priority, answer.seq, message.payload))
@@ -38,7 +38,7 @@ def send_all(
 
 def test_the_seam_between_what_is_stored_and_what_comes(mail: MailClerk) -> None:
     boxes = {name: mail.box(name) for name in ("a", "b", "c")}
-    mail.store.send_messages([mail.new(b"old", to="a", priority=Priority(n % 3)) for n in range(9)])
+    mail.store.message_sends.send_messages([mail.new(b"old", to="a", priority=Priority(n % 3)) for n in range(9)])
     stores = [open_store(mail.url) for _ in range(SENDERS + 2)]
     sending = threading.Event()
     sending.set()
@@ -47,7 +47,7 @@ def test_the_seam_between_what_is_stored_and_what_comes(mail: MailClerk) -> None
         had, seen = Watermarks(), []
         while True:
             last = not sending.is_set()
-            found = store.ready_messages(boxes["a"], had, limit=5)
+            found = store.messages.ready_messages(boxes["a"], had, limit=5)
             for message in found:
                 assert message.seq > had.had.get(message.priority, 0), "in order, and none twice"
                 seen.append((message.priority, message.seq, message.payload))
@@ -87,7 +87,7 @@ def test_everything_at_once_keeps_the_rows_right(mail: MailClerk) -> None:
     def play(number: int) -> int:
         store, chance, moves = stores[number], random.Random(number), 0
         for _ in range(40):
-            boxes = {name: store.mailbox(DEFAULT_WORKSPACE, name).id for name in names}
+            boxes = {name: store.mailboxes.mailbox(DEFAULT_WORKSPACE, name).id for name in names}
             box = boxes[chance.choice(names)]
             move = chance.randrange(10)
             if move < 4:
@@ -101,22 +101,22 @@ def test_everything_at_once_keeps_the_rows_right(mail: MailClerk) -> None:
                     )
                     for _ in range(4)
                 ]
-                store.send_messages(batch)
+                store.message_sends.send_messages(batch)
             elif move < 7:
-                for leased in store.lease_messages(
+                for leased in store.queue_groups.lease_messages(
                     box, f"g{chance.randrange(2)}", holder=f"h{number}", limit=5, lease=MINUTE / 600, most_attempts=2
                 ):
-                    store.settle_lease(box, leased.lease_id, ack=chance.random() < 0.5)
+                    store.queue_groups.settle_lease(box, leased.lease_id, ack=chance.random() < 0.5)
             elif move == 7:
-                store.sweep_mail()
+                store.message_expiry.sweep_mail()
             elif move == 8:
-                store.extend_leases(f"h{chance.randrange(5)}", lease=MINUTE / 600)
-                store.release_holder(f"h{chance.randrange(5)}")
+                store.queue_groups.extend_leases(f"h{chance.randrange(5)}", lease=MINUTE / 600)
+                store.queue_groups.release_holder(f"h{chance.randrange(5)}")
             elif chance.random() < 0.2:
-                store.purge_messages(box)
+                store.messages.purge_messages(box)
             else:
-                for message in store.ready_messages(box, Watermarks(), limit=2):
-                    store.delete_message(box, message.seq)
+                for message in store.messages.ready_messages(box, Watermarks(), limit=2):
+                    store.messages.delete_message(box, message.seq)
             moves += 1
         return moves
 
@@ -127,7 +127,7 @@ def test_everything_at_once_keeps_the_rows_right(mail: MailClerk) -> None:
         store.close()
 
     def settled() -> bool:
-        mail.store.sweep_mail()
+        mail.store.message_expiry.sweep_mail()
         expired = mail.behind.query("SELECT count(*) FROM messages WHERE expires_at IS NOT NULL")[0][0]
         delayed = mail.behind.query("SELECT count(*) FROM messages WHERE seq IS NULL")[0][0]
         held = mail.behind.query("SELECT count(*) FROM group_leases WHERE until IS NOT NULL")[0][0]

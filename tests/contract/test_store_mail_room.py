@@ -19,7 +19,7 @@ from tests.support.store_clerk import Clerk
 def fits(mail: MailClerk, address: str, *, most: int, store: Store | None = None, **more: object) -> bool:
     """Whether there was room for a new one."""
     try:
-        return (store or mail.store).create_mailbox(mail.new_box(address, **more), most=most).new  # type: ignore[arg-type]
+        return (store or mail.store).mailboxes.create_mailbox(mail.new_box(address, **more), most=most).new  # type: ignore[arg-type]
     except LimitReached:
         return False
 
@@ -34,7 +34,7 @@ def test_what_has_expired_takes_no_room_before_and_after_the_sweep(mail: MailCle
     mail.pass_time(2 * MINUTE)
     assert fits(mail, "d", most=3), "nobody has swept"
     mail.audit()
-    mail.store.sweep_mail()
+    mail.store.message_expiry.sweep_mail()
     mail.audit()
     assert fits(mail, "e", most=3)
     assert not fits(mail, "f", most=3)
@@ -48,7 +48,7 @@ def test_a_name_that_is_taken_again_counts_once(mail: MailClerk) -> None:
         assert fits(mail, "a", most=2, ttl=MINUTE)
         assert fits(mail, "b", most=2, ttl=MINUTE)
         assert not fits(mail, "c", most=2)
-    assert not mail.store.create_mailbox(mail.new_box("a"), most=2).new, "what is there is there"
+    assert not mail.store.mailboxes.create_mailbox(mail.new_box("a"), most=2).new, "what is there is there"
     assert counted(mail) == 2
 
 
@@ -56,11 +56,11 @@ def test_a_mailbox_that_is_deleted_leaves_its_room_at_once(mail: MailClerk) -> N
     for name in "abcdefgh":
         assert fits(mail, name, most=1)
         assert not fits(mail, "x", most=1)
-        assert mail.store.delete_mailbox(DEFAULT_WORKSPACE, name)
-        assert not mail.store.delete_mailbox(DEFAULT_WORKSPACE, name)
+        assert mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, name)
+        assert not mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, name)
     assert counted(mail) == 0
     mail.pass_time(SECOND)
-    mail.store.sweep_mail()
+    mail.store.message_expiry.sweep_mail()
     assert (counted(mail), mail.rows("mailboxes")) == (0, 0)
 
 
@@ -76,8 +76,8 @@ def test_sessions_and_other_workspaces_take_no_room(mail: MailClerk) -> None:
     session = Clerk(mail.store, mail.url).session("ses_1")
     mail.send("to an agent", to=session)
     other = WorkspaceId("ws_other")
-    mail.store.create_workspace(other, "other", weight=1, max_active_runs=None, max_queued_runs=None)
-    assert mail.store.create_mailbox(mail.new_box("theirs", workspace=other), most=1).new
+    mail.store.access.create_workspace(other, "other", weight=1, max_active_runs=None, max_queued_runs=None)
+    assert mail.store.mailboxes.create_mailbox(mail.new_box("theirs", workspace=other), most=1).new
     assert fits(mail, "a", most=1)
     assert not fits(mail, "b", most=1)
 
@@ -109,9 +109,9 @@ def test_creates_deletes_ends_and_sweeps_at_once(mail: MailClerk) -> None:
             name = chance.choice(names)
             match chance.randrange(5):
                 case 0:
-                    stores[number].delete_mailbox(DEFAULT_WORKSPACE, name)
+                    stores[number].mailboxes.delete_mailbox(DEFAULT_WORKSPACE, name)
                 case 1:
-                    stores[number].sweep_mail(limit=3)
+                    stores[number].message_expiry.sweep_mail(limit=3)
                 case 2:
                     mail.behind.query(f"UPDATE mailboxes SET expires_at = created_at WHERE address = '{name}'")
                 case _:
@@ -121,9 +121,9 @@ def test_creates_deletes_ends_and_sweeps_at_once(mail: MailClerk) -> None:
     with ThreadPoolExecutor(len(stores)) as pool:
         assert sum(pool.map(work, range(len(stores)))) > most, "room was made, and taken again"
     mail.audit()
-    assert len(mail.store.mailboxes(DEFAULT_WORKSPACE).items) <= most
+    assert len(mail.store.mailboxes.mailboxes(DEFAULT_WORKSPACE).items) <= most
     mail.behind.query("UPDATE mailboxes SET expires_at = created_at")
-    while mail.store.sweep_mail().mailboxes:
+    while mail.store.message_expiry.sweep_mail().mailboxes:
         pass
     assert (counted(mail), mail.rows("mailboxes")) == (0, 0)
     for store in stores:

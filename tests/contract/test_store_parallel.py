@@ -65,40 +65,40 @@ class Player:
             if session not in self.fences:
                 self.serial += 1
                 claims.append(StartClaim(session, ClaimToken(f"{self.worker}-{self.serial}")))
-        for reply in self.store.start(self.worker, EPOCH, claims):
+        for reply in self.store.attempts.start(self.worker, EPOCH, claims):
             if isinstance(reply, Started):
                 self.fences[reply.run.session_id] = fence_of(reply)
 
     def settle(self) -> None:
         batch = [self.fences.pop(session) for session in self.chance.sample(sorted(self.fences), len(self.fences))]
-        done = self.store.settle([Settlement(fence, Outcome(RunStatus.COMPLETED, "x")) for fence in batch])
+        done = self.store.attempts.settle([Settlement(fence, Outcome(RunStatus.COMPLETED, "x")) for fence in batch])
         self.completed += [fence.run_id for fence, after in zip(batch, done, strict=True) if after.applied]
 
     def release(self) -> None:
         batch = [self.fences.pop(session) for session in sorted(self.fences)[:2]]
-        self.store.release(batch)
+        self.store.attempts.release(batch)
 
     def cancel(self) -> None:
         if self.submitted:
-            self.store.cancel(self.chance.choice(self.submitted), None, by="player")
+            self.store.runs.cancel(self.chance.choice(self.submitted), None, by="player")
 
     def output(self) -> None:
-        self.store.output([OutputChunk(fence, "out") for fence in self.fences.values()])
+        self.store.attempts.output([OutputChunk(fence, "out") for fence in self.fences.values()])
 
     def mark(self) -> None:
         table = [(session, fence.token) for session, fence in self.fences.items()]
-        self.store.mark(self.worker, table, timeout=timedelta(seconds=30))
+        self.store.attempts.mark(self.worker, table, timeout=timedelta(seconds=30))
 
     def recover(self) -> None:
-        owners = self.store.owners_of(self.some())
+        owners = self.store.owners.owners_of(self.some())
         if self.chance.random() < 0.3:
             action = self.chance.choice([RecoveryAction.REQUEUE, RecoveryAction.FAIL])
-            self.store.apply_recovery([RecoveryWrite(owner, action, "x", 3, "y", "z") for owner in owners])
+            self.store.recovery.apply_recovery([RecoveryWrite(owner, action, "x", 3, "y", "z") for owner in owners])
 
     def read(self) -> None:
-        self.store.queued_sessions(EPOCH, after=None, limit=5)
-        self.store.unheard(EPOCH, older_than=timedelta(0), limit=5)
-        self.store.heard(self.submitted[-5:], EPOCH)
+        self.store.queues.queued_sessions(EPOCH, after=None, limit=5)
+        self.store.queues.unheard(EPOCH, older_than=timedelta(0), limit=5)
+        self.store.submissions.heard(self.submitted[-5:], EPOCH)
 
 
 def test_sixteen_threads_at_once_keep_every_invariant(clerk: Clerk) -> None:
@@ -147,11 +147,11 @@ def test_crossing_batches_do_not_deadlock(clerk: Clerk) -> None:
             barrier.wait(30)
             Clerk(store, clerk.url).send(*(clerk.new(s, f"{who}-{s}-{n}") for s in sessions))  # type: ignore[arg-type]
             claims = [StartClaim(s, ClaimToken(f"{who}-{s}-{n}")) for s in sessions]
-            replies = store.start(WorkerId(who), EPOCH, claims)  # type: ignore[attr-defined]
+            replies = store.attempts.start(WorkerId(who), EPOCH, claims)  # type: ignore[attr-defined]
             fences = [fence_of(reply) for reply in replies if isinstance(reply, Started)]
             mine += len(fences)
-            store.mark(WorkerId(who), [(f.session_id, f.token) for f in fences], timeout=timedelta(seconds=30))  # type: ignore[attr-defined]
-            store.settle([Settlement(fence, Outcome(RunStatus.COMPLETED)) for fence in fences])  # type: ignore[attr-defined]
+            store.attempts.mark(WorkerId(who), [(f.session_id, f.token) for f in fences], timeout=timedelta(seconds=30))  # type: ignore[attr-defined]
+            store.attempts.settle([Settlement(fence, Outcome(RunStatus.COMPLETED)) for fence in fences])  # type: ignore[attr-defined]
         return mine
 
     with ThreadPoolExecutor(2) as pool:

@@ -14,7 +14,7 @@ def test_the_broker_hears_of_the_first_runs_priority(clerk: Clerk) -> None:
     assert hear(accepted(answer)).priority == 7
     clerk.submit(priority=-100)
     assert clerk.run(accepted(answer).run.id).priority == 7
-    [session] = clerk.store.queued_sessions_of([S1], EPOCH)
+    [session] = clerk.store.queues.queued_sessions_of([S1], EPOCH)
     assert session.priority == 7, "the order within a session is that of acceptance"
     after = clerk.settle(clerk.start())
     assert after.priority == -100

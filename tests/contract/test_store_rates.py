@@ -16,7 +16,7 @@ WS = WorkspaceId("ws_rate")
 
 
 def limited(clerk: Clerk, *, per_minute: int = 1, burst: int = 3) -> None:
-    clerk.store.create_workspace(
+    clerk.store.access.create_workspace(
         WS, "limited", weight=1, max_active_runs=None, max_queued_runs=None, runs_per_minute=per_minute,
         runs_burst=burst,
     )  # fmt: skip
@@ -47,7 +47,7 @@ def test_beyond_the_burst_each_member_is_told_when_to_come_again(clerk: Clerk) -
 def test_other_workspaces_and_other_refusals_count_nothing(clerk: Clerk) -> None:
     limited(clerk, burst=1)
     assert accepted(clerk.send(*(clerk.new() for _ in range(5)))) == [True] * 5
-    clerk.store.close_session(clerk.session("closed", workspace=WS), None, cancelling=False)
+    clerk.store.sessions.close_session(clerk.session("closed", workspace=WS), None, cancelling=False)
     assert accepted(send(clerk, "closed")) == [False]
     assert accepted(send(clerk, "a")) == [True]
     assert accepted(send(clerk, "b")) == [False]
@@ -66,7 +66,7 @@ def test_a_refused_key_can_be_used_again(clerk: Clerk) -> None:
     limited(clerk, burst=1)
     assert accepted(send(clerk, "a")) == [True]
     assert accepted(send(clerk, "a", idempotency_key="k", request_hash="h")) == [False]
-    clerk.store.update_workspace(WS, {"runs_burst": 2})
+    clerk.store.access.update_workspace(WS, {"runs_burst": 2})
     assert accepted(send(clerk, "a", idempotency_key="k", request_hash="h")) == [True]
 
 
@@ -81,9 +81,9 @@ def test_a_text_for_a_live_run_is_no_run(clerk: Clerk) -> None:
 def test_a_rate_that_is_lifted_or_raised_counts_at_once(clerk: Clerk) -> None:
     limited(clerk, burst=1)
     assert accepted(send(clerk, "a", "a")) == [True, False]
-    clerk.store.update_workspace(WS, {"runs_per_minute": None})
+    clerk.store.access.update_workspace(WS, {"runs_per_minute": None})
     assert accepted(send(clerk, "a", "b", "c")) == [True] * 3
-    clerk.store.update_workspace(WS, {"runs_per_minute": 600, "runs_burst": None})
+    clerk.store.access.update_workspace(WS, {"runs_per_minute": 600, "runs_burst": None})
     assert accepted(send(clerk, *["a"] * 50)) == [True] * 50
 
 

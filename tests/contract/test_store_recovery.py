@@ -36,23 +36,23 @@ def test_a_mark_confirms_exactly_what_is_still_ours(clerk: Clerk) -> None:
         if name == "gone":
             clerk.settle(start)
     table[1] = (table[1][0], ClaimToken("other"))
-    reply = clerk.store.mark(W1, [*table, (SessionId("nowhere"), ClaimToken("x"))], timeout=5 * SECOND)
+    reply = clerk.store.attempts.mark(W1, [*table, (SessionId("nowhere"), ClaimToken("x"))], timeout=5 * SECOND)
     assert reply == MarkReply(frozenset({SessionId("a"), SessionId("parked")}))
-    ages = {owner.session_id: owner.age for owner in clerk.store.owners()}
+    ages = {owner.session_id: owner.age for owner in clerk.store.owners.owners()}
     assert ages[SessionId("a")] < 15 * SECOND < ages[SessionId("b")]
     assert ages[SessionId("parked")] < 15 * SECOND
-    assert clerk.store.mark(WorkerId("w.2"), table, timeout=5 * SECOND).confirmed == frozenset()
-    assert clerk.store.mark(W1, [], timeout=5 * SECOND) == MarkReply(frozenset())
+    assert clerk.store.attempts.mark(WorkerId("w.2"), table, timeout=5 * SECOND).confirmed == frozenset()
+    assert clerk.store.attempts.mark(W1, [], timeout=5 * SECOND) == MarkReply(frozenset())
 
 
 def test_a_mark_tells_which_runs_are_to_be_cancelled(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     fence = fence_of(clerk.start())
-    clerk.store.cancel(RunId("a"), None, by="someone")
+    clerk.store.runs.cancel(RunId("a"), None, by="someone")
     for _ in range(2):
-        assert clerk.store.mark(W1, [(S1, fence.token)], timeout=5 * SECOND).cancels == (fence,)
+        assert clerk.store.attempts.mark(W1, [(S1, fence.token)], timeout=5 * SECOND).cancels == (fence,)
     clerk.settle(fence, RunStatus.CANCELLED)
-    assert clerk.store.mark(W1, [(S1, fence.token)], timeout=5 * SECOND) == MarkReply(frozenset())
+    assert clerk.store.attempts.mark(W1, [(S1, fence.token)], timeout=5 * SECOND) == MarkReply(frozenset())
 
 
 def test_owner_rows_are_listed_with_what_recovery_needs(clerk: Clerk) -> None:
@@ -63,15 +63,17 @@ def test_owner_rows_are_listed_with_what_recovery_needs(clerk: Clerk) -> None:
     clerk.submit("c")
     clerk.settle(fence_of_active(clerk, "c"), keep=True)
     clerk.behind.age_owner("b", timedelta(minutes=1))
-    owners = clerk.store.owners()
+    owners = clerk.store.owners.owners()
     assert [owner.session_id for owner in owners] == ["a", "b", "c"]
-    assert [owner.session_id for owner in clerk.store.owners(limit=1, after=SessionId("a"))] == ["b"]
-    assert [owner.session_id for owner in clerk.store.owners(stale_for=30 * SECOND)] == ["b"]
-    assert [owner.session_id for owner in clerk.store.owners_by_worker([WorkerId("w.2")])] == ["b", "c"]
+    assert [owner.session_id for owner in clerk.store.owners.owners(limit=1, after=SessionId("a"))] == ["b"]
+    assert [owner.session_id for owner in clerk.store.owners.owners(stale_for=30 * SECOND)] == ["b"]
+    assert [owner.session_id for owner in clerk.store.owners.owners_by_worker([WorkerId("w.2")])] == ["b", "c"]
     for worker, host in (("w.1", "h1"), ("w.2", "h2"), ("w.3", "h3"), ("x.1", "h1")):
-        clerk.store.record_worker(WorkerId(worker), worker.partition(".")[0], host)
-    assert clerk.store.owning_names(["w", "x", "y"]) == {"w"}
-    assert clerk.store.owning_names(["w"], host="h2") == {"w"} != clerk.store.owning_names(["w"], host="h3")
+        clerk.store.recovery.record_worker(WorkerId(worker), worker.partition(".")[0], host)
+    assert clerk.store.owners.owning_names(["w", "x", "y"]) == {"w"}
+    assert (
+        clerk.store.owners.owning_names(["w"], host="h2") == {"w"} != clerk.store.owners.owning_names(["w"], host="h3")
+    )
     assert owners[1].age >= 60 * SECOND
     assert (owners[0].run_status, owners[0].attempt, owners[0].ready_class) == (
         RunStatus.RUNNING,
@@ -117,9 +119,9 @@ def test_requeue_keeps_the_place_and_writes_the_record(clerk: Clerk) -> None:
     }
     assert at.startswith("20")
     assert clerk.events()[-2:] == ["run.recovered", "run.queued"]
-    assert [(step.kind, step.name) for step in clerk.store.steps(RunId("a"))] == [("system", "run.requeued")]
-    assert clerk.store.attempts(RunId("a"))[0].outcome == "worker_lost"
-    assert clerk.store.owners_of([S1]) == []
+    assert [(step.kind, step.name) for step in clerk.store.runs.steps(RunId("a"))] == [("system", "run.requeued")]
+    assert clerk.store.runs.attempts(RunId("a"))[0].outcome == "worker_lost"
+    assert clerk.store.owners.owners_of([S1]) == []
     clerk.audit()
 
 
@@ -141,12 +143,12 @@ def test_one_read_of_an_owner_brings_what_run_and_workspace_say_about_recovery(c
     clerk.session("s2")
     clerk.submit("s2", recovery_strategy="requeue_all", recovery_max_attempts=0)
     clerk.start("s2")
-    clerk.store.update_workspace("default", {"recovery_strategy": Strategy.FAIL, "recovery_max_attempts": 7})
+    clerk.store.access.update_workspace("default", {"recovery_strategy": Strategy.FAIL, "recovery_max_attempts": 7})
     assert clerk.owner("s2").run_policy == Override(Strategy.REQUEUE_ALL, 0)
-    assert {owner.workspace_policy for owner in clerk.store.owners()} == {Override(Strategy.FAIL, 7)}
+    assert {owner.workspace_policy for owner in clerk.store.owners.owners()} == {Override(Strategy.FAIL, 7)}
     clerk.behind.query("UPDATE workspaces SET recovery_strategy = 'of_a_later_release'")
     assert clerk.owner().workspace_policy == Override(None, 7)
-    assert clerk.store.workspace("default").recovery_strategy is None
+    assert clerk.store.access.workspace("default").recovery_strategy is None
 
 
 @pytest.mark.parametrize(
@@ -174,7 +176,7 @@ def test_a_cancel_that_was_asked_for_wins(clerk: Clerk, action: RecoveryAction) 
     clerk.submit(run_id="a")
     clerk.start()
     owner = clerk.owner()
-    clerk.store.cancel(RunId("a"), None, by="someone")
+    clerk.store.runs.cancel(RunId("a"), None, by="someone")
     after = clerk.recover(owner, action)
     assert (after.applied, after.status) == (True, RunStatus.CANCELLED)
     assert clerk.run("a").status is RunStatus.CANCELLED
@@ -186,7 +188,7 @@ def test_the_limit_of_a_step_is_no_cancel_and_goes_with_its_attempt(clerk: Clerk
     """The owner was told that a step took too long and died before it could act: the run is lost like any other."""
     clerk.submit(run_id="a")
     clerk.start()
-    clerk.store.cancel(RunId("a"), None, by="leader", reason=reason)
+    clerk.store.runs.cancel(RunId("a"), None, by="leader", reason=reason)
     owner = clerk.owner()
     assert not owner.cancel_requested
     assert clerk.recover(owner).status is RunStatus.QUEUED
@@ -198,9 +200,9 @@ def test_the_limit_of_a_step_is_no_cancel_and_goes_with_its_attempt(clerk: Clerk
 def test_a_cancel_says_who_asked_and_why_also_when_recovery_ends_the_run(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     clerk.start()
-    clerk.store.cancel(RunId("a"), None, by="someone", reason=StopReason.INTERRUPT)
+    clerk.store.runs.cancel(RunId("a"), None, by="someone", reason=StopReason.INTERRUPT)
     clerk.recover(clerk.owner())
-    event = clerk.store.events(S1, after=0, limit=100)[-1]
+    event = clerk.store.events.events(S1, after=0, limit=100)[-1]
     assert (event.type, event.data["by"], event.data["reason"]) == ("run.cancelled", "someone", "interrupt")
 
 
@@ -210,7 +212,7 @@ def test_an_owner_without_a_run_goes_alone(clerk: Clerk) -> None:
     clerk.submit()
     after = clerk.recover(clerk.owner(), RecoveryAction.DROP_OWNER)
     assert (after.applied, after.status, after.waiting) == (True, None, ReadyClass.INTERACTIVE)
-    assert clerk.store.owners_of([S1]) == []
+    assert clerk.store.owners.owners_of([S1]) == []
     clerk.audit()
 
 
@@ -225,8 +227,8 @@ def test_hn6_a_mark_between_the_look_and_the_write_refuses_the_write(clerk: Cler
     clerk.submit()
     fence = fence_of(clerk.start())
     clerk.behind.age_owner("s1", timedelta(minutes=1))
-    stale = clerk.store.owners(stale_for=30 * SECOND)[0]
-    clerk.store.mark(W1, [(S1, fence.token)], timeout=5 * SECOND)
+    stale = clerk.store.owners.owners(stale_for=30 * SECOND)[0]
+    clerk.store.attempts.mark(W1, [(S1, fence.token)], timeout=5 * SECOND)
     before = clerk.behind.query("SELECT * FROM runs")
     assert not clerk.recover(stale).applied
     assert clerk.behind.query("SELECT * FROM runs") == before
@@ -247,9 +249,9 @@ def test_hn6_whatever_happened_since_the_look_refuses_the_write(clerk: Clerk, ch
         case "settled_kept":
             clerk.settle(fence, keep=True)
         case "released":
-            clerk.store.release([fence])
+            clerk.store.attempts.release([fence])
         case "started_again":
-            clerk.store.release([fence])
+            clerk.store.attempts.release([fence])
             clerk.start(token=token)
         case "next_run":
             clerk.settle(fence, keep=True)
@@ -279,8 +281,8 @@ def test_one_that_lost_its_race_leaves_the_others_alone(clerk: Clerk) -> None:
     owners[1] = replace(owners[1], seen_at="2020-01-01T00:00:00.000001+00:00")
     owners.append(replace(owners[0], session_id=SessionId("nowhere")))
     writes = [RecoveryWrite(o, RecoveryAction.REQUEUE, "requeue_running", 3, "worker_lost", "test") for o in owners]
-    assert [after.applied for after in clerk.store.apply_recovery(writes)] == [True, False, True, False]
-    assert clerk.store.apply_recovery([]) == []
+    assert [after.applied for after in clerk.store.recovery.apply_recovery(writes)] == [True, False, True, False]
+    assert clerk.store.recovery.apply_recovery([]) == []
     clerk.audit()
 
 
@@ -295,8 +297,8 @@ def test_one_that_the_database_refuses_leaves_the_others_alone(clerk: Clerk, mon
         return {**real(run, *rest), **({"session_id": "nowhere"} if run.session_id == "b" else {})}
 
     monkeypatch.setattr(recoveries, "_change", poisoned)
-    writes = [RecoveryWrite(o, RecoveryAction.REQUEUE, "x", 3, "y", "z") for o in clerk.store.owners()]
-    assert [after.applied for after in clerk.store.apply_recovery(writes)] == [True, False, True]
+    writes = [RecoveryWrite(o, RecoveryAction.REQUEUE, "x", 3, "y", "z") for o in clerk.store.owners.owners()]
+    assert [after.applied for after in clerk.store.recovery.apply_recovery(writes)] == [True, False, True]
     assert clerk.owner("b").run_status is RunStatus.RUNNING
     clerk.audit()
 
@@ -307,7 +309,7 @@ def test_two_recoverers_and_one_wins(clerk: Clerk) -> None:
         clerk.session(name)
         clerk.submit(name, f"{name}-a")
         clerk.start(name)
-    owners = clerk.store.owners()
+    owners = clerk.store.owners.owners()
     other = open_store(clerk.url)
     barrier = threading.Barrier(2)
 
@@ -317,7 +319,7 @@ def test_two_recoverers_and_one_wins(clerk: Clerk) -> None:
             for o in owners[::order]
         ]
         barrier.wait()
-        return [after.applied for after in store.apply_recovery(writes)][::order]  # type: ignore[attr-defined]
+        return [after.applied for after in store.recovery.apply_recovery(writes)][::order]  # type: ignore[attr-defined]
 
     with ThreadPoolExecutor(2) as pool:
         one, two = pool.submit(recover, clerk.store, 1), pool.submit(recover, other, -1)
@@ -336,13 +338,13 @@ def test_marks_and_recoveries_in_a_race_agree(clerk: Clerk) -> None:
         clerk.session(name)
         clerk.submit(name)
         table.append((SessionId(name), fence_of(clerk.start(name)).token))
-    owners = clerk.store.owners()
+    owners = clerk.store.owners.owners()
     other = open_store(clerk.url)
     barrier = threading.Barrier(2)
 
     def marks() -> frozenset[SessionId]:
         barrier.wait()
-        return other.mark(W1, table[::-1], timeout=20 * SECOND).confirmed
+        return other.attempts.mark(W1, table[::-1], timeout=20 * SECOND).confirmed
 
     def recoveries() -> set[SessionId]:
         barrier.wait()
@@ -359,23 +361,23 @@ def test_marks_and_recoveries_in_a_race_agree(clerk: Clerk) -> None:
 def test_a_closing_session_closes_when_recovery_ends_its_last_run(clerk: Clerk) -> None:
     clerk.submit()
     clerk.start()
-    clerk.store.close_session(S1, None, cancelling=True)
+    clerk.store.sessions.close_session(S1, None, cancelling=True)
     clerk.recover(clerk.owner(), RecoveryAction.FAIL)
-    assert clerk.store.session(S1, None).state is SessionState.CLOSED
+    assert clerk.store.sessions.session(S1, None).state is SessionState.CLOSED
 
 
 def test_an_epoch_is_minted_over_the_one_that_was_seen(clerk: Clerk) -> None:
     store = clerk.store
     one, two, three = EpochId("one"), EpochId("two"), EpochId("three")
-    assert store.current_epoch() is None
-    assert store.mint_epoch(one, over=None)
-    assert not store.mint_epoch(two, over=None)
-    assert not store.mint_epoch(two, over=three)
-    assert store.mint_epoch(two, over=one)
-    assert not store.mint_epoch(three, over=one)
-    assert not store.mint_epoch(one, over=two), "an id is never used twice"
-    assert store.current_epoch() == two
-    assert store.knows_epoch(one) and store.knows_epoch(two) and not store.knows_epoch(three)
+    assert store.recovery.current_epoch() is None
+    assert store.recovery.mint_epoch(one, over=None)
+    assert not store.recovery.mint_epoch(two, over=None)
+    assert not store.recovery.mint_epoch(two, over=three)
+    assert store.recovery.mint_epoch(two, over=one)
+    assert not store.recovery.mint_epoch(three, over=one)
+    assert not store.recovery.mint_epoch(one, over=two), "an id is never used twice"
+    assert store.recovery.current_epoch() == two
+    assert store.recovery.knows_epoch(one) and store.recovery.knows_epoch(two) and not store.recovery.knows_epoch(three)
 
 
 def test_of_leaders_that_mint_at_once_one_wins(clerk: Clerk) -> None:
@@ -383,7 +385,7 @@ def test_of_leaders_that_mint_at_once_one_wins(clerk: Clerk) -> None:
 
     def mint(n: int) -> bool:
         barrier.wait()
-        return clerk.store.mint_epoch(EpochId(f"e{n}"), over=None)
+        return clerk.store.recovery.mint_epoch(EpochId(f"e{n}"), over=None)
 
     with ThreadPoolExecutor(4) as pool:
         assert sorted(pool.map(mint, range(4))) == [False, False, False, True]
@@ -391,5 +393,5 @@ def test_of_leaders_that_mint_at_once_one_wins(clerk: Clerk) -> None:
 
 def test_an_incarnation_is_recorded_once(clerk: Clerk) -> None:
     for _ in range(2):
-        clerk.store.record_worker(W1, "w", "host")
+        clerk.store.recovery.record_worker(W1, "w", "host")
     assert clerk.behind.query("SELECT id, name, host FROM workers") == [("w.1", "w", "host")]

@@ -28,8 +28,8 @@ def ids(*names: str) -> list[RunId]:
 
 
 def begin(clerk: Clerk, job_id: str = "job_1") -> JobFence:
-    clerk.store.create_job(job_id, "requeue", workspace_id=None, arguments={}, total=0, by="me")
-    assert clerk.store.claim_job(job_id, "h", stale_for=LONG)
+    clerk.store.jobs.create_job(job_id, "requeue", workspace_id=None, arguments={}, total=0, by="me")
+    assert clerk.store.jobs.claim_job(job_id, "h", stale_for=LONG)
     return JobFence(job_id, "h")
 
 
@@ -39,22 +39,22 @@ def test_many_keep_their_order_and_each_has_its_answer(clerk: Clerk) -> None:
     clerk.session("s3")
     for run_id, session in (("a", "s1"), ("b", "s1"), ("c", "s2"), ("d", "s3"), ("e", "s1")):
         fail(clerk, run_id, session, RunStatus.COMPLETED if run_id == "e" else RunStatus.FAILED)
-    store.close_session(SessionId("s3"), None)
+    store.sessions.close_session(SessionId("s3"), None)
     clerk.submit("s2", "waits")
     wanted = ids("b", "waits", "e", "nobody", "d", "a", "c", "a")
-    planned = store.requeue_runs(wanted, None, by="me", dry_run=True)
+    planned = store.requeues.requeue_runs(wanted, None, by="me", dry_run=True)
     assert clerk.run("a").status is RunStatus.FAILED
-    done = store.requeue_runs(wanted, None, by="me", reason="the host was down")
+    done = store.requeues.requeue_runs(wanted, None, by="me", reason="the host was down")
     expected = ["requeued", "invalid_status", "requeued", "not_found", "session_closed", "requeued", "requeued"]
     assert [each.outcome for each in done] == [each.outcome for each in planned] == expected
     assert [each.run_id for each in done] == ids("b", "waits", "e", "nobody", "d", "a", "c")
-    assert [run.id for run in store.queue_of(SessionId("s1"), limit=9)] == ["a", "b", "e"], "as they were before"
+    assert [run.id for run in store.runs.queue_of(SessionId("s1"), limit=9)] == ["a", "b", "e"], "as they were before"
     for each in done:
         if each.accepted is not None:
             run = clerk.run(each.run_id)
             assert (each.accepted.run.position, each.accepted.run.status) == (run.position, run.status)
-            assert each.accepted.event_number <= store.session(run.session_id, None).event_seq
-            step = store.steps(run.id)[-1]
+            assert each.accepted.event_number <= store.sessions.session(run.session_id, None).event_seq
+            step = store.runs.steps(run.id)[-1]
             assert step.name == "run.requeued" and step.data["reason"] == "the host was down"
     rows = clerk.behind.query("SELECT actor, subject FROM audit WHERE action = 'run.requeued' ORDER BY subject")
     assert [tuple(row) for row in rows] == [("me", run_id) for run_id in ("a", "b", "c", "e")]
@@ -65,9 +65,9 @@ def test_many_keep_their_order_and_each_has_its_answer(clerk: Clerk) -> None:
 
 def test_a_foreign_run_is_not_found(clerk: Clerk) -> None:
     fail(clerk, "a")
-    [each] = clerk.store.requeue_runs(ids("a"), OTHER, by="me")
+    [each] = clerk.store.requeues.requeue_runs(ids("a"), OTHER, by="me")
     assert each.outcome is RequeueOutcome.NOT_FOUND and clerk.run("a").status is RunStatus.FAILED
-    assert clerk.store.requeue_runs([], None, by="me") == []
+    assert clerk.store.requeues.requeue_runs([], None, by="me") == []
 
 
 def test_what_would_end_it_again_at_once_is_lifted(clerk: Clerk) -> None:
@@ -77,7 +77,7 @@ def test_what_would_end_it_again_at_once_is_lifted(clerk: Clerk) -> None:
         clerk.settle(clerk.start(), RunStatus.FAILED)
     at = "1000000" if clerk.url.startswith("sqlite") else "timestamptz 'epoch'"
     clerk.behind.query(f"UPDATE runs SET deadline_at = {at} WHERE id = 'a'")
-    clerk.store.requeue_runs(ids("a", "b"), None, by="me")
+    clerk.store.requeues.requeue_runs(ids("a", "b"), None, by="me")
     assert (clerk.run("a").deadline_at, clerk.run("a").start_by) == (None, None)
     assert clerk.run("b").deadline_at is not None
 
@@ -92,29 +92,29 @@ def test_a_job_lists_pages_then_requeues_chunks_each_once(clerk: Clerk) -> None:
     fail(clerk, "later")
     where = RequeueFilter(status=(RunStatus.FAILED,))
     pages = 0
-    while store.job("job_1", None).cursor != END:
-        store.list_requeue(fence, where, last=END, limit=3)
+    while store.jobs.job("job_1", None).cursor != END:
+        store.requeues.list_requeue(fence, where, last=END, limit=3)
         pages += 1
-    assert pages == 3 and store.job("job_1", None).total == 7
-    assert [item.subject for item in store.job_items("job_1")] == ["r0", "r2", "r4", "r6", "r1", "r3", "r5"]
-    first = store.requeue_items(fence, None, by="me", reason=None, limit=3)
+    assert pages == 3 and store.jobs.job("job_1", None).total == 7
+    assert [item.subject for item in store.jobs.job_items("job_1")] == ["r0", "r2", "r4", "r6", "r1", "r3", "r5"]
+    first = store.requeues.requeue_items(fence, None, by="me", reason=None, limit=3)
     assert first is not None and [each.run.id for each in first] == ["r0", "r2", "r4"]
-    again = store.claim_job("job_1", "h2", stale_for=timedelta(0))
+    again = store.jobs.claim_job("job_1", "h2", stale_for=timedelta(0))
     assert again is not None and (again.done, again.failed) == (3, 0)
     with pytest.raises(LeaseError):
-        store.requeue_items(fence, None, by="me", reason=None, limit=3)
+        store.requeues.requeue_items(fence, None, by="me", reason=None, limit=3)
     assert clerk.run("r6").status is RunStatus.FAILED, "the chunk of who had lost the job was undone"
     clerk.settle(clerk.start(), RunStatus.FAILED)  # r0 fails once more: it is not taken twice
     second = JobFence("job_1", "h2")
-    while store.requeue_items(second, None, by="me", reason=None, limit=3) is not None:
+    while store.requeues.requeue_items(second, None, by="me", reason=None, limit=3) is not None:
         pass
-    job = store.job("job_1", None)
+    job = store.jobs.job("job_1", None)
     assert (job.total, job.done, job.failed) == (7, 7, 0)
-    assert store.job_outcomes("job_1") == {"requeued": 7}
+    assert store.requeues.job_outcomes("job_1") == {"requeued": 7}
     assert {clerk.run(name).status for name in ("kept", "later", "r0")} == {RunStatus.CANCELLED, RunStatus.FAILED}
     steps = clerk.behind.query("SELECT run_id, count(*) FROM run_steps WHERE name = 'run.requeued' GROUP BY run_id")
     assert {row[1] for row in steps} == {1} and len(steps) == 7
-    data = store.steps(RunId("r5"))[-1].data
+    data = store.runs.steps(RunId("r5"))[-1].data
     assert data["job_id"] == "job_1" and data["requeued_by"] == "me"
     clerk.audit()
 
@@ -125,14 +125,14 @@ def test_a_job_by_ids_tells_what_became_of_each(clerk: Clerk) -> None:
     fail(clerk, "b")
     clerk.submit(run_id="c")
     fence = begin(clerk)
-    store.list_requeue_of(fence, ids("ghost", "c", "b", "a", "a"), None, last=END)
-    store.requeue_items(fence, None, by="me", reason="why", limit=10)
-    assert store.requeue_items(fence, None, by="me", reason="why", limit=10) is None
-    items = {item.subject: item.outcome for item in store.job_items("job_1")}
+    store.requeues.list_requeue_of(fence, ids("ghost", "c", "b", "a", "a"), None, last=END)
+    store.requeues.requeue_items(fence, None, by="me", reason="why", limit=10)
+    assert store.requeues.requeue_items(fence, None, by="me", reason="why", limit=10) is None
+    items = {item.subject: item.outcome for item in store.jobs.job_items("job_1")}
     assert items == {"a": "requeued", "b": "requeued", "c": "invalid_status", "ghost": "not_found"}
-    job = store.job("job_1", None)
+    job = store.jobs.job("job_1", None)
     assert (job.total, job.done, job.failed, job.cursor) == (4, 2, 2, END)
-    assert [run.id for run in store.queue_of(SessionId("s1"), limit=9)] == ["c", "a", "b"]
+    assert [run.id for run in store.runs.queue_of(SessionId("s1"), limit=9)] == ["c", "a", "b"]
 
 
 def test_filters_say_which(clerk: Clerk) -> None:
@@ -148,7 +148,7 @@ def test_filters_say_which(clerk: Clerk) -> None:
     now = datetime.now(UTC)
 
     def found(**where: object) -> list[str]:
-        counted = store.count_requeue(RequeueFilter(**where))  # type: ignore[arg-type]
+        counted = store.requeues.count_requeue(RequeueFilter(**where))  # type: ignore[arg-type]
         assert counted.total == len(counted.sample)
         return sorted(run.id for run in counted.sample)
 
@@ -162,7 +162,7 @@ def test_filters_say_which(clerk: Clerk) -> None:
     assert found(since=now + hour) == [] and len(found(since=now - hour)) == 3
     assert found(until=now - hour) == [] and len(found(until=now + hour)) == 3
     assert found(created_after=now + hour) == []
-    assert store.count_requeue(RequeueFilter(), sample=1).total == 3
+    assert store.requeues.count_requeue(RequeueFilter(), sample=1).total == 3
 
 
 def test_a_letter_of_each_is_redriven(clerk: Clerk) -> None:
@@ -170,7 +170,7 @@ def test_a_letter_of_each_is_redriven(clerk: Clerk) -> None:
         clerk.submit(run_id=run_id)
         clerk.start()
         clerk.recover(clerk.owner(), RecoveryAction.QUARANTINE)
-    clerk.store.requeue_runs(ids("b", "a"), None, by="me")
+    clerk.store.requeues.requeue_runs(ids("b", "a"), None, by="me")
     assert {row[0] for row in clerk.behind.query("SELECT state FROM dead_letters")} == {"redriven"}
     assert clerk.events().count("dead_letter.redriven") == 2
     rows = clerk.behind.query("SELECT count(*) FROM audit WHERE action = 'dead_letter.redriven'")

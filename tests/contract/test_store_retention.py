@@ -66,7 +66,9 @@ def blobs(tmp_path: Path) -> DirectoryBlobs:
 
 def prune(clerk: Clerk, blobs: DirectoryBlobs, rules: Rules = RULES, **more: Any) -> dict[Aged, int]:
     """Whole laps; only what was not nothing."""
-    keeper = Prune(clerk.store, blobs, more.pop("registry", None), NullTelemetry(), rules, windows=None, **more)
+    keeper = Prune(
+        clerk.store.retention, blobs, more.pop("registry", None), NullTelemetry(), rules, windows=None, **more
+    )
     return {what: number for what, number in keeper().items() if number}
 
 
@@ -110,10 +112,10 @@ def test_what_has_not_ended_keeps_its_events_and_all_after_them(clerk: Clerk, bl
     assert clerk.events() == ["run.queued", "run.started", "run.queued"]
     clerk.settle(started)
     assert prune(clerk, blobs) == {Aged.EVENTS: 2}, "up to the first event of the one that waits"
-    numbers = [event.number for event in clerk.store.events(S1, after=0, limit=10)]
+    numbers = [event.number for event in clerk.store.events.events(S1, after=0, limit=10)]
     assert numbers == [6, 7], "what is left has no gaps"
     assert clerk.run("later").status is RunStatus.QUEUED
-    clerk.store.cancel(RunId("later"), None, by="someone")
+    clerk.store.runs.cancel(RunId("later"), None, by="someone")
     age_all(clerk, 60 * DAY)
     assert prune(clerk, blobs)[Aged.RUNS] == 2
     assert clerk.events() == []
@@ -124,10 +126,10 @@ def test_a_stream_that_asks_for_what_is_gone_is_told(clerk: Clerk, blobs: Direct
     age_all(clerk, 15 * DAY)
     done(clerk, "b")
     prune(clerk, blobs)
-    seen = clerk.store.session(S1, None).event_seq
+    seen = clerk.store.sessions.session(S1, None).event_seq
     assert seen == 6
     about = Subject(S1, None, seen)
-    assert [lost_before(clerk.store, about, after=number) for number in (0, 1, 2, 3, 4, 6)] == [
+    assert [lost_before(clerk.store.events, about, after=number) for number in (0, 1, 2, 3, 4, 6)] == [
         3,
         3,
         3,
@@ -135,11 +137,11 @@ def test_a_stream_that_asks_for_what_is_gone_is_told(clerk: Clerk, blobs: Direct
         None,
         None,
     ]
-    assert [e.number for e in clerk.store.events_since({S1: 0}, limit=10)] == [4, 5, 6]
+    assert [e.number for e in clerk.store.events.events_since({S1: 0}, limit=10)] == [4, 5, 6]
     age_all(clerk, 15 * DAY)
     prune(clerk, blobs)
-    assert lost_before(clerk.store, about, after=2) == 6, "all are gone: begin behind the last"
-    assert lost_before(clerk.store, about, after=6) is None
+    assert lost_before(clerk.store.events, about, after=2) == 6, "all are gone: begin behind the last"
+    assert lost_before(clerk.store.events, about, after=6) is None
 
 
 def test_a_dead_letter_keeps_its_run_until_it_is_redriven_purged_or_old(clerk: Clerk, blobs: DirectoryBlobs) -> None:
@@ -150,7 +152,7 @@ def test_a_dead_letter_keeps_its_run_until_it_is_redriven_purged_or_old(clerk: C
     age_all(clerk, 40 * DAY)
     assert Aged.RUNS not in prune(clerk, blobs)
     assert {clerk.run(run).status for run in ("a", "b")} == {RunStatus.FAILED}
-    clerk.store.purge_chunk(["dl_a.1"], None, by="ops")
+    clerk.store.dead_letters.purge_chunk(["dl_a.1"], None, by="ops")
     age(clerk, 15 * DAY, "run_events.at")
     assert prune(clerk, blobs)[Aged.RUNS] == 1
     with pytest.raises(NotFound):
@@ -158,7 +160,7 @@ def test_a_dead_letter_keeps_its_run_until_it_is_redriven_purged_or_old(clerk: C
     age_all(clerk, 60 * DAY)
     gone = prune(clerk, blobs)
     assert (gone[Aged.DEAD_LETTERS], gone[Aged.RUNS]) == (1, 1)
-    assert clerk.store.dead_letters(LetterFilter()).items == ()
+    assert clerk.store.dead_letters.dead_letters(LetterFilter()).items == ()
 
 
 def test_a_parent_goes_after_its_children(clerk: Clerk, blobs: DirectoryBlobs) -> None:
@@ -188,13 +190,13 @@ def test_blobs_go_first_and_a_death_in_between_leaves_nothing(clerk: Clerk, blob
             recording_blob=f"rec/{run}",
             result_blob="out/a" if run == "a" else None,
         )
-        clerk.store.settle([Settlement(fence_of(clerk.start()), outcome)])
+        clerk.store.attempts.settle([Settlement(fence_of(clerk.start()), outcome)])
         if run == "a":
             age_all(clerk, 15 * DAY)
     blobs.delete("rec/a")  # as a pass that died between the file and the reference
     assert prune(clerk, blobs)[Aged.RECORDINGS] == 1
-    assert clerk.store.attempts(RunId("a"))[0].recording_blob is None
-    assert clerk.store.attempts(RunId("b"))[0].recording_blob == "rec/b"
+    assert clerk.store.runs.attempts(RunId("a"))[0].recording_blob is None
+    assert clerk.store.runs.attempts(RunId("b"))[0].recording_blob == "rec/b"
     assert sorted(blobs.keys()) == ["out/a", "rec/b"]
     assert clerk.run("a").result_blob == "out/a", "results live as long as their run"
     age_all(clerk, 31 * DAY)
@@ -227,7 +229,7 @@ def test_a_store_of_blobs_that_is_away_costs_no_row(clerk: Clerk, blobs: Directo
     age_all(clerk, 31 * DAY)
     with pytest.raises(Unavailable):
         prune(clerk, Away(blobs.root if hasattr(blobs, "root") else Path("/nonexistent")))
-    assert clerk.store.attempts(RunId("a"))[0].recording_blob == "rec/a"
+    assert clerk.store.runs.attempts(RunId("a"))[0].recording_blob == "rec/a"
     assert prune(clerk, blobs)[Aged.RUNS] == 1
 
 
@@ -245,10 +247,10 @@ def test_closed_sessions_go_when_nothing_of_them_is_left(clerk: Clerk, blobs: Di
         clerk.session(name)
     done(clerk, "a", "closed")
     done(clerk, "b")
-    clerk.store.close_session(SessionId("closed"), None)
-    clerk.store.close_session(SessionId("unused"), None)
+    clerk.store.sessions.close_session(SessionId("closed"), None)
+    clerk.store.sessions.close_session(SessionId("unused"), None)
     age_all(clerk, 31 * DAY)
-    clerk.store.close_session(SessionId("young"), None)
+    clerk.store.sessions.close_session(SessionId("young"), None)
     gone = prune(clerk, blobs)
     assert (gone[Aged.SESSIONS], gone[Aged.RUNS]) == (2, 2)
     assert sorted(row[0] for row in clerk.behind.query("SELECT id FROM sessions")) == ["s1", "young"]
@@ -257,16 +259,16 @@ def test_closed_sessions_go_when_nothing_of_them_is_left(clerk: Clerk, blobs: Di
 def test_what_goes_by_age_alone(clerk: Clerk, blobs: DirectoryBlobs) -> None:
     store = clerk.store
     for name in ("old", "alive", "owns"):
-        store.record_worker(WorkerId(name), name, "here")
-        store.command_worker(WorkerId(name), CommandKind.CORDON, by="ops")
+        store.recovery.record_worker(WorkerId(name), name, "here")
+        store.commands.command_worker(WorkerId(name), CommandKind.CORDON, by="ops")
     clerk.submit(run_id="a")
     clerk.start(worker="owns")
     for job in ("done", "open"):
-        store.create_job(job, "redrive", workspace_id=None, arguments={}, total=1, by="ops")
-    store.cancel_job("done", None, by="ops")
+        store.jobs.create_job(job, "redrive", workspace_id=None, arguments={}, total=1, by="ops")
+    store.jobs.cancel_job("done", None, by="ops")
     clerk.behind.query("INSERT INTO job_items (job_id, number, subject, outcome) VALUES ('done', 1, 'x', 'redriven')")
     age_all(clerk, 100 * DAY)
-    store.command_worker(WorkerId("young"), CommandKind.CORDON, by="ops")
+    store.commands.command_worker(WorkerId("young"), CommandKind.CORDON, by="ops")
 
     class Registry:
         def workers(self) -> list[Any]:
@@ -302,7 +304,7 @@ def test_a_dry_run_counts_and_touches_nothing(clerk: Clerk, blobs: DirectoryBlob
     for number in range(4):
         done(clerk, f"r{number}")
     age_all(clerk, 31 * DAY)
-    keeper = Prune(clerk.store, blobs, None, NullTelemetry(), RULES, window=3, windows=None)
+    keeper = Prune(clerk.store.retention, blobs, None, NullTelemetry(), RULES, window=3, windows=None)
     told = {what: number for what, number in keeper(dry_run=True).items() if number}
     assert told == {Aged.EVENTS: 12, Aged.RUNS: 4}
     assert len(clerk.events()) == 12
@@ -319,11 +321,11 @@ def test_windows_are_bounded_and_a_lap_goes_on_where_it_stopped(clerk: Clerk, bl
     prune(clerk, blobs)
     age_all(clerk, 31 * DAY)
     age(clerk, 31 * DAY, "runs.ended_at", where="id = 'dead'")  # the oldest, and it may not go
-    keeper = Prune(clerk.store, blobs, None, NullTelemetry(), RULES, window=2, windows=1)
+    keeper = Prune(clerk.store.retention, blobs, None, NullTelemetry(), RULES, window=2, windows=1)
     went = [keeper()[Aged.RUNS] for _ in range(5)]
     assert went == [1, 2, 2, 2, 0], "what stays is walked past"
     assert clerk.run("dead").status is RunStatus.FAILED
-    stopped = Prune(clerk.store, blobs, None, NullTelemetry(), RULES)
+    stopped = Prune(clerk.store.retention, blobs, None, NullTelemetry(), RULES)
     assert stopped(lambda: False) == {plan(RULES)[0].what: 0}
 
 
@@ -331,20 +333,20 @@ def test_a_requeue_against_the_prune_of_its_run(clerk: Clerk, blobs: DirectoryBl
     for number in range(12):
         run = done(clerk, f"r{number}")
         age_all(clerk, 31 * DAY)
-        clerk.store.prune(Aged.EVENTS, 14 * DAY, after=None, limit=100)
+        clerk.store.retention.prune(Aged.EVENTS, 14 * DAY, after=None, limit=100)
         with ThreadPoolExecutor(2) as pool:
-            pruned = pool.submit(clerk.store.prune_runs, [RunId(run)], 30 * DAY)
+            pruned = pool.submit(clerk.store.retention.prune_runs, [RunId(run)], 30 * DAY)
             requeued = pool.submit(_requeue, clerk, run)
         assert (pruned.result(), requeued.result()) in [(1, False), (0, True)]
         if requeued.result():
             assert clerk.run(run).status is RunStatus.QUEUED
-            assert len(clerk.store.attempts(RunId(run))) == 1, "nothing of it has gone"
+            assert len(clerk.store.runs.attempts(RunId(run))) == 1, "nothing of it has gone"
             clerk.settle(clerk.start())
 
 
 def _requeue(clerk: Clerk, run: str) -> bool:
     try:
-        clerk.store.requeue(RunId(run), None, by="ops")
+        clerk.store.requeues.requeue(RunId(run), None, by="ops")
     except (NotFound, Conflict):
         return False
     return True
@@ -352,9 +354,9 @@ def _requeue(clerk: Clerk, run: str) -> bool:
 
 def test_runs_and_recordings_have_ways_of_their_own(clerk: Clerk) -> None:
     with pytest.raises(Broken):
-        clerk.store.prune(Aged.RUNS, DAY, after=None, limit=1)
-    assert clerk.store.prune_runs([], DAY) == 0
-    assert clerk.store.prune(Aged.EVENTS, DAY, after=Mark(("zzz",)), limit=1).mark is None
+        clerk.store.retention.prune(Aged.RUNS, DAY, after=None, limit=1)
+    assert clerk.store.retention.prune_runs([], DAY) == 0
+    assert clerk.store.retention.prune(Aged.EVENTS, DAY, after=Mark(("zzz",)), limit=1).mark is None
 
 
 def test_the_plan_puts_children_first_and_bounds_what_hangs_together() -> None:

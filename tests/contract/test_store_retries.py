@@ -41,13 +41,13 @@ def failed(
 
 
 def fail(clerk: Clerk, start: Started, plan: RetryPlan | None = PLAN, **more: Any) -> AfterRun:
-    return clerk.store.settle([failed(fence_of(start), plan, **more)])[0]
+    return clerk.store.attempts.settle([failed(fence_of(start), plan, **more)])[0]
 
 
 def pass_time(clerk: Clerk) -> None:
     """The broker says that the hold is over; SQL's clock agrees."""
-    clerk.store.hold_session(S1, None, HoldReason.BACKOFF, until_in=timedelta(0))
-    clerk.store.promote([], [S1], EPOCH)
+    clerk.store.sessions.hold_session(S1, None, HoldReason.BACKOFF, until_in=timedelta(0))
+    clerk.store.queues.promote([], [S1], EPOCH)
 
 
 def test_b22_strict_the_session_waits_for_its_retry(clerk: Clerk) -> None:
@@ -77,12 +77,12 @@ def test_b22_skip_failed_the_others_go_on(clerk: Clerk) -> None:
     assert after.due is not None
     assert (after.due.run_id, after.due.hear_session, after.due.ready_class) == ("a", S1, ReadyClass.BACKGROUND)
     assert timedelta(seconds=55) < after.due.due_in <= MINUTE
-    assert [run.run_id for run in clerk.store.deferred(after=None, limit=9)] == ["a"]
-    assert [each.run.id for each in clerk.store.unheard(EPOCH, older_than=timedelta(0), limit=9)] == ["a", "b"]
+    assert [run.run_id for run in clerk.store.queues.deferred(after=None, limit=9)] == ["a"]
+    assert [each.run.id for each in clerk.store.queues.unheard(EPOCH, older_than=timedelta(0), limit=9)] == ["a", "b"]
     clerk.submit(run_id="c")
     order = [clerk.start()]
     clerk.settle(order[0])
-    clerk.store.promote([RunId("a")], [], EPOCH)
+    clerk.store.queues.promote([RunId("a")], [], EPOCH)
     for _ in range(2):
         order.append(clerk.start())
         clerk.settle(order[-1])
@@ -101,10 +101,10 @@ def test_what_is_kept_of_the_attempt(clerk: Clerk) -> None:
     assert (run.error, run.exit_code) == (RunError("exit_nonzero", "exit status 3"), 3)
     assert (run.max_retries, run.position, run.start_by) == (3, 1, None)
     assert run.due_at is not None and timedelta(seconds=50) < run.due_at - datetime.now(UTC) < 2 * MINUTE
-    (attempt,) = clerk.store.attempts(RunId("a"))
+    (attempt,) = clerk.store.runs.attempts(RunId("a"))
     assert (attempt.outcome, attempt.recording_blob) == ("failed", "rec") and attempt.ended_at is not None
-    assert clerk.store.owners_of([S1]) == []
-    events = clerk.store.events(S1, after=2, limit=9)
+    assert clerk.store.owners.owners_of([S1]) == []
+    events = clerk.store.events.events(S1, after=2, limit=9)
     assert [event.type for event in events] == ["run.retrying", "run.queued"]
     assert after.event_number == events[-1].number
     assert events[0].data == {
@@ -116,7 +116,7 @@ def test_what_is_kept_of_the_attempt(clerk: Clerk) -> None:
         "order": "strict",
     }
     assert events[1].data == {"position": 1, "retried": True}
-    assert clerk.store.session(S1, None).holds.keys() == {HoldReason.BACKOFF}
+    assert clerk.store.sessions.session(S1, None).holds.keys() == {HoldReason.BACKOFF}
     clerk.audit()
 
 
@@ -137,7 +137,7 @@ def test_never_more_attempts_than_the_rules_allow(clerk: Clerk, order: OrderMode
     for _ in range(4):
         statuses.append(fail(clerk, clerk.start(), RetryPlan(MINUTE, max_retries=3)).status)
         pass_time(clerk)
-        clerk.store.promote([RunId("a")], [], EPOCH)
+        clerk.store.queues.promote([RunId("a")], [], EPOCH)
     assert statuses == [RunStatus.QUEUED] * 3 + [RunStatus.FAILED]
     assert clerk.run("a").failed_attempts == 4
     assert clerk.events()[-1] == "run.failed"
@@ -165,7 +165,7 @@ def test_the_fence_refuses_a_retry_as_it_refuses_an_end(clerk: Clerk, wrong: dic
     clerk.submit(run_id="b")
     fence = replace(fence_of(clerk.start()), **wrong)
     before = clerk.behind.query("SELECT * FROM runs ORDER BY id")
-    assert not clerk.store.settle([failed(fence)])[0].applied
+    assert not clerk.store.attempts.settle([failed(fence)])[0].applied
     assert clerk.behind.query("SELECT * FROM runs ORDER BY id") == before
     clerk.audit()
 
@@ -173,8 +173,8 @@ def test_the_fence_refuses_a_retry_as_it_refuses_an_end(clerk: Clerk, wrong: dic
 def test_a_retry_is_written_once(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     settlement = failed(fence_of(clerk.start()))
-    assert clerk.store.settle([settlement])[0].applied
-    assert not clerk.store.settle([settlement])[0].applied
+    assert clerk.store.attempts.settle([settlement])[0].applied
+    assert not clerk.store.attempts.settle([settlement])[0].applied
     assert clerk.run("a").failed_attempts == 1
     assert clerk.events().count("run.retrying") == 1
 
@@ -183,24 +183,24 @@ def test_a_retry_is_written_once(clerk: Clerk) -> None:
 def test_in_doubt_the_attempt_says_what_happened(clerk: Clerk, order: OrderMode) -> None:
     clerk.submit(run_id="a", order_mode=order)
     settlement = failed(fence_of(clerk.start()))
-    before = clerk.store.settle_outcome([settlement])[0]
+    before = clerk.store.attempts.settle_outcome([settlement])[0]
     assert (before.applied, before.status) == (False, RunStatus.RUNNING)
-    told = clerk.store.settle([settlement])[0]
-    found = clerk.store.settle_outcome([settlement])[0]
+    told = clerk.store.attempts.settle([settlement])[0]
+    found = clerk.store.attempts.settle_outcome([settlement])[0]
     assert (found.applied, found.status, found.held) == (True, RunStatus.QUEUED, told.held)
     assert (found.due is None) is (order is OrderMode.STRICT)
-    clerk.store.cancel(RunId("a"), None, by="somebody")
-    later = clerk.store.settle_outcome([settlement])[0]
+    clerk.store.runs.cancel(RunId("a"), None, by="somebody")
+    later = clerk.store.attempts.settle_outcome([settlement])[0]
     assert (later.applied, later.due, later.held) == (True, None, ()), "ours was written before the cancel"
 
 
 def test_somebody_who_wants_it_cancelled_wins(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
-    clerk.store.cancel(RunId("a"), None, by="somebody")
+    clerk.store.runs.cancel(RunId("a"), None, by="somebody")
     after = fail(clerk, start)
     assert (after.status, after.held) == (RunStatus.FAILED, ())
-    assert clerk.store.session(S1, None).holds == {}
+    assert clerk.store.sessions.session(S1, None).holds == {}
     clerk.audit()
 
 
@@ -208,7 +208,7 @@ def test_somebody_who_wants_it_cancelled_wins(clerk: Clerk) -> None:
 def test_b36_a_limit_of_one_attempt_is_no_wish_against_the_next(clerk: Clerk, reason: StopReason) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
-    clerk.store.cancel(RunId("a"), None, by="leader", reason=reason)
+    clerk.store.runs.cancel(RunId("a"), None, by="leader", reason=reason)
     after = fail(clerk, start, status=RunStatus.TIMED_OUT, code=reason.value)
     assert after.status is RunStatus.QUEUED
     run = clerk.run("a")
@@ -235,7 +235,7 @@ def test_a_batch_of_ends_and_retries_is_answered_in_order(clerk: Clerk) -> None:
     fences = [fence_of(clerk.start(name)) for name in ("s3", "s1", "s4", "s2")]
     fences[2] = replace(fences[2], token=ClaimToken("other"))
     batch = [failed(fences[0]), failed(fences[1], None), failed(fences[2]), failed(fences[3])]
-    done = clerk.store.settle(batch)
+    done = clerk.store.attempts.settle(batch)
     assert [after.status for after in done] == [RunStatus.QUEUED, RunStatus.FAILED, None, RunStatus.QUEUED]
     assert [after.held for after in done] == [(HoldReason.BACKOFF,), (), (), (HoldReason.BACKOFF,)]
     clerk.audit()
@@ -245,11 +245,11 @@ def test_cancelling_the_run_that_is_waited_for_ends_the_hold(clerk: Clerk) -> No
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     fail(clerk, clerk.start())
-    other = clerk.store.cancel(RunId("b"), None, by="somebody")
-    assert not other.unheld and clerk.store.session(S1, None).holds, "that was not waited for"
+    other = clerk.store.runs.cancel(RunId("b"), None, by="somebody")
+    assert not other.unheld and clerk.store.sessions.session(S1, None).holds, "that was not waited for"
     clerk.submit(run_id="c")
-    assert clerk.store.cancel(RunId("a"), None, by="somebody").unheld
-    assert clerk.store.session(S1, None).holds == {}
+    assert clerk.store.runs.cancel(RunId("a"), None, by="somebody").unheld
+    assert clerk.store.sessions.session(S1, None).holds == {}
     assert clerk.start().run.id == "c"
     clerk.audit()
 
@@ -257,11 +257,11 @@ def test_cancelling_the_run_that_is_waited_for_ends_the_hold(clerk: Clerk) -> No
 def test_another_hold_stays(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
-    clerk.store.hold_session(S1, None, HoldReason.PAUSED, until_in=None)
+    clerk.store.sessions.hold_session(S1, None, HoldReason.PAUSED, until_in=None)
     after = fail(clerk, start)
     assert (set(after.held), after.until_in) == ({HoldReason.PAUSED, HoldReason.BACKOFF}, None)
     pass_time(clerk)
-    assert clerk.store.session(S1, None).holds.keys() == {HoldReason.PAUSED}
+    assert clerk.store.sessions.session(S1, None).holds.keys() == {HoldReason.PAUSED}
 
 
 def test_a_requeue_by_hand_waits_for_no_backoff(clerk: Clerk) -> None:
@@ -269,8 +269,8 @@ def test_a_requeue_by_hand_waits_for_no_backoff(clerk: Clerk) -> None:
     clerk.settle(clerk.start(), RunStatus.FAILED)
     clerk.submit(run_id="a")
     fail(clerk, clerk.start())
-    clerk.store.requeue(RunId("old"), None, by="operator")
-    assert clerk.store.session(S1, None).holds == {}
+    clerk.store.requeues.requeue(RunId("old"), None, by="operator")
+    assert clerk.store.sessions.session(S1, None).holds == {}
     assert clerk.start().run.id == "a", "the order stays"
     clerk.audit()
 
@@ -280,7 +280,7 @@ def test_a_requeue_by_hand_begins_anew(clerk: Clerk) -> None:
     fail(clerk, clerk.start(), RetryPlan(MINUTE, 1))
     pass_time(clerk)
     assert fail(clerk, clerk.start(), RetryPlan(MINUTE, 1)).status is RunStatus.FAILED
-    clerk.store.requeue(RunId("a"), None, by="operator")
+    clerk.store.requeues.requeue(RunId("a"), None, by="operator")
     run = clerk.run("a")
     assert (run.failed_attempts, run.max_retries) == (0, 1)
     assert run.recovery is not None and run.recovery["total"]["failed_attempts"] == 2
@@ -302,10 +302,10 @@ def test_recovery_is_counted_apart(clerk: Clerk) -> None:
 def test_a_closing_session_waits_for_its_retry_and_one_that_cancels_does_not(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     fail(clerk, clerk.start())
-    assert clerk.store.close_session(S1, None).state is SessionState.CLOSING
-    assert clerk.store.session(S1, None).holds
-    clerk.store.cancel(RunId("a"), None, by="closer")
-    session = clerk.store.session(S1, None)
+    assert clerk.store.sessions.close_session(S1, None).state is SessionState.CLOSING
+    assert clerk.store.sessions.session(S1, None).holds
+    clerk.store.runs.cancel(RunId("a"), None, by="closer")
+    session = clerk.store.sessions.session(S1, None)
     assert (session.state, session.holds) == (SessionState.CLOSED, {})
 
 
@@ -313,7 +313,7 @@ def test_an_owner_row_of_a_dead_worker_does_not_keep_the_retry(clerk: Clerk) -> 
     clerk.submit(run_id="a")
     fail(clerk, clerk.start(), keep_owner=True)
     clerk.recover(clerk.owner())
-    assert clerk.store.session(S1, None).holds.keys() == {HoldReason.BACKOFF}
+    assert clerk.store.sessions.session(S1, None).holds.keys() == {HoldReason.BACKOFF}
     pass_time(clerk)
     again = clerk.start(worker="w.2")
     assert (again.run.attempt, again.run.recovery_attempts, again.run.worker_id) == (2, 0, WorkerId("w.2"))

@@ -32,6 +32,7 @@ from oah.services.schedules import AskedSchedule
 from oah.services.schedules import Clerk as Scheduler
 from tests.support.servers_redis import FakeServer
 from tests.support.store_clerk import Clerk
+from tests.support.store_doubles import StoreOverrides
 from tests.support.waiting import eventually
 
 S1 = SessionId("s1")
@@ -82,26 +83,30 @@ def overdue(clerk: Clerk, schedule: Schedule, *, minutes: int = 0) -> datetime:
     """Let its time have come: the last whole minute, or one so many before."""
     now = datetime.fromtimestamp(clerk.store.now(), UTC)
     due = now.replace(second=0, microsecond=0) - timedelta(minutes=minutes)
-    clerk.store.update_schedule(schedule.id, None, {"next_at": due}, by="test")
+    clerk.store.schedules.update_schedule(schedule.id, None, {"next_at": due}, by="test")
     return due
 
 
 def outcomes(clerk: Clerk, schedule: Schedule) -> list[FiringOutcome]:
-    return [each.outcome for each in clerk.store.firings(schedule.id)]
+    return [each.outcome for each in clerk.store.firings.firings(schedule.id)]
 
 
 def test_rows(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
     made = scheduler().create(asked(timezone="Europe/Berlin", overlap=Overlap.QUEUE), by="someone")
     assert made.next_at is not None and made.next_at > made.created_at
-    assert clerk.store.schedule("nightly", DEFAULT_WORKSPACE) == clerk.store.schedule(made.id, None) == made
-    assert clerk.store.schedules(DEFAULT_WORKSPACE).items == (made,)
+    assert (
+        clerk.store.schedules.schedule("nightly", DEFAULT_WORKSPACE)
+        == clerk.store.schedules.schedule(made.id, None)
+        == made
+    )
+    assert clerk.store.schedules.schedules(DEFAULT_WORKSPACE).items == (made,)
     with pytest.raises(Conflict):
         scheduler().create(asked(), by="someone")
     with pytest.raises(NotFound):
         scheduler().create(asked(name="other", session_id=SessionId("s9")), by="someone")
     other = scheduler().create(asked(name="other"), by="someone")
     with pytest.raises(Conflict) as full:
-        clerk.store.create_schedule(
+        clerk.store.schedules.create_schedule(
             NewSchedule(
                 id="sch_3",
                 workspace_id=DEFAULT_WORKSPACE,
@@ -117,22 +122,22 @@ def test_rows(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
         )
     assert full.value.code == "too_many_schedules"
     with pytest.raises(Conflict):
-        clerk.store.update_schedule(other.id, None, {"name": "nightly"}, by="someone")
+        clerk.store.schedules.update_schedule(other.id, None, {"name": "nightly"}, by="someone")
     changed = scheduler().change("nightly", None, {"cron": "0 0 1 1 *", "run": {"input": "tock"}}, by="someone")
     assert changed.next_at is not None and (changed.next_at.month, changed.next_at.day) == (12, 31), (
         "midnight in Berlin"
     )
     assert changed.template == {"run": {"input": "tock"}}
-    clerk.store.delete_schedule(other.id, None, by="someone")
+    clerk.store.schedules.delete_schedule(other.id, None, by="someone")
     with pytest.raises(NotFound):
-        clerk.store.schedule("other", None)
+        clerk.store.schedules.schedule("other", None)
 
 
 def nothing_of_it(clerk: Clerk, schedule: Schedule, due: datetime) -> bool:
     """Whether no trace of a fire time is in the database."""
-    others = [each for each in clerk.store.sessions(DEFAULT_WORKSPACE).items if each.id != S1]
-    stands = clerk.store.schedule(schedule.id, None)
-    traces = clerk.store.runs(RunFilter()).items, clerk.store.firings(schedule.id), others
+    others = [each for each in clerk.store.sessions.sessions(DEFAULT_WORKSPACE).items if each.id != S1]
+    stands = clerk.store.schedules.schedule(schedule.id, None)
+    traces = clerk.store.runs.runs(RunFilter()).items, clerk.store.firings.firings(schedule.id), others
     return not any(traces) and (stands.next_at, stands.last_at) == (due, None)
 
 
@@ -177,13 +182,13 @@ def test_a_leader_that_dies_leaves_nothing_and_another_makes_one_run(
     mend()
     fire(mine)
     fire(mine)
-    [run] = clerk.store.runs(RunFilter()).items
-    [firing] = clerk.store.firings(made.id)
+    [run] = clerk.store.runs.runs(RunFilter()).items
+    [firing] = clerk.store.firings.firings(made.id)
     assert (firing.fire_at, firing.outcome, firing.run_id) == (due, FiringOutcome.SUBMITTED, run.id)
-    after = clerk.store.schedule(made.id, None)
+    after = clerk.store.schedules.schedule(made.id, None)
     assert after.last_at == due and after.next_at is not None and after.next_at > due
     state = SessionState.OPEN if session is None else SessionState.CLOSING
-    assert (clerk.store.session(run.session_id, None).state, run.session_id == S1) == (state, session is None)
+    assert (clerk.store.sessions.session(run.session_id, None).state, run.session_id == S1) == (state, session is None)
 
 
 @pytest.mark.parametrize("done", [False, True], ids=["before", "after"])
@@ -196,21 +201,18 @@ def test_a_change_after_a_leader_died_leaves_no_run_without_its_firing(
     made = mine.create(asked(), by="someone")
     due = overdue(clerk, made)
 
-    class Dying:
-        def __getattr__(self, name: str) -> Any:
-            return getattr(clerk.store, name)
-
+    class Dying(StoreOverrides):
         def fire(self, *arguments: Any, **named: Any) -> Any:
             if done:
-                clerk.store.fire(*arguments, **named)
+                clerk.store.firings.fire(*arguments, **named)
             raise Unavailable("killed")
 
     with pytest.raises(Unavailable):
-        fire(replace(mine, store=Dying()))  # type: ignore[arg-type]
+        fire(replace(mine, store=Dying(clerk.store)))  # type: ignore[arg-type]
     mine.change(made.id, None, change, by="somebody else")
     fire(mine)
-    runs = [run.id for run in clerk.store.runs(RunFilter()).items]
-    rows = [(each.fire_at, each.run_id) for each in clerk.store.firings(made.id)]
+    runs = [run.id for run in clerk.store.runs.runs(RunFilter()).items]
+    rows = [(each.fire_at, each.run_id) for each in clerk.store.firings.firings(made.id)]
     assert rows == [(due, each) for each in runs]
     assert len(runs) == done
 
@@ -231,13 +233,10 @@ def test_a_second_leader_waits_and_finds_it_done(
 
     monkeypatch.setattr(firings, "_write", slow)
 
-    class Watched:
-        def __getattr__(self, name: str) -> Any:
-            return getattr(clerk.store, name)
-
+    class Watched(StoreOverrides):
         def fire(self, *arguments: Any, **named: Any) -> Any:
             comes.set()
-            found.append(clerk.store.fire(*arguments, **named))
+            found.append(clerk.store.firings.fire(*arguments, **named))
             return found[0]
 
     def lead(leader: Scheduler) -> None:
@@ -246,7 +245,7 @@ def test_a_second_leader_waits_and_finds_it_done(
         except BaseException as error:
             failures.append(error)
 
-    _, [seen] = clerk.store.due_schedules(limit=1)
+    _, [seen] = clerk.store.firings.due_schedules(limit=1)
     first = threading.Thread(target=lead, args=(scheduler(),))
     first.start()
     assert between.wait(30)
@@ -255,13 +254,13 @@ def test_a_second_leader_waits_and_finds_it_done(
         def due_schedules(self, *, limit: int) -> Any:
             return datetime.fromtimestamp(clerk.store.now(), UTC), [seen]
 
-    second = threading.Thread(target=lead, args=(replace(scheduler(), store=Late()),))  # type: ignore[arg-type]
+    second = threading.Thread(target=lead, args=(replace(scheduler(), store=Late(clerk.store)),))  # type: ignore[arg-type]
     second.start()
     for thread in (first, second):
         thread.join(60)
     assert (found, failures) == ([None], [])
-    [run] = clerk.store.runs(RunFilter()).items
-    assert [each.run_id for each in clerk.store.firings(made.id)] == [run.id]
+    [run] = clerk.store.runs.runs(RunFilter()).items
+    assert [each.run_id for each in clerk.store.firings.firings(made.id)] == [run.id]
 
 
 def test_overlap(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
@@ -271,7 +270,7 @@ def test_overlap(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
     def until(outcome: FiringOutcome, count: int = 1) -> list[Firing]:
         def look() -> list[Firing]:
             fire(mine)
-            found = [each for each in clerk.store.firings(made.id) if each.outcome is outcome]
+            found = [each for each in clerk.store.firings.firings(made.id) if each.outcome is outcome]
             return found if len(found) >= count else []
 
         return eventually(look, within=20, every=0.05)
@@ -279,14 +278,14 @@ def test_overlap(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
     [first] = until(FiringOutcome.SUBMITTED)
     until(FiringOutcome.SKIPPED)
     assert first.run_id is not None
-    assert [run.id for run in clerk.store.runs(RunFilter()).items] == [first.run_id], "it has not ended"
+    assert [run.id for run in clerk.store.runs.runs(RunFilter()).items] == [first.run_id], "it has not ended"
     mine.change(made.id, None, {"overlap": Overlap.CANCEL_PREVIOUS}, by="test")
     second = until(FiringOutcome.SUBMITTED, 2)[0]
     assert second.run_id not in (None, first.run_id)
-    assert clerk.store.run(first.run_id, None).status is RunStatus.CANCELLED
+    assert clerk.store.runs.run(first.run_id, None).status is RunStatus.CANCELLED
     triggered = mine.trigger("nightly", None, by="someone")
     assert triggered.run_id is not None and triggered in [
-        replace(each, at=triggered.at) for each in clerk.store.firings(made.id)
+        replace(each, at=triggered.at) for each in clerk.store.firings.firings(made.id)
     ], "by hand, although the one before waits"
 
 
@@ -294,10 +293,10 @@ def test_what_nobody_met_is_told_once(clerk: Clerk, scheduler: Callable[..., Sch
     made = scheduler().create(asked(overlap=Overlap.QUEUE), by="someone")
     due = overdue(clerk, made, minutes=10)
     fire(scheduler(), catch_up=3600)
-    newest, missed = clerk.store.firings(made.id)
+    newest, missed = clerk.store.firings.firings(made.id)
     assert (newest.outcome, missed.outcome, missed.fire_at) == (FiringOutcome.SUBMITTED, FiringOutcome.MISSED, due)
     assert missed.detail is not None and missed.detail.split(",")[0] in ("10 fire times", "11 fire times")
-    assert len(clerk.store.runs(RunFilter()).items) == 1
+    assert len(clerk.store.runs.runs(RunFilter()).items) == 1
 
 
 def test_paused_closed_and_a_session_of_its_own(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
@@ -306,16 +305,16 @@ def test_paused_closed_and_a_session_of_its_own(clerk: Clerk, scheduler: Callabl
     overdue(clerk, made)
     fire(scheduler())
     assert outcomes(clerk, made) == []
-    clerk.store.update_schedule(made.id, None, {"paused": False}, by="test")
+    clerk.store.schedules.update_schedule(made.id, None, {"paused": False}, by="test")
     fire(scheduler())
-    [run] = clerk.store.runs(RunFilter()).items
-    session = clerk.store.session(run.session_id, None)
+    [run] = clerk.store.runs.runs(RunFilter()).items
+    session = clerk.store.sessions.session(run.session_id, None)
     assert (session.id != S1, dict(session.labels), str(session.state)) == (True, {"by": "cron"}, "closing")
     closed = scheduler().create(asked(name="to-a-closed-one"), by="someone")
-    clerk.store.close_session(S1, None)
+    clerk.store.sessions.close_session(S1, None)
     overdue(clerk, closed)
     fire(scheduler())
-    [firing] = clerk.store.firings(closed.id)
+    [firing] = clerk.store.firings.firings(closed.id)
     assert firing.outcome is FiringOutcome.REFUSED and firing.detail is not None and "session_closed" in firing.detail
 
 
@@ -325,11 +324,11 @@ def test_a_fire_time_that_has_a_firing_gets_no_other_run(clerk: Clerk, scheduler
     made = mine.create(asked(cron="0 0 1 1 *", overlap=Overlap.QUEUE), by="someone")
     due = overdue(clerk, made)
     fire(mine)
-    clerk.store.update_schedule(made.id, None, {"next_at": due}, by="test")
+    clerk.store.schedules.update_schedule(made.id, None, {"next_at": due}, by="test")
     fire(mine)
-    [run] = clerk.store.runs(RunFilter()).items
-    assert [(each.fire_at, each.run_id) for each in clerk.store.firings(made.id)] == [(due, run.id)]
-    assert clerk.store.schedule(made.id, None).next_at != due
+    [run] = clerk.store.runs.runs(RunFilter()).items
+    assert [(each.fire_at, each.run_id) for each in clerk.store.firings.firings(made.id)] == [(due, run.id)]
+    assert clerk.store.schedules.schedule(made.id, None).next_at != due
 
 
 @pytest.mark.parametrize(
@@ -346,14 +345,14 @@ def test_one_that_is_broken_keeps_no_other_from_firing(
     bad, good = (scheduler().create(asked(name=name, session_id=None, session=own), by="x") for name in ("bad", "good"))
     overdue(clerk, bad, minutes=1)
     overdue(clerk, good)
-    clerk.store.update_schedule(bad.id, None, broken, by="test")
+    clerk.store.schedules.update_schedule(bad.id, None, broken, by="test")
     fire(scheduler(), catch_up=3600)
     assert outcomes(clerk, good) == [FiringOutcome.SUBMITTED]
-    refused = clerk.store.firings(bad.id)[0]
+    refused = clerk.store.firings.firings(bad.id)[0]
     assert refused.outcome is FiringOutcome.REFUSED and refused.detail is not None and "_" in refused.detail
-    assert (clerk.store.schedule(bad.id, None).next_at is None) == ("template" not in broken)
-    assert [run.session_id for run in clerk.store.runs(RunFilter()).items] == [
-        each.id for each in clerk.store.sessions(DEFAULT_WORKSPACE).items if each.id != S1
+    assert (clerk.store.schedules.schedule(bad.id, None).next_at is None) == ("template" not in broken)
+    assert [run.session_id for run in clerk.store.runs.runs(RunFilter()).items] == [
+        each.id for each in clerk.store.sessions.sessions(DEFAULT_WORKSPACE).items if each.id != S1
     ], "no session without a run is left"
     run = {"run": {"input": "y"}}
     mended = scheduler().change(
@@ -372,8 +371,8 @@ def test_a_run_that_is_refused_leaves_no_session(clerk: Clerk, scheduler: Callab
     with pytest.raises(LimitReached):
         mine.trigger("nightly", None, by="someone")
     assert outcomes(clerk, made) == [FiringOutcome.REFUSED]
-    assert [each.id for each in clerk.store.sessions(DEFAULT_WORKSPACE).items] == [S1]
-    assert len(clerk.store.runs(RunFilter()).items) == 2
+    assert [each.id for each in clerk.store.sessions.sessions(DEFAULT_WORKSPACE).items] == [S1]
+    assert len(clerk.store.runs.runs(RunFilter()).items) == 2
 
 
 @pytest.mark.parametrize("change", [{"cron": "0 0 1 1 *"}, {"paused": True}, {"name": "other"}, {"session_id": None}])
@@ -387,19 +386,18 @@ def test_a_change_while_it_fires_hides_no_run(
     due = overdue(clerk, made)
     changes = {**change, "session": {"agent": "shell"}} if "session_id" in change else change
 
-    class Slow:
-        def __getattr__(self, name: str) -> Any:
-            if name == "fire":
-                mine.change(made.id, None, changes, by="somebody else")
-            return getattr(clerk.store, name)
+    class Slow(StoreOverrides):
+        def fire(self, *arguments: Any, **named: Any) -> Any:
+            mine.change(made.id, None, changes, by="somebody else")
+            return clerk.store.firings.fire(*arguments, **named)
 
-    fire(replace(mine, store=Slow()))  # type: ignore[arg-type]
+    fire(replace(mine, store=Slow(clerk.store)))  # type: ignore[arg-type]
     if change.get("paused"):
         mine.change(made.id, None, {"paused": False}, by="somebody else")
     fire(mine)
     fire(mine)
-    runs = clerk.store.runs(RunFilter()).items
-    rows = [(each.fire_at, each.run_id) for each in clerk.store.firings(made.id)]
+    runs = clerk.store.runs.runs(RunFilter()).items
+    rows = [(each.fire_at, each.run_id) for each in clerk.store.firings.firings(made.id)]
     assert rows == [(due, run.id) for run in runs]
     assert [(run.status, run.session_id == S1) for run in runs] == (
         [] if {"cron", "paused"} & change.keys() else [(RunStatus.QUEUED, "session_id" not in change)]
@@ -411,16 +409,13 @@ def test_two_that_change_it_at_once_lose_nothing(clerk: Clerk, scheduler: Callab
     made = mine.create(asked(cron="0 12 * * *"), by="someone")
     meanwhile = iter([{"timezone": "Asia/Tokyo"}, {"run": {"input": "tock"}}, *[{"name": f"n{i}"} for i in range(5)]])
 
-    class Slow:
-        def __getattr__(self, name: str) -> Any:
-            return getattr(clerk.store, name)
-
+    class Slow(StoreOverrides):
         def update_schedule(self, *arguments: Any, **named: Any) -> Schedule:
             if (change := next(meanwhile, None)) is not None:
                 mine.change(made.id, None, change, by="somebody else")
-            return clerk.store.update_schedule(*arguments, **named)
+            return clerk.store.schedules.update_schedule(*arguments, **named)
 
-    slow = replace(mine, store=Slow())  # type: ignore[arg-type]
+    slow = replace(mine, store=Slow(clerk.store))  # type: ignore[arg-type]
     with pytest.raises(Conflict, match="changed meanwhile"):
         slow.change(made.id, None, {"cron": "30 7 * * *", "session": {"agent": "shell"}}, by="someone")
     changed = slow.change(made.id, None, {"cron": "30 7 * * *", "session": {"agent": "shell"}}, by="someone")
@@ -439,15 +434,12 @@ def test_those_that_wait_for_their_turn_are_not_late(
         overdue(clerk, each)
     passed = count(0, 70)
 
-    class Slow:
-        def __getattr__(self, name: str) -> Any:
-            return getattr(clerk.store, name)
-
+    class Slow(StoreOverrides):
         def due_schedules(self, *, limit: int) -> Any:
-            now, due = clerk.store.due_schedules(limit=limit)
+            now, due = clerk.store.firings.due_schedules(limit=limit)
             return now + timedelta(seconds=next(passed)), due
 
-    leader = FireSchedules(replace(mine, store=Slow()), NullTelemetry(), Rules(timedelta(seconds=90)))  # type: ignore[arg-type]
+    leader = FireSchedules(replace(mine, store=Slow(clerk.store)), NullTelemetry(), Rules(timedelta(seconds=90)))  # type: ignore[arg-type]
     assert [leader(), leader(), leader()] == [True, True, False]
     assert [outcomes(clerk, each) for each in made] == [[FiringOutcome.SUBMITTED]] * 5 + [[]]
     overdue(clerk, made[5])
@@ -458,9 +450,9 @@ def test_those_that_wait_for_their_turn_are_not_late(
 def test_an_id_is_meant_before_a_name(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
     first = scheduler().create(asked(), by="someone")
     second = scheduler().create(asked(name=first.id), by="someone")
-    assert clerk.store.schedule(first.id, None) == first
-    clerk.store.delete_schedule(first.id, None, by="someone")
-    assert clerk.store.schedule(first.id, None) == second
+    assert clerk.store.schedules.schedule(first.id, None) == first
+    clerk.store.schedules.delete_schedule(first.id, None, by="someone")
+    assert clerk.store.schedules.schedule(first.id, None) == second
 
 
 def test_three_that_believe_to_lead_with_wrong_clocks(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
@@ -480,14 +472,14 @@ def test_three_that_believe_to_lead_with_wrong_clocks(clerk: Clerk, scheduler: C
     threads = [threading.Thread(target=lead, args=(skew,)) for skew in (-2, 0, 2)]
     for thread in threads:
         thread.start()
-    eventually(lambda: len(clerk.store.firings(made.id)) >= 4 or failures, within=30)
+    eventually(lambda: len(clerk.store.firings.firings(made.id)) >= 4 or failures, within=30)
     stop.set()
     for thread in threads:
         thread.join(20)
     assert not failures, failures
-    found = sorted(clerk.store.firings(made.id), key=lambda each: each.fire_at)
+    found = sorted(clerk.store.firings.firings(made.id), key=lambda each: each.fire_at)
     assert {each.outcome for each in found} == {FiringOutcome.SUBMITTED}
     gaps = {later.fire_at - earlier.fire_at for earlier, later in pairwise(found)}
     assert gaps == {timedelta(seconds=1)}
-    runs = Counter(run.id for run in clerk.store.runs(RunFilter(limit=500)).items)
+    runs = Counter(run.id for run in clerk.store.runs.runs(RunFilter(limit=500)).items)
     assert runs == Counter(each.run_id for each in found)

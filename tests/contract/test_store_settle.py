@@ -27,17 +27,17 @@ def test_an_outcome_is_kept_whole(clerk: Clerk) -> None:
         recording_blob="rec-1",
         agent="warm",
     )
-    after = clerk.store.settle([Settlement(fence_of(start), outcome)])[0]
+    after = clerk.store.attempts.settle([Settlement(fence_of(start), outcome)])[0]
     assert (after.applied, after.status, after.waiting, after.event_number) == (True, RunStatus.FAILED, None, 3)
     run = clerk.run("a")
     assert run.result is not None and run.result.startswith("said \ufffd this ") and "\ufffd" in run.result[-3:]
     assert (run.result_blob, run.exit_code, run.error) == ("blob-1", 3, RunError("agent_failed", "because \ufffd"))
     assert (run.failed_attempts, run.worker_id, run.claim_token) == (1, None, None)
     assert run.ended_at is not None and run.heartbeat_at is None
-    (attempt,) = clerk.store.attempts(RunId("a"))
+    (attempt,) = clerk.store.runs.attempts(RunId("a"))
     assert (attempt.agent, attempt.recording_blob, attempt.outcome) == ("warm", "rec-1", "failed")
     assert clerk.events()[-1] == "run.failed"
-    assert clerk.store.owners_of([SessionId("s1")]) == []
+    assert clerk.store.owners.owners_of([SessionId("s1")]) == []
     clerk.audit()
 
 
@@ -46,8 +46,8 @@ def test_an_answer_that_a_screen_has_cut_says_so_in_its_event(clerk: Clerk) -> N
     for cut in (True, False):
         clerk.submit()
         fence = fence_of(clerk.start())
-        clerk.store.settle([Settlement(fence, Outcome(RunStatus.COMPLETED, "the end", output_cut=cut))])
-        said.append(clerk.store.events(fence.session_id, after=0, limit=100)[-1].data)
+        clerk.store.attempts.settle([Settlement(fence, Outcome(RunStatus.COMPLETED, "the end", output_cut=cut))])
+        said.append(clerk.store.events.events(fence.session_id, after=0, limit=100)[-1].data)
     assert said == [{"output_cut": True}, {}]
 
 
@@ -64,8 +64,8 @@ def test_a_wrong_fence_changes_nothing(clerk: Clerk, wrong: dict[str, object]) -
     rows = "SELECT * FROM runs ORDER BY id"
     before = clerk.behind.query(rows)
     assert not clerk.settle(fence).applied
-    assert not clerk.store.release([fence])[0].applied
-    assert clerk.store.output([OutputChunk(fence, "x")]) == [None]
+    assert not clerk.store.attempts.release([fence])[0].applied
+    assert clerk.store.attempts.output([OutputChunk(fence, "x")]) == [None]
     assert clerk.behind.query(rows) == before
     assert clerk.events() == ["run.queued", "run.queued", "run.started"]
     clerk.audit()
@@ -79,10 +79,11 @@ def test_hb10_the_fence_is_shut_between_two_attempts(clerk: Clerk) -> None:
     assert clerk.run("a").attempt == late.attempt, "the attempt alone would let it pass"
     for _ in range(2):
         assert not clerk.settle(late).applied
-        assert not clerk.store.release([late])[0].applied
-        assert clerk.store.output([OutputChunk(late, "late")]) == [None]
+        assert not clerk.store.attempts.release([late])[0].applied
+        assert clerk.store.attempts.output([OutputChunk(late, "late")]) == [None]
         assert (
-            clerk.store.mark(WorkerId("w.1"), [(SessionId("s1"), late.token)], timeout=timedelta(5)).confirmed == set()
+            clerk.store.attempts.mark(WorkerId("w.1"), [(SessionId("s1"), late.token)], timeout=timedelta(5)).confirmed
+            == set()
         )
         if clerk.run("a").status is RunStatus.QUEUED:
             clerk.start(worker="w.2")
@@ -95,14 +96,14 @@ def test_hb10_an_ended_attempt_writes_nothing_more(clerk: Clerk, end: str) -> No
     clerk.submit(run_id="a")
     fence = fence_of(clerk.start())
     if end == "release":
-        clerk.store.release([fence])
+        clerk.store.attempts.release([fence])
     else:
         clerk.settle(fence)
     if end == "requeue":
-        clerk.store.requeue(RunId("a"), None, by="operator")
+        clerk.store.requeues.requeue(RunId("a"), None, by="operator")
     assert not clerk.settle(fence).applied
-    assert not clerk.store.release([fence])[0].applied
-    assert clerk.store.output([OutputChunk(fence, "late")]) == [None]
+    assert not clerk.store.attempts.release([fence])[0].applied
+    assert clerk.store.attempts.output([OutputChunk(fence, "late")]) == [None]
     clerk.audit()
 
 
@@ -139,13 +140,13 @@ def test_a_kept_owner_is_parked_and_goes_when_its_tree_is_empty(clerk: Clerk) ->
     assert owner.parked and owner.run_id is None
     other = (SessionId("s1"), ClaimToken("other"))
     ours = (SessionId("s1"), owner.token)
-    assert [a.applied for a in clerk.store.drop_owner(WorkerId("w.1"), [other])] == [False]
-    assert [a.applied for a in clerk.store.drop_owner(WorkerId("w.2"), [ours])] == [False]
+    assert [a.applied for a in clerk.store.attempts.drop_owner(WorkerId("w.1"), [other])] == [False]
+    assert [a.applied for a in clerk.store.attempts.drop_owner(WorkerId("w.2"), [ours])] == [False]
     clerk.submit()
-    assert [(a.applied, a.waiting) for a in clerk.store.drop_owner(WorkerId("w.1"), [ours])] == [
+    assert [(a.applied, a.waiting) for a in clerk.store.attempts.drop_owner(WorkerId("w.1"), [ours])] == [
         (True, ReadyClass.INTERACTIVE)
     ]
-    assert clerk.store.owners_of([SessionId("s1")]) == []
+    assert clerk.store.owners.owners_of([SessionId("s1")]) == []
     clerk.audit()
 
 
@@ -153,7 +154,7 @@ def test_an_owner_row_with_an_active_run_does_not_go(clerk: Clerk) -> None:
     clerk.submit()
     start = clerk.start()
     ours = (SessionId("s1"), fence_of(start).token)
-    assert not clerk.store.drop_owner(WorkerId("w.1"), [ours])[0].applied
+    assert not clerk.store.attempts.drop_owner(WorkerId("w.1"), [ours])[0].applied
     clerk.audit()
 
 
@@ -161,7 +162,7 @@ def test_release_keeps_the_place_and_counts_nothing(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     start = clerk.start()
-    after = clerk.store.release([fence_of(start)])[0]
+    after = clerk.store.attempts.release([fence_of(start)])[0]
     assert (after.applied, after.status, after.waiting) == (True, RunStatus.QUEUED, ReadyClass.INTERACTIVE)
     run = clerk.run("a")
     assert (run.position, run.recovery_attempts, run.failed_attempts, run.started_at) == (1, 0, 0, None)
@@ -173,8 +174,8 @@ def test_release_keeps_the_place_and_counts_nothing(clerk: Clerk) -> None:
 def test_a_released_run_whose_cancel_was_asked_for_ends(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
-    clerk.store.cancel(RunId("a"), None, by="someone")
-    after = clerk.store.release([fence_of(start)])[0]
+    clerk.store.runs.cancel(RunId("a"), None, by="someone")
+    after = clerk.store.attempts.release([fence_of(start)])[0]
     assert (after.status, after.waiting) == (RunStatus.CANCELLED, None)
     assert clerk.run("a").status is RunStatus.CANCELLED
     assert clerk.events()[-1] == "run.cancelled"
@@ -188,7 +189,7 @@ def test_one_of_a_batch_may_be_refused(clerk: Clerk) -> None:
     clerk.submit()
     fences = [fence_of(clerk.start(name)) for name in ("s3", "s1", "s2")]
     fences[1] = replace(fences[1], token=ClaimToken("other"))
-    done = clerk.store.settle([Settlement(fence, Outcome(RunStatus.COMPLETED)) for fence in fences])
+    done = clerk.store.attempts.settle([Settlement(fence, Outcome(RunStatus.COMPLETED)) for fence in fences])
     assert [after.applied for after in done] == [True, False, True]
     clerk.audit()
 
@@ -199,14 +200,14 @@ def test_a_settle_may_hold_the_session(clerk: Clerk) -> None:
     after = clerk.settle(clerk.start(), RunStatus.FAILED, hold=HoldReason.UNKILLABLE)
     assert after.held == (HoldReason.UNKILLABLE,) and after.until_in is None
     assert after.waiting is ReadyClass.INTERACTIVE
-    session = clerk.store.session(SessionId("s1"), None)
+    session = clerk.store.sessions.session(SessionId("s1"), None)
     assert session.holds == {HoldReason.UNKILLABLE: None}
 
 
 def test_an_impossible_exit_code_costs_nobody_the_outcome(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     outcome = Outcome(RunStatus.FAILED, "x", exit_code=2**40)
-    assert clerk.store.settle([Settlement(fence_of(clerk.start()), outcome)])[0].applied
+    assert clerk.store.attempts.settle([Settlement(fence_of(clerk.start()), outcome)])[0].applied
     assert clerk.run("a").exit_code is None
 
 
@@ -223,21 +224,21 @@ def test_output_is_numbered_in_order_without_gaps(clerk: Clerk) -> None:
     one, two = fence_of(clerk.start()), fence_of(clerk.start("s2"))
     wrong = replace(one, attempt=9)
     chunks = [OutputChunk(f, t) for f, t in ((one, "a"), (two, "b\0"), (wrong, "x"), (one, "c"), (two, "d"))]
-    assert clerk.store.output(chunks) == [3, 3, None, 4, 4]
-    texts = [event.data["text"] for event in clerk.store.events(SessionId("s2"), after=2, limit=9)]
+    assert clerk.store.attempts.output(chunks) == [3, 3, None, 4, 4]
+    texts = [event.data["text"] for event in clerk.store.events.events(SessionId("s2"), after=2, limit=9)]
     assert texts == ["b\ufffd", "d"]
-    assert clerk.store.output([]) == []
+    assert clerk.store.attempts.output([]) == []
     clerk.audit()
 
 
 def test_a_closing_session_closes_with_its_last_run(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
-    assert clerk.store.close_session(SessionId("s1"), None).state is SessionState.CLOSING
+    assert clerk.store.sessions.close_session(SessionId("s1"), None).state is SessionState.CLOSING
     clerk.settle(clerk.start())
-    assert clerk.store.session(SessionId("s1"), None).state is SessionState.CLOSING
+    assert clerk.store.sessions.session(SessionId("s1"), None).state is SessionState.CLOSING
     clerk.settle(clerk.start())
-    closed = clerk.store.session(SessionId("s1"), None)
+    closed = clerk.store.sessions.session(SessionId("s1"), None)
     assert closed.state is SessionState.CLOSED and closed.closed_at is not None
 
 
@@ -245,15 +246,15 @@ def test_settle_outcome_tells_what_is_true(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     fence = fence_of(clerk.start())
     asked = Settlement(fence, Outcome(RunStatus.COMPLETED))
-    before = clerk.store.settle_outcome([asked])[0]
+    before = clerk.store.attempts.settle_outcome([asked])[0]
     assert (before.applied, before.status) == (False, RunStatus.RUNNING)
-    clerk.store.settle([asked])
-    assert clerk.store.settle_outcome([asked])[0].applied
+    clerk.store.attempts.settle([asked])
+    assert clerk.store.attempts.settle_outcome([asked])[0].applied
     other = Settlement(fence, Outcome(RunStatus.FAILED))
-    assert not clerk.store.settle_outcome([other])[0].applied
+    assert not clerk.store.attempts.settle_outcome([other])[0].applied
     nothing = Settlement(RunFence(SessionId("s1"), RunId("x"), 1, fence.token), Outcome(RunStatus.FAILED))
-    assert not clerk.store.settle_outcome([nothing])[0].applied
-    assert clerk.store.settle_outcome([]) == []
+    assert not clerk.store.attempts.settle_outcome([nothing])[0].applied
+    assert clerk.store.attempts.settle_outcome([]) == []
 
 
 def test_settle_outcome_of_a_run_that_somebody_else_ended(clerk: Clerk) -> None:
@@ -262,4 +263,4 @@ def test_settle_outcome_of_a_run_that_somebody_else_ended(clerk: Clerk) -> None:
     fence = fence_of(clerk.start())
     clerk.recover(clerk.owner(), RecoveryAction.FAIL)
     asked = Settlement(fence, Outcome(RunStatus.FAILED))
-    assert not clerk.store.settle_outcome([asked])[0].applied
+    assert not clerk.store.attempts.settle_outcome([asked])[0].applied

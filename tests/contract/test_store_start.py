@@ -38,7 +38,7 @@ def test_start_takes_the_first_eligible_run_and_writes_who_has_it(clerk: Clerk) 
     assert (owner.worker_id, owner.token, owner.parked, owner.run_id) == ("w.1", "f" * 32, False, "a")
     assert clerk.run("a").heartbeat_at is not None
     assert clerk.behind.query("SELECT dispatched_epoch FROM runs WHERE id = 'a'") == [(EPOCH,)]
-    (attempt,) = clerk.store.attempts(RunId("a"))
+    (attempt,) = clerk.store.runs.attempts(RunId("a"))
     assert (attempt.attempt, attempt.reason, attempt.ended_at) == (1, StartReason.FIRST, None)
     clerk.audit()
 
@@ -53,7 +53,7 @@ def test_every_session_of_a_batch_gets_its_own_answer(clerk: Clerk) -> None:
     clerk.settle(clerk.start("parked", worker="w.2"), keep=True)
     clerk.start("suspect")
     clerk.recover(clerk.owner("suspect"))
-    clerk.store.hold_session(SessionId("held"), None, HoldReason.BACKOFF, until_in=timedelta(seconds=30))
+    clerk.store.sessions.hold_session(SessionId("held"), None, HoldReason.BACKOFF, until_in=timedelta(seconds=30))
     names = ["good", "held", "active", "nowhere", "suspect", "empty", "parked"]
     replies = clerk.try_start(*(clerk.claim(name, suspect=False) for name in names), worker="w.3")
     good, held, active, nowhere, suspect, empty, parked = replies
@@ -82,7 +82,7 @@ def test_a_suspect_starts_where_there_is_a_place(clerk: Clerk) -> None:
 def test_a_held_session_with_an_owner_goes_back_to_it(clerk: Clerk) -> None:
     clerk.submit()
     clerk.start()
-    clerk.store.hold_session(SessionId("s1"), None, HoldReason.PAUSED, until_in=None)
+    clerk.store.sessions.hold_session(SessionId("s1"), None, HoldReason.PAUSED, until_in=None)
     assert isinstance(clerk.try_start(clerk.claim(), worker="w.2")[0], AlreadyActive)
 
 
@@ -146,7 +146,7 @@ def test_hn2_a_run_cancelled_while_a_start_waits_is_not_started_and_the_next_one
     go, cancelled = threading.Event(), threading.Event()
 
     def cancel() -> None:
-        with other._transaction([SessionId("s1")]):  # type: ignore[attr-defined]
+        with other.sessions._transaction([SessionId("s1")]):  # type: ignore[attr-defined]
             go.set()
             cancelled.wait(60)
 
@@ -154,7 +154,7 @@ def test_hn2_a_run_cancelled_while_a_start_waits_is_not_started_and_the_next_one
         # A transaction holds the lock of s1; a cancel queues behind it, and the start behind the cancel.
         holding = pool.submit(cancel)
         assert go.wait(60)
-        cancelling = pool.submit(other.cancel, RunId("s1-a"), None, by="test")
+        cancelling = pool.submit(other.runs.cancel, RunId("s1-a"), None, by="test")
         starting = pool.submit(clerk.try_start, clerk.claim("s1"), clerk.claim("s2"))
         with suppress(TimeoutError):
             starting.result(0.3)
@@ -184,7 +184,7 @@ def test_hn2_cancels_and_starts_in_a_race_never_start_a_cancelled_run(clerk: Cle
 
     def cancels() -> list[CancelResult]:
         barrier.wait()
-        return [other.cancel(RunId(f"t{n}-a"), None, by="test").result for n in range(12)]
+        return [other.runs.cancel(RunId(f"t{n}-a"), None, by="test").result for n in range(12)]
 
     def starts() -> list[str]:
         barrier.wait()
@@ -211,7 +211,7 @@ def test_two_workers_start_one_session_and_one_wins(clerk: Clerk) -> None:
     def start(store: object, worker: str, order: list[SessionId]) -> dict[str, object]:
         claims = [StartClaim(name, ClaimToken(f"{worker}-{name}")) for name in order]
         barrier.wait()
-        return dict(zip(order, store.start(WorkerId(worker), EPOCH, claims), strict=True))  # type: ignore[attr-defined]
+        return dict(zip(order, store.attempts.start(WorkerId(worker), EPOCH, claims), strict=True))  # type: ignore[attr-defined]
 
     with ThreadPoolExecutor(2) as pool:
         one = pool.submit(start, clerk.store, "w.1", names)
@@ -227,16 +227,16 @@ def test_two_workers_start_one_session_and_one_wins(clerk: Clerk) -> None:
 @pytest.mark.parametrize("action", [RecoveryAction.REQUEUE, RecoveryAction.FAIL])
 def test_an_attempt_number_only_grows_and_names_its_reason(clerk: Clerk, action: RecoveryAction) -> None:
     clerk.submit(run_id="a")
-    clerk.store.release([fence_of(clerk.start())])
+    clerk.store.attempts.release([fence_of(clerk.start())])
     second = clerk.start()
     assert (second.run.attempt, second.reason) == (2, StartReason.RELEASED)
     clerk.recover(clerk.owner(), action)
     if action is RecoveryAction.FAIL:
-        clerk.store.requeue(RunId("a"), None, by="operator")
+        clerk.store.requeues.requeue(RunId("a"), None, by="operator")
     third = clerk.start()
     expected = StartReason.RECOVERED if action is RecoveryAction.REQUEUE else StartReason.REQUEUED
     assert (third.run.attempt, third.reason) == (3, expected)
-    reasons = [attempt.reason for attempt in clerk.store.attempts(RunId("a"))]
+    reasons = [attempt.reason for attempt in clerk.store.runs.attempts(RunId("a"))]
     assert reasons == [StartReason.FIRST, StartReason.RELEASED, expected]
     clerk.audit()
 
@@ -248,9 +248,9 @@ def test_start_outcome_tells_what_is_true(clerk: Clerk) -> None:
     claims = [clerk.claim(), clerk.claim("s2")]
     reply = clerk.try_start(claims[0])[0]
     assert isinstance(reply, Started)
-    outcome = clerk.store.start_outcome(WorkerId("w.1"), claims)
+    outcome = clerk.store.attempts.start_outcome(WorkerId("w.1"), claims)
     assert outcome == [reply, NothingEligible(SessionId("s2"))]
-    assert clerk.store.start_outcome(WorkerId("w.1"), [clerk.claim()]) == [NothingEligible(SessionId("s1"))]
+    assert clerk.store.attempts.start_outcome(WorkerId("w.1"), [clerk.claim()]) == [NothingEligible(SessionId("s1"))]
     clerk.settle(reply)
-    assert clerk.store.start_outcome(WorkerId("w.1"), claims[:1]) == [NothingEligible(SessionId("s1"))]
-    assert clerk.store.start_outcome(WorkerId("w.1"), []) == []
+    assert clerk.store.attempts.start_outcome(WorkerId("w.1"), claims[:1]) == [NothingEligible(SessionId("s1"))]
+    assert clerk.store.attempts.start_outcome(WorkerId("w.1"), []) == []

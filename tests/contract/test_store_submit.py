@@ -33,7 +33,7 @@ def test_an_accepted_run_is_a_committed_row(clerk: Clerk) -> None:
     )
     assert (answer.lane, answer.ready_class, answer.due_in, answer.event_number) == (LANE, ReadyClass.SUBAGENT, None, 1)
     other = open_store(clerk.url)
-    assert other.run(RunId("r1"), None) == answer.run
+    assert other.runs.run(RunId("r1"), None) == answer.run
     other.close()
     assert answer.run.status is RunStatus.QUEUED
     assert answer.run.metadata == {"a": [1, {"b": "ü"}]}
@@ -73,7 +73,7 @@ def test_what_only_the_database_can_refuse_fails_that_member_only(clerk: Clerk) 
 
 
 def test_a_session_of_another_workspace_is_not_found(clerk: Clerk) -> None:
-    clerk.store.create_workspace(WorkspaceId("ws2"), "two", weight=1, max_active_runs=None, max_queued_runs=None)
+    clerk.store.access.create_workspace(WorkspaceId("ws2"), "two", weight=1, max_active_runs=None, max_queued_runs=None)
     answers = clerk.send(clerk.new(workspace_id="ws2"), clerk.new("nowhere"))
     assert [type(answer) for answer in answers] == [NotFound, NotFound]
 
@@ -111,7 +111,7 @@ def test_a_full_workspace_refuses(clerk: Clerk) -> None:
     clerk.session("s2")
     answers = clerk.send(clerk.new(), clerk.new("s2"), clerk.new(), limits=SubmitLimits(queued_per_workspace=2))
     assert isinstance(answers[2], LimitReached) and answers[2].code == "quota_exceeded"
-    clerk.store.update_workspace("default", {"max_queued_runs": 3})
+    clerk.store.access.update_workspace("default", {"max_queued_runs": 3})
     answers = clerk.send(clerk.new(), clerk.new(), limits=SubmitLimits(queued_per_workspace=1))
     accepted(answers[0])
     assert isinstance(answers[1], LimitReached)
@@ -156,7 +156,7 @@ def test_a_replay_wins_over_a_full_queue_and_shows_the_run_as_it_is(clerk: Clerk
 
 def test_a_key_is_a_workspaces_own(clerk: Clerk) -> None:
     ws2 = WorkspaceId("ws2")
-    clerk.store.create_workspace(ws2, "two", weight=1, max_active_runs=None, max_queued_runs=None)
+    clerk.store.access.create_workspace(ws2, "two", weight=1, max_active_runs=None, max_queued_runs=None)
     clerk.session("s2", workspace=ws2)
     answers = clerk.send(
         clerk.new(idempotency_key="k", request_hash="h"),
@@ -204,7 +204,7 @@ def test_two_at_once_with_one_key_make_one_run(clerk: Clerk) -> None:
 
 def test_a_closing_session_takes_nothing(clerk: Clerk) -> None:
     clerk.submit()
-    clerk.store.close_session(SessionId("s1"), None)
+    clerk.store.sessions.close_session(SessionId("s1"), None)
     refused = clerk.send(clerk.new())[0]
     assert isinstance(refused, Conflict) and refused.code == "session_closed"
 
@@ -219,7 +219,7 @@ def test_an_empty_batch_and_impossible_values(clerk: Clerk) -> None:
 def test_the_event_of_a_submit_says_how_many_wait_before_it(clerk: Clerk) -> None:
     clerk.submit()
     clerk.send(clerk.new(), clerk.new())
-    events = clerk.store.events(SessionId("s1"), after=0, limit=10)
+    events = clerk.store.events.events(SessionId("s1"), after=0, limit=10)
     assert [(e.data["position"], e.data["queued_before"]) for e in events] == [(1, 0), (2, 1), (3, 2)]
 
 
@@ -227,8 +227,8 @@ def test_the_event_of_a_submit_says_why_the_run_will_wait_as_far_as_it_is_known(
     clerk.submit()
     clerk.submit()
     clerk.submit(delay=timedelta(hours=1))
-    clerk.store.hold_session(SessionId("s1"), None, HoldReason.PAUSED, until_in=None)
+    clerk.store.sessions.hold_session(SessionId("s1"), None, HoldReason.PAUSED, until_in=None)
     clerk.submit()
-    events = [e for e in clerk.store.events(SessionId("s1"), after=0, limit=10) if e.type == "run.queued"]
+    events = [e for e in clerk.store.events.events(SessionId("s1"), after=0, limit=10) if e.type == "run.queued"]
     codes = [e.data.get("wait_reason", {}).get("code") for e in events]
     assert codes == [None, "behind_run", "delayed", "session_held"]

@@ -28,24 +28,24 @@ OTHER = WorkspaceId("ws_other")
 def webhook(clerk: Clerk, name: str = "wh_a", events: list[str] | None = None, **more: Any) -> Webhook:
     """A webhook of the default workspace."""
     values = {"workspace_id": DEFAULT_WORKSPACE, "url": "https://example.org/x", "secret": "whsec_x", **more}
-    return clerk.store.create_webhook(
+    return clerk.store.webhooks.create_webhook(
         NewWebhook(id=name, events=subscription(events), timeout=10 * SECOND, by="someone", **values)
     )
 
 
 def told(clerk: Clerk, name: str = "wh_a") -> list[tuple[str, str | None]]:
     """Type and run of what it is told, oldest first."""
-    found = clerk.store.deliveries(name, None, limit=1_000).items
+    found = clerk.store.deliveries.deliveries(name, None, limit=1_000).items
     return [(each.type, each.run_id) for each in sorted(found, key=lambda each: (each.session_id or "", each.number))]
 
 
 def take(clerk: Clerk, name: str = "wh_a", *, limit: int = 16, hold: timedelta = 30 * SECOND) -> Round:
-    return clerk.store.take_deliveries(name, limit=limit, hold=hold)
+    return clerk.store.deliveries.take_deliveries(name, limit=limit, hold=hold)
 
 
 def end(clerk: Clerk, found: Round, verdict: Any, *, off_after: int = 100, **entry: Any) -> bool:
     tried = [Tried(sending=each, verdict=verdict, entry=entry) for each in found.sendings]
-    return clerk.store.end_deliveries(found.webhook_id, tried, pause=60 * SECOND, off_after=off_after)
+    return clerk.store.deliveries.end_deliveries(found.webhook_id, tried, pause=60 * SECOND, off_after=off_after)
 
 
 def due(clerk: Clerk, delivery: str) -> None:
@@ -64,13 +64,13 @@ def test_every_end_of_a_run_is_told_once(clerk: Clerk) -> None:
     for status in (RunStatus.COMPLETED, RunStatus.FAILED, RunStatus.TIMED_OUT, RunStatus.CANCELLED):
         end_run(clerk, f"r-{status}", status)
     clerk.submit(run_id="removed")
-    clerk.store.cancel(RunId("removed"), None, by="someone")
+    clerk.store.runs.cancel(RunId("removed"), None, by="someone")
     clerk.submit(run_id="released")
     start = clerk.start()
-    clerk.store.release([fence_of(start)])
+    clerk.store.attempts.release([fence_of(start)])
     start = clerk.start()
-    clerk.store.cancel(RunId("released"), None, by="someone")
-    clerk.store.release([fence_of(start)])
+    clerk.store.runs.cancel(RunId("released"), None, by="someone")
+    clerk.store.attempts.release([fence_of(start)])
     clerk.submit(run_id="lost")
     clerk.start()
     clerk.recover(clerk.owner(), RecoveryAction.QUARANTINE)
@@ -100,7 +100,7 @@ def test_what_ends_nothing_is_told_to_who_asked_for_it(clerk: Clerk) -> None:
     clerk.submit(run_id="c")
     clerk.start()
     clerk.recover(clerk.owner(), RecoveryAction.QUARANTINE)
-    clerk.store.requeue(RunId("c"), None, by="someone")
+    clerk.store.requeues.requeue(RunId("c"), None, by="someone")
     assert told(clerk) == [
         ("run.recovered", "a"),
         ("run.voided", "a"),
@@ -119,8 +119,8 @@ def test_only_what_was_asked_for_is_told_and_only_to_who_is_there(clerk: Clerk) 
     webhook(clerk, "wh_group", ["run.*"])
     webhook(clerk, "wh_letters", ["dead_letter.*"])
     off = webhook(clerk, "wh_off")
-    clerk.store.update_webhook(off.id, None, {"active": False}, by="someone")
-    clerk.store.create_workspace(OTHER, "other", weight=1, max_active_runs=None, max_queued_runs=None)
+    clerk.store.webhooks.update_webhook(off.id, None, {"active": False}, by="someone")
+    clerk.store.access.create_workspace(OTHER, "other", weight=1, max_active_runs=None, max_queued_runs=None)
     webhook(clerk, "wh_other", workspace_id=OTHER)
     end_run(clerk, "a")
     end_run(clerk, "b", RunStatus.FAILED)
@@ -128,7 +128,7 @@ def test_only_what_was_asked_for_is_told_and_only_to_who_is_there(clerk: Clerk) 
     assert told(clerk, "wh_failed") == [("run.failed", "b")]
     assert told(clerk, "wh_group") == [("run.completed", "a"), ("run.failed", "b")], "and nothing that is not over"
     assert told(clerk, "wh_letters") == told(clerk, "wh_off") == told(clerk, "wh_other") == told(clerk, "wh_late") == []
-    assert clerk.store.due_webhooks(limit=10) == ["wh_failed", "wh_group"]
+    assert clerk.store.deliveries.due_webhooks(limit=10) == ["wh_failed", "wh_group"]
 
 
 def test_a_settle_that_is_undone_tells_nobody(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -169,7 +169,7 @@ def test_a_batch_tells_each_of_its_sessions(clerk: Clerk) -> None:
         clerk.session(name)
         clerk.submit(name, f"run-{name}")
     starts = [clerk.start(name) for name in names]
-    clerk.store.settle([Settlement(fence_of(each), Outcome(RunStatus.COMPLETED)) for each in starts])
+    clerk.store.attempts.settle([Settlement(fence_of(each), Outcome(RunStatus.COMPLETED)) for each in starts])
     assert told(clerk) == [("run.completed", f"run-{name}") for name in names]
 
 
@@ -177,7 +177,7 @@ def test_the_body_says_what_happened_and_stays(clerk: Clerk) -> None:
     webhook(clerk)
     clerk.submit(run_id="a", metadata={"ticket": 7}, input="secret input")
     clerk.settle(clerk.start(), RunStatus.FAILED, output="secret output")
-    clerk.store.requeue(RunId("a"), None, by="someone")
+    clerk.store.requeues.requeue(RunId("a"), None, by="someone")
     found = take(clerk)
     [sending] = found.sendings
     body = json.loads(sending.body)
@@ -203,17 +203,17 @@ def test_a_delivery_is_taken_by_one_until_its_time_is_up(clerk: Clerk) -> None:
     assert again.sendings == ()
     assert again.wait is not None
     assert 35 * SECOND < again.wait <= 40 * SECOND, "its time-out and the hold"
-    assert clerk.store.due_webhooks(limit=10) == []
+    assert clerk.store.deliveries.due_webhooks(limit=10) == []
     due(clerk, first.sendings[0].id)
-    assert clerk.store.due_webhooks(limit=10) == ["wh_a"]
+    assert clerk.store.deliveries.due_webhooks(limit=10) == ["wh_a"]
     second = take(clerk)
     assert [each.tries for each in second.sendings] == [2]
     end(clerk, first, Delivered())
-    assert clerk.store.delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING, (
+    assert clerk.store.deliveries.delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING, (
         "no word of the past"
     )
     end(clerk, second, Delivered(), status=204)
-    found = clerk.store.delivery("wh_a", first.sendings[0].id, None)
+    found = clerk.store.deliveries.delivery("wh_a", first.sendings[0].id, None)
     assert found.state is DeliveryState.DELIVERED
     assert [(entry["try"], entry["outcome"]) for entry in found.log] == [(1, "interrupted"), (2, "delivered")]
     assert found.log[1]["status"] == 204
@@ -231,14 +231,14 @@ def test_rounds_that_fail_are_followed_by_pauses_and_single_tries(clerk: Clerk) 
     assert paused.sendings == ()
     assert paused.wait is not None
     assert 55 * SECOND < paused.wait <= 60 * SECOND
-    assert clerk.store.due_webhooks(limit=10) == []
+    assert clerk.store.deliveries.due_webhooks(limit=10) == []
     due(clerk, found.sendings[0].id)
     probe = take(clerk)
     assert len(probe.sendings) == 1
     assert probe.failures == 1
     end(clerk, probe, Delivered())
     assert len(take(clerk).sendings) == 2, "it is back: all that wait"
-    assert clerk.store.webhook("wh_a", None).failures == 0
+    assert clerk.store.webhooks.webhook("wh_a", None).failures == 0
 
 
 def test_what_is_given_up_becomes_a_dead_letter_that_is_told_to_nobody(clerk: Clerk) -> None:
@@ -246,24 +246,27 @@ def test_what_is_given_up_becomes_a_dead_letter_that_is_told_to_nobody(clerk: Cl
     end_run(clerk, "a")
     found = take(clerk)
     end(clerk, found, GivenUp("exhausted"), error="refused")
-    delivery = clerk.store.delivery("wh_a", found.sendings[0].id, None)
+    delivery = clerk.store.deliveries.delivery("wh_a", found.sendings[0].id, None)
     assert delivery.state is DeliveryState.FAILED
-    [letter] = clerk.store.dead_letters(LetterFilter(kind=LetterKind.OUTBOX)).items
+    [letter] = clerk.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.OUTBOX)).items
     assert "https://" not in f"{letter.reason} {letter.payload}", (
         "addresses carry secrets; who reads letters sees the host"
     )
     assert (letter.subject, letter.session_id, letter.code) == (delivery.id, "s1", "webhook_exhausted")
-    assert clerk.store.dead_letter(letter.id, None).payload["body"] == found.sendings[0].body
+    assert clerk.store.dead_letters.dead_letter(letter.id, None).payload["body"] == found.sendings[0].body
     assert clerk.events()[-1] == "dead_letter.added"
     assert told(clerk) == [("run.completed", "a")], "or it would go on for ever"
     clerk.audit()
 
-    again = clerk.store.redeliver("wh_a", delivery.id, None, by="someone")
+    again = clerk.store.deliveries.redeliver("wh_a", delivery.id, None, by="someone")
     assert (again.state, again.tries) == (DeliveryState.PENDING, 0)
-    assert clerk.store.dead_letter(letter.id, None).state is LetterState.REDRIVEN
+    assert clerk.store.dead_letters.dead_letter(letter.id, None).state is LetterState.REDRIVEN
     due(clerk, delivery.id)
     end(clerk, take(clerk), GivenUp("exhausted"))
-    assert len(clerk.store.dead_letters(LetterFilter(kind=LetterKind.OUTBOX, state=LetterState.DEAD)).items) == 1
+    assert (
+        len(clerk.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.OUTBOX, state=LetterState.DEAD)).items)
+        == 1
+    )
     clerk.audit()
 
 
@@ -272,17 +275,17 @@ def test_a_dead_letter_of_a_delivery_is_redriven_as_itself(clerk: Clerk) -> None
     end_run(clerk, "a")
     found = take(clerk)
     end(clerk, found, GivenUp("exhausted"))
-    [letter] = clerk.store.dead_letters(LetterFilter(kind=LetterKind.OUTBOX)).items
-    clerk.store.update_webhook("wh_a", None, {"active": False}, by="someone")
-    [refused] = clerk.store.redrive_chunk([letter.id], None, by="someone")
+    [letter] = clerk.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.OUTBOX)).items
+    clerk.store.webhooks.update_webhook("wh_a", None, {"active": False}, by="someone")
+    [refused] = clerk.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
     assert refused.code == "webhook_inactive"
-    assert clerk.store.dead_letter(letter.id, None).state is LetterState.DEAD
-    clerk.store.update_webhook("wh_a", None, {"active": True}, by="someone")
-    [done] = clerk.store.redrive_chunk([letter.id], None, by="someone")
+    assert clerk.store.dead_letters.dead_letter(letter.id, None).state is LetterState.DEAD
+    clerk.store.webhooks.update_webhook("wh_a", None, {"active": True}, by="someone")
+    [done] = clerk.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
     assert done.code is None
     [again] = take(clerk).sendings
     assert (again.id, again.body, again.tries) == (found.sendings[0].id, found.sendings[0].body, 1)
-    [twice] = clerk.store.redrive_chunk([letter.id], None, by="someone")
+    [twice] = clerk.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
     assert twice.code == "already_redriven"
     clerk.audit()
 
@@ -292,12 +295,12 @@ def test_a_redelivery_has_the_same_id_and_body(clerk: Clerk) -> None:
     end_run(clerk, "a")
     first = take(clerk)
     end(clerk, first, Delivered())
-    clerk.store.redeliver("wh_a", first.sendings[0].id, None, by="someone")
+    clerk.store.deliveries.redeliver("wh_a", first.sendings[0].id, None, by="someone")
     second = take(clerk)
     assert [(each.id, each.body) for each in second.sendings] == [(each.id, each.body) for each in first.sendings]
-    clerk.store.redeliver("wh_a", first.sendings[0].id, None, by="someone")
+    clerk.store.deliveries.redeliver("wh_a", first.sendings[0].id, None, by="someone")
     end(clerk, second, Delivered())
-    assert clerk.store.delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING, (
+    assert clerk.store.deliveries.delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING, (
         "asked for meanwhile"
     )
 
@@ -311,7 +314,7 @@ def test_a_receiver_that_is_gone_is_switched_off(clerk: Clerk, verdict: Any, rea
     if reason == "failing":
         clerk.behind.query("UPDATE webhooks SET not_before = NULL")
         assert end(clerk, take(clerk), verdict, off_after=2)
-    found = clerk.store.webhook("wh_a", None)
+    found = clerk.store.webhooks.webhook("wh_a", None)
     assert (found.active, found.off_reason) == (False, reason)
     rows = clerk.behind.query("SELECT actor, subject FROM audit WHERE action = 'webhook.deactivated'")
     assert rows == [("webhooks", "wh_a")]
@@ -319,25 +322,27 @@ def test_a_receiver_that_is_gone_is_switched_off(clerk: Clerk, verdict: Any, rea
     assert len(told(clerk)) == 2, "nothing new is told"
     assert take(clerk).wait is None
     with pytest.raises(Conflict):
-        clerk.store.redeliver("wh_a", clerk.store.deliveries("wh_a", None).items[0].id, None, by="someone")
+        clerk.store.deliveries.redeliver(
+            "wh_a", clerk.store.deliveries.deliveries("wh_a", None).items[0].id, None, by="someone"
+        )
     with pytest.raises(Conflict):
-        clerk.store.add_test_delivery("wh_a", None, by="someone")
-    on = clerk.store.update_webhook("wh_a", None, {"active": True}, by="someone")
+        clerk.store.deliveries.add_test_delivery("wh_a", None, by="someone")
+    on = clerk.store.webhooks.update_webhook("wh_a", None, {"active": True}, by="someone")
     assert (on.active, on.failures, on.off_reason, on.not_before) == (True, 0, None, None)
-    assert clerk.store.due_webhooks(limit=10) == ["wh_a"], "what was pending goes on"
+    assert clerk.store.deliveries.due_webhooks(limit=10) == ["wh_a"], "what was pending goes on"
 
 
 def test_a_test_delivery_counts_for_nothing(clerk: Clerk) -> None:
     webhook(clerk)
-    first, second = (clerk.store.add_test_delivery("wh_a", None, by="someone") for _ in range(2))
+    first, second = (clerk.store.deliveries.add_test_delivery("wh_a", None, by="someone") for _ in range(2))
     assert first.id != second.id
     assert (first.type, first.session_id) == (TEST, None)
     found = take(clerk)
     assert json.loads(found.sendings[0].body)["type"] == TEST
     assert not end(clerk, found, GivenUp("test_failed"), off_after=1)
-    assert clerk.store.delivery("wh_a", first.id, None).state is DeliveryState.FAILED
-    assert clerk.store.dead_letters(LetterFilter(kind=LetterKind.OUTBOX)).items == ()
-    assert clerk.store.webhook("wh_a", None).active
+    assert clerk.store.deliveries.delivery("wh_a", first.id, None).state is DeliveryState.FAILED
+    assert clerk.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.OUTBOX)).items == ()
+    assert clerk.store.webhooks.webhook("wh_a", None).active
 
 
 def test_webhooks_are_kept_listed_changed_and_deleted(clerk: Clerk) -> None:
@@ -348,23 +353,23 @@ def test_webhooks_are_kept_listed_changed_and_deleted(clerk: Clerk) -> None:
         True,
         "someone",
     )
-    changed = clerk.store.update_webhook(
+    changed = clerk.store.webhooks.update_webhook(
         "wh_a", None, {"url": "https://example.org/y", "events": ("run.*",), "timeout": SECOND, "secret": "s"}, by="x"
     )
     assert (changed.url, changed.events, changed.timeout) == ("https://example.org/y", ("run.*",), SECOND)
     with pytest.raises(InvalidRequest):
-        clerk.store.update_webhook("wh_a", None, {"workspace_id": "x"}, by="x")
+        clerk.store.webhooks.update_webhook("wh_a", None, {"workspace_id": "x"}, by="x")
     for name in ("wh_b", "wh_c"):
         webhook(clerk, name)
-    page = clerk.store.webhooks(None, limit=2)
-    rest = clerk.store.webhooks(DEFAULT_WORKSPACE, cursor=page.next_cursor, limit=2)
+    page = clerk.store.webhooks.webhooks(None, limit=2)
+    rest = clerk.store.webhooks.webhooks(DEFAULT_WORKSPACE, cursor=page.next_cursor, limit=2)
     assert [each.id for each in (*page.items, *rest.items)] == ["wh_c", "wh_b", "wh_a"]
     end_run(clerk, "a")
     taken = take(clerk)
-    clerk.store.delete_webhook("wh_a", None, by="x")
+    clerk.store.webhooks.delete_webhook("wh_a", None, by="x")
     assert take(clerk) == Round(webhook_id="wh_a")
     assert not end(clerk, taken, Delivered()), "what is on its way finds nothing any more"
-    for look in (clerk.store.webhook, clerk.store.deliveries):
+    for look in (clerk.store.webhooks.webhook, clerk.store.deliveries.deliveries):
         with pytest.raises(NotFound):
             look("wh_a", None)
     assert clerk.behind.query("SELECT count(*) FROM webhook_deliveries WHERE webhook_id = 'wh_a'") == [(0,)]
@@ -377,22 +382,22 @@ def test_webhooks_are_kept_listed_changed_and_deleted(clerk: Clerk) -> None:
 def test_another_workspaces_webhooks_are_not_there(clerk: Clerk) -> None:
     webhook(clerk)
     end_run(clerk, "a")
-    [delivery] = clerk.store.deliveries("wh_a", DEFAULT_WORKSPACE).items
-    assert clerk.store.webhooks(OTHER).items == ()
+    [delivery] = clerk.store.deliveries.deliveries("wh_a", DEFAULT_WORKSPACE).items
+    assert clerk.store.webhooks.webhooks(OTHER).items == ()
     for call in (
-        lambda: clerk.store.webhook("wh_a", OTHER),
-        lambda: clerk.store.update_webhook("wh_a", OTHER, {"active": False}, by="x"),
-        lambda: clerk.store.delete_webhook("wh_a", OTHER, by="x"),
-        lambda: clerk.store.deliveries("wh_a", OTHER),
-        lambda: clerk.store.delivery("wh_a", delivery.id, OTHER),
-        lambda: clerk.store.redeliver("wh_a", delivery.id, OTHER, by="x"),
-        lambda: clerk.store.add_test_delivery("wh_a", OTHER, by="x"),
-        lambda: clerk.store.delivery("wh_b", delivery.id, None),
+        lambda: clerk.store.webhooks.webhook("wh_a", OTHER),
+        lambda: clerk.store.webhooks.update_webhook("wh_a", OTHER, {"active": False}, by="x"),
+        lambda: clerk.store.webhooks.delete_webhook("wh_a", OTHER, by="x"),
+        lambda: clerk.store.deliveries.deliveries("wh_a", OTHER),
+        lambda: clerk.store.deliveries.delivery("wh_a", delivery.id, OTHER),
+        lambda: clerk.store.deliveries.redeliver("wh_a", delivery.id, OTHER, by="x"),
+        lambda: clerk.store.deliveries.add_test_delivery("wh_a", OTHER, by="x"),
+        lambda: clerk.store.deliveries.delivery("wh_b", delivery.id, None),
     ):
         with pytest.raises(NotFound):
             call()
-    assert clerk.store.webhook("wh_a", None).active
-    assert clerk.store.session(SessionId("s1"), None).id == "s1"
+    assert clerk.store.webhooks.webhook("wh_a", None).active
+    assert clerk.store.sessions.session(SessionId("s1"), None).id == "s1"
 
 
 def test_the_log_is_bounded(clerk: Clerk) -> None:
@@ -402,7 +407,7 @@ def test_the_log_is_bounded(clerk: Clerk) -> None:
         found = take(clerk)
         end(clerk, found, Again(timedelta(0)))
         due(clerk, found.sendings[0].id)
-    log = clerk.store.delivery("wh_a", found.sendings[0].id, None).log
+    log = clerk.store.deliveries.delivery("wh_a", found.sendings[0].id, None).log
     assert [entry["try"] for entry in log] == list(range(9, 41))
 
 
@@ -432,7 +437,7 @@ def test_many_settle_deliver_and_change_at_once(clerk: Clerk) -> None:
                 continue
             sent.update((each.id, each.tries) for each in found.sendings)
             given_up = any(each.type == "run.failed" for each in found.sendings)
-            clerk.store.end_deliveries(
+            clerk.store.deliveries.end_deliveries(
                 name,
                 [Tried(sending=each, verdict=GivenUp("x") if given_up else Delivered()) for each in found.sendings],
                 pause=timedelta(0),
@@ -441,10 +446,10 @@ def test_many_settle_deliver_and_change_at_once(clerk: Clerk) -> None:
 
     def change() -> None:
         for number in range(10):
-            clerk.store.update_webhook("wh_b", None, {"description": str(number)}, by="someone")
-            for delivery in clerk.store.deliveries("wh_a", None, state=DeliveryState.FAILED, limit=2).items:
-                clerk.store.redeliver("wh_a", delivery.id, None, by="someone")
-        clerk.store.delete_webhook("wh_gone", None, by="someone")
+            clerk.store.webhooks.update_webhook("wh_b", None, {"description": str(number)}, by="someone")
+            for delivery in clerk.store.deliveries.deliveries("wh_a", None, state=DeliveryState.FAILED, limit=2).items:
+                clerk.store.deliveries.redeliver("wh_a", delivery.id, None, by="someone")
+        clerk.store.webhooks.delete_webhook("wh_gone", None, by="someone")
 
     with ThreadPoolExecutor(12) as threads:
         delivering = [threads.submit(deliver, name) for name in ("wh_a", "wh_a", "wh_b", "wh_b", "wh_gone")]
@@ -456,10 +461,10 @@ def test_many_settle_deliver_and_change_at_once(clerk: Clerk) -> None:
         for each in delivering:
             each.result(60)
     for name in ("wh_a", "wh_b"):
-        found = clerk.store.deliveries(name, None, limit=1_000).items
+        found = clerk.store.deliveries.deliveries(name, None, limit=1_000).items
         assert len(found) == 40
         assert not [each for each in found if each.state is DeliveryState.PENDING]
-    assert {each.webhook_id for each in clerk.store.deliveries("wh_b", None, limit=1_000).items} == {"wh_b"}
-    b = {each.id for each in clerk.store.deliveries("wh_b", None, limit=1_000).items}
+    assert {each.webhook_id for each in clerk.store.deliveries.deliveries("wh_b", None, limit=1_000).items} == {"wh_b"}
+    b = {each.id for each in clerk.store.deliveries.deliveries("wh_b", None, limit=1_000).items}
     assert {sent[delivery, 1] for delivery in b} == {1}, "one try each"
     clerk.audit()

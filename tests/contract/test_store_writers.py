@@ -11,15 +11,15 @@ def test_a_writer_is_an_event_and_a_row_of_the_audit(clerk: Clerk) -> None:
     run = clerk.submit(run_id="r")
     store = clerk.store
     about = {"workspace_id": DEFAULT_WORKSPACE, "run_id": run.id, "attempt": 1}
-    first = store.note_writer(run.session_id, WriterNote.ATTACHED, by="a", **about)
-    second = store.note_writer(run.session_id, WriterNote.TAKEN_OVER, by="b", before="a", **about)
+    first = store.terminal_audit.note_writer(run.session_id, WriterNote.ATTACHED, by="a", **about)
+    second = store.terminal_audit.note_writer(run.session_id, WriterNote.TAKEN_OVER, by="b", before="a", **about)
     assert second == first + 1
-    events = store.events(run.session_id, after=first - 1, limit=10)
+    events = store.events.events(run.session_id, after=first - 1, limit=10)
     assert [(event.type, event.run_id, event.attempt, event.data) for event in events] == [
         ("terminal.attached", "r", 1, {"by": "a"}),
         ("terminal.taken_over", "r", 1, {"by": "b", "before": "a"}),
     ]
-    latest, earlier = store.audit_rows(AuditFilter(action="terminal.")).items
+    latest, earlier = store.audit_log.audit_rows(AuditFilter(action="terminal.")).items
     assert (earlier.actor, earlier.action, earlier.subject) == ("a", "terminal.attached", run.session_id)
     assert (latest.actor, latest.data["before"], latest.workspace_id) == ("b", "a", DEFAULT_WORKSPACE)
 
@@ -27,7 +27,7 @@ def test_a_writer_is_an_event_and_a_row_of_the_audit(clerk: Clerk) -> None:
 def test_of_a_session_that_is_gone_nothing_is_written(clerk: Clerk) -> None:
     store = clerk.store
     note = WriterNote.DETACHED
-    assert not store.note_writer(
+    assert not store.terminal_audit.note_writer(
         SessionId("none"), note, by="a", workspace_id=DEFAULT_WORKSPACE, run_id=None, attempt=0
     )
-    assert not store.audit_rows(AuditFilter(action="terminal.")).items
+    assert not store.audit_log.audit_rows(AuditFilter(action="terminal.")).items

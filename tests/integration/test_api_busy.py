@@ -27,12 +27,12 @@ def answering(api: Deployment, how: Callable[[], Delivery | None]) -> Iterator[l
 
     def serve() -> None:
         while not stop.wait(0.02):
-            for command in api.store.take_commands(WORKER):
+            for command in api.store.commands.take_commands(WORKER):
                 told.append(command.data["text"])
                 delivery = how()
                 if delivery is not None:
-                    number = api.store.answer_command(command.id, delivery)
-                    api.broker.publish([(api.store.run(command.run_id, None).session_id, number)])
+                    number = api.store.commands.answer_command(command.id, delivery)
+                    api.broker.publish([(api.store.runs.run(command.run_id, None).session_id, number)])
 
     thread = threading.Thread(target=serve)
     thread.start()
@@ -74,7 +74,7 @@ def test_a_rollback_voids_and_takes_the_children(apis: Deployment) -> None:
     assert client.run(parent)["voided"] and client.result(parent)["output"] is None
     gone = client.run(child)
     assert (gone["status"], gone["stop_reason"]) == ("cancelled", "parent")
-    assert "run.voided" in [event.type for event in apis.store.events(SessionId(of), after=0, limit=99)]
+    assert "run.voided" in [event.type for event in apis.store.events.events(SessionId(of), after=0, limit=99)]
 
 
 def test_a_cancel_takes_children_and_their_children_and_a_leader_the_rest(apis: Deployment) -> None:
@@ -92,7 +92,7 @@ def test_a_cancel_takes_children_and_their_children_and_a_leader_the_rest(apis: 
     # A crash between the parent's cancel and its children's.
     top = client.submit(of, "top again")["id"]
     left = [client.submit(other, "left", parent_run_id=top)["id"] for _ in range(3)]
-    apis.store.cancel(RunId(top), None, by="me", reason=StopReason.CANCEL)
+    apis.store.runs.cancel(RunId(top), None, by="me", reason=StopReason.CANCEL)
     assert CancelChildren(apis.store, apis.broker)(EPOCH) == 3
     assert {client.run(run_id)["status"] for run_id in left} == {"cancelled"}
     assert CancelChildren(apis.store, apis.broker)(EPOCH) == 0
@@ -113,7 +113,7 @@ def test_a_cancel_may_say_when_the_agent_is_killed(apis: Deployment) -> None:
     started = apis.start(of)
     client.cancel(run, grace=timedelta(seconds=1.5))
     client.cancel(run, force=True)
-    commands = apis.store.take_commands(WORKER)
+    commands = apis.store.commands.take_commands(WORKER)
     assert [(each.kind, each.run_id, each.attempt, each.data) for each in commands] == [
         (CommandKind.KILL, run, started.run.attempt, {"after_ms": 1500}),
         (CommandKind.KILL, run, started.run.attempt, {"after_ms": 0}),
@@ -175,7 +175,7 @@ def test_texts_that_wait_leave_room_for_everybody_else(apis: Deployment) -> None
         answer = http.post(f"/v1/sessions/{of}/runs", json={"input": "one more", "on_busy": "steer"})
         assert (answer.status_code, answer.headers["retry-after"]) == (503, "2")
         assert http.post(f"/v1/sessions/{of}/runs", json={"input": "a run"}).status_code == 202
-    assert apis.store.take_commands(WORKER) == [], "nothing was said"
+    assert apis.store.commands.take_commands(WORKER) == [], "nothing was said"
 
 
 def test_a_worker_that_does_not_answer(apis: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -189,7 +189,7 @@ def test_a_worker_that_does_not_answer(apis: Deployment, monkeypatch: pytest.Mon
         body = {"input": "never taken", "on_busy": "steer"}
         answer = http.post(f"/v1/sessions/{of}/runs", json=body)
     assert (answer.status_code, answer.json()["code"]) == (503, "worker_silent")
-    assert apis.store.take_commands(WORKER) == [], "it is not said later"
+    assert apis.store.commands.take_commands(WORKER) == [], "it is not said later"
 
 
 @pytest.mark.parametrize(

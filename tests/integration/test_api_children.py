@@ -121,7 +121,7 @@ def test_it_lists_and_ends_its_own_only(api: Deployment, agent: Agent) -> None:
     cancelled = agent.http.post(f"/runs/{first['id']}/cancel")
     assert (cancelled.status_code, cancelled.json()["result"]) == (202, "removed")
     assert code(agent.http.post(f"/runs/{theirs['id']}/cancel")) == (404, "not_found")
-    assert api.store.run(RunId(theirs["id"]), None).status is RunStatus.QUEUED
+    assert api.store.runs.run(RunId(theirs["id"]), None).status is RunStatus.QUEUED
     with api.http("reader") as http:
         found = http.get("/v1/runs", params={"parent": agent.run.id}).json()["items"]
         assert {each["id"] for each in found} == {first["id"], second["id"]}
@@ -150,7 +150,7 @@ def test_what_is_not_below_it_is_not_there(api: Deployment, one: Agent) -> None:
         assert code(one.http.request(method, f"/sessions/{one.run.session_id}")) == (404, "not_found")
     # Cancelled, it takes all that is below with it.
     assert one.http.post(f"/runs/{child['id']}/cancel").json()["result"] == "signalled"
-    assert api.store.run(RunId(grandchild["id"]), None).status is RunStatus.CANCELLED
+    assert api.store.runs.run(RunId(grandchild["id"]), None).status is RunStatus.CANCELLED
     below.http.close()
 
 
@@ -164,19 +164,19 @@ def test_it_stops_nobody_elses_run_in_a_session_that_it_has_opened(api: Deployme
     assert code(one.submit(session, on_busy=how)) == (403, "not_its_child")
     queued = one.submit(session).json()["id"]
     assert one.http.delete(f"/sessions/{session}", params={"cancel": True}).json()["state"] == "closing"
-    assert api.store.run(RunId(queued), None).status is RunStatus.CANCELLED
-    assert api.store.run(RunId(theirs[1]), None).status is RunStatus.QUEUED
-    assert api.store.run(RunId(theirs[0]), None).cancel_requested_at is None
+    assert api.store.runs.run(RunId(queued), None).status is RunStatus.CANCELLED
+    assert api.store.runs.run(RunId(theirs[1]), None).status is RunStatus.QUEUED
+    assert api.store.runs.run(RunId(theirs[0]), None).cancel_requested_at is None
     api.settle(running)
     api.work(session)
-    assert api.store.session(running.run.session_id, None).state == "closed"
+    assert api.store.sessions.session(running.run.session_id, None).state == "closed"
 
 
 def test_it_interrupts_its_own_child(api: Deployment, one: Agent) -> None:
     child = one.child()
     api.start(child["session_id"])
     assert one.submit(child["session_id"], on_busy="interrupt").status_code == 202
-    assert api.store.run(RunId(child["id"]), None).stop_reason == "interrupt"
+    assert api.store.runs.run(RunId(child["id"]), None).stop_reason == "interrupt"
 
 
 def test_a_child_is_refused(one: Agent) -> None:
@@ -215,12 +215,12 @@ def test_a_session_is_refused(one: Agent) -> None:
 
 def test_the_repository_of_its_workspace_is_not_given_to_who_has_it_not(api: Deployment) -> None:
     without, has = hired(api, cwd="/tmp"), hired(api, worktree={"repo": "/src/app"})
-    api.store.update_workspace("default", {"worktree": {"repo": "/src/app"}})
+    api.store.access.update_workspace("default", {"worktree": {"repo": "/src/app"}})
     try:
         assert without.session().json()["worktree"] is None
         assert has.session().json()["worktree"]["repo"] == "/src/app"
     finally:
-        api.store.update_workspace("default", {"worktree": None})
+        api.store.access.update_workspace("default", {"worktree": None})
         without.http.close()
         has.http.close()
 
@@ -250,7 +250,7 @@ def test_a_later_attempt_finds_the_children_of_the_one_before(api: Deployment, a
     child = agent.submit(session, key="review").json()["id"]
     with agent.http.stream("GET", f"/runs/{child}/events") as streamed:
         assert streamed.status_code == 200
-    api.store.release([agent.fence])
+    api.store.attempts.release([agent.fence])
     for answer in (
         agent.session("review"),
         agent.submit(session, key="review"),
@@ -259,7 +259,7 @@ def test_a_later_attempt_finds_the_children_of_the_one_before(api: Deployment, a
         agent.http.post(f"/runs/{child}/cancel"),
     ):
         assert code(answer) == (401, "unauthorized")
-    assert api.store.run(RunId(child), None).status is RunStatus.QUEUED, "children of a lost attempt go on"
+    assert api.store.runs.run(RunId(child), None).status is RunStatus.QUEUED, "children of a lost attempt go on"
 
     again = Agent(api, api.start(agent.run.session_id))
     assert again.fence.attempt == agent.fence.attempt + 1
@@ -281,9 +281,9 @@ def test_a_stream_ends_with_the_attempt(api: Deployment, one: Agent, monkeypatch
     monkeypatch.setattr(events, "KEY_CHECK", 0.0)
     child = one.child()
     with one.http.stream("GET", f"/runs/{child['id']}/events", params={"keep_alive": 1}) as streamed:
-        api.store.release([one.fence])
+        api.store.attempts.release([one.fence])
         assert "run.completed" not in "".join(streamed.iter_text())
-    assert api.store.run(RunId(child["id"]), None).status is RunStatus.QUEUED
+    assert api.store.runs.run(RunId(child["id"]), None).status is RunStatus.QUEUED
 
 
 def test_its_streams_are_few(one: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -338,7 +338,7 @@ def test_of_streams_that_are_opened_at_once_not_one_is_too_many(one: Agent, monk
 
 def test_one_that_is_asked_to_stop_starts_nothing(api: Deployment, one: Agent) -> None:
     session = one.session().json()["id"]
-    api.store.cancel(one.run.id, None, by="somebody")
+    api.store.runs.cancel(one.run.id, None, by="somebody")
     assert code(one.submit(session)) == (409, "run_stopping")
     assert code(one.session()) == (409, "run_stopping")
 
@@ -357,7 +357,7 @@ def test_the_client_inside_a_run(api: Deployment, one: Agent) -> None:
         run.client.close_session(child["session_id"])
         with pytest.raises(NotFound):
             run.client.run(one.run.id)
-    assert api.store.run(RunId(child["id"]), None).run_class is RunClass.SUBAGENT
+    assert api.store.runs.run(RunId(child["id"]), None).run_class is RunClass.SUBAGENT
 
 
 def test_the_commands_inside_a_run(api: Deployment, one: Agent, monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> None:

@@ -149,7 +149,7 @@ def test_events_arrive_without_hints_too(api):
     events = client.stream(session, timeout=20)
     take(events, 1)
     api.broker.off()
-    started = api.store.start("w", "epoch-1", [])
+    started = api.store.attempts.start("w", "epoch-1", [])
     assert started == []
     api.broker.on()
     run = api.start(session)
@@ -213,7 +213,7 @@ def test_readers_who_come_and_go_miss_nothing(apis, monkeypatch, feed):
     with ThreadPoolExecutor(8) as pool:
         readers = [pool.submit(read, index) for index in range(3)]
         writer = pool.submit(write)
-        eventually(lambda: apis.store.session(session, None).event_seq > 50, within=30)
+        eventually(lambda: apis.store.sessions.session(session, None).event_seq > 50, within=30)
         readers += [pool.submit(read, index) for index in range(3)]
         writer.result(60)
         for reader in readers:
@@ -306,7 +306,7 @@ def test_many_idle_streams_cost_one_statement_a_second(api):
         begun = time.monotonic()
         await asyncio.to_thread(eventually, lambda: time.monotonic() - begun > 2.5)
         idle = api.store.calls[seen:]
-        assert api.state.streams.tailer._cursors[session] == api.store.session(session, None).event_seq
+        assert api.state.streams.tailer._cursors[session] == api.store.sessions.session(session, None).event_seq
         await asyncio.to_thread(api.output, started, "hello")
         await asyncio.wait_for(asyncio.gather(*(until(reader, b"hello") for reader, _ in watching)), 10)
         for _, writer in opened:

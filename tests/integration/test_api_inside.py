@@ -64,7 +64,7 @@ def test_an_agent_tells_its_steps(api: Deployment, agent: Agent) -> None:
         ("left open", "started"),
     ]
     assert shown[0]["started_at"] <= shown[0]["ended_at"]
-    api.store.release([agent.fence])
+    api.store.attempts.release([agent.fence])
     with api.http("reader") as reader:
         assert reader.get(f"/v1/runs/{agent.run.id}/steps").json()["items"][-1]["state"] == "abandoned"
 
@@ -112,7 +112,7 @@ def test_progress_and_waiting(api: Deployment, agent: Agent) -> None:
         assert (shown["status"], shown["wait_reason"]["code"]) == ("waiting_tool", "waiting_input")
         assert shown["wait_reason"]["asked"] == "may I?" and shown["wait_reason"]["since"]
     assert agent.say("resume").json()["status"] == "running"
-    events = api.store.events(agent.run.session_id, after=0, limit=100)
+    events = api.store.events.events(agent.run.session_id, after=0, limit=100)
     assert [one.type for one in events][-3:] == ["run.progress", "run.waiting_tool", "run.resumed"]
     assert events[-3].data == {"text": "half way", "percent": 50.0}
     assert (events[-2].data["reason"], events[-1].data["by"]) == ("may I?", "agent")
@@ -149,12 +149,12 @@ def test_the_key_of_a_run_opens_nothing_else(api: Deployment, agent: Agent) -> N
 def test_the_key_dies_with_its_attempt(api: Deployment, agent: Agent, end: str) -> None:
     assert agent.say("progress").status_code == 202
     if end == "settle":
-        api.store.settle([settlement(agent.fence)])
+        api.store.attempts.settle([settlement(agent.fence)])
     else:
         if end == "cancelled":
-            api.store.cancel(agent.run.id, None, by="somebody")
+            api.store.runs.cancel(agent.run.id, None, by="somebody")
             assert agent.say("progress").status_code == 202, "only asked to stop"
-        api.store.release([agent.fence])
+        api.store.attempts.release([agent.fence])
     for word, body in (("progress", {}), ("steps", {"name": "x"}), ("wait", {"reason": "x"}), ("resume", {})):
         answer = agent.http.post(f"/v1/runs/{agent.run.id}/{word}", json=body)
         assert (answer.status_code, answer.json()["code"]) == (401, "unauthorized"), word
@@ -210,12 +210,12 @@ class Owner:
         self._thread.join(20)
 
     def _serve(self, api: Deployment, agent: Agent, delivery: Delivery) -> None:
-        commands = eventually(lambda: api.store.take_commands(WorkerId(WORKER)))
+        commands = eventually(lambda: api.store.commands.take_commands(WorkerId(WORKER)))
         for command in commands:
             self.taken.append((command.kind, str(command.data["text"])))
             inside = Inside(RunId(agent.run.id), fence=agent.fence, by=command.by)
-            api.store.resume_run(inside)
-            api.store.input_given(inside, command.id, delivery, resumed=True)
+            api.store.steps.resume_run(inside)
+            api.store.steps.input_given(inside, command.id, delivery, resumed=True)
 
 
 def give(api: Deployment, agent: Agent, text: str = "yes") -> httpx.Response:
@@ -231,7 +231,7 @@ def test_input_is_delivered_and_the_run_goes_on(api: Deployment, agent: Agent, d
     assert answer.status_code == 202, answer.text
     assert (answer.json()["delivery"], answer.json()["status"]) == (delivery, "running")
     assert owner.taken == [(CommandKind.INPUT, "yes")]
-    event = api.store.events(agent.run.session_id, after=0, limit=100)[-1]
+    event = api.store.events.events(agent.run.session_id, after=0, limit=100)[-1]
     assert event.type == "run.resumed" and event.data["by"].startswith("key:")
 
 
@@ -245,8 +245,8 @@ def test_input_that_was_not_typed_leaves_the_run_waiting(
     with Owner(api, agent, delivery):
         answer = give(api, agent)
     assert (answer.status_code, answer.json()["code"]) == (409, code)
-    assert api.store.run(agent.run.id, None).status is RunStatus.WAITING_TOOL
-    [step] = api.store.steps(agent.run.id)
+    assert api.store.runs.run(agent.run.id, None).status is RunStatus.WAITING_TOOL
+    [step] = api.store.runs.steps(agent.run.id)
     assert (step.name, step.ended_at) == ("may I?", None)
 
 
@@ -257,22 +257,22 @@ def test_inputs_that_wait_leave_room_for_everybody_else(api: Deployment, agent: 
             others.enter_context(api.state.steering())
         answer = give(api, agent)
     assert (answer.status_code, answer.headers["retry-after"]) == (503, "2")
-    assert api.store.take_commands(WorkerId(WORKER)) == [], "nothing was said"
+    assert api.store.commands.take_commands(WorkerId(WORKER)) == [], "nothing was said"
 
 
 def test_input_for_a_run_that_does_not_wait_is_a_conflict(api: Deployment, agent: Agent) -> None:
     for _ in range(2):
         answer = give(api, agent)
         assert (answer.status_code, answer.json()["code"]) == (409, "run_not_waiting")
-        api.store.release([agent.fence])
-    assert api.store.take_commands(WorkerId(WORKER)) == []
+        api.store.attempts.release([agent.fence])
+    assert api.store.commands.take_commands(WorkerId(WORKER)) == []
 
 
 @pytest.mark.parametrize("text", ["a\x03b", "\x1b[A", " ", "x" * 5_000])
 def test_only_text_is_typed(api: Deployment, agent: Agent, text: str) -> None:
     agent.say("wait", reason="may I?")
     assert give(api, agent, text).status_code in (400, 413, 422)
-    assert api.store.take_commands(WorkerId(WORKER)) == []
+    assert api.store.commands.take_commands(WorkerId(WORKER)) == []
 
 
 def test_an_owner_that_does_not_answer_is_an_unavailable_one(
@@ -282,8 +282,8 @@ def test_an_owner_that_does_not_answer_is_an_unavailable_one(
     agent.say("wait", reason="may I?")
     answer = give(api, agent)
     assert (answer.status_code, answer.json()["code"]) == (503, "worker_silent")
-    assert api.store.take_commands(WorkerId(WORKER)) == [], "and will not be said later"
-    assert api.store.run(agent.run.id, None).status is RunStatus.WAITING_TOOL
+    assert api.store.commands.take_commands(WorkerId(WORKER)) == [], "and will not be said later"
+    assert api.store.runs.run(agent.run.id, None).status is RunStatus.WAITING_TOOL
 
 
 # --- what its program asks -------------------------------------------------------------------------------------------
@@ -300,7 +300,9 @@ QUESTION = Question(
 @pytest.fixture
 def asked(api: Deployment, agent: Agent) -> Agent:
     """Its program asks, and no slot is used."""
-    [reply] = api.store.ask([Asked(agent.fence, "k", "permission: rm", QUESTION.document(), timedelta(hours=1))])
+    [reply] = api.store.questions.ask(
+        [Asked(agent.fence, "k", "permission: rm", QUESTION.document(), timedelta(hours=1))]
+    )
     assert reply.number == 1
     return agent
 
@@ -317,7 +319,7 @@ def test_a_run_shows_what_its_program_asks(api: Deployment, asked: Agent) -> Non
         run = http.get(f"/v1/runs/{asked.run.id}").json()
         assert run["question"]["answered"] and run["question"]["deadline"] is None
         assert "answered" in run["wait_reason"]["message"]
-        api.store.resume_answered(WorkerId(WORKER), [(asked.fence, 1)])
+        api.store.questions.resume_answered(WorkerId(WORKER), [(asked.fence, 1)])
         assert http.get(f"/v1/runs/{asked.run.id}").json()["question"] is None
 
 
@@ -329,17 +331,17 @@ def test_an_answer_is_taken_once_and_its_owner_is_told_to_look(api: Deployment, 
         1,
         "waiting_tool",
     )
-    assert api.store.waits_for([asked.run.id])[asked.run.id].data["answer"]["text"] == "2", "a choice, by its key"
+    assert api.store.steps.waits_for([asked.run.id])[asked.run.id].data["answer"]["text"] == "2", "a choice, by its key"
     again = give(api, asked, "yes")
     assert (again.status_code, again.json()["code"]) == (409, "already_answered")
-    assert api.store.take_commands(WorkerId(WORKER)) == [], "it is no command: it waits for a slot"
+    assert api.store.commands.take_commands(WorkerId(WORKER)) == [], "it is no command: it waits for a slot"
 
 
 def test_what_is_no_answer_is_refused_with_what_would_be(api: Deployment, asked: Agent) -> None:
     answer = give(api, asked, "perhaps")
     assert (answer.status_code, answer.json()["code"]) == (400, "answer_unfit")
     assert answer.json()["hint"] == "1 (Yes); 2 (No)"
-    assert api.store.run(asked.run.id, None).status is RunStatus.WAITING_TOOL
+    assert api.store.runs.run(asked.run.id, None).status is RunStatus.WAITING_TOOL
     with api.http("runner") as http:
         other = http.post(f"/v1/runs/{asked.run.id}/input", json={"input": "yes", "question": 7})
         assert (other.status_code, other.json()["code"]) == (409, "question_over")

@@ -86,13 +86,13 @@ def bury(api: Deployment, session: str) -> str:
     letter = NewLetter(
         id="dl_isolation", workspace_id=DEFAULT_WORKSPACE, kind=kind, subject="m1", code="lost", reason="secret words"
     )
-    api.store.add_dead_letter(replace(letter, session_id=SessionId(session)))
+    api.store.dead_letters.add_dead_letter(replace(letter, session_id=SessionId(session)))
     return letter.id
 
 
 def ask_job(api: Deployment) -> str:
     """A job of the default workspace."""
-    api.store.create_job(
+    api.store.jobs.create_job(
         "job_ours", "requeue", workspace_id=DEFAULT_WORKSPACE, arguments={"reason": "secret words"}, total=0, by="ours"
     )
     return "job_ours"
@@ -101,7 +101,7 @@ def ask_job(api: Deployment) -> str:
 def begin_rollout(api: Deployment) -> str:
     """A rolling restart of another pool."""
     member = Member(WorkerId("far.1"), "far", "away", "1.0.0", ("shell",))
-    return api.store.create_rollout("ro_ours", "far", [member], RolloutRules(), by="ours", reason=None).id
+    return api.store.rollouts.create_rollout("ro_ours", "far", [member], RolloutRules(), by="ours", reason=None).id
 
 
 def post(api: Deployment) -> dict[str, str]:
@@ -173,29 +173,36 @@ def call(shared_api):
 
 def snapshot(api: Deployment, ids):
     return (
-        api.store.session(ids["session_id"], None),
-        api.store.run(ids["run_id"], None),
-        api.store.queue_of(ids["session_id"], limit=100),
-        api.store.dead_letter(ids["dead_letter"], None),
-        api.store.jobs(None).items,
-        len(api.store.audit_rows(AuditFilter(subject=ids["run_id"])).items),
-        api.store.webhooks(None).items,
-        api.store.deliveries(ids["webhook_id"], None).items,
+        api.store.sessions.session(ids["session_id"], None),
+        api.store.runs.run(ids["run_id"], None),
+        api.store.runs.queue_of(ids["session_id"], limit=100),
+        api.store.dead_letters.dead_letter(ids["dead_letter"], None),
+        api.store.jobs.jobs(None).items,
+        len(api.store.audit_log.audit_rows(AuditFilter(subject=ids["run_id"])).items),
+        api.store.webhooks.webhooks(None).items,
+        api.store.deliveries.deliveries(ids["webhook_id"], None).items,
         _mail(api, ids["address"]),
-        api.store.schedules(None).items,
-        api.store.firings(ids["schedule_id"]),
-        api.store.workspace("default"),
-        (api.store.pauses(), api.store.caps()),
-        sorted(one.name for one in api.store.workspaces()),
-        [(one.id, one.revoked_at) for one in api.store.keys(DEFAULT_WORKSPACE)],
-        len(api.store.sessions(DEFAULT_WORKSPACE).items),
+        api.store.schedules.schedules(None).items,
+        api.store.firings.firings(ids["schedule_id"]),
+        api.store.access.workspace("default"),
+        (api.store.pauses.pauses(), api.store.pauses.caps()),
+        sorted(one.name for one in api.store.access.workspaces()),
+        [(one.id, one.revoked_at) for one in api.store.access.keys(DEFAULT_WORKSPACE)],
+        len(api.store.sessions.sessions(DEFAULT_WORKSPACE).items),
     )
 
 
 def _mail(api: Deployment, address):
-    mailbox = api.store.mailbox(DEFAULT_WORKSPACE, address)
-    [held] = api.store.trace_message(api.store.list_messages(mailbox.id).items[0].id, None).groups
-    return mailbox, api.store.list_messages(mailbox.id).items, held, api.store.mailboxes(DEFAULT_WORKSPACE).items
+    mailbox = api.store.mailboxes.mailbox(DEFAULT_WORKSPACE, address)
+    [held] = api.store.message_traces.trace_message(
+        api.store.messages.list_messages(mailbox.id).items[0].id, None
+    ).groups
+    return (
+        mailbox,
+        api.store.messages.list_messages(mailbox.id).items,
+        held,
+        api.store.mailboxes.mailboxes(DEFAULT_WORKSPACE).items,
+    )
 
 
 GUARDED = (
@@ -242,11 +249,11 @@ def test_without_a_key_nothing_is_answered(shared_api, call, ids, routes, secret
 
 def test_a_revoked_and_an_expired_key_open_nothing(shared_api, call, ids, routes):
     scopes = frozenset({Scope.ADMIN})
-    revoked = keys.create(shared_api.store, shared_api.ids, name="gone", workspace_id=None, scopes=scopes)
-    keys.revoke(shared_api.store, revoked.key.id)
+    revoked = keys.create(shared_api.store.access, shared_api.ids, name="gone", workspace_id=None, scopes=scopes)
+    keys.revoke(shared_api.store.access, revoked.key.id)
     past = datetime.now(UTC) - timedelta(seconds=1)
     expired = keys.create(
-        shared_api.store, shared_api.ids, name="old", workspace_id=None, scopes=scopes, expires_at=past
+        shared_api.store.access, shared_api.ids, name="old", workspace_id=None, scopes=scopes, expires_at=past
     )
     for secret in (revoked.secret, expired.secret):
         for method, path, _, body in routes:
@@ -402,24 +409,28 @@ def test_keys_over_http(shared_api):
 
 
 def test_secrets_are_stored_as_digests(shared_api):
-    stored = repr(shared_api.store.keys(None))
+    stored = repr(shared_api.store.access.keys(None))
     for secret in shared_api.secrets.values():
         assert secret not in stored
-        assert shared_api.store.key_by_digest(secret) is None
-        assert shared_api.store.key_by_digest(keys.digest(secret)) is not None
+        assert shared_api.store.access.key_by_digest(secret) is None
+        assert shared_api.store.access.key_by_digest(keys.digest(secret)) is not None
 
 
 def test_a_key_revoked_elsewhere_works_for_a_bounded_time(shared_api):
     """Keys are remembered for a moment; the bound is part of the promise."""
     assert REMEMBERED_SECONDS <= 2
     made = keys.create(
-        shared_api.store, shared_api.ids, name="b", workspace_id=DEFAULT_WORKSPACE, scopes=frozenset({Scope.READ})
+        shared_api.store.access,
+        shared_api.ids,
+        name="b",
+        workspace_id=DEFAULT_WORKSPACE,
+        scopes=frozenset({Scope.READ}),
     )
     keyring = shared_api.state.keyring
     assert keyring.remembered(made.secret) is None
     keyring.look_up(made.secret)
     assert keyring.remembered(made.secret).id == made.key.id
-    keys.revoke(shared_api.store, made.key.id)
+    keys.revoke(shared_api.store.access, made.key.id)
     digest = keys.digest(made.secret)
     key, until = keyring._seen[digest]
     keyring._seen[digest] = (key, until - REMEMBERED_SECONDS - 0.001)

@@ -294,13 +294,13 @@ def test_who_does_not_acknowledge_in_time_loses_it_and_who_extends_does_not(apis
     client.send_message(box, "lost")
     [lost] = client.receive_messages(box)
     assert lost["payload"] == b"lost"
-    apis.store.sweep_mail()
-    again = eventually(lambda: apis.store.sweep_mail() and client.receive_messages(box), within=10)
+    apis.store.message_expiry.sweep_mail()
+    again = eventually(lambda: apis.store.message_expiry.sweep_mail() and client.receive_messages(box), within=10)
     assert (again[0]["payload"], again[0]["attempt"]) == (b"lost", 2)
     with pytest.raises((Conflict, NotFound)):
         client.ack_message(lost["lease_id"])
     eventually(lambda: time.monotonic() - begun > 3.5, what="the first lease would have ended")
-    apis.store.sweep_mail()
+    apis.store.message_expiry.sweep_mail()
     client.ack_message(leased["lease_id"])
 
 

@@ -80,9 +80,9 @@ def test_the_agent_reads_and_acknowledges_with_the_key_of_its_run(api: Deploymen
     sent = client.send_to_session(session, "for you")
     fence, agent = begin(api, session)
     with agent:
-        [message] = api.store.take_messages(fence, limit=1, most_attempts=5).messages
+        [message] = api.store.agent_messages.take_messages(fence, limit=1, most_attempts=5).messages
         done = Injected(message_id=message.message_id, delivery_id=message.delivery_id, outcome="confirmed")
-        api.store.injected(fence, [done])
+        api.store.agent_messages.injected(fence, [done])
         assert agent.get(f"/v1/sessions/{session}/messages/{sent['id']}").json()["text"] == "for you"
         for wrong in (-1, 10**30):
             refused = agent.post(f"/v1/sessions/{session}/messages/ack", json={"up_to": wrong})

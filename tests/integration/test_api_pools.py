@@ -39,7 +39,7 @@ def submit(apis: Deployment, agent: str, count: int, *, pool: str = "default", *
 
 
 def heard(apis: Deployment, sessions: list[str]) -> None:
-    queued = apis.store.queued_sessions_of([SessionId(each) for each in sessions], EPOCH)
+    queued = apis.store.queues.queued_sessions_of([SessionId(each) for each in sessions], EPOCH)
     Places(apis.store, apis.broker).put(EPOCH, queued)
 
 
@@ -58,7 +58,7 @@ def trusted(apis: Deployment) -> None:
 def measured(apis: Deployment) -> dict[str, float]:
     """What the leader would show, as a scrape has it: series → value."""
     context = apis.context
-    signals = PoolSignals(apis.store, apis.broker, context.clock, trust=timedelta(0))
+    signals = PoolSignals(apis.store.recovery, apis.store.stats, apis.broker, context.clock, trust=timedelta(0))
     MeasureQueues(apis.store, apis.broker, context.telemetry, HOUR, context.clock)()
     MeasurePools(context.telemetry, signals)()
     lines = re.findall(r"^(oah_[^ ]+) ([0-9.e+-]+)$", apis.client().metrics(), re.MULTILINE)
@@ -161,7 +161,7 @@ def test_figures_agree_wherever_they_are_asked_for(apis: Deployment) -> None:
 
 def test_what_a_cap_keeps_out_is_shown_and_is_no_load(apis: Deployment) -> None:
     trusted(apis)
-    [workspace] = [one for one in apis.store.workspaces() if one.name == "default"]
+    [workspace] = [one for one in apis.store.access.workspaces() if one.name == "default"]
     submit(apis, "shell", 5)
     apis.broker.limits(EPOCH, [WorkspaceLimit(WorkspaceId(workspace.id), 1, 2)])
     found = apis.client().pool("default")
@@ -177,7 +177,7 @@ def test_a_pool_with_its_workers_and_decisions(apis: Deployment) -> None:
     apis.report_worker(name="w1")
     apis.report_worker(name="other", pool="gpu")
     for number in range(10):
-        apis.store.add_decision(
+        apis.store.scaling.add_decision(
             NewDecision(
                 id=f"d{number}", pool="default", target="none", holder="here", current=number, desired=number + 1,
                 reason="scale_up", outcome=Outcome.SCALED, inputs={"ready": 3},
@@ -216,14 +216,19 @@ def test_an_autoscaler_holds_while_the_load_could_be_more(apis: Deployment) -> N
 def test_the_leader_forgets_pools_that_are_empty_and_everything_when_it_leads_no_more(apis: Deployment) -> None:
     context = apis.context
     session = submit(apis, "shell", 1)[0]
-    measure = MeasurePools(context.telemetry, PoolSignals(apis.store, apis.broker, context.clock, trust=timedelta(0)))
+    measure = MeasurePools(
+        context.telemetry,
+        PoolSignals(apis.store.recovery, apis.store.stats, apis.broker, context.clock, trust=timedelta(0)),
+    )
     measure()
     assert context.telemetry.value("oah_pool_load", pool="default") == 1
     apis.settle(take(apis, session))
     measure()
     assert context.telemetry.value("oah_pool_load", pool="default") is None
     measure.clear()
-    unsure = MeasurePools(context.telemetry, PoolSignals(apis.store, apis.broker, context.clock, trust=HOUR))
+    unsure = MeasurePools(
+        context.telemetry, PoolSignals(apis.store.recovery, apis.store.stats, apis.broker, context.clock, trust=HOUR)
+    )
     submit(apis, "shell", 1)
     unsure()
     assert context.telemetry.value("oah_pool_load", pool="default") is None, "it could be more"
@@ -250,7 +255,7 @@ def test_the_queue_is_repaired_over_http(apis: Deployment, monkeypatch: pytest.M
     assert (done["repaired"], done["left"], done["queued_sessions"]) == ([lost], 0, 2)
     assert client.queue_session(lost)["broker"]["place"] == client.queue_session(fine)["broker"]["place"] == "ready"
     assert sum(page["reconciled"] for page in client.repair_queue(reconcile=True)) == 2
-    rows = apis.store.audit_rows(AuditFilter(action="queue.repaired")).items
+    rows = apis.store.audit_log.audit_rows(AuditFilter(action="queue.repaired")).items
     assert [(row.data["repaired"], row.data["reconciled"]) for row in rows] == [(0, 2), (1, 0)]
     inspected = cli(apis, "queue", "inspect", lost)
     assert (inspected["broker"]["place"], len(inspected["queue"])) == ("ready", 1)

@@ -79,7 +79,7 @@ def test_what_was_accepted_last_is_heard_before_the_end(sqlite_url, tmp_path):
         client.submit(session, "x")
         api.server.stop(timedelta(seconds=5))
         assert api.server.join(timedelta(seconds=10))
-        assert not api.store.unheard(EPOCH, older_than=timedelta(0), limit=10)
+        assert not api.store.queues.unheard(EPOCH, older_than=timedelta(0), limit=10)
     broker.close()
 
 
@@ -150,21 +150,21 @@ def test_without_keys_only_this_machine_is_served(sqlite_url, tmp_path):
 
 def test_the_first_start_makes_an_admin_key(store, tmp_path):
     clock, ids = SystemClock(), SystemIds()
-    path = ensure_admin_key(store, clock, ids, tmp_path)
+    path = ensure_admin_key(store.access, clock, ids, tmp_path)
     assert path == tmp_path / "admin.key"
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
     secret = path.read_text().strip()
-    assert keys.known(store, clock, secret).workspace_id is None
-    assert ensure_admin_key(store, clock, ids, tmp_path) == path, "a second start keeps it"
+    assert keys.known(store.access, clock, secret).workspace_id is None
+    assert ensure_admin_key(store.access, clock, ids, tmp_path) == path, "a second start keeps it"
     assert path.read_text().strip() == secret
-    assert len(store.keys(None)) == 1
+    assert len(store.access.keys(None)) == 1
     assert sorted(os.listdir(tmp_path)) == sorted({"admin.key", *[n for n in os.listdir(tmp_path) if "oah.db" in n]})
 
 
 def test_keys_made_by_others_are_respected(store, tmp_path):
     clock, ids = SystemClock(), SystemIds()
-    keys.create_admin(store, ids)
-    assert ensure_admin_key(store, clock, ids, tmp_path) is None
+    keys.create_admin(store.access, ids)
+    assert ensure_admin_key(store.access, clock, ids, tmp_path) is None
     assert not (tmp_path / "admin.key").exists()
 
 
@@ -172,15 +172,15 @@ def test_a_key_file_of_another_database_is_replaced(store, tmp_path):
     clock, ids = SystemClock(), SystemIds()
     for rubbish in (b"oahk_" + b"0" * 32, b"\xff\xfe", b""):
         (tmp_path / "admin.key").write_bytes(rubbish)
-    path = ensure_admin_key(store, clock, ids, tmp_path)
-    assert keys.known(store, clock, path.read_text().strip())
+    path = ensure_admin_key(store.access, clock, ids, tmp_path)
+    assert keys.known(store.access, clock, path.read_text().strip())
 
 
 def test_the_first_key_needs_the_store(tmp_path):
     (tmp_path / "admin.key").write_text("oahk_" + "0" * 32)
     store = open_store("postgresql://nobody@127.0.0.1:9/none")
     with pytest.raises(Unavailable):
-        ensure_admin_key(store, SystemClock(), SystemIds(), tmp_path)
+        ensure_admin_key(store.access, SystemClock(), SystemIds(), tmp_path)
     assert (tmp_path / "admin.key").read_text() == "oahk_" + "0" * 32
     store.close()
 
@@ -297,7 +297,7 @@ def test_backpressure_leaves_the_rest_to_the_relay(api):
     assert client.submit(session, "1")["status"] == "queued"
     eventually(lambda: api.state.hearing.dropped == 1)
     api.broker.on()
-    assert len(api.store.unheard(EPOCH, older_than=timedelta(0), limit=10)) == 1
+    assert len(api.store.queues.unheard(EPOCH, older_than=timedelta(0), limit=10)) == 1
 
 
 def test_before_the_first_epoch_runs_are_accepted(sqlite_url, tmp_path):
@@ -329,7 +329,7 @@ def test_the_owner_of_a_parked_session_is_called(apis):
     request = ClaimRequest(WORKER, token, timedelta(seconds=30), 1, 1, order)
     eventually(lambda: apis.broker.claim(EPOCH, request).sessions)
     started = apis.start(session, token)
-    apis.store.settle([Settlement(apis.fence(started), Outcome(RunStatus.COMPLETED), keep_owner=True)])
+    apis.store.attempts.settle([Settlement(apis.fence(started), Outcome(RunStatus.COMPLETED), keep_owner=True)])
     apis.broker.free(EPOCH, [Free(session, token, Target.PARKED)])
     assert apis.broker.leases(EPOCH, [session])[0].place is Place.PARKED
     while apis.broker.wait(WORKER, [lane], timeout=timedelta(milliseconds=10)) is not None:
@@ -343,9 +343,9 @@ def test_the_recovery_overview(apis):
     session = client.create_session("shell")["id"]
     run = client.submit(session, "1")["id"]
     apis.start(session)
-    [owner] = apis.store.owners_of([session])
+    [owner] = apis.store.owners.owners_of([session])
     write = RecoveryWrite(owner, RecoveryAction.QUARANTINE, "requeue_running", 3, "worker_lost", "leader")
-    assert apis.store.apply_recovery([write])[0].applied
+    assert apis.store.recovery.apply_recovery([write])[0].applied
     found = client.recovery()
     assert found["counts"] == {"requeued": 0, "failed": 0, "quarantined": 1}
     assert [one["id"] for one in found["quarantined"]] == [run]

@@ -26,8 +26,8 @@ LONG = timedelta(minutes=1)
 
 
 def performer(api: Deployment, queue: InlineJobQueue) -> Loop:
-    work = requeue.RequeueWork(api.store, api.broker, api.store.current_epoch)
-    handlers = {TASK: RunJob(api.store, {requeue.KIND: work}, SystemClock(), SystemIds(), "here", LONG)}
+    work = requeue.RequeueWork(api.store, api.broker, api.store.recovery.current_epoch)
+    handlers = {TASK: RunJob(api.store.jobs, {requeue.KIND: work}, SystemClock(), SystemIds(), "here", LONG)}
     loop = Loop("jobs", lambda: queue.perform(handlers, lambda: True), interval=LONG, clock=SystemClock())
     queue.on_work = loop.wake
     return loop
@@ -171,7 +171,7 @@ def test_senseless_wishes_are_refused(api: Deployment, body: dict) -> None:
     with api.http() as http:
         answer = http.post("/v1/runs/requeue", json=body)
     assert answer.status_code in (400, 422) or answer.json()["items"][0]["outcome"] == "not_found", answer.text
-    assert api.store.jobs(None).items == ()
+    assert api.store.jobs.jobs(None).items == ()
 
 
 def test_the_recovery_overview_counts_all(system: Deployment) -> None:
@@ -181,9 +181,9 @@ def test_the_recovery_overview_counts_all(system: Deployment) -> None:
     for reason in reasons:
         client.submit(session, "x")
         system.start(session)
-        [owner] = system.store.owners_of([session])
+        [owner] = system.store.owners.owners_of([session])
         write = RecoveryWrite(owner, RecoveryAction.QUARANTINE, "requeue_running", 3, reason, "leader")
-        assert system.store.apply_recovery([write])[0].applied
+        assert system.store.recovery.apply_recovery([write])[0].applied
     [first, *_] = client.runs(recovery_state="quarantined", limit=1)
     client.note(first["id"], "the disk was full")
     found = client.recovery()
@@ -192,7 +192,7 @@ def test_the_recovery_overview_counts_all(system: Deployment) -> None:
     assert found["quarantined"][0]["note"] == "the disk was full" and len(found["quarantined"]) == 5
     assert found["oldest_quarantined_at"] < found["newest_quarantined_at"]
     assert system.client("foreigner").recovery()["counts"]["quarantined"] == 0
-    figures = system.store.recovery_figures(None)
+    figures = system.store.stats.recovery_figures(None)
     assert figures.counts[RecoveryState.QUARANTINED] == 5
     assert client.audit(subject=first["id"], action="run.noted")[0]["data"]["note"] == "the disk was full"
 
@@ -202,7 +202,7 @@ def test_a_job_that_the_queue_lost_is_told_again(api: Deployment) -> None:
     runs = failed(api, 2)
     job = client.requeue_many(filter={"status": "failed"})["job"]  # this API tells nobody
     queue = InlineJobQueue(SystemClock())
-    tell = TellAgain(queue, {TASK: lambda: api.store.waiting_jobs(stale_for=timedelta(0), limit=10)})
+    tell = TellAgain(queue, {TASK: lambda: api.store.jobs.waiting_jobs(stale_for=timedelta(0), limit=10)})
     assert tell() == 1
     loop = performer(api, queue)
     loop.start()

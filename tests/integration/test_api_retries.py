@@ -19,7 +19,7 @@ def submit(http, session, **fields):
 def fail(api, session, *, delay=timedelta(minutes=5)):
     started = api.start(session)
     outcome = Outcome(RunStatus.FAILED, error=RunError("exit_nonzero", "exit status 1"), exit_code=1)
-    api.store.settle([Settlement(api.fence(started), outcome, retry=RetryPlan(delay, 3))])
+    api.store.attempts.settle([Settlement(api.fence(started), outcome, retry=RetryPlan(delay, 3))])
 
 
 @pytest.mark.parametrize("order", ["strict", "skip_failed"])
@@ -38,7 +38,7 @@ def test_a_run_that_waits_for_its_retry_says_so(apis, order):
         at = datetime.fromisoformat(run["next_attempt_at"])
         assert timedelta(minutes=4) < at - datetime.now(UTC) < timedelta(minutes=6)
         assert run["wait_reason"]["code"] == ("session_held" if order == "strict" else "retry_backoff")
-        events = apis.store.events(session, after=2, limit=9)
+        events = apis.store.events.events(session, after=2, limit=9)
         assert [event.type for event in events] == ["run.retrying", "run.queued"]
         [listed] = http.get("/v1/runs", params={"error_code": "exit_nonzero"}).json()["items"]
         assert listed["next_attempt_at"] == run["next_attempt_at"]

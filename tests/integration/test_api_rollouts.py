@@ -38,7 +38,7 @@ class Crew:
     def obeys(self, *, ends: bool = True) -> None:
         """All take their commands."""
         for name, report in list(self.alive.items()):
-            for command in self.api.store.take_commands(report.id):
+            for command in self.api.store.commands.take_commands(report.id):
                 self.heard.append((report.id.partition(".")[0], command.kind, drain_from(command.data)))
                 drains = command.kind is CommandKind.DRAIN
                 if drains and ends:

@@ -349,9 +349,9 @@ def test_a_broker_that_is_away_does_not_refuse_submits(apis):
         assert http.get("/readyz").status_code == 503
         apis.broker.on()
         assert place(apis, session) is Place.IDLE
-        [unheard] = apis.store.unheard(EPOCH, older_than=timedelta(0), limit=10)
+        [unheard] = apis.store.queues.unheard(EPOCH, older_than=timedelta(0), limit=10)
         assert unheard.run.session_id == session
-        relay = RelayRuns(apis.store, Places(apis.store, apis.broker), apis.context.telemetry, timedelta(0))
+        relay = RelayRuns(apis.store.queues, Places(apis.store, apis.broker), apis.context.telemetry, timedelta(0))
         assert relay(EPOCH) == 1
         assert place(apis, session) is Place.READY, "the relay has repeated it"
         apis.work(session)
@@ -364,13 +364,13 @@ def test_what_was_heard_is_marked_in_a_later_group(apis):
     with apis.http() as http:
         for _ in range(3):
             submit(http, new_session(http)["id"])
-        eventually(lambda: not apis.store.unheard(EPOCH, older_than=timedelta(0), limit=10), within=10)
+        eventually(lambda: not apis.store.queues.unheard(EPOCH, older_than=timedelta(0), limit=10), within=10)
         assert apis.store.calls.count("heard") <= 2
 
 
 def test_a_new_epoch_is_learned_from_sql(api):
     with api.http() as http:
-        assert api.store.mint_epoch("epoch-2", over=EPOCH)
+        assert api.store.recovery.mint_epoch("epoch-2", over=EPOCH)
         assert api.broker.mint("epoch-2", seen=EPOCH)
         assert api.broker.open("epoch-2")
         session = new_session(http)["id"]
@@ -472,7 +472,7 @@ def test_a_run_says_that_its_text_is_a_command(shared_api):
             run_id = submit(http, session, **fields).json()["id"]
             run = http.get(f"/v1/runs/{run_id}").json()
             shown.append((run["command"], run["metadata"]))
-            assert shared_api.store.run(run_id, None).command is run["command"]
+            assert shared_api.store.runs.run(run_id, None).command is run["command"]
         assert shown == [(False, {}), (True, {"k": 1}), (False, {})]
         headers = {"Idempotency-Key": "as-a-command"}
         assert submit(http, session, headers=headers, command=True).status_code == 202

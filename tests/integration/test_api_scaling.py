@@ -9,7 +9,7 @@ from tests.support.api import Deployment
 
 
 def decide(api: Deployment, number: int, *, pool: str, outcome: Outcome = Outcome.SCALED, **more: object) -> None:
-    api.store.add_decision(
+    api.store.scaling.add_decision(
         NewDecision(
             id=f"dec_{number}", pool=pool, target="processes", holder="here.1", current=3, desired=1,
             reason="scale_down", outcome=outcome, inputs={"ready": 0}, detail={"size": 1}, **more,  # type: ignore[arg-type]

@@ -84,7 +84,7 @@ def test_the_rest_of_the_methods(api):
     with pytest.raises(NotFound):
         client.drain_pool("nobody", then="wait")
     client.drain("w1", deadline_seconds=2.5, then="fail", stay=True)
-    commands = api.store.take_commands(client.worker("w1")["id"])
+    commands = api.store.commands.take_commands(client.worker("w1")["id"])
     assert [(one.kind, one.by.partition(":")[0]) for one in commands] == [
         ("cordon", "key"), ("uncordon", "key"), ("drain", "key"),
         ("cordon", "key"), ("uncordon", "key"), ("cordon", "key"), ("uncordon", "key"), ("drain", "key"),
@@ -158,7 +158,7 @@ def test_a_wait_survives_the_api_process(api):
         eventually(lambda: api.state.streams._feeds)
         api.server.stop(timedelta(seconds=1))
         assert api.server.join(timedelta(seconds=10))
-        api.store.start("w", "epoch-1", [])
+        api.store.attempts.start("w", "epoch-1", [])
         started = api.start(session)
         second = Server(create_app(api.context), port=port)
         second.start()

@@ -46,7 +46,7 @@ def _in_all_states(world: World) -> dict[str, str]:
     queued = world.submit(world.sessions[0])
     delayed = world.submit(world.sessions[0], delay=3)
     held = world.submit(world.sessions[3])
-    world.store.hold_session(world.sessions[3], None, HoldReason.PAUSED, until_in=None)
+    world.store.sessions.hold_session(world.sessions[3], None, HoldReason.PAUSED, until_in=None)
     names = {"running": running, "parked": parked, "behind": behind, "queued": queued, "delayed": delayed, "held": held}
     return {name: accepted.run.id for name, accepted in names.items()}
 
@@ -189,12 +189,12 @@ def test_a_stalled_leader_does_not_overwrite_a_newer_epoch(make_world: MakeWorld
     world.flush()
     world.leaders[0].store.before["mint_epoch"] = lambda: world.lead(1, "epoch")
     world.lead(0, "epoch")
-    newest = world.store.current_epoch()
+    newest = world.store.recovery.current_epoch()
     assert newest == world.leaders[1].epochs.current()
     world.flush()
     world.leaders[0].broker.before["mint"] = lambda: world.lead(1, "epoch")
     world.lead(0, "epoch")
-    assert world.broker.view().id == world.leaders[1].epochs.current() == world.store.current_epoch()
+    assert world.broker.view().id == world.leaders[1].epochs.current() == world.store.recovery.current_epoch()
 
 
 def test_the_epoch_moves_on_while_a_leader_compares(make_world: MakeWorld) -> None:
@@ -203,7 +203,7 @@ def test_the_epoch_moves_on_while_a_leader_compares(make_world: MakeWorld) -> No
     new = EpochId("epoch_by_another")
 
     def mint() -> None:
-        assert world.store.mint_epoch(new, over=world.store.current_epoch())
+        assert world.store.recovery.mint_epoch(new, over=world.store.recovery.current_epoch())
         assert world.broker.mint(new, seen=world.broker.view().id)
         assert world.broker.open(new)
 
@@ -258,7 +258,7 @@ def test_an_old_snapshot_under_the_same_epoch_is_healed_by_reconcile(make_world:
 def test_a_renewal_may_use_the_id_in_redis_while_sql_is_away(make_world: MakeWorld) -> None:
     world = make_world()
     leader = world.leaders[0]
-    keeper = EpochKeeper(leader.store, leader.broker, world.ids, NullTelemetry())  # type: ignore[arg-type]
+    keeper = EpochKeeper(leader.store.recovery, leader.broker, world.ids, NullTelemetry())  # type: ignore[arg-type]
     current = keeper.for_renewal(leader.broker)
     leader.store.fails.add("current_epoch")
     assert keeper.for_renewal(leader.broker) == current
@@ -299,7 +299,7 @@ def test_a_server_that_restarted_from_its_snapshot_is_suspect(
     """HB3, measured: Debian's Redis comes back with the right epoch and yesterday's queues. Its run id tells."""
     with closing(open_store(postgres_url)) as store, psycopg.connect(postgres_url, autocommit=True) as behind:
         world = begun(World(store, redis7.broker(), PostgresBehind(behind), RedisBehind(redis7.client())))
-        epoch = world.store.current_epoch()
+        epoch = world.store.recovery.current_epoch()
         early = world.submit(world.sessions[0]).run
         redis7.client().save()
         world.workers["w1"].claim()
@@ -311,7 +311,7 @@ def test_a_server_that_restarted_from_its_snapshot_is_suspect(
         assert world.broker.view().id == epoch
         assert world.leaders[0].epochs.check().decision == Suspect(Suspicion.SERVER_CHANGED)
         world.lead(0)
-        assert world.store.current_epoch() != epoch
+        assert world.store.recovery.current_epoch() != epoch
         assert [_place(world, 0), _place(world, 1)] == [Place.LEASED, Place.READY]
         world.workers["w1"].renew()
         assert world.workers["w1"].living() == [world.sessions[0]]

@@ -23,7 +23,7 @@ def test_a_session_whose_last_run_expired_is_idle_and_takes_the_next(make_world:
     run = world.submit(session, deadline_at=GONE).run
     assert place(world, session) is Place.READY
     world.lead(0, "expire")
-    assert world.store.run(run.id, None).status is RunStatus.TIMED_OUT
+    assert world.store.runs.run(run.id, None).status is RunStatus.TIMED_OUT
     assert place(world, session) is Place.IDLE
     world.submit(session)
     assert place(world, session) is Place.READY
@@ -39,7 +39,7 @@ def test_the_next_run_goes_on(make_world: MakeWorld) -> None:
     assert place(world, session) is Place.READY
     world.workers["w1"].claim()
     world.workers["w1"].start()
-    assert world.store.run(behind.id, None).status is RunStatus.RUNNING
+    assert world.store.runs.run(behind.id, None).status is RunStatus.RUNNING
     world.check()
 
 
@@ -48,7 +48,7 @@ def test_a_delayed_run_that_expired_is_due_no_more(make_world: MakeWorld) -> Non
     session = world.sessions[0]
     run = world.submit(session, delay=3600, deadline_at=GONE).run
     world.lead(0, "expire")
-    assert world.store.run(run.id, None).status is RunStatus.TIMED_OUT
+    assert world.store.runs.run(run.id, None).status is RunStatus.TIMED_OUT
     world.advance(3700)
     world.lead(0)
     world.lead(0, "promote")
@@ -74,7 +74,7 @@ def test_without_redis_sql_decides_and_reconcile_tells(make_world: MakeWorld) ->
     run = world.submit(session, deadline_at=GONE).run
     world.flush()
     world.lead(0, "expire")
-    assert world.store.run(run.id, None).status is RunStatus.TIMED_OUT
+    assert world.store.runs.run(run.id, None).status is RunStatus.TIMED_OUT
     for _ in range(3):
         world.lead(0)
         world.advance(10)
@@ -89,11 +89,11 @@ def test_an_overdue_step_marks_its_run_and_the_mark_brings_it(make_world: MakeWo
     world.workers["w1"].claim()
     world.workers["w1"].start()
     inside = Inside(run.id, by="agent")
-    world.store.begin_step(inside, NewStep(StepKind.MODEL, "call", timeout=timedelta(milliseconds=1)))
+    world.store.steps.begin_step(inside, NewStep(StepKind.MODEL, "call", timeout=timedelta(milliseconds=1)))
 
     def marked() -> bool:
         world.lead(0, "expire")
-        return world.store.run(run.id, None).stop_reason is not None
+        return world.store.runs.run(run.id, None).stop_reason is not None
 
     eventually(marked)
     world.check()

@@ -17,10 +17,10 @@ def test_the_leader_tells_what_a_broker_that_was_away_has_missed(make_world: Mak
     world = make_world()
     epoch = world.leaders[0].epochs.refresh()
     broker = Switched(world.broker)
-    governed = KeepGoverned(world.store, broker)
+    governed = KeepGoverned(world.store.pauses, world.store.access, broker)
     assert governed(epoch) and not governed(epoch)
     world.submit(world.sessions[0])
-    world.store.pause_group(ALL, by="key:1")
+    world.store.pauses.pause_group(ALL, by="key:1")
     broker.off()
     for _ in range(2):
         with pytest.raises(Unavailable):
@@ -29,7 +29,7 @@ def test_the_leader_tells_what_a_broker_that_was_away_has_missed(make_world: Mak
     assert governed(epoch) and not governed(epoch)
     world.workers["w1"].claim(want=3)
     assert not world.workers["w1"].entries
-    world.store.resume_group(ALL, by="key:1")
+    world.store.pauses.resume_group(ALL, by="key:1")
     assert governed(epoch)
     world.workers["w1"].claim(want=3)
     assert len(world.workers["w1"].entries) == 1
@@ -37,16 +37,16 @@ def test_the_leader_tells_what_a_broker_that_was_away_has_missed(make_world: Mak
 
 def test_a_flush_lifts_no_pause_and_no_cap(make_world: MakeWorld) -> None:
     world = make_world()
-    lane = world.store.session(world.sessions[0], None).lane
-    world.store.set_cap(of_profile(lane.profile), 1, by="key:1")
+    lane = world.store.sessions.session(world.sessions[0], None).lane
+    world.store.pauses.set_cap(of_profile(lane.profile), 1, by="key:1")
     for session in world.sessions:
         world.submit(session)
     world.redis.client.flushall()
     world.lead(0, "epoch")
     world.workers["w1"].claim(want=3)
     assert len(world.workers["w1"].entries) == 1, "the shard did not open before it knew"
-    world.store.drop_cap(of_profile(lane.profile), by="key:1")
-    world.store.pause_group(of_pool(lane.pool), by="key:1")
+    world.store.pauses.drop_cap(of_profile(lane.profile), by="key:1")
+    world.store.pauses.pause_group(of_pool(lane.pool), by="key:1")
     RecomputeCaps(world.store, world.broker, NullTelemetry())(world.leaders[0].epochs.refresh())
     world.workers["w2"].claim(want=3)
     assert not world.workers["w2"].entries
@@ -57,7 +57,7 @@ def test_a_claim_of_what_is_paused_tells_the_broker_and_goes_back(make_world: Ma
     world = make_world()
     epoch = world.leaders[0].epochs.refresh()
     world.submit(world.sessions[0])
-    world.store.pause_group(ALL, by="key:1")
+    world.store.pauses.pause_group(ALL, by="key:1")
     worker = world.workers["w1"]
     worker.claim(want=1)
     assert len(worker.entries) == 1

@@ -93,7 +93,7 @@ def start_controller() -> Iterator[StartController]:
                 clock=clock,
                 ids=ids,
                 telemetry=NullTelemetry(),
-                epochs=EpochKeeper(world.store, world.broker, ids, NullTelemetry()),
+                epochs=EpochKeeper(world.store.recovery, world.broker, ids, NullTelemetry()),
                 rules=RULES,
                 holder=holder,
                 decisions=decisions,
@@ -196,12 +196,12 @@ def test_another_takes_over_and_recovers(make_world: MakeWorld, start_controller
         return clock.monotonic() - began > LEASE.total_seconds()
 
     eventually(confirmed, within=20, every=0.5, what="the new leader's first lease passes")
-    assert world.store.run(run.id, None).status is RunStatus.RUNNING
+    assert world.store.runs.run(run.id, None).status is RunStatus.RUNNING
     gone = clock.monotonic()
     worker.entries.clear()
 
     def queued() -> bool:
-        return world.store.run(run.id, None).status is RunStatus.QUEUED
+        return world.store.runs.run(run.id, None).status is RunStatus.QUEUED
 
     eventually(queued, within=25, every=0.05, what="the run is queued again")
     took = clock.monotonic() - gone

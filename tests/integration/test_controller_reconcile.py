@@ -39,7 +39,7 @@ def _place(world: World, number: int = 0) -> Place:
 
 
 def _status(world: World, run_id: RunId) -> RunStatus:
-    return world.store.run(run_id, None).status
+    return world.store.runs.run(run_id, None).status
 
 
 def _lap(world: World) -> int:
@@ -54,7 +54,9 @@ def _lap(world: World) -> int:
 def _lose(world: World, number: int = 0) -> None:
     """A session's place is gone from Redis, the run's mark says that Redis heard of it."""
     epoch = world.leaders[0].epochs.refresh()
-    world.store.heard([run for run, session in world.accepted.items() if session == world.sessions[number]], epoch)
+    world.store.submissions.heard(
+        [run for run, session in world.accepted.items() if session == world.sessions[number]], epoch
+    )
     snapshot = world.redis.snapshot()
     world.broker.cancel(epoch, [world.sessions[number]])
     assert _place(world, number) is Place.IDLE
@@ -97,7 +99,7 @@ def test_another_run_starts_the_doubt_anew(make_world: MakeWorld) -> None:
     leader = world.leaders[0]
     epoch = leader.epochs.refresh()
     leader.services.reconcile.look(epoch, lambda: True)
-    world.store.cancel(first.id, None, by="test")
+    world.store.runs.cancel(first.id, None, by="test")
     world.advance(2.1)
     assert leader.services.reconcile.look_again(epoch) == 0, "not the same run twice"
     world.advance(2.1)
@@ -107,7 +109,7 @@ def test_another_run_starts_the_doubt_anew(make_world: MakeWorld) -> None:
 def test_holds_that_redis_forgot_come_back_and_end(make_world: MakeWorld) -> None:
     world = make_world()
     world.submit(world.sessions[0])
-    world.store.hold_session(world.sessions[0], None, HoldReason.BACKOFF, until_in=5 * SECOND)
+    world.store.sessions.hold_session(world.sessions[0], None, HoldReason.BACKOFF, until_in=5 * SECOND)
     _lose(world)
     assert _lap(world) == 1
     assert _place(world) is Place.HELD
@@ -119,11 +121,11 @@ def test_holds_that_redis_forgot_come_back_and_end(make_world: MakeWorld) -> Non
 def test_a_hold_that_sql_ended_does_not_stay_in_redis(make_world: MakeWorld) -> None:
     world = make_world()
     run = world.submit(world.sessions[0]).run
-    world.store.heard([run.id], world.leaders[0].epochs.refresh())
-    world.store.hold_session(world.sessions[0], None, HoldReason.PAUSED, until_in=None)
+    world.store.submissions.heard([run.id], world.leaders[0].epochs.refresh())
+    world.store.sessions.hold_session(world.sessions[0], None, HoldReason.PAUSED, until_in=None)
     _lap(world)
     assert _place(world) is Place.HELD
-    world.store.unhold_session(world.sessions[0], None, HoldReason.PAUSED)
+    world.store.sessions.unhold_session(world.sessions[0], None, HoldReason.PAUSED)
     assert _lap(world) == 1
     assert _place(world) is Place.READY
 
@@ -152,10 +154,10 @@ def test_a_delayed_run_that_redis_forgot_is_due_all_the_same(make_world: MakeWor
     run = world.submit(world.sessions[0], delay=4, heard=False).run
     world.lead(0, "reconcile")
     world.lead(0, "promote")
-    assert world.store.run(run.id, None).deferred
+    assert world.store.runs.run(run.id, None).deferred
     world.advance(4.1)
     world.lead(0, "promote")
-    assert not world.store.run(run.id, None).deferred
+    assert not world.store.runs.run(run.id, None).deferred
     assert _place(world) is Place.READY
 
 
@@ -169,7 +171,7 @@ def test_promotion_may_be_repeated_and_interrupted(make_world: MakeWorld) -> Non
             port.fails.add(call)
         world.lead(0, "promote")
         world.lead(1, "promote")
-        assert not world.store.run(run.id, None).deferred, call
+        assert not world.store.runs.run(run.id, None).deferred, call
         assert _place(world) is Place.READY, call
         epoch = world.leaders[0].epochs.refresh()
         assert world.broker.tick(epoch, limit=10).due == (), call
@@ -190,7 +192,7 @@ def test_a_promoted_run_does_not_overtake(make_world: MakeWorld) -> None:
 def test_a_cancelled_delayed_run_leaves_no_entry(make_world: MakeWorld) -> None:
     world = make_world()
     run = world.submit(world.sessions[0], delay=1).run
-    world.store.cancel(run.id, None, by="test")
+    world.store.runs.cancel(run.id, None, by="test")
     world.advance(1.1)
     world.lead(0, "promote")
     assert world.broker.tick(world.leaders[0].epochs.refresh(), limit=10).due == ()
@@ -235,7 +237,7 @@ def test_caps_count_what_runs_and_what_is_about_to(make_world: MakeWorld) -> Non
     counted = Counted()
     caps = RecomputeCaps(world.store, world.broker, counted)
     epoch = world.leaders[0].epochs.refresh()
-    workspace = world.store.run(next(iter(world.accepted)), None).workspace_id
+    workspace = world.store.runs.run(next(iter(world.accepted)), None).workspace_id
     assert len(world.broker.active([of_workspace(workspace)])[0]) == 2
     assert (caps(epoch), caps(epoch), caps(epoch)) == (0, 0, 0), "the broker leases them"
     assert len(world.broker.active([of_workspace(workspace)])[0]) == 2
@@ -244,7 +246,7 @@ def test_caps_count_what_runs_and_what_is_about_to(make_world: MakeWorld) -> Non
 def test_caps_forget_what_runs_nowhere_only_when_it_is_missing_twice(make_world: MakeWorld) -> None:
     world = make_world()
     world.submit(world.sessions[0])
-    workspace = world.store.run(next(iter(world.accepted)), None).workspace_id
+    workspace = world.store.runs.run(next(iter(world.accepted)), None).workspace_id
     world.redis.client.sadd(f"oah:{{0}}:active:ws:{workspace}", "ses_gone")
     counted = Counted()
     caps = RecomputeCaps(world.store, world.broker, counted)
@@ -257,8 +259,8 @@ def test_caps_forget_what_runs_nowhere_only_when_it_is_missing_twice(make_world:
 
 def test_caps_of_sql_reach_the_broker(make_world: MakeWorld) -> None:
     world = make_world()
-    workspace = world.store.workspaces()[0]
-    world.store.update_workspace(workspace.id, {"max_active_runs": 1})
+    workspace = world.store.access.workspaces()[0]
+    world.store.access.update_workspace(workspace.id, {"max_active_runs": 1})
     epoch = world.leaders[0].epochs.refresh()
     RecomputeCaps(world.store, world.broker, Counted())(epoch)
     for session in world.sessions:
@@ -276,7 +278,7 @@ def test_departed_workers_are_forgotten_only_after_their_sessions_were_recovered
     world.workers["w1"].start()
     gone = world.workers["w1"].id
     world.redis.client.zadd("oah:{g}:workers", {gone: 1})
-    forget = ForgetWorkers(world.store, world.broker, Counted())
+    forget = ForgetWorkers(world.store.owners, world.broker, Counted())
     assert world.broker.departed() == [gone]
     assert forget() == 0
     world.kill("w1", known_dead=True)

@@ -18,7 +18,7 @@ L = LEASE / SECOND
 
 
 def _run(world: World, run_id: RunId) -> Run:
-    return world.store.run(run_id, None)
+    return world.store.runs.run(run_id, None)
 
 
 def _place(world: World, session: SessionId) -> Place:
@@ -112,7 +112,7 @@ def test_no_attempts_means_never_queued_again(make_world: MakeWorld) -> None:
 def test_a_cancel_that_was_asked_for_wins(make_world: MakeWorld) -> None:
     world = make_world()
     run = _running(world)
-    cancel(world.store, world.broker, world.store.current_epoch(), run.id, None, by="test")
+    cancel(world.store, world.broker, world.store.recovery.current_epoch(), run.id, None, by="test")
     world.kill("w1", known_dead=True)
     assert _run(world, run.id).status is RunStatus.CANCELLED
 
@@ -125,7 +125,7 @@ def test_a_parked_session_without_a_run_only_loses_its_owner(make_world: MakeWor
     world.workers["w1"].entries.clear()
     world.advance(L + 0.1)
     world.lead(0)
-    assert world.store.owners() == []
+    assert world.store.owners.owners() == []
     assert _place(world, run.session_id) is Place.IDLE
     assert _run(world, run.id).status is RunStatus.COMPLETED
 
@@ -217,7 +217,7 @@ def test_a_late_renewal_does_not_revive_a_lease_that_was_judged(make_world: Make
 
 
 def _claimed(world: World, run: Run) -> Claimed:
-    row = world.store.owners_of([run.session_id])[0]
+    row = world.store.owners.owners_of([run.session_id])[0]
     return Claimed(run.session_id, row.token, parked=False, ready_class=ReadyClass.INTERACTIVE)
 
 
@@ -348,13 +348,13 @@ def test_one_bad_member_stops_nobody(make_world: MakeWorld) -> None:
     world.workers["w1"].start()
     world.workers["w1"].entries.clear()
     world.advance(L + 0.1)
-    rows = world.store.owners()
+    rows = world.store.owners.owners()
     assert len(rows) == 3
 
     def settle_one() -> None:
-        world.store.apply_recovery([])
+        world.store.recovery.apply_recovery([])
         row = rows[0]
-        world.store.mark(row.worker_id, [(row.session_id, row.token)], timeout=timedelta(seconds=20))
+        world.store.attempts.mark(row.worker_id, [(row.session_id, row.token)], timeout=timedelta(seconds=20))
 
     world.leaders[0].store.before["apply_recovery"] = settle_one
     world.lead(0, "sweep", "audit")

@@ -124,7 +124,7 @@ def test_a_called_session_that_is_held_after_all_stays_parked(make_world: MakeWo
     fail(world, session, park=True)
     epoch = world.leaders[0].epochs.current()
     world.leaders[0].services.relay(epoch)
-    queued = world.store.queued_sessions_of([session], epoch)[0]
+    queued = world.store.queues.queued_sessions_of([session], epoch)[0]
     assert queued.ready_class is not None
     world.broker.ensure(epoch, [Ensure(session, queued.lane, queued.workspace_id, queued.ready_class)])
     assert work(world, session) == []
@@ -201,7 +201,7 @@ def test_cancelling_the_waiting_run_lets_the_others_go_on_at_once(make_world: Ma
         session = world.sessions[0]
         a, b, c = submitted(world, session)
         fail(world, session, park=park)
-        cancel(world.store, world.broker, world.store.current_epoch(), a, None, by="somebody")
+        cancel(world.store, world.broker, world.store.recovery.current_epoch(), a, None, by="somebody")
         world.check()
         assert work(world, session) == [(b, 1), (c, 1)]
 
@@ -212,7 +212,7 @@ def test_cancelling_the_only_run_leaves_a_session_that_hears(make_world: MakeWor
         session = world.sessions[0]
         a = world.submit(session).run.id
         fail(world, session, park=park)
-        cancel(world.store, world.broker, world.store.current_epoch(), a, None, by="somebody")
+        cancel(world.store, world.broker, world.store.recovery.current_epoch(), a, None, by="somebody")
         assert work(world, session) == []
         d = world.submit(session).run.id
         world.check()
@@ -227,7 +227,7 @@ def test_a_cancel_between_the_settle_and_the_free_is_seen(make_world: MakeWorld)
         worker = world.workers["w1"]
         worker.claim()
         worker.start()
-        broker, epoch = world.broker, world.store.current_epoch()
+        broker, epoch = world.broker, world.store.recovery.current_epoch()
         free = broker.free
 
         def first_cancelled(*args: object, **kw: object) -> object:
@@ -246,7 +246,7 @@ def test_cancelling_a_deferred_retry_takes_it_out(make_world: MakeWorld) -> None
     session = world.sessions[0]
     a, b, c = submitted(world, session, order=SKIP)
     fail(world, session)
-    cancel(world.store, world.broker, world.store.current_epoch(), a, None, by="somebody")
+    cancel(world.store, world.broker, world.store.recovery.current_epoch(), a, None, by="somebody")
     assert world.redis.client.zcard("oah:{0}:due") == 0
     pass_backoff(world)
     assert work(world, session) == [(b, 1), (c, 1)]
@@ -258,7 +258,7 @@ def test_closing_with_cancel_during_a_backoff_closes(make_world: MakeWorld) -> N
     submitted(world, session)
     fail(world, session)
     closed = close(
-        world.store, world.broker, world.store.current_epoch(), session, None, cancelling=True, by="somebody"
+        world.store, world.broker, world.store.recovery.current_epoch(), session, None, cancelling=True, by="somebody"
     )
     assert (closed.state, closed.holds) == ("closed", {})
     world.check()
@@ -269,10 +269,10 @@ def test_a_requeue_by_hand_ends_the_wait(make_world: MakeWorld) -> None:
         world = make_world()
         session = world.sessions[0]
         old = world.submit(session).run.id
-        cancel(world.store, world.broker, world.store.current_epoch(), old, None, by="somebody")
+        cancel(world.store, world.broker, world.store.recovery.current_epoch(), old, None, by="somebody")
         a, b, c = submitted(world, session)
         fail(world, session, park=park)
-        requeue(world.store, world.broker, world.store.current_epoch(), old, None, by="operator")
+        requeue(world.store, world.broker, world.store.recovery.current_epoch(), old, None, by="operator")
         world.check()
         assert work(world, session) == [(a, 2), (b, 1), (c, 1), (old, 1)]
 

@@ -28,14 +28,14 @@ def quarantine(api: Deployment, session: str, text: str = "echo poison") -> str:
     api.client().submit(session, text)
     started = api.start(session)
     write = RecoveryWrite(
-        api.store.owners_of([SessionId(session)])[0],
+        api.store.owners.owners_of([SessionId(session)])[0],
         RecoveryAction.QUARANTINE,
         strategy="requeue_running",
         max_attempts=3,
         reason="max_attempts_exhausted",
         by="controller",
     )
-    assert api.store.apply_recovery([write])[0].applied
+    assert api.store.recovery.apply_recovery([write])[0].applied
     return f"dl_{started.run.id}.{started.run.attempt}"
 
 
@@ -48,7 +48,7 @@ def add(api: Deployment, number: int, **more: Any) -> str:
         "code": "undeliverable",
         "reason": "nobody reads",
     }
-    api.store.add_dead_letter(NewLetter(**{**fields, **more}))
+    api.store.dead_letters.add_dead_letter(NewLetter(**{**fields, **more}))
     return str(fields["id"] if "id" not in more else more["id"])
 
 
@@ -84,7 +84,7 @@ def test_a_letter_is_listed_shown_redriven_once_and_purged(apis: Deployment) -> 
     assert client.purge([name])["items"][0]["outcome"] == "purged"
     with pytest.raises(NotFound):
         client.dead_letter(name)
-    last = apis.store.events(SessionId(session), after=0, limit=100)[-1]
+    last = apis.store.events.events(SessionId(session), after=0, limit=100)[-1]
     assert (last.type, last.data["dead_letter_id"]) == ("dead_letter.purged", name)
 
 
@@ -156,15 +156,15 @@ def test_many_become_a_job_that_survives_its_worker(apis: Deployment) -> None:
     job_id = answer["job"]["id"]
     assert answer["job"]["total"] == redrive.INLINE + 3
     work = redrive.work_of(apis.store, apis.broker, redrive.Act.REDRIVE, epoch=lambda: EPOCH)
-    dead = RunJob(apis.store, {"redrive": work}, SystemClock(), apis.ids, "first", timedelta(0), _once())
+    dead = RunJob(apis.store.jobs, {"redrive": work}, SystemClock(), apis.ids, "first", timedelta(0), _once())
     dead(job_id)  # stops after its first chunk, as a worker that is told to
-    half = apis.store.job(job_id, None)
+    half = apis.store.jobs.job(job_id, None)
     assert (half.state, half.done + half.failed) == (JobState.RUNNING, redrive.CHUNK)
-    other = RunJob(apis.store, {"redrive": work}, SystemClock(), apis.ids, "second", timedelta(0))
+    other = RunJob(apis.store.jobs, {"redrive": work}, SystemClock(), apis.ids, "second", timedelta(0))
     other(job_id)
-    job = apis.store.job(job_id, None)
+    job = apis.store.jobs.job(job_id, None)
     assert (job.state, job.done, job.failed) == (JobState.COMPLETED, 3, redrive.INLINE)
-    items = apis.store.job_items(job_id)
+    items = apis.store.jobs.job_items(job_id)
     assert len({item.subject for item in items}) == len(items) == redrive.INLINE + 3
     assert {item.subject for item in items if item.outcome == "redriven"} == set(runs)
     for session in sessions:

@@ -22,7 +22,7 @@ SERVED = Lane("default", "shell")
 
 
 def _told(world: World, **more: Any) -> dict[str, Any]:
-    return told(diagnose(world.store, world.broker, None, lease=LEASE, **more))
+    return told(diagnose(world.store.wait_reasons, world.store.recovery, world.broker, None, lease=LEASE, **more))
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ def test_a_quiet_deployment_has_nothing_to_tell(world: World) -> None:
 def test_runs_that_wait_for_long_say_why(world: World) -> None:
     lone, behind = (world.submit(world.sessions[0]).run for _ in range(2))
     paused = world.submit(world.sessions[1]).run
-    world.store.hold_session(world.sessions[1], None, HoldReason.PAUSED, until_in=None)
+    world.store.sessions.hold_session(world.sessions[1], None, HoldReason.PAUSED, until_in=None)
     world.advance(100)
     document = _told(world)
     codes = {each["run_id"]: each["wait_reason"]["code"] for each in document["waiting"]}
@@ -68,7 +68,7 @@ def test_a_dead_owner_and_an_unheeded_cancel(world: World) -> None:
     world.workers["w1"].claim()
     world.workers["w1"].start()
     worker_id = world.workers["w1"].id
-    world.store.cancel(run.id, None, by="somebody")
+    world.store.runs.cancel(run.id, None, by="somebody")
     world.workers["w1"].entries.clear()
     world.sql.execute(_long_ago(world))
     world.advance(LEASE / SECOND + 1)
@@ -78,7 +78,7 @@ def test_a_dead_owner_and_an_unheeded_cancel(world: World) -> None:
     world.lead(0, "sweep")
     document = _told(world)
     assert (document["silent"], document["unheeded"]) == ([], [])
-    assert world.store.run(run.id, None).status is RunStatus.CANCELLED
+    assert world.store.runs.run(run.id, None).status is RunStatus.CANCELLED
 
 
 def _long_ago(world: World) -> str:
@@ -92,30 +92,39 @@ def test_without_the_broker_sql_alone_is_asked(world: World) -> None:
     world.advance(100)
     leader = world.leaders[0]
     leader.broker.fails.add("view")
-    document = told(diagnose(leader.store, leader.broker, None, lease=LEASE))  # type: ignore[arg-type]
+    document = told(diagnose(leader.store.wait_reasons, leader.store.recovery, leader.broker, None, lease=LEASE))  # type: ignore[arg-type]
     assert (document["broker_away"], document["waiting_reasons"]) == (True, {"broker_away": 1})
     leader.broker.fails.add("view")
-    reasons = wait_reasons(leader.store, Looks(leader.broker), [run])  # type: ignore[arg-type]
+    reasons = wait_reasons(leader.store.wait_reasons, leader.store.steps, Looks(leader.broker), [run])  # type: ignore[arg-type]
     assert reasons[run.id].code == "broker_away"
 
 
 def test_while_the_queues_are_rebuilt(world: World) -> None:
     run = world.submit(world.sessions[0]).run
     world.flush()
-    assert wait_reasons(world.store, Looks(world.broker), [run])[run.id].code == "rebuilding"
+    assert (
+        wait_reasons(world.store.wait_reasons, world.store.steps, Looks(world.broker), [run])[run.id].code
+        == "rebuilding"
+    )
     world.lead(0, "epoch")
-    assert wait_reasons(world.store, Looks(world.broker), [run])[run.id].code == "no_worker"
+    assert (
+        wait_reasons(world.store.wait_reasons, world.store.steps, Looks(world.broker), [run])[run.id].code
+        == "no_worker"
+    )
 
 
 def test_a_workspace_at_its_cap(world: World) -> None:
-    world.store.update_workspace(DEFAULT_WORKSPACE, {"max_active_runs": 1})
+    world.store.access.update_workspace(DEFAULT_WORKSPACE, {"max_active_runs": 1})
     for session in world.sessions:
         world.submit(session)
     world.workers["w1"].claim(want=1)
     world.workers["w1"].start()
-    [waiting] = [run for run in (world.store.run(name, None) for name in world.accepted) if run.status == "queued"]
-    assert wait_reasons(world.store, Looks(world.broker), [waiting])[waiting.id].code == "no_worker", "first of all"
-    facts = world.store.waits([waiting.id])[waiting.id]
+    [waiting] = [run for run in (world.store.runs.run(name, None) for name in world.accepted) if run.status == "queued"]
+    assert (
+        wait_reasons(world.store.wait_reasons, world.store.steps, Looks(world.broker), [waiting])[waiting.id].code
+        == "no_worker"
+    ), "first of all"
+    facts = world.store.wait_reasons.waits([waiting.id])[waiting.id]
     assert [(cap.active, cap.most) for cap in facts.caps] == [(1, 1)]
 
 
@@ -124,7 +133,7 @@ def test_the_leader_shows_it_as_figures(world: World) -> None:
     measure = MeasureQueues(world.store, world.broker, telemetry, LEASE, world.clock)
     for session in world.sessions:
         world.submit(session)
-    world.store.hold_session(world.sessions[1], None, HoldReason.UNKILLABLE, until_in=None)
+    world.store.sessions.hold_session(world.sessions[1], None, HoldReason.UNKILLABLE, until_in=None)
     world.advance(100)
     measure()
     text = telemetry.exposition()[0].decode()

@@ -39,7 +39,7 @@ def test_a_client_that_others_wrote(gateway: Gateway, client: str) -> None:
 def test_with_tls_and_an_api_key(make_gateway: MakeGateway, client: str, certificate: tuple[Path, Path]) -> None:
     gateway = make_gateway(strangers=False, token="t", certificate=str(certificate[0]), key=str(certificate[1]))
     secret = keys.create(
-        gateway.store, gateway.ids, name="k", workspace_id=DEFAULT_WORKSPACE, scopes=frozenset({Scope.RUN})
+        gateway.store.access, gateway.ids, name="k", workspace_id=DEFAULT_WORKSPACE, scopes=frozenset({Scope.RUN})
     ).secret
     url = gateway.url.replace("127.0.0.1", "localhost")
     _check(nats_clients.run(client, url, token=secret, ca=certificate[0]))

@@ -18,6 +18,7 @@ from oah.services.run_keys import run_key
 from tests.support import eventually
 from tests.support.gateway import Gateway, MakeGateway, subject
 from tests.support.store_clerk import Clerk, fence_of
+from tests.support.store_doubles import intercept
 
 REVOKED = b"-ERR 'User Authentication Revoked'"
 
@@ -58,7 +59,7 @@ def test_an_agent_makes_mailboxes_sends_reads_shares_and_deletes(gateway: Gatewa
     member.say(b"SUB %b g 1\r\n" % subject(box).encode())
     assert member.message().number == 1
     assert member.ask(f"$mq9.AI.MAILBOX.DELETE.{box}.1") == {"deleted": True}
-    [mailbox] = gateway.store.mailboxes(DEFAULT_WORKSPACE, public=False).items
+    [mailbox] = gateway.store.mailboxes.mailboxes(DEFAULT_WORKSPACE, public=False).items
     assert mailbox.address == box
     assert agent.ask("$mq9.AI.MAILBOX.LIST." + box)["messages"] == []
 
@@ -66,7 +67,7 @@ def test_an_agent_makes_mailboxes_sends_reads_shares_and_deletes(gateway: Gatewa
 def test_to_another_session_it_sends_under_its_name_and_sees_nothing_there(gateway: Gateway, clerk: Clerk) -> None:
     agent = gateway.line(auth_token=begun(clerk))
     assert agent.ask(subject("ses_2"), b"hello") == {"msg_id": "1"}
-    [sent] = gateway.store.agent_messages(MessageFilter(session_id=SessionId("ses_2"))).items
+    [sent] = gateway.store.agent_messages.agent_messages(MessageFilter(session_id=SessionId("ses_2"))).items
     assert (sent.sender.by, sent.sender.session_id, sent.sender.run_id) == ("run:run_1", "ses_1", "run_1")
     for asked in ("MAILBOX.LIST.ses_2", "MSG.QUERY.ses_2", "MSG.FETCH.ses_2", "MAILBOX.DELETE.ses_2.1"):
         assert agent.ask(f"$mq9.AI.{asked}")["code"] == 404, asked
@@ -81,7 +82,9 @@ def test_what_it_has_answered_into_another_session_goes_under_its_name(gateway: 
     agent = gateway.line(auth_token=begun(clerk))
     agent.say(b"PUB $mq9.AI.MAILBOX.CREATE %b 2\r\n{}\r\n" % subject("ses_2").encode())
     agent.settle()
-    sent = eventually(lambda: gateway.store.agent_messages(MessageFilter(session_id=SessionId("ses_2"))).items)
+    sent = eventually(
+        lambda: gateway.store.agent_messages.agent_messages(MessageFilter(session_id=SessionId("ses_2"))).items
+    )
     assert [(each.sender.by, each.sender.session_id, each.sender.run_id) for each in sent] == [
         ("run:run_1", "ses_1", "run_1")
     ]
@@ -151,7 +154,7 @@ def test_its_connections_end_with_the_attempt_and_no_others(gateway: Gateway, cl
     first = run_key(fence_of(started))
     agent, second = gateway.line(auth_token=first), gateway.line(auth_token=first)
     stays, plain = gateway.line(auth_token=begun(clerk, "ses_2")), gateway.line(auth_token="t")
-    clerk.store.release([fence_of(started)])
+    clerk.store.attempts.release([fence_of(started)])
     for line in (agent, second):
         assert line.line() == REVOKED
         assert line.at_end()
@@ -201,7 +204,9 @@ def test_a_run_has_so_many_connections(gateway: Gateway, clerk: Clerk, monkeypat
 def test_keys_are_looked_at_together(gateway: Gateway, clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
     """However many clients have shown how many keys: two statements."""
     secrets = [
-        keys.create(gateway.store, gateway.ids, name=f"k{n}", workspace_id=DEFAULT_WORKSPACE, scopes={Scope.RUN}).secret  # type: ignore[arg-type]
+        keys.create(
+            gateway.store.access, gateway.ids, name=f"k{n}", workspace_id=DEFAULT_WORKSPACE, scopes={Scope.RUN}
+        ).secret  # type: ignore[arg-type]
         for n in range(3)
     ]
     runs = [begun(clerk), begun(clerk, "ses_2")]
@@ -209,8 +214,11 @@ def test_keys_are_looked_at_together(gateway: Gateway, clerk: Clerk, monkeypatch
 
     class Counted:
         def __getattr__(self, name: str) -> Any:
+            return intercept(gateway.store, name, self._count)
+
+        def _count(self, name: str, method: Any) -> Any:
             asked.append(name)
-            return getattr(gateway.store, name)
+            return method
 
     assert gateway.hub is not None
     access = gateway.hub.access

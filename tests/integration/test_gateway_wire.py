@@ -320,9 +320,11 @@ def test_a_silent_client_is_asked_and_let_go(make_gateway: MakeGateway) -> None:
 
 def test_a_token_a_user_and_an_api_key(make_gateway: MakeGateway) -> None:
     gateway = make_gateway(strangers=False, token="t0ken", user="u", password="p")
-    other = workspaces.create(gateway.store, gateway.ids, "other")
+    other = workspaces.create(gateway.store.access, gateway.ids, "other")
     secrets = {
-        name: keys.create(gateway.store, gateway.ids, name=name, workspace_id=where, scopes=frozenset(scopes)).secret
+        name: keys.create(
+            gateway.store.access, gateway.ids, name=name, workspace_id=where, scopes=frozenset(scopes)
+        ).secret
         for name, where, scopes in (
             ("runner", DEFAULT_WORKSPACE, {Scope.RUN}),
             ("reader", DEFAULT_WORKSPACE, {Scope.READ}),
@@ -359,11 +361,11 @@ def test_a_key_that_is_revoked_ends_its_connections_and_no_others(
     monkeypatch.setattr("oah.gateway.keeper.ASK_AGAIN", 0.1)
     gateway = make_gateway(strangers=False, token="t")
     one, two = (
-        keys.create(gateway.store, gateway.ids, name=name, workspace_id=DEFAULT_WORKSPACE, scopes={Scope.RUN})
+        keys.create(gateway.store.access, gateway.ids, name=name, workspace_id=DEFAULT_WORKSPACE, scopes={Scope.RUN})
         for name in ("one", "two")
     )
     gone, stays, plain = (gateway.line(auth_token=each) for each in (one.secret, two.secret, "t"))
-    keys.revoke(gateway.store, one.key.id)
+    keys.revoke(gateway.store.access, one.key.id)
     assert gone.line() == b"-ERR 'User Authentication Revoked'"
     assert gone.at_end()
     for line in (stays, plain):

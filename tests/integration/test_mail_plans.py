@@ -72,30 +72,40 @@ SELECT 'mbx_long', 'd' || n, 'l' || n, n, {later} FROM n
 def refused(mail: MailClerk, *, most: int) -> None:
     """There is no room."""
     with pytest.raises(LimitReached):
-        mail.store.create_mailbox(mail.new_box("one too many"), most=most)
+        mail.store.mailboxes.create_mailbox(mail.new_box("one too many"), most=most)
 
 
 WORK = {
-    "send": lambda mail: mail.store.send_messages([mail.new(to="long", dedup_key=f"new{n}") for n in range(10)]),
-    "send with keys": lambda mail: mail.store.send_messages([mail.new(to="long", key=f"k{n}0") for n in range(1, 9)]),
-    "send to many": lambda mail: mail.store.send_messages([mail.new(to=f"box.{n}") for n in range(7, 600, 60)]),
+    "send": lambda mail: mail.store.message_sends.send_messages(
+        [mail.new(to="long", dedup_key=f"new{n}") for n in range(10)]
+    ),
+    "send with keys": lambda mail: mail.store.message_sends.send_messages(
+        [mail.new(to="long", key=f"k{n}0") for n in range(1, 9)]
+    ),
+    "send to many": lambda mail: mail.store.message_sends.send_messages(
+        [mail.new(to=f"box.{n}") for n in range(7, 600, 60)]
+    ),
     "ready from the start": lambda mail: mail.ready(BOX, limit=10),
     "ready from the middle": lambda mail: mail.ready(BOX, Watermarks(dict.fromkeys(Priority, 70000)), limit=10),
     "ready at the end": lambda mail: mail.ready(BOX, Watermarks(dict.fromkeys(Priority, LONG)), limit=10),
-    "list": lambda mail: mail.store.list_messages(BOX, limit=10, cursor="1.40000"),
-    "peek": lambda mail: mail.store.peek_message(BOX, 50_000),
+    "list": lambda mail: mail.store.messages.list_messages(BOX, limit=10, cursor="1.40000"),
+    "peek": lambda mail: mail.store.messages.peek_message(BOX, 50_000),
     "lease": lambda mail: mail.lease(BOX, limit=10),
     "lease of a new group": lambda mail: mail.lease(BOX, "new", limit=10),
-    "ack": lambda mail: mail.store.settle_lease(BOX, "lease5", ack=True),
-    "nack": lambda mail: mail.store.settle_lease(BOX, "lease6", ack=False, delay=MINUTE),
-    "extend": lambda mail: mail.store.extend_leases("h1", lease=MINUTE),
-    "ended": lambda mail: mail.store.ended_leases([BOX, *(MailboxId(f"mbx_{n}") for n in range(1, 200))]),
-    "release": lambda mail: mail.store.release_holder("h2"),
-    "delete": lambda mail: mail.store.delete_message(BOX, 60_000),
-    "heads": lambda mail: mail.store.heads(dict.fromkeys([BOX, *(MailboxId(f"mbx_{n}") for n in range(1, 20))])),
-    "create": lambda mail: mail.store.create_mailbox(mail.new_box("another"), most=2_000),
+    "ack": lambda mail: mail.store.queue_groups.settle_lease(BOX, "lease5", ack=True),
+    "nack": lambda mail: mail.store.queue_groups.settle_lease(BOX, "lease6", ack=False, delay=MINUTE),
+    "extend": lambda mail: mail.store.queue_groups.extend_leases("h1", lease=MINUTE),
+    "ended": lambda mail: mail.store.message_expiry.ended_leases(
+        [BOX, *(MailboxId(f"mbx_{n}") for n in range(1, 200))]
+    ),
+    "release": lambda mail: mail.store.queue_groups.release_holder("h2"),
+    "delete": lambda mail: mail.store.messages.delete_message(BOX, 60_000),
+    "heads": lambda mail: mail.store.mailboxes.heads(
+        dict.fromkeys([BOX, *(MailboxId(f"mbx_{n}") for n in range(1, 20))])
+    ),
+    "create": lambda mail: mail.store.mailboxes.create_mailbox(mail.new_box("another"), most=2_000),
     "create too many": lambda mail: refused(mail, most=1_000),
-    "sweep": lambda mail: mail.store.sweep_mail(limit=10),
+    "sweep": lambda mail: mail.store.message_expiry.sweep_mail(limit=10),
 }
 
 

@@ -52,7 +52,7 @@ def test_a_pass_repairs_stops_and_tells(mail: AgentMail) -> None:
     mail.resumable().eager()
     run = mail.clerk.submit(mail.session)
     [sent] = mail.send("hello")
-    mail.store.cancel(run.id, None, by="x")
+    mail.store.runs.cancel(run.id, None, by="x")
     assert len(tending(EPOCH).wakes) == 1
     assert redis.called("enqueue") == 1
     _, fence = mail.start()

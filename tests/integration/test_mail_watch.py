@@ -62,7 +62,7 @@ class Deaf:
 def alone(mail: MailClerk) -> Told:
     """A watch that no hint reaches."""
     clock = StillClock()
-    return Told(MailWatch(mail.store, Deaf(), clock), clock)  # type: ignore[arg-type]
+    return Told(MailWatch(mail.store.mailboxes, Deaf(), clock), clock)  # type: ignore[arg-type]
 
 
 def quietly(told: Told) -> list[Head]:
@@ -83,9 +83,9 @@ def test_a_lost_hint_costs_two_seconds(mail: MailClerk, alone: Told) -> None:
     mail.lease(box, lease=SECOND)
     mail.pass_time(2 * SECOND)
     assert quietly(alone) == []
-    mail.store.sweep_mail()
+    mail.store.message_expiry.sweep_mail()
     assert [head.turn for head in quietly(alone)] == [1], "a lease that ended"
-    mail.store.delete_mailbox(DEFAULT_WORKSPACE, "team.reviews")
+    mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, "team.reviews")
     assert [head.gone for head in quietly(alone)] == [True]
     assert quietly(alone) == [], "gone once"
     unwatch()
@@ -106,7 +106,7 @@ def test_a_mailbox_that_is_about_to_end_is_looked_at_then(mail: MailClerk, alone
 
 def test_hints_of_another_process_come_at_once(mail: MailClerk, desk: Desk) -> None:
     clock = StillClock()
-    told = Told(MailWatch(mail.store, desk.broker, clock), clock)
+    told = Told(MailWatch(mail.store.mailboxes, desk.broker, clock), clock)
     box, other = mail.box(), mail.box("other")
     told.watch.watch(box, told)
     told.look()  # it has subscribed, and looked
@@ -134,8 +134,8 @@ def test_what_this_process_sends_its_own_readers_hear_directly(mail: MailClerk, 
     assert [head.last_seq for head in alone.heads] == [1]
     mail.send("later", delay=SECOND)
     mail.pass_time(2 * SECOND)
-    SweepMail(mail.store, alone, NullTelemetry()).measure()  # type: ignore[arg-type]
-    assert mail.store.sweep_mail().due == 1
+    SweepMail(mail.store.mailboxes, mail.store.message_expiry, alone, NullTelemetry()).measure()  # type: ignore[arg-type]
+    assert mail.store.message_expiry.sweep_mail().due == 1
     assert [head.last_seq for head in quietly(alone)] == [2]
 
 

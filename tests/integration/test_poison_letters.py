@@ -29,12 +29,12 @@ def clerk(sqlite_url: str) -> Iterator[Clerk]:
 
 @pytest.fixture
 def bury(desk: Desk, clerk: Clerk) -> BuryPoison:
-    return BuryPoison(clerk.store, desk.broker)
+    return BuryPoison(clerk.store.dead_letters, desk.broker)
 
 
 def letters(clerk: Clerk) -> list[DeadLetter]:
-    listed = clerk.store.dead_letters(LetterFilter(kind=LetterKind.POISON)).items
-    return [clerk.store.dead_letter(each.id, None) for each in listed]
+    listed = clerk.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.POISON)).items
+    return [clerk.store.dead_letters.dead_letter(each.id, None) for each in listed]
 
 
 def places(redis_server: Any) -> list[bytes]:
@@ -87,7 +87,7 @@ def test_a_death_in_between_writes_no_second_letter(
 ) -> None:
     desk.broker._link.set_aside("k", b"v")  # type: ignore[attr-defined]
     with pytest.raises(Unavailable):
-        BuryPoison(clerk.store, Torn(desk.broker))()  # type: ignore[arg-type]
+        BuryPoison(clerk.store.dead_letters, Torn(desk.broker))()  # type: ignore[arg-type]
     assert bury() == 1
     [letter] = letters(clerk)
     assert (letter.payload_bytes, letter.attempts) == (b"v", 2)

@@ -14,7 +14,7 @@ L = LEASE / SECOND
 
 
 def _run(world: World, run_id: RunId) -> Run:
-    return world.store.run(run_id, None)
+    return world.store.runs.run(run_id, None)
 
 
 def _running(world: World, count: int) -> list[RunId]:
@@ -34,7 +34,7 @@ def test_b05_the_record_of_the_worker_is_pruned_before_its_run_is_recovered(make
     world = make_world(sessions=0)
     [run] = _running(world, 1)
     lost = world.workers["w1"].id
-    world.store.record_worker(lost, "w1", "host")
+    world.store.recovery.record_worker(lost, "w1", "host")
     world.workers["w1"].entries.clear()
     world.broker.forget(lost)
     world.sql.execute("DELETE FROM workers")
@@ -51,7 +51,7 @@ def test_b07_a_draining_worker_and_its_successor_recover_nothing_twice(make_worl
     session = _run(world, run).session_id
     for round_ in range(20):
         worker = world.workers["w1"]
-        seen = world.store.owners()
+        seen = world.store.owners.owners()
         worker.release(session)
         world.leaders[0].services.recover(seen, cause="worker_lost", by="late")
         after = _run(world, run)

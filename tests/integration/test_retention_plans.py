@@ -73,21 +73,21 @@ def touched(plan: dict[str, Any]) -> int:
 
 WORK = {
     **{
-        str(what): lambda store, what=what: store.prune(what, 14 * DAY, after=None, limit=10, dry_run=False)
+        str(what): lambda store, what=what: store.retention.prune(what, 14 * DAY, after=None, limit=10, dry_run=False)
         for what in Aged
         if what not in (Aged.RUNS, Aged.RECORDINGS, Aged.HOMES)
     },
-    "aged_recordings": lambda store: store.aged_recordings(14 * DAY, after=None, limit=10),
-    "aged_archives": lambda store: store.aged_archives(14 * DAY, after=None, limit=10),
-    "aged_runs": lambda store: store.aged_runs(14 * DAY, after=None, limit=10, with_events=True),
-    "prune_runs": lambda store: store.prune_runs([RunId(f"r{n}") for n in range(1, 11)], 14 * DAY),
-    "evict": lambda store: store.evict_dead_letters(keep=500, since=timedelta(minutes=1)),
-    "list": lambda store: store.dead_letters(LetterFilter(state=LetterState.DEAD, limit=10)),
-    "list_theirs": lambda store: store.dead_letters(
+    "aged_recordings": lambda store: store.retention.aged_recordings(14 * DAY, after=None, limit=10),
+    "aged_archives": lambda store: store.retention.aged_archives(14 * DAY, after=None, limit=10),
+    "aged_runs": lambda store: store.retention.aged_runs(14 * DAY, after=None, limit=10, with_events=True),
+    "prune_runs": lambda store: store.retention.prune_runs([RunId(f"r{n}") for n in range(1, 11)], 14 * DAY),
+    "evict": lambda store: store.dead_letters.evict_dead_letters(keep=500, since=timedelta(minutes=1)),
+    "list": lambda store: store.dead_letters.dead_letters(LetterFilter(state=LetterState.DEAD, limit=10)),
+    "list_theirs": lambda store: store.dead_letters.dead_letters(
         LetterFilter(workspace_id=WorkspaceId("ws2"), kind=LetterKind.MESSAGE, limit=10)
     ),
-    "redrive": lambda store: store.redrive_chunk(["d2", "d4"], None, by="ops"),
-    "purge": lambda store: store.purge_chunk(["d2", "d4"], None, by="ops"),
+    "redrive": lambda store: store.dead_letters.redrive_chunk(["d2", "d4"], None, by="ops"),
+    "purge": lambda store: store.dead_letters.purge_chunk(["d2", "d4"], None, by="ops"),
 }
 
 

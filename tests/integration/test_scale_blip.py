@@ -55,7 +55,7 @@ def test_a_redis_that_lost_everything_makes_no_pool_smaller(make_world: MakeWorl
     leader = ScaleFleet(
         store=world.store,
         broker=world.broker,
-        signals=PoolSignals(world.store, world.broker, world.clock, trust=LEASE),
+        signals=PoolSignals(world.store.recovery, world.store.stats, world.broker, world.clock, trust=LEASE),
         target=Four(),
         rules=ScaleRules(scaling=scaling.Rules(maximum=9, down_window=2, down_cooldown=timedelta(0))),
         clock=world.clock,
@@ -76,8 +76,8 @@ def test_a_redis_that_lost_everything_makes_no_pool_smaller(make_world: MakeWorl
     passes(2)
     report(world)
     passes(2)
-    assert world.store.scale_decisions(DecisionFilter()).items == ()
+    assert world.store.scaling.scale_decisions(DecisionFilter()).items == ()
     world.advance(LEASE / SECOND)
     passes(3)
-    [decision] = world.store.scale_decisions(DecisionFilter()).items
+    [decision] = world.store.scaling.scale_decisions(DecisionFilter()).items
     assert (decision.desired, set(decision.going)) == (1, {"w2", "w3", "w4"}), "once it is sure, the youngest"

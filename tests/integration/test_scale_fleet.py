@@ -115,7 +115,7 @@ def test_a_leader_that_dies_anywhere_leaves_what_another_finishes(
         world.ended.clear()
         world.have(busy=2, idle=3)
         left = [number]
-        owner = world.target if at == "resize" else world.store
+        owner = world.target if at == "resize" else world.store.real.scaling
 
         def dies(*args: object, real: object = getattr(owner, at), left: list[int] = left, **more: object) -> object:
             answer = real(*args, **more)  # type: ignore[operator]
@@ -169,7 +169,7 @@ def test_one_that_was_beaten_to_it_reads_again(world: ScaleWorld, monkeypatch: p
     """Both have read that nothing is open; the other has written first."""
     world.have(busy=0, idle=3)
     one, two = world.leader(bounds(0, 1), "one"), world.leader(bounds(0, 1), "two")
-    read = world.store.open_decision
+    read = world.store.scaling.open_decision
     with monkeypatch.context() as patch:
 
         def late(pool: str) -> object:
@@ -207,7 +207,7 @@ def test_a_blip_of_the_registry_shrinks_nothing(world: ScaleWorld) -> None:
 def test_while_a_rolling_restart_goes_on_nothing_shrinks(world: ScaleWorld) -> None:
     world.have(busy=1, idle=2)
     member = Member(name="w1", worker_id=WorkerId("w1.1"), host="h", version="1", profiles=())
-    world.store.create_rollout("ro_1", POOL, [member], RolloutRules(), by="me", reason=None)
+    world.store.rollouts.create_rollout("ro_1", POOL, [member], RolloutRules(), by="me", reason=None)
     leader = world.leader(QUICK)
     world.passes(leader, 10)
     assert (world.target.writes, world.decisions()) == ([], [])
@@ -287,7 +287,7 @@ def test_a_leader_whose_look_is_old_removes_nobody_who_was_taken_back(
     world.have(busy=0, idle=3)
     old, new = world.leader(bounds(1, 1), "old"), world.leader(bounds(3, 3), "new")
     world.passes(old, 2)
-    read = world.store.owners_by_worker
+    read = world.store.owners.owners_by_worker
     taken_back: list[bool] = []
     with monkeypatch.context() as patch:
 
@@ -570,8 +570,8 @@ def test_those_that_go_are_told_how_long_they_have(world: ScaleWorld, monkeypatc
     world.passes(world.leader(bounds(0, 1), drain=drain), 1)
     [name] = world.going()
     assert world.units[name].told == {"deadline_ms": 90_000, "then": "requeue", "stay": True}
-    assert {row.action for row in world.store.audit_rows(AuditFilter()).items} == {"worker.drain"}
-    [row] = world.store.audit_rows(AuditFilter()).items
+    assert {row.action for row in world.store.audit_log.audit_rows(AuditFilter()).items} == {"worker.drain"}
+    [row] = world.store.audit_log.audit_rows(AuditFilter()).items
     assert row.actor == "controller:one"
 
 

@@ -40,7 +40,11 @@ def empty_url(request: pytest.FixtureRequest, tmp_path: Path):  # type: ignore[n
 
 def test_a_database_without_schema_says_so(empty_url: str) -> None:
     store = open_store(empty_url)
-    for call in (store.check, store.workspaces, lambda: Clerk(store, empty_url).send(Clerk(store, empty_url).new())):
+    for call in (
+        store.check,
+        store.access.workspaces,
+        lambda: Clerk(store, empty_url).send(Clerk(store, empty_url).new()),
+    ):
         with pytest.raises(Unavailable) as error:
             call()
         assert error.value.code == "not_migrated"
@@ -55,7 +59,7 @@ def test_migrating_twice_and_at_once_makes_one_schema(empty_url: str) -> None:
     for store in stores:
         store.migrate()
         store.check()
-        assert [workspace.id for workspace in store.workspaces()] == ["default"]
+        assert [workspace.id for workspace in store.access.workspaces()] == ["default"]
         store.close()
 
 
@@ -131,20 +135,20 @@ def test_work_of_the_schema_before_goes_on(empty_url: str) -> None:
     clerk = Clerk(store, empty_url)
     clerk.audit()
     fence = RunFence(SessionId("s1"), RunId("asked"), 1, ClaimToken("token"))
-    (stop,) = store.mark(WorkerId("w.1"), [(fence.session_id, fence.token)], timeout=timedelta(5)).stops
+    (stop,) = store.attempts.mark(WorkerId("w.1"), [(fence.session_id, fence.token)], timeout=timedelta(5)).stops
     assert (stop.fence, stop.reason, stop.by) == (fence, StopReason.CANCEL, "me")
-    assert [each.kind for each in store.take_commands(WorkerId("w.1"))] == [CommandKind.CORDON]
+    assert [each.kind for each in store.commands.take_commands(WorkerId("w.1"))] == [CommandKind.CORDON]
     assert clerk.settle(fence, RunStatus.CANCELLED).applied
     assert (clerk.run("waits").max_retries, clerk.run("waits").order_mode) == (0, OrderMode.STRICT), "as it was said"
     first = clerk.submit(run_id="first", on_busy=OnBusy.INTERRUPT)
-    store.requeue(RunId("over"), None, by="me")
+    store.requeues.requeue(RunId("over"), None, by="me")
     order = []
     for _ in range(3):
         start = clerk.start()
         order.append(start.run.id)
         clerk.settle(start)
     assert order == [first.id, "waits", "over"]
-    assert [step.name for step in store.steps(RunId("over"))] == ["noted", "run.requeued"]
+    assert [step.name for step in store.runs.steps(RunId("over"))] == ["noted", "run.requeued"]
     clerk.audit()
     store.close()
 

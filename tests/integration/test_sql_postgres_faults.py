@@ -58,8 +58,8 @@ def test_hb10_a_start_cut_after_its_commit_is_found_by_the_locked_read(
     claims = [clerk.claim()]
     proxy.at_commit = AtCommit.CUT_AFTER
     with pytest.raises(InDoubt):
-        shaky.start(W1, EPOCH, claims)
-    reply = shaky.start_outcome(W1, claims)[0]
+        shaky.attempts.start(W1, EPOCH, claims)
+    reply = shaky.attempts.start_outcome(W1, claims)[0]
     assert isinstance(reply, Started) and reply.run.id == "a"
     clerk.audit()
 
@@ -69,8 +69,8 @@ def test_hb10_a_start_cut_before_its_commit_did_not_happen(clerk: Clerk, shaky: 
     claims = [clerk.claim()]
     proxy.at_commit = AtCommit.CUT_BEFORE
     with pytest.raises(InDoubt):
-        shaky.start(W1, EPOCH, claims)
-    assert shaky.start_outcome(W1, claims) == [NothingEligible(S1)]
+        shaky.attempts.start(W1, EPOCH, claims)
+    assert shaky.attempts.start_outcome(W1, claims) == [NothingEligible(S1)]
     clerk.audit()
 
 
@@ -81,10 +81,10 @@ def test_hn15_the_locked_read_waits_for_a_commit_that_is_in_flight(
     claims = [clerk.claim()]
     proxy.at_commit = AtCommit.STALL
     with pytest.raises(InDoubt):
-        shaky.start(W1, EPOCH, claims)
+        shaky.attempts.start(W1, EPOCH, claims)
     assert clerk.run("a").status is RunStatus.QUEUED, "a plain read does not know yet"
     with ThreadPoolExecutor(1) as pool:
-        answer = pool.submit(clerk.store.start_outcome, W1, claims)
+        answer = pool.submit(clerk.store.attempts.start_outcome, W1, claims)
         eventually(lambda: _waiting_for_a_lock(clerk), what="the read waits for the lock")
         assert not answer.done()
         proxy.release()
@@ -100,12 +100,12 @@ def test_a_settle_in_doubt_is_decided_by_the_locked_read(
     asked = Settlement(fence_of(clerk.start()), Outcome(RunStatus.COMPLETED, "x"))
     proxy.at_commit = how
     with pytest.raises(InDoubt):
-        shaky.settle([asked])
-    outcome = shaky.settle_outcome([asked])[0]
+        shaky.attempts.settle([asked])
+    outcome = shaky.attempts.settle_outcome([asked])[0]
     assert outcome.applied == (how is AtCommit.CUT_AFTER)
     if not outcome.applied:
         assert outcome.status is RunStatus.RUNNING
-        assert shaky.settle([asked])[0].applied
+        assert shaky.attempts.settle([asked])[0].applied
     clerk.audit()
 
 
@@ -122,8 +122,8 @@ def test_ordinary_writes_know_doubt_too(clerk: Clerk, shaky: Store, proxy: Commi
     clerk.submit(run_id="a")
     proxy.at_commit = AtCommit.CUT_AFTER
     with pytest.raises(InDoubt):
-        shaky.cancel(RunId("a"), None, by="test")
-    assert shaky.run(RunId("a"), None).status is RunStatus.CANCELLED
+        shaky.runs.cancel(RunId("a"), None, by="test")
+    assert shaky.runs.run(RunId("a"), None).status is RunStatus.CANCELLED
 
 
 def test_a_connection_lost_before_the_commit_is_no_doubt(clerk: Clerk) -> None:
@@ -185,18 +185,18 @@ def test_the_mark_waits_for_no_lock_longer_than_its_time(clerk: Clerk) -> None:
     with psycopg.connect(clerk.url) as holder:
         holder.execute("SELECT 1 FROM session_owners WHERE session_id = 'b' FOR UPDATE")
         begun = time.monotonic()
-        reply = clerk.store.mark(W1, table, timeout=timedelta(seconds=8))
+        reply = clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=8))
         assert time.monotonic() - begun < 8
         assert reply.confirmed == {"a", "c"}, "what somebody keeps is not confirmed, the others are"
         assert reply.unread == {"b"}, "nor is it lost: its agent lives until its deadline"
         holder.rollback()
-    assert clerk.store.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"a", "b", "c"}
+    assert clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"a", "b", "c"}
 
 
 def test_hn7_the_mark_comes_back_from_a_server_that_says_nothing(clerk: Clerk) -> None:
     clerk.submit()
     table = [(S1, fence_of(clerk.start()).token)]
-    clerk.store.mark(W1, table, timeout=timedelta(seconds=5))
+    clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=5))
     (pid,) = clerk.behind.query(
         "SELECT pid FROM pg_stat_activity"
         " WHERE query LIKE '%cancel_requested_at IS NOT NULL%' AND pid <> pg_backend_pid()"
@@ -205,9 +205,11 @@ def test_hn7_the_mark_comes_back_from_a_server_that_says_nothing(clerk: Clerk) -
     try:
         begun = time.monotonic()
         with pytest.raises(Unavailable):
-            clerk.store.mark(W1, table, timeout=timedelta(seconds=0.5))
+            clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=0.5))
         assert time.monotonic() - begun < 20
-        assert clerk.store.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}, "on a new connection"
+        assert clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}, (
+            "on a new connection"
+        )
     finally:
         os.kill(pid, signal.SIGCONT)
 
@@ -222,7 +224,7 @@ def test_the_mark_does_not_wait_for_the_stores_other_work(clerk: Clerk) -> None:
         holder.execute("SELECT 1 FROM sessions WHERE id = 's2' FOR UPDATE")
         stuck = [pool.submit(Clerk(store, clerk.url).send, clerk.new("s2")) for _ in range(4)]
         eventually(lambda: _waiting_for_a_lock(clerk, 2), what="the pool is full")
-        assert store.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}
+        assert store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}
         holder.rollback()
         for future in stuck:
             accepted(future.result(20)[0])
@@ -237,7 +239,7 @@ def test_a_stopped_holder_of_a_lock_is_ended_by_the_server(clerk: Clerk, monkeyp
     locked, thawed = threading.Event(), threading.Event()
 
     def freeze() -> None:
-        with frozen._transaction([S1]) as transaction:  # type: ignore[attr-defined]
+        with frozen.sessions._transaction([S1]) as transaction:  # type: ignore[attr-defined]
             locked.set()
             thawed.wait(60)
             transaction.look(S1)
@@ -258,8 +260,8 @@ def test_an_unreachable_server_is_unavailable() -> None:
     for call in (
         nowhere.check,
         nowhere.migrate,
-        nowhere.workspaces,
-        lambda: nowhere.mark(W1, table, timeout=timedelta(seconds=1)),
+        nowhere.access.workspaces,
+        lambda: nowhere.attempts.mark(W1, table, timeout=timedelta(seconds=1)),
     ):
         with pytest.raises(Unavailable):
             call()

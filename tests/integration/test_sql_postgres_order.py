@@ -34,7 +34,7 @@ def clerk(postgres_url: str) -> Iterator[Clerk]:
     store = open_store(postgres_url)
     made = Clerk(store, postgres_url)
     for session, workspace in PLACES:
-        store.create_workspace(workspace, workspace, weight=1, max_active_runs=None, max_queued_runs=None)
+        store.access.create_workspace(workspace, workspace, weight=1, max_active_runs=None, max_queued_runs=None)
         made.session(session, workspace=workspace)
     yield made
     store.close()
@@ -50,19 +50,21 @@ def retry(clerk: Clerk) -> Callable[[], Any]:
     failed = Outcome(RunStatus.FAILED, error=RunError("exit_nonzero", "exit status 3"))
     plan = RetryPlan(timedelta(minutes=1), max_retries=3)
     batch = [Settlement(fence_of(clerk.start(session)), failed, retry=plan) for session, _ in PLACES]
-    return lambda: clerk.store.settle(batch)
+    return lambda: clerk.store.attempts.settle(batch)
 
 
 def expire(clerk: Clerk) -> Callable[[], Any]:
     submit(clerk, deadline_at=datetime.now(UTC) - timedelta(minutes=1))
-    return lambda: clerk.store.expire_queued(limit=10)
+    return lambda: clerk.store.timeouts.expire_queued(limit=10)
 
 
 def recover(clerk: Clerk) -> Callable[[], Any]:
     submit(clerk)
     owners = [clerk.owner(clerk.start(session).session.id) for session, _ in PLACES]
     words = {"strategy": "requeue_running", "max_attempts": 3, "reason": "worker_lost", "by": "controller"}
-    return lambda: clerk.store.apply_recovery([RecoveryWrite(o, RecoveryAction.REQUEUE, **words) for o in owners])
+    return lambda: clerk.store.recovery.apply_recovery(
+        [RecoveryWrite(o, RecoveryAction.REQUEUE, **words) for o in owners]
+    )
 
 
 def redrive(clerk: Clerk) -> Callable[[], Any]:
@@ -71,7 +73,7 @@ def redrive(clerk: Clerk) -> Callable[[], Any]:
         clerk.start(session)
         assert clerk.recover(clerk.owner(session), RecoveryAction.QUARANTINE).applied
     letters = [f"dl_of-{session}.1" for session, _ in PLACES]
-    return lambda: clerk.store.redrive_chunk(letters, None, by="me")
+    return lambda: clerk.store.dead_letters.redrive_chunk(letters, None, by="me")
 
 
 @pytest.mark.parametrize("prepare", [retry, expire, recover, redrive])
@@ -111,9 +113,11 @@ def test_children_are_counted_under_the_locks_of_sessions_alone(clerk: Clerk) ->
     clerk.submit("s1", "parent", workspace_id=PLACES[0][1])
     fence = fence_of(clerk.start("s1"))
     by = Parent(fence.session_id, fence.run_id, fence.attempt, fence.token, Bounds())
-    below = replace(clerk.store.session(SessionId("s1"), None), id=SessionId("below"), parent_run_id=fence.run_id)
+    below = replace(
+        clerk.store.sessions.session(SessionId("s1"), None), id=SessionId("below"), parent_run_id=fence.run_id
+    )
     child = clerk.new("below", "child", workspace_id=PLACES[0][1], parent_run_id=fence.run_id, parent=by)
     with psycopg.connect(clerk.url) as other:
         other.execute("SELECT id FROM runs FOR UPDATE")
-        clerk.store.open_child_session(below, by)
+        clerk.store.child_runs.open_child_session(below, by)
         assert isinstance(clerk.send(child)[0], Accepted)

@@ -198,7 +198,7 @@ def test_a_diagnosis_looks_at_what_is_old_not_at_what_waits(postgres_fresh_url: 
         explained = connection.exec_driver_sql("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) " + words.replace("%", "%%"))
         plan = explained.scalar_one()[0]["Plan"]
     engine.dispose()
-    found = clerk.store.diagnosis(
+    found = clerk.store.wait_reasons.diagnosis(
         None, lease=timedelta(0), unheeded_for=timedelta(0), waiting_for=timedelta(minutes=1), limit=20
     )
     clerk.store.close()
@@ -221,7 +221,7 @@ def test_the_load_is_counted_by_what_is_active_not_by_what_waits(postgres_fresh_
         explained = text(f"EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {counts.LANE_RUNS.compile(connection)}")
         plan = connection.execute(explained).scalar_one()[0]["Plan"]
     engine.dispose()
-    found = clerk.store.lane_runs()
+    found = clerk.store.stats.lane_runs()
     clerk.store.close()
     assert [each.running for each in found.values()] == [3]
     assert walked(plan) == 0
@@ -249,7 +249,11 @@ def test_limits_look_at_what_has_passed_not_at_what_is_to_come(postgres_fresh_ur
         explained = text("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) " + statement)
         plan = connection.execute(explained, {"limit": 500}).scalar_one()[0]["Plan"]
     engine.dispose()
-    found = clerk.store.expire_queued(limit=10) if what == "expired" else clerk.store.stop_overdue(limit=10)
+    found = (
+        clerk.store.timeouts.expire_queued(limit=10)
+        if what == "expired"
+        else clerk.store.timeouts.stop_overdue(limit=10)
+    )
     clerk.store.close()
     assert len(found) == (3 if what == "expired" else 0), "steps of queued runs stop nobody"
     assert walked(plan) == 0

@@ -58,7 +58,7 @@ for n in range(rounds):
     clerk.send(*(clerk.new(s, f"{who}-{s}-{n}") for s in sessions))
     replies = clerk.try_start(*(clerk.claim(s, f"{who}-{s}-{n}") for s in sessions), worker=f"{who}.1")
     fences = [fence_of(r) for r in replies if isinstance(r, Started)]
-    done = clerk.store.settle([Settlement(f, Outcome(RunStatus.COMPLETED, "x")) for f in fences])
+    done = clerk.store.attempts.settle([Settlement(f, Outcome(RunStatus.COMPLETED, "x")) for f in fences])
     settled += [f.run_id for f, after in zip(fences, done) if after.applied]
 print(json.dumps(settled))
 """
@@ -96,7 +96,7 @@ def test_hm16_a_transaction_that_reads_first_is_not_refused(clerk: Clerk) -> Non
     def cancels(store: object, ids: list[str]) -> None:
         for run_id in ids:
             barrier.wait(60)
-            store.cancel(RunId(run_id), None, by="x")  # type: ignore[attr-defined]
+            store.runs.cancel(RunId(run_id), None, by="x")  # type: ignore[attr-defined]
 
     ids = [clerk.submit().id for _ in range(20)]
     with ThreadPoolExecutor(2) as pool:
@@ -117,14 +117,14 @@ def test_writers_are_told_when_others_keep_the_file(clerk: Clerk, monkeypatch: p
         with pytest.raises(Unavailable, match="busy"):
             clerk.send(clerk.new())
         with pytest.raises(Unavailable, match="busy"):
-            clerk.store.cancel(RunId("r0001"), None, by="x")
+            clerk.store.runs.cancel(RunId("r0001"), None, by="x")
         with pytest.raises(Unavailable, match="busy"):
-            clerk.store.mark(W1, table, timeout=timedelta(seconds=0.2))
+            clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=0.2))
         assert time.monotonic() - begun < 12
         assert clerk.run("r0001").status is RunStatus.RUNNING, "readers go on"
         holder.execute("ROLLBACK")
     clerk.submit()
-    assert clerk.store.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}
+    assert clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}
 
 
 def test_the_mark_does_not_wait_for_this_processs_writers(clerk: Clerk) -> None:
@@ -144,7 +144,7 @@ def test_the_mark_does_not_wait_for_this_processs_writers(clerk: Clerk) -> None:
     with ThreadPoolExecutor(1) as pool:
         occupying = pool.submit(occupy)
         assert entered.wait(60)
-        assert clerk.store.mark(W1, table, timeout=timedelta(seconds=1)).confirmed == {"s1"}
+        assert clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=1)).confirmed == {"s1"}
         leave.set()
         occupying.result(60)
 
@@ -164,11 +164,11 @@ def test_a_commit_that_broke_off_is_in_doubt(clerk: Clerk, monkeypatch: pytest.M
     monkeypatch.setattr(sqlite_database, "committed", failing)
     claims = [clerk.claim()]
     with pytest.raises(InDoubt):
-        clerk.store.start(W1, claims[0].token, claims)  # type: ignore[arg-type]
+        clerk.store.attempts.start(W1, claims[0].token, claims)  # type: ignore[arg-type]
     with pytest.raises(InDoubt):
-        clerk.store.annotate_run(RunId("a"), None, "x")
+        clerk.store.runs.annotate_run(RunId("a"), None, "x")
     monkeypatch.undo()
-    assert type(clerk.store.start_outcome(W1, claims)[0]).__name__ == "Started"
+    assert type(clerk.store.attempts.start_outcome(W1, claims)[0]).__name__ == "Started"
     assert clerk.run("a").note == "x"
 
 
@@ -183,7 +183,7 @@ def test_a_commit_that_was_refused_is_undone(clerk: Clerk, monkeypatch: pytest.M
         real(refused, broken)  # type: ignore[arg-type]
 
     monkeypatch.setattr(sqlite_database, "committed", refusing)
-    for call in (lambda: clerk.try_start(clerk.claim()), lambda: clerk.store.annotate_run(RunId("a"), None, "x")):
+    for call in (lambda: clerk.try_start(clerk.claim()), lambda: clerk.store.runs.annotate_run(RunId("a"), None, "x")):
         with pytest.raises(Unavailable) as error:
             call()
         assert not isinstance(error.value, InDoubt)

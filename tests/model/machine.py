@@ -51,7 +51,7 @@ class Protocol(RuleBasedStateMachine):
         world = self.world
         if world.accepted:
             run = list(world.accepted)[pick % len(world.accepted)]
-            cancel(world.store, world.broker, world.store.current_epoch(), run, None, by="test")
+            cancel(world.store, world.broker, world.store.recovery.current_epoch(), run, None, by="test")
 
     # --- workers ---
 

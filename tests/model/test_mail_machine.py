@@ -168,7 +168,7 @@ class MailMachine(RuleBasedStateMachine):
 
     @rule(name=st.sampled_from(NAMES))
     def create(self, name: str) -> None:
-        made = self.mail.store.create_mailbox(
+        made = self.mail.store.mailboxes.create_mailbox(
             self.mail.new_box(name, ttl=LIFE * MINUTE if name == "b" else None, most=LIMIT)
         )
         there = self.alive(name)
@@ -181,7 +181,7 @@ class MailMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.now > 40)
     def delete_mailbox(self, name: str) -> None:
         there = self.alive(name) is not None
-        assert self.mail.store.delete_mailbox(DEFAULT_WORKSPACE, name) == there
+        assert self.mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, name) == there
         if there:
             del self.boxes[name]
 
@@ -204,7 +204,7 @@ class MailMachine(RuleBasedStateMachine):
             )
             for priority, key, dedup, ttl, delay in sends
         ]
-        answers = self.mail.store.send_messages(news)
+        answers = self.mail.store.message_sends.send_messages(news)
         box, begun = self.alive(name), {}
         room = None if box is None else len(box.messages)
         for new, (priority, key, dedup, ttl, delay), answer in zip(news, sends, answers, strict=True):
@@ -263,7 +263,7 @@ class MailMachine(RuleBasedStateMachine):
 
     @rule()
     def sweep(self) -> None:
-        self.mail.store.sweep_mail()
+        self.mail.store.message_expiry.sweep_mail()
         for box in self.boxes.values():
             if box.ends is not None and box.ends <= self.now:
                 continue
@@ -363,7 +363,7 @@ class MailMachine(RuleBasedStateMachine):
             for seq, lease in group.leases.items()
             if lease.lease_id == lease_id and lease.until is not None and lease.until > self.now
         ]
-        assert self.mail.store.settle_lease(box.id, lease_id, ack=ack, delay=delay * MINUTE) == bool(held)
+        assert self.mail.store.queue_groups.settle_lease(box.id, lease_id, ack=ack, delay=delay * MINUTE) == bool(held)
         for group, seq, _ in held:
             message = box.find(seq)
             assert message is not None
@@ -375,7 +375,7 @@ class MailMachine(RuleBasedStateMachine):
 
     @rule(holder=st.sampled_from(HOLDERS))
     def member_dies(self, holder: str) -> None:
-        self.mail.store.release_holder(holder)
+        self.mail.store.queue_groups.release_holder(holder)
         for name in NAMES:
             # Of a mailbox that has just expired nobody sees what becomes of it.
             box = self.boxes.get(name)
@@ -387,7 +387,7 @@ class MailMachine(RuleBasedStateMachine):
 
     @rule(holder=st.sampled_from(HOLDERS))
     def member_lives(self, holder: str) -> None:
-        self.mail.store.extend_leases(holder, lease=LEASE * MINUTE)
+        self.mail.store.queue_groups.extend_leases(holder, lease=LEASE * MINUTE)
         for box in self.boxes.values():
             for group in box.groups.values():
                 for lease in group.leases.values():
@@ -402,7 +402,7 @@ class MailMachine(RuleBasedStateMachine):
         known = self.boxes.get(name)
         if known is None:
             return
-        assert self.mail.store.delete_message(known.id, seq) == there
+        assert self.mail.store.messages.delete_message(known.id, seq) == there
         if there and box is not None and message is not None:
             self.drop(box, message)
 
@@ -411,7 +411,9 @@ class MailMachine(RuleBasedStateMachine):
     def purge(self, name: str) -> None:
         box = self.alive(name)
         if box is not None:
-            assert self.mail.store.purge_messages(box.id) == len([m for m in box.messages if not self.expired(m)])
+            assert self.mail.store.messages.purge_messages(box.id) == len(
+                [m for m in box.messages if not self.expired(m)]
+            )
             box.messages.clear()
             for group in box.groups.values():
                 group.leases.clear()
@@ -447,8 +449,8 @@ class MailMachine(RuleBasedStateMachine):
                 raise AssertionError(f"{name} is gone and is read")
             wanted = [each.id for each in self.live(box)]
             assert [each.id for each in self.mail.ready(box.id)] == wanted
-            assert [each.id for each in self.mail.store.list_messages(box.id).items] == wanted
-        letters = self.mail.store.dead_letters(LetterFilter(limit=500)).items
+            assert [each.id for each in self.mail.store.messages.list_messages(box.id).items] == wanted
+        letters = self.mail.store.dead_letters.dead_letters(LetterFilter(limit=500)).items
         assert sorted(each.subject for each in letters) == sorted(set(self.dead))
         self.mail.audit()
 

@@ -16,6 +16,7 @@ from oah.core.policy.scaling import Rules
 from oah.errors import Unavailable
 from oah.services.scale import ScaleFleet
 from tests.support.scale_world import QUICK, ScaleWorld
+from tests.support.store_doubles import intercept
 
 STEPS = 60
 RULES = Rules(
@@ -35,7 +36,9 @@ class Deadly:
         self._inner, self._chances = inner, chances
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._inner, name)
+        return intercept(self._inner, name, self._wrap)
+
+    def _wrap(self, name: str, found: Any) -> Any:
         if name not in ("add_decision", "change_decision", "resize"):
             return found
 
@@ -151,6 +154,6 @@ def test_whatever_happens_nobody_who_works_is_ended(tmp_path: Path, sqlite_templ
     course.calm()
     assert world.interrupted == []
     assert (world.target.size, len(world.units), world.ready) == (8, 8, 0)
-    assert course.real.open_decision("default") is None
+    assert course.real.scaling.open_decision("default") is None
     assert {unit.name for unit in world.units.values() if unit.cordoned} <= course.cordoned
     course.real.real.close()

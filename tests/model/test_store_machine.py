@@ -271,14 +271,14 @@ class StoreMachine(RuleBasedStateMachine):
     def backoff_ends(self, name: str) -> None:
         session = self.model[name]
         if session.backoff is not None:
-            self.clerk.store.hold_session(SessionId(name), None, HoldReason.BACKOFF, until_in=timedelta(0))
+            self.clerk.store.sessions.hold_session(SessionId(name), None, HoldReason.BACKOFF, until_in=timedelta(0))
             session.backoff = None
-        (found,) = self.clerk.store.promote([], [SessionId(name)], EPOCH)
+        (found,) = self.clerk.store.queues.promote([], [SessionId(name)], EPOCH)
         assert bool(found.holds) is session.held
         assert found.ready_class == session.waiting
 
     def release(self, fence: RunFence) -> None:
-        after = self.clerk.store.release([fence])[0]
+        after = self.clerk.store.attempts.release([fence])[0]
         run, session = self.fence_holds(fence), self.model[fence.session_id]
         assert after.applied == (run is not None)
         if run is not None:
@@ -289,7 +289,7 @@ class StoreMachine(RuleBasedStateMachine):
         assert after.waiting == session.waiting
 
     def cancel(self, run_id: str) -> None:
-        result = self.clerk.store.cancel(RunId(run_id), None, by="model").result
+        result = self.clerk.store.runs.cancel(RunId(run_id), None, by="model").result
         run = self.by_id[run_id]
         if run.status is RunStatus.QUEUED:
             assert result is CancelResult.REMOVED
@@ -307,21 +307,21 @@ class StoreMachine(RuleBasedStateMachine):
         session = self.model[run.session]
         if run.status is RunStatus.QUEUED and run.deferred:
             run.deferred, run.place = False, session.next_place()
-        (found,) = self.clerk.store.promote([RunId(run_id)], [], EPOCH)
+        (found,) = self.clerk.store.queues.promote([RunId(run_id)], [], EPOCH)
         assert found.ready_class == session.waiting
 
     def requeue(self, run_id: str) -> None:
         run = self.by_id[run_id]
         if not run.status.terminal:
             return
-        self.clerk.store.requeue(RunId(run_id), None, by="model")
+        self.clerk.store.requeues.requeue(RunId(run_id), None, by="model")
         run.status, run.deferred, run.cancelled, run.voided = RunStatus.QUEUED, False, False, False
         run.recoveries, run.failures, run.reason = 0, 0, StartReason.REQUEUED
         self.model[run.session].backoff = None
         run.place = self.model[run.session].next_place()
 
     def look(self, name: str) -> None:
-        found = self.clerk.store.owners_of([SessionId(name)])
+        found = self.clerk.store.owners.owners_of([SessionId(name)])
         session = self.model[name]
         assert [(owner.token, owner.parked) for owner in found] == (
             [(session.owner, session.parked)] if session.owner else []
@@ -334,13 +334,13 @@ class StoreMachine(RuleBasedStateMachine):
             self.clerk.behind.age_owner(name, timedelta(seconds=1))
             table = [(SessionId(name), self.clerk.owner(name).token)]
             worker = self.clerk.owner(name).worker_id
-            assert self.clerk.store.mark(worker, table, timeout=timedelta(seconds=5)).confirmed == {name}
+            assert self.clerk.store.attempts.mark(worker, table, timeout=timedelta(seconds=5)).confirmed == {name}
 
     def recover(self, owner: OwnerRow, action: RecoveryAction, *, marked: bool) -> None:
         session = self.model[owner.session_id]
         if marked:
             self.mark(owner.session_id)
-        now = self.clerk.store.owners_of([owner.session_id])
+        now = self.clerk.store.owners.owners_of([owner.session_id])
         run = session.active
         same_run = (run and (run.id, run.attempt)) == (owner.run_id and (owner.run_id, owner.attempt))
         unmarked = bool(now) and (now[0].token, now[0].seen_at) == (owner.token, owner.seen_at)
@@ -365,16 +365,16 @@ class StoreMachine(RuleBasedStateMachine):
         session = self.model[name]
         if session.owner:
             row = self.clerk.owner(name)
-            after = self.clerk.store.drop_owner(row.worker_id, [(row.session_id, row.token)])[0]
+            after = self.clerk.store.attempts.drop_owner(row.worker_id, [(row.session_id, row.token)])[0]
             assert after.applied == session.parked
             if after.applied:
                 session.owner, session.parked = None, False
 
     def hold_or_unhold(self, name: str, *, held: bool) -> None:
         if held:
-            self.clerk.store.hold_session(SessionId(name), None, HoldReason.PAUSED, until_in=None)
+            self.clerk.store.sessions.hold_session(SessionId(name), None, HoldReason.PAUSED, until_in=None)
         else:
-            self.clerk.store.unhold_session(SessionId(name), None, HoldReason.PAUSED)
+            self.clerk.store.sessions.unhold_session(SessionId(name), None, HoldReason.PAUSED)
         self.model[name].paused = held
 
     @precondition(lambda self: hasattr(self, "clerk"))

@@ -49,6 +49,7 @@ from oah.services.host_bound import HostBound
 from oah.services.settle import Ended, SettleRuns
 from oah.services.start import StartRuns
 from tests.support.broker_audit import audit
+from tests.support.store_doubles import intercept
 
 LANE = Lane("default", "shell")
 SECOND = timedelta(seconds=10)
@@ -74,7 +75,7 @@ class Lying:
 
     def now(self) -> float:
         """The servers' clocks go with the world's."""
-        return float(self._call("now")) + self._world.shift + self.step
+        return float(self._call("now", self._inner.now)) + self._world.shift + self.step
 
     def heal(self) -> None:
         """No more lies."""
@@ -83,16 +84,16 @@ class Lying:
         self.loses.clear()
 
     def __getattr__(self, name: str) -> Any:
-        return partial(self._call, name)
+        return intercept(self._inner, name, lambda called, method: partial(self._call, called, method))
 
-    def _call(self, name: str, *args: Any, **kw: Any) -> Any:
+    def _call(self, name: str, method: Any, /, *args: Any, **kw: Any) -> Any:
         first = self.before.pop(name, None)
         if first is not None:
             first()
         if name in self.fails:
             self.fails.discard(name)
             raise Unavailable(f"{name} was not executed")
-        answer = getattr(self._inner, name)(*args, **kw)
+        answer = method(*args, **kw)
         if name in self.loses:
             self.loses.discard(name)
             raise Unavailable(f"the answer of {name} was lost")
@@ -129,7 +130,7 @@ class SimWorker:
         self.epochs = world.keeper()
         parts = (world.store, world.broker, self.epochs, NullTelemetry())
         self._claim = ClaimSessions(world.broker, self.epochs, NullTelemetry())
-        self._start = StartRuns(*parts, world.lease, HostBound(world.store, world.broker, world.lease))
+        self._start = StartRuns(*parts, world.lease, HostBound(world.store.conversations, world.broker, world.lease))
         self._settle = SettleRuns(*parts)
 
     def claim(self, *, want: int = 2, lost: bool = False) -> None:
@@ -205,9 +206,9 @@ class SimWorker:
             outcome = Outcome(RunStatus.FAILED, "failed", error=RunError("exit_nonzero", "exit status 1"))
         plan = RetryPlan(backoff, MAX_RETRIES) if fails else None
         settlement = Settlement(entry.fence, outcome, keep_owner=park, retry=plan)
-        after = self.world.store.settle([settlement])[0]
+        after = self.world.store.attempts.settle([settlement])[0]
         if in_doubt:
-            after = self.world.store.settle_outcome([settlement])[0]
+            after = self.world.store.attempts.settle_outcome([settlement])[0]
         if not after.applied:
             self._drop(entry)
             return
@@ -234,7 +235,7 @@ class SimWorker:
         """A warm agent is ended: the row goes once the tree is empty."""
         entry = self.entries[session]
         self._drop(entry)
-        after = self.world.store.drop_owner(self.id, [(session, entry.claimed.token)])[0]
+        after = self.world.store.attempts.drop_owner(self.id, [(session, entry.claimed.token)])[0]
         if after.applied:
             with self._epoch():
                 self._settle.place([Ended(session, entry.claimed.token, after)])
@@ -288,7 +289,7 @@ class SimWorker:
             return
         sent = self.world.clock.boottime()
         table = [(s, e.claimed.token) for s, e in marked.items()]
-        reply = self.world.store.mark(self.id, table, timeout=timedelta(seconds=20))
+        reply = self.world.store.attempts.mark(self.id, table, timeout=timedelta(seconds=20))
         if lost:
             return
         for session, entry in marked.items():
@@ -300,7 +301,7 @@ class SimWorker:
             self._restore([s for s in marked if s in reply.confirmed])
 
     def _restore(self, sessions: list[SessionId]) -> None:
-        rows = {row.session_id: row for row in self.world.store.owners_of(sessions)}
+        rows = {row.session_id: row for row in self.world.store.owners.owners_of(sessions)}
         restores = [
             Restore(
                 *(s, self.id, e.claimed.token, e.phase == "parked", LANE, DEFAULT_WORKSPACE),
@@ -418,11 +419,11 @@ class World:
 
     def keeper(self) -> EpochKeeper:
         """A process's own belief."""
-        return EpochKeeper(self.store, self.broker, self.ids, NullTelemetry())
+        return EpochKeeper(self.store.recovery, self.broker, self.ids, NullTelemetry())
 
     def _leader(self, holder: str, rules: recovery.Rules) -> Leader:
         store, broker = Lying(self.store, self), Lying(self.broker, self)
-        epochs = EpochKeeper(store, broker, self.ids, NullTelemetry())  # type: ignore[arg-type]
+        epochs = EpochKeeper(store.recovery, broker, self.ids, NullTelemetry())  # type: ignore[arg-type]
         context = ControllerContext(
             store=store,  # type: ignore[arg-type]
             broker=broker,  # type: ignore[arg-type]
@@ -445,7 +446,9 @@ class World:
 
     def open_session(self, session: SessionId, lane: Lane = LANE) -> None:
         """One more."""
-        self.store.create_session(Session(session, DEFAULT_WORKSPACE, lane, SessionState.OPEN, datetime.now(UTC)))
+        self.store.sessions.create_session(
+            Session(session, DEFAULT_WORKSPACE, lane, SessionState.OPEN, datetime.now(UTC))
+        )
 
     def advance(self, seconds: float) -> None:
         """Time passes for everybody, in steps finer than the deadman's margin. `seconds` are the world's."""
@@ -480,12 +483,12 @@ class World:
             order_mode=order,
             deadline_at=deadline_at,
         )
-        accepted = submit.commit(self.store, [run], SubmitLimits())[0]
+        accepted = submit.commit(self.store.submissions, [run], SubmitLimits())[0]
         assert isinstance(accepted, Accepted)
         self.accepted[run.id] = session
         if heard:
             with contextlib.suppress(*GONE):
-                submit.hear(self.broker, self.store, self.store.current_epoch(), [accepted])
+                submit.hear(self.broker, self.store, self.store.recovery.current_epoch(), [accepted])
         return accepted
 
     def first_eligible(self, session: SessionId) -> RunId | None:
@@ -590,8 +593,8 @@ class World:
     def check_places(self) -> None:
         """I11, once a lap of reconcile has gone over everything."""
         epoch = self.leaders[0].epochs.refresh()
-        queued = {each.session_id: each for each in self.store.queued_sessions_of(self.sessions, epoch)}
-        owners = {row.session_id: row for row in self.store.owners_of(self.sessions)}
+        queued = {each.session_id: each for each in self.store.queues.queued_sessions_of(self.sessions, epoch)}
+        owners = {row.session_id: row for row in self.store.owners.owners_of(self.sessions)}
         for session, lease in zip(self.sessions, self.broker.leases(epoch, self.sessions), strict=True):
             owner = owners.get(session)
             if owner is not None and owner.age < self.lease:

@@ -62,7 +62,7 @@ def test_a_cancelled_run_was_never_executed_in_full(arena: Arena) -> None:
     lock, pause = threading.Lock(), threading.Event()
 
     store, broker = open_store(arena.server.url(arena.database)), arena.redis.broker()
-    epoch = store.current_epoch()
+    epoch = store.recovery.current_epoch()
     assert epoch is not None
 
     def user(number: int) -> None:
@@ -73,7 +73,7 @@ def test_a_cancelled_run_was_never_executed_in_full(arena: Arena) -> None:
             new = NewRun(
                 run_id, DEFAULT_WORKSPACE, SessionId(sessions[n % SESSIONS]), text.format(0.01 if n % 10 else 0.5)
             )
-            accepted = commit(store, [new], SubmitLimits())
+            accepted = commit(store.submissions, [new], SubmitLimits())
             hear(broker, store, epoch, [one for one in accepted if isinstance(one, Accepted)])
             pause.wait(chance.uniform(0, 0.02))
             result = cancel(store, broker, epoch, run_id, None, by="race").result

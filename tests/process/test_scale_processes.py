@@ -61,7 +61,7 @@ def test_of_six_busy_and_four_idle_the_idle_go_then_two_drain(
             return ScaleFleet(
                 store=store,
                 broker=broker,
-                signals=PoolSignals(store, broker, SystemClock(), trust=settings.lease),
+                signals=PoolSignals(store.recovery, store.stats, broker, SystemClock(), trust=settings.lease),
                 target=ProcessTarget(Roster(fleet.data_dir, "default")),
                 rules=ScaleRules(scaling=scaling.Rules(minimum=1, maximum=4)),
                 clock=SystemClock(),
@@ -82,7 +82,7 @@ def test_of_six_busy_and_four_idle_the_idle_go_then_two_drain(
         two = leader("two")
         for _ in range(3):
             size(two)
-        [decision] = store.scale_decisions(DecisionFilter(pool="default")).items
+        [decision] = store.scaling.scale_decisions(DecisionFilter(pool="default")).items
         leaving = set(decision.going)
         assert (decision.outcome, decision.current, decision.desired, len(leaving)) == (Outcome.DRAINING, 10, 4, 2)
         assert where() == at
@@ -91,7 +91,7 @@ def test_of_six_busy_and_four_idle_the_idle_go_then_two_drain(
         eventually(lambda: size(two) == 4, within=40, what="the two that drained are gone")
         for run in (run for run, worker in at.items() if worker not in leaving):
             runs[run].write_text("over\n")
-        decisions = store.scale_decisions(DecisionFilter(pool="default")).items
+        decisions = store.scaling.scale_decisions(DecisionFilter(pool="default")).items
         assert [each.outcome for each in decisions] == [Outcome.SCALED], decisions
     for run in runs:
         assert fleet.client.wait(run, timeout=30)["status"] == "completed"

@@ -33,12 +33,12 @@ class AgentMail:
 
     def eager(self) -> AgentMail:
         """Messages start its agent."""
-        self.store.update_session(self.session, None, {"wake": WakeMode.EAGER.value})
+        self.store.sessions.update_session(self.session, None, {"wake": WakeMode.EAGER.value})
         return self
 
     def resumable(self) -> AgentMail:
         """Its conversation has a name."""
-        self.store.update_session(self.session, None, {"session_ref": "ref-1"})
+        self.store.sessions.update_session(self.session, None, {"session_ref": "ref-1"})
         return self
 
     def send(self, *texts: str, **more: Any) -> list[Sent]:
@@ -60,7 +60,7 @@ class AgentMail:
         """Send in one batch."""
         more.setdefault("ttl", HOUR)
         asked = ForAgent(mode=mode, sender=sender or Sender(by="key:k1"), callback=callback)
-        return self.store.send_messages(
+        return self.store.message_sends.send_messages(
             [
                 NewMessage(
                     id=MessageId(f"msg_{self.session}_{next(self._ids):04d}"),
@@ -93,7 +93,7 @@ class AgentMail:
 
     def take(self, fence: RunFence, *, most: int = 5) -> AgentMessage | None:
         """The next one."""
-        taken = self.store.take_messages(fence, limit=1, most_attempts=most).messages
+        taken = self.store.agent_messages.take_messages(fence, limit=1, most_attempts=most).messages
         return taken[0] if taken else None
 
     def taken(self, fence: RunFence, *, most: int = 5) -> AgentMessage:
@@ -109,7 +109,7 @@ class AgentMail:
     def done(self, fence: RunFence, message: AgentMessage, outcome: str = "confirmed", **more: Any) -> MessageState:
         """What became of it."""
         done = Injected(message_id=message.message_id, delivery_id=message.delivery_id, outcome=outcome, **more)
-        return self.store.injected(fence, [done]).states[0]
+        return self.store.agent_messages.injected(fence, [done]).states[0]
 
     def deliver_all(self, fence: RunFence) -> list[str]:
         """As a worker does: one after the other; their texts."""
@@ -125,7 +125,7 @@ class AgentMail:
         """Settle the attempt."""
         error = RunError("agent_not_ready", "it broke") if status is RunStatus.FAILED else None
         outcome = Outcome(status, "done", error=error, agent=agent)
-        return self.store.settle([Settlement(fence, outcome, keep_owner=keep)])[0]
+        return self.store.attempts.settle([Settlement(fence, outcome, keep_owner=keep)])[0]
 
     def talked(self, *, keep: bool = False) -> None:
         """There was a conversation."""
@@ -135,7 +135,7 @@ class AgentMail:
 
     def sweep(self, rules: Rules = NOW) -> MailSwept:
         """One pass of the leader."""
-        return self.store.sweep_messages(rules)
+        return self.store.message_recovery.sweep_messages(rules)
 
     def states(self) -> list[str]:
         """Of all messages, oldest first."""
@@ -143,12 +143,12 @@ class AgentMail:
 
     def all(self) -> Sequence[AgentMessage]:
         """Oldest first."""
-        found = self.store.agent_messages(MessageFilter(session_id=self.session, limit=1_000)).items
+        found = self.store.agent_messages.agent_messages(MessageFilter(session_id=self.session, limit=1_000)).items
         return sorted(found, key=lambda message: message.seq or 0)
 
     def one(self, message_id: str) -> AgentMessage:
         """With its content."""
-        return self.store.agent_message(MessageId(message_id), None)
+        return self.store.agent_messages.agent_message(MessageId(message_id), None)
 
     def events(self, kind: str = "message.") -> list[str]:
         """Types of its events."""

@@ -39,6 +39,7 @@ from oah.runtime.mail_watch import MailWatch
 from oah.services import keys, workspaces
 from oah.services.post import MailRules, Post
 from tests.support.servers_redis import FakeServer
+from tests.support.store_doubles import intercept
 
 EPOCH = EpochId("epoch-1")
 WORKER = WorkerId("w1.0123456789abcdef0123456789abcdef")
@@ -61,8 +62,9 @@ class Switched:
         self.broken.clear()
 
     def __getattr__(self, name: str) -> Any:
-        method = getattr(self._inner, name)
+        return intercept(self._inner, name, self._wrap)
 
+    def _wrap(self, name: str, method: Any) -> Any:
         def call(*args: Any, **more: Any) -> Any:
             self.calls.append(name)
             if self.error is not None or name in self.broken:
@@ -106,7 +108,7 @@ class Deployment:
     def start(self, session_id: str, token: str | None = None) -> Started:
         """Start the session's first eligible run."""
         claim = StartClaim(SessionId(session_id), ClaimToken(token or self.ids.nonce()))
-        [reply] = self.store.start(WORKER, EPOCH, [claim])
+        [reply] = self.store.attempts.start(WORKER, EPOCH, [claim])
         assert isinstance(reply, Started), reply
         self.broker.publish([(SessionId(session_id), reply.event_number)])
         return reply
@@ -117,7 +119,7 @@ class Deployment:
         return RunFence(run.session_id, run.id, run.attempt, run.claim_token)
 
     def output(self, started: Started, text: str, *, hint: bool = True) -> int:
-        [number] = self.store.output([OutputChunk(self.fence(started), text)])
+        [number] = self.store.attempts.output([OutputChunk(self.fence(started), text)])
         assert number is not None
         if hint:
             self.broker.publish([(started.run.session_id, number)])
@@ -131,7 +133,7 @@ class Deployment:
             error=RunError(error, "it did not work") if error else None,
             **more,
         )
-        [after] = self.store.settle([Settlement(self.fence(started), outcome)])
+        [after] = self.store.attempts.settle([Settlement(self.fence(started), outcome)])
         assert after.applied
         self.broker.publish([(started.run.session_id, after.event_number)])
 
@@ -178,15 +180,15 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
     store, switched = Switched(open_store(store_url)), Switched(broker)
     ids, clock = SystemIds(), SystemClock()
     telemetry = PrometheusTelemetry(process="test", version="1")
-    assert store.mint_epoch(EPOCH, over=None)
+    assert store.recovery.mint_epoch(EPOCH, over=None)
     assert broker.mint(EPOCH, seen=broker.view().id)
     assert broker.open(EPOCH)
-    foreign = workspaces.create(store, ids, "foreign")
-    secrets = {"admin": keys.create_admin(store, ids).secret}
+    foreign = workspaces.create(store.access, ids, "foreign")
+    secrets = {"admin": keys.create_admin(store.access, ids).secret}
     for name, (workspace, scopes) in SECRETS.items():
         bound = foreign.id if workspace == "foreign" else DEFAULT_WORKSPACE
-        secrets[name] = keys.create(store, ids, name=name, workspace_id=bound, scopes=frozenset(scopes)).secret
-    watch = MailWatch(store, switched, clock)
+        secrets[name] = keys.create(store.access, ids, name=name, workspace_id=bound, scopes=frozenset(scopes)).secret
+    watch = MailWatch(store.mailboxes, switched, clock)
     fields: dict[str, Any] = {
         "store": store,
         "broker": switched,

@@ -180,7 +180,7 @@ class Gateway:
         self.store, self.rules = store, rules
         self.clock, self.ids = SystemClock(), SystemIds()
         self.telemetry = PrometheusTelemetry(process="test", version="0")
-        self.watch = MailWatch(store, broker, self.clock)
+        self.watch = MailWatch(store.mailboxes, broker, self.clock)
         self.post = Post(store, broker, self.ids, mail, self.telemetry, watch=self.watch)
         self.listener = bind(rules)
         self.hub: Hub | None = None
@@ -199,7 +199,7 @@ class Gateway:
         return f"nats://{self.address[0]}:{self.address[1]}"
 
     def _make(self) -> Hub:
-        mail = Mail(self.post, self.store, self.watch, self.clock, self.ids, self.telemetry)
+        mail = Mail(self.post, self.store.mailboxes, self.watch, self.clock, self.ids, self.telemetry)
         access = Access(self.store, self.clock, self.rules)
         self.hub = Hub(mail=mail, access=access, rules=self.rules, ids=self.ids)
         return self.hub
@@ -209,7 +209,7 @@ class Gateway:
         return timedelta(0)
 
     def _sweep(self) -> None:
-        swept = self.store.sweep_mail()
+        swept = self.store.message_expiry.sweep_mail()
         self.watch.told([*swept.changed, *((each, GONE) for each in swept.gone)])
 
     def dial(self, **options: Any) -> Line:

@@ -40,7 +40,7 @@ class MailClerk:
 
     def box(self, address: str = "team.reviews", *, ttl: timedelta | None = None, most: int = 1_000) -> MailboxId:
         """A mailbox, made if there is none."""
-        return self.store.create_mailbox(self.new_box(address, ttl=ttl, most=most)).mailbox.id
+        return self.store.mailboxes.create_mailbox(self.new_box(address, ttl=ttl, most=most)).mailbox.id
 
     def new_box(
         self, address: str, *, ttl: timedelta | None = None, most: int = 1_000, workspace: WorkspaceId | None = None
@@ -69,12 +69,12 @@ class MailClerk:
 
     def try_send(self, payload: bytes | str = b"x", *, to: str = "team.reviews", **more: Any) -> Sent | RequestError:
         """Send one."""
-        return self.store.send_messages([self.new(payload, to=to, **more)])[0]
+        return self.store.message_sends.send_messages([self.new(payload, to=to, **more)])[0]
 
     def ready(self, box: MailboxId, had: Watermarks | None = None, **more: Any) -> list[Message]:
         """What a reader finds."""
         more.setdefault("limit", 100)
-        return self.store.ready_messages(box, had or Watermarks(), **more)
+        return self.store.messages.ready_messages(box, had or Watermarks(), **more)
 
     def texts(self, box: MailboxId) -> list[str]:
         """The payloads that a new reader finds, in its order."""
@@ -83,7 +83,7 @@ class MailClerk:
     def lease(self, box: MailboxId, group: str = "g", **more: Any) -> list[Leased]:
         """What a member gets."""
         words: dict[str, Any] = {"holder": "h1", "limit": 100, "lease": MINUTE, "most_attempts": 3, **more}
-        return self.store.lease_messages(box, group, **words)
+        return self.store.queue_groups.lease_messages(box, group, **words)
 
     def pass_time(self, by: timedelta) -> None:
         """Everything that is stamped lies so much earlier."""

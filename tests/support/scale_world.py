@@ -25,6 +25,7 @@ from oah.ports.telemetry import NullTelemetry
 from oah.services.scale import ScaleFleet, ScaleRules
 from oah.services.signals import PoolView
 from tests.support.clock import StillClock
+from tests.support.store_doubles import StoreOverrides
 
 POOL = "default"
 STARTS = timedelta(seconds=45)
@@ -121,15 +122,12 @@ class FakeTarget:
             raise self.fails
 
 
-class Books:
+class Books(StoreOverrides):
     """A real store whose clock is the world's, and in which workers own what the world says."""
 
     def __init__(self, world: ScaleWorld, path: Path) -> None:
         self._world = world
-        self.real = open_store(f"sqlite:///{path}")
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.real, name)
+        super().__init__(open_store(f"sqlite:///{path}"))
 
     def now(self) -> float:
         return self._world.clock.seconds
@@ -214,20 +212,20 @@ class ScaleWorld:
     def tick(self, seconds: float) -> None:
         self.clock.seconds += seconds
         for unit in self.units.values():
-            for command in [] if unit.deaf else self.store.take_commands(unit.id):
+            for command in [] if unit.deaf else self.store.commands.take_commands(unit.id):
                 unit.heard.append(command.kind.value)
                 unit.told = dict(command.data)
                 unit.cordoned = unit.draining = command.kind is not CommandKind.UNCORDON
 
     def decisions(self) -> list[ScaleDecision]:
         """The oldest first."""
-        return list(self.store.scale_decisions(DecisionFilter(pool=POOL)).items)[::-1]
+        return list(self.store.scaling.scale_decisions(DecisionFilter(pool=POOL)).items)[::-1]
 
     def outcomes(self) -> list[tuple[int, int, Outcome]]:
         return [(each.current, each.desired, each.outcome) for each in self.decisions()]
 
     def going(self) -> set[str]:
-        found = self.store.open_decision(POOL)
+        found = self.store.scaling.open_decision(POOL)
         return set() if found is None else set(found.going)
 
     def new(self, kind: str) -> str:

@@ -84,7 +84,7 @@ class Clerk:
     ) -> SessionId:
         """A new open session."""
         session = Session(SessionId(session_id), workspace, lane, SessionState.OPEN, datetime.now(UTC))
-        return self.store.create_session(session).id
+        return self.store.sessions.create_session(session).id
 
     def new(self, session_id: str = "s1", run_id: str | None = None, **more: Any) -> NewRun:
         """A run to submit; ids count up."""
@@ -95,7 +95,7 @@ class Clerk:
 
     def send(self, *runs: NewRun, limits: SubmitLimits | None = None) -> list[Accepted | RequestError]:
         """Submit them in one batch."""
-        return self.store.submit(runs, limits=limits or SubmitLimits())
+        return self.store.submissions.submit(runs, limits=limits or SubmitLimits())
 
     def submit(self, session_id: str = "s1", run_id: str | None = None, **more: Any) -> Run:
         """Submit one that is accepted."""
@@ -111,7 +111,7 @@ class Clerk:
 
     def try_start(self, *claims: StartClaim, worker: str = "w.1", epoch: EpochId = EPOCH) -> list[StartReply]:
         """Start them in one batch."""
-        return self.store.start(WorkerId(worker), epoch, claims)
+        return self.store.attempts.start(WorkerId(worker), epoch, claims)
 
     def start(self, session_id: str = "s1", token: str | None = None, *, worker: str = "w.1") -> Started:
         """Start one that starts."""
@@ -124,24 +124,24 @@ class Clerk:
         fence = start if isinstance(start, RunFence) else fence_of(start)
         error = RunError("agent_failed", "it broke") if status is RunStatus.FAILED else None
         outcome = Outcome(status, more.pop("output", "done"), error=error)
-        return self.store.settle([Settlement(fence, outcome, keep_owner=keep, **more)])[0]
+        return self.store.attempts.settle([Settlement(fence, outcome, keep_owner=keep, **more)])[0]
 
     def owner(self, session_id: str = "s1") -> OwnerRow:
         """The session's owner row."""
-        return self.store.owners_of([SessionId(session_id)])[0]
+        return self.store.owners.owners_of([SessionId(session_id)])[0]
 
     def recover(self, owner: OwnerRow, action: RecoveryAction = RecoveryAction.REQUEUE, **more: Any) -> AfterRun:
         """Apply a recovery."""
         words = {"strategy": "requeue_running", "max_attempts": 3, "reason": "worker_lost", "by": "controller", **more}
-        return self.store.apply_recovery([RecoveryWrite(owner, action, **words)])[0]
+        return self.store.recovery.apply_recovery([RecoveryWrite(owner, action, **words)])[0]
 
     def run(self, run_id: str) -> Run:
         """The row."""
-        return self.store.run(RunId(run_id), None)
+        return self.store.runs.run(RunId(run_id), None)
 
     def events(self, session_id: str = "s1") -> list[str]:
         """The types of its events, in order."""
-        return [event.type for event in self.store.events(SessionId(session_id), after=0, limit=10_000)]
+        return [event.type for event in self.store.events.events(SessionId(session_id), after=0, limit=10_000)]
 
     def audit(self) -> None:
         """Every invariant that rows can show."""

@@ -21,6 +21,7 @@ from oah.ports.telemetry import NullTelemetry
 from oah.worker.context import WorkerContext, WorkerRules
 from oah.worker.work import Finished
 from tests.support.clock import StillClock
+from tests.support.store_doubles import PORTS, RepositoryDouble
 
 WORKER = WorkerId("w.1")
 
@@ -33,6 +34,9 @@ class Scripted:
         self.calls: list[tuple[str, tuple[Any, ...], dict[str, Any]]] = []
 
     def __getattr__(self, name: str) -> Any:
+        return self._method(name)
+
+    def _method(self, name: str) -> Any:
         if name.startswith("_") or name not in self.answers:
             raise AttributeError(name)
 
@@ -49,6 +53,13 @@ class Scripted:
     def called(self, name: str) -> int:
         """How often."""
         return sum(1 for each, _, _ in self.calls if each == name)
+
+
+class ScriptedStore(Scripted):
+    """A scripted store. All repositories share one script and one list of calls, keyed by method name."""
+
+    def __getattr__(self, name: str) -> Any:
+        return RepositoryDouble(name, self._method) if name in PORTS else self._method(name)
 
 
 class Log:

@@ -54,7 +54,7 @@ class Scene:
         self.at_subscribe = lambda position: position
         run = sql.run(RUN, None) if of_run else None
         about = Subject(SESSION, run, sql.seen)
-        context = SimpleNamespace(store=sql)
+        context = SimpleNamespace(store=SimpleNamespace(runs=sql, sessions=sql, events=sql))
         self.frames = _Stream(self, context, about, after, timedelta(milliseconds=50)).frames()
 
     def subscribe(self, session_id, position):
@@ -184,7 +184,11 @@ def test_a_run_that_ended_while_the_stream_was_opened_ends_it():
 
 def test_deliveries_after_the_loop_has_ended_are_nobodys():
     context = SimpleNamespace(
-        store=None, broker=None, clock=None, telemetry=NullTelemetry(), keep_alive=timedelta(seconds=1)
+        store=SimpleNamespace(events=None),
+        broker=None,
+        clock=None,
+        telemetry=NullTelemetry(),
+        keep_alive=timedelta(seconds=1),
     )
     these = Streams(context)
     these._deliver([event(1)])

@@ -79,7 +79,7 @@ class Desk:
         quiet: Callable[..., int] = lambda *_, **__: 1  # noqa: E731
         context = SimpleNamespace(
             lines=SimpleNamespace(keyboard=self._keyboard),
-            store=SimpleNamespace(note_writer=quiet),
+            store=SimpleNamespace(owners=None, terminal_audit=SimpleNamespace(note_writer=quiet)),
             broker=SimpleNamespace(publish=quiet),
             telemetry=SimpleNamespace(count=quiet),
         )

@@ -13,7 +13,7 @@ from oah.core.model.worker import WorkerReport, WorkerState
 from oah.errors import Conflict, NotFound, Unavailable
 from oah.ports.commands import CommandKind
 from oah.services import commands
-from tests.support.worker_doubles import Scripted
+from tests.support.worker_doubles import Scripted, ScriptedStore
 
 BEGIN = datetime(2030, 1, 1, tzinfo=UTC)
 FIRST = WorkerReport(
@@ -42,14 +42,14 @@ def test_a_name_that_several_hosts_have_is_not_guessed() -> None:
 
 
 def test_a_pool_is_told_with_one_hint_which_may_be_lost() -> None:
-    store = Scripted(command_worker=[None])
+    store = ScriptedStore(command_worker=[None])
     broker = Scripted(workers=[[SECOND, FIRST, ELSEWHERE]], look=[Unavailable("away")])
     wish = Drain(timedelta(seconds=1))
-    told = commands.command_pool(store, broker, "default", CommandKind.DRAIN, by="op", drain=wish)
+    told = commands.command_pool(store.commands, broker, "default", CommandKind.DRAIN, by="op", drain=wish)
     assert [each.id for each in told] == ["w.1", "w.2"]
     assert [(args[0], more["data"]) for _, args, more in store.calls] == [("w.1", wish.data()), ("w.2", wish.data())]
     assert broker.called("look") == 1
-    commands.command_pool(store, broker, "gpu", CommandKind.CORDON, by="op", drain=wish)
+    commands.command_pool(store.commands, broker, "gpu", CommandKind.CORDON, by="op", drain=wish)
     assert store.calls[-1][2]["data"] is None, "only a drain says how long"
     with pytest.raises(NotFound):
-        commands.command_pool(store, broker, "none", CommandKind.CORDON, by="op")
+        commands.command_pool(store.commands, broker, "none", CommandKind.CORDON, by="op")

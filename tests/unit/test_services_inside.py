@@ -12,7 +12,7 @@ from oah.errors import InDoubt, Unavailable
 from oah.ports.commands import Delivery, Spoken
 from oah.ports.steps import Inside
 from oah.services.inside import Speaking
-from tests.support.worker_doubles import Scripted
+from tests.support.worker_doubles import Scripted, ScriptedStore
 
 RUN, REQUEST = RunId("r"), RunId("q")
 AWAY = Unavailable("the store is away")
@@ -21,7 +21,7 @@ WAITS = Spoken(7, RUN, taken=False, answer=None)
 
 
 def answer(**answers: Any) -> Any:
-    store: Any = Scripted(ask_input=[None], **answers)
+    store: Any = ScriptedStore(ask_input=[None], **answers)
     speaking = Speaking(store, Scripted(), admission.Rules(), Inside(RUN))  # type: ignore[arg-type]
     return speaking.answer("yes", REQUEST, lambda: None, tries=2)
 
@@ -44,7 +44,7 @@ def test_what_no_worker_has_taken_was_not_said() -> None:
 
 
 def test_before_the_question_nothing_was_said() -> None:
-    store: Any = Scripted(ask_input=[AWAY])
+    store: Any = ScriptedStore(ask_input=[AWAY])
     with pytest.raises(Unavailable) as raised:
         Speaking(store, Scripted(), admission.Rules(), Inside(RUN)).answer(  # type: ignore[arg-type]
             "yes", REQUEST, lambda: None, tries=2

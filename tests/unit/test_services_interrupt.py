@@ -12,7 +12,7 @@ from oah.core.model.run import OnBusy
 from oah.errors import Unavailable
 from oah.ports.store import NewRun, Stopped
 from oah.services.interrupt import make_way
-from tests.support.worker_doubles import Scripted
+from tests.support.worker_doubles import Scripted, ScriptedStore
 
 OWNER = WorkerId("w.1")
 
@@ -21,7 +21,7 @@ OWNER = WorkerId("w.1")
 def test_the_owner_is_told_without_waiting_and_its_absence_is_no_error(look: Any) -> None:
     new = NewRun(RunId("new"), SessionId("s"), WorkspaceId("w"), input="x", on_busy=OnBusy.INTERRUPT)
     accepted: Any = SimpleNamespace(replayed=False, stopped=Stopped(RunId("old"), OWNER))
-    store: Any = Scripted(children_to_cancel=[[]])
+    store: Any = ScriptedStore(children_to_cancel=[[]])
     broker: Any = Scripted(look=[look])
     make_way(store, broker, None, new, accepted)
     assert broker.calls == [("look", ([OWNER],), {"quick": True})]

@@ -19,7 +19,7 @@ from oah.ports.dispatch import LaneDepth, QueueFigures
 from oah.ports.figures import LaneRuns
 from oah.services.signals import PoolSignals
 from tests.support.clock import StillClock
-from tests.support.worker_doubles import Scripted
+from tests.support.worker_doubles import Scripted, ScriptedStore
 
 EPOCH = EpochId("e1")
 TRUST = timedelta(seconds=30)
@@ -44,13 +44,13 @@ class Scene:
         self.ready: list[LaneDepth] = []
         self.runs = {Lane("p", "shell"): LaneRuns(3, 1), Lane("q", "shell"): LaneRuns(9)}
         self.view = EpochView(EPOCH, EpochState.OPEN, None, None, 1, timedelta(hours=1))
-        self.store: Any = Scripted(lane_runs=[lambda: self.runs], current_epoch=[EPOCH])
+        self.store: Any = ScriptedStore(lane_runs=[lambda: self.runs], current_epoch=[EPOCH])
         self.broker: Any = Scripted(
             figures=[lambda: QueueFigures(tuple(self.ready), None, 0, 0, 0)],
             view=[lambda: self.view],
             workers=[lambda: list(self.workers)],
         )
-        self.signals = PoolSignals(self.store, self.broker, self.clock, trust=TRUST)
+        self.signals = PoolSignals(self.store.recovery, self.store.stats, self.broker, self.clock, trust=TRUST)
 
     def depth(self, count: int, cls: ReadyClass = INTERACTIVE, pool: str = "p", **more: Any) -> None:
         self.ready.append(LaneDepth(Lane(pool, "shell"), cls, count, **more))
@@ -132,7 +132,12 @@ def test_slots_that_open_on_demand_count_and_those_under_pressure_do_not() -> No
 def test_a_heavy_agent_counts_as_the_slots_that_it_takes() -> None:
     scene = Scene()
     scene.signals = PoolSignals(
-        scene.store, scene.broker, scene.clock, trust=TRUST, weigh=lambda profile: 4 if profile == "shell" else 1
+        scene.store.recovery,
+        scene.store.stats,
+        scene.broker,
+        scene.clock,
+        trust=TRUST,
+        weigh=lambda profile: 4 if profile == "shell" else 1,
     )
     scene.runs = {Lane("p", "shell"): LaneRuns(2), Lane("p", "small"): LaneRuns(1)}
     scene.workers = [worker("a", slots=16, slots_max=16, busy=3, weight=9, weights={"shell": 4})]
@@ -144,7 +149,9 @@ def test_a_heavy_agent_counts_as_the_slots_that_it_takes() -> None:
 def test_weights_are_those_that_workers_tell_and_no_more_than_a_worker_has() -> None:
     """Its profiles may be others than the controller's; a weight of 99 is all slots of one worker, not twelve more."""
     scene = Scene()
-    scene.signals = PoolSignals(scene.store, scene.broker, scene.clock, trust=TRUST, weigh=lambda profile: 99)
+    scene.signals = PoolSignals(
+        scene.store.recovery, scene.store.stats, scene.broker, scene.clock, trust=TRUST, weigh=lambda profile: 99
+    )
     scene.runs = {}
     scene.depth(2)
     scene.workers = [worker("a", slots=8), worker("b", slots=8)]
@@ -160,7 +167,9 @@ def test_weights_are_those_that_workers_tell_and_no_more_than_a_worker_has() -> 
 def test_what_is_left_of_a_worker_is_of_no_use_to_a_heavy_agent() -> None:
     """Two workers of 8 have one of weight 5 each: for a third one 15 slots are not enough, though they have 16."""
     scene = Scene()
-    scene.signals = PoolSignals(scene.store, scene.broker, scene.clock, trust=TRUST, weigh=lambda profile: 5)
+    scene.signals = PoolSignals(
+        scene.store.recovery, scene.store.stats, scene.broker, scene.clock, trust=TRUST, weigh=lambda profile: 5
+    )
     scene.runs = {Lane("p", "shell"): LaneRuns(2)}
     scene.workers = [worker(name, slots=8, slots_max=8, busy=1, weight=5, weights={"shell": 5}) for name in ("a", "b")]
     scene.depth(1)

@@ -14,7 +14,7 @@ from oah.worker.alive import Alive
 from oah.worker.engine import Engine
 from tests.support import eventually
 from tests.support.clock import StillClock
-from tests.support.worker_doubles import Scripted
+from tests.support.worker_doubles import ScriptedStore
 from tests.unit.test_worker_claimer import Desk as ClaimDesk
 from tests.unit.test_worker_claimer import S
 
@@ -100,7 +100,7 @@ def test_a_start_in_doubt_moves_for_as_long_as_sql_is_away() -> None:
     """Its agents live and go on when SQL is back: starting this process again would only kill them."""
     moved: list[int] = []
     away = Unavailable("away")
-    desk = ClaimDesk(store=Scripted(start=[InDoubt("cut")], start_outcome=[away, away, [NothingEligible(S)]]))
+    desk = ClaimDesk(store=ScriptedStore(start=[InDoubt("cut")], start_outcome=[away, away, [NothingEligible(S)]]))
     desk.claimer.starting.goes_on = lambda: moved.append(desk.store.called("start_outcome"))
     desk.claim()
     assert moved == [0, 1, 2]

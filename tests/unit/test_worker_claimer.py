@@ -28,7 +28,7 @@ from oah.worker.slots import Slots
 from oah.worker.table import Phase, Table
 from oah.worker.work import Assignment
 from tests.support.clock import StillClock
-from tests.support.worker_doubles import Scripted, WarmAgent, context, started
+from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, started
 
 S, T, U = SessionId("ses_1"), ClaimToken("a" * 32), ClaimToken("f" * 32)
 CALLED = ClaimReply((Claimed(S, T, True, ReadyClass.INTERACTIVE),), False, None, timedelta(0))
@@ -39,7 +39,7 @@ BACKGROUND = ReadyClass.BACKGROUND
 class Desk:
     """The parts of a worker around one session, whose warm agent is parked; nothing runs by itself."""
 
-    def __init__(self, agent: WarmAgent | None = None, *, store: Scripted, **broker: Any) -> None:
+    def __init__(self, agent: WarmAgent | None = None, *, store: ScriptedStore, **broker: Any) -> None:
         answers = {"claim": [CALLED], "free": [[Freed(Place.PARKED)]], "publish": [None], "popped": [None], **broker}
         self.clock, self.store, self.redis = StillClock(), store, Scripted(**answers)
         self.context = context(store, self.redis, clock=self.clock)
@@ -92,7 +92,7 @@ def starting(act: Callable[[], object] = lambda: None) -> Callable[..., Any]:
 
 def test_a_session_whose_agent_is_being_ended_is_not_started_under_its_old_token() -> None:
     """Its owner row is about to go: a run under that token would lose its row, its lease and its place in the table."""
-    store = Scripted(start=[starting()], drop_owner=[[AfterRun(True, ReadyClass.INTERACTIVE)]])
+    store = ScriptedStore(start=[starting()], drop_owner=[[AfterRun(True, ReadyClass.INTERACTIVE)]])
     desk = Desk(store=store)
     desk.agent._on_close = desk.claim
     desk.keeper.end([S])
@@ -103,7 +103,7 @@ def test_a_session_whose_agent_is_being_ended_is_not_started_under_its_old_token
 
 
 def test_an_agent_whose_session_is_being_started_is_not_ended() -> None:
-    desk = Desk(store=Scripted(start=[starting(lambda: desk.keeper.end([S]))]))
+    desk = Desk(store=ScriptedStore(start=[starting(lambda: desk.keeper.end([S]))]))
     desk.claim()
     assert desk.agent.closed == 0 and desk.phase is Phase.RUNNING
     desk.keeper.end([S])
@@ -118,14 +118,14 @@ def test_a_called_session_that_is_given_back_is_still_called(*, late: bool) -> N
         desk.clock.seconds += 60 if late else 0
         return CALLED
 
-    desk = Desk(store=Scripted(start=[Unavailable("away")]), claim=[claim])
+    desk = Desk(store=ScriptedStore(start=[Unavailable("away")]), claim=[claim])
     desk.claim()
     assert desk.frees() == [Free(S, T, Target.PARKED, ReadyClass.INTERACTIVE)]
     assert desk.phase is Phase.PARKED
 
 
 def test_a_start_in_doubt_that_did_not_happen_leaves_the_session_called() -> None:
-    desk = Desk(store=Scripted(start=[InDoubt("cut")], start_outcome=[[NothingEligible(S)]]))
+    desk = Desk(store=ScriptedStore(start=[InDoubt("cut")], start_outcome=[[NothingEligible(S)]]))
     desk.claim()
     assert desk.frees() == [Free(S, T, Target.PARKED, ReadyClass.INTERACTIVE)]
 
@@ -133,7 +133,7 @@ def test_a_start_in_doubt_that_did_not_happen_leaves_the_session_called() -> Non
 def test_a_parked_session_that_redis_was_not_told_of_is_told_before_the_next_claim() -> None:
     """Leased in Redis and idle here, it would be renewed for ever, and no run of it would ever call anybody."""
     desk = Desk(
-        store=Scripted(start=[[NothingEligible(S)]]),
+        store=ScriptedStore(start=[[NothingEligible(S)]]),
         claim=[CALLED, ClaimReply((), False, None, timedelta(0))],
         free=[Unavailable("away"), Unavailable("still"), [Freed(Place.PARKED)]],
     )
@@ -152,7 +152,7 @@ def test_a_parked_session_that_redis_was_not_told_of_is_told_before_the_next_cla
 def test_what_is_given_up_between_claims_takes_no_class_its_turn() -> None:
     """Nothing starves, however claims and the ends of sessions alternate."""
     desk = Desk(
-        store=Scripted(start=[[NothingEligible(S)]]),
+        store=ScriptedStore(start=[[NothingEligible(S)]]),
         claim=[lambda epoch, of: ClaimReply((Claimed(SessionId("new"), U, False, BACKGROUND),), False, None, None)],
         free=[[Freed(Place.IDLE)]],
     )
@@ -167,7 +167,7 @@ def test_a_claim_under_another_token_does_not_make_us_forget_what_we_own() -> No
     """Redis lost the lease of a session of ours and gave it to us once more: the start answers whose it is."""
     active = AlreadyActive(S, WorkerId("w.1"), T, True, timedelta(0))
     desk = Desk(
-        store=Scripted(start=[[active]], owners_of=[[]]),
+        store=ScriptedStore(start=[[active]], owners_of=[[]]),
         claim=[NEW],
         restore=[[True]],
         release=[[Freed(Place.READY)]],
@@ -181,7 +181,7 @@ def test_a_warm_agent_that_cannot_be_killed_holds_its_session() -> None:
     """A second tree beside it is what must not be; somebody has to look."""
     cordoned: list[str] = []
     after = AfterRun(True, ReadyClass.INTERACTIVE, (HoldReason.UNKILLABLE,))
-    desk = Desk(WarmAgent(empty=False), store=Scripted(hold_session=[None], drop_owner=[[after]]))
+    desk = Desk(WarmAgent(empty=False), store=ScriptedStore(hold_session=[None], drop_owner=[[after]]))
     desk.keeper.cordon = cordoned.append
     desk.keeper.end([S])
     desk.settler.step()
@@ -194,7 +194,7 @@ def test_a_warm_agent_that_cannot_be_bound_is_ended_before_its_session_goes_on()
         def bind(self, *, run_id: str, attempt: int) -> None:
             raise OSError("no space left on device")
 
-    desk = Desk(Unbound(), store=Scripted(start=[starting()]))
+    desk = Desk(Unbound(), store=ScriptedStore(start=[starting()]))
     desk.claim()
     (assignment,) = desk.slots.working
     attempts = Attempts(
@@ -214,7 +214,7 @@ def test_a_warm_agent_that_cannot_be_bound_is_ended_before_its_session_goes_on()
 @pytest.mark.parametrize("cordoned", [True, False])
 def test_a_worker_that_takes_nothing_hands_called_sessions_on(*, cordoned: bool) -> None:
     waiting = SimpleNamespace(session_id=S, ready_class=ReadyClass.INTERACTIVE, holds=())
-    desk = Desk(store=Scripted(queued_sessions_of=[[waiting]]))
+    desk = Desk(store=ScriptedStore(queued_sessions_of=[[waiting]]))
     desk.keeper.taking = lambda: not cordoned
     desk.keeper()
     desk.clock.seconds += 2
@@ -224,7 +224,7 @@ def test_a_worker_that_takes_nothing_hands_called_sessions_on(*, cordoned: bool)
 
 def test_the_agent_of_a_session_in_backoff_keeps_nobody_waiting() -> None:
     held = SimpleNamespace(session_id=S, ready_class=ReadyClass.INTERACTIVE, holds=(HoldReason.BACKOFF,))
-    desk = Desk(store=Scripted(queued_sessions_of=[[held]]))
+    desk = Desk(store=ScriptedStore(queued_sessions_of=[[held]]))
     desk.keeper.taking = lambda: False
     desk.keeper()
     desk.clock.seconds += 2
@@ -235,7 +235,7 @@ def test_the_agent_of_a_session_in_backoff_keeps_nobody_waiting() -> None:
 def test_a_called_session_that_sql_calls_held_is_parked_until_the_hold_ends() -> None:
     """Its agent lives, so it stays ours; Redis learns when the hold ends."""
     until = timedelta(seconds=9)
-    desk = Desk(store=Scripted(start=[[IsHeld(S, (HoldReason.BACKOFF,), until)]]))
+    desk = Desk(store=ScriptedStore(start=[[IsHeld(S, (HoldReason.BACKOFF,), until)]]))
     desk.claim()
     assert desk.frees() == [Free(S, T, Target.PARKED, None, until, (HoldReason.BACKOFF,))]
     assert desk.phase is Phase.PARKED and desk.agent.closed == 0
@@ -248,7 +248,7 @@ NOTHING = ClaimReply((), False, None, timedelta(0))
 def weighed(*replies: ClaimReply, slots: int = 8) -> tuple[Claimer, Scripted, Slots]:
     """A claimer of two lanes, one of which weighs six slots; nothing of what it claims can be started."""
     redis = Scripted(claim=[*replies, NOTHING], free=[[Freed(Place.READY)]], release=[[Freed(Place.READY)]])
-    store = Scripted(start=[[NothingEligible(S)]])
+    store = ScriptedStore(start=[[NothingEligible(S)]])
     of = context(store, redis, slot_weight={"light": 1, "heavy": 6}.__getitem__, lanes=(LIGHT, HEAVY))
     of = replace(of, rules=replace(of.rules, slots=slots))
     pool = Slots(slots, execute=lambda assignment: None, freed=lambda: None, crashed=lambda error: None)
@@ -345,7 +345,7 @@ def test_a_full_worker_that_may_open_slots_listens_on_and_opens_them_at_the_firs
 
 def test_warm_agents_give_up_their_memory_one_after_another_when_it_is_short() -> None:
     """A worker under pressure would wait for ever for memory that its own idle agents use."""
-    store = Scripted(drop_owner=[[AfterRun(True, None)]], queued_sessions_of=[[]])
+    store = ScriptedStore(drop_owner=[[AfterRun(True, None)]], queued_sessions_of=[[]])
     desk = Desk(store=store)
     other, second = SessionId("ses_2"), WarmAgent()
     desk.table.answered(U, [Claimed(other, U, False, ReadyClass.INTERACTIVE)], sent_at=desk.clock.seconds)

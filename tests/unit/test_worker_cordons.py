@@ -16,7 +16,7 @@ from oah.ports.commands import KEPT, CommandKind, WorkerCommand
 from oah.worker.cordons import AGAIN, Cordons
 from tests.support.clock import StillClock
 from tests.support.waiting import eventually
-from tests.support.worker_doubles import Scripted, context
+from tests.support.worker_doubles import Scripted, ScriptedStore, context
 
 OP = Cordon(
     host="ant", name="w", pool="default", worker_id=WorkerId("w.1"), by="op", at=datetime(2030, 1, 1, tzinfo=UTC)
@@ -31,7 +31,7 @@ def command(*, kept: bool) -> WorkerCommand:
 class Rig:
     def __init__(self, *rows: Any) -> None:
         self.clock = StillClock()
-        self.store = Scripted(cordon_of=list(rows))
+        self.store = ScriptedStore(cordon_of=list(rows))
         self.taking, self.turns = True, 0
         self.cordons = Cordons(context(self.store, Scripted(), clock=self.clock), turned=self.turned)
 

@@ -20,7 +20,7 @@ from oah.ports.store import AfterRun, CommandKind
 from oah.services.commands import AS_SET
 from oah.worker.worker import Worker
 from tests.support.clock import StillClock
-from tests.support.worker_doubles import Scripted, WarmAgent, context, fence, finished, settled, started
+from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, fence, finished, settled, started
 
 S, T = SessionId("ses_1"), ClaimToken("f" * 32)
 F = fence()
@@ -39,7 +39,7 @@ class WallClock(StillClock):
             return self.seconds
 
 
-def worker(store: Scripted, *, on_drain: Any = None, **broker: Any) -> tuple[Worker, Scripted]:
+def worker(store: ScriptedStore, *, on_drain: Any = None, **broker: Any) -> tuple[Worker, Scripted]:
     """A worker of which nothing runs yet."""
     quiet = {name: [None] for name in ("look", "forget", "publish", "popped", "report")}
     freed = [lambda epoch, frees: [Freed(Place.IDLE) for _ in frees]]
@@ -73,7 +73,7 @@ def late(of: Worker, engine: int, answer: Any) -> Any:
 
 def test_the_main_loop_answers_while_warm_agents_end() -> None:
     """They take their grace; a silent main loop would cost the agents that still work their lives."""
-    of, _ = worker(Scripted(drop_owner=[lambda worker_id, rows: [AfterRun(True, None) for _ in rows]]))
+    of, _ = worker(ScriptedStore(drop_owner=[lambda worker_id, rows: [AfterRun(True, None) for _ in rows]]))
     beaten = threading.Event()
     heard: list[bool] = []
     for number in range(3):
@@ -91,7 +91,7 @@ def test_the_main_loop_answers_while_warm_agents_end() -> None:
 
 def test_a_start_under_way_when_the_drain_begins_is_given_back() -> None:
     """Its run would be one that nobody runs, until both witnesses are stale."""
-    store = Scripted(start=[None], release=[[AfterRun(True, ReadyClass.INTERACTIVE)]])
+    store = ScriptedStore(start=[None], release=[[AfterRun(True, ReadyClass.INTERACTIVE)]])
     reply = ClaimReply((Claimed(S, T, False, ReadyClass.INTERACTIVE),), False, None, timedelta(0))
     of, _ = worker(store, claim=[reply])
     begun = threading.Event()
@@ -108,7 +108,7 @@ def test_a_start_under_way_when_the_drain_begins_is_given_back() -> None:
 
 def test_an_agent_that_was_parked_during_the_drain_leaves_no_owner_row() -> None:
     """Its next run would wait for a lease to end."""
-    store = Scripted(settle=[None], drop_owner=[[AfterRun(True, None)]])
+    store = ScriptedStore(settle=[None], drop_owner=[[AfterRun(True, None)]])
     of, _ = worker(store)
     store.answers["settle"] = [late(of, 0, [settled()])]
     own(of, F.session_id, F.token)
@@ -122,7 +122,7 @@ def test_an_agent_that_was_parked_during_the_drain_leaves_no_owner_row() -> None
 
 def test_uncordon_also_ends_a_drain() -> None:
     """What is claimed from then on would be given back at once, again and again."""
-    of, _ = worker(Scripted(take_commands=told(CommandKind.DRAIN, CommandKind.UNCORDON)))
+    of, _ = worker(ScriptedStore(take_commands=told(CommandKind.DRAIN, CommandKind.UNCORDON)))
     of._orders()
     assert of._draining and of._claimer.wanted() == 0
     of._stops.stop_claims()
@@ -133,7 +133,7 @@ def test_uncordon_also_ends_a_drain() -> None:
 @pytest.mark.parametrize(("wish", "ends"), [(Drain(), 1), (Drain(stay=True), 0)])
 def test_a_drained_worker_ends_once_unless_it_is_to_stay(wish: Drain, *, ends: int) -> None:
     ended: list[None] = []
-    of, _ = worker(Scripted(take_commands=told(CommandKind.DRAIN, wish=wish)), on_drain=lambda: ended.append(None))
+    of, _ = worker(ScriptedStore(take_commands=told(CommandKind.DRAIN, wish=wish)), on_drain=lambda: ended.append(None))
     for _ in range(3):
         of._stops.drains()
     assert not ended, "nobody drains it yet"
@@ -145,11 +145,11 @@ def test_a_drained_worker_ends_once_unless_it_is_to_stay(wish: Drain, *, ends: i
 
 def test_commands_are_read_while_the_broker_is_away_and_reports_go_out_while_sql_is() -> None:
     """The heartbeat is what finds them then; and who does not report is taken for gone."""
-    of, _ = worker(Scripted(take_commands=told(CommandKind.CORDON)), report=[Unavailable("away")])
+    of, _ = worker(ScriptedStore(take_commands=told(CommandKind.CORDON)), report=[Unavailable("away")])
     with pytest.raises(Unavailable):
         of._heartbeat()
     assert of._intake.cordoned
-    of, broker = worker(Scripted(take_commands=[Unavailable("away")]))
+    of, broker = worker(ScriptedStore(take_commands=[Unavailable("away")]))
     with pytest.raises(Unavailable):
         of._heartbeat()
     assert broker.called("report") == 1
@@ -158,7 +158,7 @@ def test_commands_are_read_while_the_broker_is_away_and_reports_go_out_while_sql
 @pytest.mark.parametrize("cordoned", [False, True])
 def test_the_ear_listens_again_when_an_outcome_that_bounded_the_claims_is_settled(*, cordoned: bool) -> None:
     """Its slot was idle before: the next submit would wait for the end of a wait on control alone."""
-    of, redis = worker(Scripted())
+    of, redis = worker(ScriptedStore())
     of._claimer.cordoned = cordoned
     of._ear.deaf = True
     of._settler.settled()
@@ -167,7 +167,7 @@ def test_the_ear_listens_again_when_an_outcome_that_bounded_the_claims_is_settle
 
 def test_pressure_is_told_to_all_who_take_something() -> None:
     """The registry at once, the claimer, and the keeper: sessions that are called here go on elsewhere."""
-    of, redis = worker(Scripted())
+    of, redis = worker(ScriptedStore())
     of.elastic.pressed(under=True)
     assert (of._claimer.wanted(), of._keeper.taking(), of._heartbeat_loop._bell.is_set()) == (0, False, True)
     of._heartbeat_loop._bell.clear()
@@ -189,7 +189,7 @@ def test_what_was_taken_with_a_command_that_cannot_be_done_is_obeyed() -> None:
         SimpleNamespace(kind=CommandKind.LEND, by="run", data={"number": 1}),
         SimpleNamespace(kind=CommandKind.DRAIN, by="op", data={}),
     ]
-    of, _ = worker(Scripted(take_commands=[commands, []]))
+    of, _ = worker(ScriptedStore(take_commands=[commands, []]))
 
     def away(command: Any) -> None:
         raise Unavailable("away")
@@ -204,7 +204,7 @@ def test_a_drain_that_is_taken_back_while_its_agents_end_does_nothing_more() -> 
     """Else the worker would serve on, and claim nothing for ever."""
     wish = Drain(timedelta(0))
     of, _ = worker(
-        Scripted(
+        ScriptedStore(
             take_commands=[*told(CommandKind.DRAIN, wish=wish), *told(CommandKind.UNCORDON)],
             drop_owner=[[AfterRun(True, None)]],
         )
@@ -219,7 +219,7 @@ def test_a_drain_that_is_taken_back_while_its_agents_end_does_nothing_more() -> 
 
 def test_the_deadline_of_a_drain_also_holds_after_a_signal() -> None:
     """The grace of the settings may be for ever; somebody has said when it is over, before the signal or after."""
-    of, _ = worker(Scripted(take_commands=told(CommandKind.DRAIN, wish=Drain(timedelta(0)))))
+    of, _ = worker(ScriptedStore(take_commands=told(CommandKind.DRAIN, wish=Drain(timedelta(0)))))
     of.grace = timedelta(seconds=1)
     of._waiting.put(SimpleNamespace(fence=F))  # type: ignore[arg-type]
     threading.Timer(0.1, of._orders).start()
@@ -229,7 +229,7 @@ def test_the_deadline_of_a_drain_also_holds_after_a_signal() -> None:
 
 
 def test_an_uncordon_after_the_signal_keeps_no_run_that_waits_from_going_on() -> None:
-    of, _ = worker(Scripted(take_commands=told(CommandKind.UNCORDON)))
+    of, _ = worker(ScriptedStore(take_commands=told(CommandKind.UNCORDON)))
     of._phase, of._claimer.draining = WorkerState.STOPPING, True
     of._orders()
     assert (of._claimer.stopped, of._claimer.wanted()) == (False, 0)
@@ -240,7 +240,9 @@ def test_an_uncordon_after_the_signal_keeps_no_run_that_waits_from_going_on() ->
 
 def test_an_agent_that_stays_warm_after_the_end_of_a_drain_is_ended_too() -> None:
     """Its outcome was recorded when SQL had come back; the worker stays, and its next run goes on elsewhere."""
-    store = Scripted(take_commands=told(CommandKind.DRAIN, wish=Drain(stay=True)), drop_owner=[[AfterRun(True, None)]])
+    store = ScriptedStore(
+        take_commands=told(CommandKind.DRAIN, wish=Drain(stay=True)), drop_owner=[[AfterRun(True, None)]]
+    )
     of, _ = worker(store)
     of._orders()
     of._stops.drains()
@@ -255,7 +257,7 @@ def test_an_agent_that_stays_warm_after_the_end_of_a_drain_is_ended_too() -> Non
 def test_a_claim_that_a_broker_does_not_answer_keeps_no_drain_from_its_end() -> None:
     """What it may have taken ends with its lease; else the worker would stay for as long as the broker is away."""
     ended: list[None] = []
-    store = Scripted(take_commands=told(CommandKind.DRAIN))
+    store = ScriptedStore(take_commands=told(CommandKind.DRAIN))
     of, redis = worker(store, claim=[Unavailable("away")], on_drain=lambda: ended.append(None))
     of._claimer.hint()
     of._claimer.step()

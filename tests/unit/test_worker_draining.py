@@ -14,7 +14,7 @@ from oah.worker.draining import FOR_EVER, Draining, give_back, grace_of
 from oah.worker.endings import Endings
 from oah.worker.work import Assignment, Finished, Orphaned, Returned
 from tests.support.clock import StillClock
-from tests.support.worker_doubles import Scripted, context, fence, started
+from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 T = ClaimToken("f" * 32)
 SECOND = timedelta(seconds=1)
@@ -35,7 +35,7 @@ class Place:
     said: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        parts = context(Scripted(), Scripted(), clock=self.clock, on_drain=lambda: self.said.append("over"))
+        parts = context(ScriptedStore(), Scripted(), clock=self.clock, on_drain=lambda: self.said.append("over"))
         object.__setattr__(parts.rules, "drain_then", self.settings)
         self.drains = Draining(
             parts,
@@ -110,7 +110,7 @@ def test_an_agent_is_ended_once() -> None:
 
 @pytest.mark.parametrize(("asked", "ending"), [(False, Returned), (True, Orphaned)])
 def test_what_is_not_to_fail_is_released_or_decided_by_the_recovery_policy(*, asked: bool, ending: type) -> None:
-    parts = context(Scripted(), Scripted())
+    parts = context(ScriptedStore(), Scripted())
     endings = Endings(parts, parked=None, cordon=lambda reason: None)  # type: ignore[arg-type]
     run = assignment()
     assert isinstance(endings.drained(run, 0.0, "warm", asked=asked), ending)

@@ -20,7 +20,7 @@ from oah.worker.errands import Errands
 from oah.worker.table import Table
 from oah.worker.work import Assignment
 from tests.support.waiting import eventually
-from tests.support.worker_doubles import WORKER, Scripted, context, fence, started
+from tests.support.worker_doubles import WORKER, Scripted, ScriptedStore, context, fence, started
 
 F = fence()
 
@@ -62,14 +62,14 @@ def says(delivery: Delivery | Callable[[], Delivery]) -> Any:
     return SimpleNamespace(say=say, told=told)
 
 
-def answered(store: Scripted) -> list[Any]:
+def answered(store: ScriptedStore) -> list[Any]:
     """(command, delivery) of every answer, once there is one."""
     eventually(lambda: store.called("answer_command"), within=10, what="an answer")
     return [args for name, args, _ in store.calls if name == "answer_command"]
 
 
 def test_a_text_is_said_and_answered_and_streams_hear_of_it() -> None:
-    store, agent = Scripted(answer_command=[12]), says(Delivery.DELIVERED)
+    store, agent = ScriptedStore(answer_command=[12]), says(Delivery.DELIVERED)
     desk = Desk(store, agent)
     desk.steer()
     assert answered(store) == [(7, Delivery.DELIVERED)] and agent.told == ["hello"]
@@ -78,7 +78,7 @@ def test_a_text_is_said_and_answered_and_streams_hear_of_it() -> None:
 
 @pytest.mark.parametrize("why", ["attempt", "cancelled", "lost"])
 def test_nothing_is_said_to_another_attempt_or_to_one_that_is_to_end(why: str) -> None:
-    store, agent = Scripted(answer_command=[12]), says(Delivery.DELIVERED)
+    store, agent = ScriptedStore(answer_command=[12]), says(Delivery.DELIVERED)
     desk = Desk(store, agent)
     desk.entry.cancel_requested = why == "cancelled"
     desk.assignment.lost = why == "lost"
@@ -87,7 +87,7 @@ def test_nothing_is_said_to_another_attempt_or_to_one_that_is_to_end(why: str) -
 
 
 def test_an_agent_that_is_still_being_opened_is_waited_for() -> None:
-    store, agent = Scripted(answer_command=[12]), says(Delivery.UNVERIFIED)
+    store, agent = ScriptedStore(answer_command=[12]), says(Delivery.UNVERIFIED)
     desk = Desk(store)
     desk.steer()
     desk.assignment.agent = agent
@@ -96,13 +96,13 @@ def test_an_agent_that_is_still_being_opened_is_waited_for() -> None:
 
 def test_one_that_never_opens_is_missed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(speaker, "TURN_BEGINS", -1.0)
-    store = Scripted(answer_command=[12])
+    store = ScriptedStore(answer_command=[12])
     Desk(store).steer()
     assert answered(store) == [(7, Delivery.MISSED)]
 
 
 def test_an_answer_is_repeated_while_the_store_is_away_and_the_text_is_not() -> None:
-    store, agent = Scripted(answer_command=[Unavailable("away"), 12]), says(Delivery.DELIVERED)
+    store, agent = ScriptedStore(answer_command=[Unavailable("away"), 12]), says(Delivery.DELIVERED)
     Desk(store, agent).steer()
     eventually(lambda: store.called("answer_command") == 2, within=10, what="a second answer")
     assert agent.told == ["hello"]
@@ -112,14 +112,16 @@ def test_a_command_that_is_gone_and_an_agent_that_breaks_end_nothing() -> None:
     def breaks() -> Delivery:
         raise RuntimeError("broken terminal")
 
-    store = Scripted(answer_command=[NotFound("gone")])
+    store = ScriptedStore(answer_command=[NotFound("gone")])
     Desk(store, says(breaks)).steer()
     assert answered(store) == [(7, Delivery.UNVERIFIED)]
 
 
 @pytest.mark.parametrize(("event", "delivery"), [(9, Delivery.DELIVERED), (0, Delivery.MISSED)])
 def test_an_input_is_said_by_whoever_has_resumed_the_run(event: int, delivery: Delivery) -> None:
-    store = Scripted(resume_run=[SimpleNamespace(event_number=event)], input_given=[SimpleNamespace(event_number=0)])
+    store = ScriptedStore(
+        resume_run=[SimpleNamespace(event_number=event)], input_given=[SimpleNamespace(event_number=0)]
+    )
     agent = says(Delivery.DELIVERED)
     desk = Desk(store, agent)
     desk.errands(desk.command(CommandKind.INPUT, text="yes"))
@@ -130,7 +132,7 @@ def test_an_input_is_said_by_whoever_has_resumed_the_run(event: int, delivery: D
 
 
 def test_an_end_is_hurried_for_the_attempt_that_was_named() -> None:
-    desk = Desk(Scripted())
+    desk = Desk(ScriptedStore())
     desk.errands(desk.command(CommandKind.KILL, attempt=99, after_ms=5))
     assert (desk.entry.cancel_requested, desk.entry.kill_after) == (False, None)
     desk.errands(desk.command(CommandKind.KILL, after_ms=1_500))
@@ -140,7 +142,7 @@ def test_an_end_is_hurried_for_the_attempt_that_was_named() -> None:
 
 
 def test_a_closed_session_keeps_its_agent_for_what_still_waits() -> None:
-    desk = Desk(Scripted())
+    desk = Desk(ScriptedStore())
     close = WorkerCommand(8, WORKER, CommandKind.CLOSE, "me", data={"session_id": F.session_id})
     desk.errands(close)
     eventually(lambda: desk.ended == [[F.session_id]], within=5, what="the parked agent is ended, should there be one")

@@ -19,7 +19,7 @@ from oah.worker import hooks as module
 from oah.worker.hooks import Hooks
 from oah.worker.work import Assignment, Finished
 from tests.support import eventually
-from tests.support.worker_doubles import Scripted, context, fence, started
+from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 FINE = HookAnswer(None, "", timedelta(0))
 HUNG = HookAnswer("timeout", "did not end in time", timedelta(seconds=2), "begun\n")
@@ -46,7 +46,7 @@ def hook(name: str, *when: HookWhen) -> Hook:
 
 def worker(caller: Caller, *given: Hook, store: Any = None) -> tuple[Hooks, Assignment]:
     fenced = fence()
-    store = store or Scripted(notice=[7])
+    store = store or ScriptedStore(notice=[7])
     hooks = Hooks(context(store, Scripted(), hooks=lambda profile: given, hook_caller=caller))
     return hooks, Assignment(started(fenced.session_id, fenced.token), fenced, ReadyClass.INTERACTIVE)
 
@@ -93,7 +93,7 @@ def test_an_end_is_told_once_the_run_is_over(status: RunStatus, now: RunStatus, 
 
 
 def test_what_went_wrong_is_a_notice_and_waits_for_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    store = Scripted(notice=[Unavailable("away"), 7])
+    store = ScriptedStore(notice=[Unavailable("away"), 7])
     told: list[Any] = []
     hooks, assignment = worker(Caller(HUNG), hook("h", HookWhen.BEFORE_RUN), store=store)
     hooks.happened = told.extend
@@ -123,7 +123,7 @@ def test_a_caller_that_breaks_is_a_notice(monkeypatch: pytest.MonkeyPatch) -> No
         def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Any = None) -> HookAnswer:
             raise RuntimeError("a bug")
 
-    store = Scripted(notice=[7])
+    store = ScriptedStore(notice=[7])
     hooks, assignment = worker(Broken(), hook("h", HookWhen.BEFORE_RUN), store=store)
     hooks.before(assignment, stop=lambda: False)
     eventually(lambda: store.called("notice") == 1)

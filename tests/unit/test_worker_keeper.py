@@ -15,7 +15,7 @@ from oah.worker.keeper import BLOCKED, Keeper
 from oah.worker.parked import Parked
 from oah.worker.table import Table
 from tests.support.clock import StillClock
-from tests.support.worker_doubles import Scripted, WarmAgent, context, fence
+from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, fence
 
 CALLED, IDLE = fence(1), fence(2)
 WINDOW = 2.0
@@ -28,7 +28,7 @@ class Desk:
         self.clock = StillClock()
         waits = SimpleNamespace(session_id=CALLED.session_id, ready_class=ReadyClass.INTERACTIVE, holds=())
         nothing = SimpleNamespace(session_id=IDLE.session_id, ready_class=None, holds=())
-        self.store = Scripted(queued_sessions_of=[[waits, nothing]])
+        self.store = ScriptedStore(queued_sessions_of=[[waits, nothing]])
         self.context = context(self.store, Scripted(), clock=self.clock)
         slots: Any = SimpleNamespace(idle=0)
         settler: Any = Scripted(ended=[None])

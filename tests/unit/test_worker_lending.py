@@ -26,7 +26,7 @@ from oah.worker.waiting import Waiting
 from oah.worker.work import Assignment
 from tests.support.clock import StillClock
 from tests.support.waiting import eventually
-from tests.support.worker_doubles import WORKER, Scripted, context, fence, started
+from tests.support.worker_doubles import WORKER, Scripted, ScriptedStore, context, fence, started
 
 F = fence()
 LANE = Lane("default", "noop")
@@ -46,7 +46,7 @@ class Desk:
         self.fence = self.entry.fence
         self.assignment = Assignment(run, self.fence, ReadyClass.INTERACTIVE)
         self.over = threading.Event()
-        self.store = Scripted(waits_for=[{}], with_live_children=[{self.fence.run_id}], check=[None], **store)
+        self.store = ScriptedStore(waits_for=[{}], with_live_children=[{self.fence.run_id}], check=[None], **store)
         self.broker = Scripted(ensure=[[]], free=[[]], claim=[self.claimed])
         self.context = context(self.store, self.broker, clock=StillClock())
         self.waiting = Waiting(self.context, self.table)
@@ -173,7 +173,7 @@ def test_the_reserve_goes_to_subagents_alone(idle: int, want: int, *, all_classe
         requests.append(request)
         return ClaimReply((), False, None, timedelta(0))
 
-    made = context(Scripted(check=[None]), Scripted(claim=[claim]), claim_rules=Rules(subagent_reserve=1))
+    made = context(ScriptedStore(check=[None]), Scripted(claim=[claim]), claim_rules=Rules(subagent_reserve=1))
     slots: Any = SimpleNamespace(idle=idle, size=4)
     claimer = Claimer(made, Table(lease=timedelta(seconds=30), margin=timedelta(seconds=5)), slots, wake=lambda: None)
     claimer.hint()
@@ -195,7 +195,7 @@ class Crowd:
     def __init__(self, *, lent: int) -> None:
         self.lent = lent
         self.requests: list[Any] = []
-        made = context(Scripted(check=[None]), Scripted(claim=[self._claim]), lanes=(LIGHT, HEAVY))
+        made = context(ScriptedStore(check=[None]), Scripted(claim=[self._claim]), lanes=(LIGHT, HEAVY))
         made = replace(made, rules=replace(made.rules, slots=4, waiting=1))
         self.shares = Shares((LIGHT, HEAVY), {"light": 1, "heavy": 4}.__getitem__, slots=4)
         slots, waiting, table = SimpleNamespace(idle=4, size=4), self, Table(lease=LEASE, margin=LEASE / 6)

@@ -19,7 +19,7 @@ from oah.ports.opening import Opening
 from oah.worker import mail
 from oah.worker.mail import After, Mail
 from oah.worker.work import Assignment
-from tests.support.worker_doubles import Scripted, context, fence, started
+from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 F = fence()
 LETTER = AgentMessage(
@@ -58,7 +58,7 @@ def assignment(kind: RunKind = RunKind.PROMPT, **session: Any) -> Assignment:
 
 
 def desk(**answers: Any) -> tuple[Mail, Scripted]:
-    store = Scripted(**{"injected": [Settled((MessageState.ACKED,), 7)], "end_wake": [None], **answers})
+    store = ScriptedStore(**{"injected": [Settled((MessageState.ACKED,), 7)], "end_wake": [None], **answers})
     return Mail(context(store, None)), store
 
 
@@ -189,7 +189,7 @@ def test_a_wake_starts_nobody_for_nothing(session: dict[str, Any], warm: bool, n
 
 
 def test_an_interpreter_is_not_started_for_messages() -> None:
-    store = Scripted(lose_messages=[4], end_wake=[None])
+    store = ScriptedStore(lose_messages=[4], end_wake=[None])
     post = Mail(context(store, None, takes_messages=lambda profile: False))
     assert post.nothing_to_do(assignment(RunKind.WAKE, unsettled=1, wake=WakeMode.EAGER), warm=True)
     assert store.calls[0][2] == {"code": "agent_takes_no_messages"}

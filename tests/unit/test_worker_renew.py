@@ -13,7 +13,7 @@ from oah.ports.store import MarkReply
 from oah.worker.table import Table
 from oah.worker.witnesses import Mark, Renew, Vigil
 from tests.support.clock import StillClock
-from tests.support.worker_doubles import Scripted, context, started
+from tests.support.worker_doubles import Scripted, ScriptedStore, context, started
 
 S, T = SessionId("ses_1"), ClaimToken("a" * 32)
 
@@ -58,7 +58,7 @@ def test_what_was_dropped_is_looked_for_until_redis_has_answered() -> None:
 def test_a_row_that_somebody_keeps_locked_is_not_lost() -> None:
     """Nothing is known of it: its deadline decides, not an impatient mark."""
     told: list[Any] = []
-    store = Scripted(mark=[MarkReply(frozenset(), (), frozenset({S})), MarkReply(frozenset())])
+    store = ScriptedStore(mark=[MarkReply(frozenset(), (), frozenset({S})), MarkReply(frozenset())])
     of = context(store, None, clock=StillClock())
     table = Table(lease=of.rules.lease, margin=of.rules.margin)
     table.answered(T, [Claimed(S, T, False, ReadyClass.INTERACTIVE)], sent_at=1.0)

@@ -27,7 +27,7 @@ from oah.worker.retries import PlanRetries
 from oah.worker.settler import Settler
 from oah.worker.table import Phase, Table
 from oah.worker.work import Finished
-from tests.support.worker_doubles import Scripted, WarmAgent, context, epochs, fence, started
+from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, epochs, fence, started
 
 SECOND = timedelta(seconds=1)
 RULES = Rules(max_retries=2, initial=4 * SECOND, factor=2, jitter=0.5)
@@ -96,7 +96,7 @@ def after(**more: Any) -> AfterRun:
 
 def place(found: AfterRun, *, parked: bool, **broker: Any) -> Scripted:
     redis = Scripted(free=[[Freed(Place.HELD)]], hold=[[Place.HELD]], **broker)
-    store = Scripted(queued_sessions_of=[[]])
+    store = ScriptedStore(queued_sessions_of=[[]])
     service = SettleRuns(store, redis, epochs(), context(store, redis).telemetry)  # type: ignore[arg-type]
     service.place([Ended(F.session_id, F.token, found, parked=parked)])
     return redis
@@ -131,7 +131,7 @@ def test_what_the_broker_does_not_hear_of_the_relay_says() -> None:
 
 def test_a_hold_that_was_ended_before_the_free_is_looked_up_once_more() -> None:
     redis = Scripted(free=[[Freed(Place.HELD)]])
-    store = Scripted(queued_sessions_of=[[]])
+    store = ScriptedStore(queued_sessions_of=[[]])
     service = SettleRuns(store, redis, epochs(), context(store, redis).telemetry)  # type: ignore[arg-type]
     service.place([Ended(F.session_id, F.token, after(held=BACKOFF))])
     assert store.called("queued_sessions_of") == 1
@@ -141,7 +141,7 @@ def test_a_hold_that_was_ended_before_the_free_is_looked_up_once_more() -> None:
 
 def test_the_agent_stays_warm_across_a_retry() -> None:
     redis = Scripted(free=[[Freed(Place.PARKED)]], publish=[None])
-    store = Scripted(settle=[[after(held=BACKOFF, until_in=SECOND)]], queued_sessions_of=[[]])
+    store = ScriptedStore(settle=[[after(held=BACKOFF, until_in=SECOND)]], queued_sessions_of=[[]])
     of = context(store, redis)
     table = Table(lease=30 * SECOND, margin=5 * SECOND)
     parked = Parked(capacity=2, idle=60 * SECOND, clock=of.clock, ended=lambda warm, *, empty: None)

@@ -18,7 +18,17 @@ from oah.worker.settler import Settler
 from oah.worker.table import Table
 from oah.worker.work import Orphaned
 from tests.support.clock import StillClock
-from tests.support.worker_doubles import WORKER, Log, Scripted, context, fence, finished, refused, settled
+from tests.support.worker_doubles import (
+    WORKER,
+    Log,
+    Scripted,
+    ScriptedStore,
+    context,
+    fence,
+    finished,
+    refused,
+    settled,
+)
 
 F = fence()
 
@@ -43,7 +53,7 @@ def frees(double: Scripted) -> list[Free]:
 
 
 def test_sql_first_then_redis_then_it_is_forgotten() -> None:
-    store, redis = Scripted(settle=[[settled(waiting=ReadyClass.BACKGROUND)]]), broker()
+    store, redis = ScriptedStore(settle=[[settled(waiting=ReadyClass.BACKGROUND)]]), broker()
     duty, table = settler(context(store, redis))
     duty.ended(finished(F))
     duty.step()
@@ -53,7 +63,7 @@ def test_sql_first_then_redis_then_it_is_forgotten() -> None:
 
 def test_while_sql_is_away_the_outcome_is_on_the_disk_and_the_lease_is_kept() -> None:
     clock = StillClock()
-    store, redis = Scripted(settle=[Unavailable("away"), [settled()]], settle_outcome=[[]]), broker()
+    store, redis = ScriptedStore(settle=[Unavailable("away"), [settled()]], settle_outcome=[[]]), broker()
     of = context(store, redis, clock=clock)
     duty, table = settler(of)
     duty.ended(finished(F))
@@ -70,7 +80,7 @@ def test_while_sql_is_away_the_outcome_is_on_the_disk_and_the_lease_is_kept() ->
 def test_an_outcome_is_not_lost_with_the_output_before_it() -> None:
     """What the agent has said goes first; when SQL does not take that, the end behind it waits, on the disk."""
     clock = StillClock()
-    store = Scripted(
+    store = ScriptedStore(
         output=[Unavailable("away"), Unavailable("away"), [7]],
         settle=[lambda batch: [settled() for _ in batch]],
         settle_outcome=[[]],
@@ -95,7 +105,7 @@ def test_an_outcome_is_not_lost_with_the_output_before_it() -> None:
 
 def test_a_full_disk_costs_the_safety_not_the_outcome() -> None:
     clock = StillClock()
-    store = Scripted(settle=[Unavailable("away"), [settled()]], settle_outcome=[[]])
+    store = ScriptedStore(settle=[Unavailable("away"), [settled()]], settle_outcome=[[]])
     of = context(store, broker(), clock=clock, outcomes=Scripted(keep=[Unavailable("disk full")]))
     duty, table = settler(of)
     duty.ended(finished(F))
@@ -107,13 +117,13 @@ def test_a_full_disk_costs_the_safety_not_the_outcome() -> None:
 
 
 def test_in_doubt_is_looked_up_and_settled_again_only_if_it_did_not_happen() -> None:
-    done = Scripted(settle=[InDoubt("cut")], settle_outcome=[[settled()]])
+    done = ScriptedStore(settle=[InDoubt("cut")], settle_outcome=[[settled()]])
     duty, _ = settler(context(done, broker()))
     duty.ended(finished(F))
     duty.step()
     assert done.called("settle") == 1 and duty.unsettled == 0
 
-    undone = Scripted(settle=[InDoubt("cut"), [settled()]], settle_outcome=[[refused(RunStatus.RUNNING)]])
+    undone = ScriptedStore(settle=[InDoubt("cut"), [settled()]], settle_outcome=[[refused(RunStatus.RUNNING)]])
     duty, _ = settler(context(undone, broker()))
     duty.ended(finished(F))
     duty.step()
@@ -122,7 +132,7 @@ def test_in_doubt_is_looked_up_and_settled_again_only_if_it_did_not_happen() -> 
 
 def test_a_commit_whose_answer_was_lost_twice_is_not_taken_for_a_refusal() -> None:
     clock = StillClock()
-    store = Scripted(
+    store = ScriptedStore(
         settle=[InDoubt("cut"), [refused(RunStatus.COMPLETED)]],
         settle_outcome=[Unavailable("still away"), [settled()]],
     )
@@ -137,7 +147,7 @@ def test_a_commit_whose_answer_was_lost_twice_is_not_taken_for_a_refusal() -> No
 
 
 def test_what_the_fence_refuses_is_dropped_and_frees_nothing() -> None:
-    store, redis = Scripted(settle=[[refused()]]), broker()
+    store, redis = ScriptedStore(settle=[[refused()]]), broker()
     duty, table = settler(context(store, redis))
     duty.ended(finished(F))
     duty.step()
@@ -146,7 +156,7 @@ def test_what_the_fence_refuses_is_dropped_and_frees_nothing() -> None:
 
 def test_while_redis_is_away_the_session_waits_and_is_freed_later() -> None:
     clock = StillClock()
-    store, redis = Scripted(settle=[[settled()]]), broker(free=[Unavailable("away"), [Freed(Place.IDLE)]])
+    store, redis = ScriptedStore(settle=[[settled()]]), broker(free=[Unavailable("away"), [Freed(Place.IDLE)]])
     duty, table = settler(context(store, redis, clock=clock))
     duty.ended(finished(F))
     duty.step()
@@ -158,7 +168,7 @@ def test_while_redis_is_away_the_session_waits_and_is_freed_later() -> None:
 
 def test_another_epoch_is_read_and_freed_again() -> None:
     clock = StillClock()
-    store, redis = Scripted(settle=[[settled()]]), broker(free=[EpochMismatch("other"), [Freed(Place.IDLE)]])
+    store, redis = ScriptedStore(settle=[[settled()]]), broker(free=[EpochMismatch("other"), [Freed(Place.IDLE)]])
     of = context(store, redis, clock=clock)
     duty, table = settler(of)
     duty.ended(finished(F))
@@ -192,7 +202,7 @@ def owner(seen_at: str) -> OwnerRow:
 def test_a_mark_between_look_and_recovery_of_an_orphan_of_our_own_makes_us_look_again() -> None:
     """Otherwise it would wait for both witnesses to become stale, although its owner lives and knows."""
     first, second = owner("1"), owner("2")
-    store = Scripted(owners_of=[[first], [second], [second]])
+    store = ScriptedStore(owners_of=[[first], [second], [second]])
     outcomes = ((first, False), (second, True))
     calls = iter([[Recovered(row, RecoveryAction.REQUEUE, "host_lost", done)] for row, done in outcomes])
     of = context(store, broker(), recover=lambda rows, *, cause, by: next(calls))

@@ -24,7 +24,7 @@ from oah.worker.waiting import Waiting, numbered
 from oah.worker.work import Asks, Assignment, Waited
 from tests.support.clock import StillClock
 from tests.support.waiting import eventually
-from tests.support.worker_doubles import Scripted, context, fence, refused, settled, started
+from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, refused, settled, started
 
 QUESTION = Question(name="permission", kind=DialogKind.PERMISSION, text="may I?", choices=(Choice("1", "Yes"),))
 F = fence()
@@ -64,7 +64,7 @@ class Desk:
         agent: Any = self.agent
         self.assignment = Assignment(run, self.fence, ReadyClass.INTERACTIVE)
         self.assignment.waited = Waited(agent, "fresh", QUESTION, "key")
-        self.store = Scripted(waits_for=[steps or {}], check=[None], **store)
+        self.store = ScriptedStore(waits_for=[steps or {}], check=[None], **store)
         self.broker = Scripted(ensure=[[]], free=[[]], claim=[self.claimed])
         self.context = context(self.store, self.broker, clock=self.clock)
         self.request: Any = None

@@ -13,7 +13,7 @@ from typing import Any
 from sqlalchemy import Connection, func, select, update
 
 from oah.adapters.sql.agent_messages import UNSETTLED, give_back, lose
-from oah.adapters.sql.aggregate import Aggregate, Transaction
+from oah.adapters.sql.aggregate import Repository, Transaction
 from oah.adapters.sql.mail_endings import Told, change, fail
 from oah.adapters.sql.mail_tables import agent_messages, messages
 from oah.adapters.sql.pages import paged
@@ -44,7 +44,7 @@ REPLY = 2_000
 _NOTHING = timedelta(0)
 
 
-class AgentMail(Aggregate):
+class AgentMessageRepository(Repository):
     """See ports.messages.MessageStore."""
 
     def agent_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> AgentMessage:

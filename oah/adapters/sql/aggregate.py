@@ -31,7 +31,7 @@ def picked(table: Table, names: Sequence[str]) -> list[ColumnElement[Any]]:
     return [table.c[name] for name in names]
 
 
-class Aggregate:
+class Repository:
     """Base of the store's modules."""
 
     def __init__(self, database: Database, telemetry: Telemetry) -> None:

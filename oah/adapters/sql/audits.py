@@ -7,7 +7,7 @@ from typing import Any
 
 from sqlalchemy import Connection, insert, select
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.governance_tables import audit
 from oah.adapters.sql.pages import LONGEST
@@ -30,7 +30,7 @@ def record(connection: Connection, rows: Sequence[Mapping[str, Any]]) -> None:
         connection.execute(insert(audit).values(at=now()), list(rows))
 
 
-class Audits(Aggregate):
+class AuditRepository(Repository):
     """The aggregate of the audit."""
 
     def audit_rows(self, where: AuditFilter) -> Page[AuditRow]:

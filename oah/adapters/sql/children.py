@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from sqlalchemy import Connection, and_, exists, or_, select
 
-from oah.adapters.sql.aggregate import Aggregate, picked
+from oah.adapters.sql.aggregate import Repository, picked
 from oah.adapters.sql.child_submits import current
 from oah.adapters.sql.rows import SESSION_COLUMNS, session_of
 from oah.adapters.sql.sessions import insert_session
@@ -39,7 +39,7 @@ def awaiting(connection: Connection, of: Sequence[RunId]) -> set[RunId]:
     return {RunId(row[0]) for row in connection.execute(statement.distinct())}
 
 
-class Children(Aggregate):
+class ChildRunRepository(Repository):
     """See ports.children.ChildrenStore."""
 
     def open_child_session(self, session: Session, parent: Parent) -> tuple[Session, bool]:

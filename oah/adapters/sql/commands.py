@@ -8,7 +8,7 @@ from typing import Any
 from sqlalchemy import Connection, Select, insert, select, update
 
 from oah.adapters.sql.agent_messages import steered
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.audits import entry, record
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.tables import runs, session_owners, worker_commands
@@ -32,7 +32,7 @@ def command(
     record(connection, [entry(by, f"worker.{kind.value}", worker_id, data)])
 
 
-class Commands(Aggregate):
+class CommandRepository(Repository):
     """See ports.commands.CommandStore."""
 
     def command_worker(

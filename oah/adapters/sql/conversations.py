@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy import select, update
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.rows import session_of
 from oah.adapters.sql.tables import run_attempts, runs, sessions
 from oah.adapters.sql.text import cleaned, cleaned_or_none
@@ -19,7 +19,7 @@ from oah.ports.conversations import OpenedAgent
 from oah.ports.rows import RunFence
 
 
-class Conversations(Aggregate):
+class ConversationRepository(Repository):
     """Agents as they were opened."""
 
     def unbind_homes(self, sessions_: Sequence[tuple[SessionId, str]]) -> int:

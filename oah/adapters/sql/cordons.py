@@ -8,7 +8,7 @@ from typing import Any
 
 from sqlalchemy import Select, and_, delete, or_, select
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.audits import entry, record
 from oah.adapters.sql.columns import MICROSECOND, age_us, later, now
 from oah.adapters.sql.commands import command
@@ -23,7 +23,7 @@ from oah.ports.commands import KEPT, CommandKind
 STANDS = or_(table.c.until.is_(None), table.c.until > now())
 
 
-class Cordons(Aggregate):
+class CordonRepository(Repository):
     """See ports.cordons.CordonStore."""
 
     def cordon_workers(self, workers: Sequence[WorkerReport], *, lasting: timedelta | None, by: str) -> None:

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 
 from sqlalchemy import ColumnElement, Connection, case, delete, distinct, exists, func, insert, select, text
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.columns import MICROSECOND, age_us
 from oah.adapters.sql.owners import ACTIVE
 from oah.adapters.sql.rows import required as moment
@@ -29,7 +29,7 @@ LANE_RUNS = (
 )
 
 
-class Counts(Aggregate):
+class StatsRepository(Repository):
     """Counting."""
 
     def counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta) -> StoreCounts:

@@ -28,7 +28,7 @@ from sqlalchemy import (
 )
 
 from oah.adapters.sql.agent_messages import redrive_for_agent
-from oah.adapters.sql.aggregate import Aggregate, Transaction, picked
+from oah.adapters.sql.aggregate import Repository, Transaction, picked
 from oah.adapters.sql.columns import MICROSECOND, later, now
 from oah.adapters.sql.deliveries import deliver_again
 from oah.adapters.sql.governance_tables import DEAD, dead_letters, jobs
@@ -69,7 +69,7 @@ SUMMARY: tuple[ColumnElement[Any], ...] = tuple(
 Work = Callable[[Transaction, DeadLetter], Accepted | None]
 
 
-class DeadLetters(Aggregate):
+class DeadLetterRepository(Repository):
     """The aggregate of dead letters."""
 
     def add_dead_letter(self, letter: NewLetter) -> bool:

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import Connection, case, exists, func, insert, or_, select, text, update
 
-from oah.adapters.sql.aggregate import Aggregate, Transaction, picked
+from oah.adapters.sql.aggregate import Repository, Transaction, picked
 from oah.adapters.sql.columns import MICROSECOND, age_us, later, now, to_us
 from oah.adapters.sql.governance_tables import DEAD, dead_letters, webhook_deliveries, webhooks
 from oah.adapters.sql.letters import put
@@ -39,7 +39,7 @@ SYSTEM = "webhooks"
 """Who switches off."""
 
 
-class Deliveries(Aggregate):
+class DeliveryRepository(Repository):
     """The aggregate of deliveries."""
 
     def deliveries(

@@ -6,14 +6,14 @@ from collections.abc import Mapping
 
 from sqlalchemy import BigInteger, String, and_, case, column, func, select, values
 
-from oah.adapters.sql.aggregate import Aggregate, picked
+from oah.adapters.sql.aggregate import Repository, picked
 from oah.adapters.sql.rows import EVENT_COLUMNS, event_of
 from oah.adapters.sql.tables import run_events
 from oah.core.model.event import Event
 from oah.core.model.ids import RunId, SessionId
 
 
-class Events(Aggregate):
+class EventRepository(Repository):
     """Reading events."""
 
     def events(self, session_id: SessionId, *, after: int, limit: int, run_id: RunId | None = None) -> list[Event]:

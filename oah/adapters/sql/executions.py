@@ -11,7 +11,7 @@ from typing import Any
 
 from sqlalchemy import select
 
-from oah.adapters.sql.aggregate import Aggregate, Transaction, after, picked
+from oah.adapters.sql.aggregate import Repository, Transaction, after, picked
 from oah.adapters.sql.database import Signal
 from oah.adapters.sql.pauses import paused_of
 from oah.adapters.sql.retries import Retried, deferred_run, retry
@@ -48,7 +48,7 @@ HOME = SESSION_COLUMNS.index("home")
 GONE = Look(waiting=None, held=False, holds={}, now_us=0, number=0)
 
 
-class Executions(Aggregate):
+class AttemptRepository(Repository):
     """The hot path after the submit."""
 
     def start(self, worker_id: WorkerId, epoch: EpochId, claims: Sequence[StartClaim]) -> list[StartReply]:

@@ -7,7 +7,7 @@ from datetime import datetime
 
 from sqlalchemy import Connection, RowMapping, delete, select, text, update
 
-from oah.adapters.sql.aggregate import Aggregate, Transaction
+from oah.adapters.sql.aggregate import Repository, Transaction
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.faults import translate
 from oah.adapters.sql.fleet_tables import FIRING, schedule_firings, schedules
@@ -25,7 +25,7 @@ from oah.ports.schedules import DueRun, DueSchedule, Fired
 from oah.ports.store import Accepted, SubmitLimits
 
 
-class Firings(Aggregate):
+class FiringRepository(Repository):
     """See ports.schedules.ScheduleStore."""
 
     def firings(self, schedule_id: str, *, limit: int = 100) -> list[Firing]:

@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy import Connection, case, func, insert, or_, select, update
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.audits import entry, record
 from oah.adapters.sql.columns import MICROSECOND, age_us, later, now
 from oah.adapters.sql.governance_tables import job_items
@@ -66,7 +66,7 @@ def advance(
         connection.execute(insert(job_items), rows)
 
 
-class Jobs(Aggregate):
+class JobRepository(Repository):
     """The aggregate of maintenance jobs."""
 
     def create_job(

@@ -8,7 +8,7 @@ from typing import Any
 
 from sqlalchemy import Connection, delete, insert, or_, select, update
 
-from oah.adapters.sql.aggregate import Aggregate, picked
+from oah.adapters.sql.aggregate import Repository, picked
 from oah.adapters.sql.audits import entry, record
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.fleet_tables import workspace_rates
@@ -36,7 +36,7 @@ WORKSPACE_CHANGES = frozenset(
 )
 
 
-class Keys(Aggregate):
+class AccessRepository(Repository):
     """Workspaces and API keys."""
 
     def create_workspace(

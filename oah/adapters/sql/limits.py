@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy import select, text, update
 
-from oah.adapters.sql.aggregate import Aggregate, Transaction, after
+from oah.adapters.sql.aggregate import Repository, Transaction, after
 from oah.adapters.sql.columns import age_us, now
 from oah.adapters.sql.rows import run_of
 from oah.adapters.sql.runs import end_backoff_of, mark
@@ -36,7 +36,7 @@ SELECT s.run_id, s.number, r.session_id FROM (SELECT run_id, number FROM run_ste
 """
 
 
-class Limits(Aggregate):
+class TimeoutRepository(Repository):
     """The part of ports.steps.StepStore that a leader calls."""
 
     def expire_queued(self, *, limit: int) -> list[Expired]:

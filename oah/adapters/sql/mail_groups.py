@@ -27,7 +27,7 @@ from sqlalchemy import (
     update,
 )
 
-from oah.adapters.sql.aggregate import Aggregate, Transaction
+from oah.adapters.sql.aggregate import Repository, Transaction
 from oah.adapters.sql.mail_letters import bury_message
 from oah.adapters.sql.mail_reads import Pick, fresh, weighed
 from oah.adapters.sql.mail_rows import (
@@ -57,7 +57,7 @@ SPENT = "attempts_spent"
 NEVER: ColumnElement[int] = literal_column("0", Integer()).label("attempts")
 
 
-class MailGroups(Aggregate):
+class QueueGroupRepository(Repository):
     """See MailboxStore."""
 
     def lease_messages(

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import ColumnElement, Connection, Select, func, literal, literal_column, select, union_all
 
 from oah.adapters.sql.agent_messages import withdraw_for_agent
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.mail_rows import (
     ALIVE,
     IS_LIVE,
@@ -46,7 +46,7 @@ class Pick(NamedTuple):
     attempts: int = 0
 
 
-class MailReads(Aggregate):
+class MessageReadRepository(Repository):
     """See MailboxStore."""
 
     def ready_messages(

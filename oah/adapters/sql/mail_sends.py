@@ -14,7 +14,7 @@ from typing import Any
 from sqlalchemy import Connection, insert, select, text, update
 
 from oah.adapters.sql.agent_messages import queue_for_agent
-from oah.adapters.sql.aggregate import Aggregate, Transaction
+from oah.adapters.sql.aggregate import Repository, Transaction
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.mail_rows import (
     TOMB,
@@ -61,7 +61,7 @@ class _Writes:
     keys: list[dict[str, Any]] = field(default_factory=list)
 
 
-class MailSends(Aggregate):
+class MessageSendRepository(Repository):
     """See MailboxStore."""
 
     def send_messages(

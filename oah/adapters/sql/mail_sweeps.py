@@ -16,7 +16,7 @@ from sqlalchemy import Table, and_, delete, select, tuple_, update
 
 from oah.adapters.sql.agent_mail import senders_of
 from oah.adapters.sql.agent_messages import number_for_agent
-from oah.adapters.sql.aggregate import Aggregate, Transaction
+from oah.adapters.sql.aggregate import Repository, Transaction
 from oah.adapters.sql.mail_groups import give_back
 from oah.adapters.sql.mail_room import count, erase
 from oah.adapters.sql.mail_rows import among, lives, lock_mailboxes, moment, remove, replace_keys, touch
@@ -54,7 +54,7 @@ class _Done:
     gone: list[MailboxId] = field(default_factory=list)
 
 
-class MailSweeps(Aggregate):
+class MessageExpiryRepository(Repository):
     """See MailboxStore."""
 
     def sweep_mail(self, *, limit: int = 500) -> Swept:

@@ -16,7 +16,7 @@ from sqlalchemy import Connection, Select, and_, exists, func, or_, select, text
 
 from oah.adapters.sql.agent_mail import C, senders_of
 from oah.adapters.sql.agent_messages import RUN_OVER, give_back, tend
-from oah.adapters.sql.aggregate import Aggregate, Transaction
+from oah.adapters.sql.aggregate import Repository, Transaction
 from oah.adapters.sql.columns import MICROSECOND, age_us, later, now
 from oah.adapters.sql.mail_endings import Told, change, fail, tell
 from oah.adapters.sql.mail_tables import UNSETTLED as OPEN
@@ -54,7 +54,7 @@ class _Done:
     acked: int = 0
 
 
-class MailTending(Aggregate):
+class MessageRecoveryRepository(Repository):
     """The part of ports.messages.MessageStore that is the leader's."""
 
     def sweep_messages(self, rules: Rules, *, limit: int = 500) -> MailSwept:
@@ -241,4 +241,4 @@ def _again(transaction: Transaction, row: Any) -> Any:
     return transaction.connection.execute(select(agent_messages).where(C.message_id == row.message_id)).one()
 
 
-__all__: Sequence[str] = ("MailTending",)
+__all__: Sequence[str] = ("MessageRecoveryRepository",)

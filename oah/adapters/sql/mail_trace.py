@@ -8,7 +8,7 @@ from typing import Any
 from sqlalchemy import Connection, Text, cast, select
 
 from oah.adapters.sql.agent_mail import made
-from oah.adapters.sql.aggregate import Aggregate, picked
+from oah.adapters.sql.aggregate import Repository, picked
 from oah.adapters.sql.governance_tables import dead_letters
 from oah.adapters.sql.mail_rows import MAILBOX, SUMMARY, mailbox_of, message_of
 from oah.adapters.sql.mail_tables import agent_messages, group_cursors, group_leases, mailboxes, messages
@@ -23,7 +23,7 @@ from oah.ports.traces import GroupShare, LetterMark, MessageTrace, ShareState
 MOST_EVENTS = 200
 
 
-class MailTrace(Aggregate):
+class MessageTraceRepository(Repository):
     """See ports.traces.TraceStore."""
 
     def trace_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> MessageTrace:

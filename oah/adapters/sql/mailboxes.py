@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from sqlalchemy import Connection, exists, func, select, update
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.columns import MICROSECOND, later, now
 from oah.adapters.sql.mail_heads import heads_since
 from oah.adapters.sql.mail_room import admit, count, uncount
@@ -26,7 +26,7 @@ TRIES = 5
 """Of a create against others that delete the same name."""
 
 
-class Mailboxes(Aggregate):
+class MailboxRepository(Repository):
     """The aggregate of mailboxes."""
 
     def create_mailbox(self, new: NewMailbox, *, most: int | None = None) -> Created:

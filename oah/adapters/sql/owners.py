@@ -8,7 +8,7 @@ from typing import Any
 
 from sqlalchemy import Connection, Select, and_, select
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.columns import MICROSECOND, age_us
 from oah.adapters.sql.database import Database
 from oah.adapters.sql.rows import required
@@ -23,7 +23,7 @@ from oah.ports.store import OwnerRow
 ACTIVE = ("running", "waiting_tool")
 
 
-class Owners(Aggregate):
+class OwnerRepository(Repository):
     """Reading owner rows."""
 
     def owners(

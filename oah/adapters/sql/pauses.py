@@ -8,7 +8,7 @@ from typing import Any
 
 from sqlalchemy import Connection, Integer, Table, Text, and_, delete, func, literal, select, text, union_all
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.audits import entry, record
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.fleet_tables import caps, pauses
@@ -26,7 +26,7 @@ CAPPED = (GroupKind.ALL, GroupKind.PROFILE)
 """Kinds whose caps stand here."""
 
 
-class Pauses(Aggregate):
+class PauseRepository(Repository):
     """See ports.pauses.PauseStore."""
 
     def pauses(self) -> list[Pause]:

@@ -15,7 +15,7 @@ from oah.adapters.sql.children import awaiting
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.executions import GONE
 from oah.adapters.sql.rows import STEP_COLUMNS, step_of
-from oah.adapters.sql.steps import Steps, begin, change_step, heard, ours, park, read_run, tell, turn_to
+from oah.adapters.sql.steps import StepRepository, begin, change_step, heard, ours, park, read_run, tell, turn_to
 from oah.adapters.sql.tables import run_steps
 from oah.adapters.sql.text import cleaned, require_sound
 from oah.core.model.event import EventType
@@ -27,7 +27,7 @@ from oah.ports.rows import RunFence
 from oah.ports.steps import Inside, NewStep, StepKind, StepOutcome
 
 
-class Questions(Steps):
+class QuestionRepository(StepRepository):
     """See ports.questions.QuestionStore."""
 
     def ask(self, asked: Sequence[Asked]) -> list[AskReply]:

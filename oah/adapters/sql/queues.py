@@ -12,7 +12,7 @@ from typing import Any
 
 from sqlalchemy import Connection, select, text, update
 
-from oah.adapters.sql.aggregate import Aggregate, Transaction, picked
+from oah.adapters.sql.aggregate import Repository, Transaction, picked
 from oah.adapters.sql.columns import MICROSECOND, age_us, now
 from oah.adapters.sql.owners import owners_of
 from oah.adapters.sql.rows import RUN_COLUMNS, run_of
@@ -51,7 +51,7 @@ SLACK_US = 100_000
 """A hold that ends within this is over: the broker's clock said so, and the clocks may differ a little."""
 
 
-class Queues(Aggregate):
+class QueueRepository(Repository):
     """Reading queues for reconcile, rehydrate and relay; promoting what is due."""
 
     def queued_sessions(

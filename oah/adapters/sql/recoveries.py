@@ -13,7 +13,7 @@ from typing import Any
 from sqlalchemy import delete, exists, insert, select, update
 from sqlalchemy.exc import IntegrityError
 
-from oah.adapters.sql.aggregate import Aggregate, Transaction, after, picked
+from oah.adapters.sql.aggregate import Repository, Transaction, after, picked
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.faults import translate
 from oah.adapters.sql.letters import bury
@@ -33,7 +33,7 @@ HISTORY = 10
 GONE = Look(waiting=None, held=False, holds={}, now_us=0, number=0)
 
 
-class Recoveries(Aggregate):
+class RecoveryRepository(Repository):
     """What the leader and a starting worker write."""
 
     def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[AfterRun]:

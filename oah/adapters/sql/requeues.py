@@ -11,7 +11,7 @@ from typing import Any
 
 from sqlalchemy import Connection, Select, and_, bindparam, func, insert, or_, select, update
 
-from oah.adapters.sql.aggregate import Aggregate, Transaction
+from oah.adapters.sql.aggregate import Repository, Transaction
 from oah.adapters.sql.governance_tables import job_items, jobs
 from oah.adapters.sql.jobs import advance
 from oah.adapters.sql.put_back import Wish, judged, put_back, queue_again, states_of
@@ -30,7 +30,7 @@ from oah.ports.store import Accepted
 ENDED = ("completed", "failed", "cancelled", "timed_out")
 
 
-class Requeues(Aggregate):
+class RequeueRepository(Repository):
     """The aggregate of requeues."""
 
     def requeue(

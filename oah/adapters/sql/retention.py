@@ -15,7 +15,7 @@ from typing import Any
 from sqlalchemy import ColumnElement, Connection, Table, and_, delete, exists, func, or_, select, text, tuple_, update
 from sqlalchemy.sql.elements import TextClause
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.columns import MICROSECOND, later, now
 from oah.adapters.sql.fleet_tables import OPEN_DECISION, rollouts, scale_decisions
 from oah.adapters.sql.governance_tables import DEAD, audit, dead_letters, job_items, jobs, webhook_deliveries
@@ -100,7 +100,7 @@ TABLES: Mapping[Aged, ByAge] = {
 }
 
 
-class Retention(Aggregate):
+class RetentionRepository(Repository):
     """Pruning."""
 
     def prune(

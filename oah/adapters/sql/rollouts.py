@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy import Connection, select, update
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.audits import entry, record
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.commands import command
@@ -27,7 +27,7 @@ _MOMENTS = ("since", "told_at", "gone_at")
 _MOST_ERROR = 2_000
 
 
-class Rollouts(Aggregate):
+class RolloutRepository(Repository):
     """See ports.rollouts.RolloutStore."""
 
     def create_rollout(

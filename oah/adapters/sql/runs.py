@@ -8,7 +8,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Select, case, func, null, or_, select, update
 
-from oah.adapters.sql.aggregate import Aggregate, Transaction, after, picked
+from oah.adapters.sql.aggregate import Repository, Transaction, after, picked
 from oah.adapters.sql.audits import entry, record
 from oah.adapters.sql.columns import from_us, now
 from oah.adapters.sql.pages import paged
@@ -32,7 +32,7 @@ from oah.ports.store import EXCERPT, Cancelled, CancelResult, Page, RunFilter
 ACTIVE = ("running", "waiting_tool")
 
 
-class Runs(Aggregate):
+class RunRepository(Repository):
     """The aggregate of a run's row outside its execution."""
 
     def run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:

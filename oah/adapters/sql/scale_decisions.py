@@ -9,7 +9,7 @@ from typing import Any
 from sqlalchemy import Connection, insert, select, text, update
 from sqlalchemy.exc import IntegrityError
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.commands import command
 from oah.adapters.sql.fleet_tables import OPEN_DECISION
@@ -23,7 +23,7 @@ from oah.ports.scaling import DecisionFilter, NewDecision, Outcome, ScaleDecisio
 from oah.ports.store import Page
 
 
-class ScaleDecisions(Aggregate):
+class ScalingRepository(Repository):
     """See ports.scaling.ScalingStore."""
 
     def scale_decisions(self, where: DecisionFilter) -> Page[ScaleDecision]:

@@ -9,7 +9,7 @@ from typing import Any
 from sqlalchemy import Connection, RowMapping, delete, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.audits import entry, record
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.fleet_tables import schedule_firings, schedules
@@ -26,7 +26,7 @@ from oah.ports.schedules import NewSchedule
 CHANGES = frozenset({"name", "cron", "timezone", "overlap", "session_id", "template", "paused", "next_at"})
 
 
-class Schedules(Aggregate):
+class ScheduleRepository(Repository):
     """See ports.schedules.ScheduleStore."""
 
     def create_schedule(self, schedule: NewSchedule, *, most: int = 1_000) -> Schedule:

@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy import Connection, insert, select, update
 
-from oah.adapters.sql.aggregate import Aggregate, Transaction, picked
+from oah.adapters.sql.aggregate import Repository, Transaction, picked
 from oah.adapters.sql.columns import MICROSECOND, now
 from oah.adapters.sql.pages import paged
 from oah.adapters.sql.rows import SESSION_COLUMNS, session_of
@@ -52,7 +52,7 @@ def insert_session(connection: Connection, session: Session) -> None:
     connection.execute(insert(sessions).values(**values, state="open", holds={}, created_at=now()))
 
 
-class Sessions(Aggregate):
+class SessionRepository(Repository):
     """The aggregate of a session's own columns."""
 
     def create_session(self, session: Session) -> Session:

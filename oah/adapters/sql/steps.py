@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy import func, insert, select, update
 
-from oah.adapters.sql.aggregate import Aggregate, Transaction, picked
+from oah.adapters.sql.aggregate import Repository, Transaction, picked
 from oah.adapters.sql.children import awaiting
 from oah.adapters.sql.columns import MICROSECOND, age_us, later, now
 from oah.adapters.sql.rows import STEP_COLUMNS, run_of, step_of
@@ -26,7 +26,7 @@ from oah.ports.store import RunFence
 ACTIVE = ("running", "waiting_tool")
 
 
-class Steps(Aggregate):
+class StepRepository(Repository):
     """See ports.steps.StepStore."""
 
     def active_fence(self, run_id: RunId) -> RunFence | None:

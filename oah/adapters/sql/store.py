@@ -4,96 +4,100 @@ from __future__ import annotations
 
 from sqlalchemy import select
 
-from oah.adapters.sql.agent_mail import AgentMail
-from oah.adapters.sql.audits import Audits
-from oah.adapters.sql.children import Children
+from oah.adapters.sql.agent_mail import AgentMessageRepository
+from oah.adapters.sql.audits import AuditRepository
+from oah.adapters.sql.children import ChildRunRepository
 from oah.adapters.sql.columns import now, to_us
-from oah.adapters.sql.commands import Commands
-from oah.adapters.sql.conversations import Conversations
-from oah.adapters.sql.cordons import Cordons
-from oah.adapters.sql.counts import Counts
+from oah.adapters.sql.commands import CommandRepository
+from oah.adapters.sql.conversations import ConversationRepository
+from oah.adapters.sql.cordons import CordonRepository
+from oah.adapters.sql.counts import StatsRepository
 from oah.adapters.sql.database import Database
-from oah.adapters.sql.dead_letters import DeadLetters
-from oah.adapters.sql.deliveries import Deliveries
-from oah.adapters.sql.events import Events
-from oah.adapters.sql.executions import Executions
-from oah.adapters.sql.firings import Firings
-from oah.adapters.sql.jobs import Jobs
-from oah.adapters.sql.keys import Keys
-from oah.adapters.sql.limits import Limits
-from oah.adapters.sql.mail_groups import MailGroups
-from oah.adapters.sql.mail_reads import MailReads
-from oah.adapters.sql.mail_sends import MailSends
-from oah.adapters.sql.mail_sweeps import MailSweeps
-from oah.adapters.sql.mail_tending import MailTending
-from oah.adapters.sql.mail_trace import MailTrace
-from oah.adapters.sql.mailboxes import Mailboxes
+from oah.adapters.sql.dead_letters import DeadLetterRepository
+from oah.adapters.sql.deliveries import DeliveryRepository
+from oah.adapters.sql.events import EventRepository
+from oah.adapters.sql.executions import AttemptRepository
+from oah.adapters.sql.firings import FiringRepository
+from oah.adapters.sql.jobs import JobRepository
+from oah.adapters.sql.keys import AccessRepository
+from oah.adapters.sql.limits import TimeoutRepository
+from oah.adapters.sql.mail_groups import QueueGroupRepository
+from oah.adapters.sql.mail_reads import MessageReadRepository
+from oah.adapters.sql.mail_sends import MessageSendRepository
+from oah.adapters.sql.mail_sweeps import MessageExpiryRepository
+from oah.adapters.sql.mail_tending import MessageRecoveryRepository
+from oah.adapters.sql.mail_trace import MessageTraceRepository
+from oah.adapters.sql.mailboxes import MailboxRepository
 from oah.adapters.sql.measured import MeasuredDatabase
 from oah.adapters.sql.migrate import migrate, schema
-from oah.adapters.sql.owners import Owners
-from oah.adapters.sql.pauses import Pauses
+from oah.adapters.sql.owners import OwnerRepository
+from oah.adapters.sql.pauses import PauseRepository
 from oah.adapters.sql.postgres.database import PostgresDatabase
-from oah.adapters.sql.questions import Questions
-from oah.adapters.sql.queues import Queues
-from oah.adapters.sql.recoveries import Recoveries
-from oah.adapters.sql.requeues import Requeues
-from oah.adapters.sql.retention import Retention
-from oah.adapters.sql.rollouts import Rollouts
-from oah.adapters.sql.runs import Runs
-from oah.adapters.sql.scale_decisions import ScaleDecisions
-from oah.adapters.sql.schedules import Schedules
-from oah.adapters.sql.sessions import Sessions
+from oah.adapters.sql.questions import QuestionRepository
+from oah.adapters.sql.queues import QueueRepository
+from oah.adapters.sql.recoveries import RecoveryRepository
+from oah.adapters.sql.requeues import RequeueRepository
+from oah.adapters.sql.retention import RetentionRepository
+from oah.adapters.sql.rollouts import RolloutRepository
+from oah.adapters.sql.runs import RunRepository
+from oah.adapters.sql.scale_decisions import ScalingRepository
+from oah.adapters.sql.schedules import ScheduleRepository
+from oah.adapters.sql.sessions import SessionRepository
 from oah.adapters.sql.sqlite.database import SqliteDatabase
-from oah.adapters.sql.submits import Submits
-from oah.adapters.sql.waits import Waits
-from oah.adapters.sql.webhooks import Webhooks
-from oah.adapters.sql.writers import TerminalWriters
+from oah.adapters.sql.steps import StepRepository
+from oah.adapters.sql.submits import SubmissionRepository
+from oah.adapters.sql.waits import WaitReasonRepository
+from oah.adapters.sql.webhooks import WebhookRepository
+from oah.adapters.sql.writers import TerminalAuditRepository
 from oah.errors import InvalidRequest
 from oah.ports.store import Store
 from oah.ports.telemetry import NullTelemetry, Telemetry
 
 
-class SqlStore(
-    Submits,
-    Executions,
-    Conversations,
-    Owners,
-    Recoveries,
-    Queues,
-    Runs,
-    Requeues,
-    Children,
-    Sessions,
-    Events,
-    Keys,
-    Commands,
-    Counts,
-    Waits,
-    Questions,
-    TerminalWriters,
-    Limits,
-    DeadLetters,
-    Jobs,
-    Audits,
-    Webhooks,
-    Deliveries,
-    Retention,
-    Mailboxes,
-    MailSends,
-    MailReads,
-    MailGroups,
-    MailSweeps,
-    AgentMail,
-    MailTending,
-    MailTrace,
-    ScaleDecisions,
-    Rollouts,
-    Pauses,
-    Schedules,
-    Firings,
-    Cordons,
-):
+class SqlStore:
     """Everything the port asks for, over one database."""
+
+    def __init__(self, database: Database, telemetry: Telemetry) -> None:
+        self._database = database
+        self.submissions = SubmissionRepository(database, telemetry)
+        self.attempts = AttemptRepository(database, telemetry)
+        self.runs = RunRepository(database, telemetry)
+        self.sessions = SessionRepository(database, telemetry)
+        self.events = EventRepository(database, telemetry)
+        self.steps = StepRepository(database, telemetry)
+        self.questions = QuestionRepository(database, telemetry)
+        self.timeouts = TimeoutRepository(database, telemetry)
+        self.child_runs = ChildRunRepository(database, telemetry)
+        self.conversations = ConversationRepository(database, telemetry)
+        self.owners = OwnerRepository(database, telemetry)
+        self.queues = QueueRepository(database, telemetry)
+        self.recovery = RecoveryRepository(database, telemetry)
+        self.access = AccessRepository(database, telemetry)
+        self.audit_log = AuditRepository(database, telemetry)
+        self.terminal_audit = TerminalAuditRepository(database, telemetry)
+        self.stats = StatsRepository(database, telemetry)
+        self.wait_reasons = WaitReasonRepository(database, telemetry)
+        self.commands = CommandRepository(database, telemetry)
+        self.cordons = CordonRepository(database, telemetry)
+        self.rollouts = RolloutRepository(database, telemetry)
+        self.scaling = ScalingRepository(database, telemetry)
+        self.pauses = PauseRepository(database, telemetry)
+        self.jobs = JobRepository(database, telemetry)
+        self.requeues = RequeueRepository(database, telemetry)
+        self.dead_letters = DeadLetterRepository(database, telemetry)
+        self.retention = RetentionRepository(database, telemetry)
+        self.schedules = ScheduleRepository(database, telemetry)
+        self.firings = FiringRepository(database, telemetry)
+        self.webhooks = WebhookRepository(database, telemetry)
+        self.deliveries = DeliveryRepository(database, telemetry)
+        self.mailboxes = MailboxRepository(database, telemetry)
+        self.message_sends = MessageSendRepository(database, telemetry)
+        self.messages = MessageReadRepository(database, telemetry)
+        self.queue_groups = QueueGroupRepository(database, telemetry)
+        self.message_expiry = MessageExpiryRepository(database, telemetry)
+        self.message_traces = MessageTraceRepository(database, telemetry)
+        self.agent_messages = AgentMessageRepository(database, telemetry)
+        self.message_recovery = MessageRecoveryRepository(database, telemetry)
 
     def migrate(self) -> None:
         """Bring the schema to this release's version. Raises Broken for a newer one."""

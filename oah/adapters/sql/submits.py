@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any, NamedTuple
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.child_submits import Parents
 from oah.adapters.sql.columns import MICROSECOND
 from oah.adapters.sql.rates import Rates
@@ -308,7 +308,7 @@ def submit_within(sql: Statements, new: NewRun, limits: SubmitLimits) -> Accepte
     return Batch(sql, [member], limits).run()[0] if isinstance(member, Member) else member
 
 
-class Submits(Aggregate):
+class SubmissionRepository(Repository):
     """``submit`` and ``heard``."""
 
     def submit(self, runs: Sequence[NewRun], *, limits: SubmitLimits) -> list[Accepted | RequestError]:

@@ -8,7 +8,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, select, text, union_all
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.columns import MICROSECOND, age_us
 from oah.adapters.sql.mail_tending import overdue
 from oah.adapters.sql.owners import ACTIVE
@@ -28,7 +28,7 @@ SCANNED = 10_000
 _ELIGIBLE = "{0}.status = 'queued' AND NOT {0}.deferred"
 
 
-class Waits(Aggregate):
+class WaitReasonRepository(Repository):
     """Reading what stands in the way."""
 
     def waits(self, runs: Sequence[RunId]) -> dict[RunId, WaitFacts]:

@@ -8,7 +8,7 @@ from typing import Any
 
 from sqlalchemy import Connection, Select, delete, insert, select, text, update
 
-from oah.adapters.sql.aggregate import Aggregate, picked
+from oah.adapters.sql.aggregate import Repository, picked
 from oah.adapters.sql.audits import entry, record
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.governance_tables import webhook_deliveries, webhooks
@@ -30,7 +30,7 @@ PENDING = webhook_deliveries.c.state == text("'pending'")
 MILLISECOND = timedelta(milliseconds=1)
 
 
-class Webhooks(Aggregate):
+class WebhookRepository(Repository):
     """The aggregate of webhooks."""
 
     def create_webhook(self, webhook: NewWebhook) -> Webhook:

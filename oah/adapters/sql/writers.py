@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from oah.adapters.sql.aggregate import Aggregate
+from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.audits import entry, record
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.ports.viewing import WriterNote
 
 
-class TerminalWriters(Aggregate):
+class TerminalAuditRepository(Repository):
     """See ports.viewing.WriterStore."""
 
     def note_writer(

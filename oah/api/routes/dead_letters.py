@@ -63,14 +63,16 @@ def listing(
 ) -> Response:
     """Dead letters without their payloads, those that died last first."""
     asked = LetterFilterBody(workspace=workspace, kind=kind, session=session, code=code, since=since, state=state)
-    found = desk.context.store.dead_letters(replace(_where(desk, caller, asked), cursor=cursor, limit=limit))
+    found = desk.context.store.dead_letters.dead_letters(
+        replace(_where(desk, caller, asked), cursor=cursor, limit=limit)
+    )
     return page(map(letter_document, found.items), found.next_cursor)
 
 
 @router.get("/dead-letters/{dead_letter}", **needs(Scope.READ))
 def show(dead_letter: Named, desk: Desk, caller: Caller) -> Response:
     """One letter, whole."""
-    return answer(whole_document(desk.context.store.dead_letter(dead_letter, caller.workspace_id)))
+    return answer(whole_document(desk.context.store.dead_letters.dead_letter(dead_letter, caller.workspace_id)))
 
 
 @router.post("/dead-letters/redrive", **needs(Scope.OPERATE))
@@ -116,7 +118,7 @@ def _where(desk: ApiState, caller: Principal, asked: LetterFilterBody) -> Letter
     return LetterFilter(
         workspace_id=caller.workspace_id
         if asked.workspace is None
-        else workspaces.resolve(store, asked.workspace, caller.workspace_id),
+        else workspaces.resolve(store.access, asked.workspace, caller.workspace_id),
         kind=asked.kind,
         session_id=None if asked.session is None else SessionId(asked.session),
         code=asked.code,

@@ -85,7 +85,7 @@ async def _open(
     with ExitStack() as place:
         place.enter_context(desk.streams.counted(None if caller.fence is None else caller.by))
         about = await run_in_threadpool(_about, desk, caller, session_id, run_id)
-        if after is not None and await run_in_threadpool(stream.exhausted, store, about, after=after):
+        if after is not None and await run_in_threadpool(stream.exhausted, store.events, about, after=after):
             return Response(status_code=NOTHING_MORE)
         pause = desk.context.keep_alive if keep_alive is None else timedelta(seconds=keep_alive)
         frames = desk.streams.open(about, after=after, keep_alive=pause)
@@ -108,7 +108,7 @@ class _Placed(StreamingResponse):
 
 def _about(desk: ApiState, caller: Principal, session_id: SessionId | None, run_id: RunId | None) -> stream.Subject:
     where = caller.workspace_id if run_id is None else where_to_look(desk, caller, run_id)
-    return stream.subject(desk.context.store, session_id, run_id, where)
+    return stream.subject(desk.context.store.sessions, desk.context.store.runs, session_id, run_id, where)
 
 
 async def _while_it_may(frames: AsyncGenerator[bytes, None], check: Callable[[], None]) -> AsyncIterator[bytes]:

@@ -47,7 +47,7 @@ def list_cordons(desk: Desk, caller: Caller) -> Response:
             "alive": alive,
             **cordon_document(each),
         }
-        for each, alive in cordons.listed(context.store, context.broker)
+        for each, alive in cordons.listed(context.store.cordons, context.broker)
     )
 
 
@@ -76,7 +76,7 @@ def _command(
     desk: ApiState, caller: Principal, named: str, kind: CommandKind, drain: Drain = commands.AS_SET
 ) -> Response:
     context = desk.context
-    report = commands.command(context.store, context.broker, named, kind, by=caller.by, drain=drain)
+    report = commands.command(context.store.commands, context.broker, named, kind, by=caller.by, drain=drain)
     return answer({"id": report.id, "name": report.name, "command": kind}, 202)
 
 
@@ -84,7 +84,7 @@ def _command_pool(
     desk: ApiState, caller: Principal, pool: str, kind: CommandKind, drain: Drain = commands.AS_SET
 ) -> Response:
     context = desk.context
-    reports = commands.command_pool(context.store, context.broker, pool, kind, by=caller.by, drain=drain)
+    reports = commands.command_pool(context.store.commands, context.broker, pool, kind, by=caller.by, drain=drain)
     return answer({"pool": pool, "workers": [report.id for report in reports], "command": kind}, 202)
 
 
@@ -93,7 +93,7 @@ def cordon(worker_id: Named, desk: Desk, caller: Caller, body: CordonBody | None
     """Take no new runs, in this life and the next ones of that name, until it is uncordoned or `for_seconds` are
     over."""
     context = desk.context
-    told = cordons.cordon(context.store, context.broker, worker_id, lasting=_lasting(body), by=caller.by)
+    told = cordons.cordon(context.store.cordons, context.broker, worker_id, lasting=_lasting(body), by=caller.by)
     return _told(told, CommandKind.CORDON)
 
 
@@ -101,7 +101,7 @@ def cordon(worker_id: Named, desk: Desk, caller: Caller, body: CordonBody | None
 def uncordon(worker_id: Named, desk: Desk, caller: Caller) -> Response:
     """Take new runs again; of a worker that is gone, what was kept for its successor."""
     context = desk.context
-    return _told(cordons.uncordon(context.store, context.broker, worker_id, by=caller.by), CommandKind.UNCORDON)
+    return _told(cordons.uncordon(context.store.cordons, context.broker, worker_id, by=caller.by), CommandKind.UNCORDON)
 
 
 @router.post("/workers/{worker_id}/drain", status_code=202, **needs(Scope.ADMIN))
@@ -116,7 +116,7 @@ def drain(worker_id: Named, desk: Desk, caller: Caller, body: DrainBody | None =
 def cordon_pool(pool: Named, desk: Desk, caller: Caller, body: CordonBody | None = None) -> Response:
     """Every worker of the pool that is alive now takes no new runs, nor do those of their names that follow."""
     context = desk.context
-    told = cordons.cordon_pool(context.store, context.broker, pool, lasting=_lasting(body), by=caller.by)
+    told = cordons.cordon_pool(context.store.cordons, context.broker, pool, lasting=_lasting(body), by=caller.by)
     return _told_pool(pool, told, CommandKind.CORDON)
 
 
@@ -125,7 +125,7 @@ def uncordon_pool(pool: Named, desk: Desk, caller: Caller) -> Response:
     """Every worker of the pool takes new runs again; what was kept for those that are gone is taken back, too."""
     context = desk.context
     return _told_pool(
-        pool, cordons.uncordon_pool(context.store, context.broker, pool, by=caller.by), CommandKind.UNCORDON
+        pool, cordons.uncordon_pool(context.store.cordons, context.broker, pool, by=caller.by), CommandKind.UNCORDON
     )
 
 
@@ -140,7 +140,9 @@ def recovery(desk: Desk, caller: Caller) -> Response:
     """What recovery did with the runs of the caller's workspace, or of all."""
     context = desk.context
     return answer(
-        recovery_overview_document(inspect.recovery_overview(context.store, caller.workspace_id, lease=context.lease))
+        recovery_overview_document(
+            inspect.recovery_overview(context.store.stats, context.store.runs, caller.workspace_id, lease=context.lease)
+        )
     )
 
 
@@ -155,7 +157,8 @@ def diagnosis(
     held for an unkillable process, and runs that are eligible and wait, each with its reason."""
     context = desk.context
     found = explain.diagnose(
-        context.store,
+        context.store.wait_reasons,
+        context.store.recovery,
         context.broker,
         caller.workspace_id,
         lease=context.lease,
@@ -171,7 +174,7 @@ def diagnosis(
 @router.get("/controller", **needs(Scope.OPERATE))
 def controller(desk: Desk, caller: Caller) -> Response:
     """Who leads, and the epoch both stores believe in."""
-    view = inspect.controller_view(desk.context.store, desk.context.broker)
+    view = inspect.controller_view(desk.context.store.recovery, desk.context.broker)
     return answer(
         {
             "leader": view.leader,

@@ -34,24 +34,24 @@ def jobs(
     limit: Limit = 100,
 ) -> Response:
     """Maintenance jobs, newest first: those that were asked for in the caller's workspace, or all."""
-    found = desk.context.store.jobs(caller.workspace_id, state=state, kind=kind, cursor=cursor, limit=limit)
+    found = desk.context.store.jobs.jobs(caller.workspace_id, state=state, kind=kind, cursor=cursor, limit=limit)
     return page(map(job_document, found.items), found.next_cursor)
 
 
 @router.get("/jobs/{job_id}", **needs(Scope.OPERATE))
 def job(job_id: Named, desk: Desk, caller: Caller) -> Response:
     """One job: how far it came, and what became of how many."""
-    found = desk.context.store.job(job_id, caller.workspace_id)
-    return answer({**job_document(found), "outcomes": dict(desk.context.store.job_outcomes(found.id))})
+    found = desk.context.store.jobs.job(job_id, caller.workspace_id)
+    return answer({**job_document(found), "outcomes": dict(desk.context.store.requeues.job_outcomes(found.id))})
 
 
 @router.get("/jobs/{job_id}/items", **needs(Scope.OPERATE))
 def items(job_id: Named, desk: Desk, caller: Caller, cursor: Cursor = None, limit: Limit = 100) -> Response:
     """What became of each subject of a job, in its order."""
-    found = desk.context.store.job(job_id, caller.workspace_id)
+    found = desk.context.store.jobs.job(job_id, caller.workspace_id)
     if cursor is not None and not (cursor.isdigit() and len(cursor) < 10):
         raise InvalidRequest("the cursor is none that was handed out", code="invalid_cursor")
-    rows = desk.context.store.job_items(found.id, after=int(cursor or 0), limit=limit + 1)
+    rows = desk.context.store.jobs.job_items(found.id, after=int(cursor or 0), limit=limit + 1)
     more = str(rows[limit - 1].number) if len(rows) > limit else None
     return page(map(item_document, rows[:limit]), more)
 
@@ -59,7 +59,7 @@ def items(job_id: Named, desk: Desk, caller: Caller, cursor: Cursor = None, limi
 @router.post("/jobs/{job_id}/cancel", status_code=202, **needs(Scope.OPERATE))
 def cancel_job(job_id: Named, desk: Desk, caller: Caller) -> Response:
     """A job that waits ends now, one at work after its chunk; what it did stays done."""
-    return answer(job_document(desk.context.store.cancel_job(job_id, caller.workspace_id, by=caller.by)), 202)
+    return answer(job_document(desk.context.store.jobs.cancel_job(job_id, caller.workspace_id, by=caller.by)), 202)
 
 
 def job_document(job: Job) -> Document:
@@ -118,8 +118,8 @@ def audit(
     store = desk.context.store
     place = caller.workspace_id
     if workspace is not None:
-        place = workspaces.resolve(store, workspace, caller.workspace_id)
-    found = store.audit_rows(
+        place = workspaces.resolve(store.access, workspace, caller.workspace_id)
+    found = store.audit_log.audit_rows(
         AuditFilter(
             workspace_id=place, actor=actor, action=action, subject=subject, since=since, cursor=cursor, limit=limit
         )

@@ -20,5 +20,5 @@ router = APIRouter(prefix="/v1/messages", tags=["messages"])
 def trace_message(message_id: Named, desk: Desk, caller: Caller) -> Response:
     """Where a message has been: every hop with its time, and what the queue groups did with it. What was deleted from
     a mailbox leaves no trace; messages for agents do, until retention takes them."""
-    found = desk.context.store.trace_message(MessageId(message_id), caller.workspace_id)
+    found = desk.context.store.message_traces.trace_message(MessageId(message_id), caller.workspace_id)
     return answer(trace_document(found))

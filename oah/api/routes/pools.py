@@ -72,5 +72,5 @@ def pool_metric(pool: Named, desk: Desk, caller: Caller) -> Response:
 def decisions(desk: Desk, caller: Caller, pool: Filter = None, cursor: Cursor = None, limit: Limit = 100) -> Response:
     """What was decided about the sizes of pools, newest first: what the policy was shown, why it decided so, and what
     came of it. One row per decision that changes something; they age out."""
-    found = desk.context.store.scale_decisions(DecisionFilter(pool=pool, cursor=cursor, limit=limit))
+    found = desk.context.store.scaling.scale_decisions(DecisionFilter(pool=pool, cursor=cursor, limit=limit))
     return page(map(scale_decision_document, found.items), found.next_cursor)

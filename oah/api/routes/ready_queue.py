@@ -63,7 +63,7 @@ def repair(desk: Desk, caller: Caller, body: QueueRepairBody) -> Response:
     repaired = queue.mend(look)
     if repaired or reconciled:
         data = {"part": look.part, "repaired": len(repaired), "reconciled": reconciled, "sessions": repaired[:20]}
-        desk.context.store.note_action(caller.by, REPAIRED, "queue", data)
+        desk.context.store.audit_log.note_action(caller.by, REPAIRED, "queue", data)
         desk.context.telemetry.count("oah_queue_repairs_total", len(repaired), by="operator")
     return answer(_document(look, repaired, reconciled))
 
@@ -72,8 +72,8 @@ def repair(desk: Desk, caller: Caller, body: QueueRepairBody) -> Response:
 def session(session_id: Named, desk: Desk, caller: Caller) -> Response:
     """Where both stores have a session: its owner in SQL, its place in the broker."""
     context = desk.context
-    found = context.store.session(SessionId(session_id), caller.workspace_id)
-    owner, view = of_session(context.store, context.broker, found.id)
+    found = context.store.sessions.session(SessionId(session_id), caller.workspace_id)
+    owner, view = of_session(context.store.owners, context.store.recovery, context.broker, found.id)
     return answer(
         {
             "session_id": found.id,

@@ -111,7 +111,7 @@ def _by_filter(desk: ApiState, caller: Principal, which: WhichBody, reason: str 
     context = desk.context
     where = requeue.checked(_where(desk, caller, which))
     if dry_run:
-        found = context.store.count_requeue(where)
+        found = context.store.requeues.count_requeue(where)
         sample = [run_document(run, excerpt=True) for run in found.sample]
         return answer({"dry_run": True, "total": found.total, "items": [], "sample": sample, "job": None})
     job = requeue.ask_requeue(
@@ -132,7 +132,7 @@ def _where(desk: ApiState, caller: Principal, which: WhichBody) -> RequeueFilter
         fields["status"] = tuple(which.status) if isinstance(which.status, list) else (which.status,)
     place = caller.workspace_id
     if which.workspace is not None:
-        place = workspaces.resolve(desk.context.store, which.workspace, caller.workspace_id)
+        place = workspaces.resolve(desk.context.store.access, which.workspace, caller.workspace_id)
     return RequeueFilter(
         workspace_id=place,
         session_id=None if which.session is None else SessionId(which.session),

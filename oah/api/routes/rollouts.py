@@ -56,7 +56,7 @@ class RolloutBody(Body):
 @router.get("/rollouts", **needs(Scope.OPERATE))
 def rollouts(desk: Desk, caller: Caller, pool: Filter = None, cursor: Cursor = None, limit: Limit = 100) -> Response:
     """Rolling restarts, newest first."""
-    found = desk.context.store.rollouts(pool=pool, cursor=cursor, limit=limit)
+    found = desk.context.store.rollouts.rollouts(pool=pool, cursor=cursor, limit=limit)
     return page((rollout_document(each, named=caller.admin) for each in found.items), found.next_cursor)
 
 
@@ -68,7 +68,7 @@ def restart(body: RolloutBody, desk: Desk, caller: Caller) -> Response:
     again."""
     context = desk.context
     found = service.restart(
-        context.store, context.broker, context.ids, body.pool, body.rules, by=caller.by, reason=body.reason
+        context.store.rollouts, context.broker, context.ids, body.pool, body.rules, by=caller.by, reason=body.reason
     )
     return answer(rollout_document(found, named=caller.admin), 201)
 
@@ -76,7 +76,7 @@ def restart(body: RolloutBody, desk: Desk, caller: Caller) -> Response:
 @router.get("/rollouts/{rollout_id}", **needs(Scope.OPERATE))
 def rollout(rollout_id: Named, desk: Desk, caller: Caller) -> Response:
     """One rolling restart: where each worker stands."""
-    return answer(rollout_document(desk.context.store.rollout(rollout_id), named=caller.admin))
+    return answer(rollout_document(desk.context.store.rollouts.rollout(rollout_id), named=caller.admin))
 
 
 @router.post("/rollouts/{rollout_id}/abort", **needs(Scope.ADMIN))

@@ -57,10 +57,12 @@ def listing(
 ) -> Response:
     """Runs, newest first; with the key of a run its children."""
     store = desk.context.store
-    where = caller.workspace_id if workspace is None else workspaces.resolve(store, workspace, caller.workspace_id)
+    where = (
+        caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
+    )
     if caller.fence is not None:
         where, parent = None, parent_of(parent, caller.fence.run_id)
-    found = store.runs(
+    found = store.runs.runs(
         RunFilter(
             workspace_id=where,
             parent_run_id=None if parent is None else RunId(parent),
@@ -74,7 +76,7 @@ def listing(
             limit=limit,
         )
     )
-    reasons = explain.wait_reasons(store, desk.look, found.items)
+    reasons = explain.wait_reasons(store.wait_reasons, store.steps, desk.look, found.items)
     documents = (run_document(run, wait_reason=reasons.get(run.id), excerpt=True) for run in found.items)
     return page(documents, found.next_cursor)
 
@@ -83,8 +85,8 @@ def listing(
 def show(run_id: Named, desk: Desk, caller: Caller) -> Response:
     """One run, with the reason why it waits."""
     run = seen_run(desk, caller, run_id)
-    reasons = explain.wait_reasons(desk.context.store, desk.look, [run])
-    question = question_document(explain.question_of(desk.context.store, run))
+    reasons = explain.wait_reasons(desk.context.store.wait_reasons, desk.context.store.steps, desk.look, [run])
+    question = question_document(explain.question_of(desk.context.store.steps, run))
     return answer({**run_document(run, wait_reason=reasons.get(run.id)), "question": question})
 
 
@@ -120,14 +122,14 @@ def output(run_id: Named, desk: Desk, caller: Caller) -> Response:
 def attempts(run_id: Named, desk: Desk, caller: Caller) -> Response:
     """Every execution, and why it was started."""
     run = seen_run(desk, caller, run_id)
-    return page(map(attempt_document, desk.context.store.attempts(run.id)))
+    return page(map(attempt_document, desk.context.store.runs.attempts(run.id)))
 
 
 @router.get("/runs/{run_id}/steps", **needs_family(Scope.READ))
 def steps(run_id: Named, desk: Desk, caller: Caller) -> Response:
     """What the run did in steps, and what was done to it, e.g. the system step `run.requeued`."""
     run = seen_run(desk, caller, run_id)
-    return page(step_document(step, run) for step in desk.context.store.steps(run.id))
+    return page(step_document(step, run) for step in desk.context.store.runs.steps(run.id))
 
 
 @router.get("/runs/{run_id}/transcript", **needs_family(Scope.READ))
@@ -140,7 +142,7 @@ def transcript(
 ) -> Response:
     """The recording of an attempt (the last one by default): as asciicast v2, or as plain text."""
     run = seen_run(desk, caller, run_id)
-    recorded = [one for one in desk.context.store.attempts(run.id) if attempt is None or one.attempt == attempt]
+    recorded = [one for one in desk.context.store.runs.attempts(run.id) if attempt is None or one.attempt == attempt]
     key = next((one.recording_blob for one in reversed(recorded) if one.recording_blob), None)
     if key is None or desk.context.blobs.size(key) is None:
         raise NotFound("there is no recording of it (yet)", code="no_recording")
@@ -177,4 +179,6 @@ def cancel_run(run_id: Named, desk: Desk, caller: Caller, body: CancelBody | Non
 def annotate(run_id: Named, body: RunChanges, desk: Desk, caller: Caller) -> Response:
     """Write an operator's note."""
     note = admission.clean(body.note, what="note", limit=desk.context.rules.note_bytes)
-    return answer(run_document(desk.context.store.annotate_run(RunId(run_id), caller.workspace_id, note, by=caller.by)))
+    return answer(
+        run_document(desk.context.store.runs.annotate_run(RunId(run_id), caller.workspace_id, note, by=caller.by))
+    )

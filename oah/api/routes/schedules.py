@@ -90,7 +90,7 @@ class TimesBody(Body):
 def create_schedule(body: ScheduleBody, desk: Desk, caller: Caller) -> Response:
     """A new schedule; it fires at the first time from now on."""
     asked = AskedSchedule(
-        workspace_id=workspaces.resolve(desk.context.store, body.workspace, caller.workspace_id),
+        workspace_id=workspaces.resolve(desk.context.store.access, body.workspace, caller.workspace_id),
         name=body.name,
         cron=body.cron,
         timezone=body.timezone,
@@ -128,15 +128,17 @@ def list_schedules(
 ) -> Response:
     """Schedules, newest first."""
     store = desk.context.store
-    where = caller.workspace_id if workspace is None else workspaces.resolve(store, workspace, caller.workspace_id)
-    found = store.schedules(where, cursor=cursor, limit=limit)
+    where = (
+        caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
+    )
+    found = store.schedules.schedules(where, cursor=cursor, limit=limit)
     return page(map(schedule_document, found.items), found.next_cursor)
 
 
 @router.get("/schedules/{schedule_id}", **needs(Scope.READ))
 def show_schedule(schedule_id: Named, desk: Desk, caller: Caller) -> Response:
     """One schedule, by id or name."""
-    return answer(schedule_document(desk.context.store.schedule(schedule_id, caller.workspace_id)))
+    return answer(schedule_document(desk.context.store.schedules.schedule(schedule_id, caller.workspace_id)))
 
 
 @router.patch("/schedules/{schedule_id}", **needs(Scope.RUN))
@@ -152,7 +154,9 @@ def change_schedule(schedule_id: Named, body: ScheduleChanges, desk: Desk, calle
 @router.delete("/schedules/{schedule_id}", **needs(Scope.RUN))
 def delete_schedule(schedule_id: Named, desk: Desk, caller: Caller) -> Response:
     """Delete a schedule. Its runs stay."""
-    return answer(schedule_document(desk.context.store.delete_schedule(schedule_id, caller.workspace_id, by=caller.by)))
+    return answer(
+        schedule_document(desk.context.store.schedules.delete_schedule(schedule_id, caller.workspace_id, by=caller.by))
+    )
 
 
 @router.post("/schedules/{schedule_id}/trigger", status_code=202, **needs(Scope.RUN))
@@ -165,7 +169,7 @@ def trigger_schedule(schedule_id: Named, desk: Desk, caller: Caller) -> Response
 def list_firings(schedule_id: Named, desk: Desk, caller: Caller, limit: Limit = 100) -> Response:
     """What came of its fire times, newest first."""
     store = desk.context.store
-    found = store.firings(store.schedule(schedule_id, caller.workspace_id).id, limit=limit)
+    found = store.firings.firings(store.schedules.schedule(schedule_id, caller.workspace_id).id, limit=limit)
     return page(map(firing_document, found))
 
 

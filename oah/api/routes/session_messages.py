@@ -55,7 +55,7 @@ def send(session_id: Named, body: AgentMessageBody, desk: Desk, caller: Caller, 
     if body.mode is MessageMode.RUN:
         demand(caller, Scope.RUN)
     if body.callback is not None:
-        desk.context.store.webhook(body.callback, session.workspace_id)
+        desk.context.store.webhooks.webhook(body.callback, session.workspace_id)
     sender = sender_of(caller)
     letter = Outgoing(
         workspace_id=session.workspace_id,
@@ -77,7 +77,7 @@ def send(session_id: Named, body: AgentMessageBody, desk: Desk, caller: Caller, 
     if sent.look is not None and not sent.duplicate:
         with desk.steering():
             _await_answer(desk, sent, session.id)
-    found = desk.context.store.agent_message(sent.message_id, None)
+    found = desk.context.store.agent_messages.agent_message(sent.message_id, None)
     document = message_document(found, whole=False)
     return answer({**document, "wake_run_id": None if sent.wake is None else sent.wake.run.id}, 202, headers)
 
@@ -116,8 +116,10 @@ def listing(
     sees those of its own session."""
     session = _own(desk, caller, session_id)
     store = desk.context.store
-    found = store.agent_messages(MessageFilter(session_id=session.id, state=state, cursor=cursor, limit=limit))
-    cursors = store.cursors(session.id)
+    found = store.agent_messages.agent_messages(
+        MessageFilter(session_id=session.id, state=state, cursor=cursor, limit=limit)
+    )
+    cursors = store.agent_messages.cursors(session.id)
     document = {
         "items": [message_document(each, whole=False) for each in found.items],
         "next_cursor": found.next_cursor,
@@ -130,7 +132,7 @@ def listing(
 def show(session_id: Named, message_id: Named, desk: Desk, caller: Caller) -> Response:
     """One message, whole."""
     session = _own(desk, caller, session_id)
-    found = desk.context.store.agent_message(MessageId(message_id), None)
+    found = desk.context.store.agent_messages.agent_message(MessageId(message_id), None)
     if found.session_id != session.id:
         raise NotFound(f"no message {message_id} for session {session.id}")
     return answer(message_document(found, whole=True))
@@ -141,7 +143,7 @@ def ack(session_id: Named, body: AckBody, desk: Desk, caller: Caller) -> Respons
     """The agent has everything up to a number: cumulative; what was never delivered is not skipped. With the key of the
     session's own run."""
     session = _own(desk, caller, session_id)
-    cursors, number = desk.context.store.ack_messages(session.id, up_to=body.up_to, by=caller.by)
+    cursors, number = desk.context.store.agent_messages.ack_messages(session.id, up_to=body.up_to, by=caller.by)
     if number:
         desk.context.broker.publish([(session.id, number)])
     return answer({"received": cursors.received, "acked": cursors.acked, "last": cursors.last})
@@ -166,7 +168,7 @@ def wake_up(session_id: Named, desk: Desk, caller: Caller) -> Response:
 
 def _session(desk: ApiState, caller: Principal, session_id: str) -> Session:
     own = None if caller.admin and caller.fence is None else workspace_of(desk, caller, None)
-    return desk.context.store.session(SessionId(session_id), own)
+    return desk.context.store.sessions.session(SessionId(session_id), own)
 
 
 def _own(desk: ApiState, caller: Principal, session_id: str) -> Session:

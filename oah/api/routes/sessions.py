@@ -36,13 +36,21 @@ def create(body: SessionBody, desk: Desk, caller: Caller, key: IdempotencyKey = 
 
     if caller.fence is not None:
         below = lineage(desk, caller.fence)
-        asked = _asked(body, workspaces.resolve(context.store, body.workspace, below.workspace_id), below.own)
+        asked = _asked(body, workspaces.resolve(context.store.access, body.workspace, below.workspace_id), below.own)
         session, before = below.open(
             asked, key, clock=context.clock, ids=context.ids, agents=agents, rules=context.rules
         )
         return _opened(session, before=before)
-    asked = _asked(body, workspaces.resolve(context.store, body.workspace, caller.workspace_id), None)
-    session = sessions.create(context.store, context.clock, context.ids, asked, agents=agents, rules=context.rules)
+    asked = _asked(body, workspaces.resolve(context.store.access, body.workspace, caller.workspace_id), None)
+    session = sessions.create(
+        context.store.access,
+        context.store.sessions,
+        context.clock,
+        context.ids,
+        asked,
+        agents=agents,
+        rules=context.rules,
+    )
     return _opened(session, before=False)
 
 
@@ -90,8 +98,10 @@ def listing(
 ) -> Response:
     """Sessions, newest first."""
     store = desk.context.store
-    where = caller.workspace_id if workspace is None else workspaces.resolve(store, workspace, caller.workspace_id)
-    found = store.sessions(where, state=state, cursor=cursor, limit=limit)
+    where = (
+        caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
+    )
+    found = store.sessions.sessions(where, state=state, cursor=cursor, limit=limit)
     return page(map(session_document, found.items), found.next_cursor)
 
 
@@ -106,7 +116,9 @@ def change(session_id: Named, body: SessionChanges, desk: Desk, caller: Caller) 
     """Change title, labels, metadata."""
     changes = body.model_dump(exclude_unset=True)
     context = desk.context
-    session = sessions.change(context.store, SessionId(session_id), caller.workspace_id, changes, rules=context.rules)
+    session = sessions.change(
+        context.store.sessions, SessionId(session_id), caller.workspace_id, changes, rules=context.rules
+    )
     return answer(session_document(session))
 
 
@@ -132,9 +144,9 @@ def close(session_id: Named, desk: Desk, caller: Caller, *, cancel: Annotated[bo
 def queue(session_id: Named, desk: Desk, caller: Caller, limit: Limit = 100) -> Response:
     """Queued and active runs in the order in which they will run, each with the reason why it waits."""
     context = desk.context
-    session = context.store.session(SessionId(session_id), caller.workspace_id)
-    runs = context.store.queue_of(session.id, limit=limit)
-    reasons = explain.wait_reasons(context.store, desk.look, runs)
+    session = context.store.sessions.session(SessionId(session_id), caller.workspace_id)
+    runs = context.store.runs.queue_of(session.id, limit=limit)
+    reasons = explain.wait_reasons(context.store.wait_reasons, context.store.steps, desk.look, runs)
     return page(run_document(run, wait_reason=reasons.get(run.id), excerpt=True) for run in runs)
 
 
@@ -142,7 +154,9 @@ def queue(session_id: Named, desk: Desk, caller: Caller, limit: Limit = 100) -> 
 def pause(session_id: Named, desk: Desk, caller: Caller) -> Response:
     """Start no further run of this session."""
     context = desk.context
-    session = sessions.pause(context.store, context.broker, desk.epoch(), SessionId(session_id), caller.workspace_id)
+    session = sessions.pause(
+        context.store.sessions, context.broker, desk.epoch(), SessionId(session_id), caller.workspace_id
+    )
     return answer(session_document(session))
 
 

@@ -136,7 +136,7 @@ def give_input(run_id: Named, body: InputBody, desk: Desk, caller: Caller) -> Re
 def _answering(desk: ApiState, caller: Principal, run_id: str) -> Answering:
     context = desk.context
     inside = Inside(RunId(run_id), caller.workspace_id, by=caller.by)
-    return Answering(context.store, context.broker, context.rules, inside)
+    return Answering(context.store.questions, context.store.runs, context.broker, context.rules, inside)
 
 
 def _status(run: Run) -> Document:

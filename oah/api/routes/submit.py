@@ -87,16 +87,16 @@ def _say(desk: ApiState, accepted: Accepted, request: RunId) -> Delivery:
     def about_it(event: Event) -> bool:
         return event.type == EventType.RUN_STEERED and event.data.get("request_id") == request
 
-    number = steer.call(context.store, context.broker, accepted)
+    number = steer.call(context.store.sessions, context.broker, accepted)
     with desk.waiters.waiting(session_id, about_it) as waiter:
         desk.streams.tailer.tail(session_id, number)
         try:
-            delivery = steer.answer(context.store, request)
+            delivery = steer.answer(context.store.commands, request)
             if delivery is None:
                 waiter.wait(steer.PATIENCE)
         finally:
             desk.streams.tailer.leave(session_id)
-    return delivery or steer.last_answer(context.store, request)
+    return delivery or steer.last_answer(context.store.commands, request)
 
 
 def _run_instead(desk: ApiState, new: NewRun, request: RunId) -> Accepted:
@@ -104,14 +104,14 @@ def _run_instead(desk: ApiState, new: NewRun, request: RunId) -> Accepted:
     try:
         return _accept(desk, steer.instead(new, request))
     except Conflict:
-        run = desk.context.store.run(request, new.workspace_id)  # a repetition of this request was faster
-        session = desk.context.store.session(run.session_id, None)
+        run = desk.context.store.runs.run(request, new.workspace_id)  # a repetition of this request was faster
+        session = desk.context.store.sessions.session(run.session_id, None)
         return steer.made_before(run, session)
 
 
 def _prepare(desk: ApiState, caller: Principal, body: RunBody, session_id: str, key: str | None) -> NewRun:
     context = desk.context
-    judged = partial(prepare, context.store, context.clock, context.ids, rules=context.rules, by=caller.by)
+    judged = partial(prepare, context.store.runs, context.clock, context.ids, rules=context.rules, by=caller.by)
     if caller.fence is None:
         asked = body.asked(session_id, key)
         return judged(asked, workspace_id=caller.workspace_id or desk.workspace_of(asked.session_id))

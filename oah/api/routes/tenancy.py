@@ -21,7 +21,7 @@ router = APIRouter(prefix="/v1", tags=["tenancy"])
 def create_workspace(body: WorkspaceBody, desk: Desk, caller: Caller) -> Response:
     """A new workspace."""
     made = workspaces.create(
-        desk.context.store,
+        desk.context.store.access,
         desk.context.ids,
         body.name,
         weight=body.weight,
@@ -33,14 +33,14 @@ def create_workspace(body: WorkspaceBody, desk: Desk, caller: Caller) -> Respons
         recovery_max_attempts=body.recovery_max_attempts,
         by=caller.by,
     )
-    tell_now(desk.context.store, desk.context.broker, desk.epoch())
+    tell_now(desk.context.store.pauses, desk.context.store.access, desk.context.broker, desk.epoch())
     return answer(workspace_document(made), 201, {"location": f"/v1/workspaces/{made.id}"})
 
 
 @router.get("/workspaces", **needs(Scope.READ))
 def list_workspaces(desk: Desk, caller: Caller, cursor: Cursor = None, limit: Limit = 100) -> Response:
     """The workspaces that the caller sees."""
-    found = desk.context.store.workspaces()
+    found = desk.context.store.access.workspaces()
     return page(workspace_document(one) for one in found if caller.workspace_id in (None, one.id))
 
 
@@ -48,18 +48,20 @@ def list_workspaces(desk: Desk, caller: Caller, cursor: Cursor = None, limit: Li
 def show_workspace(workspace: Named, desk: Desk, caller: Caller) -> Response:
     """One workspace, by id or name."""
     store = desk.context.store
-    return answer(workspace_document(store.workspace(workspaces.resolve(store, workspace, caller.workspace_id))))
+    return answer(
+        workspace_document(store.access.workspace(workspaces.resolve(store.access, workspace, caller.workspace_id)))
+    )
 
 
 @router.patch("/workspaces/{workspace}", **needs(Scope.ADMIN))
 def change_workspace(workspace: Named, body: WorkspaceChanges, desk: Desk, caller: Caller) -> Response:
     """Change weight, caps, the rate of submits, and what it says about recovery."""
     store = desk.context.store
-    found = workspaces.resolve(store, workspace, caller.workspace_id)
+    found = workspaces.resolve(store.access, workspace, caller.workspace_id)
     changes = body.model_dump(exclude_unset=True)
     desk.context.answer_rules(changes.get("answers") or ())
-    changed = workspaces.change(store, found, changes, by=caller.by)
-    tell_now(store, desk.context.broker, desk.epoch())
+    changed = workspaces.change(store.access, found, changes, by=caller.by)
+    tell_now(store.pauses, store.access, desk.context.broker, desk.epoch())
     return answer(workspace_document(changed))
 
 
@@ -69,9 +71,13 @@ def create_key(body: KeyBody, desk: Desk, caller: Caller) -> Response:
     store = desk.context.store
     scopes = frozenset(body.scopes)
     named = body.workspace
-    bound = None if named is None and Scope.ADMIN in scopes else workspaces.resolve(store, named, caller.workspace_id)
+    bound = (
+        None
+        if named is None and Scope.ADMIN in scopes
+        else workspaces.resolve(store.access, named, caller.workspace_id)
+    )
     made = keyring.create(
-        store,
+        store.access,
         desk.context.ids,
         name=body.name,
         workspace_id=bound,
@@ -86,13 +92,15 @@ def create_key(body: KeyBody, desk: Desk, caller: Caller) -> Response:
 def list_keys(desk: Desk, caller: Caller, workspace: Filter = None) -> Response:
     """Keys without their secrets, revoked ones included."""
     store = desk.context.store
-    where = caller.workspace_id if workspace is None else workspaces.resolve(store, workspace, caller.workspace_id)
-    return page(map(key_document, store.keys(where)))
+    where = (
+        caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
+    )
+    return page(map(key_document, store.access.keys(where)))
 
 
 @router.delete("/keys/{key}", **needs(Scope.ADMIN))
 def revoke_key(key: Named, desk: Desk, caller: Caller) -> Response:
     """End a key: here at once, in other processes within two seconds."""
-    revoked = keyring.revoke(desk.context.store, key_id(key), by=caller.by)
+    revoked = keyring.revoke(desk.context.store.access, key_id(key), by=caller.by)
     desk.keyring.forget(revoked.id)
     return answer(key_document(revoked))

@@ -34,7 +34,7 @@ Flag = Annotated[bool, Query()]
 @router.get("/runs/{run_id}/screen", **needs(Scope.READ))
 async def run_screen(run_id: Named, desk: Desk, caller: Caller) -> Response:
     """What the terminal of a run shows now. 404 `no_terminal` while its agent has none, 409 once it has ended."""
-    run = await run_in_threadpool(viewable, desk.context.store, RunId(run_id), caller.workspace_id)
+    run = await run_in_threadpool(viewable, desk.context.store.runs, RunId(run_id), caller.workspace_id)
     shown = await _screen(desk, run.session_id, f"run {run.id}")
     if shown["run_id"] != run.id or shown["attempt"] != run.attempt:
         raise no_terminal(f"run {run.id}")
@@ -45,7 +45,7 @@ async def run_screen(run_id: Named, desk: Desk, caller: Caller) -> Response:
 async def session_screen(session_id: Named, desk: Desk, caller: Caller) -> Response:
     """What the terminal of a session's agent shows now, also between two runs. 404 `no_terminal` while it has none."""
     store = desk.context.store
-    session = await run_in_threadpool(store.session, SessionId(session_id), caller.workspace_id)
+    session = await run_in_threadpool(store.sessions.session, SessionId(session_id), caller.workspace_id)
     return answer(await _screen(desk, session.id, f"session {session.id}"))
 
 
@@ -53,7 +53,7 @@ async def _screen(desk: ApiState, session_id: SessionId, what: str) -> dict[str,
     context = desk.context
 
     def find() -> WorkerPlace | None:
-        return place_of(context.store, context.broker, session_id)
+        return place_of(context.store.owners, context.broker, session_id)
 
     place = await run_in_threadpool(find)
     if place is None:
@@ -66,7 +66,7 @@ async def run_terminal(socket: WebSocket, run_id: str, *, write: Flag = False, t
     """Ends with the run."""
 
     def find(desk: ApiState, caller: Principal) -> tuple[SessionId, Run | None]:
-        run = viewable(desk.context.store, RunId(run_id), caller.workspace_id)
+        run = viewable(desk.context.store.runs, RunId(run_id), caller.workspace_id)
         return run.session_id, run
 
     await _talk(socket, find, write=write, takeover=takeover)
@@ -77,7 +77,7 @@ async def session_terminal(socket: WebSocket, session_id: str, *, write: Flag = 
     """Follows the session from run to run."""
 
     def find(desk: ApiState, caller: Principal) -> tuple[SessionId, Run | None]:
-        return desk.context.store.session(SessionId(session_id), caller.workspace_id).id, None
+        return desk.context.store.sessions.session(SessionId(session_id), caller.workspace_id).id, None
 
     await _talk(socket, find, write=write, takeover=takeover)
 

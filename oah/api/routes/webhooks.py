@@ -46,10 +46,10 @@ def create_webhook(body: WebhookBody, desk: Desk, caller: Caller) -> Response:
     """A new webhook; its secret is in this answer and nowhere else."""
     context = desk.context
     made = webhooks.create(
-        context.store,
+        context.store.webhooks,
         context.ids,
         context.webhooks,
-        workspace_id=workspaces.resolve(context.store, body.workspace, caller.workspace_id),
+        workspace_id=workspaces.resolve(context.store.access, body.workspace, caller.workspace_id),
         url=body.url,
         events=body.events,
         description=body.description,
@@ -67,15 +67,17 @@ def list_webhooks(
 ) -> Response:
     """Webhooks, newest first."""
     store = desk.context.store
-    where = caller.workspace_id if workspace is None else workspaces.resolve(store, workspace, caller.workspace_id)
-    found = store.webhooks(where, cursor=cursor, limit=limit)
+    where = (
+        caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
+    )
+    found = store.webhooks.webhooks(where, cursor=cursor, limit=limit)
     return page(map(webhook_document, found.items), found.next_cursor)
 
 
 @router.get("/webhooks/{webhook_id}", **needs(Scope.OPERATE))
 def show_webhook(webhook_id: Named, desk: Desk, caller: Caller) -> Response:
     """One webhook, without its secret."""
-    return answer(webhook_document(desk.context.store.webhook(webhook_id, caller.workspace_id)))
+    return answer(webhook_document(desk.context.store.webhooks.webhook(webhook_id, caller.workspace_id)))
 
 
 @router.patch("/webhooks/{webhook_id}", **needs(Scope.OPERATE))
@@ -85,7 +87,9 @@ def change_webhook(webhook_id: Named, body: WebhookChanges, desk: Desk, caller: 
     changes = body.model_dump(exclude_unset=True)
     return answer(
         webhook_document(
-            webhooks.change(context.store, context.webhooks, webhook_id, caller.workspace_id, changes, by=caller.by)
+            webhooks.change(
+                context.store.webhooks, context.webhooks, webhook_id, caller.workspace_id, changes, by=caller.by
+            )
         )
     )
 
@@ -93,14 +97,16 @@ def change_webhook(webhook_id: Named, body: WebhookChanges, desk: Desk, caller: 
 @router.delete("/webhooks/{webhook_id}", **needs(Scope.OPERATE))
 def delete_webhook(webhook_id: Named, desk: Desk, caller: Caller) -> Response:
     """Delete a webhook with all its deliveries."""
-    return answer(webhook_document(desk.context.store.delete_webhook(webhook_id, caller.workspace_id, by=caller.by)))
+    return answer(
+        webhook_document(desk.context.store.webhooks.delete_webhook(webhook_id, caller.workspace_id, by=caller.by))
+    )
 
 
 @router.post("/webhooks/{webhook_id}/test", status_code=202, **needs(Scope.OPERATE))
 def test_webhook(webhook_id: Named, desk: Desk, caller: Caller) -> Response:
     """Send something now, once: the delivery shows how it went."""
     context = desk.context
-    made = webhooks.test(context.store, context.jobs, webhook_id, caller.workspace_id, by=caller.by)
+    made = webhooks.test(context.store.deliveries, context.jobs, webhook_id, caller.workspace_id, by=caller.by)
     return answer(delivery_document(made), 202)
 
 
@@ -114,21 +120,27 @@ def list_deliveries(
     limit: Limit = 100,
 ) -> Response:
     """Deliveries with every try, newest first."""
-    found = desk.context.store.deliveries(webhook_id, caller.workspace_id, state=state, cursor=cursor, limit=limit)
+    found = desk.context.store.deliveries.deliveries(
+        webhook_id, caller.workspace_id, state=state, cursor=cursor, limit=limit
+    )
     return page(map(delivery_document, found.items), found.next_cursor)
 
 
 @router.get("/webhooks/{webhook_id}/deliveries/{delivery_id}", **needs(Scope.OPERATE))
 def show_delivery(webhook_id: Named, delivery_id: Named, desk: Desk, caller: Caller) -> Response:
     """One delivery."""
-    return answer(delivery_document(desk.context.store.delivery(webhook_id, delivery_id, caller.workspace_id)))
+    return answer(
+        delivery_document(desk.context.store.deliveries.delivery(webhook_id, delivery_id, caller.workspace_id))
+    )
 
 
 @router.post("/webhooks/{webhook_id}/deliveries/{delivery_id}/redeliver", status_code=202, **needs(Scope.OPERATE))
 def redeliver(webhook_id: Named, delivery_id: Named, desk: Desk, caller: Caller) -> Response:
     """Deliver once more, under the same id, whatever became of it before."""
     context = desk.context
-    again = webhooks.redeliver(context.store, context.jobs, webhook_id, delivery_id, caller.workspace_id, by=caller.by)
+    again = webhooks.redeliver(
+        context.store.deliveries, context.jobs, webhook_id, delivery_id, caller.workspace_id, by=caller.by
+    )
     return answer(delivery_document(again), 202)
 
 
