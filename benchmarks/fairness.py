@@ -31,8 +31,8 @@ from oah.adapters.redis.connect import open_broker
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
-from oah.core.policy.claim_order import Rules, View, order
-from oah.ports.broker import Broker, ClaimRequest, Free, Hear, Target, WorkspaceLimit
+from oah.core.policy.claim_order import Rules, View, build_claim_order
+from oah.ports.broker import Broker, ClaimRequest, EnqueueRequest, FreeRequest, TargetPlacement, WorkspaceLimit
 
 LANE = Lane("default", "shell")
 LEASE = timedelta(hours=10)
@@ -98,7 +98,7 @@ class Pool:
             session = SessionId(f"{workspace}-{next(self._numbers)}")
             self._submitted[session] = (workspace, ready_class, self.now)
             run, ws = RunId(f"run-{session}"), WorkspaceId(workspace)
-            hears.append(Hear(session, run, self.lane, ws, ready_class, priority=priority))
+            hears.append(EnqueueRequest(session, run, self.lane, ws, ready_class, priority=priority))
         for begin in range(0, len(hears), 5_000):
             self.broker.enqueue(self.epoch, hears[begin : begin + 5_000])
 
@@ -109,7 +109,7 @@ class Pool:
             self._claim(worker)
         while self._ends and self._ends[0][0] <= until:
             self.now, _, worker, session, token = heapq.heappop(self._ends)
-            self.broker.free(self.epoch, [Free(session, token, Target.IDLE)])
+            self.broker.free(self.epoch, [FreeRequest(session, token, TargetPlacement.IDLE)])
             self.running.subtract((session.rpartition("-")[0], ""))
             worker.idle += 1
             for each in self._workers:
@@ -123,7 +123,7 @@ class Pool:
         self.claims += 1
         token = ClaimToken(f"{next(self._numbers):032x}")
         view = View((self.lane,), worker.idle)
-        chosen = order(view, self.rules, counter=worker.claims)
+        chosen = build_claim_order(view, self.rules, counter=worker.claims)
         request = ClaimRequest(worker.name, token, LEASE, worker.claims, worker.idle, chosen)
         begun = time.perf_counter()
         reply = self.broker.claim(self.epoch, request)
@@ -157,7 +157,9 @@ def flood(pool: Pool, *, big: int, small: int) -> dict[str, Any]:
 
 def weights(pool: Pool, shares: dict[str, int], *, seconds: float) -> dict[str, float]:
     """Everybody has always more than fits: what each got, as parts of the smallest weight."""
-    pool.broker.limits(pool.epoch, [WorkspaceLimit(WorkspaceId(name), weight) for name, weight in shares.items()])
+    pool.broker.set_workspace_limits(
+        pool.epoch, [WorkspaceLimit(WorkspaceId(name), weight) for name, weight in shares.items()]
+    )
     for name in shares:
         pool.submit(name, int(pool.workers * pool.slots * seconds * 2))
     got = Counter(start.workspace for start in pool.run(until=seconds))
@@ -182,7 +184,7 @@ def classes(pool: Pool, *, seconds: float) -> dict[str, Any]:
 def measure(broker: Broker, *, sessions: int) -> dict[str, Any]:
     """All three, on an empty broker, each in a lane of its own."""
     epoch = EpochId("fairness")
-    assert broker.mint(epoch, seen=broker.view().id) and broker.open(epoch)
+    assert broker.mint(epoch, seen=broker.read_epoch().id) and broker.open(epoch)
     begun = time.perf_counter()
     pools = {name: Pool(broker, epoch, lane=Lane("default", name)) for name in ("flood", "weights", "classes")}
     flooded = flood(pools["flood"], big=sessions, small=10)

@@ -14,7 +14,7 @@ from benchmarks.world import LANE, World, cpu_seconds, world
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.run import ReadyClass
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.ports.dispatch import ClaimRequest, Free, Hear, Release, Target
+from oah.ports.dispatch import ClaimRequest, EnqueueRequest, FreeRequest, ReleaseRequest, TargetPlacement
 
 Figures = dict[str, Any]
 SOCKETS = "Unix sockets; Valkey without persistence"
@@ -207,7 +207,10 @@ def _hear(w: World, epoch: EpochId, sessions: list[SessionId]) -> None:
         batch = sessions[first : first + 1_000]
         w.broker.enqueue(
             epoch,
-            [Hear(s, RunId(w.ids.new("run")), LANE, DEFAULT_WORKSPACE, ReadyClass.INTERACTIVE) for s in batch],
+            [
+                EnqueueRequest(s, RunId(w.ids.new("run")), LANE, DEFAULT_WORKSPACE, ReadyClass.INTERACTIVE)
+                for s in batch
+            ],
         )
 
 
@@ -218,9 +221,11 @@ def _claim_many(w: World, epoch: EpochId, count: int, *, rotate: bool) -> None:
         token = ClaimToken(w.ids.nonce())
         for claimed in w.broker.claim(epoch, ClaimRequest(worker, token, lease, n + 1, 1, order)).sessions:
             if rotate:
-                w.broker.free(epoch, [Free(claimed.session_id, token, Target.READY, ReadyClass.INTERACTIVE)])
+                w.broker.free(
+                    epoch, [FreeRequest(claimed.session_id, token, TargetPlacement.READY, ReadyClass.INTERACTIVE)]
+                )
             else:
-                w.broker.release(epoch, [Release(claimed.session_id, token, ReadyClass.INTERACTIVE)])
+                w.broker.release(epoch, [ReleaseRequest(claimed.session_id, token, ReadyClass.INTERACTIVE)])
 
 
 def _memory(w: World) -> int:

@@ -14,11 +14,11 @@ from oah.adapters.redis.connect import open_broker
 from oah.adapters.system.clock import SystemClock
 from oah.core.model.ids import MailboxId
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.ports.mailboxes import Head, Outgoing, Sent
+from oah.ports.mailboxes import MailboxHead, OutgoingMessage, SendReceipt
 from oah.ports.telemetry import NullTelemetry
-from oah.runtime.batches import Batches
-from oah.runtime.mail_watch import MailWatch
-from oah.services.post import MailRules, Post
+from oah.runtime.batches import GroupCommit
+from oah.runtime.mail_watch import MailboxWatcher
+from oah.services.post import MailboxService, MailRules
 
 PAYLOAD = b"x" * 200
 BOXES = 64
@@ -38,18 +38,18 @@ def mail(*, quick: bool) -> dict[str, Any]:
     return {"what": "sends/s; send returned and send → reader called, idle, through Valkey", "rows": rows}
 
 
-def _post(w: World) -> Post:
+def _post(w: World) -> MailboxService:
     rules = MailRules(max_messages=1_000_000)
-    return Post(w.store, w.broker, w.ids, rules, NullTelemetry(), together=Batches)
+    return MailboxService(w.store, w.broker, w.ids, rules, NullTelemetry(), together=GroupCommit)
 
 
-def _letter(number: int) -> Outgoing:
-    return Outgoing(workspace_id=DEFAULT_WORKSPACE, address=f"box.{number % BOXES}", payload=PAYLOAD)
+def _letter(number: int) -> OutgoingMessage:
+    return OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address=f"box.{number % BOXES}", payload=PAYLOAD)
 
 
-def _sends(post: Post, threads: int, count: int) -> dict[str, Any]:
+def _sends(post: MailboxService, threads: int, count: int) -> dict[str, Any]:
     def send(number: int) -> bool:
-        return isinstance(post.send([_letter(number)])[0], Sent)
+        return isinstance(post.send([_letter(number)])[0], SendReceipt)
 
     began = time.perf_counter()
     with ThreadPoolExecutor(threads) as pool:
@@ -59,14 +59,14 @@ def _sends(post: Post, threads: int, count: int) -> dict[str, Any]:
     return {"threads": threads, "sends": count, "sends_per_second": round(count / seconds, 1)}
 
 
-def _told(w: World, post: Post, box: MailboxId, count: int) -> dict[str, Any]:
+def _told(w: World, post: MailboxService, box: MailboxId, count: int) -> dict[str, Any]:
     broker = open_broker(w.redis_url)
-    watch = MailWatch(w.store.mailboxes, broker, SystemClock())
+    watch = MailboxWatcher(w.store.mailboxes, broker, SystemClock())
     heard, done = threading.Event(), threading.Event()
     at: list[float] = []
     wanted = [0]
 
-    def call(_: MailboxId, head: Head) -> None:
+    def call(_: MailboxId, head: MailboxHead) -> None:
         if head.last_seq >= wanted[0] > 0:
             at.append(time.perf_counter())
             heard.set()
@@ -81,7 +81,7 @@ def _told(w: World, post: Post, box: MailboxId, count: int) -> dict[str, Any]:
     time.sleep(0.5)  # it has subscribed and looked
     answers, calls = [], []
     for _ in range(count):
-        head = w.store.mailboxes.heads([box])[box]
+        head = w.store.mailboxes.get_changed_heads([box])[box]
         heard.clear()
         wanted[0] = head.last_seq + 1
         began = time.perf_counter()

@@ -19,7 +19,7 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
-from oah.ports.broker import Ensure, WorkspaceLimit
+from oah.ports.broker import EnsureRequest, WorkspaceLimit
 from tests.support.servers_redis import RealServer, valkey_binary
 from tests.support.store_clerk import Clerk
 
@@ -42,22 +42,22 @@ def broker_figures(sessions: int, workspaces: int) -> None:
     try:
         with closing(server.broker()) as broker:
             epoch = EpochId("bench")
-            assert broker.mint(epoch, seen=broker.view().id) and broker.open(epoch)
-            timed("broker.figures, empty", broker.figures)
+            assert broker.mint(epoch, seen=broker.read_epoch().id) and broker.open(epoch)
+            timed("broker.figures, empty", broker.queue_stats)
             for begin in range(0, sessions, CHUNK):
                 numbers = range(begin, min(sessions, begin + CHUNK))
                 broker.ensure(epoch, [_ensure(n, workspaces) for n in numbers])
-            timed(f"broker.figures, {sessions} ready", broker.figures)
+            timed(f"broker.figures, {sessions} ready", broker.queue_stats)
             names = [WorkspaceId(f"ws{n}") for n in range(workspaces)]
-            broker.limits(epoch, [WorkspaceLimit(name, 1, 5) for name in names])
-            timed("  and every workspace has a cap", broker.figures)
+            broker.set_workspace_limits(epoch, [WorkspaceLimit(name, 1, 5) for name in names])
+            timed("  and every workspace has a cap", broker.queue_stats)
     finally:
         server.remove()
 
 
-def _ensure(number: int, workspaces: int) -> Ensure:
+def _ensure(number: int, workspaces: int) -> EnsureRequest:
     name = SessionId(f"s{number}")
-    return Ensure(name, LANE, WorkspaceId(f"ws{number % workspaces}"), ReadyClass.INTERACTIVE)
+    return EnsureRequest(name, LANE, WorkspaceId(f"ws{number % workspaces}"), ReadyClass.INTERACTIVE)
 
 
 def sql_figures(sessions: int, runs: int) -> None:
@@ -74,8 +74,10 @@ def sql_figures(sessions: int, runs: int) -> None:
                 clerk.send(*(clerk.new(name) for name in names[begin : begin + CHUNK]))
         for name in names[:32]:
             clerk.start(name)
-        timed(f"store.lane_runs, {sessions * runs} queued", store.stats.lane_runs)
-        timed(f"store.counts, {sessions * runs} queued", lambda: store.stats.counts(None, lease=timedelta(seconds=30)))
+        timed(f"store.lane_runs, {sessions * runs} queued", store.stats.count_runs_by_lane)
+        timed(
+            f"store.counts, {sessions * runs} queued", lambda: store.stats.get_counts(None, lease=timedelta(seconds=30))
+        )
         assert RunId("r0001") == clerk.run("r0001").id
         store.close()
 

@@ -33,8 +33,8 @@ from oah.core.model.session import Session, SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import OahError, RequestError
 from oah.ports.broker import Broker
-from oah.ports.dispatch import Hear
-from oah.ports.store import Accepted, NewRun, Store, SubmitLimits
+from oah.ports.dispatch import EnqueueRequest
+from oah.ports.store import AcceptedRun, NewRun, Store, SubmitLimits
 
 POSTGRES = """
 max_connections = 200
@@ -105,7 +105,7 @@ class World:
         while True:
             with suppress(OahError):
                 epoch = self.store.recovery.current_epoch()
-                view = self.broker.view()
+                view = self.broker.read_epoch()
                 if epoch is not None and view.id == epoch and str(view.state) == "open":
                     return epoch
             if time.monotonic() > until:
@@ -129,7 +129,7 @@ class World:
         replies = self.store.submissions.submit(runs, limits=LIMITS)
         if epoch is not None:
             placed = self.broker.enqueue(epoch, [hear(reply) for reply in replies])
-            self.broker.look({each.owner for each in placed if each.owner is not None})  # as an API does
+            self.broker.notify_workers({each.owner for each in placed if each.owner is not None})  # as an API does
 
     def query(self, text: str) -> list[tuple[Any, ...]]:
         """Ask the database beside the product."""
@@ -155,12 +155,12 @@ class World:
             time.sleep(0.25)
 
 
-def hear(reply: Accepted | RequestError) -> Hear:
+def hear(reply: AcceptedRun | RequestError) -> EnqueueRequest:
     """What the broker is told of an accepted run."""
     if isinstance(reply, RequestError):
         raise reply
     run = reply.run
-    return Hear(run.session_id, run.id, reply.lane, run.workspace_id, reply.ready_class, due_in=reply.due_in)
+    return EnqueueRequest(run.session_id, run.id, reply.lane, run.workspace_id, reply.ready_class, due_in=reply.due_in)
 
 
 @contextmanager

@@ -9,10 +9,10 @@ from contextlib import asynccontextmanager
 from fastapi import FastAPI
 
 from oah.api import problems
-from oah.api.auth import Authenticate
+from oah.api.auth import AuthMiddleware
 from oah.api.bodies import BodyLimit
 from oah.api.context import ApiContext
-from oah.api.measure import Measure
+from oah.api.measure import MetricsMiddleware
 from oah.api.routes import (
     dead_letters,
     events,
@@ -72,8 +72,8 @@ def create_app(context: ApiContext) -> FastAPI:
     @asynccontextmanager
     async def lifespan(_: FastAPI) -> AsyncIterator[None]:
         state.streams.attach(asyncio.get_running_loop())
-        state.rooms.attach(asyncio.get_running_loop())
-        state.bells.attach(asyncio.get_running_loop())
+        state.fanouts.attach(asyncio.get_running_loop())
+        state.mailbox_notifier.attach(asyncio.get_running_loop())
         state.start()
         try:
             yield
@@ -94,6 +94,6 @@ def create_app(context: ApiContext) -> FastAPI:
         app.include_router(router)
     # The last added is the outermost: measure, authenticate, then bound the body.
     app.add_middleware(BodyLimit, limit=context.body_bytes)
-    app.add_middleware(Authenticate, mode=context.auth, keyring=state.keyring)
-    app.add_middleware(Measure, telemetry=context.telemetry, clock=context.clock)
+    app.add_middleware(AuthMiddleware, mode=context.auth, keyring=state.keyring)
+    app.add_middleware(MetricsMiddleware, telemetry=context.telemetry, clock=context.clock)
     return app

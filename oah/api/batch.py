@@ -5,28 +5,28 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from oah.errors import RequestError
-from oah.ports.store import Accepted, NewRun
+from oah.ports.store import AcceptedRun, NewRun
 from oah.ports.telemetry import Telemetry
-from oah.runtime.batches import Batches
+from oah.runtime.batches import GroupCommit
 
-Commit = Callable[[Sequence[NewRun]], list[Accepted | RequestError]]
+Commit = Callable[[Sequence[NewRun]], list[AcceptedRun | RequestError]]
 
 
-class SubmitBatches:
+class SubmitBatcher:
     """Shared by all request threads. `most`: runs of one transaction (a single caller may bring more)."""
 
     def __init__(
         self,
         commit: Commit,
         *,
-        committed: Callable[[Sequence[Accepted]], None],
+        committed: Callable[[Sequence[AcceptedRun]], None],
         telemetry: Telemetry,
         most: int = 256,
     ) -> None:
         self._commit = commit
-        self._committed = committed
+        self._on_committed = committed
         self._telemetry = telemetry
-        self._batches: Batches[NewRun, Accepted | RequestError] = Batches(self._together, most=most)
+        self._batches: GroupCommit[NewRun, AcceptedRun | RequestError] = GroupCommit(self._commit_batch, most=most)
 
     @property
     def waiting(self) -> int:
@@ -38,12 +38,12 @@ class SubmitBatches:
         """Whether somebody commits now."""
         return self._batches.busy
 
-    def submit(self, runs: Sequence[NewRun]) -> list[Accepted | RequestError]:
+    def submit(self, runs: Sequence[NewRun]) -> list[AcceptedRun | RequestError]:
         """Answers in the order given, after COMMIT. Raises Unavailable, InDoubt: nothing is known to be accepted."""
         return self._batches(runs)
 
-    def _together(self, runs: Sequence[NewRun]) -> list[Accepted | RequestError]:
-        answers = self._commit(runs)
+    def _commit_batch(self, runs: Sequence[NewRun]) -> list[AcceptedRun | RequestError]:
+        results = self._commit(runs)
         self._telemetry.observe("oah_batch_size", len(runs), work="submit")
-        self._committed([answer for answer in answers if isinstance(answer, Accepted)])
-        return answers
+        self._on_committed([result for result in results if isinstance(result, AcceptedRun)])
+        return results

@@ -12,79 +12,79 @@ from contextlib import contextmanager
 
 from oah.core.model.ids import MailboxId
 from oah.errors import LimitReached, Unavailable
-from oah.ports.mailboxes import Head
+from oah.ports.mailboxes import MailboxHead
 from oah.ports.telemetry import Telemetry
-from oah.runtime.mail_watch import MailWatch
+from oah.runtime.mail_watch import MailboxWatcher
 
-MOST_READERS = 5_000
+MAX_READERS = 5_000
 """Streams and waiting receives of one process."""
-MOST_OF_ONE = 1_000
+MAX_READERS_PER_KEY = 1_000
 """Of one key."""
-MOST_OF_RUN = 32
+MAX_READERS_PER_RUN = 32
 """Of the agent of one attempt."""
 
 
-class Bell:
+class ReaderSignal:
     """One reader's."""
 
     def __init__(self) -> None:
-        self._rung = asyncio.Event()
+        self._event = asyncio.Event()
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         """Something may be new."""
-        self._rung.set()
+        self._event.set()
 
     @property
-    def rung(self) -> bool:
+    def is_set(self) -> bool:
         """Whether it rang since ``hush``."""
-        return self._rung.is_set()
+        return self._event.is_set()
 
-    def hush(self) -> None:
+    def clear(self) -> None:
         """Before the store is read: what happens from now on rings again."""
-        self._rung.clear()
+        self._event.clear()
 
     async def wait(self, timeout: float) -> bool:
         """Whether it rings within ``timeout`` seconds."""
         try:
-            await asyncio.wait_for(self._rung.wait(), timeout)
+            await asyncio.wait_for(self._event.wait(), timeout)
         except TimeoutError:
             return False
         return True
 
 
-class Share:
+class GroupPollState:
     """The receives of one group that wait for one mailbox. They look one after the other, and when one has found
     nothing since it rang last, the others need not look."""
 
     def __init__(self) -> None:
-        self.one = asyncio.Lock()
-        self.empty_at = -1
+        self.lock = asyncio.Lock()
+        self.empty_at_version = -1
 
 
-class Box:
+class WatchedMailbox:
     """One mailbox that somebody reads. ``turn`` grows with every ringing: two readers that stand at the same place and
     have heard the same may share what one of them read."""
 
     def __init__(self) -> None:
-        self.bells: set[Bell] = set()
-        self.turn = 0
-        self.shares: dict[object, Share] = {}
+        self.signals: set[ReaderSignal] = set()
+        self.version = 0
+        self.groups: dict[object, GroupPollState] = {}
         self.unwatch: Callable[[], None] = lambda: None
 
-    def ring(self) -> None:
+    def notify_all(self) -> None:
         """All of its bells."""
-        self.turn += 1
-        for bell in self.bells:
-            bell.ring()
+        self.version += 1
+        for signal in self.signals:
+            signal.notify()
 
 
-class Bells:
+class MailboxNotifier:
     """All of the process. Everything but ``close`` happens in the event loop given to ``attach``."""
 
-    def __init__(self, watch: MailWatch, telemetry: Telemetry) -> None:
+    def __init__(self, watch: MailboxWatcher, telemetry: Telemetry) -> None:
         self._watch = watch
         self._telemetry = telemetry
-        self._boxes: dict[MailboxId, Box] = {}
+        self._mailboxes: dict[MailboxId, WatchedMailbox] = {}
         self._readers: dict[str, int] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self.closing = False
@@ -96,60 +96,62 @@ class Bells:
     def close(self) -> None:
         """The process goes away: every reader looks, and ends. From any thread, repeatable."""
         self.closing = True
-        self._call(self._ring_all)
+        self._call_in_loop(self._notify_all)
 
     @contextmanager
-    def reader(self, mailbox_id: MailboxId, by: str, *, most: int) -> Iterator[tuple[Box, Bell]]:
+    def register_reader(
+        self, mailbox_id: MailboxId, by: str, *, most: int
+    ) -> Iterator[tuple[WatchedMailbox, ReaderSignal]]:
         """A bell for as long as the block lasts. Raises LimitReached ``too_many_readers``, Unavailable."""
-        self.admits(by, most=most)
+        self.check_capacity(by, most=most)
         self._readers[by] = self._readers.get(by, 0) + 1
-        bell = Bell()
-        box = self._boxes.get(mailbox_id)
-        if box is None:
-            box = self._boxes[mailbox_id] = Box()
-            box.unwatch = self._watch.watch(mailbox_id, self._heard)
-        box.bells.add(bell)
-        self._gauge()
+        signal = ReaderSignal()
+        watched = self._mailboxes.get(mailbox_id)
+        if watched is None:
+            watched = self._mailboxes[mailbox_id] = WatchedMailbox()
+            watched.unwatch = self._watch.watch(mailbox_id, self._on_change)
+        watched.signals.add(signal)
+        self._update_gauge()
         try:
-            yield box, bell
+            yield watched, signal
         finally:
-            box.bells.discard(bell)
-            if not box.bells and self._boxes.get(mailbox_id) is box:
-                del self._boxes[mailbox_id]
-                box.unwatch()
+            watched.signals.discard(signal)
+            if not watched.signals and self._mailboxes.get(mailbox_id) is watched:
+                del self._mailboxes[mailbox_id]
+                watched.unwatch()
             self._readers[by] -= 1
             if not self._readers[by]:
                 del self._readers[by]
-            self._gauge()
+            self._update_gauge()
 
-    def admits(self, by: str, *, most: int) -> None:
+    def check_capacity(self, by: str, *, most: int) -> None:
         """Whether one more may read. Raises as ``reader``."""
         if self.closing:
             raise Unavailable("this process goes away", hint="connect again")
-        if sum(self._readers.values()) >= MOST_READERS:
+        if sum(self._readers.values()) >= MAX_READERS:
             raise Unavailable("too many readers wait at this process", code="too_many_readers")
         if self._readers.get(by, 0) >= most:
             raise LimitReached(
                 f"{most} readers of this key wait already", code="too_many_readers", hint="end some of them first"
             )
 
-    def _gauge(self) -> None:
+    def _update_gauge(self) -> None:
         self._telemetry.gauge("oah_mail_readers", sum(self._readers.values()))
 
-    def _heard(self, mailbox_id: MailboxId, _: Head) -> None:
+    def _on_change(self, mailbox_id: MailboxId, _: MailboxHead) -> None:
         """From the watch, in any thread."""
-        self._call(self._ring, mailbox_id)
+        self._call_in_loop(self._notify, mailbox_id)
 
-    def _ring(self, mailbox_id: MailboxId) -> None:
-        box = self._boxes.get(mailbox_id)
-        if box is not None:
-            box.ring()
+    def _notify(self, mailbox_id: MailboxId) -> None:
+        watched = self._mailboxes.get(mailbox_id)
+        if watched is not None:
+            watched.notify_all()
 
-    def _ring_all(self) -> None:
-        for box in self._boxes.values():
-            box.ring()
+    def _notify_all(self) -> None:
+        for watched in self._mailboxes.values():
+            watched.notify_all()
 
-    def _call(self, function: Callable[..., None], *args: object) -> None:
+    def _call_in_loop(self, function: Callable[..., None], *args: object) -> None:
         loop = self._loop
         if loop is None:
             return

@@ -21,15 +21,15 @@ class BodyLimit:
         if scope["type"] != "http" or scope["method"] in ("GET", "HEAD", "OPTIONS"):
             await self._app(scope, receive, send)
             return
-        body = None if self._declared(scope) > self._limit else await self._read(receive)
+        body = None if self._content_length(scope) > self._limit else await self._read(receive)
         if body is None:
-            answer = problems.response(413, "payload_too_large", f"the body is larger than {self._limit} bytes")
-            await answer(scope, receive, send)
+            response = problems.response(413, "payload_too_large", f"the body is larger than {self._limit} bytes")
+            await response(scope, receive, send)
             return
         await self._app(scope, _replay(body, receive), send)
 
     @staticmethod
-    def _declared(scope: Scope) -> int:
+    def _content_length(scope: Scope) -> int:
         for name, value in scope["headers"]:
             if name == b"content-length" and value.isdigit():
                 return int(value)

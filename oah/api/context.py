@@ -12,15 +12,15 @@ from oah.core.policy.admission import Rules
 from oah.ports.blobs import Blobs
 from oah.ports.broker import Broker
 from oah.ports.clock import Clock, Ids
-from oah.ports.jobs import JobQueue, UntoldQueue
+from oah.ports.jobs import JobQueue, NullJobQueue
 from oah.ports.schedules import CronTimes
 from oah.ports.store import Store, SubmitLimits
 from oah.ports.telemetry import Telemetry
-from oah.ports.viewing import NoWorkerLines, WorkerLines
-from oah.runtime.mail_watch import MailWatch
+from oah.ports.viewing import NullWorkerConnector, WorkerConnector
+from oah.runtime.mail_watch import MailboxWatcher
 from oah.services import webhooks
-from oah.services.children import Rules as Kin
-from oah.services.post import Post
+from oah.services.children import ChildRunRules as Kin
+from oah.services.post import MailboxService
 from oah.settings import AuthMode
 
 
@@ -44,8 +44,8 @@ class ApiContext:
     epoch: Callable[[], EpochId | None]
     profiles: Callable[[], tuple[str, ...]]
     exposition: Callable[[], tuple[bytes, str]]
-    post: Post
-    watch: MailWatch
+    post: MailboxService
+    watch: MailboxWatcher
     times: CronTimes
     lease: timedelta
     auth: AuthMode = AuthMode.KEYS
@@ -55,10 +55,10 @@ class ApiContext:
     batch_runs: int = 1_000
     ready: Mapping[str, Callable[[], None]] = field(default_factory=dict)
     local_workers: Callable[[], frozenset[WorkerId]] = frozenset
-    jobs: JobQueue = field(default_factory=UntoldQueue)
+    jobs: JobQueue = field(default_factory=NullJobQueue)
     webhooks: webhooks.Limits = field(default_factory=webhooks.Limits)
     keep_alive: timedelta = timedelta(seconds=15)
-    lines: WorkerLines = field(default_factory=NoWorkerLines)
+    lines: WorkerConnector = field(default_factory=NullWorkerConnector)
     written: Callable[[Iterable[bytes]], Iterator[bytes]] = iter
     answer_rules: Callable[[Sequence[Mapping[str, Any]]], object] = lambda tables: None
     """Raises InvalidRequest for rules about questions that a worker could not read."""

@@ -5,18 +5,20 @@ from __future__ import annotations
 import threading
 
 from oah.api.context import ApiContext
-from oah.services.inspect import Counted, count
-from oah.services.sparing import Sparing
+from oah.services.inspect import QueueCounts, count_queue
+from oah.services.sparing import AdaptiveCache
 
 
-class Counting:
+class QueueCountCache:
     """Any thread."""
 
     def __init__(self, context: ApiContext) -> None:
         self._lock = threading.Lock()
-        self._counts = Sparing(context.clock, lambda: count(context.store.stats, context.broker, lease=context.lease))
+        self._counts = AdaptiveCache(
+            context.clock, lambda: count_queue(context.store.stats, context.broker, lease=context.lease)
+        )
 
-    def __call__(self) -> Counted:
+    def __call__(self) -> QueueCounts:
         """Of all workspaces; a little old where counting takes long. Raises Unavailable."""
         with self._lock:
             return self._counts()

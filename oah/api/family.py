@@ -15,26 +15,26 @@ from oah.ports.store import RunFence
 from oah.services import children
 
 
-def lineage(desk: ApiState, fence: RunFence) -> children.Lineage:
+def get_run_lineage(state: ApiState, fence: RunFence) -> children.ParentScope:
     """The run and what is below it. Raises NotFound, Unavailable."""
-    return children.lineage(desk.context.store, fence, desk.context.children)
+    return children.load_parent_scope(state.context.store, fence, state.context.children)
 
 
-def seen_run(desk: ApiState, caller: Principal, run_id: str) -> Run:
+def get_visible_run(state: ApiState, caller: Principal, run_id: str) -> Run:
     """A run that the caller may see. Raises NotFound."""
-    store = desk.context.store
+    store = state.context.store
     if caller.fence is not None:
-        return children.child(store.runs, caller.fence.run_id, RunId(run_id))
-    return store.runs.run(RunId(run_id), caller.workspace_id)
+        return children.get_child_run(store.runs, caller.fence.run_id, RunId(run_id))
+    return store.runs.get_run(RunId(run_id), caller.workspace_id)
 
 
-def where_to_look(desk: ApiState, caller: Principal, run_id: str) -> WorkspaceId | None:
+def resolve_run_workspace(state: ApiState, caller: Principal, run_id: str) -> WorkspaceId | None:
     """The workspace in which a run is looked for; of an agent's child its own. None: all. Raises NotFound."""
-    return caller.workspace_id if caller.fence is None else seen_run(desk, caller, run_id).workspace_id
+    return caller.workspace_id if caller.fence is None else get_visible_run(state, caller, run_id).workspace_id
 
 
-def seen_session(desk: ApiState, caller: Principal, session_id: str) -> Session:
+def get_visible_session(state: ApiState, caller: Principal, session_id: str) -> Session:
     """A session that the caller may see. Raises NotFound."""
     if caller.fence is not None:
-        return lineage(desk, caller.fence).session(SessionId(session_id))
-    return desk.context.store.sessions.session(SessionId(session_id), caller.workspace_id)
+        return get_run_lineage(state, caller.fence).session(SessionId(session_id))
+    return state.context.store.sessions.get_session(SessionId(session_id), caller.workspace_id)

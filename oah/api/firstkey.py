@@ -11,7 +11,7 @@ from oah.ports.clock import Clock, Ids
 from oah.ports.store import AccessStore
 from oah.services import keys
 
-FILE = "admin.key"
+ADMIN_KEY_FILENAME = "admin.key"
 
 
 def ensure_admin_key(store: AccessStore, clock: Clock, ids: Ids, data_dir: Path) -> Path | None:
@@ -20,23 +20,23 @@ def ensure_admin_key(store: AccessStore, clock: Clock, ids: Ids, data_dir: Path)
     A file whose key the store does not know (another database) is replaced only if the store has no keys at all. The
     directory must exist. Raises Unavailable.
     """
-    path = data_dir / FILE
-    if _known(store, clock, path):
+    path = data_dir / ADMIN_KEY_FILENAME
+    if _contains_valid_key(store, clock, path):
         return path
-    if store.keys(None):
+    if store.list_keys(None):
         return None
-    made = keys.create_admin(store, ids, name="admin of this machine")
-    _write(path, made.secret)
+    created = keys.create_admin(store, ids, name="admin of this machine")
+    _write(path, created.secret)
     return path
 
 
-def _known(store: AccessStore, clock: Clock, path: Path) -> bool:
+def _contains_valid_key(store: AccessStore, clock: Clock, path: Path) -> bool:
     try:
         secret = path.read_text(encoding="ascii").strip()
     except (OSError, UnicodeDecodeError):
         return False
     try:
-        keys.known(store, clock, secret)
+        keys.authenticate(store, clock, secret)
     except OahError as error:
         if error.retryable:
             raise

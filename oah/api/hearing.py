@@ -16,19 +16,19 @@ from oah.core.model.ids import EpochId, RunId
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.broker import Broker
 from oah.ports.clock import Clock
-from oah.ports.store import Accepted, Store
+from oah.ports.store import AcceptedRun, Store
 from oah.runtime.component import ThreadComponent
-from oah.services.submit import hear
+from oah.services.submit import enqueue_accepted
 
 log = logging.getLogger(__name__)
 
-AT_ONCE = 500
-MOST_WAITING = 20_000
+BATCH_SIZE = 500
+MAX_PENDING = 20_000
 FLUSH_AFTER = timedelta(seconds=1)
 """Half of the age at which the relay takes a run for unheard (dispatch.md, Submit)."""
 
 
-class Hearing(ThreadComponent):
+class Enqueuer(ThreadComponent):
     """One thread between COMMIT and the broker."""
 
     def __init__(self, store: Store, broker: Broker, clock: Clock, epoch: Callable[[], EpochId | None]) -> None:
@@ -37,22 +37,22 @@ class Hearing(ThreadComponent):
         self._broker = broker
         self._clock = clock
         self._epoch = epoch
-        self._believed: EpochId | None = None
+        self._last_epoch: EpochId | None = None
         """Under which the broker took runs last: after a new epoch the process need not be told."""
         self._changed = threading.Condition()
-        self._waiting: deque[Accepted] = deque()
-        self._heard: list[RunId] = []
-        self._heard_under: EpochId | None = None
-        self._heard_since = 0.0
+        self._pending: deque[AcceptedRun] = deque()
+        self._unmarked: list[RunId] = []
+        self._unmarked_epoch: EpochId | None = None
+        self._unmarked_since = 0.0
         self.dropped = 0
         """Runs left to the relay because the broker did not take them."""
 
-    def put(self, accepted: Sequence[Accepted]) -> None:
+    def put(self, accepted: Sequence[AcceptedRun]) -> None:
         """Runs to hear of. Never blocks; what is too much is left to the relay."""
         with self._changed:
-            self._waiting.extend(one for one in accepted if not one.replayed)
-            while len(self._waiting) > MOST_WAITING:
-                self._waiting.popleft()
+            self._pending.extend(item for item in accepted if not item.replayed)
+            while len(self._pending) > MAX_PENDING:
+                self._pending.popleft()
                 self.dropped += 1
             self._changed.notify()
 
@@ -63,55 +63,55 @@ class Hearing(ThreadComponent):
 
     def run(self) -> None:
         """Hear, collect, flush, until stopped; then once more."""
-        self.serving()
+        self.mark_started()
         while not self.stopping.is_set():
-            self._tell(self._take())
-            if len(self._heard) >= AT_ONCE or self._due_in() <= 0:
+            self._enqueue(self._take_batch())
+            if len(self._unmarked) >= BATCH_SIZE or self._seconds_until_flush() <= 0:
                 self._flush()
-        self._tell(self._take())
+        self._enqueue(self._take_batch())
         self._flush()
 
-    def _take(self) -> list[Accepted]:
+    def _take_batch(self) -> list[AcceptedRun]:
         with self._changed:
-            if not self._waiting and not self.stopping.is_set():
-                self._changed.wait(self._due_in() if self._heard else None)
-            return [self._waiting.popleft() for _ in range(min(AT_ONCE, len(self._waiting)))]
+            if not self._pending and not self.stopping.is_set():
+                self._changed.wait(self._seconds_until_flush() if self._unmarked else None)
+            return [self._pending.popleft() for _ in range(min(BATCH_SIZE, len(self._pending)))]
 
-    def _due_in(self) -> float:
-        if not self._heard:
+    def _seconds_until_flush(self) -> float:
+        if not self._unmarked:
             return FLUSH_AFTER.total_seconds()
-        return max(0.0, self._heard_since + FLUSH_AFTER.total_seconds() - self._clock.monotonic())
+        return max(0.0, self._unmarked_since + FLUSH_AFTER.total_seconds() - self._clock.monotonic())
 
-    def _tell(self, batch: list[Accepted]) -> None:
+    def _enqueue(self, batch: list[AcceptedRun]) -> None:
         if not batch:
             return
         try:
-            under = hear(self._broker, self._store, self._believed or self._epoch(), batch)
+            epoch_id = enqueue_accepted(self._broker, self._store, self._last_epoch or self._epoch(), batch)
         except (Unavailable, LeaseError) as error:
-            self._give_up(len(batch), error)
+            self._drop_pending(len(batch), error)
             return
-        if under is None:
+        if epoch_id is None:
             return
-        self._believed = under
-        if under != self._heard_under:
+        self._last_epoch = epoch_id
+        if epoch_id != self._unmarked_epoch:
             self._flush()
-        if not self._heard:
-            self._heard_since = self._clock.monotonic()
-        self._heard_under = under
-        self._heard += [one.run.id for one in batch]
+        if not self._unmarked:
+            self._unmarked_since = self._clock.monotonic()
+        self._unmarked_epoch = epoch_id
+        self._unmarked += [item.run.id for item in batch]
 
-    def _give_up(self, count: int, error: OahError) -> None:
+    def _drop_pending(self, count: int, error: OahError) -> None:
         with self._changed:
-            self.dropped += count + len(self._waiting)
-            self._waiting.clear()
+            self.dropped += count + len(self._pending)
+            self._pending.clear()
         log.warning("the broker did not hear of %d runs, the relay will repeat them: %s", count, error.message)
 
     def _flush(self) -> None:
-        heard, under = self._heard, self._heard_under
-        self._heard = []
-        if not heard or under is None:
+        run_ids, epoch_id = self._unmarked, self._unmarked_epoch
+        self._unmarked = []
+        if not run_ids or epoch_id is None:
             return
         try:
-            self._store.submissions.heard(heard, under)
+            self._store.submissions.mark_enqueued(run_ids, epoch_id)
         except Unavailable:
             return  # unmarked runs are heard again by the relay: harmless

@@ -13,69 +13,69 @@ from fastapi import Path
 from pydantic import AfterValidator
 
 from oah.api.auth import Principal
-from oah.api.bells import MOST_OF_ONE, MOST_OF_RUN
+from oah.api.bells import MAX_READERS_PER_KEY, MAX_READERS_PER_RUN
 from oah.api.schemas import Filter
 from oah.api.state import ApiState
-from oah.api.subscriptions import Allowed, always, until_over
+from oah.api.subscriptions import AccessCheck, allow_always, allow_while_active
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.mailbox import LONGEST_ADDRESS, Mailbox
+from oah.core.model.mailbox import MAX_ADDRESS_LENGTH, Mailbox
 from oah.core.model.message import Sender
 from oah.errors import NotFound
 from oah.services import workspaces
 
 
-def _address(text: str) -> str:
+def _validate_address(text: str) -> str:
     """What cannot be an address is the address of nothing."""
-    if not 0 < len(text) <= LONGEST_ADDRESS or not all(c.isascii() and (c.isalnum() or c in "._-") for c in text):
+    if not 0 < len(text) <= MAX_ADDRESS_LENGTH or not all(c.isascii() and (c.isalnum() or c in "._-") for c in text):
         raise NotFound("there is no mailbox of that address", code="mailbox_not_found")
     return text
 
 
-Address = Annotated[str, Path(), AfterValidator(_address)]
-Workspace = Filter
+Address = Annotated[str, Path(), AfterValidator(_validate_address)]
+WorkspaceParam = Filter
 """Name or id; only a key of all workspaces needs it."""
 
 
-def workspace_of(desk: ApiState, caller: Principal, named: str | None) -> WorkspaceId:
+def resolve_caller_workspace(state: ApiState, caller: Principal, named: str | None) -> WorkspaceId:
     """The workspace whose mailboxes are meant. Raises NotFound."""
     own = caller.workspace_id
     if caller.fence is not None:
-        own = desk.workspace_of(caller.fence.session_id)
-    return workspaces.resolve(desk.context.store.access, named, own)
+        own = state.get_session_workspace(caller.fence.session_id)
+    return workspaces.resolve(state.context.store.access, named, own)
 
 
-def readable(desk: ApiState, caller: Principal, named: str | None, address: str) -> Mailbox:
+def get_readable_mailbox(state: ApiState, caller: Principal, named: str | None, address: str) -> Mailbox:
     """A mailbox that the caller may read. Raises NotFound."""
-    mailbox = desk.context.post.mailbox(workspace_of(desk, caller, named), address)
+    mailbox = state.context.post.mailbox(resolve_caller_workspace(state, caller, named), address)
     fence = caller.fence
     if fence is not None and mailbox.session_id is not None and mailbox.session_id != fence.session_id:
         raise NotFound(f"no mailbox '{address}'", code="mailbox_not_found")
     return mailbox
 
 
-def sender_of(caller: Principal) -> Sender:
+def build_sender(caller: Principal) -> Sender:
     """Who sends, as far as we know it ourselves."""
     fence = caller.fence
     return (
-        Sender(by=caller.by)
+        Sender(by=caller.actor)
         if fence is None
-        else Sender(by=caller.by, session_id=fence.session_id, run_id=fence.run_id)
+        else Sender(by=caller.actor, session_id=fence.session_id, run_id=fence.run_id)
     )
 
 
-def permission(desk: ApiState, caller: Principal) -> Allowed:
+def build_access_check(state: ApiState, caller: Principal) -> AccessCheck:
     """Asked while somebody reads on and on."""
-    fence, store = caller.fence, desk.context.store
+    fence, store = caller.fence, state.context.store
     if fence is not None:
-        return until_over(lambda: store.steps.active_fence(fence.run_id) == fence)
-    return always if caller.key is None else partial(desk.keyring.check, caller.digest)
+        return allow_while_active(lambda: store.steps.get_active_fence(fence.run_id) == fence)
+    return allow_always if caller.key is None else partial(state.keyring.check, caller.digest)
 
 
-def most_readers(caller: Principal) -> int:
+def get_reader_limit(caller: Principal) -> int:
     """How many streams and waiting receives the caller may have at once."""
-    return MOST_OF_ONE if caller.fence is None else MOST_OF_RUN
+    return MAX_READERS_PER_KEY if caller.fence is None else MAX_READERS_PER_RUN
 
 
-def holder_of(workspace_id: WorkspaceId, name: str) -> str:
+def qualify_holder(workspace_id: WorkspaceId, name: str) -> str:
     """A member's name as leases have it: one workspace's members are not another's."""
     return f"{workspace_id}/{name}"

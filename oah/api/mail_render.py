@@ -10,16 +10,16 @@ from collections.abc import Mapping
 
 from starlette.responses import Response
 
-from oah.api.render import Document, json_bytes, moment, seconds
+from oah.api.render import Document, format_timestamp, json_bytes, to_seconds
 from oah.core.model.ids import MailboxId
 from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Message, Priority
-from oah.ports.mailboxes import Leased, Sent, Watermarks
+from oah.ports.mailboxes import LeasedMessage, SendReceipt, Watermarks
 from oah.ports.traces import MessageTrace
-from oah.services.trace import hops
+from oah.services.trace import build_hops
 
-BYTES = "application/octet-stream"
-MOST_DIGITS = 18
+OCTET_STREAM = "application/octet-stream"
+MAX_POSITION_DIGITS = 18
 
 
 def mailbox_document(mailbox: Mailbox) -> Document:
@@ -31,16 +31,16 @@ def mailbox_document(mailbox: Mailbox) -> Document:
         "session_id": mailbox.session_id,
         "public": mailbox.public,
         "description": mailbox.description,
-        "ttl_seconds": seconds(mailbox.ttl),
-        "created_at": moment(mailbox.created_at),
-        "expires_at": moment(mailbox.expires_at),
+        "ttl_seconds": to_seconds(mailbox.ttl),
+        "created_at": format_timestamp(mailbox.created_at),
+        "expires_at": format_timestamp(mailbox.expires_at),
         "max_messages": mailbox.max_messages,
         "messages": mailbox.messages,
         "last_seq": mailbox.last_seq,
     }
 
 
-def sent_document(address: str, sent: Sent) -> Document:
+def sent_document(address: str, sent: SendReceipt) -> Document:
     """What became of a send."""
     return {
         "id": sent.message_id,
@@ -51,40 +51,40 @@ def sent_document(address: str, sent: Sent) -> Document:
     }
 
 
-def about_message(message: Message) -> Document:
+def message_metadata_document(message: Message) -> Document:
     """A message without its payload."""
     return {
         "id": message.id,
         "seq": message.seq,
-        "priority": message.priority.word,
-        "sent_at": moment(message.sent_at),
-        "expires_at": moment(message.expires_at),
+        "priority": message.priority.label,
+        "sent_at": format_timestamp(message.sent_at),
+        "expires_at": format_timestamp(message.expires_at),
         "size": message.size,
         "sender": message.sender,
         "key": message.key,
         "tags": list(message.tags),
-        "headers": header_values(message.headers),
+        "headers": parse_header_lines(message.headers),
     }
 
 
 def message_document(message: Message) -> Document:
     """A message, whole."""
-    return {**about_message(message), **_payload(message.payload)}
+    return {**message_metadata_document(message), **_encode_payload(message.payload)}
 
 
-def leased_document(leased: Leased) -> Document:
+def leased_document(leased: LeasedMessage) -> Document:
     """A message in a member's hands."""
     return {"lease_id": leased.lease_id, "attempt": leased.attempt, **message_document(leased.message)}
 
 
-def _payload(payload: bytes) -> Document:
+def _encode_payload(payload: bytes) -> Document:
     try:
         return {"payload": payload.decode("utf-8")}
     except UnicodeDecodeError:
         return {"payload_base64": base64.b64encode(payload).decode("ascii")}
 
 
-def header_values(lines: bytes) -> dict[str, list[str]]:
+def parse_header_lines(lines: bytes) -> dict[str, list[str]]:
     """Header lines by name, each with all its values."""
     found: dict[str, list[str]] = {}
     for line in lines.decode("utf-8", "replace").split("\r\n"):
@@ -94,21 +94,21 @@ def header_values(lines: bytes) -> dict[str, list[str]]:
     return found
 
 
-def payload_answer(message: Message, leased: Leased | None = None) -> Response:
+def payload_response(message: Message, leased: LeasedMessage | None = None) -> Response:
     """The payload as it was sent; what is known about it stands in headers."""
-    about: Mapping[str, str | None] = {
+    metadata: Mapping[str, str | None] = {
         "oah-message-id": message.id,
         "oah-seq": str(message.seq),
-        "oah-priority": message.priority.word,
-        "oah-sent-at": moment(message.sent_at),
-        "oah-expires-at": moment(message.expires_at),
+        "oah-priority": message.priority.label,
+        "oah-sent-at": format_timestamp(message.sent_at),
+        "oah-expires-at": format_timestamp(message.expires_at),
         "oah-lease-id": None if leased is None else leased.lease_id,
         "oah-attempt": None if leased is None else str(leased.attempt),
         "cache-control": "no-store",
         "x-content-type-options": "nosniff",
     }
-    headers = {name: value for name, value in about.items() if value is not None}
-    return Response(message.payload, 200, headers, BYTES)
+    headers = {name: value for name, value in metadata.items() if value is not None}
+    return Response(message.payload, 200, headers, OCTET_STREAM)
 
 
 def trace_document(trace: MessageTrace) -> Document:
@@ -119,21 +119,21 @@ def trace_document(trace: MessageTrace) -> Document:
         "mailbox": None if trace.mailbox is None else trace.mailbox.address,
         "session_id": None if agent is None else agent.session_id,
         "state": None if agent is None else agent.state,
-        "message": None if trace.message is None else about_message(trace.message),
-        "hops": [{"at": moment(hop.at), "hop": hop.hop, "data": dict(hop.data)} for hop in hops(trace)],
+        "message": None if trace.message is None else message_metadata_document(trace.message),
+        "hops": [{"at": format_timestamp(hop.at), "hop": hop.hop, "data": dict(hop.data)} for hop in build_hops(trace)],
         "groups": [
-            {"group": one.group, "state": one.state, "attempts": one.attempts, "until": moment(one.until)}
+            {"group": one.group, "state": one.state, "attempts": one.attempts, "until": format_timestamp(one.until)}
             for one in trace.groups
         ],
     }
 
 
-def position(mailbox_id: MailboxId, had: Watermarks) -> str:
+def encode_position(mailbox_id: MailboxId, had: Watermarks) -> str:
     """Where a reader stands, as the ``id`` of a stream: the mailbox's life, then the number had of each priority."""
     return ".".join([mailbox_id, *(str(had.had.get(priority, 0)) for priority in Priority)])
 
 
-def position_of(text: str | None, mailbox_id: MailboxId) -> Watermarks | None:
+def parse_position(text: str | None, mailbox_id: MailboxId) -> Watermarks | None:
     """The watermarks of a position; none had where it speaks of an earlier mailbox of that address. None: it is no
     position."""
     if text is None or not text.strip():
@@ -142,7 +142,7 @@ def position_of(text: str | None, mailbox_id: MailboxId) -> Watermarks | None:
     numbers = parts[1:]
     if len(numbers) != len(Priority) or not all(one.isascii() and one.isdigit() for one in numbers):
         return None
-    if any(len(one) > MOST_DIGITS for one in numbers):
+    if any(len(one) > MAX_POSITION_DIGITS for one in numbers):
         return None
     if parts[0] != mailbox_id:
         return Watermarks()
@@ -151,10 +151,10 @@ def position_of(text: str | None, mailbox_id: MailboxId) -> Watermarks | None:
 
 def message_frame(mailbox_id: MailboxId, message: Message, had: Watermarks) -> bytes:
     """A message as an event of a stream."""
-    return frame("message", message_document(message), id_=position(mailbox_id, had))
+    return encode_sse_frame("message", message_document(message), id_=encode_position(mailbox_id, had))
 
 
-def frame(name: str, document: Document, *, id_: str | None = None) -> bytes:
+def encode_sse_frame(name: str, document: Document, *, id_: str | None = None) -> bytes:
     """An event of a stream. Without an id the reader's position stays."""
-    where = b"" if id_ is None else b"id: %s\n" % id_.encode()
-    return b"event: %s\n%sdata: %s\n\n" % (name.encode(), where, json_bytes(document))
+    id_line = b"" if id_ is None else b"id: %s\n" % id_.encode()
+    return b"event: %s\n%sdata: %s\n\n" % (name.encode(), id_line, json_bytes(document))

@@ -8,10 +8,10 @@ from oah.ports.clock import Clock
 from oah.ports.telemetry import Telemetry
 
 METHODS = frozenset({"GET", "POST", "PATCH", "PUT", "DELETE", "HEAD", "OPTIONS"})
-STREAMED = ("/events", "/subscribe", "/receive")
+STREAMING_SUFFIXES = ("/events", "/subscribe", "/receive")
 
 
-class Measure:
+class MetricsMiddleware:
     """ASGI: the outermost layer, so that refusals are counted too."""
 
     def __init__(self, app: ASGIApp, *, telemetry: Telemetry, clock: Clock) -> None:
@@ -23,7 +23,7 @@ class Measure:
         if scope["type"] != "http" or scope["method"] not in METHODS:
             await self._app(scope, receive, send)
             return
-        begun = self._clock.monotonic()
+        started_at = self._clock.monotonic()
         status = 500
 
         async def watched(message: Message) -> None:
@@ -37,5 +37,5 @@ class Measure:
         finally:
             route = getattr(scope.get("route"), "path", "other")
             self._telemetry.count("oah_http_requests_total", route=route, method=scope["method"], status=str(status))
-            if not route.endswith(STREAMED):
-                self._telemetry.observe("oah_http_request_seconds", self._clock.monotonic() - begun, route=route)
+            if not route.endswith(STREAMING_SUFFIXES):
+                self._telemetry.observe("oah_http_request_seconds", self._clock.monotonic() - started_at, route=route)

@@ -20,16 +20,16 @@ from pydantic import Field, ValidationError
 from oah.api.schemas import Body, Number
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.mailbox import SESSION_PREFIX
-from oah.core.model.message import MessageMode, Sender, priority_of
+from oah.core.model.message import MessageMode, Sender, parse_priority
 from oah.errors import InvalidRequest
-from oah.ports.mailboxes import ForAgent, Outgoing
+from oah.ports.mailboxes import AgentDeliveryOptions, OutgoingMessage
 
 JSON = "application/json"
-OPTION = "oah-"
-CARRIED = "oah-header-"
-DEDUP = "idempotency-key"
+OPTION_PREFIX = "oah-"
+MESSAGE_HEADER_PREFIX = "oah-header-"
+IDEMPOTENCY_HEADER = "idempotency-key"
 
-_NAME = re.compile(r"[!-9;-~]{1,256}\Z")
+_HEADER_NAME = re.compile(r"[!-9;-~]{1,256}\Z")
 """Printable ASCII but the colon."""
 
 
@@ -46,7 +46,7 @@ class MessageBody(Body):
     tags: list[str] = Field(default_factory=list)
 
 
-def request_body() -> dict[str, Any]:
+def openapi_request_body() -> dict[str, Any]:
     """What the OpenAPI document says of it."""
     return {
         "required": True,
@@ -57,39 +57,45 @@ def request_body() -> dict[str, Any]:
     }
 
 
-def declared_json(request: Request) -> bool:
+def is_json_request(request: Request) -> bool:
     """Whether the body says of itself that it is JSON."""
     return request.headers.get("content-type", "").partition(";")[0].strip().lower() == JSON
 
 
-async def outgoing(request: Request, workspace_id: WorkspaceId, address: str, sender: Sender) -> Outgoing:
+async def parse_message_request(
+    request: Request, workspace_id: WorkspaceId, address: str, sender: Sender
+) -> OutgoingMessage:
     """The message of a request. Raises InvalidRequest, RequestValidationError."""
     raw = await request.body()
-    headers = {name: _text(value) for name, value in request.headers.items()}
-    if declared_json(request):
-        body = _parsed(raw)
-        payload = _payload(body)
-        carried = header_lines(body.headers)
+    headers = {name: _decode_header_value(value) for name, value in request.headers.items()}
+    if is_json_request(request):
+        body = _parse_json_body(raw)
+        payload = _decode_payload(body)
+        message_headers = encode_header_lines(body.headers)
     else:
-        body, payload = _from_headers(headers), raw
-        carried = header_lines({name[len(CARRIED) :]: value for name, value in headers.items() if _is_carried(name)})
-    return Outgoing(
+        body, payload = _parse_option_headers(headers), raw
+        message_headers = encode_header_lines(
+            {name[len(MESSAGE_HEADER_PREFIX) :]: value for name, value in headers.items() if _is_message_header(name)}
+        )
+    return OutgoingMessage(
         workspace_id=workspace_id,
         address=address,
         payload=payload,
-        priority=priority_of(body.priority),
-        headers=carried,
+        priority=parse_priority(body.priority),
+        headers=message_headers,
         sender=sender.by,
-        dedup_key=headers.get(DEDUP) or None,
+        dedup_key=headers.get(IDEMPOTENCY_HEADER) or None,
         key=body.key,
         tags=tuple(body.tags),
-        ttl=span(body.ttl_seconds, "ttl_seconds"),
-        delay=span(body.delay_seconds, "delay_seconds"),
-        for_agent=ForAgent(mode=MessageMode.WAIT, sender=sender) if address.startswith(SESSION_PREFIX) else None,
+        ttl=to_timedelta(body.ttl_seconds, "ttl_seconds"),
+        delay=to_timedelta(body.delay_seconds, "delay_seconds"),
+        for_agent=AgentDeliveryOptions(mode=MessageMode.WAIT, sender=sender)
+        if address.startswith(SESSION_PREFIX)
+        else None,
     )
 
 
-def span(value: float | None, what: str) -> timedelta | None:
+def to_timedelta(value: float | None, what: str) -> timedelta | None:
     """A duration of so many seconds. Raises InvalidRequest."""
     if value is None:
         return None
@@ -99,11 +105,11 @@ def span(value: float | None, what: str) -> timedelta | None:
         raise InvalidRequest(f"{what} is out of range") from None
 
 
-def header_lines(values: Mapping[str, str | list[str]]) -> bytes:
+def encode_header_lines(values: Mapping[str, str | list[str]]) -> bytes:
     """Headers as they are stored: ``Name: value`` lines. Raises InvalidRequest."""
     lines = []
     for name, each in values.items():
-        if not _NAME.match(name):
+        if not _HEADER_NAME.match(name):
             raise InvalidRequest(f"{name[:80]!r} is no name of a header: printable ASCII without blanks and colons")
         for value in [each] if isinstance(each, str) else each:
             if any(not c.isprintable() and c != "\t" for c in value):
@@ -112,7 +118,7 @@ def header_lines(values: Mapping[str, str | list[str]]) -> bytes:
     return b"".join(lines)
 
 
-def _parsed(raw: bytes) -> MessageBody:
+def _parse_json_body(raw: bytes) -> MessageBody:
     try:
         return MessageBody.model_validate_json(raw)
     except ValidationError as error:
@@ -120,7 +126,7 @@ def _parsed(raw: bytes) -> MessageBody:
         raise RequestValidationError(faults) from error
 
 
-def _payload(body: MessageBody) -> bytes:
+def _decode_payload(body: MessageBody) -> bytes:
     if (body.payload is None) == (body.payload_base64 is None):
         raise InvalidRequest("give either 'payload' (text) or 'payload_base64'")
     if body.payload is not None:
@@ -134,7 +140,7 @@ def _payload(body: MessageBody) -> bytes:
         raise InvalidRequest("payload_base64 is no base64") from None
 
 
-def _text(value: str) -> str:
+def _decode_header_value(value: str) -> str:
     """Headers come as Latin-1 and are mostly meant as UTF-8."""
     try:
         return value.encode("latin-1").decode("utf-8")
@@ -142,31 +148,34 @@ def _text(value: str) -> str:
         return value
 
 
-def _is_carried(name: str) -> bool:
-    return name.startswith(CARRIED) and len(name) > len(CARRIED)
+def _is_message_header(name: str) -> bool:
+    return name.startswith(MESSAGE_HEADER_PREFIX) and len(name) > len(MESSAGE_HEADER_PREFIX)
 
 
-def _from_headers(headers: Mapping[str, str]) -> MessageBody:
+def _parse_option_headers(headers: Mapping[str, str]) -> MessageBody:
     """The options of a raw body. A header that looks like one and is none is a typo. Raises InvalidRequest."""
     known = {"priority", "ttl-seconds", "delay-seconds", "key", "tags"}
-    found = {name[len(OPTION) :]: value for name, value in headers.items() if name.startswith(OPTION)}
+    found = {name[len(OPTION_PREFIX) :]: value for name, value in headers.items() if name.startswith(OPTION_PREFIX)}
     unknown = {name for name in found if name not in known and not name.startswith("header-")}
     if unknown:
-        raise InvalidRequest(f"unknown header: {_listed(unknown)}", hint=f"there are {_listed(known)}, OAH-Header-NAME")
+        raise InvalidRequest(
+            f"unknown header: {_format_header_names(unknown)}",
+            hint=f"there are {_format_header_names(known)}, OAH-Header-NAME",
+        )
     return MessageBody(
         priority=found.get("priority"),
-        ttl_seconds=_number("OAH-TTL-Seconds", found.get("ttl-seconds")),
-        delay_seconds=_number("OAH-Delay-Seconds", found.get("delay-seconds")),
+        ttl_seconds=_parse_seconds("OAH-TTL-Seconds", found.get("ttl-seconds")),
+        delay_seconds=_parse_seconds("OAH-Delay-Seconds", found.get("delay-seconds")),
         key=found.get("key"),
         tags=[tag.strip() for tag in found.get("tags", "").split(",") if tag.strip()],
     )
 
 
-def _listed(names: Iterable[str]) -> str:
+def _format_header_names(names: Iterable[str]) -> str:
     return ", ".join(sorted(f"OAH-{name.title().replace('Ttl', 'TTL')}" for name in names))
 
 
-def _number(name: str, text: str | None) -> float | None:
+def _parse_seconds(name: str, text: str | None) -> float | None:
     if text is None:
         return None
     try:

@@ -80,13 +80,13 @@ def status_of(error: OahError) -> int:
     return next((status for kind, status in _STATUS if isinstance(error, kind)), 500)
 
 
-def of(error: OahError) -> Response:
+def error_response(error: OahError) -> Response:
     """An error of ours as an answer."""
     status = status_of(error)
     return response(status, error.code, error.message, hint=error.hint, headers=_headers(error))
 
 
-def member(error: OahError) -> dict[str, Any]:
+def error_item(error: OahError) -> dict[str, Any]:
     """An error of ours as a member of an answer about many things."""
     problem = document(status_of(error), error.code, error.message, hint=error.hint)
     if isinstance(error, LimitReached) and error.retry_after is not None:
@@ -108,7 +108,7 @@ def _headers(error: OahError) -> dict[str, str]:
             return {}
 
 
-def _validation(error: RequestValidationError) -> Response:
+def _validation_response(error: RequestValidationError) -> Response:
     """Which fields are wrong and why, without repeating what was sent."""
     faults = [
         {"field": ".".join(str(part) for part in fault["loc"]), "message": str(fault["msg"])}
@@ -123,11 +123,11 @@ def install(app: FastAPI) -> None:
 
     @app.exception_handler(OahError)
     async def _ours(_: Request, error: OahError) -> Response:
-        return of(error)
+        return error_response(error)
 
     @app.exception_handler(RequestValidationError)
     async def _invalid(_: Request, error: RequestValidationError) -> Response:
-        return _validation(error)
+        return _validation_response(error)
 
     @app.exception_handler(HTTPException)
     async def _http(_: Request, error: HTTPException) -> Response:

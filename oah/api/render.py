@@ -13,12 +13,12 @@ from starlette.responses import Response
 from oah import __version__
 from oah.core.model.cordon import Cordon
 from oah.core.model.event import Event
-from oah.core.model.run import COMMAND, Attempt, Run, RunStatus, Step
+from oah.core.model.run import COMMAND_METADATA_KEY, Attempt, Run, RunStatus, Step
 from oah.core.model.session import Session
 from oah.core.model.worker import WorkerReport
 from oah.core.model.workspace import ApiKey, Workspace
 from oah.core.policy.waiting import WaitReason
-from oah.ports.store import EXCERPT, Accepted
+from oah.ports.store import INPUT_EXCERPT_CHARS, AcceptedRun
 from oah.services.inspect import RecoveryOverview
 
 Document = dict[str, Any]
@@ -27,15 +27,15 @@ Document = dict[str, Any]
 def json_bytes(document: object) -> bytes:
     """Compact JSON in UTF-8; text that has no UTF-8 is escaped instead of failing the answer."""
     try:
-        return json.dumps(document, ensure_ascii=False, separators=(",", ":"), default=_plain).encode()
+        return json.dumps(document, ensure_ascii=False, separators=(",", ":"), default=_json_default).encode()
     except UnicodeEncodeError:
-        return json.dumps(document, separators=(",", ":"), default=_plain).encode()
+        return json.dumps(document, separators=(",", ":"), default=_json_default).encode()
 
 
-def _plain(value: object) -> object:
+def _json_default(value: object) -> object:
     match value:
         case datetime():
-            return moment(value)
+            return format_timestamp(value)
         case timedelta():
             return value.total_seconds()
         case Enum():
@@ -48,22 +48,22 @@ def _plain(value: object) -> object:
             raise TypeError(f"{type(value).__name__} has no JSON")
 
 
-def answer(document: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+def json_response(document: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
     """A document as an answer."""
     return Response(json_bytes(document), status, dict(headers or {}), "application/json")
 
 
-def page(items: Iterable[Document], next_cursor: str | None = None) -> Response:
+def page_response(items: Iterable[Document], next_cursor: str | None = None) -> Response:
     """A list as an answer."""
-    return answer({"items": list(items), "next_cursor": next_cursor})
+    return json_response({"items": list(items), "next_cursor": next_cursor})
 
 
-def moment(value: datetime | None) -> str | None:
+def format_timestamp(value: datetime | None) -> str | None:
     """RFC 3339, UTC, microseconds."""
     return None if value is None else value.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
-def seconds(value: timedelta | None) -> float | None:
+def to_seconds(value: timedelta | None) -> float | None:
     """A duration as a number of seconds."""
     return None if value is None else value.total_seconds()
 
@@ -81,18 +81,18 @@ def session_document(session: Session) -> Document:
         "labels": dict(session.labels),
         "metadata": dict(session.metadata),
         "cwd": session.cwd,
-        "worktree": None if session.worktree is None else session.worktree.document(),
+        "worktree": None if session.worktree is None else session.worktree.to_dict(),
         "env": dict.fromkeys(session.env),
         "queued_count": session.queued_count,
         "event_seq": session.event_seq,
-        "holds": [{"reason": reason, "until": moment(until)} for reason, until in session.holds.items()],
+        "holds": [{"reason": reason, "until": format_timestamp(until)} for reason, until in session.holds.items()],
         "session_ref": session.session_ref,
         "home": None if session.home is None else {"mode": session.home.mode, "host": session.home.host},
         "wake": wake_document(session),
         "unsettled_messages": session.unsettled,
         "parent_run_id": session.parent_run_id,
-        "created_at": moment(session.created_at),
-        "closed_at": moment(session.closed_at),
+        "created_at": format_timestamp(session.created_at),
+        "closed_at": format_timestamp(session.closed_at),
     }
 
 
@@ -102,7 +102,7 @@ def wake_document(session: Session) -> Document:
         "mode": session.wake,
         "run_id": session.wake_run_id,
         "failures": session.wake_failures,
-        "not_before": moment(session.wake_after),
+        "not_before": format_timestamp(session.wake_after),
         "stopped": session.wake_stopped,
     }
 
@@ -111,14 +111,14 @@ def wait_document(reason: WaitReason | None) -> Document | None:
     """Why a run waits: code, words, and the facts of the code; None for one that does not wait."""
     if reason is None:
         return None
-    facts = {name: _plainly(value) for name, value in reason.data.items()}
-    return {"code": reason.code, "message": reason.message, **facts}
+    details = {name: _format_nested_timestamps(value) for name, value in reason.data.items()}
+    return {"code": reason.code, "message": reason.message, **details}
 
 
-def _plainly(value: object) -> object:
+def _format_nested_timestamps(value: object) -> object:
     if isinstance(value, Mapping):
-        return {str(name): _plainly(each) for name, each in value.items()}
-    return moment(value) if isinstance(value, datetime) else value
+        return {str(name): _format_nested_timestamps(each) for name, each in value.items()}
+    return format_timestamp(value) if isinstance(value, datetime) else value
 
 
 def question_document(step: Step | None) -> Document | None:
@@ -128,13 +128,13 @@ def question_document(step: Step | None) -> Document | None:
     return {
         "number": step.number,
         **step.data["question"],
-        "asked_at": moment(step.at),
-        "deadline": moment(step.deadline_at),
+        "asked_at": format_timestamp(step.at),
+        "deadline": format_timestamp(step.deadline_at),
         "answered": "answer" in step.data,
     }
 
 
-def receipt_document(accepted: Accepted) -> Document:
+def receipt_document(accepted: AcceptedRun) -> Document:
     """What a submit or a requeue is answered with."""
     run = accepted.run
     return {"id": run.id, "session_id": run.session_id, "status": run.status, "position": run.position}
@@ -142,7 +142,7 @@ def receipt_document(accepted: Accepted) -> Document:
 
 def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bool = False) -> Document:
     """A run. ``excerpt``: in a list, where inputs are cut."""
-    cut = excerpt and len(run.input) > EXCERPT
+    truncated = excerpt and len(run.input) > INPUT_EXCERPT_CHARS
     return {
         "id": run.id,
         "session_id": run.session_id,
@@ -153,12 +153,12 @@ def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bo
         "kind": run.kind,
         "status": run.status,
         "wait_reason": wait_document(wait_reason),
-        "input": run.input[:EXCERPT] if cut else run.input,
-        "input_truncated": cut,
-        "command": run.command,
-        "metadata": {name: value for name, value in run.metadata.items() if name != COMMAND},
+        "input": run.input[:INPUT_EXCERPT_CHARS] if truncated else run.input,
+        "input_truncated": truncated,
+        "command": run.allows_command,
+        "metadata": {name: value for name, value in run.metadata.items() if name != COMMAND_METADATA_KEY},
         "deferred": run.deferred,
-        "due_at": moment(run.due_at),
+        "due_at": format_timestamp(run.due_at),
         "attempt": run.attempt,
         "recovery_attempts": run.recovery_attempts,
         "failed_attempts": run.failed_attempts,
@@ -166,14 +166,14 @@ def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bo
         "retry": None if run.retry is None else dict(run.retry),
         "order": run.order_mode,
         "priority": run.priority,
-        "next_attempt_at": moment(next_attempt_at(run)),
-        "timeout_seconds": seconds(run.timeout),
-        "deadline": moment(run.deadline_at),
-        "start_by": moment(run.start_by),
-        "idle_timeout_seconds": seconds(run.idle_timeout),
-        "step_timeout_seconds": seconds(run.step_timeout),
+        "next_attempt_at": format_timestamp(next_attempt_at(run)),
+        "timeout_seconds": to_seconds(run.timeout),
+        "deadline": format_timestamp(run.deadline_at),
+        "start_by": format_timestamp(run.start_by),
+        "idle_timeout_seconds": to_seconds(run.idle_timeout),
+        "step_timeout_seconds": to_seconds(run.step_timeout),
         "worker_id": run.worker_id,
-        "cancel_requested_at": moment(run.cancel_requested_at),
+        "cancel_requested_at": format_timestamp(run.cancel_requested_at),
         "cancel_requested_by": run.cancel_requested_by,
         "stop_reason": run.stop_reason,
         "voided": run.voided,
@@ -181,11 +181,11 @@ def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bo
         "error": error_document(run),
         "recovery": recovery_document(run),
         "note": run.note,
-        "created_at": moment(run.created_at),
-        "queued_at": moment(run.queued_at),
-        "started_at": moment(run.started_at),
-        "heartbeat_at": moment(run.heartbeat_at),
-        "ended_at": moment(run.ended_at),
+        "created_at": format_timestamp(run.created_at),
+        "queued_at": format_timestamp(run.queued_at),
+        "started_at": format_timestamp(run.started_at),
+        "heartbeat_at": format_timestamp(run.heartbeat_at),
+        "ended_at": format_timestamp(run.ended_at),
     }
 
 
@@ -226,8 +226,8 @@ def attempt_document(attempt: Attempt) -> Document:
         "agent_reason": attempt.agent_reason,
         "home": attempt.home,
         "recording": attempt.recording_blob,
-        "started_at": moment(attempt.started_at),
-        "ended_at": moment(attempt.ended_at),
+        "started_at": format_timestamp(attempt.started_at),
+        "ended_at": format_timestamp(attempt.ended_at),
         "outcome": attempt.outcome,
     }
 
@@ -240,21 +240,21 @@ def step_document(step: Step, run: Run | None = None) -> Document:
         "attempt": step.attempt,
         "kind": step.kind,
         "name": step.name,
-        "state": _state_of(step, run),
+        "state": _get_step_state(step, run),
         "outcome": step.outcome,
         "data": dict(step.data),
-        "at": moment(step.at),
-        "started_at": moment(step.at),
-        "deadline": moment(step.deadline_at),
-        "ended_at": moment(step.ended_at if step.kind != "system" else step.at),
+        "at": format_timestamp(step.at),
+        "started_at": format_timestamp(step.at),
+        "deadline": format_timestamp(step.deadline_at),
+        "ended_at": format_timestamp(step.ended_at if step.kind != "system" else step.at),
     }
 
 
-def _state_of(step: Step, run: Run | None) -> str:
+def _get_step_state(step: Step, run: Run | None) -> str:
     if step.kind == "system" or step.ended_at is not None:
         return "finished"
-    over = run is not None and (not run.status.active or run.attempt != step.attempt)
-    return "abandoned" if over else "started"
+    attempt_ended = run is not None and (not run.status.active or run.attempt != step.attempt)
+    return "abandoned" if attempt_ended else "started"
 
 
 def event_document(event: Event) -> Document:
@@ -266,7 +266,7 @@ def event_document(event: Event) -> Document:
         "attempt": event.attempt,
         "type": event.type,
         "data": dict(event.data),
-        "at": moment(event.at),
+        "at": format_timestamp(event.at),
     }
 
 
@@ -282,7 +282,7 @@ def worker_document(worker: WorkerReport, *, sessions: bool) -> Document:
         "slots": worker.slots,
         "slots_max": worker.capacity,
         "busy": worker.busy,
-        "weight": worker.taken,
+        "weight": worker.used_slots,
         "weights": dict(worker.weights),
         "pressure": list(worker.pressure),
         "parked": worker.parked,
@@ -294,8 +294,8 @@ def worker_document(worker: WorkerReport, *, sessions: bool) -> Document:
         "cordon": None if worker.cordon is None else cordon_document(worker.cordon),
         "draining": worker.draining,
         "embedded": worker.embedded,
-        "started_at": moment(worker.started_at),
-        "last_seen_at": moment(worker.last_seen_at),
+        "started_at": format_timestamp(worker.started_at),
+        "last_seen_at": format_timestamp(worker.last_seen_at),
         "cpu_percent": worker.cpu_percent,
         "rss_bytes": worker.rss_bytes,
         "memory_ratio": worker.memory_ratio,
@@ -307,7 +307,7 @@ def worker_document(worker: WorkerReport, *, sessions: bool) -> Document:
 
 def cordon_document(cordon: Cordon) -> Document:
     """A cordon that an operator wants kept. ``until`` null: until somebody uncordons it."""
-    return {"by": cordon.by, "at": moment(cordon.at), "until": moment(cordon.until)}
+    return {"by": cordon.by, "at": format_timestamp(cordon.at), "until": format_timestamp(cordon.until)}
 
 
 def workspace_document(workspace: Workspace) -> Document:
@@ -323,8 +323,8 @@ def workspace_document(workspace: Workspace) -> Document:
         "recovery_strategy": workspace.recovery_strategy,
         "recovery_max_attempts": workspace.recovery_max_attempts,
         "answers": [dict(rule) for rule in workspace.answers],
-        "worktree": None if workspace.worktree is None else workspace.worktree.document(),
-        "created_at": moment(workspace.created_at),
+        "worktree": None if workspace.worktree is None else workspace.worktree.to_dict(),
+        "created_at": format_timestamp(workspace.created_at),
     }
 
 
@@ -335,21 +335,21 @@ def key_document(key: ApiKey) -> Document:
         "name": key.name,
         "workspace_id": key.workspace_id,
         "scopes": sorted(key.scopes),
-        "created_at": moment(key.created_at),
-        "expires_at": moment(key.expires_at),
-        "revoked_at": moment(key.revoked_at),
+        "created_at": format_timestamp(key.created_at),
+        "expires_at": format_timestamp(key.expires_at),
+        "revoked_at": format_timestamp(key.revoked_at),
     }
 
 
 def recovery_overview_document(overview: RecoveryOverview) -> Document:
     """What recovery did; the counts are exact."""
-    figures = overview.figures
+    stats = overview.figures
     return {
-        "counts": {str(state): count for state, count in figures.counts.items()},
+        "counts": {str(state): count for state, count in stats.counts.items()},
         "quarantined": [run_document(run, excerpt=True) for run in overview.quarantine],
-        "oldest_quarantined_at": moment(figures.oldest_quarantined_at),
-        "newest_quarantined_at": moment(figures.newest_quarantined_at),
-        "newest_recovered_at": moment(figures.newest_recovered_at),
-        "reasons": [{"reason": reason, "count": count} for reason, count in list(figures.reasons.items())[:10]],
+        "oldest_quarantined_at": format_timestamp(stats.oldest_quarantined_at),
+        "newest_quarantined_at": format_timestamp(stats.newest_quarantined_at),
+        "newest_recovered_at": format_timestamp(stats.newest_recovered_at),
+        "reasons": [{"reason": reason, "count": count} for reason, count in list(stats.reasons.items())[:10]],
         "stale_owner_count": overview.stale_owners,
     }

@@ -5,17 +5,17 @@ from __future__ import annotations
 from dataclasses import asdict
 from datetime import timedelta
 
-from oah.api.render import Document, moment, seconds
+from oah.api.render import Document, format_timestamp, to_seconds
 from oah.core.model.run import RunClass
 from oah.ports.scaling import ScaleDecision
-from oah.services.inspect import LATELY, ClassWaits, QueueSnapshot
+from oah.services.inspect import WAIT_STATS_WINDOW, ClassWaits, QueueSnapshot
 from oah.services.pools import PoolSnapshot
 from oah.services.signals import PoolView
 
 
 def queue_document(snapshot: QueueSnapshot) -> Document:
     """The health snapshot; the camelCase names are those of the outside interface."""
-    figures, counts = snapshot.figures, snapshot.counts
+    stats, counts = snapshot.figures, snapshot.counts
     return {
         "readySessionCount": snapshot.ready_session_count,
         "readyQueueDepth": snapshot.ready_queue_depth,
@@ -25,7 +25,7 @@ def queue_document(snapshot: QueueSnapshot) -> Document:
         "lockedReadySessionCount": snapshot.locked_ready_session_count,
         "staleReadySessionCount": snapshot.stale_ready_session_count,
         "cappedReadySessionCount": snapshot.capped_ready_session_count,
-        "oldestSchedulableReadyAgeMs": _ms(snapshot.oldest_schedulable_ready_age),
+        "oldestSchedulableReadyAgeMs": _to_milliseconds(snapshot.oldest_schedulable_ready_age),
         "busyWorkers": snapshot.busy_workers,
         "idleWorkers": snapshot.idle_workers,
         "slotCapacity": snapshot.slot_capacity,
@@ -41,39 +41,39 @@ def queue_document(snapshot: QueueSnapshot) -> Document:
         "readySessionsPerActiveWorker": snapshot.ready_sessions_per_active_worker,
         "subagentReserveTarget": snapshot.subagent_reserve_target,
         "subagentReserveDeficit": snapshot.subagent_reserve_deficit,
-        "leasedSessionCount": figures.leased,
-        "dueRunCount": figures.due,
-        "heldSessionCount": figures.held,
+        "leasedSessionCount": stats.leased,
+        "dueRunCount": stats.due,
+        "heldSessionCount": stats.held,
         "activeSessionCount": counts.active_sessions,
         "staleOwnerCount": counts.stale_owners,
         "runs": {str(status): count for status, count in counts.runs.items()},
-        "queueWaitWindowSeconds": LATELY.total_seconds(),
-        "queueWait": {str(run_class): _class_waits(snapshot.waits[run_class]) for run_class in RunClass},
+        "queueWaitWindowSeconds": WAIT_STATS_WINDOW.total_seconds(),
+        "queueWait": {str(run_class): _class_waits_document(snapshot.waits[run_class]) for run_class in RunClass},
         "lanes": [
             {
                 "lane": str(depth.lane),
                 "class": depth.ready_class,
                 "sessions": depth.sessions,
                 "capped": depth.capped,
-                "oldest_seconds": seconds(depth.oldest),
+                "oldest_seconds": to_seconds(depth.oldest),
             }
-            for depth in figures.ready
+            for depth in stats.ready
             if depth.sessions
         ],
     }
 
 
-def _class_waits(waits: ClassWaits) -> Document:
+def _class_waits_document(waits: ClassWaits) -> Document:
     return {
         "startedCount": waits.started,
-        "p50Ms": _ms(waits.p50),
-        "p95Ms": _ms(waits.p95),
+        "p50Ms": _to_milliseconds(waits.p50),
+        "p95Ms": _to_milliseconds(waits.p95),
         "readySessionCount": waits.ready_sessions,
-        "oldestReadyMs": _ms(waits.oldest),
+        "oldestReadyMs": _to_milliseconds(waits.oldest),
     }
 
 
-def _ms(value: timedelta | None) -> int | None:
+def _to_milliseconds(value: timedelta | None) -> int | None:
     return None if value is None else round(value.total_seconds() * 1000)
 
 
@@ -98,8 +98,8 @@ def pool_document(snapshot: PoolSnapshot) -> Document:
         "idle_slots": signals.idle_slots,
         "desired": snapshot.desired,
         "oldest_wait_seconds": signals.oldest_wait.total_seconds(),
-        "wait_p50_seconds": seconds(snapshot.wait_p50),
-        "wait_p95_seconds": seconds(snapshot.wait_p95),
+        "wait_p50_seconds": to_seconds(snapshot.wait_p50),
+        "wait_p95_seconds": to_seconds(snapshot.wait_p95),
         "sure": signals.sure,
         "doubts": list(view.doubts),
     }
@@ -122,7 +122,7 @@ def scale_decision_document(decision: ScaleDecision) -> Document:
     """A decision of scaling with what it was shown and what came of it."""
     return {
         "id": decision.id,
-        "at": moment(decision.at),
+        "at": format_timestamp(decision.at),
         "pool": decision.pool,
         "target": decision.target,
         "holder": decision.holder,

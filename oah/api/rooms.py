@@ -14,36 +14,36 @@ from starlette.concurrency import run_in_threadpool
 
 from oah.api.context import ApiContext
 from oah.core.dialogue.frames import Frame, Note, Output, Snapshot
-from oah.core.dialogue.tape import Tape
+from oah.core.dialogue.tape import RingBuffer
 from oah.core.model.ids import SessionId
 from oah.errors import NotFound, Unavailable
-from oah.ports.viewing import Line
-from oah.services.attach import place_of
+from oah.ports.viewing import WorkerConnection
+from oah.services.attach import locate_terminal
 
 log = logging.getLogger(__name__)
 
-LOOK = 0.5
+RECONNECT_SECONDS = 0.5
 """Seconds between looks for the terminal of a session that has none."""
-MOST_VIEWERS = 1_000
-KEPT_NOTES = ("size", "bound", "writer")
+MAX_VIEWERS = 1_000
+RETAINED_NOTE_TYPES = ("size", "bound", "writer")
 
 
-class Room:
+class TerminalFanout:
     """The terminal of one session, as long as somebody watches."""
 
     def __init__(self, context: ApiContext, session_id: SessionId) -> None:
         self._context = context
         self.session_id = session_id
         self.viewers: set[asyncio.Event] = set()
-        self.tape = Tape()
+        self.buffer = RingBuffer()
         self.snapshot: Snapshot | None = None
         self.notes: dict[str, Note] = {}
         """The latest of each kind that describes the terminal as it is."""
         self.generation = 0
         """Grows with every terminal that the session gets; offsets of one say nothing about another's."""
         self.connected = False
-        self._line: Line | None = None
-        self._asked = False
+        self._connection: WorkerConnection | None = None
+        self._snapshot_requested = False
         self.task: asyncio.Task[None] | None = None
 
     @property
@@ -63,14 +63,14 @@ class Room:
         for viewer in self.viewers:
             viewer.set()
 
-    async def ask(self) -> None:
+    async def request_snapshot(self) -> None:
         """A fresh snapshot, once for all who need one."""
-        line = self._line
-        if line is None or self._asked:
+        connection = self._connection
+        if connection is None or self._snapshot_requested:
             return
-        self._asked = True
+        self._snapshot_requested = True
         try:
-            await line.note("snapshot", {})
+            await connection.send_note("snapshot", {})
         except Unavailable:
             return  # the line has ended, and everything begins anew
 
@@ -78,50 +78,50 @@ class Room:
         """Until it is cancelled: nobody watches any more."""
         while True:
             try:
-                place = await run_in_threadpool(
-                    place_of, self._context.store.owners, self._context.broker, self.session_id
+                endpoint = await run_in_threadpool(
+                    locate_terminal, self._context.store.owners, self._context.broker, self.session_id
                 )
-                if place is not None:
-                    async with self._context.lines.terminal(place) as line:
-                        await self._follow(line)
+                if endpoint is not None:
+                    async with self._context.lines.open_output(endpoint) as connection:
+                        await self._follow(connection)
             except (NotFound, Unavailable) as error:
                 log.debug("no terminal of %s: %s", self.session_id, error)
-            await asyncio.sleep(LOOK)
+            await asyncio.sleep(RECONNECT_SECONDS)
 
-    async def _follow(self, line: Line) -> None:
+    async def _follow(self, connection: WorkerConnection) -> None:
         self.generation += 1
-        self._line, self._asked = line, False
-        self.tape, self.snapshot = Tape(), None
+        self._connection, self._snapshot_requested = connection, False
+        self.buffer, self.snapshot = RingBuffer(), None
         try:
-            while (frame := await line.receive()) is not None:
+            while (frame := await connection.receive()) is not None:
                 if isinstance(frame, Note) and frame.type == "end":
                     return
-                self._take(frame)
+                self._handle_frame(frame)
         finally:
-            self._line, self.connected, self.snapshot = None, False, None
+            self._connection, self.connected, self.snapshot = None, False, None
             self.notes.clear()
             self.wake()
 
-    def _take(self, frame: Frame) -> None:
+    def _handle_frame(self, frame: Frame) -> None:
         match frame:
             case Snapshot():
-                self.snapshot, self.connected, self._asked = frame, True, False
-                if self.tape.read(frame.offset, 0) is None:
-                    self.tape.restart(frame.offset)
+                self.snapshot, self.connected, self._snapshot_requested = frame, True, False
+                if self.buffer.read(frame.offset, 0) is None:
+                    self.buffer.restart(frame.offset)
             case Output():
-                self.tape.put(frame.offset, frame.data)
+                self.buffer.write_at(frame.offset, frame.data)
             case Note():
-                if frame.type in KEPT_NOTES:
+                if frame.type in RETAINED_NOTE_TYPES:
                     self.notes[frame.type] = frame
         self.wake()
 
 
-class Rooms:
+class FanoutRegistry:
     """All rooms of the process. ``close`` may be called from any thread."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
-        self._rooms: dict[SessionId, Room] = {}
+        self._fanouts: dict[SessionId, TerminalFanout] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._viewers = {"read": 0, "write": 0}
         self.closing = False
@@ -141,34 +141,34 @@ class Rooms:
             return  # the loop has ended, and its rooms with it
 
     def _wake_all(self) -> None:
-        for room in self._rooms.values():
-            room.wake()
+        for fanout in self._fanouts.values():
+            fanout.wake()
 
-    def enter(self, session_id: SessionId) -> tuple[Room, asyncio.Event]:
+    def add_viewer(self, session_id: SessionId) -> tuple[TerminalFanout, asyncio.Event]:
         """A place in the session's room, and what is set when something happens there. Raises Unavailable."""
         if self.closing:
             raise Unavailable("this process goes away", hint="connect again")
-        if self._viewers["read"] >= MOST_VIEWERS:
+        if self._viewers["read"] >= MAX_VIEWERS:
             raise Unavailable("too many viewers at this process", code="too_many_viewers")
-        room = self._rooms.get(session_id)
-        if room is None:
-            room = self._rooms[session_id] = Room(self._context, session_id)
-            room.task = asyncio.create_task(room.run(), name=f"room {session_id}")
+        fanout = self._fanouts.get(session_id)
+        if fanout is None:
+            fanout = self._fanouts[session_id] = TerminalFanout(self._context, session_id)
+            fanout.task = asyncio.create_task(fanout.run(), name=f"room {session_id}")
         viewer = asyncio.Event()
-        room.viewers.add(viewer)
-        self.count("read", 1)
-        return room, viewer
+        fanout.viewers.add(viewer)
+        self.adjust_viewer_count("read", 1)
+        return fanout, viewer
 
-    def leave(self, room: Room, viewer: asyncio.Event) -> None:
+    def remove_viewer(self, fanout: TerminalFanout, viewer: asyncio.Event) -> None:
         """The last one turns the light off."""
-        room.viewers.discard(viewer)
-        self.count("read", -1)
-        if not room.viewers and self._rooms.get(room.session_id) is room:
-            del self._rooms[room.session_id]
-            if room.task is not None:
-                room.task.cancel()
+        fanout.viewers.discard(viewer)
+        self.adjust_viewer_count("read", -1)
+        if not fanout.viewers and self._fanouts.get(fanout.session_id) is fanout:
+            del self._fanouts[fanout.session_id]
+            if fanout.task is not None:
+                fanout.task.cancel()
 
-    def count(self, kind: str, change: int) -> None:
+    def adjust_viewer_count(self, kind: str, change: int) -> None:
         """Viewers and writers, for the gauge."""
         self._viewers[kind] += change
         self._context.telemetry.gauge("oah_viewers", self._viewers[kind], kind=kind)

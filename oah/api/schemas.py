@@ -9,41 +9,41 @@ from typing import Annotated, Any
 from fastapi import Path, Query
 from pydantic import AfterValidator, AwareDatetime, BaseModel, ConfigDict, Field
 
-from oah.core.model.drain import AtDeadline, Drain
+from oah.core.model.drain import AtDeadline, DrainOptions
 from oah.core.model.ids import KeyId, RunId, SessionId
 from oah.core.model.message import WakeMode
 from oah.core.model.run import OnBusy, OrderMode, RunClass
 from oah.core.model.workspace import Scope
 from oah.core.policy.recovery import Strategy
 from oah.errors import InvalidRequest, NotFound
-from oah.services.submit import Asked
+from oah.services.submit import SubmitRequest
 
 _ID = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}\Z")
 _CURSOR = re.compile(r"^[\x21-\x7e]{1,512}\Z")
 
 
-def _named(text: str) -> str:
+def _validate_id(text: str) -> str:
     """What cannot be an id is the id of nothing."""
     if not _ID.match(text):
         raise NotFound("there is nothing of that id")
     return text
 
 
-def _cursor(text: str | None) -> str | None:
+def _validate_cursor(text: str | None) -> str | None:
     if text is not None and not _CURSOR.match(text):
         raise InvalidRequest("the cursor is none that was handed out", code="invalid_cursor")
     return text
 
 
-def _filter(text: str | None) -> str | None:
+def _validate_filter(text: str | None) -> str | None:
     if text is not None and not _ID.match(text):
         raise InvalidRequest("a filter contains characters that no id or name has")
     return text
 
 
-Named = Annotated[str, Path(), AfterValidator(_named)]
-Cursor = Annotated[str | None, Query(), AfterValidator(_cursor)]
-Filter = Annotated[str | None, Query(), AfterValidator(_filter)]
+PathId = Annotated[str, Path(), AfterValidator(_validate_id)]
+Cursor = Annotated[str | None, Query(), AfterValidator(_validate_cursor)]
+Filter = Annotated[str | None, Query(), AfterValidator(_validate_filter)]
 Limit = Annotated[int, Query(ge=1, le=500)]
 Number = Annotated[float, Field(allow_inf_nan=False)]
 
@@ -135,9 +135,9 @@ class RunBody(Body):
     """Its text may be a command of the agent's program; otherwise such a text is refused."""
     metadata: dict[str, Any] = Field(default_factory=dict)
 
-    def asked(self, session_id: str, key: str | None) -> Asked:
+    def to_request(self, session_id: str, key: str | None) -> SubmitRequest:
         """The wish as the service takes it. Raises NotFound for a parent that cannot be a run's id."""
-        return Asked(
+        return SubmitRequest(
             session_id=SessionId(session_id),
             input=self.input,
             run_class=self.run_class or (RunClass.INTERACTIVE if self.parent_run_id is None else RunClass.SUBAGENT),
@@ -155,7 +155,7 @@ class RunBody(Body):
             order=self.order,
             priority=self.priority,
             on_busy=self.on_busy,
-            parent_run_id=None if self.parent_run_id is None else RunId(_named(self.parent_run_id)),
+            parent_run_id=None if self.parent_run_id is None else RunId(_validate_id(self.parent_run_id)),
             command=self.command,
             metadata=self.metadata,
             idempotency_key=key,
@@ -203,10 +203,10 @@ class DrainBody(Body):
     stay: bool = False
 
     @property
-    def drain(self) -> Drain:
+    def drain(self) -> DrainOptions:
         """What is wished."""
         seconds = self.deadline_seconds
-        return Drain(None if seconds is None else timedelta(seconds=seconds), self.then, self.stay)
+        return DrainOptions(None if seconds is None else timedelta(seconds=seconds), self.then, self.stay)
 
 
 class RunChanges(Body):
@@ -260,7 +260,7 @@ class KeyBody(Body):
 
 def session_id(text: str) -> SessionId:
     """A session's id from a body. Raises NotFound."""
-    return SessionId(_named(text))
+    return SessionId(_validate_id(text))
 
 
 def key_id(text: str) -> KeyId:

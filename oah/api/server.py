@@ -22,15 +22,15 @@ from oah.settings import AuthMode
 
 BACKLOG = 2048
 
-_CHATTER = ("ASGI callable returned without completing handshake", "connection ", '%s - "WebSocket %s"')
+_SUPPRESSED_LOG_PREFIXES = ("ASGI callable returned without completing handshake", "connection ", '%s - "WebSocket %s"')
 """What uvicorn says of WebSockets, one that was answered with a problem included."""
 
 
-def _is_news(record: logging.LogRecord) -> bool:
-    return not str(record.msg).startswith(_CHATTER)
+def _should_log(record: logging.LogRecord) -> bool:
+    return not str(record.msg).startswith(_SUPPRESSED_LOG_PREFIXES)
 
 
-logging.getLogger("uvicorn.error").addFilter(_is_news)
+logging.getLogger("uvicorn.error").addFilter(_should_log)
 
 
 class Server(ThreadComponent):
@@ -41,7 +41,7 @@ class Server(ThreadComponent):
         self._app = app
         self._state: ApiState = app.state.oah
         self._host = host
-        self._asked_port = port
+        self._requested_port = port
         self._socket: socket.socket | None = None
         self._server: _Uvicorn | None = None
         if self._state.context.auth is AuthMode.OFF and not is_loopback(host):
@@ -56,26 +56,26 @@ class Server(ThreadComponent):
         family = socket.AF_INET6 if ":" in self._host else socket.AF_INET
         # The protocol is named because asyncio sets TCP_NODELAY only on sockets that name it: without it every answer
         # (head and body are two writes) waits 40 ms for the client's delayed acknowledgement.
-        taken = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+        listener = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         try:
-            taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            taken.bind((self._host, self._asked_port))
-            taken.listen(BACKLOG)
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            listener.bind((self._host, self._requested_port))
+            listener.listen(BACKLOG)
         except (OSError, OverflowError) as error:
-            taken.close()
+            listener.close()
             raise Unavailable(
-                f"cannot listen on {self._host}:{self._asked_port}: {error}",
+                f"cannot listen on {self._host}:{self._requested_port}: {error}",
                 code="port_unavailable",
                 hint="is another oah-api running? --port chooses another one",
             ) from error
-        taken.set_inheritable(False)
-        self._socket = taken
+        listener.set_inheritable(False)
+        self._socket = listener
 
     @property
     def port(self) -> int:
         """The port in use; binds it if need be."""
         self.bind()
-        return int(self._socket.getsockname()[1]) if self._socket is not None else self._asked_port
+        return int(self._socket.getsockname()[1]) if self._socket is not None else self._requested_port
 
     @property
     def url(self) -> str:
@@ -131,4 +131,4 @@ class _Uvicorn(uvicorn.Server):
         """As uvicorn does, then tell the component."""
         await super().startup(sockets)
         if self.started:
-            self._component.serving()
+            self._component.mark_started()

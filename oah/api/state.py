@@ -11,27 +11,27 @@ from typing import Annotated, cast
 from fastapi import Depends, Request
 
 from oah.api.auth import Keyring
-from oah.api.batch import SubmitBatches
-from oah.api.bells import Bells
+from oah.api.batch import SubmitBatcher
+from oah.api.bells import MailboxNotifier
 from oah.api.context import ApiContext
-from oah.api.counting import Counting
-from oah.api.hearing import Hearing
-from oah.api.looks import Looks
-from oah.api.rooms import Rooms
-from oah.api.stream import Streams
-from oah.api.subscriptions import Subscriptions
-from oah.api.waiting import Waiters
+from oah.api.counting import QueueCountCache
+from oah.api.hearing import Enqueuer
+from oah.api.looks import DispatchStateReader
+from oah.api.rooms import FanoutRegistry
+from oah.api.stream import EventStreams
+from oah.api.subscriptions import MailboxSubscriptions
+from oah.api.waiting import EventWaiters
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
 from oah.errors import RequestError, Unavailable
-from oah.ports.store import Accepted, NewRun
+from oah.ports.store import AcceptedRun, NewRun
 from oah.runtime.component import ThreadComponent
 from oah.runtime.loop import Loop
 from oah.services.submit import commit
 
-REMEMBERED_SESSIONS = 50_000
-MAIL_STEP = timedelta(seconds=1)
+MAX_CACHED_SESSIONS = 50_000
+MAILBOX_POLL_TIMEOUT = timedelta(seconds=1)
 """How long one wait for news of mailboxes may be: this long the end of the process may be held up."""
-STEERS_AT_ONCE = 16
+MAX_CONCURRENT_STEERS = 16
 """Of the forty threads that answer requests (anyio's default)."""
 
 
@@ -41,32 +41,32 @@ class ApiState:
     def __init__(self, context: ApiContext) -> None:
         self.context = context
         self.keyring = Keyring(context)
-        self.waiters = Waiters()
-        self.streams = Streams(context, self.waiters)
-        self.rooms = Rooms(context)
-        self.hearing = Hearing(context.store, context.broker, context.clock, context.epoch)
-        self.bells = Bells(context.watch, context.telemetry)
-        self.subscriptions = Subscriptions(context.post, context.clock, self.bells)
-        self.components: tuple[ThreadComponent, ...] = (self.hearing, self.streams.tailer, self._mail_loop())
+        self.waiters = EventWaiters()
+        self.streams = EventStreams(context, self.waiters)
+        self.fanouts = FanoutRegistry(context)
+        self.enqueuer = Enqueuer(context.store, context.broker, context.clock, context.epoch)
+        self.mailbox_notifier = MailboxNotifier(context.watch, context.telemetry)
+        self.subscriptions = MailboxSubscriptions(context.post, context.clock, self.mailbox_notifier)
+        self.components: tuple[ThreadComponent, ...] = (self.enqueuer, self.streams.tailer, self._build_mailbox_loop())
         """Threads behind the requests; one that has failed makes the process unready."""
-        self.batches = SubmitBatches(self._commit, committed=self._committed, telemetry=context.telemetry)
+        self.batcher = SubmitBatcher(self._commit, committed=self._on_committed, telemetry=context.telemetry)
         self.stopping = threading.Event()
-        self.look = Looks(context.broker)
-        self.counts = Counting(context)
-        self._steers = threading.BoundedSemaphore(STEERS_AT_ONCE)
+        self.read_dispatch_state = DispatchStateReader(context.broker)
+        self.counts = QueueCountCache(context)
+        self._steers = threading.BoundedSemaphore(MAX_CONCURRENT_STEERS)
         self._workspaces: dict[SessionId, WorkspaceId] = {}
 
-    def _commit(self, runs: Sequence[NewRun]) -> list[Accepted | RequestError]:
+    def _commit(self, runs: Sequence[NewRun]) -> list[AcceptedRun | RequestError]:
         return commit(self.context.store.submissions, runs, self.context.limits)
 
-    def _committed(self, accepted: Sequence[Accepted]) -> None:
-        for one in accepted:
-            if not one.replayed and one.steer is None:
-                self.context.telemetry.count("oah_runs_submitted_total", class_=str(one.run.run_class))
-        self.hearing.put(accepted)
+    def _on_committed(self, accepted: Sequence[AcceptedRun]) -> None:
+        for item in accepted:
+            if not item.replayed and item.steer is None:
+                self.context.telemetry.count("oah_runs_submitted_total", class_=str(item.run.run_class))
+        self.enqueuer.put(accepted)
 
     @contextmanager
-    def steering(self) -> Iterator[None]:
+    def reserve_steer(self) -> Iterator[None]:
         """While a request thread waits for a worker's answer: few enough at once to leave threads for all others.
 
         Raises Unavailable.
@@ -78,21 +78,21 @@ class ApiState:
         finally:
             self._steers.release()
 
-    def _mail_loop(self) -> Loop:
+    def _build_mailbox_loop(self) -> Loop:
         context = self.context
 
         def step() -> timedelta:
-            context.watch.step(MAIL_STEP)
+            context.watch.step(MAILBOX_POLL_TIMEOUT)
             return timedelta(0)
 
-        return Loop("api-mail", step, interval=MAIL_STEP, clock=context.clock, telemetry=context.telemetry)
+        return Loop("api-mail", step, interval=MAILBOX_POLL_TIMEOUT, clock=context.clock, telemetry=context.telemetry)
 
-    def workspace_of(self, session_id: SessionId) -> WorkspaceId:
+    def get_session_workspace(self, session_id: SessionId) -> WorkspaceId:
         """A session's workspace, which never changes. Raises NotFound, Unavailable."""
         found = self._workspaces.get(session_id)
         if found is None:
-            found = self.context.store.sessions.session(session_id, None).workspace_id
-            if len(self._workspaces) >= REMEMBERED_SESSIONS:
+            found = self.context.store.sessions.get_session(session_id, None).workspace_id
+            if len(self._workspaces) >= MAX_CACHED_SESSIONS:
                 self._workspaces.clear()
             self._workspaces[session_id] = found
         return found
@@ -113,8 +113,8 @@ class ApiState:
         """Say that this process goes away, and end its streams. From any thread."""
         self.stopping.set()
         self.streams.close()
-        self.rooms.close()
-        self.bells.close()
+        self.fanouts.close()
+        self.mailbox_notifier.close()
         self.waiters.release()
 
     def stop(self) -> None:
@@ -126,9 +126,9 @@ class ApiState:
             component.join(timedelta(seconds=3))
 
 
-async def state(request: Request) -> ApiState:
+async def get_api_state(request: Request) -> ApiState:
     """The process's state, for a route."""
     return cast(ApiState, request.app.state.oah)
 
 
-Desk = Annotated[ApiState, Depends(state)]
+ApiStateDep = Annotated[ApiState, Depends(get_api_state)]

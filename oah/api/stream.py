@@ -15,25 +15,25 @@ from datetime import timedelta
 
 from starlette.concurrency import run_in_threadpool
 
-from oah.api.bells import MOST_OF_RUN
+from oah.api.bells import MAX_READERS_PER_RUN
 from oah.api.context import ApiContext
 from oah.api.render import event_document, json_bytes
-from oah.api.tail import Tailer
-from oah.api.waiting import Waiters
+from oah.api.tail import EventTailer
+from oah.api.waiting import EventWaiters
 from oah.core.model.event import Event, EventType
 from oah.core.model.ids import SessionId
 from oah.errors import LimitReached, NotFound, Unavailable
 from oah.services import stream
-from oah.services.stream import Subject
+from oah.services.stream import StreamSource
 
-FEED = 1_000
+MAX_BUFFERED_EVENTS = 1_000
 """Events a slow reader may be behind before it is sent back to SQL."""
 
-ENDS = frozenset(kind.value for kind in EventType if kind.ends_run)
-RESUMES = frozenset({EventType.RUN_QUEUED.value, EventType.RUN_STARTED.value})
+RUN_END_EVENTS = frozenset(kind.value for kind in EventType if kind.ends_run)
+RUN_RESUME_EVENTS = frozenset({EventType.RUN_QUEUED.value, EventType.RUN_STARTED.value})
 
 
-class Feed:
+class EventBuffer:
     """What the tailer brought for one stream."""
 
     def __init__(self) -> None:
@@ -43,7 +43,7 @@ class Feed:
 
     def push(self, event: Event) -> None:
         """One more event; a full feed is emptied and marked."""
-        if len(self._events) >= FEED:
+        if len(self._events) >= MAX_BUFFERED_EVENTS:
             self._events.clear()
             self.overrun = True
         if not self.overrun:
@@ -72,15 +72,15 @@ class Feed:
         return events
 
 
-class Streams:
+class EventStreams:
     """All streams of the process. `open` and `close` end in the event loop given to `attach`."""
 
-    def __init__(self, context: ApiContext, waiters: Waiters | None = None) -> None:
+    def __init__(self, context: ApiContext, waiters: EventWaiters | None = None) -> None:
         self._context = context
-        self._waiters = waiters or Waiters()
-        self.tailer = Tailer(context.store.events, context.broker, context.clock, self._deliver)
-        self._feeds: dict[SessionId, set[Feed]] = {}
-        self._of_runs: Counter[str] = Counter()
+        self._waiters = waiters or EventWaiters()
+        self.tailer = EventTailer(context.store.events, context.broker, context.clock, self._deliver)
+        self._buffers: dict[SessionId, set[EventBuffer]] = {}
+        self._streams_per_run: Counter[str] = Counter()
         self._loop: asyncio.AbstractEventLoop | None = None
         self.closing = False
 
@@ -91,9 +91,9 @@ class Streams:
     def close(self) -> None:
         """End all streams; clients connect again elsewhere. From any thread, repeatable."""
         self.closing = True
-        self._call(self._wake_all)
+        self._call_in_loop(self._wake_all)
 
-    def _call(self, function: Callable[..., None], *args: object) -> None:
+    def _call_in_loop(self, function: Callable[..., None], *args: object) -> None:
         loop = self._loop
         if loop is None:
             return
@@ -103,76 +103,78 @@ class Streams:
             return  # the loop has ended, and its streams with it
 
     def _wake_all(self) -> None:
-        for feeds in self._feeds.values():
-            for feed in feeds:
-                feed.wake()
+        for buffers in self._buffers.values():
+            for buffer in buffers:
+                buffer.wake()
 
     def _deliver(self, events: Sequence[Event]) -> None:
-        self._waiters.tell(events)
-        self._call(self._spread, events)
+        self._waiters.notify(events)
+        self._call_in_loop(self._fan_out, events)
 
-    def _spread(self, events: Sequence[Event]) -> None:
+    def _fan_out(self, events: Sequence[Event]) -> None:
         for event in events:
-            for feed in self._feeds.get(event.session_id, ()):
-                feed.push(event)
+            for buffer in self._buffers.get(event.session_id, ()):
+                buffer.push(event)
 
-    def subscribe(self, session_id: SessionId, position: int) -> tuple[Feed, int]:
+    def subscribe(self, session_id: SessionId, position: int) -> tuple[EventBuffer, int]:
         """A feed, and the number after which it begins."""
-        feed = Feed()
-        self._feeds.setdefault(session_id, set()).add(feed)
-        self._gauge()
-        return feed, self.tailer.tail(session_id, position)
+        buffer = EventBuffer()
+        self._buffers.setdefault(session_id, set()).add(buffer)
+        self._update_gauge()
+        return buffer, self.tailer.tail(session_id, position)
 
-    def unsubscribe(self, session_id: SessionId, feed: Feed) -> None:
+    def unsubscribe(self, session_id: SessionId, buffer: EventBuffer) -> None:
         """The stream has ended."""
-        feeds = self._feeds.get(session_id, set())
-        feeds.discard(feed)
-        if not feeds:
-            self._feeds.pop(session_id, None)
-        self.tailer.leave(session_id)
-        self._gauge()
+        buffers = self._buffers.get(session_id, set())
+        buffers.discard(buffer)
+        if not buffers:
+            self._buffers.pop(session_id, None)
+        self.tailer.unwatch(session_id)
+        self._update_gauge()
 
-    def _gauge(self) -> None:
-        self._context.telemetry.gauge("oah_streams_open", sum(len(feeds) for feeds in self._feeds.values()))
+    def _update_gauge(self) -> None:
+        self._context.telemetry.gauge("oah_streams_open", sum(len(buffers) for buffers in self._buffers.values()))
 
     @contextmanager
-    def counted(self, by: str | None) -> Iterator[None]:
+    def reserve_stream(self, by: str | None) -> Iterator[None]:
         """A stream of the agent of a run for as long as the block lasts, from before it is looked for; None: of
         somebody else. Raises LimitReached ``too_many_readers``."""
         if by is None:
             yield
             return
-        if self._of_runs[by] >= MOST_OF_RUN:
+        if self._streams_per_run[by] >= MAX_READERS_PER_RUN:
             raise LimitReached(
-                f"{MOST_OF_RUN} streams of this run's key are open", code="too_many_readers", hint="end some of them"
+                f"{MAX_READERS_PER_RUN} streams of this run's key are open",
+                code="too_many_readers",
+                hint="end some of them",
             )
-        self._of_runs[by] += 1
+        self._streams_per_run[by] += 1
         try:
             yield
         finally:
-            self._of_runs[by] -= 1
-            if not self._of_runs[by]:
-                del self._of_runs[by]
+            self._streams_per_run[by] -= 1
+            if not self._streams_per_run[by]:
+                del self._streams_per_run[by]
 
-    def open(self, about: Subject, *, after: int | None, keep_alive: timedelta) -> AsyncGenerator[bytes, None]:
+    def open(self, target: StreamSource, *, after: int | None, keep_alive: timedelta) -> AsyncGenerator[bytes, None]:
         """The bytes of one stream."""
-        return _Stream(self, self._context, about, after, keep_alive).frames()
+        return _Stream(self, self._context, target, after, keep_alive).frames()
 
 
 class _Stream:
     """One client's stream."""
 
     def __init__(
-        self, streams: Streams, context: ApiContext, about: Subject, after: int | None, keep_alive: timedelta
+        self, streams: EventStreams, context: ApiContext, target: StreamSource, after: int | None, keep_alive: timedelta
     ) -> None:
         self._streams = streams
         self._store = context.store
-        self._about = about
+        self._target = target
         self._after = after
         self._last = after or 0
-        self._pause = keep_alive.total_seconds()
-        self._feed: Feed | None = None
-        self._over = False
+        self._keep_alive_seconds = keep_alive.total_seconds()
+        self._buffer: EventBuffer | None = None
+        self._ended = False
 
     async def frames(self) -> AsyncGenerator[bytes, None]:
         """Everything until the run's end, the client's or ours."""
@@ -183,81 +185,81 @@ class _Stream:
             while not self._finished:
                 async for frame in self._catch_up():
                     yield frame
-                async for frame in self._live():
+                async for frame in self._follow_live():
                     yield frame
         except (Unavailable, NotFound):
             return  # the client comes back with its Last-Event-ID, and is then told why
         finally:
-            if self._feed is not None:
-                self._streams.unsubscribe(self._about.session_id, self._feed)
+            if self._buffer is not None:
+                self._streams.unsubscribe(self._target.session_id, self._buffer)
 
     async def _reset(self) -> AsyncIterator[bytes]:
         if self._after is None:
             return
-        lost = await run_in_threadpool(stream.lost_before, self._store.events, self._about, after=self._after)
+        lost = await run_in_threadpool(stream.find_reset_position, self._store.events, self._target, after=self._after)
         if lost is not None:
             self._last = lost
-            yield _frame("reset", lost, {"type": "reset", "number": lost})
+            yield _encode_frame("reset", lost, {"type": "reset", "number": lost})
 
     async def _catch_up(self) -> AsyncIterator[bytes]:
         """What SQL has beyond our number, then a place behind the tailer."""
         while not self._finished:
-            about = self._about
-            async for part in self._pages():
+            target = self._target
+            async for part in self._read_pages():
                 yield part
-            self._last = max(self._last, about.seen)
-            if about.run is not None and about.run.status.terminal:
-                self._over = True
-            if self._feed is None and not self._over:
-                self._feed, position = self._streams.subscribe(about.session_id, self._last)
+            self._last = max(self._last, target.seen)
+            if target.run is not None and target.run.status.terminal:
+                self._ended = True
+            if self._buffer is None and not self._ended:
+                self._buffer, position = self._streams.subscribe(target.session_id, self._last)
             else:
                 position = self._last
             if position <= self._last:
                 return
-            await self._look()
+            await self._reload_target()
 
-    async def _pages(self) -> AsyncIterator[bytes]:
+    async def _read_pages(self) -> AsyncIterator[bytes]:
         while True:
-            events = await run_in_threadpool(stream.page, self._store.events, self._about, after=self._last)
+            events = await run_in_threadpool(stream.read_page, self._store.events, self._target, after=self._last)
             for event in events:
                 self._last = event.number
                 yield self._render(event)
             if len(events) < stream.PAGE:
                 return
 
-    async def _live(self) -> AsyncIterator[bytes]:
+    async def _follow_live(self) -> AsyncIterator[bytes]:
         """What the tailer brings, until there is a hole; comments while there is nothing."""
-        feed = self._feed
-        while feed is not None and not self._finished:
-            events = await feed.take(self._pause)
-            for frame in self._following(events, feed):
+        buffer = self._buffer
+        while buffer is not None and not self._finished:
+            events = await buffer.take(self._keep_alive_seconds)
+            for frame in self._render_consecutive(events, buffer):
                 yield frame
-            if feed.overrun:
-                feed.restart()
-                await self._look()
+            if buffer.overrun:
+                buffer.restart()
+                await self._reload_target()
                 return
             if not events:
                 yield b": keep-alive\n\n"
 
-    def _following(self, events: Sequence[Event], feed: Feed) -> Iterator[bytes]:
+    def _render_consecutive(self, events: Sequence[Event], buffer: EventBuffer) -> Iterator[bytes]:
         """Those that follow what was sent, one by one; a hole marks the feed."""
         for event in events:
-            if self._over or event.number <= self._last:
+            if self._ended or event.number <= self._last:
                 continue
             if event.number != self._last + 1:
-                feed.overrun = True
+                buffer.overrun = True
                 return
             self._last = event.number
-            if self._about.run is None or event.run_id == self._about.run.id:
+            if self._target.run is None or event.run_id == self._target.run.id:
                 yield self._render(event)
 
-    async def _look(self) -> None:
-        run = self._about.run
-        self._about = await run_in_threadpool(
-            stream.subject,
+    async def _reload_target(self) -> None:
+        run = self._target.run
+        self._target = await run_in_threadpool(
+            stream.load_source,
             self._store.sessions,
             self._store.runs,
-            self._about.session_id,
+            self._target.session_id,
             run.id if run else None,
             None,
         )
@@ -265,18 +267,18 @@ class _Stream:
     @property
     def _finished(self) -> bool:
         if self._streams.closing:
-            self._over = True
-        return self._over
+            self._ended = True
+        return self._ended
 
     def _render(self, event: Event) -> bytes:
-        run = self._about.run
+        run = self._target.run
         if run is not None and event.run_id == run.id:
-            if event.type in ENDS:
-                self._over = True
-            elif event.type in RESUMES:
-                self._over = False  # read from SQL: the run had ended and was requeued since
-        return _frame(event.type, event.number, event_document(event))
+            if event.type in RUN_END_EVENTS:
+                self._ended = True
+            elif event.type in RUN_RESUME_EVENTS:
+                self._ended = False  # read from SQL: the run had ended and was requeued since
+        return _encode_frame(event.type, event.number, event_document(event))
 
 
-def _frame(name: str, number: int, document: object) -> bytes:
+def _encode_frame(name: str, number: int, document: object) -> bytes:
     return b"event: %s\nid: %d\ndata: %s\n\n" % (name.encode(), number, json_bytes(document))

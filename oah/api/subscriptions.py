@@ -15,36 +15,36 @@ from datetime import timedelta
 
 from starlette.concurrency import run_in_threadpool
 
-from oah.api.bells import Bell, Bells, Box, Share
-from oah.api.mail_render import frame, message_frame
+from oah.api.bells import GroupPollState, MailboxNotifier, ReaderSignal, WatchedMailbox
+from oah.api.mail_render import encode_sse_frame, message_frame
 from oah.core.model.ids import MailboxId
 from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Message, Priority
 from oah.errors import NotFound, RequestError, Unauthorized, Unavailable
 from oah.ports.clock import Clock
-from oah.ports.mailboxes import Leased, Watermarks
-from oah.services.post import Post
+from oah.ports.mailboxes import LeasedMessage, Watermarks
+from oah.services.post import MailboxService
 
-BATCH = 32
+BATCH_SIZE = 32
 BATCH_BYTES = 1_048_576
-STALE = 1.0
+STALE_SECONDS = 1.0
 """Seconds after which what was read is asked for again instead of being sent."""
-HASTE = 0.05
+STALE_AFTER_CHANGE_SECONDS = 0.05
 """The same once something has happened meanwhile: not at once, or a busy mailbox would be read for each message."""
-ALLOWED = 5.0
+ACCESS_CHECK_SECONDS = 5.0
 """Seconds that a permission to read is believed: a key may be revoked, an agent's ends with its attempt."""
-LOOK_ANYWAY = 60.0
+SUBSCRIPTION_POLL_SECONDS = 60.0
 """Seconds after which a stream reads the store without having heard of anything."""
-LOOK_AGAIN = 5.0
+RECEIVE_POLL_SECONDS = 5.0
 """Seconds after which a receive looks without having heard of anything."""
 
-Allowed = Callable[[], None]
+AccessCheck = Callable[[], None]
 """Raises Unauthorized when the caller may not read any more."""
-Key = tuple[MailboxId, int, tuple[tuple[Priority, int], ...], tuple[Priority, ...]]
+SharedReadKey = tuple[MailboxId, int, tuple[tuple[Priority, int], ...], tuple[Priority, ...]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Reading:
+class MailboxReadOptions:
     """Who reads what, and from where on."""
 
     mailbox: Mailbox
@@ -54,21 +54,21 @@ class Reading:
     had: Watermarks
     priorities: tuple[Priority, ...]
     keep_alive: timedelta
-    allowed: Allowed
+    allowed: AccessCheck
 
 
-class Subscriptions:
+class MailboxSubscriptions:
     """All streams of the process. In the event loop only."""
 
-    def __init__(self, post: Post, clock: Clock, bells: Bells) -> None:
-        self._post = post
+    def __init__(self, post: MailboxService, clock: Clock, notifier: MailboxNotifier) -> None:
+        self._mailboxes = post
         self.clock = clock
-        self.bells = bells
-        self._reads: dict[Key, asyncio.Task[list[Message]]] = {}
+        self.notifier = notifier
+        self._reads: dict[SharedReadKey, asyncio.Task[list[Message]]] = {}
 
-    def open(self, reading: Reading) -> AsyncIterator[bytes]:
+    def open(self, options: MailboxReadOptions) -> AsyncIterator[bytes]:
         """The bytes of one stream, which ends when its mailbox does."""
-        return _Stream(self, reading).frames()
+        return _Stream(self, options).frames()
 
     async def read(
         self, mailbox_id: MailboxId, turn: int, had: Watermarks, priorities: tuple[Priority, ...]
@@ -78,136 +78,148 @@ class Subscriptions:
         key = (mailbox_id, turn, tuple(sorted(had.had.items())), priorities)
         task = self._reads.get(key)
         if task is None:
-            task = asyncio.create_task(run_in_threadpool(self._look, mailbox_id, had, priorities))
+            task = asyncio.create_task(run_in_threadpool(self._read_batch, mailbox_id, had, priorities))
             self._reads[key] = task
-            task.add_done_callback(lambda done: self._forget(key, done))
+            task.add_done_callback(lambda done: self._on_read_done(key, done))
         return await asyncio.shield(task)
 
-    def _forget(self, key: Key, done: asyncio.Task[list[Message]]) -> None:
+    def _on_read_done(self, key: SharedReadKey, done: asyncio.Task[list[Message]]) -> None:
         self._reads.pop(key, None)
         if not done.cancelled():
             done.exception()  # seen, also where every reader has left meanwhile
 
-    def _look(self, mailbox_id: MailboxId, had: Watermarks, priorities: Sequence[Priority]) -> list[Message]:
-        return self._post.ready(mailbox_id, had, limit=BATCH, priorities=priorities, most_bytes=BATCH_BYTES)
+    def _read_batch(self, mailbox_id: MailboxId, had: Watermarks, priorities: Sequence[Priority]) -> list[Message]:
+        return self._mailboxes.read_messages(
+            mailbox_id, had, limit=BATCH_SIZE, priorities=priorities, most_bytes=BATCH_BYTES
+        )
 
 
 class _Stream:
     """One client's."""
 
-    def __init__(self, all_: Subscriptions, reading: Reading) -> None:
-        self._all = all_
-        self._reading = reading
-        self._id = reading.mailbox.id
-        self._had = reading.had
-        self._pause = reading.keep_alive.total_seconds()
-        self._asked = self._breath = all_.clock.monotonic()
+    def __init__(self, subscriptions: MailboxSubscriptions, options: MailboxReadOptions) -> None:
+        self._subscriptions = subscriptions
+        self._options = options
+        self._id = options.mailbox.id
+        self._watermarks = options.had
+        self._keep_alive_seconds = options.keep_alive.total_seconds()
+        self._access_checked_at = self._last_sent_at = subscriptions.clock.monotonic()
 
     async def frames(self) -> AsyncIterator[bytes]:
         """Everything until the mailbox's end, the client's or ours."""
         yield b"retry: 1000\n: connected\n\n"
-        reading, bells = self._reading, self._all.bells
+        options, notifier = self._options, self._subscriptions.notifier
         try:
-            with bells.reader(self._id, reading.by, most=reading.most) as (box, bell):
-                while not bells.closing:
+            with notifier.register_reader(self._id, options.by, most=options.most) as (watched, signal):
+                while not notifier.closing:
                     sent = False
-                    async for part in self._ready(box, bell):
+                    async for part in self._stream_batch(watched, signal):
                         sent = True
                         yield part
                     if sent:
                         continue
-                    async for comment in self._idle(bell):
+                    async for comment in self._idle(signal):
                         yield comment
         except NotFound as error:
-            yield frame("gone", {"address": reading.mailbox.address, "code": error.code, "message": error.message})
+            yield encode_sse_frame(
+                "gone", {"address": options.mailbox.address, "code": error.code, "message": error.message}
+            )
         except (Unavailable, RequestError):
             return  # the client comes back with its Last-Event-ID, and is then told why
 
-    async def _idle(self, bell: Bell) -> AsyncIterator[bytes]:
+    async def _idle(self, signal: ReaderSignal) -> AsyncIterator[bytes]:
         """Comments until the bell rings, or it is time to look without having heard anything."""
-        now = self._all.clock.monotonic
-        until = now() + LOOK_ANYWAY
-        while not await bell.wait(max(0.0, min(self._breath + self._pause, until) - now())):
+        now = self._subscriptions.clock.monotonic
+        until = now() + SUBSCRIPTION_POLL_SECONDS
+        while not await signal.wait(max(0.0, min(self._last_sent_at + self._keep_alive_seconds, until) - now())):
             if now() >= until:
                 return
-            await self._permitted()
-            self._breath = now()
+            await self._check_access()
+            self._last_sent_at = now()
             yield b": keep-alive\n\n"
 
-    async def _ready(self, box: Box, bell: Bell) -> AsyncIterator[bytes]:
+    async def _stream_batch(self, box: WatchedMailbox, signal: ReaderSignal) -> AsyncIterator[bytes]:
         """One batch, as far as nothing happens meanwhile."""
-        await self._permitted()
-        bell.hush()
-        messages = await self._all.read(self._id, box.turn, self._had, self._reading.priorities)
-        read = self._all.clock.monotonic()
+        await self._check_access()
+        signal.clear()
+        messages = await self._subscriptions.read(self._id, box.version, self._watermarks, self._options.priorities)
+        read = self._subscriptions.clock.monotonic()
         for message in messages:
-            if self._all.clock.monotonic() - read > (HASTE if bell.rung else STALE):
+            if self._subscriptions.clock.monotonic() - read > (
+                STALE_AFTER_CHANGE_SECONDS if signal.is_set else STALE_SECONDS
+            ):
                 return
-            self._had = self._had.after(message)
-            self._breath = self._all.clock.monotonic()
-            yield message_frame(self._id, message, self._had)
+            self._watermarks = self._watermarks.advance(message)
+            self._last_sent_at = self._subscriptions.clock.monotonic()
+            yield message_frame(self._id, message, self._watermarks)
 
-    async def _permitted(self) -> None:
+    async def _check_access(self) -> None:
         """Whether the caller may still read. Raises Unauthorized."""
-        now = self._all.clock.monotonic()
-        if now - self._asked >= ALLOWED:
-            await run_in_threadpool(self._reading.allowed)
-            self._asked = now
+        now = self._subscriptions.clock.monotonic()
+        if now - self._access_checked_at >= ACCESS_CHECK_SECONDS:
+            await run_in_threadpool(self._options.allowed)
+            self._access_checked_at = now
 
 
-class Receiving:
+class LongPollReceive:
     """One receive that waits for a message of a group."""
 
-    def __init__(self, bells: Bells, clock: Clock, reading: Reading, group: str) -> None:
-        self._bells = bells
+    def __init__(self, notifier: MailboxNotifier, clock: Clock, options: MailboxReadOptions, group: str) -> None:
+        self._notifier = notifier
         self._clock = clock
-        self._reading = reading
+        self._options = options
         self._group = group
 
-    async def first(
-        self, take: Callable[[], list[Leased]], *, wait: timedelta, hung_up: Callable[[], Awaitable[object]]
-    ) -> list[Leased]:
+    async def wait_for_messages(
+        self, take: Callable[[], list[LeasedMessage]], *, wait: timedelta, hung_up: Callable[[], Awaitable[object]]
+    ) -> list[LeasedMessage]:
         """What ``take`` gives as soon as it gives something, at the latest after ``wait``. ``hung_up`` returns when
         the caller has: nothing is taken for it then. Raises what ``take`` raises, Unauthorized."""
-        reading, bells = self._reading, self._bells
+        options, notifier = self._options, self._notifier
         end = self._clock.monotonic() + wait.total_seconds()
-        with bells.reader(reading.mailbox.id, reading.by, most=reading.most) as (box, bell):
-            share = box.shares.setdefault((self._group, reading.priorities), Share())
-            gone = asyncio.ensure_future(hung_up())
-            gone.add_done_callback(lambda _: bell.ring())
+        with notifier.register_reader(options.mailbox.id, options.by, most=options.most) as (watched, signal):
+            group_state = watched.groups.setdefault((self._group, options.priorities), GroupPollState())
+            disconnected = asyncio.ensure_future(hung_up())
+            disconnected.add_done_callback(lambda _: signal.notify())
             try:
-                rung = False
+                notified = False
                 while True:
-                    bell.hush()
-                    taken = await self._look(take, box, share, gone, believe=rung)
+                    signal.clear()
+                    taken = await self._poll(take, watched, group_state, disconnected, believe=notified)
                     remaining = end - self._clock.monotonic()
-                    if taken or remaining <= 0 or bells.closing or gone.done():
+                    if taken or remaining <= 0 or notifier.closing or disconnected.done():
                         return taken
-                    rung = await bell.wait(min(remaining, LOOK_AGAIN))
+                    notified = await signal.wait(min(remaining, RECEIVE_POLL_SECONDS))
             finally:
-                gone.cancel()
+                disconnected.cancel()
 
-    async def _look(
-        self, take: Callable[[], list[Leased]], box: Box, share: Share, gone: asyncio.Future[object], *, believe: bool
-    ) -> list[Leased]:
+    async def _poll(
+        self,
+        take: Callable[[], list[LeasedMessage]],
+        box: WatchedMailbox,
+        share: GroupPollState,
+        gone: asyncio.Future[object],
+        *,
+        believe: bool,
+    ) -> list[LeasedMessage]:
         """``believe``: what another one of the group has just found out need not be found out again."""
-        async with share.one:
-            turn = box.turn
-            if gone.done() or (believe and share.empty_at == turn):
+        async with share.lock:
+            version = box.version
+            if gone.done() or (believe and share.empty_at_version == version):
                 return []
-            if self._reading.allowed is not always:
-                await run_in_threadpool(self._reading.allowed)
+            if self._options.allowed is not allow_always:
+                await run_in_threadpool(self._options.allowed)
             taken = await run_in_threadpool(take)
             if not taken:
-                share.empty_at = turn
+                share.empty_at_version = version
             return taken
 
 
-def always() -> None:
+def allow_always() -> None:
     """Where no keys are asked for, everybody may read until it hangs up."""
 
 
-def until_over(still: Callable[[], bool]) -> Allowed:
+def allow_while_active(still: Callable[[], bool]) -> AccessCheck:
     """An agent may read as long as its attempt lasts."""
 
     def allowed() -> None:

@@ -21,16 +21,16 @@ from oah.ports.clock import Clock
 from oah.ports.store import EventStore
 from oah.runtime.component import ThreadComponent
 
-EVERY = timedelta(seconds=1)
-NOBODY = SessionId("-")
-AT_ONCE = 1_000
-SESSIONS_AT_ONCE = 2_000
+POLL_INTERVAL = timedelta(seconds=1)
+WAKEUP_SESSION_ID = SessionId("-")
+EVENTS_PER_QUERY = 1_000
+SESSIONS_PER_QUERY = 2_000
 """Two parameters each: well below what either database takes in a statement."""
 
 Deliver = Callable[[Sequence[Event]], None]
 
 
-class Tailer(ThreadComponent):
+class EventTailer(ThreadComponent):
     """Delivers the events of watched sessions in order, from the tailer's thread."""
 
     def __init__(self, store: EventStore, broker: Broker, clock: Clock, deliver: Deliver) -> None:
@@ -50,7 +50,7 @@ class Tailer(ThreadComponent):
             self._readers[session_id] += 1
             return self._cursors.setdefault(session_id, position)
 
-    def leave(self, session_id: SessionId) -> None:
+    def unwatch(self, session_id: SessionId) -> None:
         """One reader less; without any the session is not read any more."""
         with self._lock:
             self._readers[session_id] -= 1
@@ -61,52 +61,52 @@ class Tailer(ThreadComponent):
     def interrupt(self) -> None:
         """A hint of our own ends the wait for hints."""
         with suppress(Unavailable, LeaseError):
-            self._broker.publish([(NOBODY, 0)])
+            self._broker.publish_event_hints([(WAKEUP_SESSION_ID, 0)])
 
     def run(self) -> None:
         """Until stopped. The absence of either store is waited out; streams then know less, never wrong things."""
-        self.serving()
+        self.mark_started()
         last = self._clock.monotonic()
         while not self.stopping.is_set():
-            hints = self._hints()
+            hints = self._wait_for_hints()
             now = self._clock.monotonic()
-            everything = now - last >= EVERY.total_seconds()
-            if everything:
+            poll_all = now - last >= POLL_INTERVAL.total_seconds()
+            if poll_all:
                 last = now
-            self._read(None if everything else dict(hints))
+            self._read(None if poll_all else dict(hints))
 
-    def _hints(self) -> list[tuple[SessionId, int]]:
+    def _wait_for_hints(self) -> list[tuple[SessionId, int]]:
         try:
-            return self._broker.hints(timeout=EVERY)
+            return self._broker.receive_event_hints(timeout=POLL_INTERVAL)
         except (Unavailable, LeaseError):
-            self.stopping.wait(EVERY.total_seconds())
+            self.stopping.wait(POLL_INTERVAL.total_seconds())
             return []
 
     def _read(self, hinted: dict[SessionId, int] | None) -> None:
-        wanted = self._wanted(hinted)
-        while wanted and not self.stopping.is_set():
-            part = dict(islice(wanted.items(), SESSIONS_AT_ONCE))
+        pending = self._select_cursors(hinted)
+        while pending and not self.stopping.is_set():
+            part = dict(islice(pending.items(), SESSIONS_PER_QUERY))
             for session_id in part:
-                del wanted[session_id]
+                del pending[session_id]
             try:
-                wanted |= self._read_part(part)
+                pending |= self._read_batch(part)
             except Unavailable:
                 return
 
-    def _read_part(self, cursors: dict[SessionId, int]) -> dict[SessionId, int]:
+    def _read_batch(self, cursors: dict[SessionId, int]) -> dict[SessionId, int]:
         """One statement; the cursors of sessions that may have more, having got all of their share."""
-        events = self._store.events_since(cursors, limit=AT_ONCE)
+        events = self._store.list_events_since(cursors, limit=EVENTS_PER_QUERY)
         if not events:
             return {}
         self._advance(events)
         self._deliver(events)
-        share = max(1, AT_ONCE // len(cursors))
+        share = max(1, EVENTS_PER_QUERY // len(cursors))
         got = Counter(event.session_id for event in events)
-        full = [session_id for session_id, count in got.items() if count >= share or len(events) >= AT_ONCE]
+        full = [session_id for session_id, count in got.items() if count >= share or len(events) >= EVENTS_PER_QUERY]
         with self._lock:
             return {session_id: self._cursors[session_id] for session_id in full if session_id in self._cursors}
 
-    def _wanted(self, hinted: dict[SessionId, int] | None) -> dict[SessionId, int]:
+    def _select_cursors(self, hinted: dict[SessionId, int] | None) -> dict[SessionId, int]:
         with self._lock:
             if hinted is None:
                 return dict(self._cursors)

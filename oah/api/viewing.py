@@ -15,31 +15,31 @@ from typing import Any
 from starlette.concurrency import run_in_threadpool
 from starlette.websockets import WebSocket, WebSocketDisconnect, WebSocketState
 
-from oah.api.auth import KEY_CHECK
+from oah.api.auth import KEY_CHECK_SECONDS
 from oah.api.context import ApiContext
-from oah.api.rooms import Room, Rooms
+from oah.api.rooms import FanoutRegistry, TerminalFanout
 from oah.core.dialogue.frames import LONGEST_INPUT, PIECE, Frame, Note, Output, decoded, encoded
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.model.run import Run
 from oah.core.model.session import SessionState
 from oah.errors import Conflict, NotFound, OahError, Unauthorized, Unavailable
-from oah.ports.viewing import Line, WriterNote
-from oah.services.attach import place_of
+from oah.ports.viewing import WorkerConnection, WriterEvent
+from oah.services.attach import locate_terminal
 
-ENDED, AWAY, RESTARTS = 1000, 4503, 1012
+CLOSE_NORMAL, CLOSE_UNAVAILABLE, CLOSE_RESTARTING = 1000, 4503, 1012
 REVOKED, NO_TERMINAL, WRITER_PRESENT = 4401, 4404, 4409
 """Close codes: those of HTTP with a 4 before them."""
-PATIENCE_LEASES = 3
+NO_TERMINAL_TIMEOUT_LEASES = 3
 """So many leases an active run may be without a terminal: its worker was lost and recovery takes its time."""
-CHECK = 2.0
+STATUS_POLL_SECONDS = 2.0
 """Seconds between looks into SQL while a run shows no terminal."""
-SOON = 0.2
+INITIAL_POLL_SECONDS = 0.2
 """And at first: a run's end is recorded a moment after its terminal has gone."""
-SNAPSHOT_PAUSE = 0.2
+MIN_SNAPSHOT_INTERVAL = 0.2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wish:
+class ViewerOptions:
     """Who wants to see what. ``run`` None: the session. ``write``: its keys are typed, ``takeover``: even if somebody
     else is typing. ``check``: raises Unauthorized once the caller's key is revoked or has expired; None: there is
     none."""
@@ -52,201 +52,207 @@ class Wish:
     check: Callable[[], None] | None = None
 
 
-class _Over(Exception):  # an end is no error
+class _ViewerClosed(Exception):  # an end is no error
     def __init__(self, code: int, reason: str, **data: Any) -> None:
         self.code, self.reason, self.data = code, reason, data
 
 
-class View:
+class TerminalViewer:
     """``run`` until it ends."""
 
     def __init__(
-        self, socket: WebSocket, context: ApiContext, rooms: Rooms, room: Room, woken: asyncio.Event, wish: Wish
+        self,
+        socket: WebSocket,
+        context: ApiContext,
+        fanouts: FanoutRegistry,
+        fanout: TerminalFanout,
+        wakeup: asyncio.Event,
+        wish: ViewerOptions,
     ) -> None:
         self._socket = socket
         self._context = context
-        self._rooms = rooms
-        self._room = room
-        self._woken = woken
-        self._wish = wish
-        self._sending = asyncio.Lock()
-        self._at: int | None = None
+        self._fanouts = fanouts
+        self._fanout = fanout
+        self._wakeup = wakeup
+        self._options = wish
+        self._send_lock = asyncio.Lock()
+        self._offset: int | None = None
         self._generation = -1
-        self._told: dict[str, Note] = {}
-        self._dark_since: float | None = None
+        self._sent_notes: dict[str, Note] = {}
+        self._no_terminal_since: float | None = None
         self._checked_at = float("-inf")
-        self._painted_at = float("-inf")
-        self._keyboard: Line | None = None
+        self._snapshot_requested_at = float("-inf")
+        self._write_connection: WorkerConnection | None = None
 
     async def run(self) -> None:
         """The whole conversation after the handshake."""
-        tasks = [asyncio.create_task(self._show()), asyncio.create_task(self._hear())]
-        if self._wish.write:
-            tasks.append(asyncio.create_task(self._write()))
-        if self._wish.check is not None:
-            tasks.append(asyncio.create_task(self._stay(self._wish.check)))
-        over = _Over(AWAY, "broken")
+        tasks = [asyncio.create_task(self._send_output()), asyncio.create_task(self._receive_input())]
+        if self._options.write:
+            tasks.append(asyncio.create_task(self._maintain_write_lease()))
+        if self._options.check is not None:
+            tasks.append(asyncio.create_task(self._monitor_key(self._options.check)))
+        closed = _ViewerClosed(CLOSE_UNAVAILABLE, "broken")
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
             for task in done:
                 error = task.exception()
-                if isinstance(error, _Over):
-                    over = error
-                elif error is not None and not self._has_left(error):
+                if isinstance(error, _ViewerClosed):
+                    closed = error
+                elif error is not None and not self._is_disconnect(error):
                     raise error
         finally:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            await self._end(over)
+            await self._close(closed)
 
-    def _has_left(self, error: BaseException) -> bool:
+    def _is_disconnect(self, error: BaseException) -> bool:
         gone = self._socket.client_state is WebSocketState.DISCONNECTED
         return isinstance(error, WebSocketDisconnect) or (gone and isinstance(error, (RuntimeError, OSError)))
 
-    async def _end(self, over: _Over) -> None:
+    async def _close(self, over: _ViewerClosed) -> None:
         if self._socket.application_state is not WebSocketState.CONNECTED:
             return
         with suppress(WebSocketDisconnect, RuntimeError, OSError):
             await asyncio.wait_for(self._send(Note("end", {"reason": over.reason, **over.data})), 2)
             await asyncio.wait_for(self._socket.close(over.code, over.reason[:100]), 2)
 
-    async def _stay(self, check: Callable[[], None]) -> None:
+    async def _monitor_key(self, check: Callable[[], None]) -> None:
         """As long as the key may: a store that is away ends nothing."""
         while True:
-            await asyncio.sleep(KEY_CHECK)
+            await asyncio.sleep(KEY_CHECK_SECONDS)
             try:
                 await run_in_threadpool(check)
             except Unauthorized as error:
-                raise _Over(REVOKED, error.message) from error
+                raise _ViewerClosed(REVOKED, error.message) from error
             except Unavailable:
                 continue
 
     # -- what it is shown -------------------------------------------------------------------------------------------
 
-    async def _show(self) -> None:
+    async def _send_output(self) -> None:
         while True:
-            self._woken.clear()
-            if self._rooms.closing:
-                raise _Over(RESTARTS, "the API restarts")
-            if not self._lit:
-                await self._dark()
+            self._wakeup.clear()
+            if self._fanouts.closing:
+                raise _ViewerClosed(CLOSE_RESTARTING, "the API restarts")
+            if not self._has_terminal:
+                await self._wait_for_terminal()
                 continue
-            self._dark_since = None
-            await self._tell()
-            frame = self._next()
+            self._no_terminal_since = None
+            await self._send_changed_notes()
+            frame = self._next_frame()
             if frame is None:
-                await self._wait(CHECK)
+                await self._wait(STATUS_POLL_SECONDS)
             elif isinstance(frame, Output) and not frame.data:
-                await self._wait(CHECK * 5)
+                await self._wait(STATUS_POLL_SECONDS * 5)
             else:
                 await self._send(frame)
 
     @property
-    def _lit(self) -> bool:
+    def _has_terminal(self) -> bool:
         """Whether there is something to see for this one."""
-        room, run = self._room, self._wish.run
-        if not room.connected:
+        fanout, run = self._fanout, self._options.run
+        if not fanout.connected:
             return False
-        return run is None or room.bound[0] == run.id or self._is_behind
+        return run is None or fanout.bound[0] == run.id or self._is_behind
 
     @property
-    def _is_anothers(self) -> bool:
+    def _is_bound_elsewhere(self) -> bool:
         """Whether the terminal is at another run by now, though not all of this one's output was sent."""
-        return self._wish.run is not None and self._room.bound[0] != self._wish.run.id
+        return self._options.run is not None and self._fanout.bound[0] != self._options.run.id
 
     @property
     def _is_behind(self) -> bool:
         """The terminal has left the run, and not all of the run's output was sent."""
-        room = self._room
-        return self._generation == room.generation and self._at is not None and self._at < room.bound_since
+        fanout = self._fanout
+        return self._generation == fanout.generation and self._offset is not None and self._offset < fanout.bound_since
 
-    def _next(self) -> Frame | None:
+    def _next_frame(self) -> Frame | None:
         """The next frame to send, an empty Output when there is nothing new. None: a snapshot is on its way."""
-        room = self._room
-        if self._generation != room.generation:
-            self._generation, self._at = room.generation, None
+        fanout = self._fanout
+        if self._generation != fanout.generation:
+            self._generation, self._offset = fanout.generation, None
         limit = PIECE
-        if self._wish.run is not None and room.bound[0] != self._wish.run.id and self._at is not None:
-            limit = min(PIECE, room.bound_since - self._at)
-        if self._at is not None and (data := room.tape.read(self._at, limit)) is not None:
-            begin, self._at = self._at, self._at + len(data)
+        if self._options.run is not None and fanout.bound[0] != self._options.run.id and self._offset is not None:
+            limit = min(PIECE, fanout.bound_since - self._offset)
+        if self._offset is not None and (data := fanout.buffer.read(self._offset, limit)) is not None:
+            begin, self._offset = self._offset, self._offset + len(data)
             return Output(begin, data)
-        snapshot = room.snapshot
-        if snapshot is None or room.tape.read(snapshot.offset, 0) is None:
-            room.snapshot = None
-            asyncio.get_running_loop().create_task(room.ask())
+        snapshot = fanout.snapshot
+        if snapshot is None or fanout.buffer.read(snapshot.offset, 0) is None:
+            fanout.snapshot = None
+            asyncio.get_running_loop().create_task(fanout.request_snapshot())
             return None
-        missed = 0 if self._at is None else snapshot.offset - self._at
+        missed = 0 if self._offset is None else snapshot.offset - self._offset
         if missed > 0:
             self._context.telemetry.count("oah_terminal_skipped_bytes_total", missed)
-            self._at = None
+            self._offset = None
             return Note("skipped", {"bytes": missed})
-        self._at = snapshot.offset
+        self._offset = snapshot.offset
         return snapshot
 
-    async def _tell(self) -> None:
-        for kind, note in list(self._room.notes.items()):
-            if self._told.get(kind) != note:
-                self._told[kind] = note
+    async def _send_changed_notes(self) -> None:
+        for kind, note in list(self._fanout.notes.items()):
+            if self._sent_notes.get(kind) != note:
+                self._sent_notes[kind] = note
                 await self._send(note)
 
-    async def _dark(self) -> None:
+    async def _wait_for_terminal(self) -> None:
         """Nothing to see: is it over, or will there be something again?"""
         now = asyncio.get_running_loop().time()
-        if self._dark_since is None:
-            self._dark_since, self._checked_at = now, float("-inf")
+        if self._no_terminal_since is None:
+            self._no_terminal_since, self._checked_at = now, float("-inf")
             self._generation = -1
-        pause = SOON if now - self._dark_since < CHECK else CHECK
+        pause = INITIAL_POLL_SECONDS if now - self._no_terminal_since < STATUS_POLL_SECONDS else STATUS_POLL_SECONDS
         if now - self._checked_at >= pause:
             self._checked_at = now
-            if self._wish.run is not None:
-                await self._look_after(self._wish.run.id, now - self._dark_since)
+            if self._options.run is not None:
+                await self._check_run(self._options.run.id, now - self._no_terminal_since)
             else:
-                await self._look_after_session()
+                await self._check_session()
         await self._wait(pause)
 
-    async def _look_after_session(self) -> None:
+    async def _check_session(self) -> None:
         try:
-            session = await run_in_threadpool(self._context.store.sessions.session, self._room.session_id, None)
+            session = await run_in_threadpool(self._context.store.sessions.get_session, self._fanout.session_id, None)
         except NotFound:
-            raise _Over(ENDED, "the session is gone") from None
+            raise _ViewerClosed(CLOSE_NORMAL, "the session is gone") from None
         except Unavailable:
             return
         if session.state is SessionState.CLOSED:
-            raise _Over(ENDED, "the session is closed")
-        await self._tell_waiting(session.state.value, 0)
+            raise _ViewerClosed(CLOSE_NORMAL, "the session is closed")
+        await self._send_waiting_note(session.state.value, 0)
 
-    async def _look_after(self, run_id: RunId, dark: float) -> None:
+    async def _check_run(self, run_id: RunId, waited_seconds: float) -> None:
         try:
-            run = await run_in_threadpool(self._context.store.runs.run, run_id, None)
+            run = await run_in_threadpool(self._context.store.runs.get_run, run_id, None)
         except NotFound:
-            raise _Over(ENDED, "the run is gone") from None
+            raise _ViewerClosed(CLOSE_NORMAL, "the run is gone") from None
         except Unavailable:
             return
         if run.status.terminal:
             error = None if run.error is None else run.error.code
-            raise _Over(ENDED, f"the run is {run.status}", status=run.status.value, error=error)
+            raise _ViewerClosed(CLOSE_NORMAL, f"the run is {run.status}", status=run.status.value, error=error)
         if not run.status.active:
-            self._dark_since = None  # it waits for its turn, however long
-        elif dark > self._context.lease.total_seconds() * PATIENCE_LEASES:
-            raise _Over(NO_TERMINAL, "the run shows no terminal: its worker is gone, or its agent has none")
-        await self._tell_waiting(run.status.value, run.attempt)
+            self._no_terminal_since = None  # it waits for its turn, however long
+        elif waited_seconds > self._context.lease.total_seconds() * NO_TERMINAL_TIMEOUT_LEASES:
+            raise _ViewerClosed(NO_TERMINAL, "the run shows no terminal: its worker is gone, or its agent has none")
+        await self._send_waiting_note(run.status.value, run.attempt)
 
-    async def _tell_waiting(self, status: str, attempt: int) -> None:
+    async def _send_waiting_note(self, status: str, attempt: int) -> None:
         note = Note("waiting", {"status": status, "attempt": attempt})
-        if self._told.get("waiting") != note:
-            self._told = {"waiting": note}
+        if self._sent_notes.get("waiting") != note:
+            self._sent_notes = {"waiting": note}
             await self._send(note)
 
     async def _wait(self, seconds: float) -> None:
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._woken.wait(), seconds)
+            await asyncio.wait_for(self._wakeup.wait(), seconds)
 
     async def _send(self, frame: Frame) -> None:
         """Waits while the viewer does not read; nobody else does."""
         message = encoded(frame)
-        async with self._sending:
+        async with self._send_lock:
             if isinstance(message, bytes):
                 await self._socket.send_bytes(message)
             else:
@@ -254,38 +260,38 @@ class View:
 
     # -- what it says -----------------------------------------------------------------------------------------------
 
-    async def _hear(self) -> None:
+    async def _receive_input(self) -> None:
         while True:
             message = await self._socket.receive()
             if message["type"] == "websocket.disconnect":
                 raise WebSocketDisconnect(message.get("code", 1005))
             keys, text = message.get("bytes"), message.get("text")
             if keys:
-                await self._type(keys)
+                await self._forward_keys(keys)
             elif text:
-                await self._say(text)
+                await self._handle_control_frame(text)
 
-    async def _type(self, keys: bytes) -> None:
+    async def _forward_keys(self, keys: bytes) -> None:
         if len(keys) > LONGEST_INPUT:
             await self._refuse("too_much", f"at most {LONGEST_INPUT} bytes at a time")
-        elif self._keyboard is None or not self._lit or self._is_anothers:
+        elif self._write_connection is None or not self._has_terminal or self._is_bound_elsewhere:
             await self._refuse("not_writing", "keys are not typed: this viewer does not write, or there is no terminal")
         else:
             with suppress(Unavailable):
-                await self._keyboard.keys(keys)
+                await self._write_connection.send_keys(keys)
 
-    async def _say(self, text: str) -> None:
+    async def _handle_control_frame(self, text: str) -> None:
         note = decoded(text)
         if not isinstance(note, Note):
             await self._refuse("invalid_frame", "no frame of ours")
         elif note.type == "snapshot":
             now = asyncio.get_running_loop().time()
-            if now - self._painted_at >= SNAPSHOT_PAUSE:
-                self._painted_at, self._at, self._room.snapshot = now, None, None
-                self._woken.set()
-        elif note.type == "resize" and self._keyboard is not None and not self._is_anothers:
+            if now - self._snapshot_requested_at >= MIN_SNAPSHOT_INTERVAL:
+                self._snapshot_requested_at, self._offset, self._fanout.snapshot = now, None, None
+                self._wakeup.set()
+        elif note.type == "resize" and self._write_connection is not None and not self._is_bound_elsewhere:
             with suppress(Unavailable):
-                await self._keyboard.note("resize", note.data)
+                await self._write_connection.send_note("resize", note.data)
         elif note.type == "resize":
             await self._refuse("not_writing", "only who writes resizes")
 
@@ -294,75 +300,77 @@ class View:
 
     # -- the writer's lease -----------------------------------------------------------------------------------------
 
-    async def _write(self) -> None:
+    async def _maintain_write_lease(self) -> None:
         """Keep the lease, on whichever worker the terminal is, until somebody takes over."""
-        takeover = self._wish.takeover  # once: who comes back after its line broke takes nothing from anybody
+        takeover = self._options.takeover  # once: who comes back after its line broke takes nothing from anybody
         while True:
-            while not self._lit:
+            while not self._has_terminal:
                 await asyncio.sleep(0.1)
             try:
-                async with self._lease(takeover=takeover) as line:
+                async with self._open_write_connection(takeover=takeover) as connection:
                     takeover = False
-                    if await self._held(line):
+                    if await self._hold_write_lease(connection):
                         return
             except Conflict as error:
                 await self._refuse("writer_present", error.message)
-                raise _Over(WRITER_PRESENT, error.message) from error
+                raise _ViewerClosed(WRITER_PRESENT, error.message) from error
             except (NotFound, Unavailable):
                 pass
             await asyncio.sleep(0.5)
 
     @asynccontextmanager
-    async def _lease(self, *, takeover: bool) -> AsyncIterator[Line]:
+    async def _open_write_connection(self, *, takeover: bool) -> AsyncIterator[WorkerConnection]:
         context = self._context
-        place = await run_in_threadpool(place_of, context.store.owners, context.broker, self._room.session_id)
-        if place is None:
+        endpoint = await run_in_threadpool(
+            locate_terminal, context.store.owners, context.broker, self._fanout.session_id
+        )
+        if endpoint is None:
             raise NotFound("no worker has the session")
-        async with context.lines.keyboard(place, by=self._wish.by, takeover=takeover) as line:
-            yield line
+        async with context.lines.open_input(endpoint, by=self._options.by, takeover=takeover) as connection:
+            yield connection
 
-    async def _held(self, line: Line) -> bool:
+    async def _hold_write_lease(self, connection: WorkerConnection) -> bool:
         """Whether somebody has taken over; else the line broke."""
-        first = await line.receive()
+        first = await connection.receive()
         if not isinstance(first, Note) or first.type != "granted":
             raise Conflict("somebody else is typing there", code="writer_present")
-        self._rooms.count("write", 1)
-        self._keyboard = line
-        taken = False
+        self._fanouts.adjust_viewer_count("write", 1)
+        self._write_connection = connection
+        taken_over = False
         try:
-            await self._note(first.data.get("before"))
+            await self._record_attach(first.data.get("before"))
             await self._send(first)
-            while (frame := await line.receive()) is not None:
+            while (frame := await connection.receive()) is not None:
                 if isinstance(frame, Note):
-                    taken = frame.type == "taken_over"
+                    taken_over = frame.type == "taken_over"
                     await self._send(frame)
-                if taken:
+                if taken_over:
                     return True
             return False
         finally:
-            self._keyboard = None
-            self._rooms.count("write", -1)
-            if not taken:
-                await asyncio.shield(self._record(WriterNote.DETACHED, None))
+            self._write_connection = None
+            self._fanouts.adjust_viewer_count("write", -1)
+            if not taken_over:
+                await asyncio.shield(self._record_writer_event(WriterEvent.DETACHED, None))
 
-    async def _note(self, before: str | None) -> None:
-        await self._record(WriterNote.ATTACHED if before is None else WriterNote.TAKEN_OVER, before)
+    async def _record_attach(self, before: str | None) -> None:
+        await self._record_writer_event(WriterEvent.ATTACHED if before is None else WriterEvent.TAKEN_OVER, before)
 
-    async def _record(self, note: WriterNote, before: str | None) -> None:
-        run_id, attempt = self._room.bound
-        context, session_id = self._context, self._room.session_id
+    async def _record_writer_event(self, note: WriterEvent, before: str | None) -> None:
+        run_id, attempt = self._fanout.bound
+        context, session_id = self._context, self._fanout.session_id
 
         def write() -> None:
             with suppress(OahError):
-                number = context.store.terminal_audit.note_writer(
+                number = context.store.terminal_audit.record_writer_event(
                     session_id,
                     note,
-                    by=self._wish.by,
-                    workspace_id=self._wish.workspace_id,
+                    by=self._options.by,
+                    workspace_id=self._options.workspace_id,
                     run_id=None if run_id is None else RunId(run_id),
                     attempt=attempt,
                     before=before,
                 )
-                context.broker.publish([(session_id, number)])
+                context.broker.publish_event_hints([(session_id, number)])
 
         await run_in_threadpool(write)

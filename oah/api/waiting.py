@@ -11,34 +11,34 @@ from oah.core.model.event import Event
 from oah.core.model.ids import SessionId
 
 
-class Waiter:
+class EventWaiter:
     """One thread's wait."""
 
     def __init__(self, session_id: SessionId, wanted: Callable[[Event], bool]) -> None:
         self.session_id = session_id
-        self.wanted = wanted
-        self._come = threading.Event()
+        self.predicate = wanted
+        self._notified = threading.Event()
 
-    def come(self) -> None:
+    def notify(self) -> None:
         """It is there."""
-        self._come.set()
+        self._notified.set()
 
     def wait(self, timeout: timedelta) -> bool:
         """Whether it came in time."""
-        return self._come.wait(timeout.total_seconds())
+        return self._notified.wait(timeout.total_seconds())
 
 
-class Waiters:
+class EventWaiters:
     """All of the process. Thread safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._waiters: set[Waiter] = set()
+        self._waiters: set[EventWaiter] = set()
 
     @contextmanager
-    def waiting(self, session_id: SessionId, wanted: Callable[[Event], bool]) -> Iterator[Waiter]:
+    def register(self, session_id: SessionId, wanted: Callable[[Event], bool]) -> Iterator[EventWaiter]:
         """A waiter that hears of events from now on."""
-        waiter = Waiter(session_id, wanted)
+        waiter = EventWaiter(session_id, wanted)
         with self._lock:
             self._waiters.add(waiter)
         try:
@@ -47,16 +47,16 @@ class Waiters:
             with self._lock:
                 self._waiters.discard(waiter)
 
-    def tell(self, events: Sequence[Event]) -> None:
+    def notify(self, events: Sequence[Event]) -> None:
         """From the tailer's thread."""
         with self._lock:
             waiters = list(self._waiters)
         for waiter in waiters:
-            if any(event.session_id == waiter.session_id and waiter.wanted(event) for event in events):
-                waiter.come()
+            if any(event.session_id == waiter.session_id and waiter.predicate(event) for event in events):
+                waiter.notify()
 
     def release(self) -> None:
         """The process ends: nobody waits any longer."""
         with self._lock:
             for waiter in self._waiters:
-                waiter.come()
+                waiter.notify()

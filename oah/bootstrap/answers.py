@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from oah.adapters.pty.matching import compiled
+from oah.adapters.pty.matching import compile_re2
 from oah.core.dialogue.profile import Profile
 from oah.core.model.ids import WorkspaceId
-from oah.core.policy.answers import Rule, rules_from
+from oah.core.policy.answers import Rule, parse_answer_rules
 from oah.errors import InvalidRequest, OahError
 from oah.ports.clock import Clock
 from oah.ports.store import AccessStore
@@ -19,32 +19,32 @@ from oah.settings import Settings
 
 log = logging.getLogger(__name__)
 
-KNOWN_FOR = 5.0
+CACHE_TTL_SECONDS = 5.0
 """Seconds for which the rules of the workspaces are believed; then they are read again."""
 
 
-def workspace_rules(tables: Sequence[Mapping[str, Any]]) -> tuple[Rule, ...]:
+def compile_workspace_rules(tables: Sequence[Mapping[str, Any]]) -> tuple[Rule, ...]:
     """Rules of a workspace, compiled. Raises InvalidRequest ``invalid_answers``."""
     try:
-        return rules_from(tables, compiled, source="workspace")
+        return parse_answer_rules(tables, compile_re2, source="workspace")
     except InvalidRequest as error:
         raise InvalidRequest(error.message, code="invalid_answers", hint=error.hint) from None
 
 
-def profile_rules(catalogue: Mapping[str, Profile]) -> Callable[[str], tuple[Rule, ...]]:
+def compile_profile_rules(catalogue: Mapping[str, Profile]) -> Callable[[str], tuple[Rule, ...]]:
     """Those of each profile. Raises InvalidRequest: a profile that cannot be read is a fault at the start."""
-    rules = {name: rules_from(profile.answers, compiled, source=name) for name, profile in catalogue.items()}
+    rules = {name: parse_answer_rules(profile.answers, compile_re2, source=name) for name, profile in catalogue.items()}
     return lambda profile: rules.get(profile, ())
 
 
-def wait_timeouts(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], timedelta]:
+def build_wait_timeouts(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], timedelta]:
     """How long a question stands: as its profile says, else the deployment."""
-    deployment = timedelta(seconds=settings.worker.wait_timeout_seconds)
-    own = {name: profile.wait for name, profile in catalogue.items() if profile.wait is not None}
-    return lambda profile: own.get(profile, deployment)
+    default = timedelta(seconds=settings.worker.wait_timeout_seconds)
+    by_profile = {name: profile.wait for name, profile in catalogue.items() if profile.wait is not None}
+    return lambda profile: by_profile.get(profile, default)
 
 
-class WorkspaceRules:
+class WorkspaceRuleCache:
     """The rules of all workspaces, read again when they are older than ``KNOWN_FOR``.
 
     Slots ask and never wait for SQL longer than one read in so many seconds. While SQL is away nothing is answered by
@@ -62,16 +62,16 @@ class WorkspaceRules:
         """Of one workspace."""
         with self._lock:
             now = self._clock.monotonic()
-            if self._read_at is None or now - self._read_at > KNOWN_FOR:
+            if self._read_at is None or now - self._read_at > CACHE_TTL_SECONDS:
                 self._rules, self._read_at = self._read(), now
             return self._rules.get(workspace_id, ())
 
     def _read(self) -> dict[WorkspaceId, tuple[Rule, ...]]:
         found: dict[WorkspaceId, tuple[Rule, ...]] = {}
         try:
-            for workspace in self._store.workspaces():
+            for workspace in self._store.list_workspaces():
                 if workspace.answers:
-                    found[workspace.id] = workspace_rules(workspace.answers)
+                    found[workspace.id] = compile_workspace_rules(workspace.answers)
         except OahError as error:
             log.warning("no workspace answers for people now: %s", error.message)
             return {}

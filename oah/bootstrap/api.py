@@ -9,30 +9,37 @@ from datetime import timedelta
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.cron.times import CronSimTimes
 from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.written import written
-from oah.adapters.websocket.lines import SocketLines
+from oah.adapters.pty.written import render_transcript
+from oah.adapters.websocket.lines import WebSocketWorkerClient
 from oah.api.app import create_app
 from oah.api.context import ApiContext
 from oah.api.firstkey import ensure_admin_key
 from oah.api.server import Server
-from oah.bootstrap.answers import workspace_rules
-from oah.bootstrap.controller import controller_of
+from oah.bootstrap.answers import compile_workspace_rules
+from oah.bootstrap.controller import build_controller
 from oah.bootstrap.endpoint import PrivateEndpoint
-from oah.bootstrap.jobs import job_queue
-from oah.bootstrap.kit import PROFILES_DIR, Kit, needs_a_server, oah_version, open_kit, run
-from oah.bootstrap.mail import post_of
-from oah.bootstrap.webhooks import webhook_limits
-from oah.bootstrap.worker import worker_of
+from oah.bootstrap.jobs import create_job_queue
+from oah.bootstrap.kit import (
+    PROFILES_DIR,
+    ProcessResources,
+    oah_version,
+    open_resources,
+    require_redis_server,
+    run_process,
+)
+from oah.bootstrap.mail import build_messaging
+from oah.bootstrap.webhooks import build_webhook_limits
+from oah.bootstrap.worker import build_worker
 from oah.core.model.ids import WorkerId
 from oah.core.policy import admission
-from oah.core.policy.children import Bounds, Reach
+from oah.core.policy.children import ChildAllowlist, ChildBounds
 from oah.errors import Unavailable
 from oah.ports.broker import Broker
-from oah.ports.jobs import JobQueue, UntoldQueue
+from oah.ports.jobs import JobQueue, NullJobQueue
 from oah.ports.store import SubmitLimits
 from oah.runtime.component import Component
-from oah.runtime.group import Group
-from oah.runtime.prelude import Prelude
+from oah.runtime.group import ComponentGroup
+from oah.runtime.prelude import StartupGate
 from oah.services import children
 from oah.settings import ChildSettings, Settings
 from oah.worker.worker import Worker
@@ -40,60 +47,66 @@ from oah.worker.worker import Worker
 log = logging.getLogger(__name__)
 
 
-def api_process(settings: Settings, *, api_only: bool) -> int:
+def run_api(settings: Settings, *, api_only: bool) -> int:
     """``oah-api``: with workers and the leader's duties inside unless ``api_only``. Returns the exit code."""
     if api_only:
-        needs_a_server(settings, "oah-api --api-only")
-    kit = open_kit(settings, process="api")
-    endpoints = [] if api_only else [_endpoint(kit) for _ in range(settings.embedded_workers)]
-    workers = [worker_of(kit, endpoint=endpoint, api_url=lambda: server.url) for endpoint in endpoints]
-    jobs: JobQueue = UntoldQueue() if api_only and settings.jobs_inline else job_queue(kit)
-    app = create_app(_api_context(kit, workers, jobs, prepared=lambda: _prepared(prelude)))
+        require_redis_server(settings, "oah-api --api-only")
+    resources = open_resources(settings, process="api")
+    endpoints = [] if api_only else [_create_worker_endpoint(resources) for _ in range(settings.embedded_workers)]
+    workers = [build_worker(resources, endpoint=endpoint, api_url=lambda: server.url) for endpoint in endpoints]
+    jobs: JobQueue = NullJobQueue() if api_only and settings.jobs_inline else create_job_queue(resources)
+    app = create_app(_build_api_context(resources, workers, jobs, prepared=lambda: _check_started(startup_gate)))
     server = Server(app, host=settings.api_host, port=settings.api_port)
     server.bind()
 
-    def behind() -> Sequence[Component]:
-        shown = [endpoint.component for endpoint in endpoints]
-        return [] if api_only else [*controller_of(kit, endpoint=None, jobs=jobs), *shown, *workers]
+    def embedded_components() -> Sequence[Component]:
+        endpoint_servers = [endpoint.component for endpoint in endpoints]
+        return [] if api_only else [*build_controller(resources, endpoint=None, jobs=jobs), *endpoint_servers, *workers]
 
-    prelude = Prelude("api-prelude", lambda: _prepare_api(kit), behind, clock=kit.clock)
-    group = Group([server, prelude], clock=kit.clock)
+    startup_gate = StartupGate(
+        "api-prelude", lambda: _prepare_api(resources), embedded_components, clock=resources.clock
+    )
+    group = ComponentGroup([server, startup_gate], clock=resources.clock)
     grace = timedelta(seconds=5 if api_only else settings.worker.drain_grace_seconds)
-    return run(kit, group, grace=grace, on_serving=lambda: log.info("listening", extra={"url": server.url}))
+    return run_process(
+        resources, group, grace=grace, on_serving=lambda: log.info("listening", extra={"url": server.url})
+    )
 
 
-def _endpoint(kit: Kit) -> PrivateEndpoint:
+def _create_worker_endpoint(resources: ProcessResources) -> PrivateEndpoint:
     """Of a worker inside this process: the API reaches it like any other."""
-    return PrivateEndpoint(kit, host="127.0.0.1", port=0, reasons=list)
+    return PrivateEndpoint(resources, host="127.0.0.1", port=0, reasons=list)
 
 
-def _children(settings: ChildSettings) -> children.Rules:
-    bounds = Bounds(settings.depth, settings.live, settings.in_all)
-    return children.Rules(bounds, Reach(frozenset(settings.agents), frozenset(settings.pools)))
+def _build_child_rules(settings: ChildSettings) -> children.ChildRunRules:
+    bounds = ChildBounds(settings.depth, settings.live, settings.in_all)
+    return children.ChildRunRules(bounds, ChildAllowlist(frozenset(settings.agents), frozenset(settings.pools)))
 
 
-def _prepare_api(kit: Kit) -> None:
-    kit.store.migrate()
-    ensure_admin_key(kit.store.access, kit.clock, kit.ids, kit.settings.data_dir)
+def _prepare_api(resources: ProcessResources) -> None:
+    resources.store.migrate()
+    ensure_admin_key(resources.store.access, resources.clock, resources.ids, resources.settings.data_dir)
 
 
-def _api_context(kit: Kit, workers: Sequence[Worker], jobs: JobQueue, *, prepared: Callable[[], None]) -> ApiContext:
-    settings = kit.settings
+def _build_api_context(
+    resources: ProcessResources, workers: Sequence[Worker], jobs: JobQueue, *, prepared: Callable[[], None]
+) -> ApiContext:
+    settings = resources.settings
     limits = settings.limits
     profiles = tuple(load_profiles(settings.data_dir / PROFILES_DIR))
-    post, watch = post_of(kit)
+    mailbox_service, watcher = build_messaging(resources)
     return ApiContext(
-        store=kit.store,
-        broker=kit.broker,
-        clock=kit.clock,
-        ids=kit.ids,
-        telemetry=kit.telemetry,
+        store=resources.store,
+        broker=resources.broker,
+        clock=resources.clock,
+        ids=resources.ids,
+        telemetry=resources.telemetry,
         blobs=DirectoryBlobs(settings.blobs),
-        epoch=kit.epoch_or_none,
+        epoch=resources.epoch_or_none,
         profiles=lambda: profiles,
-        exposition=kit.telemetry.exposition,
-        post=post,
-        watch=watch,
+        exposition=resources.telemetry.exposition,
+        post=mailbox_service,
+        watch=watcher,
         times=CronSimTimes(),
         lease=settings.lease,
         auth=settings.auth,
@@ -101,26 +114,26 @@ def _api_context(kit: Kit, workers: Sequence[Worker], jobs: JobQueue, *, prepare
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
         body_bytes=limits.body_bytes,
         batch_runs=limits.batch_runs,
-        ready={"database": kit.store.check, "redis": lambda: _ask(kit.broker), "start": prepared},
-        stuck=lambda: [reason for worker in workers for reason in worker.alive.stuck()],
+        ready={"database": resources.store.check, "redis": lambda: _check_broker(resources.broker), "start": prepared},
+        stuck=lambda: [reason for worker in workers for reason in worker.liveness.stuck()],
         local_workers=lambda: frozenset(WorkerId(worker.id) for worker in workers),
         jobs=jobs,
-        webhooks=webhook_limits(settings),
-        lines=SocketLines(),
-        written=written,
-        answer_rules=workspace_rules,
-        weigh=kit.weigh(),
-        children=_children(settings.children),
+        webhooks=build_webhook_limits(settings),
+        lines=WebSocketWorkerClient(),
+        written=render_transcript,
+        answer_rules=compile_workspace_rules,
+        weigh=resources.slot_weights(),
+        children=_build_child_rules(settings.children),
         subagent_reserve=settings.scale.subagent_reserve,
         version=oah_version(),
     )
 
 
-def _prepared(prelude: Prelude) -> None:
+def _check_started(startup_gate: StartupGate) -> None:
     """The schema is there, the first key is written, what runs beside the API has been started."""
-    if not prelude.prepared:
+    if not startup_gate.prepared:
         raise Unavailable("still starting")
 
 
-def _ask(broker: Broker) -> None:
+def _check_broker(broker: Broker) -> None:
     broker.leader()

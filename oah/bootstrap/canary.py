@@ -15,33 +15,36 @@ from pathlib import Path
 from typing import Any
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.adapters.pty.agents import Surroundings
-from oah.adapters.pty.factory import Opened, PtyAgents
-from oah.adapters.pty.host import PtyHost
-from oah.adapters.pty.programs import Programs
+from oah.adapters.pty.agents import DriverContext
+from oah.adapters.pty.factory import PtyAgentFactory, PtyDriver
+from oah.adapters.pty.host import PtyHostClient
+from oah.adapters.pty.programs import VersionProbe
 from oah.adapters.pty.recording import RecordingWriter
 from oah.adapters.pty.screen_agent import ScreenAgent
 from oah.adapters.system.clock import SystemClock
 from oah.core.dialogue.profile import Kind, Profile
-from oah.core.dialogue.reading import Condition
+from oah.core.dialogue.reading import ScreenState
 from oah.core.model.question import Question
 from oah.core.model.timeout import TimeoutReason
 from oah.errors import OahError
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
-MISMATCH = "adapter_mismatch"
+ADAPTER_MISMATCH = "adapter_mismatch"
 """The program does not do what its profile says."""
 
-TEXTS = ("Answer with the one word PERIWINKLE and nothing else.", "Which one word did you just answer? Only the word.")
+CHECK_PROMPTS = (
+    "Answer with the one word PERIWINKLE and nothing else.",
+    "Which one word did you just answer? Only the word.",
+)
 """Harmless, cheap, and the second shows whether it is one conversation."""
 
-_MISFITS = frozenset({"agent_not_ready", "delivery_failed", "delivery_unconfirmed", "no_reply"})
-_LEAVE = timedelta(seconds=5)
-_LIFE = timedelta(minutes=5)
+_MISMATCH_CODES = frozenset({"agent_not_ready", "delivery_failed", "delivery_unconfirmed", "no_reply"})
+_CLOSE_GRACE = timedelta(seconds=5)
+_BASE_LIFETIME = timedelta(minutes=5)
 
 
 @dataclass(kw_only=True)
-class Report:
+class AgentCheckReport:
     """What was found. `fault`: a stable name, None when all is well; `reason` says more, `screen` shows it."""
 
     profile: str
@@ -58,7 +61,7 @@ class Report:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Trial:
+class AgentCheckOptions:
     """`env`: as a session's. `home`: None for one that is thrown away. `converse`: two turns, which need a model.
     `patience`: for the start, and for each turn."""
 
@@ -69,80 +72,85 @@ class Trial:
     patience: timedelta = timedelta(seconds=90)
 
 
-def try_agent(profile: Profile, trial: Trial) -> Report:
+def run_agent_check(profile: Profile, options: AgentCheckOptions) -> AgentCheckReport:
     """The whole trial. Nothing of it stays but what the program wrote into a given home."""
-    path = trial.env.get("PATH", trial.path)
-    found = Programs(path).look(profile)
-    report = Report(
+    path = options.env.get("PATH", options.path)
+    program_info = VersionProbe(path).probe(profile)
+    report = AgentCheckReport(
         profile=profile.name,
         kind=str(profile.kind),
-        program=found.program,
-        path=found.path,
-        version=found.version,
-        warning=found.mismatch,
+        program=program_info.program,
+        path=program_info.path,
+        version=program_info.version,
+        warning=program_info.mismatch,
     )
-    if found.fault is not None:
-        report.fault, report.reason = "program_not_found", found.fault
+    if program_info.fault is not None:
+        report.fault, report.reason = "program_not_found", program_info.fault
     elif profile.kind is not Kind.NOOP:
-        with _desk(profile, trial, path) as desk:
-            desk.fill(report)
+        with _open_checker(profile, options, path) as checker:
+            checker.run(report)
     return report
 
 
 @contextlib.contextmanager
-def _desk(profile: Profile, trial: Trial, path: str) -> Iterator[_Desk]:
+def _open_checker(profile: Profile, options: AgentCheckOptions, path: str) -> Iterator[_AgentChecker]:
     """A PTY host and everything below one directory, gone afterwards."""
     with tempfile.TemporaryDirectory(prefix="oah-c-", ignore_cleanup_errors=True) as name:
         directory = Path(name)
-        host = PtyHost(state_dir=directory / "host", worker_id="canary", margin=timedelta(seconds=5))
+        host = PtyHostClient(state_dir=directory / "host", worker_id="canary", margin=timedelta(seconds=5))
         writer = RecordingWriter()
         writer.start()
         host.start()
         try:
-            around = Surroundings(host, DirectoryBlobs(directory / "blobs"), writer, directory / "scratch", path=path)
-            chosen = replace(profile, ready=min(profile.ready, trial.patience))
-            agents = PtyAgents({profile.name: chosen}, around)
+            driver_context = DriverContext(
+                host, DirectoryBlobs(directory / "blobs"), writer, directory / "scratch", path=path
+            )
+            check_profile = replace(profile, ready=min(profile.ready, options.patience))
+            agents = PtyAgentFactory({profile.name: check_profile}, driver_context)
             agents.prepare()
-            yield _Desk(agents, chosen, trial, directory)
+            yield _AgentChecker(agents, check_profile, options, directory)
         finally:
             host.stop()
             writer.stop()
 
 
-class _Desk:
+class _AgentChecker:
     """One trial."""
 
-    def __init__(self, agents: PtyAgents, profile: Profile, trial: Trial, directory: Path) -> None:
-        self._agents, self._profile, self._trial, self._directory = agents, profile, trial, directory
-        self._ref: str | None = None
+    def __init__(self, agents: PtyAgentFactory, profile: Profile, options: AgentCheckOptions, directory: Path) -> None:
+        self._agents, self._profile, self._options, self._directory = agents, profile, options, directory
+        self._session_ref: str | None = None
 
-    def fill(self, report: Report) -> None:
+    def run(self, report: AgentCheckReport) -> None:
         """Start it; talk, if that is wished; leave."""
-        agent: Opened | None = None
+        agent: PtyDriver | None = None
         try:
-            begun = time.monotonic()
-            agent = self._open()
-            report.ready_seconds = round(time.monotonic() - begun, 2)
-            self._look(agent, report)
-            for number, text in enumerate(TEXTS if self._trial.converse and report.fault is None else ()):
+            started_at = time.monotonic()
+            agent = self._open_agent()
+            report.ready_seconds = round(time.monotonic() - started_at, 2)
+            self._check_startup_screen(agent, report)
+            for number, text in enumerate(CHECK_PROMPTS if self._options.converse and report.fault is None else ()):
                 if agent is None:
-                    agent = self._open()
-                self._say(agent, number, text, report)
+                    agent = self._open_agent()
+                self._run_turn(agent, number, text, report)
                 if report.fault is not None:
                     break
-                if not agent.alive():
-                    self._closed(agent, report)
+                if not agent.is_alive():
+                    self._close_agent(agent, report)
                     agent = None
         except OahError as error:
-            report.fault, report.reason = MISMATCH if error.code in _MISFITS else error.code, error.message
+            report.fault, report.reason = (
+                ADAPTER_MISMATCH if error.code in _MISMATCH_CODES else error.code,
+                error.message,
+            )
         finally:
             if agent is not None:
-                self._closed(agent, report)
+                self._close_agent(agent, report)
 
-    def _open(self) -> Opened:
+    def _open_agent(self) -> PtyDriver:
         work = self._directory / "work"
         work.mkdir(exist_ok=True)
-        deadline = SystemClock().boottime() + (_LIFE + 3 * self._trial.patience).total_seconds()
+        deadline = SystemClock().boottime() + (_BASE_LIFETIME + 3 * self._options.patience).total_seconds()
         return self._agents.open(
             AgentSpec(
                 agent_id=f"canary-{time.monotonic_ns()}",
@@ -153,56 +161,56 @@ class _Desk:
                 attempt=1,
                 worker_id="canary",
                 cwd=str(work),
-                home=str(self._trial.home or self._directory / "home"),
+                home=str(self._options.home or self._directory / "home"),
                 deadline_boottime=deadline,
-                env=self._trial.env,
-                session_ref=self._ref,
+                env=self._options.env,
+                session_ref=self._session_ref,
             )
         )
 
-    def _look(self, agent: Opened, report: Report) -> None:
+    def _check_startup_screen(self, agent: PtyDriver, report: AgentCheckReport) -> None:
         """A start that was let through is not yet one that was understood."""
         if not isinstance(agent, ScreenAgent):
             return
-        reading = agent.screen.read()
-        if reading.condition is Condition.UNRECOGNISED:
-            report.fault, report.reason = MISMATCH, "no rule of the profile recognises its start"
+        reading = agent.screen.classify()
+        if reading.condition is ScreenState.UNRECOGNISED:
+            report.fault, report.reason = ADAPTER_MISMATCH, "no rule of the profile recognises its start"
         elif reading.dialog is not None:
             report.fault, report.reason = "agent_asks", f"it asks: {reading.dialog.name}"
         if report.fault is not None:
             report.screen = agent.snapshot().text
 
-    def _say(self, agent: Opened, number: int, text: str, report: Report) -> None:
+    def _run_turn(self, agent: PtyDriver, number: int, text: str, report: AgentCheckReport) -> None:
         agent.bind(run_id=f"canary-{number}", attempt=1)
-        request = TurnRequest(run_id=f"canary-{number}", attempt=1, input=text, timeout=self._trial.patience)
-        begun = time.monotonic()
-        result = agent.turn(request, _Alone())
-        self._ref = result.session_ref or self._ref
-        seconds = round(time.monotonic() - begun, 2)
+        request = TurnRequest(run_id=f"canary-{number}", attempt=1, input=text, timeout=self._options.patience)
+        started_at = time.monotonic()
+        result = agent.run_turn(request, _NullTurnControl())
+        self._session_ref = result.session_ref or self._session_ref
+        seconds = round(time.monotonic() - started_at, 2)
         report.turns.append({"status": str(result.status), "seconds": seconds, "reply": result.output[:500]})
-        _judge(result, report)
+        _check_turn_result(result, report)
         if report.fault is not None and isinstance(agent, ScreenAgent):
             report.screen = agent.snapshot().text
 
-    def _closed(self, agent: Opened, report: Report) -> None:
-        if not agent.close(_LEAVE) and report.fault is None:
+    def _close_agent(self, agent: PtyDriver, report: AgentCheckReport) -> None:
+        if not agent.close(_CLOSE_GRACE) and report.fault is None:
             report.fault, report.reason = "agent_unkillable", "processes of it are left"
 
 
-def _judge(result: TurnResult, report: Report) -> None:
+def _check_turn_result(result: TurnResult, report: AgentCheckReport) -> None:
     if result.status is TurnStatus.WAITING:
         name = result.question.name if result.question is not None else "something"
         report.fault, report.reason = "agent_asks", f"it asks: {name}"
     elif result.status is TurnStatus.TIMED_OUT:
-        report.fault, report.reason = MISMATCH, "the end of a turn was not seen"
+        report.fault, report.reason = ADAPTER_MISMATCH, "the end of a turn was not seen"
     elif result.status is not TurnStatus.COMPLETED:
         code = result.error_code or str(result.status)
-        report.fault, report.reason = MISMATCH if code in _MISFITS else code, result.error_message
+        report.fault, report.reason = ADAPTER_MISMATCH if code in _MISMATCH_CODES else code, result.error_message
     elif not result.output.strip():
-        report.fault, report.reason = MISMATCH, "no reply was found on its screen"
+        report.fault, report.reason = ADAPTER_MISMATCH, "no reply was found on its screen"
 
 
-class _Alone:
+class _NullTurnControl:
     """ports.agent.TurnControl of somebody who only waits."""
 
     def cancel_requested(self) -> bool:

@@ -6,52 +6,58 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.bootstrap.homes import tidy_shared
-from oah.bootstrap.jobs import job_performers, job_queue, tell_again
-from oah.bootstrap.kit import Kit, needs_a_server, open_kit, run
+from oah.bootstrap.homes import build_shared_home_cleanup
+from oah.bootstrap.jobs import build_job_reenqueuer, build_job_runners, create_job_queue
+from oah.bootstrap.kit import ProcessResources, open_resources, require_redis_server, run_process
 from oah.bootstrap.kubernetes import open_election
-from oah.bootstrap.scaling import scale_fleets
-from oah.bootstrap.schedules import fire_schedules
-from oah.controller.process import ControllerContext, Endpoint, create_controller
-from oah.controller.rules import controller_rules
+from oah.bootstrap.scaling import build_autoscalers
+from oah.bootstrap.schedules import build_scheduler
+from oah.controller.process import ControllerContext, ProbeConfig, create_controller
+from oah.controller.rules import build_controller_config
 from oah.ports.jobs import JobQueue
 from oah.runtime.component import Component
-from oah.runtime.group import Group
-from oah.runtime.prelude import Prelude
+from oah.runtime.group import ComponentGroup
+from oah.runtime.prelude import StartupGate
 from oah.settings import Settings
 
 
-def controller_of(kit: Kit, *, endpoint: Endpoint | None, jobs: JobQueue) -> Sequence[Component]:
+def build_controller(
+    resources: ProcessResources, *, endpoint: ProbeConfig | None, jobs: JobQueue
+) -> Sequence[Component]:
     """The components of a controller."""
-    rules = controller_rules(kit.settings, kit.profile_policies())
+    rules = build_controller_config(resources.settings, resources.recovery_overrides())
     context = ControllerContext(
-        store=kit.store,
-        broker=kit.broker,
-        clock=kit.clock,
-        ids=kit.ids,
-        telemetry=kit.telemetry,
-        epochs=kit.epochs,
+        store=resources.store,
+        broker=resources.broker,
+        clock=resources.clock,
+        ids=resources.ids,
+        telemetry=resources.telemetry,
+        epochs=resources.epochs,
         rules=rules,
-        holder=kit.holder,
-        decisions=kit.decisions,
+        holder=resources.holder,
+        decisions=resources.decisions,
         endpoint=endpoint,
-        election=open_election(kit.settings, kit.clock, broker=kit.broker, hasty=kit.witness_broker),
-        tell_jobs=tell_again(kit, jobs),
-        blobs=DirectoryBlobs(kit.settings.blobs),
-        weigh=kit.weigh(),
-        tidy=tidy_shared(kit),
-        scaling=scale_fleets(kit, trust=rules.lease),
-        schedules=fire_schedules(kit),
+        election=open_election(
+            resources.settings, resources.clock, broker=resources.broker, hasty=resources.witness_broker
+        ),
+        tell_jobs=build_job_reenqueuer(resources, jobs),
+        blobs=DirectoryBlobs(resources.settings.blobs),
+        weigh=resources.slot_weights(),
+        tidy=build_shared_home_cleanup(resources),
+        scaling=build_autoscalers(resources, trust=rules.lease),
+        schedules=build_scheduler(resources),
     )
-    return [*job_performers(kit, jobs), *create_controller(context)]
+    return [*build_job_runners(resources, jobs), *create_controller(context)]
 
 
-def controller_process(settings: Settings) -> int:
+def run_controller(settings: Settings) -> int:
     """``oah-controller``. Returns the exit code."""
-    needs_a_server(settings, "oah-controller")
-    kit = open_kit(settings, process="controller")
+    require_redis_server(settings, "oah-controller")
+    resources = open_resources(settings, process="controller")
     section = settings.controller
-    endpoint = Endpoint(section.host, section.port, kit.telemetry.exposition)
-    *duties, probe = controller_of(kit, endpoint=endpoint, jobs=job_queue(kit))
-    prelude = Prelude("controller-prelude", kit.store.migrate, lambda: duties, clock=kit.clock)
-    return run(kit, Group([probe, prelude], clock=kit.clock), grace=timedelta(seconds=5))
+    endpoint = ProbeConfig(section.host, section.port, resources.telemetry.exposition)
+    *components, probe = build_controller(resources, endpoint=endpoint, jobs=create_job_queue(resources))
+    startup_gate = StartupGate("controller-prelude", resources.store.migrate, lambda: components, clock=resources.clock)
+    return run_process(
+        resources, ComponentGroup([probe, startup_gate], clock=resources.clock), grace=timedelta(seconds=5)
+    )

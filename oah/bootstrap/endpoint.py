@@ -7,13 +7,13 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from oah.adapters.pty.live import Lives
+from oah.adapters.pty.live import LiveViewRegistry
 from oah.adapters.websocket.server import open_server
-from oah.bootstrap.kit import Kit
-from oah.runtime.probe import Pages
-from oah.worker.endpoint import Endpoint
+from oah.bootstrap.kit import ProcessResources
+from oah.runtime.probe import ProbeRoutes
+from oah.worker.endpoint import AttachServer
 
-_EVERYWHERE = ("0.0.0.0", "::", "")
+_WILDCARD_HOSTS = ("0.0.0.0", "::", "")
 
 
 class PrivateEndpoint:
@@ -21,7 +21,7 @@ class PrivateEndpoint:
 
     def __init__(
         self,
-        kit: Kit,
+        resources: ProcessResources,
         *,
         host: str,
         port: int,
@@ -29,18 +29,18 @@ class PrivateEndpoint:
         stuck: Callable[[], Sequence[str]] = list,
         pages: Mapping[str, Callable[[], Any]] | None = None,
     ) -> None:
-        self.lives = Lives()
+        self.terminals = LiveViewRegistry()
         self.token = secrets.token_urlsafe(32)
-        self._advertise = kit.settings.worker.advertise
-        self.component = Endpoint(
+        self._advertise = resources.settings.worker.advertise
+        self.component = AttachServer(
             host=host,
             port=port,
             token=self.token,
-            pages=Pages(reasons=reasons, metrics=kit.telemetry.exposition, pages=pages, stuck=stuck),
-            terminals=self.lives,
+            pages=ProbeRoutes(reasons=reasons, metrics=resources.telemetry.exposition, pages=pages, stuck=stuck),
+            terminals=self.terminals,
             open_server=open_server,
-            clock=kit.clock,
-            telemetry=kit.telemetry,
+            clock=resources.clock,
+            telemetry=resources.telemetry,
         )
 
     def address(self) -> str | None:
@@ -48,11 +48,11 @@ class PrivateEndpoint:
         bound = self.component.address
         if bound is None:
             return None
-        host = self._advertise or (_own_address() if bound[0] in _EVERYWHERE else bound[0])
+        host = self._advertise or (_resolve_local_address() if bound[0] in _WILDCARD_HOSTS else bound[0])
         return f"[{host}]:{bound[1]}" if ":" in host else f"{host}:{bound[1]}"
 
 
-def _own_address() -> str:
+def _resolve_local_address() -> str:
     """Of this machine or pod, as its own name resolves."""
     name = socket.gethostname()
     try:

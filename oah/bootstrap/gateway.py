@@ -9,69 +9,83 @@ from dataclasses import replace
 from datetime import timedelta
 
 from oah.api.auth import is_loopback
-from oah.bootstrap.kit import Kit, needs_a_server, oah_version, open_kit, run
-from oah.bootstrap.mail import post_of
+from oah.bootstrap.kit import ProcessResources, oah_version, open_resources, require_redis_server, run_process
+from oah.bootstrap.mail import build_messaging
 from oah.core.model.ids import WorkspaceId
 from oah.errors import OahError
-from oah.gateway.access import Access
-from oah.gateway.hub import Hub
-from oah.gateway.mail import Mail
-from oah.gateway.rules import GatewayRules
+from oah.gateway.access import GatewayAuthenticator
+from oah.gateway.hub import ServerState
+from oah.gateway.mail import AsyncMailboxService
+from oah.gateway.rules import GatewayConfig
 from oah.gateway.server import GatewayServer, bind, tls_context
 from oah.ports.broker import BrokerOptions
 from oah.runtime.component import Component
-from oah.runtime.group import Group
+from oah.runtime.group import ComponentGroup
 from oah.runtime.loop import Loop
-from oah.runtime.prelude import Prelude
-from oah.runtime.probe import Probe
+from oah.runtime.prelude import StartupGate
+from oah.runtime.probe import ProbeServer
 from oah.settings import AuthMode, Settings
 
 
-def gateway_process(settings: Settings) -> int:
+def run_gateway(settings: Settings) -> int:
     """``oah-gateway``. Returns the exit code."""
-    needs_a_server(settings, "oah-gateway")
-    rules = gateway_rules(settings)
-    listener, tls = bind(rules), tls_context(rules)
-    kit = open_kit(settings, process="gateway")
-    prelude = Prelude(
-        "gateway-prelude", kit.store.migrate, lambda: gateway_of(kit, rules, listener, tls), clock=kit.clock
+    require_redis_server(settings, "oah-gateway")
+    config = build_gateway_config(settings)
+    listener, tls = bind(config), tls_context(config)
+    resources = open_resources(settings, process="gateway")
+    startup_gate = StartupGate(
+        "gateway-prelude",
+        resources.store.migrate,
+        lambda: build_gateway(resources, config, listener, tls),
+        clock=resources.clock,
     )
-    probe = Probe(
+    probe = ProbeServer(
         host=settings.gateway.host,
         port=settings.gateway.probe_port,
-        reasons=lambda: _reasons(kit, prelude),
-        metrics=kit.telemetry.exposition,
+        reasons=lambda: _readiness_failures(resources, startup_gate),
+        metrics=resources.telemetry.exposition,
     )
-    return run(kit, Group([probe, prelude], clock=kit.clock), grace=timedelta(seconds=5))
+    return run_process(
+        resources, ComponentGroup([probe, startup_gate], clock=resources.clock), grace=timedelta(seconds=5)
+    )
 
 
-def gateway_of(
-    kit: Kit, rules: GatewayRules, listener: socket.socket, tls: ssl.SSLContext | None
+def build_gateway(
+    resources: ProcessResources, rules: GatewayConfig, listener: socket.socket, tls: ssl.SSLContext | None
 ) -> Sequence[Component]:
     """The components of a gateway: who watches the mailboxes, and the server. Raises NotFound for a workspace."""
-    rules = replace(rules, workspace=kit.store.access.workspace(rules.workspace).id)
-    post, watch = post_of(kit)
+    rules = replace(rules, workspace=resources.store.access.get_workspace(rules.workspace).id)
+    mailbox_service, watcher = build_messaging(resources)
     block = BrokerOptions().longest_block
 
-    def make() -> Hub:
-        mail = Mail(post, kit.store.mailboxes, watch, kit.clock, kit.ids, kit.telemetry)
-        return Hub(mail=mail, access=Access(kit.store, kit.clock, rules), rules=rules, ids=kit.ids)
+    def make() -> ServerState:
+        mail = AsyncMailboxService(
+            mailbox_service, resources.store.mailboxes, watcher, resources.clock, resources.ids, resources.telemetry
+        )
+        return ServerState(
+            mail=mail,
+            access=GatewayAuthenticator(resources.store, resources.clock, rules),
+            rules=rules,
+            ids=resources.ids,
+        )
 
     def listen() -> timedelta:
-        watch.step(block)
+        watcher.step(block)
         return timedelta(0)
 
-    watching = Loop("mail_watch", listen, interval=block, clock=kit.clock, telemetry=kit.telemetry, floor=timedelta(0))
-    return [watching, GatewayServer(rules, listener, tls, make)]
+    watcher_loop = Loop(
+        "mail_watch", listen, interval=block, clock=resources.clock, telemetry=resources.telemetry, floor=timedelta(0)
+    )
+    return [watcher_loop, GatewayServer(rules, listener, tls, make)]
 
 
-def gateway_rules(settings: Settings) -> GatewayRules:
+def build_gateway_config(settings: Settings) -> GatewayConfig:
     """What the settings say of it."""
     section = settings.gateway
     local = settings.auth is AuthMode.OFF or is_loopback(section.host)
-    return GatewayRules(
+    return GatewayConfig(
         name="oah",
-        version=_semantic(oah_version()),
+        version=_to_semver(oah_version()),
         host=section.host,
         port=settings.gateway_listens_at,
         workspace=WorkspaceId(section.workspace),
@@ -91,19 +105,19 @@ def gateway_rules(settings: Settings) -> GatewayRules:
     )
 
 
-def _semantic(version: str) -> str:
+def _to_semver(version: str) -> str:
     """Three numbers: clients compare it with those of NATS servers, and some read nothing else."""
     numbers = [part for part in version.split("+", maxsplit=1)[0].split(".") if part.isdigit()]
     return ".".join([*numbers, "0", "0", "0"][:3])
 
 
-def _reasons(kit: Kit, prelude: Prelude) -> list[str]:
-    if not prelude.prepared:
+def _readiness_failures(resources: ProcessResources, startup_gate: StartupGate) -> list[str]:
+    if not startup_gate.prepared:
         return ["still starting"]
-    found = []
-    for name, check in (("database", kit.store.check), ("redis", kit.broker.leader)):
+    failures = []
+    for name, check in (("database", resources.store.check), ("redis", resources.broker.leader)):
         try:
             check()
         except OahError as error:
-            found.append(f"{name}: {error.message}")
-    return found
+            failures.append(f"{name}: {error.message}")
+    return failures

@@ -5,17 +5,17 @@ from __future__ import annotations
 from datetime import timedelta
 
 from oah.adapters.homes.directory import HomeDirectories
-from oah.adapters.homes.leftovers import DirectoryLeftovers
+from oah.adapters.homes.leftovers import DirectoryCleanup
 from oah.adapters.homes.worktree import GitWorktrees
 from oah.bootstrap.agent_path import agent_path
-from oah.bootstrap.kit import Kit
-from oah.controller.rules import retention_rules
-from oah.core.policy.retention import homes_age
-from oah.services.tidy import Tidy
+from oah.bootstrap.kit import ProcessResources
+from oah.controller.rules import build_retention_rules
+from oah.core.policy.retention import get_home_retention
+from oah.services.tidy import HomeCleanup
 from oah.settings import Settings
 
 
-def home_directories(settings: Settings) -> HomeDirectories:
+def build_home_directories(settings: Settings) -> HomeDirectories:
     """As every process of a deployment has them, each on its own host."""
     section = settings.worker
     return HomeDirectories(
@@ -35,17 +35,27 @@ def home_directories(settings: Settings) -> HomeDirectories:
     )
 
 
-def tidy_here(kit: Kit) -> Tidy:
+def build_local_home_cleanup(resources: ProcessResources) -> HomeCleanup:
     """What is this host's own: for its workers."""
-    at = home_directories(kit.settings)
-    leftovers = DirectoryLeftovers(at.own, at.work, at.worktrees)
-    return Tidy(kit.store.retention, leftovers, kit.telemetry, homes_age(retention_rules(kit.settings)))
+    directories = build_home_directories(resources.settings)
+    cleaner = DirectoryCleanup(directories.own, directories.work, directories.worktrees)
+    return HomeCleanup(
+        resources.store.retention,
+        cleaner,
+        resources.telemetry,
+        get_home_retention(build_retention_rules(resources.settings)),
+    )
 
 
-def tidy_shared(kit: Kit) -> Tidy | None:
+def build_shared_home_cleanup(resources: ProcessResources) -> HomeCleanup | None:
     """What all hosts have: for the leader, if it has it as well."""
-    at = home_directories(kit.settings)
-    if at.shared is None or at.shared_work is None:
+    directories = build_home_directories(resources.settings)
+    if directories.shared is None or directories.shared_work is None:
         return None
-    leftovers = DirectoryLeftovers(at.shared, at.shared_work, at.worktrees)
-    return Tidy(kit.store.retention, leftovers, kit.telemetry, homes_age(retention_rules(kit.settings)))
+    cleaner = DirectoryCleanup(directories.shared, directories.shared_work, directories.worktrees)
+    return HomeCleanup(
+        resources.store.retention,
+        cleaner,
+        resources.telemetry,
+        get_home_retention(build_retention_rules(resources.settings)),
+    )

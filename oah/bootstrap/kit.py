@@ -19,8 +19,8 @@ from oah.adapters.sql.store import open_store
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.adapters.system.secrets import WorkerSecrets
-from oah.bootstrap.hardening import close_data_dir, forget_secrets
-from oah.controller.rules import recovery_rules
+from oah.bootstrap.hardening import forget_secrets, secure_data_dir
+from oah.controller.rules import build_recovery_rules
 from oah.core.model.ids import EpochId
 from oah.core.policy import recovery
 from oah.errors import InvalidRequest, OahError
@@ -28,14 +28,14 @@ from oah.ports.broker import Broker, BrokerOptions
 from oah.ports.clock import Ids
 from oah.ports.secrets import Secrets
 from oah.ports.store import Store
-from oah.runtime.collector import set_apart
-from oah.runtime.group import Group
+from oah.runtime.collector import freeze_gc
+from oah.runtime.group import ComponentGroup
 from oah.runtime.logging import configure
 from oah.runtime.process import serve
-from oah.services.decisions import Decisions
-from oah.services.epoch import EpochKeeper
-from oah.services.host_bound import HostBound
-from oah.services.place import Places
+from oah.services.decisions import DecisionLog
+from oah.services.epoch import EpochTracker
+from oah.services.host_bound import HostAffinity
+from oah.services.place import SessionPlacement
 from oah.services.promote import PromoteRuns
 from oah.services.recover import RecoverOwners
 from oah.settings import Settings
@@ -54,7 +54,7 @@ def oah_version() -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Kit:
+class ProcessResources:
     """The opened adapters of one process, and what everything else is made of."""
 
     settings: Settings
@@ -64,15 +64,15 @@ class Kit:
     store: Store
     broker: Broker
     witness_broker: Broker
-    epochs: EpochKeeper
-    decisions: Decisions
+    epochs: EpochTracker
+    decisions: DecisionLog
     holder: str
     secrets: Secrets
 
     @property
-    def places(self) -> Places:
+    def placement(self) -> SessionPlacement:
         """Where sessions belong in the broker."""
-        return Places(self.store, self.broker)
+        return SessionPlacement(self.store, self.broker)
 
     def epoch_or_none(self) -> EpochId | None:
         """The epoch believed in; None: unknown now. What the broker does not hear of meanwhile, the relay tells it."""
@@ -81,13 +81,13 @@ class Kit:
         except OahError:
             return None
 
-    def recover(self) -> RecoverOwners:
+    def build_recovery(self) -> RecoverOwners:
         """Recovery under the deployment's policy, and that of the profiles known here."""
-        rules, profiles = recovery_rules(self.settings), self.profile_policies()
+        rules, profiles = build_recovery_rules(self.settings), self.recovery_overrides()
         return RecoverOwners(
             self.store.owners,
             self.store.recovery,
-            self.places,
+            self.placement,
             self.epochs,
             self.telemetry,
             rules,
@@ -95,30 +95,30 @@ class Kit:
             profiles,
         )
 
-    def profile_policies(self) -> dict[str, recovery.Override]:
+    def recovery_overrides(self) -> dict[str, recovery.Override]:
         """What the profiles known here say about recovery."""
-        return profile_policies(self.settings.data_dir / PROFILES_DIR)
+        return load_recovery_overrides(self.settings.data_dir / PROFILES_DIR)
 
-    def weigh(self) -> Callable[[str], int]:
+    def slot_weights(self) -> Callable[[str], int]:
         """Slots that a run of a profile takes, as far as the profiles are known here."""
-        return profile_weights(self.settings.data_dir / PROFILES_DIR)
+        return load_slot_weights(self.settings.data_dir / PROFILES_DIR)
 
     @property
-    def host_bound(self) -> HostBound:
+    def host_affinity(self) -> HostAffinity:
         """Who asks about hosts of local homes."""
-        return HostBound(self.store.conversations, self.broker, timedelta(seconds=self.settings.home_wait_seconds))
+        return HostAffinity(self.store.conversations, self.broker, timedelta(seconds=self.settings.home_wait_seconds))
 
     def promote(self) -> None:
         """What an ear does when nobody ticks: promotion, and the wake tokens with it."""
-        PromoteRuns(self.store.queues, self.places, self.host_bound)(self.epochs.current())
+        PromoteRuns(self.store.queues, self.placement, self.host_affinity)(self.epochs.current())
 
     def close(self) -> None:
         """Close the stores."""
-        for each in (self.witness_broker, self.broker, self.store):
-            each.close()
+        for adapter in (self.witness_broker, self.broker, self.store):
+            adapter.close()
 
 
-def profile_policies(directory: Path) -> dict[str, recovery.Override]:
+def load_recovery_overrides(directory: Path) -> dict[str, recovery.Override]:
     """What the profiles say about recovery, where they say anything. A catalogue that cannot be read says nothing:
     whoever recovers does not need it, whoever drives agents refuses to start over it."""
     try:
@@ -126,11 +126,11 @@ def profile_policies(directory: Path) -> dict[str, recovery.Override]:
     except InvalidRequest as error:
         log.warning("recovery goes by workspaces and deployment alone: %s", error.message)
         return {}
-    said = {p.name: recovery.Override(p.recovery_strategy, p.recovery_max_attempts) for p in profiles.values()}
-    return {name: each for name, each in said.items() if each != recovery.SAYS_NOTHING}
+    overrides = {p.name: recovery.Override(p.recovery_strategy, p.recovery_max_attempts) for p in profiles.values()}
+    return {name: override for name, override in overrides.items() if override != recovery.NO_OVERRIDE}
 
 
-def profile_weights(directory: Path) -> Callable[[str], int]:
+def load_slot_weights(directory: Path) -> Callable[[str], int]:
     """What the profiles say about slots. With a catalogue that cannot be read every run counts as one: whoever only
     counts does not need it."""
     try:
@@ -138,8 +138,8 @@ def profile_weights(directory: Path) -> Callable[[str], int]:
     except InvalidRequest as error:
         log.warning("every run counts as one slot: %s", error.message)
         return lambda profile: 1
-    heavy = {name: profile.slot_weight for name, profile in catalogue.items() if profile.slot_weight != 1}
-    return lambda profile: heavy.get(profile, 1)
+    weights = {name: profile.slot_weight for name, profile in catalogue.items() if profile.slot_weight != 1}
+    return lambda profile: weights.get(profile, 1)
 
 
 def system_ids() -> Ids:
@@ -149,40 +149,40 @@ def system_ids() -> Ids:
 
 def open_database(settings: Settings) -> Store:
     """The store alone (``--direct``)."""
-    close_data_dir(settings)
+    secure_data_dir(settings)
     return open_store(settings.database)
 
 
 def open_broker(settings: Settings) -> Broker:
     """The broker alone (``--direct``)."""
-    return _brokers(settings, None)[0]
+    return _create_brokers(settings, None)[0]
 
 
-def open_kit(settings: Settings, *, process: str) -> Kit:
+def open_resources(settings: Settings, *, process: str) -> ProcessResources:
     """Open the adapters. Nothing is contacted yet that may be away: that is retried by who needs it."""
     configure(process=process, level=settings.log_level, form=settings.log_format)
     secrets = WorkerSecrets(settings.secrets_dir, forget_secrets())
-    close_data_dir(settings)
+    secure_data_dir(settings)
     telemetry = PrometheusTelemetry(process=process, version=oah_version())
     clock, ids = SystemClock(), SystemIds()
     store = open_store(settings.database, telemetry=telemetry)
-    broker, witness = _brokers(settings, telemetry)
-    return Kit(
+    broker, renewal_broker = _create_brokers(settings, telemetry)
+    return ProcessResources(
         settings=settings,
         telemetry=telemetry,
         clock=clock,
         ids=ids,
         store=store,
         broker=broker,
-        witness_broker=witness,
-        epochs=EpochKeeper(store.recovery, broker, ids, telemetry),
-        decisions=Decisions(clock),
+        witness_broker=renewal_broker,
+        epochs=EpochTracker(store.recovery, broker, ids, telemetry),
+        decisions=DecisionLog(clock),
         secrets=secrets,
         holder=f"{socket.gethostname()}.{os.getpid()}.{ids.nonce()[:8]}",
     )
 
 
-def _brokers(settings: Settings, telemetry: PrometheusTelemetry | None) -> tuple[Broker, Broker]:
+def _create_brokers(settings: Settings, telemetry: PrometheusTelemetry | None) -> tuple[Broker, Broker]:
     """The broker, and one with the witness's own connection and time-out: at most half a period."""
     section = settings.redis
     server = open_server(settings.broker, data_dir=settings.data_dir, binary=section.server)
@@ -194,22 +194,28 @@ def _brokers(settings: Settings, telemetry: PrometheusTelemetry | None) -> tuple
         longest_block=min(BrokerOptions().longest_block, settings.period),
     )
     half = settings.period / 2
-    hasty = BrokerOptions(connect_timeout=half, answer_timeout=half, submit_timeout=options.submit_timeout)
+    renewal_options = BrokerOptions(connect_timeout=half, answer_timeout=half, submit_timeout=options.submit_timeout)
     return (
         connect_broker(settings.broker, options=options, telemetry=telemetry, server=server),
-        connect_broker(settings.broker, options=hasty, telemetry=telemetry, server=server),
+        connect_broker(settings.broker, options=renewal_options, telemetry=telemetry, server=server),
     )
 
 
-def run(kit: Kit, group: Group, *, grace: timedelta, on_serving: Callable[[], None] = lambda: None) -> int:
-    set_apart()
+def run_process(
+    resources: ProcessResources,
+    group: ComponentGroup,
+    *,
+    grace: timedelta,
+    on_serving: Callable[[], None] = lambda: None,
+) -> int:
+    freeze_gc()
     try:
         return serve(group, grace=grace, on_serving=on_serving)
     finally:
-        kit.close()
+        resources.close()
 
 
-def needs_a_server(settings: Settings, program: str) -> None:
+def require_redis_server(settings: Settings, program: str) -> None:
     if settings.in_process:
         raise InvalidRequest(
             f"{program} cannot use memory://: that broker lives inside one process",

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 
 from oah.errors import InvalidRequest
 from oah.ports.clock import Clock
-from oah.ports.cluster import ClusterFacts
+from oah.ports.cluster import ClusterDiagnostics
 from oah.ports.election import Election
 from oah.ports.scaling import ScaleTarget
-from oah.runtime.election import Announced
+from oah.runtime.election import MirroredElection
 from oah.settings import KubernetesSettings, PoolScaleSettings, Settings
 
 if TYPE_CHECKING:
-    from oah.adapters.kubernetes.cluster import Cluster
-    from oah.adapters.kubernetes.workload import Wanted
+    from oah.adapters.kubernetes.cluster import KubernetesClient
+    from oah.adapters.kubernetes.workload import WorkloadSelector
 
 
 def open_election(settings: Settings, clock: Clock, *, broker: Election, hasty: Election) -> Election:
@@ -28,21 +28,23 @@ def open_election(settings: Settings, clock: Clock, *, broker: Election, hasty: 
     cluster = open_cluster(settings)
     from oah.adapters.kubernetes.lease import LeaseElection
 
-    return Announced(LeaseElection(cluster, name=settings.kubernetes.lease, clock=clock), hasty)
+    return MirroredElection(LeaseElection(cluster, name=settings.kubernetes.lease, clock=clock), hasty)
 
 
-def kubernetes_target(settings: Settings, stopping: threading.Event | None = None) -> ScaleTarget:
+def build_kubernetes_target(settings: Settings, stopping: threading.Event | None = None) -> ScaleTarget:
     """The workload that is scaled. `stopping` ends its pauses. Raises InvalidRequest."""
     cluster = open_cluster(settings)
     from oah.adapters.kubernetes.target import KubernetesTarget
 
-    return KubernetesTarget(cluster, wanted(settings.kubernetes), pause=(stopping or threading.Event()).wait)
+    return KubernetesTarget(
+        cluster, build_workload_selector(settings.kubernetes), pause=(stopping or threading.Event()).wait
+    )
 
 
-def open_cluster(settings: Settings) -> Cluster:
+def open_cluster(settings: Settings) -> KubernetesClient:
     """The API server. Raises InvalidRequest when there is no way to it, or the extra is not installed."""
     try:
-        from oah.adapters.kubernetes.cluster import Cluster, ClusterOptions
+        from oah.adapters.kubernetes.cluster import ClusterOptions, KubernetesClient
     except ModuleNotFoundError as error:
         raise InvalidRequest(
             f"Kubernetes is asked for, but {error.name} is not installed",
@@ -60,34 +62,37 @@ def open_cluster(settings: Settings) -> Cluster:
         timeout=timedelta(seconds=section.timeout_seconds),
         longest_hold=timedelta(seconds=min(4, settings.controller.leader_lease_seconds / 4)),
     )
-    return Cluster(options)
+    return KubernetesClient(options)
 
 
-def cluster_facts(settings: Settings) -> ClusterFacts:
+def cluster_facts(settings: Settings) -> ClusterDiagnostics:
     """For `oah doctor`. Raises InvalidRequest, Unavailable."""
     cluster = open_cluster(settings)
-    from oah.adapters.kubernetes.facts import facts
+    from oah.adapters.kubernetes.facts import collect_cluster_diagnostics
 
     scale = settings.scale
     pools = scale.pools or {scale.pool: PoolScaleSettings()}
     scaled = pools if scale.target == "kubernetes" else {}
     lease = settings.kubernetes.lease if settings.controller.election == "kubernetes" else None
     try:
-        asked = {pool: wanted(of_pool(settings.kubernetes, own)) for pool, own in scaled.items()}
-        return facts(cluster, lease=lease, wanted=asked)
+        selectors = {
+            pool: build_workload_selector(apply_pool_overrides(settings.kubernetes, pool_settings))
+            for pool, pool_settings in scaled.items()
+        }
+        return collect_cluster_diagnostics(cluster, lease=lease, wanted=selectors)
     finally:
         cluster.close()
 
 
-def of_pool(section: KubernetesSettings, own: PoolScaleSettings) -> KubernetesSettings:
+def apply_pool_overrides(section: KubernetesSettings, own: PoolScaleSettings) -> KubernetesSettings:
     """The section with what is different for a pool."""
-    said: dict[str, str | None] = {"kind": own.kind or section.kind}
+    overrides: dict[str, str | None] = {"kind": own.kind or section.kind}
     if own.workload or own.selector:
-        said |= {"workload": own.workload, "selector": own.selector}
-    return section.model_copy(update=said)
+        overrides |= {"workload": own.workload, "selector": own.selector}
+    return section.model_copy(update=overrides)
 
 
-def wanted(section: KubernetesSettings) -> Wanted:
+def build_workload_selector(section: KubernetesSettings) -> WorkloadSelector:
     """Which workload is scaled. Raises InvalidRequest."""
     if (section.workload is None) == (section.selector is None):
         raise InvalidRequest(
@@ -95,7 +100,7 @@ def wanted(section: KubernetesSettings) -> Wanted:
             code="invalid_settings",
             hint="OAH_KUBERNETES__WORKLOAD=oah-worker",
         )
-    from oah.adapters.kubernetes.workload import Wanted, labels_of
+    from oah.adapters.kubernetes.workload import WorkloadSelector, parse_label_selector
 
-    labels = {} if section.selector is None else labels_of(section.selector)
-    return Wanted(section.kind, section.workload, labels)
+    labels = {} if section.selector is None else parse_label_selector(section.selector)
+    return WorkloadSelector(section.kind, section.workload, labels)

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from oah.bootstrap.kit import Kit
+from oah.bootstrap.kit import ProcessResources
 from oah.core.model.ids import EpochId
 from oah.errors import OahError
-from oah.runtime.batches import Batches
-from oah.runtime.mail_watch import MailWatch
-from oah.services.post import MailRules, Post
-from oah.services.wake import TellAgents
+from oah.runtime.batches import GroupCommit
+from oah.runtime.mail_watch import MailboxWatcher
+from oah.services.post import MailboxService, MailRules
+from oah.services.wake import AgentNotifier
 from oah.settings import Settings
 
 
-def mail_rules(settings: Settings) -> MailRules:
+def build_mailbox_rules(settings: Settings) -> MailRules:
     """What the settings say of mailboxes."""
     mail = settings.mail
     return MailRules(
@@ -32,29 +32,29 @@ def mail_rules(settings: Settings) -> MailRules:
     )
 
 
-def post_of(kit: Kit) -> tuple[Post, MailWatch]:
+def build_messaging(resources: ProcessResources) -> tuple[MailboxService, MailboxWatcher]:
     """One of each per process. Somebody has to call ``MailWatch.step`` again and again."""
-    watch = MailWatch(kit.store.mailboxes, kit.broker, kit.clock)
-    post = Post(
-        kit.store,
-        kit.broker,
-        kit.ids,
-        mail_rules(kit.settings),
-        kit.telemetry,
-        watch=watch,
-        for_agents=tell_agents(kit),
-        together=Batches,
+    watcher = MailboxWatcher(resources.store.mailboxes, resources.broker, resources.clock)
+    mailbox_service = MailboxService(
+        resources.store,
+        resources.broker,
+        resources.ids,
+        build_mailbox_rules(resources.settings),
+        resources.telemetry,
+        watch=watcher,
+        for_agents=build_agent_notifier(resources),
+        together=GroupCommit,
     )
-    return post, watch
+    return mailbox_service, watcher
 
 
-def tell_agents(kit: Kit) -> TellAgents:
+def build_agent_notifier(resources: ProcessResources) -> AgentNotifier:
     """What follows a message for an agent."""
 
     def epoch() -> EpochId | None:
         try:
-            return kit.epochs.current()
+            return resources.epochs.current()
         except OahError:
             return None
 
-    return TellAgents(kit.store, kit.broker, epoch)
+    return AgentNotifier(resources.store, resources.broker, epoch)

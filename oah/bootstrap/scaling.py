@@ -7,59 +7,70 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
-from oah.adapters.processes.roster import Roster
+from oah.adapters.processes.roster import PoolStateFile
 from oah.adapters.processes.target import ProcessTarget
-from oah.bootstrap.kit import Kit
-from oah.bootstrap.kubernetes import kubernetes_target, of_pool
-from oah.core.model.drain import AtDeadline, Drain
+from oah.bootstrap.kit import ProcessResources
+from oah.bootstrap.kubernetes import apply_pool_overrides, build_kubernetes_target
+from oah.core.model.drain import AtDeadline, DrainOptions
 from oah.core.policy import scaling, shrinking
 from oah.errors import InvalidRequest
 from oah.ports.scaling import ScaleTarget
-from oah.services.scale import ScaleFleet, ScaleRules
-from oah.services.signals import PoolSignals
+from oah.services.scale import Autoscaler, ScaleRules
+from oah.services.signals import PoolLoadReader
 from oah.settings import PoolScaleSettings, Settings
 
 
-def scale_fleets(kit: Kit, *, trust: timedelta) -> list[ScaleFleet]:
+def build_autoscalers(resources: ProcessResources, *, trust: timedelta) -> list[Autoscaler]:
     """One for each pool. ``trust``: for how long what has vanished is not believed to be gone. Raises
     InvalidRequest."""
     return [
-        ScaleFleet(
-            store=kit.store,
-            broker=kit.broker,
-            signals=PoolSignals(
-                kit.store.recovery, kit.store.stats, kit.broker, kit.clock, trust=trust, weigh=_weigh(kit, own)
+        Autoscaler(
+            store=resources.store,
+            broker=resources.broker,
+            signals=PoolLoadReader(
+                resources.store.recovery,
+                resources.store.stats,
+                resources.broker,
+                resources.clock,
+                trust=trust,
+                weigh=_capped_slot_weights(resources, pool_settings),
             ),
-            target=scale_target(kit.settings, pool, own),
-            rules=scale_rules(kit.settings, pool, own),
-            clock=kit.clock,
-            ids=kit.ids,
-            telemetry=kit.telemetry,
-            holder=kit.holder,
+            target=build_scale_target(resources.settings, pool, pool_settings),
+            rules=build_scale_rules(resources.settings, pool, pool_settings),
+            clock=resources.clock,
+            ids=resources.ids,
+            telemetry=resources.telemetry,
+            holder=resources.holder,
         )
-        for pool, own in scaled_pools(kit.settings).items()
+        for pool, pool_settings in resolve_scaled_pools(resources.settings).items()
     ]
 
 
-def _weigh(kit: Kit, own: PoolScaleSettings) -> Callable[[str], int]:
+def _capped_slot_weights(resources: ProcessResources, own: PoolScaleSettings) -> Callable[[str], int]:
     """No agent takes more slots than its worker has, also while there is no worker that says so."""
-    slots, weigh = own.slots or kit.settings.worker.slots, kit.weigh()
-    return lambda profile: min(weigh(profile), slots)
+    slots, slot_weight = own.slots or resources.settings.worker.slots, resources.slot_weights()
+    return lambda profile: min(slot_weight(profile), slots)
 
 
-def scaled_pools(settings: Settings) -> dict[str, PoolScaleSettings]:
+def resolve_scaled_pools(settings: Settings) -> dict[str, PoolScaleSettings]:
     """By name. Raises InvalidRequest."""
     section = settings.scale
     pools = section.pools or {section.pool: PoolScaleSettings()}
-    named = [pool for pool, own in pools.items() if own.workload or own.selector]
-    if section.target == "kubernetes" and len(pools) > max(1, len(named)):
+    pools_with_workload = [
+        pool for pool, pool_settings in pools.items() if pool_settings.workload or pool_settings.selector
+    ]
+    if section.target == "kubernetes" and len(pools) > max(1, len(pools_with_workload)):
         raise InvalidRequest(
             "several pools, and not each with a workload of its own",
             code="invalid_settings",
             hint="[scale.pools.NAME] workload = …",
         )
-    meant = [(own.kind, own.workload, own.selector) for own in pools.values() if own.workload or own.selector]
-    if section.target == "kubernetes" and len(set(meant)) < len(meant):
+    workloads = [
+        (pool_settings.kind, pool_settings.workload, pool_settings.selector)
+        for pool_settings in pools.values()
+        if pool_settings.workload or pool_settings.selector
+    ]
+    if section.target == "kubernetes" and len(set(workloads)) < len(workloads):
         raise InvalidRequest(
             "two pools have one workload: each would undo the other's size",
             code="invalid_settings",
@@ -68,35 +79,35 @@ def scaled_pools(settings: Settings) -> dict[str, PoolScaleSettings]:
     return pools
 
 
-def scale_target(settings: Settings, pool: str, own: PoolScaleSettings) -> ScaleTarget | None:
+def build_scale_target(settings: Settings, pool: str, own: PoolScaleSettings) -> ScaleTarget | None:
     """Of a pool; None: nobody acts. Raises InvalidRequest."""
     match settings.scale.target:
         case "processes":
-            return ProcessTarget(Roster(settings.data_dir, pool))
+            return ProcessTarget(PoolStateFile(settings.data_dir, pool))
         case "kubernetes":
-            section = of_pool(settings.kubernetes, own)
-            return kubernetes_target(settings.model_copy(update={"kubernetes": section}), threading.Event())
+            section = apply_pool_overrides(settings.kubernetes, own)
+            return build_kubernetes_target(settings.model_copy(update={"kubernetes": section}), threading.Event())
         case "none":
             return None
 
 
-def scale_rules(settings: Settings, pool: str, own: PoolScaleSettings) -> ScaleRules:
+def build_scale_rules(settings: Settings, pool: str, own: PoolScaleSettings) -> ScaleRules:
     """The section's, with what is different for the pool."""
     section = settings.scale
-    said = {name: value for name, value in own.model_dump().items() if value is not None}
+    overrides = {name: value for name, value in own.model_dump().items() if value is not None}
     slots = own.slots or settings.worker.slots
 
-    def either(name: str) -> Any:
-        return said.get(name, getattr(section, name))
+    def setting(name: str) -> Any:
+        return overrides.get(name, getattr(section, name))
 
-    target_wait, drain = either("target_wait_seconds"), either("drain_seconds")
+    target_wait, drain = setting("target_wait_seconds"), setting("drain_seconds")
     return ScaleRules(
         pool=pool,
         every=timedelta(seconds=section.every_seconds),
         scaling=scaling.Rules(
-            minimum=either("minimum"),
-            maximum=either("maximum"),
-            per_unit=either("per_worker") or slots,
+            minimum=setting("minimum"),
+            maximum=setting("maximum"),
+            per_unit=setting("per_worker") or slots,
             slots_per_unit=slots,
             subagent_reserve=section.subagent_reserve,
             busy_ratio=section.busy_ratio,
@@ -111,8 +122,8 @@ def scale_rules(settings: Settings, pool: str, own: PoolScaleSettings) -> ScaleR
         shrinking=shrinking.Rules(
             missing=timedelta(seconds=section.missing_seconds), patience=timedelta(seconds=section.patience_seconds)
         ),
-        drain=Drain(
+        drain=DrainOptions(
             deadline=None if drain is None else timedelta(seconds=drain),
-            then=AtDeadline.WAIT if drain is None else either("drain_then"),
+            then=AtDeadline.WAIT if drain is None else setting("drain_then"),
         ),
     )

@@ -13,13 +13,13 @@ import click
 from oah.cli.arguments import DURATION, PAIR
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.failures import Exit
-from oah.cli.output import cell, emit_json, field, json_option, listing, table
+from oah.cli.output import emit_json, field, format_cell, json_option, print_list, print_table
 from oah.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
     from oah.core.dialogue.profile import Profile
 
-PROFILES = "agents.d"
+PROFILES_DIR = "agents.d"
 
 
 @click.group()
@@ -36,9 +36,9 @@ def agent() -> None:
 def list_(connection: Connection, /, *, here: bool, as_json: bool) -> None:
     """Agents known to the API, and how many workers serve each."""
     if here:
-        _show_here(connection, as_json=as_json)
+        _list_local_profiles(connection, as_json=as_json)
         return
-    listing(connection.client.agents(), (("AGENT", field("name")), ("WORKERS", field("workers"))), as_json=as_json)
+    print_list(connection.client.agents(), (("AGENT", field("name")), ("WORKERS", field("workers"))), as_json=as_json)
 
 
 @agent.command()
@@ -71,26 +71,28 @@ def check(
     agents.d are read and their programs looked for; it is no failure that this machine lacks a program that only the
     package speaks of. `adapter_mismatch` says that the program does not do what its profile says.
     """
-    directory = connection.settings.data_dir / PROFILES
+    directory = connection.settings.data_dir / PROFILES_DIR
     files = [Path(name) for name in names if Path(name).is_file()]
-    tried = [name for name in names if Path(name) not in files]
-    items = [_judged(path) for path in files] if names else _installed(directory)
-    reports = [_tried(connection, name, dict(env), home, converse=converse, timeout=timeout) for name in tried]
+    agent_names = [name for name in names if Path(name) not in files]
+    items = [_check_profile_file(path) for path in files] if names else _check_installed_profiles(directory)
+    reports = [
+        _run_agent_check(connection, name, dict(env), home, converse=converse, timeout=timeout) for name in agent_names
+    ]
     if as_json:
         emit_json({"items": [*items, *reports], "more": False})
     else:
-        _print(items, reports)
-    wrong = any(item["fault"] and not item.get("shipped") for item in (*items, *reports))
-    ctx.exit(Exit.FAILED if wrong else Exit.DONE)
+        _print_results(items, reports)
+    failed = any(item["fault"] and not item.get("shipped") for item in (*items, *reports))
+    ctx.exit(Exit.FAILED if failed else Exit.DONE)
 
 
-def _print(items: list[dict[str, Any]], reports: list[dict[str, Any]]) -> None:
+def _print_results(items: list[dict[str, Any]], reports: list[dict[str, Any]]) -> None:
     if items:
         columns = ("AGENT", "name"), ("KIND", "kind"), ("PROGRAM", "program"), ("FAULT", "fault"), ("SOURCE", "source")
-        table(items, [(head, field(name)) for head, name in columns])
+        print_table(items, [(head, field(name)) for head, name in columns])
     for report in reports:
         turns = ", ".join(f"{turn['status']} in {turn['seconds']:g} s" for turn in report["turns"])
-        said = {
+        fields = {
             "agent": report["profile"],
             "program": report["path"] or report["program"] or "(of OAH)",
             "version": f"{report['version'] or '-'}{' (unknown to the profile)' if report['warning'] else ''}",
@@ -98,41 +100,41 @@ def _print(items: list[dict[str, Any]], reports: list[dict[str, Any]]) -> None:
             "turns": turns or "-",
             "result": f"{report['fault']}: {report['reason']}" if report["fault"] else "ok",
         }
-        for name, value in said.items():
-            click.echo(f"{name:8} {cell(value)}")
+        for name, value in fields.items():
+            click.echo(f"{name:8} {format_cell(value)}")
         if report["screen"]:
-            click.echo("\n".join(f"  | {cell(line)}" for line in report["screen"].splitlines()))
+            click.echo("\n".join(f"  | {format_cell(line)}" for line in report["screen"].splitlines()))
 
 
-def _tried(
+def _run_agent_check(
     connection: Connection, name: str, env: dict[str, str], home: Path | None, *, converse: bool, timeout: float
 ) -> dict[str, Any]:
     from oah.adapters.pty.profiles import load_profiles
     from oah.bootstrap.agent_path import agent_path
-    from oah.bootstrap.canary import Trial, try_agent
+    from oah.bootstrap.canary import AgentCheckOptions, run_agent_check
 
     settings = connection.settings
-    profiles = load_profiles(settings.data_dir / PROFILES)
+    profiles = load_profiles(settings.data_dir / PROFILES_DIR)
     if name not in profiles:
         raise NotFound(f"no agent {name!r}", code="unknown_agent", hint=f"known: {', '.join(sorted(profiles))}")
-    trial = Trial(
+    trial = AgentCheckOptions(
         path=agent_path(settings),
         env=env,
         home=home.resolve() if home is not None else None,
         converse=converse,
         patience=timedelta(seconds=timeout),
     )
-    return dataclasses.asdict(try_agent(profiles[name], trial))
+    return dataclasses.asdict(run_agent_check(profiles[name], trial))
 
 
-def _show_here(connection: Connection, *, as_json: bool) -> None:
+def _list_local_profiles(connection: Connection, *, as_json: bool) -> None:
     from oah.adapters.pty.profiles import load_profiles
-    from oah.adapters.pty.programs import ASKING_SECONDS, Programs
+    from oah.adapters.pty.programs import VERSION_TIMEOUT, VersionProbe
     from oah.bootstrap.agent_path import agent_path
 
     settings = connection.settings
-    profiles = load_profiles(settings.data_dir / PROFILES)
-    found = Programs(agent_path(settings)).look_all(profiles.values(), within=ASKING_SECONDS)
+    profiles = load_profiles(settings.data_dir / PROFILES_DIR)
+    found = VersionProbe(agent_path(settings)).probe_all(profiles.values(), within=VERSION_TIMEOUT)
     items = [
         {
             "name": name,
@@ -145,26 +147,26 @@ def _show_here(connection: Connection, *, as_json: bool) -> None:
         for name, profile in sorted(profiles.items())
     ]
     columns = ("AGENT", "name"), ("KIND", "kind"), ("PROGRAM", "program"), ("VERSION", "version"), ("KNOWN", "known")
-    listing(items, [(head, field(key)) for head, key in (*columns, ("FAULT", "fault"))], as_json=as_json)
+    print_list(items, [(head, field(key)) for head, key in (*columns, ("FAULT", "fault"))], as_json=as_json)
 
 
-def _installed(directory: Path) -> list[dict[str, Any]]:
+def _check_installed_profiles(directory: Path) -> list[dict[str, Any]]:
     from oah.adapters.pty.profiles import load_profiles
 
-    found = [{**_document(profile), "shipped": True} for profile in load_profiles().values()]
-    return found + [_judged(path) for path in sorted(directory.glob("*.toml"))]
+    found = [{**_profile_document(profile), "shipped": True} for profile in load_profiles().values()]
+    return found + [_check_profile_file(path) for path in sorted(directory.glob("*.toml"))]
 
 
-def _judged(path: Path) -> dict[str, Any]:
+def _check_profile_file(path: Path) -> dict[str, Any]:
     from oah.core.dialogue.profile import parse_profile
 
     try:
-        return _document(parse_profile(path.read_text(encoding="utf-8"), source=str(path)))
+        return _profile_document(parse_profile(path.read_text(encoding="utf-8"), source=str(path)))
     except (InvalidRequest, UnicodeDecodeError) as error:
         return {"name": path.stem, "kind": None, "program": None, "fault": str(error), "source": str(path)}
 
 
-def _document(profile: Profile) -> dict[str, Any]:
+def _profile_document(profile: Profile) -> dict[str, Any]:
     """A profile, with a fault when its program is not on this machine."""
     program = profile.argv[0] if profile.argv else None
     missing = program is not None and not program.startswith("{") and shutil.which(program) is None

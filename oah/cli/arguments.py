@@ -84,6 +84,6 @@ def read_text(text: str) -> str:
         raise click.UsageError(f"standard input is not UTF-8 text (byte {error.start})") from error
 
 
-def given(**values: Any) -> dict[str, Any]:
+def omit_unset(**values: Any) -> dict[str, Any]:
     """Only the arguments that were given: what is left out keeps the callee's default."""
     return {name: value for name, value in values.items() if value is not None and value not in ((), {})}

@@ -7,20 +7,20 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from oah.cli.findings import Finding, bad, ok, warn
+from oah.cli.findings import Finding, fail, ok, warn
 from oah.core.model.ids import EpochId, SessionId
-from oah.core.policy.ready_faults import WORDS, Fault
-from oah.services.ready_queue import Part, ReadyQueue, Report
+from oah.core.policy.ready_faults import FAULT_DESCRIPTIONS, Fault
+from oah.services.ready_queue import QueueRepair, ScanPhase, ScanReport
 
 if TYPE_CHECKING:
     from oah.ports.broker import Broker
     from oah.ports.store import Store
 
-_NAMED = 5
+_MAX_LISTED = 5
 
 
 @dataclass(frozen=True, slots=True)
-class Audit:
+class ConsistencyReport:
     """What was looked at, and the faults that were there twice."""
 
     epoch: EpochId | None
@@ -31,42 +31,46 @@ class Audit:
 
     def findings(self) -> Iterator[Finding]:
         """As doctor tells it."""
-        looked = f"{self.queued} session(s) with queued runs, {self.owners} owner(s), {self.entries} ready entries"
-        yield ok("audit", f"{looked} looked at")
+        scanned = f"{self.queued} session(s) with queued runs, {self.owners} owner(s), {self.entries} ready entries"
+        yield ok("audit", f"{scanned} looked at")
         for fault, sessions in self.faults.items():
-            named = ", ".join(sessions[:_NAMED]) + (" …" if len(sessions) > _NAMED else "")
-            yield bad(
+            named = ", ".join(sessions[:_MAX_LISTED]) + (" …" if len(sessions) > _MAX_LISTED else "")
+            yield fail(
                 f"audit_{fault}",
-                f"{len(sessions)} {WORDS[fault]}: {named}",
+                f"{len(sessions)} {FAULT_DESCRIPTIONS[fault]}: {named}",
                 "the leader repairs this within a minute; is there one? oah controller show",
             )
 
 
-def audit(store: Store, broker: Broker, *, lease: timedelta, pause: Callable[[float], None]) -> Audit:
+def check_consistency(
+    store: Store, broker: Broker, *, lease: timedelta, pause: Callable[[float], None]
+) -> ConsistencyReport:
     """The whole walk. Raises Unavailable, EpochMismatch (a rebuild began meanwhile)."""
     epoch = store.recovery.current_epoch()
     if epoch is None:
-        return Audit(None)
-    report = Report()
-    for look in ReadyQueue(store, broker, lease=lease, pause=pause).walk():
-        report.add(look)
+        return ConsistencyReport(None)
+    report = ScanReport()
+    for scan in QueueRepair(store, broker, lease=lease, pause=pause).scan_all():
+        report.add(scan)
     faults = {fault: tuple(sorted(names)) for fault, names in report.faults.items()}
-    looked = report.looked
-    return Audit(epoch, looked[Part.SESSIONS], looked[Part.OWNERS], looked[Part.READY], faults)
+    scanned = report.looked
+    return ConsistencyReport(
+        epoch, scanned[ScanPhase.SESSIONS], scanned[ScanPhase.OWNERS], scanned[ScanPhase.READY], faults
+    )
 
 
-def epoch_findings(store: Store, broker: Broker) -> Iterator[Finding]:
+def check_epoch(store: Store, broker: Broker) -> Iterator[Finding]:
     """Whether both stores speak of the same epoch."""
-    wanted, view = store.recovery.current_epoch(), broker.view()
-    if wanted is None:
+    expected, view = store.recovery.current_epoch(), broker.read_epoch()
+    if expected is None:
         yield warn(
             "epoch", "SQL has none yet: no leader has ever run", "start oah-controller, or oah-api without --api-only"
         )
     elif view.id is None:
-        yield bad(
+        yield fail(
             "epoch", "the broker is empty; a leader rebuilds it from SQL", "is there a leader? oah controller show"
         )
-    elif view.id != wanted:
-        yield bad("epoch", f"SQL is at {wanted}, the broker at {view.id}", "is there a leader? oah controller show")
+    elif view.id != expected:
+        yield fail("epoch", f"SQL is at {expected}, the broker at {view.id}", "is there a leader? oah controller show")
     else:
-        yield ok("epoch", f"{wanted} {view.state}")
+        yield ok("epoch", f"{expected} {view.state}")

@@ -7,9 +7,9 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import DURATION, given, limit_option, workspace_option
+from oah.cli.arguments import DURATION, limit_option, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import field, json_option, listing
+from oah.cli.output import field, json_option, print_list
 
 _COLUMNS = (
     ("AT", field("at")),
@@ -36,6 +36,6 @@ def audit() -> None:
 @pass_connection
 def list_(connection: Connection, /, *, since: float | None, limit: int, as_json: bool, **options: Any) -> None:
     """Deeds, newest first."""
-    moment = None if since is None else datetime.now(UTC) - timedelta(seconds=since)
-    found = connection.client.audit(since=moment, limit=limit + 1, **given(**options))
-    listing(found, _COLUMNS, as_json=as_json, limit=limit)
+    cutoff = None if since is None else datetime.now(UTC) - timedelta(seconds=since)
+    found = connection.client.audit(since=cutoff, limit=limit + 1, **omit_unset(**options))
+    print_list(found, _COLUMNS, as_json=as_json, limit=limit)

@@ -35,7 +35,7 @@ class ChildSpec:
     env: Mapping[str, str]
 
 
-class Started(Protocol):
+class ProcessHandle(Protocol):
     """What is used of a process that was started; `subprocess.Popen` has it."""
 
     @property
@@ -47,16 +47,16 @@ class Started(Protocol):
     def send_signal(self, sig: int, /) -> None: ...
 
 
-class Starter(Protocol):
+class ProcessStarter(Protocol):
     """How a child comes to be: `oah.cli.child` with these words, in a session of its own, its output in a pipe.
 
     ``lifeline`` is the descriptor that it must inherit and watch; the caller closes its own copy.
     """
 
-    def __call__(self, words: Sequence[str], *, lifeline: int, env: Mapping[str, str], cwd: Path) -> Started: ...
+    def __call__(self, words: Sequence[str], *, lifeline: int, env: Mapping[str, str], cwd: Path) -> ProcessHandle: ...
 
 
-def execute(words: Sequence[str], *, lifeline: int, env: Mapping[str, str], cwd: Path) -> subprocess.Popen[bytes]:
+def spawn_child(words: Sequence[str], *, lifeline: int, env: Mapping[str, str], cwd: Path) -> subprocess.Popen[bytes]:
     """A fresh interpreter. Raises OSError when it cannot be started."""
     return subprocess.Popen(
         [sys.executable, "-m", "oah.cli.child", str(lifeline), *words],
@@ -70,10 +70,10 @@ def execute(words: Sequence[str], *, lifeline: int, env: Mapping[str, str], cwd:
     )
 
 
-class Child:
+class SupervisedProcess:
     """One child over its restarts. Not for two threads at once, but for the reading thread it starts itself."""
 
-    def __init__(self, spec: ChildSpec, *, sink: LineSink, cwd: Path, starter: Starter = execute) -> None:
+    def __init__(self, spec: ChildSpec, *, sink: LineSink, cwd: Path, starter: ProcessStarter = spawn_child) -> None:
         self.spec = spec
         self.starts = 0
         self.started_at = 0.0
@@ -82,7 +82,7 @@ class Child:
         self._sink = sink
         self._cwd = cwd
         self._starter = starter
-        self._process: Started | None = None
+        self._process: ProcessHandle | None = None
         self._lifeline: int | None = None
         self._reader: threading.Thread | None = None
 
@@ -120,11 +120,11 @@ class Child:
         self.starts += 1
         self.started_at = time.monotonic()
         self._reader = threading.Thread(
-            target=self._read, args=(self._process,), name=f"output-{self.name}", daemon=True
+            target=self._read_output, args=(self._process,), name=f"output-{self.name}", daemon=True
         )
         self._reader.start()
 
-    def _read(self, process: Started) -> None:
+    def _read_output(self, process: ProcessHandle) -> None:
         assert process.stdout is not None
         with process.stdout as lines:
             for raw in lines:

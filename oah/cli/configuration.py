@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.connection import env_name, load_settings
-from oah.cli.output import emit_json, json_option, table
+from oah.cli.output import emit_json, json_option, print_table
 
 if TYPE_CHECKING:
     from oah.settings import Settings
@@ -27,7 +27,7 @@ NOT_SETTINGS = frozenset({"OAH_CONFIG"})
 
 
 @dataclass(frozen=True, slots=True)
-class Effective:
+class EffectiveSetting:
     """One setting as it is in force."""
 
     name: str
@@ -46,7 +46,7 @@ def config_file() -> Path:
     return Path(os.environ.get("OAH_CONFIG", "oah.toml"))
 
 
-def effective(settings: Settings, environment: Mapping[str, str]) -> Iterator[Effective]:
+def iter_effective_settings(settings: Settings, environment: Mapping[str, str]) -> Iterator[EffectiveSetting]:
     """Every setting with its source, in the order of the sections."""
     path = config_file()
     try:
@@ -54,20 +54,22 @@ def effective(settings: Settings, environment: Mapping[str, str]) -> Iterator[Ef
     except FileNotFoundError:
         in_file = {}
     environment = {name.upper(): value for name, value in environment.items()}
-    for where, value in _leaves(settings):
-        yield Effective(".".join(where), _shown(where, value), _source(where, environment, in_file, path.name))
+    for key_path, value in _iter_fields(settings):
+        yield EffectiveSetting(
+            ".".join(key_path), _format_value(key_path, value), _find_source(key_path, environment, in_file, path.name)
+        )
 
 
-def _leaves(section: Any, prefix: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+def _iter_fields(section: Any, prefix: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
     for name in type(section).model_fields:
         value = getattr(section, name)
         if hasattr(type(value), "model_fields"):
-            yield from _leaves(value, (*prefix, name))
+            yield from _iter_fields(value, (*prefix, name))
         else:
             yield (*prefix, name), value
 
 
-def _shown(where: tuple[str, ...], value: Any) -> Any:
+def _format_value(where: tuple[str, ...], value: Any) -> Any:
     secret = getattr(value, "get_secret_value", None)
     if secret is not None:
         return mask_url(secret()) if where[-1].endswith("_url") else _MASK
@@ -80,14 +82,16 @@ def _shown(where: tuple[str, ...], value: Any) -> Any:
     return value
 
 
-def _source(where: tuple[str, ...], environment: Mapping[str, str], in_file: Mapping[str, Any], file_name: str) -> str:
+def _find_source(
+    where: tuple[str, ...], environment: Mapping[str, str], in_file: Mapping[str, Any], file_name: str
+) -> str:
     if _in_environment(where, environment):
         return "environment"
-    inside: Any = in_file
+    node: Any = in_file
     for part in where:
-        if not isinstance(inside, Mapping) or part not in inside:
+        if not isinstance(node, Mapping) or part not in node:
             return "default"
-        inside = inside[part]
+        node = node[part]
     return file_name
 
 
@@ -96,21 +100,21 @@ def _in_environment(where: tuple[str, ...], environment: Mapping[str, str]) -> b
         return True
     # A whole section may be given as JSON: OAH_WORKER='{"slots": 4}'.
     try:
-        inside: Any = json.loads(environment.get(env_name(where[:1]), "null"))
+        node: Any = json.loads(environment.get(env_name(where[:1]), "null"))
     except ValueError:
         return False
     for part in where[1:]:
-        if not isinstance(inside, Mapping) or part not in inside:
+        if not isinstance(node, Mapping) or part not in node:
             return False
-        inside = inside[part]
+        node = node[part]
     return len(where) > 1
 
 
-def unknown_names(settings: Settings, environment: Mapping[str, str]) -> list[str]:
+def find_unknown_variables(settings: Settings, environment: Mapping[str, str]) -> list[str]:
     """Names with our prefix in the environment that mean nothing: probably a typing error."""
     known = set(NOT_SETTINGS)
-    for where, _ in _leaves(settings):
-        known |= {env_name(where[:depth]) for depth in range(1, len(where) + 1)}
+    for key_path, _ in _iter_fields(settings):
+        known |= {env_name(key_path[:depth]) for depth in range(1, len(key_path) + 1)}
     return sorted(name for name in environment if name.upper().startswith("OAH_") and name.upper() not in known)
 
 
@@ -126,9 +130,9 @@ def show(*, as_json: bool) -> None:
     settings = load_settings()
     items = [
         {"name": item.name, "env": env_name(tuple(item.name.split("."))), "value": item.value, "source": item.source}
-        for item in effective(settings, os.environ)
+        for item in iter_effective_settings(settings, os.environ)
     ]
-    unknown = unknown_names(settings, os.environ)
+    unknown = find_unknown_variables(settings, os.environ)
     derived = {
         "database": mask_url(settings.database),
         "broker": mask_url(settings.broker),
@@ -139,7 +143,7 @@ def show(*, as_json: bool) -> None:
     if as_json:
         emit_json({"items": items, "next_cursor": None, "derived": derived, "unknown": unknown})
         return
-    table(
+    print_table(
         items,
         (
             ("SETTING", lambda item: item["name"]),

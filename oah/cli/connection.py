@@ -33,20 +33,22 @@ def load_settings(**overrides: Any) -> Settings:
     from oah.settings import Settings
 
     try:
-        return Settings(**_given(overrides))
+        return Settings(**_drop_unset(overrides))
     except ValueError as error:
         raise InvalidRequest(
-            f"bad settings: {_reasons(error)}", code="invalid_settings", hint="correct the environment or oah.toml"
+            f"bad settings: {_format_validation_errors(error)}",
+            code="invalid_settings",
+            hint="correct the environment or oah.toml",
         ) from error
 
 
-def _given(overrides: Mapping[str, Any]) -> dict[str, Any]:
+def _drop_unset(overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Without what is None or an empty section."""
-    nested = {k: _given(v) if isinstance(v, Mapping) else v for k, v in overrides.items()}
+    nested = {k: _drop_unset(v) if isinstance(v, Mapping) else v for k, v in overrides.items()}
     return {name: value for name, value in nested.items() if value is not None and value != {}}
 
 
-def _reasons(error: ValueError) -> str:
+def _format_validation_errors(error: ValueError) -> str:
     """pydantic's list of faults in one line, without the values (one of them may be a secret)."""
     faults = getattr(error, "errors", None)
     if faults is None:
@@ -64,13 +66,13 @@ def is_local(url: str) -> bool:
     return (urlsplit(url).hostname or "") in _LOOPBACK
 
 
-def api_key(settings: Settings, url: str) -> str | None:
+def resolve_api_key(settings: Settings, url: str) -> str | None:
     """The key for that API (see the module's docstring); None when there is none."""
     if settings.api_key is not None:
         return settings.api_key.get_secret_value()
-    inside = os.environ.get("OAH_RUN_KEY")
-    if inside:
-        return inside
+    run_key = os.environ.get("OAH_RUN_KEY")
+    if run_key:
+        return run_key
     if not is_local(url):
         return None
     return read_admin_key(settings.data_dir)
@@ -97,7 +99,7 @@ class Connection:
         self._url = url
         self._open_client = open_client or _open_client
 
-    def at(self, url: str | None) -> None:
+    def override_url(self, url: str | None) -> None:
         """Use another address than the settings name."""
         if url is not None:
             self._url = url
@@ -118,7 +120,7 @@ class Connection:
     @cached_property
     def client(self) -> Client:
         """The client; closed with the command."""
-        client = self._open_client(self.url, api_key(self.settings, self.url))
+        client = self._open_client(self.url, resolve_api_key(self.settings, self.url))
         context = click.get_current_context(silent=True)
         if context is not None:
             context.find_root().call_on_close(client.close)
@@ -134,6 +136,6 @@ def _open_client(url: str, key: str | None) -> Client:
 pass_connection = click.make_pass_decorator(Connection, ensure=True)
 
 
-def actor() -> str:
+def get_cli_actor() -> str:
     """Who acts in ``--direct`` mode, for the audit."""
     return f"cli:{os.environ.get('USER') or os.getuid()}"

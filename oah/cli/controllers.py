@@ -8,8 +8,8 @@ import click
 
 from oah.cli.arguments import limit_option
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.endpoint import document
-from oah.cli.output import field, json_option, listing, showing
+from oah.cli.endpoint import fetch_json
+from oah.cli.output import field, json_option, print_item, print_list
 from oah.cli.processes import controller_run
 
 _COLUMNS = (
@@ -25,7 +25,7 @@ _COLUMNS = (
     ("RUNNING", lambda item: (item.get("inputs") or {}).get("running")),
     ("WHY", lambda item: (item.get("detail") or {}).get("error")),
 )
-_RECOVERED = (
+_RECOVERY_COLUMNS = (
     ("AT", field("at")),
     ("KIND", field("kind")),
     ("SUBJECT", field("subject")),
@@ -48,7 +48,7 @@ controller.add_command(controller_run)
 @pass_connection
 def show(connection: Connection, /, *, as_json: bool) -> None:
     """Who leads, and the epoch that both stores believe in."""
-    showing(connection.client.controller(), as_json=as_json)
+    print_item(connection.client.controller(), as_json=as_json)
 
 
 @controller.command()
@@ -64,19 +64,19 @@ def show(connection: Connection, /, *, as_json: bool) -> None:
 def decisions(connection: Connection, /, *, pool: str | None, at: str | None, limit: int, as_json: bool) -> None:
     """What was decided about the sizes of pools and why, newest first."""
     if at is not None:
-        listing(_since_its_start(connection, at), _RECOVERED, as_json=as_json, limit=limit)
+        print_list(_fetch_recovery_decisions(connection, at), _RECOVERY_COLUMNS, as_json=as_json, limit=limit)
         return
     found = connection.client.scale_decisions(pool=pool, limit=limit + 1)
-    listing(found, _COLUMNS, as_json=as_json, limit=limit)
+    print_list(found, _COLUMNS, as_json=as_json, limit=limit)
 
 
-def _since_its_start(connection: Connection, at: str) -> list[Any]:
+def _fetch_recovery_decisions(connection: Connection, at: str) -> list[Any]:
     """``:PORT`` is of this machine, ``:`` the endpoint of the settings."""
     section = connection.settings.controller
     host, _, port = at.rpartition(":")
     if not host:
         host = "127.0.0.1" if section.host in ("0.0.0.0", "::") else section.host
-    page = document(
+    page = fetch_json(
         f"http://{host}:{port or section.port}/decisions",
         timeout=10,
         hint="an API with embedded workers has no such endpoint: name one of an oah-controller, HOST:PORT",

@@ -14,19 +14,19 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.adapters.processes.roster import Roster
+from oah.adapters.processes.roster import PoolStateFile
 from oah.cli.children import ChildSpec
 from oah.cli.connection import load_settings
 from oah.cli.failures import Exit
-from oah.cli.fleet import EMBEDDED_URL, Fleet, Plan
-from oah.cli.supervision import Interrupts, Lines, stop, tell
+from oah.cli.fleet import EMBEDDED_URL, LocalStack, StackPlan
+from oah.cli.supervision import InterruptCounter, LogOutput, report_child_exit, stop_stack
 
 if TYPE_CHECKING:
     from oah.settings import Settings
 
 
 @dataclass(frozen=True, slots=True)
-class Between:
+class WorkerRange:
     """How many workers: from ``least`` to ``most``."""
 
     least: int
@@ -38,29 +38,29 @@ class Between:
         return self.least != self.most
 
 
-class Workers(click.ParamType[Between]):
+class WorkerRangeParam(click.ParamType[WorkerRange]):
     """``N`` or ``MIN..MAX``."""
 
     name = "N|MIN..MAX"
 
     def __init__(self, *, most: int) -> None:
-        self._most = most
+        self._maximum = most
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Between:
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> WorkerRange:
         """Fails with what is wrong."""
-        if isinstance(value, Between):
+        if isinstance(value, WorkerRange):
             return value
         least, dots, most = str(value).partition("..")
         try:
-            found = Between(int(least), int(most) if dots else int(least))
+            found = WorkerRange(int(least), int(most) if dots else int(least))
         except ValueError:
             self.fail(f"'{value}' is neither N nor MIN..MAX", param, ctx)
-        if not 0 <= found.least <= found.most <= self._most:
-            self.fail(f"'{value}' is not between 0 and {self._most}, the smaller first", param, ctx)
+        if not 0 <= found.least <= found.most <= self._maximum:
+            self.fail(f"'{value}' is not between 0 and {self._maximum}, the smaller first", param, ctx)
         return found
 
 
-def scaled_by(workers: Between, settings: Settings) -> dict[str, str]:
+def build_scaling_env(workers: WorkerRange, settings: Settings) -> dict[str, str]:
     """What a controller has to be told so that it scales workers of this machine."""
     return {
         "OAH_SCALE__TARGET": "processes",
@@ -70,48 +70,50 @@ def scaled_by(workers: Between, settings: Settings) -> dict[str, str]:
     }
 
 
-class Crew:
+class LocalWorkerPool:
     """Follows the roster; for the supervising thread. Raises Conflict where another follows it."""
 
-    def __init__(self, fleet: Fleet, roster: Roster, say: Callable[[str], None], *, count: int, prefix: str) -> None:
-        self._fleet = fleet
-        self._roster = roster
-        self._say = say
-        self._wanted = roster.supervise(count, prefix=prefix, host=socket.gethostname()).members
-        self._told: dict[str, int] = {}
+    def __init__(
+        self, stack: LocalStack, state_file: PoolStateFile, say: Callable[[str], None], *, count: int, prefix: str
+    ) -> None:
+        self._stack = stack
+        self._state_file = state_file
+        self._log = say
+        self._desired = state_file.supervise(count, prefix=prefix, host=socket.gethostname()).members
+        self._recorded_pids: dict[str, int] = {}
 
     def __call__(self) -> None:
         """One look."""
-        before, self._wanted = self._wanted, self._roster.read().members
+        before, self._desired = self._desired, self._state_file.read().members
         for how, names in (
-            ("more", [name for name in self._wanted if name not in before]),
-            ("fewer", [name for name in before if name not in self._wanted]),
+            ("more", [name for name in self._desired if name not in before]),
+            ("fewer", [name for name in before if name not in self._desired]),
         ):
             if names:
-                self._say(f"{len(names)} {how}, {len(self._wanted)} workers now: {', '.join(names)}")
-        self._fleet.want_workers(self._wanted)
-        pids = self._fleet.worker_pids()
-        if pids != self._told:
-            self._roster.tell_running(pids)
-            self._told = pids
+                self._log(f"{len(names)} {how}, {len(self._desired)} workers now: {', '.join(names)}")
+        self._stack.want_workers(self._desired)
+        pids = self._stack.worker_pids()
+        if pids != self._recorded_pids:
+            self._state_file.write_running(pids)
+            self._recorded_pids = pids
 
     def close(self) -> None:
         """Nobody follows it any more."""
-        self._roster.close()
+        self._state_file.close()
 
 
 @dataclass(frozen=True, slots=True)
-class _WorkersOnly(Plan):
+class _WorkersOnlyPlan(StackPlan):
     """Nothing but workers: API, controller and stores are elsewhere."""
 
     prefix: str = "worker"
 
     def environment(self) -> dict[str, str]:
         """What is said of the API is its own."""
-        told = Plan.environment(self)
+        env = StackPlan.environment(self)
         for name in ("OAH_API_HOST", "OAH_API_PORT", "OAH_API_URL"):
-            del told[name]
-        return {**told, **{name: os.environ[name] for name in os.environ if name.startswith("OAH_API_")}}
+            del env[name]
+        return {**env, **{name: os.environ[name] for name in os.environ if name.startswith("OAH_API_")}}
 
     def specs(self) -> Iterator[ChildSpec]:
         for number in range(1, self.workers + 1):
@@ -130,7 +132,7 @@ def supervise(ctx: click.Context, /, *, workers: int, slots: int | None, **optio
     Ctrl-C drains all."""
     settings = load_settings(worker=options)
     prefix = settings.worker.name or socket.gethostname()
-    plan = _WorkersOnly(
+    plan = _WorkersOnlyPlan(
         data_dir=settings.data_dir,
         workers=workers,
         slots=slots,
@@ -138,19 +140,21 @@ def supervise(ctx: click.Context, /, *, workers: int, slots: int | None, **optio
         env={"OAH_WORKER__POOL": settings.worker.pool},
         prefix=prefix,
     )
-    lines = Lines(names=(f"{prefix}-10",))
-    fleet = Fleet(plan, sink=lines)
-    crew = Crew(fleet, Roster(settings.data_dir, settings.worker.pool), lines.say, count=workers, prefix=prefix)
-    interrupts = Interrupts()
+    output = LogOutput(names=(f"{prefix}-10",))
+    stack = LocalStack(plan, sink=output)
+    worker_pool = LocalWorkerPool(
+        stack, PoolStateFile(settings.data_dir, settings.worker.pool), output.log, count=workers, prefix=prefix
+    )
+    interrupts = InterruptCounter()
     interrupts.install()
     try:
-        fleet.start()
+        stack.start()
         while not interrupts.count:
-            for death in fleet.restart_dead():
-                tell(death, lines)
-            crew()
-            interrupts.pause(0.25)
+            for child_exit in stack.restart_dead():
+                report_child_exit(child_exit, output)
+            worker_pool()
+            interrupts.wait(0.25)
     finally:
-        crew.close()
-        stop(fleet, lines, interrupts, grace=settings.worker.drain_grace_seconds + 5)
+        worker_pool.close()
+        stop_stack(stack, output, interrupts, grace=settings.worker.drain_grace_seconds + 5)
     ctx.exit(Exit.DONE)

@@ -7,7 +7,7 @@ import click
 from oah.cli.configuration import mask_url
 from oah.cli.connection import load_settings
 from oah.cli.direct import direct_store
-from oah.cli.output import emit_json, json_option, showing
+from oah.cli.output import emit_json, json_option, print_item
 
 
 @click.group()
@@ -22,7 +22,7 @@ def upgrade(*, as_json: bool) -> None:
     settings = load_settings()
     with direct_store(settings) as store:
         store.migrate()
-        showing({"url": mask_url(settings.database), **store.facts()}, as_json=as_json)
+        print_item({"url": mask_url(settings.database), **store.server_info()}, as_json=as_json)
 
 
 @db.command()
@@ -32,7 +32,7 @@ def current(*, as_json: bool) -> None:
     settings = load_settings()
     with direct_store(settings) as store:
         store.check()
-        showing({"url": mask_url(settings.database), **store.facts()}, as_json=as_json)
+        print_item({"url": mask_url(settings.database), **store.server_info()}, as_json=as_json)
 
 
 @db.command()
@@ -43,13 +43,13 @@ def prune(*, dry_run: bool, as_json: bool) -> None:
 
     A dry run counts what is old enough; what something else still needs may be among it.
     """
-    from oah.bootstrap.pruning import open_prune
+    from oah.bootstrap.pruning import open_pruner
 
     settings = load_settings()
-    with open_prune(settings) as keeper:
-        counts = keeper(dry_run=dry_run)
+    with open_pruner(settings) as pruner:
+        counts = pruner(dry_run=dry_run)
     if as_json:
-        emit_json({"dry_run": dry_run, "pruned": {str(what): count for what, count in counts.items()}})
+        emit_json({"dry_run": dry_run, "pruned": {str(kind): count for kind, count in counts.items()}})
         return
-    for what, count in counts.items():
-        click.echo(f"{what}: {count}{' would go' if dry_run else ''}")
+    for kind, count in counts.items():
+        click.echo(f"{kind}: {count}{' would go' if dry_run else ''}")

@@ -8,10 +8,10 @@ from typing import Any, TypeVar
 
 import click
 
-from oah.cli.arguments import DURATION, given, limit_option, workspace_option
+from oah.cli.arguments import DURATION, limit_option, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.failures import Exit, complain
-from oah.cli.output import Document, age, cell, emit_json, field, json_option, listing, showing
+from oah.cli.failures import Exit, print_error
+from oah.cli.output import Document, emit_json, field, format_age, format_cell, json_option, print_item, print_list
 
 KINDS = ("run", "message", "outbox", "poison")
 _COLUMNS = (
@@ -21,26 +21,26 @@ _COLUMNS = (
     ("CODE", field("code")),
     ("SESSION", field("session_id")),
     ("TRIES", field("attempts")),
-    ("FIRST", lambda item: age(item.get("first_at"))),
-    ("LAST", lambda item: age(item.get("last_at"))),
+    ("FIRST", lambda item: format_age(item.get("first_at"))),
+    ("LAST", lambda item: format_age(item.get("last_at"))),
     ("REASON", field("reason")),
 )
-_QUARANTINE = (
+_QUARANTINE_COLUMNS = (
     ("RUN", field("id")),
     ("SESSION", field("session_id")),
     ("ATTEMPT", field("attempt")),
     ("REASON", lambda item: (item.get("recovery") or {}).get("reason")),
-    ("ENDED", lambda item: age(item.get("ended_at"))),
+    ("ENDED", lambda item: format_age(item.get("ended_at"))),
     ("NOTE", field("note")),
     ("INPUT", field("input")),
 )
-_CONFIRMED = 20
+_MAX_PREVIEW_ITEMS = 20
 """Letters that a confirmation names one by one."""
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-def _filters(command: F) -> F:
+def _filter_options(command: F) -> F:
     """The options that choose letters."""
     for option in (
         click.option("--since", type=DURATION, help="Only those that died within this time: 90m, 24h."),
@@ -53,11 +53,11 @@ def _filters(command: F) -> F:
     return command
 
 
-def _chosen(options: dict[str, Any]) -> dict[str, Any]:
+def _build_filter(options: dict[str, Any]) -> dict[str, Any]:
     since = options.pop("since", None)
     if since is not None:
         options["since"] = datetime.now(UTC) - timedelta(seconds=since)
-    return given(**options)
+    return omit_unset(**options)
 
 
 @click.group("dead-letter")
@@ -66,7 +66,7 @@ def dead_letter() -> None:
 
 
 @dead_letter.command("list")
-@_filters
+@_filter_options
 @click.option(
     "--state", type=click.Choice(["dead", "redriven", "all"]), default="dead", show_default=True, help="Only those."
 )
@@ -75,8 +75,8 @@ def dead_letter() -> None:
 @pass_connection
 def list_(connection: Connection, /, *, state: str, limit: int, as_json: bool, **options: Any) -> None:
     """Dead letters, those that died last first."""
-    chosen = _chosen(options) | ({} if state == "all" else {"state": state})
-    listing(connection.client.dead_letters(limit=limit + 1, **chosen), _COLUMNS, as_json=as_json, limit=limit)
+    selection = _build_filter(options) | ({} if state == "all" else {"state": state})
+    print_list(connection.client.dead_letters(limit=limit + 1, **selection), _COLUMNS, as_json=as_json, limit=limit)
 
 
 @dead_letter.command()
@@ -85,12 +85,12 @@ def list_(connection: Connection, /, *, state: str, limit: int, as_json: bool, *
 @pass_connection
 def show(connection: Connection, /, letter: str, *, as_json: bool) -> None:
     """One letter, whole: its payload is what failed, as it was."""
-    showing(connection.client.dead_letter(letter), as_json=as_json)
+    print_item(connection.client.dead_letter(letter), as_json=as_json)
 
 
 @dead_letter.command()
 @click.argument("letters", metavar="[DEAD_LETTER]...", nargs=-1)
-@_filters
+@_filter_options
 @click.option("--all", "everything", is_flag=True, help="All that are dead.")
 @click.option("--dry-run", is_flag=True, help="Only say what would become of each.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
@@ -110,16 +110,16 @@ def redrive(
     **options: Any,
 ) -> None:
     """Let what they are about go on: a run is queued again as itself. Exit 4 when one was refused."""
-    chosen = _which(letters, options, everything=everything)
+    selection = _build_selection(letters, options, everything=everything)
     client = connection.client
     if not (letters or dry_run or yes):
-        _confirm("redrive", client.redrive(**chosen, dry_run=True))
-    ctx.exit(_report(client.redrive(**chosen, dry_run=dry_run), as_json=as_json))
+        _confirm("redrive", client.redrive(**selection, dry_run=True))
+    ctx.exit(_report(client.redrive(**selection, dry_run=dry_run), as_json=as_json))
 
 
 @dead_letter.command()
 @click.argument("letters", metavar="[DEAD_LETTER]...", nargs=-1)
-@_filters
+@_filter_options
 @click.option(
     "--state", type=click.Choice(["dead", "redriven", "all"]), default="dead", show_default=True, help="Only those."
 )
@@ -143,52 +143,52 @@ def purge(
     **options: Any,
 ) -> None:
     """Delete letters for good; what they were about stays as it is. Asks first. Exit 4 when one was refused."""
-    chosen = _which(letters, options, everything=everything)
-    if chosen["ids"] is None:
-        chosen |= {"everything": True} | ({} if state == "all" else {"state": state})
+    selection = _build_selection(letters, options, everything=everything)
+    if selection["ids"] is None:
+        selection |= {"everything": True} | ({} if state == "all" else {"state": state})
     client = connection.client
     if not (dry_run or yes):
-        _confirm("purge", client.purge(**chosen, dry_run=True))
-    ctx.exit(_report(client.purge(**chosen, dry_run=dry_run), as_json=as_json))
+        _confirm("purge", client.purge(**selection, dry_run=True))
+    ctx.exit(_report(client.purge(**selection, dry_run=dry_run), as_json=as_json))
 
 
-def _which(letters: Sequence[str], options: dict[str, Any], *, everything: bool) -> dict[str, Any]:
-    chosen = _chosen(options)
-    if letters and (chosen or everything):
+def _build_selection(letters: Sequence[str], options: dict[str, Any], *, everything: bool) -> dict[str, Any]:
+    selection = _build_filter(options)
+    if letters and (selection or everything):
         raise click.UsageError("give dead letters or a filter, not both")
-    if not letters and not chosen and not everything:
+    if not letters and not selection and not everything:
         raise click.UsageError("which ones? Name them, give a filter, or --all")
-    return {"ids": list(letters) or None, **chosen}
+    return {"ids": list(letters) or None, **selection}
 
 
-def _confirm(verb: str, outlook: Document) -> None:
+def _confirm(verb: str, preview: Document) -> None:
     """Ask, on stderr, with what would happen; what is refused anyway is not asked about."""
-    going = [item for item in outlook["items"] if item["error"] is None]
-    for item in going[:_CONFIRMED]:
-        click.echo(f"{verb} {cell(item['id'])} ({cell(item['kind'])})", err=True)
-    if len(going) > _CONFIRMED:
-        click.echo(f"… and {len(going) - _CONFIRMED} more", err=True)
-    click.confirm(f"{verb} {len(going)} dead letter(s)?", abort=True, err=True)
+    affected = [item for item in preview["items"] if item["error"] is None]
+    for item in affected[:_MAX_PREVIEW_ITEMS]:
+        click.echo(f"{verb} {format_cell(item['id'])} ({format_cell(item['kind'])})", err=True)
+    if len(affected) > _MAX_PREVIEW_ITEMS:
+        click.echo(f"… and {len(affected) - _MAX_PREVIEW_ITEMS} more", err=True)
+    click.confirm(f"{verb} {len(affected)} dead letter(s)?", abort=True, err=True)
 
 
 def _report(done: Document, *, as_json: bool) -> Exit:
     if as_json:
         emit_json(done)
     else:
-        _lines(done)
+        _print_results(done)
     refused = [item["error"]["code"] for item in done["items"] if item["error"] is not None]
     if not refused:
         return Exit.DONE
     return Exit.NOT_FOUND if all(code == "not_found" for code in refused) else Exit.REFUSED
 
 
-def _lines(done: Document) -> None:
+def _print_results(done: Document) -> None:
     would = "would be " if done["dry_run"] else ""
     for item in done["items"]:
         if item["error"] is None:
-            click.echo(f"{cell(item['id'])} {would}{item['outcome']}")
+            click.echo(f"{format_cell(item['id'])} {would}{item['outcome']}")
         else:
-            complain(f"{cell(item['id'])}: {item['error']['message']}", hint=item["error"].get("hint"))
+            print_error(f"{format_cell(item['id'])}: {item['error']['message']}", hint=item["error"].get("hint"))
     if done["job"] is not None:
         click.echo(f"{done['job']['id']}: a job handles {done['job']['total']} dead letters")
     elif not done["items"]:
@@ -210,8 +210,8 @@ def quarantine() -> None:
 @pass_connection
 def list_quarantined(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
     """Quarantined runs, newest first, with what was noted about them."""
-    chosen = given(**options) | {"recovery_state": "quarantined"}
-    listing(connection.client.runs(limit=limit + 1, **chosen), _QUARANTINE, as_json=as_json, limit=limit)
+    selection = omit_unset(**options) | {"recovery_state": "quarantined"}
+    print_list(connection.client.runs(limit=limit + 1, **selection), _QUARANTINE_COLUMNS, as_json=as_json, limit=limit)
 
 
 @quarantine.command()
@@ -221,4 +221,4 @@ def list_quarantined(connection: Connection, /, *, limit: int, as_json: bool, **
 @pass_connection
 def note(connection: Connection, /, run_id: str, text: str, *, as_json: bool) -> None:
     """Leave a note on a run, for whoever looks next."""
-    showing(connection.client.note(run_id, text), as_json=as_json, skip=("input",))
+    print_item(connection.client.note(run_id, text), as_json=as_json, skip=("input",))

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah import __version__
-from oah.cli.audit import audit, epoch_findings
-from oah.cli.cluster import judge_cluster, judge_election
-from oah.cli.configuration import unknown_names
+from oah.cli.audit import check_consistency, check_epoch
+from oah.cli.cluster import check_cluster, check_election
+from oah.cli.configuration import find_unknown_variables
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.direct import direct_broker, direct_option, direct_store
 from oah.cli.failures import Exit
@@ -26,18 +26,18 @@ from oah.cli.findings import (
     ClockReading,
     Finding,
     Level,
-    bad,
-    judge_broker,
-    judge_clocks,
-    judge_platform,
-    judge_settings,
-    judge_store,
+    check_broker,
+    check_clocks,
+    check_platform,
+    check_settings,
+    check_store,
+    fail,
     ok,
     warn,
 )
 from oah.cli.output import STATUS_COLOURS, emit_json, json_option
-from oah.cli.sizing import judge_scaling
-from oah.cli.stuck import judge_diagnosis
+from oah.cli.sizing import check_scaling
+from oah.cli.stuck import check_diagnosis
 from oah.errors import InvalidRequest, OahError
 from oah.services import explain
 
@@ -55,31 +55,31 @@ if TYPE_CHECKING:
 def doctor(ctx: click.Context, connection: Connection, /, *, direct: bool, as_json: bool) -> None:
     """Is this deployment as it should be? Exit 1 when something is wrong."""
     settings = connection.settings
-    findings = [*judge_settings(settings, unknown_names(settings, os.environ)), *judge_platform(settings)]
-    findings += judge_election(settings)
+    findings = [*check_settings(settings, find_unknown_variables(settings, os.environ)), *check_platform(settings)]
+    findings += check_election(settings)
     findings += examine_stores(settings) + examine_cluster(settings) if direct else examine_api(connection)
     worst = Level.ERROR if any(finding.level is Level.ERROR for finding in findings) else Level.OK
     if as_json:
         emit_json({"ok": worst is Level.OK, "findings": [finding.document() for finding in findings]})
     else:
         for finding in findings:
-            _print(finding)
+            _print_finding(finding)
     ctx.exit(Exit.FAILED if worst is Level.ERROR else Exit.DONE)
 
 
-def _print(finding: Finding) -> None:
+def _print_finding(finding: Finding) -> None:
     mark = click.style(finding.level.ljust(7), fg=STATUS_COLOURS[finding.level])
     hint = f" (hint: {finding.hint})" if finding.hint and finding.level is not Level.OK else ""
     click.echo(f"{mark}  {finding.check:<16} {finding.message}{hint}")
 
 
-def guarded(check: str, look: Callable[[], Iterator[Finding]]) -> list[Finding]:
+def run_check(check: str, look: Callable[[], Iterator[Finding]]) -> list[Finding]:
     """The findings of one look; an error of ours becomes a finding, so that the others are still made."""
     found: list[Finding] = []
     try:
         found.extend(look())
     except OahError as error:
-        found.append(bad(check, error.message, error.hint))
+        found.append(fail(check, error.message, error.hint))
     return found
 
 
@@ -99,42 +99,42 @@ def examine_api(connection: Connection) -> list[Finding]:
         yield ok("ready", "database and broker answer")
 
     def fleet() -> Iterator[Finding]:
-        yield from judge_fleet(client.workers())
-        yield from judge_cordons(client.cordons())
-        yield from judge_leader(client.controller())
+        yield from check_workers(client.workers())
+        yield from check_cordons(client.cordons())
+        yield from check_leader(client.controller())
 
     def queue() -> Iterator[Finding]:
-        yield from judge_queue(client.queue())
+        yield from check_queue(client.queue())
 
     def stuck() -> Iterator[Finding]:
-        yield from judge_diagnosis(client.diagnosis())
+        yield from check_diagnosis(client.diagnosis())
 
     def scaling() -> Iterator[Finding]:
-        yield from judge_scaling(client.pools(), client.scale_decisions(limit=100))
+        yield from check_scaling(client.pools(), client.scale_decisions(limit=100))
 
-    found = guarded("api", alive)
+    found = run_check("api", alive)
     if found[-1].level is Level.ERROR:
         return found
-    looks = {"ready": ready, "fleet": fleet, "queue": queue, "scaling": scaling, "stuck": stuck}
-    return [*found, *(finding for check, look in looks.items() for finding in guarded(check, look))]
+    probes = {"ready": ready, "fleet": fleet, "queue": queue, "scaling": scaling, "stuck": stuck}
+    return [*found, *(finding for check, probe in probes.items() for finding in run_check(check, probe))]
 
 
-def judge_fleet(workers: list[dict[str, Any]]) -> Iterator[Finding]:
+def check_workers(workers: list[dict[str, Any]]) -> Iterator[Finding]:
     """Whether anybody can take runs, and whether all are of this release."""
-    taking = [worker for worker in workers if not (worker.get("cordoned") or worker.get("draining"))]
+    accepting = [worker for worker in workers if not (worker.get("cordoned") or worker.get("draining"))]
     if not workers:
-        yield bad("workers", "no worker reports: runs wait", "start oah-worker")
-    elif not taking:
-        yield bad("workers", f"all {len(workers)} workers are cordoned or draining: runs wait", "oah worker uncordon")
+        yield fail("workers", "no worker reports: runs wait", "start oah-worker")
+    elif not accepting:
+        yield fail("workers", f"all {len(workers)} workers are cordoned or draining: runs wait", "oah worker uncordon")
     else:
-        yield from _judge_room(taking, len(workers))
+        yield from _check_capacity(accepting, len(workers))
     versions = Counter(str(worker.get("version")) for worker in workers)
     if set(versions) - {__version__}:
         found = ", ".join(f"{count} of {version}" for version, count in sorted(versions.items()))
         yield warn("versions", f"workers of other releases: {found}; this is {__version__}", "oah rollout restart POOL")
 
 
-def judge_cordons(cordons: list[dict[str, Any]]) -> Iterator[Finding]:
+def check_cordons(cordons: list[dict[str, Any]]) -> Iterator[Finding]:
     """Who was cordoned by name: one that is forgotten is found when a worker of that name comes back."""
     for alive in (True, False):
         names = [f"{each['name']} on {each['host']}" for each in cordons if bool(each.get("alive")) is alive]
@@ -144,34 +144,36 @@ def judge_cordons(cordons: list[dict[str, Any]]) -> Iterator[Finding]:
         if alive:
             yield ok("cordons", f"{len(names)} worker(s) cordoned by an operator: {some}")
         else:
-            words = f"{len(names)} cordoned worker(s) are gone, whoever follows under their names takes nothing: {some}"
-            yield warn("cordons", words, "oah worker cordons, oah worker uncordon NAME")
+            message = (
+                f"{len(names)} cordoned worker(s) are gone, whoever follows under their names takes nothing: {some}"
+            )
+            yield warn("cordons", message, "oah worker cordons, oah worker uncordon NAME")
 
 
-def _judge_room(taking: list[dict[str, Any]], workers: int) -> Iterator[Finding]:
+def _check_capacity(accepting: list[dict[str, Any]], workers: int) -> Iterator[Finding]:
     """Slots of those that take runs, and whose machines are short of something."""
-    short = [worker for worker in taking if worker.get("pressure")]
-    calm = [worker for worker in taking if not worker.get("pressure")]
-    slots = sum(int(worker.get("slots_max") or worker.get("slots") or 0) for worker in calm)
-    if calm:
-        yield ok("workers", f"{len(calm)} of {workers} take runs, {slots} slots")
-    if short:
-        resources = sorted({str(each) for worker in short for each in worker["pressure"]})
-        words = f"{len(short)} of {workers} workers take nothing, short of {', '.join(resources)}"
+    under_pressure = [worker for worker in accepting if worker.get("pressure")]
+    healthy = [worker for worker in accepting if not worker.get("pressure")]
+    slots = sum(int(worker.get("slots_max") or worker.get("slots") or 0) for worker in healthy)
+    if healthy:
+        yield ok("workers", f"{len(healthy)} of {workers} take runs, {slots} slots")
+    if under_pressure:
+        resources = sorted({str(each) for worker in under_pressure for each in worker["pressure"]})
+        message = f"{len(under_pressure)} of {workers} workers take nothing, short of {', '.join(resources)}"
         hint = "see oah worker list; more machines, fewer slots, or other thresholds (OAH_WORKER__PRESSURE__…)"
-        yield warn("pressure", words, hint) if calm else bad("pressure", f"{words}: runs wait", hint)
+        yield warn("pressure", message, hint) if healthy else fail("pressure", f"{message}: runs wait", hint)
 
 
-def judge_leader(controller: dict[str, Any]) -> Iterator[Finding]:
+def check_leader(controller: dict[str, Any]) -> Iterator[Finding]:
     """Whether anybody recovers lost runs."""
     leader = controller.get("leader")
     if leader:
         yield ok("leader", str(leader))
     else:
-        yield bad("leader", "nobody leads: runs of lost workers are not recovered", "start oah-controller")
+        yield fail("leader", "nobody leads: runs of lost workers are not recovered", "start oah-controller")
 
 
-def judge_queue(queue: dict[str, Any]) -> Iterator[Finding]:
+def check_queue(queue: dict[str, Any]) -> Iterator[Finding]:
     """Whether what waits can be taken."""
     waiting, schedulable = queue.get("uniqueReadySessionCount") or 0, queue.get("readySessionCount") or 0
     if waiting > schedulable:
@@ -197,12 +199,12 @@ def examine_stores(settings: Settings) -> list[Finding]:
     def database() -> Iterator[Finding]:
         with direct_store(settings) as store:
             store.check()
-            yield from judge_store(store.facts())
-            yield from _migrated(store)
-            found.extend(guarded("broker", lambda: _with_broker(settings, store)))
+            yield from check_store(store.server_info())
+            yield from _check_schema(store)
+            found.extend(run_check("broker", lambda: _examine_broker(settings, store)))
 
-    looked = guarded("database", database)
-    return [*looked, *found]
+    database_findings = run_check("database", database)
+    return [*database_findings, *found]
 
 
 def examine_cluster(settings: Settings) -> list[Finding]:
@@ -211,37 +213,39 @@ def examine_cluster(settings: Settings) -> list[Finding]:
 
     if settings.controller.election != "kubernetes" and settings.scale.target != "kubernetes":
         return []
-    return guarded("kubernetes", lambda: judge_cluster(cluster_facts(settings), settings))
+    return run_check("kubernetes", lambda: check_cluster(cluster_facts(settings), settings))
 
 
-def _migrated(store: Store) -> Iterator[Finding]:
-    facts = store.facts()
+def _check_schema(store: Store) -> Iterator[Finding]:
+    facts = store.server_info()
     has, wants = facts.get("schema"), facts.get("schema_wanted")
     if has == wants:
         yield ok("schema", str(has))
     else:
-        yield bad("schema", f"the database is at {has or 'nothing'}, this release wants {wants}", "oah db upgrade")
+        yield fail("schema", f"the database is at {has or 'nothing'}, this release wants {wants}", "oah db upgrade")
 
 
-def _with_broker(settings: Settings, store: Store) -> Iterator[Finding]:
+def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
     try:
         with direct_broker(settings) as broker:
-            yield from judge_broker(broker.facts())
-            yield from clocks(store, broker, margin=settings.margin.total_seconds())
-            yield from epoch_findings(store, broker)
-            yield from judge_leader({"leader": broker.leader()})
-            yield from poison(broker)
-            yield from audit(store, broker, lease=settings.lease, pause=time.sleep).findings()
-            yield from judge_diagnosis(
-                explain.told(explain.diagnose(store.wait_reasons, store.recovery, broker, None, lease=settings.lease))
+            yield from check_broker(broker.server_info())
+            yield from examine_clocks(store, broker, margin=settings.margin.total_seconds())
+            yield from check_epoch(store, broker)
+            yield from check_leader({"leader": broker.leader()})
+            yield from check_poison(broker)
+            yield from check_consistency(store, broker, lease=settings.lease, pause=time.sleep).findings()
+            yield from check_diagnosis(
+                explain.serialize_diagnosis(
+                    explain.diagnose(store.wait_reasons, store.recovery, broker, None, lease=settings.lease)
+                )
             )
     except InvalidRequest as error:
         yield warn("broker", error.message, error.hint)
 
 
-def poison(broker: Broker) -> Iterator[Finding]:
+def check_poison(broker: Broker) -> Iterator[Finding]:
     """Values in Redis that were not ours."""
-    found = broker.poison()
+    found = broker.peek_poison()
     if found:
         names = ", ".join(sorted({key for key, _ in found})[:5])
         yield warn(
@@ -249,30 +253,30 @@ def poison(broker: Broker) -> Iterator[Finding]:
         )
 
 
-def clocks(store: Store, broker: Broker, *, margin: float) -> Iterator[Finding]:
+def examine_clocks(store: Store, broker: Broker, *, margin: float) -> Iterator[Finding]:
     """Offsets of the servers' clocks from ours, and whether one steps while we look."""
     sources: dict[str, Callable[[], float]] = {"database": store.now, "redis": broker.now}
-    first = {name: _offset(read) for name, read in sources.items()}
-    readings = [_wall(name, read) for name, read in sources.items()]
-    last = {name: _offset(read) for name, read in sources.items()}
-    steps = {name: _step(first[name], last[name]) for name in sources}
-    yield from judge_clocks(readings, steps=steps, margin=margin)
+    first = {name: _measure_offset(read) for name, read in sources.items()}
+    readings = [_read_clock(name, read) for name, read in sources.items()]
+    last = {name: _measure_offset(read) for name, read in sources.items()}
+    steps = {name: _estimate_jump(first[name], last[name]) for name in sources}
+    yield from check_clocks(readings, steps=steps, margin=margin)
 
 
-def _wall(name: str, read: Callable[[], float]) -> ClockReading:
+def _read_clock(name: str, read: Callable[[], float]) -> ClockReading:
     before = time.time()
-    moment = read()
-    return ClockReading(name, before, moment, time.time())
+    timestamp = read()
+    return ClockReading(name, before, timestamp, time.time())
 
 
-def _offset(read: Callable[[], float]) -> tuple[float, float]:
+def _measure_offset(read: Callable[[], float]) -> tuple[float, float]:
     """Bounds of (server clock - CLOCK_BOOTTIME)."""
     before = _boottime()
-    moment = read()
-    return moment - _boottime(), moment - before
+    timestamp = read()
+    return timestamp - _boottime(), timestamp - before
 
 
-def _step(first: tuple[float, float], last: tuple[float, float]) -> float:
+def _estimate_jump(first: tuple[float, float], last: tuple[float, float]) -> float:
     """How far the second offset certainly lies beside the first."""
     if last[0] > first[1]:
         return last[0] - first[1]

@@ -39,7 +39,7 @@ class Exit(IntEnum):
     INTERRUPTED = 130
 
 
-_BY_ERROR: tuple[tuple[tuple[type[OahError], ...], Exit], ...] = (
+_EXIT_CODES: tuple[tuple[tuple[type[OahError], ...], Exit], ...] = (
     ((NotFound,), Exit.NOT_FOUND),
     ((Conflict, Forbidden, Unauthorized, LimitReached), Exit.REFUSED),
     ((RequestError,), Exit.USAGE),
@@ -49,7 +49,7 @@ _BY_ERROR: tuple[tuple[tuple[type[OahError], ...], Exit], ...] = (
 
 def exit_code(error: OahError) -> Exit:
     """The exit code for an error of ours; what nobody foresaw is 1."""
-    for kinds, code in _BY_ERROR:
+    for kinds, code in _EXIT_CODES:
         if isinstance(error, kinds):
             return code
     return Exit.FAILED
@@ -60,7 +60,7 @@ def one_line(text: str) -> str:
     return "".join(c if c.isprintable() else " " for c in " ".join(text.split()))
 
 
-def complain(message: str, *, hint: str | None = None) -> None:
+def print_error(message: str, *, hint: str | None = None) -> None:
     """Say on stderr, in one line, what is wrong and what to do."""
     line = f"error: {one_line(message)}"
     if hint:
@@ -68,12 +68,12 @@ def complain(message: str, *, hint: str | None = None) -> None:
     click.echo(line, err=True)
 
 
-def _usage(error: click.ClickException) -> None:
+def _print_usage_error(error: click.ClickException) -> None:
     ctx = getattr(error, "ctx", None)
-    complain(error.format_message(), hint=f"{ctx.command_path} --help" if ctx is not None else None)
+    print_error(error.format_message(), hint=f"{ctx.command_path} --help" if ctx is not None else None)
 
 
-class ReaderLeft(Exception):
+class OutputClosed(Exception):
     """Whoever reads our output (`head`, a pager) has seen enough."""
 
 
@@ -85,7 +85,7 @@ class OneLineErrors(click.Command):
         try:
             return super().invoke(ctx)
         except BrokenPipeError as error:
-            raise ReaderLeft from error
+            raise OutputClosed from error
 
     def main(
         self,
@@ -99,30 +99,30 @@ class OneLineErrors(click.Command):
         """Run the command; with ``standalone_mode`` (the default) leave by ``sys.exit``."""
         if not standalone_mode:
             return super().main(args, prog_name, complete_var, standalone_mode=False, **extra)
-        sys.exit(self._guarded(args, prog_name, complete_var, **extra))
+        sys.exit(self._run_handling_errors(args, prog_name, complete_var, **extra))
 
-    def _guarded(
+    def _run_handling_errors(
         self, args: Sequence[str] | None, prog_name: str | None, complete_var: str | None, **extra: Any
     ) -> int:
         try:
-            answer = super().main(args, prog_name, complete_var, standalone_mode=False, **extra)
+            result = super().main(args, prog_name, complete_var, standalone_mode=False, **extra)
             sys.stdout.flush()
         except click.exceptions.NoArgsIsHelpError as error:
             click.echo(error.format_message(), err=True)
             return Exit.USAGE
         except click.ClickException as error:
-            _usage(error)
+            _print_usage_error(error)
             return Exit.USAGE
         except OahError as error:
-            complain(error.message, hint=error.hint)
+            print_error(error.message, hint=error.hint)
             return exit_code(error)
         except (click.Abort, KeyboardInterrupt):
             return Exit.INTERRUPTED
-        except (BrokenPipeError, ReaderLeft):
+        except (BrokenPipeError, OutputClosed):
             # Keep the interpreter from complaining when it flushes.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             return Exit.DONE
         except OSError as error:
-            complain(str(error))
+            print_error(str(error))
             return Exit.FAILED
-        return answer if isinstance(answer, int) else Exit.DONE
+        return result if isinstance(result, int) else Exit.DONE

@@ -60,7 +60,7 @@ def warn(check: str, message: str, hint: str | None = None) -> Finding:
     return Finding(check, Level.WARNING, message, hint)
 
 
-def bad(check: str, message: str, hint: str | None = None) -> Finding:
+def fail(check: str, message: str, hint: str | None = None) -> Finding:
     """It does not work, or a guarantee is gone."""
     return Finding(check, Level.ERROR, message, hint)
 
@@ -68,20 +68,20 @@ def bad(check: str, message: str, hint: str | None = None) -> Finding:
 # --- settings -------------------------------------------------------------------------------------------------------
 
 
-def judge_settings(settings: Settings, unknown: Sequence[str]) -> Iterator[Finding]:
+def check_settings(settings: Settings, unknown: Sequence[str]) -> Iterator[Finding]:
     """Settings that contradict each other, each by itself legal."""
-    found = [*_stores(settings), *_policies(settings), *_times(settings)]
+    found = [*_check_storage_settings(settings), *_check_policy_settings(settings), *_check_timing_settings(settings)]
     found += [
         warn("settings", f"{name} means nothing", "a typing error? oah config show lists the names") for name in unknown
     ]
     yield from found or [ok("settings", "no contradictions")]
 
 
-def _stores(settings: Settings) -> Iterator[Finding]:
+def _check_storage_settings(settings: Settings) -> Iterator[Finding]:
     sqlite = settings.database.startswith("sqlite")
     local = settings.in_process or settings.broker.startswith("embedded://")
     if settings.in_process and settings.embedded_workers == 0:
-        yield bad(
+        yield fail(
             "settings",
             "memory:// lives in the API's process, which has no workers (OAH_EMBEDDED_WORKERS=0): runs wait for ever",
             "OAH_REDIS_URL=embedded:// or redis://…",
@@ -100,10 +100,10 @@ def _stores(settings: Settings) -> Iterator[Finding]:
         )
 
 
-def _policies(settings: Settings) -> Iterator[Finding]:
+def _check_policy_settings(settings: Settings) -> Iterator[Finding]:
     strategy = str(settings.recovery_strategy)
     if settings.auth == "off" and settings.api_host not in _LOOPBACK:
-        yield bad("settings", f"OAH_AUTH=off on {settings.api_host}: everybody may do everything", "OAH_AUTH=keys")
+        yield fail("settings", f"OAH_AUTH=off on {settings.api_host}: everybody may do everything", "OAH_AUTH=keys")
     if strategy.startswith("requeue") and settings.stale_run_recovery_max_attempts == 0:
         yield warn(
             "settings",
@@ -122,10 +122,10 @@ def _policies(settings: Settings) -> Iterator[Finding]:
         yield warn("settings", "an input of the allowed size does not fit into a request", "OAH_LIMITS__BODY_BYTES")
 
 
-def _times(settings: Settings) -> Iterator[Finding]:
+def _check_timing_settings(settings: Settings) -> Iterator[Finding]:
     controller, lease = settings.controller, settings.lease_seconds
     if controller.leader_renew_seconds * 2 > controller.leader_lease_seconds:
-        yield bad(
+        yield fail(
             "settings",
             f"the leader renews every {controller.leader_renew_seconds:g} s a lease of "
             f"{controller.leader_lease_seconds:g} s: one late renewal ends its leadership",
@@ -147,7 +147,7 @@ def _times(settings: Settings) -> Iterator[Finding]:
         yield warn("settings", "workers report more rarely than their leases end", "OAH_WORKER__HEARTBEAT_SECONDS=5")
 
 
-def judge_platform(settings: Settings) -> Iterator[Finding]:
+def check_platform(settings: Settings) -> Iterator[Finding]:
     """This machine: what the platform lacks, who may read the data directory."""
     if sys.platform != "linux":
         yield warn(
@@ -164,7 +164,7 @@ def judge_platform(settings: Settings) -> Iterator[Finding]:
     if mode & 0o077 & ~allowed:
         yield warn("data_dir", f"{directory} is open to other users ({mode:o})", f"chmod 700 {directory}")
     elif not os.access(directory, os.W_OK):
-        yield bad("data_dir", f"{directory} cannot be written")
+        yield fail("data_dir", f"{directory} cannot be written")
     else:
         yield ok("data_dir", str(directory))
 
@@ -172,7 +172,7 @@ def judge_platform(settings: Settings) -> Iterator[Finding]:
 # --- broker ---------------------------------------------------------------------------------------------------------
 
 
-def judge_broker(facts: Mapping[str, str]) -> Iterator[Finding]:
+def check_broker(facts: Mapping[str, str]) -> Iterator[Finding]:
     """What the Redis or Valkey server says of itself (names as INFO has them)."""
     version = facts.get("valkey_version") or facts.get("redis_version") or "unknown"
     yield ok(
@@ -184,10 +184,10 @@ def judge_broker(facts: Mapping[str, str]) -> Iterator[Finding]:
     elif policy == "noeviction":
         yield ok("eviction", policy)
     else:
-        yield bad("eviction", f"{policy}: the server may drop queues", "CONFIG SET maxmemory-policy noeviction")
-    if _number(facts.get("evicted_keys")):
-        yield bad("evicted", f"{facts['evicted_keys']} keys were evicted", "queues are rebuilt, but set noeviction")
-    yield _memory(facts)
+        yield fail("eviction", f"{policy}: the server may drop queues", "CONFIG SET maxmemory-policy noeviction")
+    if _parse_number(facts.get("evicted_keys")):
+        yield fail("evicted", f"{facts['evicted_keys']} keys were evicted", "queues are rebuilt, but set noeviction")
+    yield _check_memory(facts)
     if facts.get("aof_enabled") == "1":
         yield ok("persistence", "append-only file")
     elif facts.get("rdb_last_bgsave_status") not in (None, "ok"):
@@ -196,34 +196,36 @@ def judge_broker(facts: Mapping[str, str]) -> Iterator[Finding]:
         yield ok("persistence", "snapshots or none: after a restart queues are rebuilt from SQL")
 
 
-def judge_store(facts: Mapping[str, str]) -> Iterator[Finding]:
+def check_store(facts: Mapping[str, str]) -> Iterator[Finding]:
     """What the database says of itself."""
     yield ok("database", f"{facts.get('dialect')} {facts.get('server_version', '')}".strip())
     if facts.get("dialect") == "postgresql":
         off = [f"{name}=off" for name in ("fsync", "synchronous_commit") if facts.get(name) == "off"]
         if off:
-            yield bad("durability", f"{', '.join(off)}: an accepted run may be lost with the machine", "switch it on")
+            yield fail("durability", f"{', '.join(off)}: an accepted run may be lost with the machine", "switch it on")
         else:
             yield ok("durability", f"synchronous_commit={facts.get('synchronous_commit')}")
     elif facts.get("synchronous") not in ("FULL", "EXTRA"):
-        yield bad("durability", f"synchronous={facts.get('synchronous')}: an accepted run may be lost with the machine")
+        yield fail(
+            "durability", f"synchronous={facts.get('synchronous')}: an accepted run may be lost with the machine"
+        )
     else:
         yield ok("durability", f"synchronous={facts['synchronous']}, journal {facts.get('journal_mode')}")
 
 
-def _memory(facts: Mapping[str, str]) -> Finding:
-    used, most = _number(facts.get("used_memory")), _number(facts.get("maxmemory"))
-    if not most:
+def _check_memory(facts: Mapping[str, str]) -> Finding:
+    used, limit = _parse_number(facts.get("used_memory")), _parse_number(facts.get("maxmemory"))
+    if not limit:
         return ok("broker_memory", f"{used / 2**20:.1f} MiB, no limit")
-    text = f"{used / 2**20:.1f} of {most / 2**20:.0f} MiB"
-    if used >= most:
-        return bad("broker_memory", f"{text}: full, submits are accepted but not dispatched", "raise maxmemory")
+    text = f"{used / 2**20:.1f} of {limit / 2**20:.0f} MiB"
+    if used >= limit:
+        return fail("broker_memory", f"{text}: full, submits are accepted but not dispatched", "raise maxmemory")
     return (
-        warn("broker_memory", text, "raise maxmemory") if used > most * _MEMORY_WARNS_AT else ok("broker_memory", text)
+        warn("broker_memory", text, "raise maxmemory") if used > limit * _MEMORY_WARNS_AT else ok("broker_memory", text)
     )
 
 
-def _number(text: str | None) -> float:
+def _parse_number(text: str | None) -> float:
     try:
         return float(text or 0)
     except ValueError:
@@ -250,7 +252,7 @@ class ClockReading:
         return min(self.clock - self.before, 0.0)
 
 
-def judge_clocks(readings: Sequence[ClockReading], *, steps: Mapping[str, float], margin: float) -> Iterator[Finding]:
+def check_clocks(readings: Sequence[ClockReading], *, steps: Mapping[str, float], margin: float) -> Iterator[Finding]:
     """Offsets do no harm (times cross as durations) but confuse people; a step against CLOCK_BOOTTIME does.
 
     ``steps``: how far each server's clock has certainly moved against ours while doctor looked.
@@ -258,7 +260,7 @@ def judge_clocks(readings: Sequence[ClockReading], *, steps: Mapping[str, float]
     for reading in readings:
         step = steps.get(reading.name, 0.0)
         if abs(step) > margin:
-            yield bad(
+            yield fail(
                 f"clock_{reading.name}",
                 f"it has just stepped by {step:+.3f} s; recovery is on hold for a lease after each step",
                 "let the clock be slewed, not stepped",

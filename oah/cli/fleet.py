@@ -16,9 +16,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oah.cli.children import Child, ChildSpec, LineSink, Starter, execute
+from oah.cli.children import ChildSpec, LineSink, ProcessStarter, SupervisedProcess, spawn_child
 from oah.cli.connection import ADMIN_KEY_FILE
-from oah.cli.endpoint import answers
+from oah.cli.endpoint import responds_ok
 from oah.errors import Conflict, Unavailable
 from oah.worker.identity import is_ready
 
@@ -32,18 +32,18 @@ WORKER = "worker"
 """What the names of workers begin with."""
 EMBEDDED_URL = "embedded://"
 
-BACKOFF_FIRST_SECONDS = 0.5
-BACKOFF_MOST_SECONDS = 30.0
-KEY_SECONDS = 5.0
+INITIAL_BACKOFF_SECONDS = 0.5
+MAX_BACKOFF_SECONDS = 30.0
+ADMIN_KEY_WAIT_SECONDS = 5.0
 """How long a ready API may take to write its admin key, if it is going to."""
 DRAINED_SECONDS = 1.0
 """A child that lived this long and ended with 0 was drained: the next one starts at once."""
-SETTLED_SECONDS = 30.0
+BACKOFF_RESET_SECONDS = 30.0
 """A child that lived this long is not in a row of deaths."""
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class StackPlan:
     """What to run. ``env`` is added to the environment of every child."""
 
     data_dir: Path
@@ -70,7 +70,7 @@ class Plan:
     def environment(self) -> dict[str, str]:
         """The whole environment of every child."""
         inherited = {name: value for name, value in os.environ.items() if not (self.clean and name.startswith("OAH_"))}
-        told = {
+        overrides = {
             "OAH_DATA_DIR": str(self.data_dir),
             "OAH_REDIS_URL": self.redis_url,
             "OAH_API_HOST": self.host,
@@ -78,13 +78,13 @@ class Plan:
             "OAH_API_URL": self.url,
         }
         if self.slots is not None:
-            told["OAH_WORKER__SLOTS"] = str(self.slots)
+            overrides["OAH_WORKER__SLOTS"] = str(self.slots)
         if self.gateway_port is not None:
-            told["OAH_GATEWAY_PORT"] = str(self.gateway_port)
-            told["OAH_GATEWAY__URL"] = f"nats://{self.host}:{self.gateway_port}"
+            overrides["OAH_GATEWAY_PORT"] = str(self.gateway_port)
+            overrides["OAH_GATEWAY__URL"] = f"nats://{self.host}:{self.gateway_port}"
         if self.clean:
-            told["OAH_CONFIG"] = os.devnull
-        return {**inherited, **told, **self.env}
+            overrides["OAH_CONFIG"] = os.devnull
+        return {**inherited, **overrides, **self.env}
 
     def specs(self) -> Iterator[ChildSpec]:
         """The children, in the order of their start."""
@@ -109,7 +109,7 @@ def worker_name(number: int) -> str:
     return f"{WORKER}-{number}"
 
 
-def plan_from(settings: Settings, *, workers: int, slots: int | None, gateway: bool = True) -> Plan:
+def plan_from_settings(settings: Settings, *, workers: int, slots: int | None, gateway: bool = True) -> StackPlan:
     """The plan for ``oah up``: the settings' database and directory, a private server unless a Redis is named.
 
     The ports of health and metrics are of no importance here: when another system on this machine has one, any other is
@@ -118,7 +118,7 @@ def plan_from(settings: Settings, *, workers: int, slots: int | None, gateway: b
         "OAH_CONTROLLER__PORT": (settings.controller.host, settings.controller.port),
         "OAH_GATEWAY__PROBE_PORT": (settings.gateway.host, settings.gateway.probe_port),
     }
-    return Plan(
+    return StackPlan(
         data_dir=settings.data_dir,
         workers=workers,
         slots=slots,
@@ -126,11 +126,11 @@ def plan_from(settings: Settings, *, workers: int, slots: int | None, gateway: b
         port=settings.api_port,
         gateway_port=settings.gateway_listens_at if gateway else None,
         redis_url=EMBEDDED_URL if settings.in_process else settings.broker,
-        env={name: "0" for name, (host, port) in probes.items() if _is_taken(host, port)},
+        env={name: "0" for name, (host, port) in probes.items() if _is_port_in_use(host, port)},
     )
 
 
-def _is_taken(host: str, port: int) -> bool:
+def _is_port_in_use(host: str, port: int) -> bool:
     try:
         require_port(host, port)
     except Conflict:
@@ -162,7 +162,7 @@ def require_port(host: str, port: int, *, hint: str = "another oah up? else choo
 
 
 @dataclass(slots=True)
-class _Deaths:
+class _RestartState:
     """Deaths of one child in a row, and when it may start again."""
 
     in_a_row: int = 0
@@ -170,7 +170,7 @@ class _Deaths:
 
 
 @dataclass(frozen=True, slots=True)
-class Death:
+class ChildExit:
     """A child that ended without being asked to."""
 
     name: str
@@ -180,27 +180,29 @@ class Death:
     last_lines: tuple[str, ...]
 
 
-class Fleet:
+class LocalStack:
     """Children of one plan. All methods are for one thread; output arrives on others through ``sink``."""
 
     def __init__(
         self,
-        plan: Plan,
+        plan: StackPlan,
         *,
         sink: LineSink,
         clock: Callable[[], float] = time.monotonic,
-        starter: Starter = execute,
+        starter: ProcessStarter = spawn_child,
     ) -> None:
         self.plan = plan
         self._clock = clock
-        self._children = {spec.name: Child(spec, sink=sink, cwd=Path.cwd(), starter=starter) for spec in plan.specs()}
-        self._deaths = {name: _Deaths() for name in self._children}
-        self._meant_to_run: set[str] = set()
-        self._leaving: set[str] = set()
+        self._children = {
+            spec.name: SupervisedProcess(spec, sink=sink, cwd=Path.cwd(), starter=starter) for spec in plan.specs()
+        }
+        self._restarts = {name: _RestartState() for name in self._children}
+        self._desired: set[str] = set()
+        self._stopping: set[str] = set()
         self._sink = sink
-        self._answered_at: float | None = None
+        self._api_ready_at: float | None = None
 
-    def __getitem__(self, name: str) -> Child:
+    def __getitem__(self, name: str) -> SupervisedProcess:
         return self._children[name]
 
     @property
@@ -226,51 +228,51 @@ class Fleet:
 
     def start_one(self, name: str) -> None:
         """Start a child (again) that does not run."""
-        self._meant_to_run.add(name)
-        self._deaths[name].restart_at = None
+        self._desired.add(name)
+        self._restarts[name].restart_at = None
         self._children[name].start()
 
     def want_workers(self, names: Sequence[str]) -> None:
         """Let there be these workers and no others. Those that are too many are asked to end, and do so at their own
         pace; a name that is still leaving is free once its process has ended."""
-        for name in [each for each in self._leaving if not self._children[each].running]:
-            self._leaving.discard(name)
+        for name in [each for each in self._stopping if not self._children[each].running]:
+            self._stopping.discard(name)
             self._children[name].wait(1)
             self._children.pop(name).close()
-            del self._deaths[name]
+            del self._restarts[name]
         for name in self.worker_names:
-            if name not in names and name in self._meant_to_run:
-                self._meant_to_run.discard(name)
-                self._leaving.add(name)
+            if name not in names and name in self._desired:
+                self._desired.discard(name)
+                self._stopping.add(name)
                 self._children[name].signal(signal.SIGTERM)
         for name in names:
             if name not in self._children:
-                self._children[name] = Child(self.plan.worker(name), sink=self._sink, cwd=Path.cwd())
-                self._deaths[name] = _Deaths()
+                self._children[name] = SupervisedProcess(self.plan.worker(name), sink=self._sink, cwd=Path.cwd())
+                self._restarts[name] = _RestartState()
                 self.start_one(name)
 
     def ready(self) -> bool:
         """Whether the API says that it is ready (its store and broker answer) and has left its admin key.
 
         A database that has keys already gets no further one: then the file is waited for a few seconds only."""
-        if not self._answers():
+        if not self._is_api_ready():
             return False
-        self._answered_at = self._answered_at if self._answered_at is not None else self._clock()
-        return key_path(self.plan.data_dir).exists() or self._clock() - self._answered_at > KEY_SECONDS
+        self._api_ready_at = self._api_ready_at if self._api_ready_at is not None else self._clock()
+        return key_path(self.plan.data_dir).exists() or self._clock() - self._api_ready_at > ADMIN_KEY_WAIT_SECONDS
 
     def can_run(self) -> bool:
         """Return whether at least one worker accepts runs, or no worker process is wanted."""
         pids = self.worker_pids()
         return not self.worker_names or any(is_ready(self.plan.data_dir, name, pid) for name, pid in pids.items())
 
-    def _answers(self) -> bool:
-        return answers(f"{self.plan.url}/readyz", timeout=2)
+    def _is_api_ready(self) -> bool:
+        return responds_ok(f"{self.plan.url}/readyz", timeout=2)
 
     def wait_ready(self, *, within: float, every: float = 0.05) -> None:
         """Block until the API is ready. Raises Unavailable when a needed child died or time is up."""
         deadline = self._clock() + within
         while not self.ready():
-            dead = [name for name in sorted(self._meant_to_run) if self[name].exit_code is not None]
+            dead = [name for name in sorted(self._desired) if self[name].exit_code is not None]
             if dead:
                 self[dead[0]].wait(1)
                 raise Unavailable(
@@ -288,38 +290,38 @@ class Fleet:
         child = self._children[name]
         pid = child.pid
         assert pid is not None, f"{name} was never started"
-        self._meant_to_run.discard(name)
+        self._desired.discard(name)
         child.signal(number)
         return pid
 
-    def restart_dead(self) -> list[Death]:
+    def restart_dead(self) -> list[ChildExit]:
         """One look of the supervisor: which children have died since the last, and restart those whose time has
         come (after 0.5 s, doubled at each further death in a row)."""
         now = self._clock()
-        news = []
-        for name in sorted(self._meant_to_run):
-            child, deaths = self._children[name], self._deaths[name]
+        exits = []
+        for name in sorted(self._desired):
+            child, restart = self._children[name], self._restarts[name]
             if child.running:
                 continue
-            if deaths.restart_at is None:
-                news.append(self._died(child, deaths, now))
-            elif now >= deaths.restart_at:
+            if restart.restart_at is None:
+                exits.append(self._record_exit(child, restart, now))
+            elif now >= restart.restart_at:
                 self.start_one(name)
-        return news
+        return exits
 
-    def _died(self, child: Child, deaths: _Deaths, now: float) -> Death:
+    def _record_exit(self, child: SupervisedProcess, restart: _RestartState, now: float) -> ChildExit:
         code = child.wait(1)
         if code == 0 and now - child.started_at >= DRAINED_SECONDS:
-            deaths.in_a_row, pause = 1, 0.0
+            restart.in_a_row, delay = 1, 0.0
         else:
-            deaths.in_a_row = 1 if now - child.started_at >= SETTLED_SECONDS else deaths.in_a_row + 1
-            pause = min(BACKOFF_MOST_SECONDS, BACKOFF_FIRST_SECONDS * 2 ** (deaths.in_a_row - 1))
-        deaths.restart_at = now + pause
-        return Death(child.name, code if code is not None else 0, deaths.in_a_row, pause, tuple(child.last_lines))
+            restart.in_a_row = 1 if now - child.started_at >= BACKOFF_RESET_SECONDS else restart.in_a_row + 1
+            delay = min(MAX_BACKOFF_SECONDS, INITIAL_BACKOFF_SECONDS * 2 ** (restart.in_a_row - 1))
+        restart.restart_at = now + delay
+        return ChildExit(child.name, code if code is not None else 0, restart.in_a_row, delay, tuple(child.last_lines))
 
     def terminate(self) -> None:
         """Ask every child to end. The first time gracefully; workers take a second as "now"."""
-        self._meant_to_run.clear()
+        self._desired.clear()
         for child in self._children.values():
             child.signal(signal.SIGTERM)
 
@@ -339,17 +341,17 @@ class Fleet:
             deadline = self._clock() + 2
             while self.running() and self._clock() < deadline:
                 time.sleep(every)
-        stubborn = self.running()
-        for name in stubborn:
+        remaining = self.running()
+        for name in remaining:
             self._children[name].signal(signal.SIGKILL)
         for child in self._children.values():
             child.wait(5)
             child.close()
         if self.plan.redis_url.startswith(EMBEDDED_URL):
-            from oah.adapters.embedded.private import end_unused
+            from oah.adapters.embedded.private import stop_if_unused
 
-            end_unused(self.plan.data_dir)
-        return stubborn
+            stop_if_unused(self.plan.data_dir)
+        return remaining
 
 
 def describe_exit(code: int | None) -> str:
@@ -369,8 +371,8 @@ def key_path(data_dir: Path) -> Path:
     return data_dir / ADMIN_KEY_FILE
 
 
-def shell_hint(plan: Plan) -> str:
+def shell_hint(plan: StackPlan) -> str:
     """What to type in another terminal to speak to this system."""
     default = Path.cwd() / ".oah"
-    place = "" if plan.data_dir == default else f" OAH_DATA_DIR={plan.data_dir}"
-    return f"export OAH_API_URL={plan.url}{place}"
+    data_dir_export = "" if plan.data_dir == default else f" OAH_DATA_DIR={plan.data_dir}"
+    return f"export OAH_API_URL={plan.url}{data_dir_export}"

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.connection import load_settings
-from oah.cli.output import showing
+from oah.cli.output import print_item
 from oah.cli.processes import gateway_run
 from oah.errors import Unavailable
 
 if TYPE_CHECKING:
     from oah.settings import Settings
 
-_ANSWER_BYTES = 65_536
+_MAX_LINE_BYTES = 65_536
 
 
 @click.group()
@@ -38,13 +38,13 @@ def check(*, at: str | None, timeout: float, as_json: bool) -> None:
     settings = load_settings()
     host, _, port = (at or f"{settings.gateway.host}:{settings.gateway_listens_at}").rpartition(":")
     try:
-        found = _greet(host.strip("[]"), int(port), settings, timeout)
+        found = _handshake(host.strip("[]"), int(port), settings, timeout)
     except (OSError, ValueError) as error:
         raise Unavailable(f"no gateway answers at {host}:{port}: {error}", hint="oah gateway run") from error
-    showing(found, as_json=as_json)
+    print_item(found, as_json=as_json)
 
 
-def _greet(host: str, port: int, settings: Settings, timeout: float) -> dict[str, Any]:
+def _handshake(host: str, port: int, settings: Settings, timeout: float) -> dict[str, Any]:
     """INFO, CONNECT, PING, PONG. Raises OSError, ValueError."""
     section, options = settings.gateway, {"verbose": False, "pedantic": False, "lang": "oah", "version": "1"}
     if section.token is not None:
@@ -53,24 +53,24 @@ def _greet(host: str, port: int, settings: Settings, timeout: float) -> dict[str
         options["user"] = section.user
         options["pass"] = section.password.get_secret_value() if section.password else ""
     with socket.create_connection((host, port), timeout) as plain:
-        info = json.loads(_line(plain).removeprefix(b"INFO "))
-        line = plain
+        info = json.loads(_read_line(plain).removeprefix(b"INFO "))
+        sock = plain
         if info.get("tls_required"):
-            line = ssl.create_default_context(cafile=section.tls_certificate).wrap_socket(plain, server_hostname=host)
-        begun = time.monotonic()
-        line.sendall(b"CONNECT " + json.dumps(options).encode() + b"\r\nPING\r\n")
-        answer = _line(line)
-        took = time.monotonic() - begun
-    if answer != b"PONG":
-        raise ValueError(answer.decode("utf-8", "replace"))
-    return {"address": f"{host}:{port}", "answers": True, "milliseconds": round(took * 1000, 1), "info": info}
+            sock = ssl.create_default_context(cafile=section.tls_certificate).wrap_socket(plain, server_hostname=host)
+        started_at = time.monotonic()
+        sock.sendall(b"CONNECT " + json.dumps(options).encode() + b"\r\nPING\r\n")
+        reply = _read_line(sock)
+        elapsed = time.monotonic() - started_at
+    if reply != b"PONG":
+        raise ValueError(reply.decode("utf-8", "replace"))
+    return {"address": f"{host}:{port}", "answers": True, "milliseconds": round(elapsed * 1000, 1), "info": info}
 
 
-def _line(line: socket.socket) -> bytes:
+def _read_line(sock: socket.socket) -> bytes:
     found = b""
     while not found.endswith(b"\r\n"):
-        piece = line.recv(1)
-        if not piece or len(found) > _ANSWER_BYTES:
+        piece = sock.recv(1)
+        if not piece or len(found) > _MAX_LINE_BYTES:
             raise ValueError("it is no NATS server" if not found else found.decode("utf-8", "replace"))
         found += piece
     return found[:-2]

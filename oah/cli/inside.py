@@ -6,7 +6,7 @@ import click
 
 from oah.cli.arguments import DURATION, read_text
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import Document, cell, emit_json, field, json_option, listing
+from oah.cli.output import Document, emit_json, field, format_cell, json_option, print_list
 from oah.errors import Conflict
 
 
@@ -37,12 +37,12 @@ def give_input(
     if text is None and choice is None:
         _show_question(connection.client.run(run_id), as_json=as_json)
         return
-    given = choice if choice is not None else read_text(text or "")
-    answer = connection.client.send_input(run_id, given, question=question)
+    input_text = choice if choice is not None else read_text(text or "")
+    response = connection.client.send_input(run_id, input_text, question=question)
     if as_json:
-        emit_json(answer)
+        emit_json(response)
     else:
-        click.echo(f"{answer['id']} {answer['delivery']}")
+        click.echo(f"{response['id']} {response['delivery']}")
 
 
 def _show_question(run: Document, *, as_json: bool) -> None:
@@ -53,20 +53,20 @@ def _show_question(run: Document, *, as_json: bool) -> None:
     if as_json:
         emit_json({"id": run["id"], "status": run["status"], "question": question, "wait_reason": reason or None})
     elif question is None:
-        click.echo(cell(reason.get("asked") or "it waits, and has not said for what"))
+        click.echo(format_cell(reason.get("asked") or "it waits, and has not said for what"))
     else:
-        click.echo("\n".join(question_lines(question)))
+        click.echo("\n".join(format_question(question)))
 
 
-def question_lines(question: Document) -> list[str]:
+def format_question(question: Document) -> list[str]:
     """The dialog's lines, then each choice with its key."""
-    lines = [cell(line) for line in str(question.get("text") or "").splitlines() if line.strip()]
-    said = f"question {question['number']} ({question['kind']})"
+    lines = [format_cell(line) for line in str(question.get("text") or "").splitlines() if line.strip()]
+    heading = f"question {question['number']} ({question['kind']})"
     until = f", until {question['deadline']}" if question.get("deadline") else ""
-    choices = [cell(f"  {each['key']}: {each['words']}") for each in question.get("choices") or ()]
+    choices = [format_cell(f"  {each['key']}: {each['words']}") for each in question.get("choices") or ()]
     if question.get("free"):
         choices.append("  or any text")
-    return [*lines, "", f"{said}{until}{', answered' if question.get('answered') else ''}", *choices]
+    return [*lines, "", f"{heading}{until}{', answered' if question.get('answered') else ''}", *choices]
 
 
 @click.command("wait-children")
@@ -98,4 +98,4 @@ def steps(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
         ("STARTED", field("started_at")),
         ("ENDED", field("ended_at")),
     )
-    listing(connection.client.steps(run_id), columns, as_json=as_json)
+    print_list(connection.client.steps(run_id), columns, as_json=as_json)

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, given, limit_option
+from oah.cli.arguments import DURATION, limit_option, omit_unset
 from oah.cli.connection import Connection, load_settings, pass_connection
-from oah.cli.failures import Exit, complain
-from oah.cli.output import Document, age, emit_json, facts, field, json_option, listing
-from oah.cli.processes import Process
-from oah.runtime.collector import still
+from oah.cli.failures import Exit, print_error
+from oah.cli.output import Document, emit_json, field, format_age, json_option, print_fields, print_list
+from oah.cli.processes import ServeCommand
+from oah.runtime.collector import pause_gc
 
 if TYPE_CHECKING:
     from rich.progress import TaskID
@@ -27,9 +27,9 @@ _COLUMNS = (
     ("DONE", field("done")),
     ("NOT DONE", field("failed")),
     ("BY", field("created_by")),
-    ("AGE", lambda item: age(item.get("created_at"))),
+    ("AGE", lambda item: format_age(item.get("created_at"))),
 )
-_ITEMS = (("NUMBER", field("number")), ("SUBJECT", field("subject")), ("OUTCOME", field("outcome")))
+_ITEM_COLUMNS = (("NUMBER", field("number")), ("SUBJECT", field("subject")), ("OUTCOME", field("outcome")))
 
 
 @click.group()
@@ -45,7 +45,7 @@ def job() -> None:
 @pass_connection
 def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
     """Jobs, newest first."""
-    listing(connection.client.jobs(limit=limit + 1, **given(**options)), _COLUMNS, as_json=as_json, limit=limit)
+    print_list(connection.client.jobs(limit=limit + 1, **omit_unset(**options)), _COLUMNS, as_json=as_json, limit=limit)
 
 
 @job.command()
@@ -57,13 +57,13 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
 def show(connection: Connection, /, job_id: str, *, items: bool, limit: int, as_json: bool) -> None:
     """One job."""
     if items:
-        listing(connection.client.job_items(job_id, limit=limit + 1), _ITEMS, as_json=as_json, limit=limit)
+        print_list(connection.client.job_items(job_id, limit=limit + 1), _ITEM_COLUMNS, as_json=as_json, limit=limit)
         return
     found = connection.client.job(job_id)
     if as_json:
         emit_json(found)
     else:
-        facts(found, skip=("arguments",))
+        print_fields(found, skip=("arguments",))
 
 
 @job.command()
@@ -74,7 +74,7 @@ def show(connection: Connection, /, job_id: str, *, items: bool, limit: int, as_
 @click.pass_context
 def wait(ctx: click.Context, connection: Connection, /, job_id: str, *, timeout: float | None, as_json: bool) -> None:
     """Wait for the end of a job; exit 1 unless it completed and did all of it."""
-    ctx.exit(follow(connection, job_id, timeout=timeout, as_json=as_json))
+    ctx.exit(follow_job(connection, job_id, timeout=timeout, as_json=as_json))
 
 
 @job.command()
@@ -90,47 +90,47 @@ def cancel(connection: Connection, /, job_id: str, *, as_json: bool) -> None:
         click.echo(f"{ended['id']} {ended['state']}")
 
 
-@job.command("run", cls=Process)
+@job.command("run", cls=ServeCommand)
 @click.pass_context
 def run_(ctx: click.Context, /) -> None:
     """Perform jobs until stopped; a controller starts this by itself."""
-    with still():
+    with pause_gc():
         settings = load_settings()
-        from oah.bootstrap.jobs import jobs_process
+        from oah.bootstrap.jobs import run_job_worker
 
-        ctx.exit(jobs_process(settings))
+        ctx.exit(run_job_worker(settings))
 
 
-def follow(connection: Connection, job_id: str, *, timeout: float | None = None, as_json: bool) -> Exit:
+def follow_job(connection: Connection, job_id: str, *, timeout: float | None = None, as_json: bool) -> Exit:
     """Wait for a job with its progress on stderr, then say what came of it."""
     try:
-        with progress(job_id) as advance:
+        with job_progress_bar(job_id) as advance:
             ended = connection.client.wait_job(job_id, timeout=timeout, on_progress=advance)
     except TimeoutError as error:
-        complain(str(error), hint=f"it goes on: oah job wait {job_id}")
+        print_error(str(error), hint=f"it goes on: oah job wait {job_id}")
         return Exit.FAILED
     except KeyboardInterrupt:
         click.echo(f"stopped waiting; the job goes on: oah job wait {job_id}", err=True)
         raise
-    return told(ended, as_json=as_json)
+    return report_job_result(ended, as_json=as_json)
 
 
-def told(ended: Document, *, as_json: bool) -> Exit:
+def report_job_result(ended: Document, *, as_json: bool) -> Exit:
     """What came of a job; 0 when it completed and nothing was left undone."""
     if as_json:
         emit_json(ended)
     else:
         outcomes = ended.get("outcomes") or {}
-        what = ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items()))
-        click.echo(f"{ended['id']} {ended['state']}: {what or str(ended['done']) + ' done'}")
+        summary = ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items()))
+        click.echo(f"{ended['id']} {ended['state']}: {summary or str(ended['done']) + ' done'}")
     if ended["state"] != "completed":
-        complain(f"job {ended['id']} {ended['state']}{': ' + ended['error'] if ended.get('error') else ''}")
+        print_error(f"job {ended['id']} {ended['state']}{': ' + ended['error'] if ended.get('error') else ''}")
         return Exit.FAILED
     return Exit.FAILED if ended["failed"] else Exit.DONE
 
 
 @contextmanager
-def progress(title: str) -> Iterator[Callable[[Document], None]]:
+def job_progress_bar(title: str) -> Iterator[Callable[[Document], None]]:
     """A bar on a terminal's stderr, nothing elsewhere; give it the job each time it was looked at."""
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, given, workspace_option
-from oah.cli.connection import Connection, actor, pass_connection
+from oah.cli.arguments import DURATION, omit_unset, workspace_option
+from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_option, direct_store
-from oah.cli.output import age, emit_json, field, json_option, listing, plain
+from oah.cli.output import emit_json, field, format_age, json_option, print_list, to_jsonable
 
 if TYPE_CHECKING:
     from oah.core.model.workspace import ApiKey
@@ -23,7 +23,7 @@ _COLUMNS = (
     ("NAME", field("name")),
     ("WORKSPACE", field("workspace_id")),
     ("SCOPES", field("scopes")),
-    ("AGE", lambda item: age(item.get("created_at"))),
+    ("AGE", lambda item: format_age(item.get("created_at"))),
     ("EXPIRES", field("expires_at")),
     ("REVOKED", field("revoked_at")),
 )
@@ -58,16 +58,19 @@ def create(
     A key with scope admin sees every workspace; every other key belongs to one ("default" when left out).
     """
     expires_at = None if expires_in is None else datetime.now(UTC) + timedelta(seconds=expires_in)
-    options = given(name=name, workspace=workspace, expires_at=expires_at, scopes=scopes or ("read", "run"))
+    options = omit_unset(name=name, workspace=workspace, expires_at=expires_at, scopes=scopes or ("read", "run"))
     if direct:
-        made = _create_directly(connection.settings, **options)
+        created = _create_directly(connection.settings, **options)
     else:
-        made = connection.client.create_key(**options)
+        created = connection.client.create_key(**options)
     if as_json:
-        emit_json(made)
+        emit_json(created)
     else:
-        click.echo(f"{made['id']} {','.join(made['scopes'])} {made.get('workspace_id') or 'every workspace'}", err=True)
-        click.echo(made["secret"])
+        click.echo(
+            f"{created['id']} {','.join(created['scopes'])} {created.get('workspace_id') or 'every workspace'}",
+            err=True,
+        )
+        click.echo(created["secret"])
 
 
 @key.command("list")
@@ -79,11 +82,11 @@ def list_(connection: Connection, /, *, workspace: str | None, direct: bool, as_
     """Keys without their secrets."""
     if direct:
         with direct_store(connection.settings) as store:
-            scope = None if workspace is None else store.access.workspace(workspace).id
-            items: Sequence[Any] = [_document(each) for each in store.access.keys(scope)]
+            scope = None if workspace is None else store.access.get_workspace(workspace).id
+            items: Sequence[Any] = [_key_document(each) for each in store.access.list_keys(scope)]
     else:
-        items = connection.client.keys(**given(workspace=workspace))
-    listing(items, _COLUMNS, as_json=as_json)
+        items = connection.client.keys(**omit_unset(workspace=workspace))
+    print_list(items, _COLUMNS, as_json=as_json)
 
 
 @key.command()
@@ -98,11 +101,11 @@ def revoke(connection: Connection, /, key_id: str, *, direct: bool, as_json: boo
         from oah.services import keys
 
         with direct_store(connection.settings) as store:
-            ended: Any = _document(keys.revoke(store.access, KeyId(key_id), by=actor()))
+            revoked: Any = _key_document(keys.revoke(store.access, KeyId(key_id), by=get_cli_actor()))
     else:
-        ended = connection.client.revoke_key(key_id)
+        revoked = connection.client.revoke_key(key_id)
     if as_json:
-        emit_json(ended)
+        emit_json(revoked)
     else:
         click.echo(f"{key_id} revoked")
 
@@ -120,17 +123,23 @@ def _create_directly(
     from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
     from oah.services import keys
 
-    wanted = frozenset(Scope(scope) for scope in scopes)
-    place = WorkspaceId(workspace) if workspace else None if Scope.ADMIN in wanted else DEFAULT_WORKSPACE
+    key_scopes = frozenset(Scope(scope) for scope in scopes)
+    workspace_id = WorkspaceId(workspace) if workspace else None if Scope.ADMIN in key_scopes else DEFAULT_WORKSPACE
     with direct_store(settings) as store:
         store.migrate()
-        made = keys.create(
-            store.access, system_ids(), name=name, workspace_id=place, scopes=wanted, expires_at=expires_at, by=actor()
+        created = keys.create(
+            store.access,
+            system_ids(),
+            name=name,
+            workspace_id=workspace_id,
+            scopes=key_scopes,
+            expires_at=expires_at,
+            by=get_cli_actor(),
         )
-    return {**_document(made.key), "secret": made.secret}
+    return {**_key_document(created.key), "secret": created.secret}
 
 
-def _document(item: ApiKey) -> dict[str, Any]:
-    document: dict[str, Any] = plain(item)
+def _key_document(item: ApiKey) -> dict[str, Any]:
+    document: dict[str, Any] = to_jsonable(item)
     document["scopes"] = sorted(document["scopes"])
     return document

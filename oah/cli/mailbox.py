@@ -9,10 +9,20 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import DURATION, PAIR, given, limit_option, workspace_option
+from oah.cli.arguments import DURATION, PAIR, limit_option, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.failures import Exit
-from oah.cli.output import Document, age, cell, emit_json, field, json_option, listing, showing, write_bytes
+from oah.cli.output import (
+    Document,
+    emit_json,
+    field,
+    format_age,
+    format_cell,
+    json_option,
+    print_item,
+    print_list,
+    write_bytes,
+)
 
 PRIORITIES = ("normal", "urgent", "critical")
 _COLUMNS = (
@@ -21,9 +31,9 @@ _COLUMNS = (
     ("MESSAGES", field("messages")),
     ("EXPIRES", field("expires_at")),
     ("DESCRIPTION", field("description")),
-    ("AGE", lambda item: age(item.get("created_at"))),
+    ("AGE", lambda item: format_age(item.get("created_at"))),
 )
-_MESSAGES = (
+_MESSAGE_COLUMNS = (
     ("SEQ", field("seq")),
     ("PRIORITY", field("priority")),
     ("SIZE", field("size")),
@@ -31,7 +41,7 @@ _MESSAGES = (
     ("KEY", field("key")),
     ("TAGS", field("tags")),
     ("EXPIRES", field("expires_at")),
-    ("AGE", lambda item: age(item.get("sent_at"))),
+    ("AGE", lambda item: format_age(item.get("sent_at"))),
 )
 
 group_option = click.option("--group", default="default", show_default=True, help="Whose share it is.")
@@ -58,13 +68,13 @@ def create(connection: Connection, /, address: str | None, *, as_json: bool, **o
     With ADDRESS it is public: others know the name and find it in the list. Without, its address is secret: who knows
     it may read and write. One that is there already stays as it is.
     """
-    made = connection.client.create_mailbox(address, **given(**options))
+    created = connection.client.create_mailbox(address, **omit_unset(**options))
     if as_json:
-        emit_json(made)
+        emit_json(created)
         return
-    if not made["new"]:
+    if not created["new"]:
         click.echo("it was there already, and stays as it is", err=True)
-    click.echo(made["address"])
+    click.echo(created["address"])
 
 
 @mailbox.command("list")
@@ -75,8 +85,8 @@ def create(connection: Connection, /, address: str | None, *, as_json: bool, **o
 @pass_connection
 def list_(connection: Connection, /, *, private: bool, workspace: str | None, limit: int, as_json: bool) -> None:
     """Public mailboxes, by address."""
-    found = connection.client.mailboxes(private=private, limit=limit + 1, **given(workspace=workspace))
-    listing(found, _COLUMNS, as_json=as_json, limit=limit)
+    found = connection.client.mailboxes(private=private, limit=limit + 1, **omit_unset(workspace=workspace))
+    print_list(found, _COLUMNS, as_json=as_json, limit=limit)
 
 
 @mailbox.command()
@@ -86,7 +96,7 @@ def list_(connection: Connection, /, *, private: bool, workspace: str | None, li
 @pass_connection
 def show(connection: Connection, /, address: str, *, workspace: str | None, as_json: bool) -> None:
     """One mailbox."""
-    showing(connection.client.mailbox(address, **given(workspace=workspace)), as_json=as_json)
+    print_item(connection.client.mailbox(address, **omit_unset(workspace=workspace)), as_json=as_json)
 
 
 @mailbox.command()
@@ -117,10 +127,12 @@ def send(
     """Send TEXT, a file, or with - standard input as it comes, byte by byte."""
     if (text is None) == (path is None):
         raise click.UsageError("give TEXT (or - for standard input), or --file")
-    carried: dict[str, list[str]] = {}
+    message_headers: dict[str, list[str]] = {}
     for name, value in headers:
-        carried.setdefault(name, []).append(value)
-    sent = connection.client.send_message(address, _payload(text, path), **given(headers=carried, **options))
+        message_headers.setdefault(name, []).append(value)
+    sent = connection.client.send_message(
+        address, _read_payload(text, path), **omit_unset(headers=message_headers, **options)
+    )
     if as_json:
         emit_json(sent)
     elif sent["seq"] is None:
@@ -129,7 +141,7 @@ def send(
         click.echo(f"{sent['id']} {sent['seq']}{' sent before' if sent['duplicate'] else ''}")
 
 
-def _payload(text: str | None, path: Path | None) -> bytes:
+def _read_payload(text: str | None, path: Path | None) -> bytes:
     if path is not None:
         return path.read_bytes()
     if text == "-":
@@ -168,10 +180,10 @@ def read(
     if seq is None:
         if output is not None:
             raise click.UsageError("--output needs a SEQ")
-        found = client.messages(address, limit=limit + 1, **given(key=key, tag=tag, workspace=workspace))
-        listing(found, _MESSAGES, as_json=as_json, limit=limit)
+        found = client.messages(address, limit=limit + 1, **omit_unset(key=key, tag=tag, workspace=workspace))
+        print_list(found, _MESSAGE_COLUMNS, as_json=as_json, limit=limit)
         return
-    _give(client.message(address, seq, **given(workspace=workspace)), output, as_json=as_json)
+    _write_message(client.message(address, seq, **omit_unset(workspace=workspace)), output, as_json=as_json)
 
 
 @mailbox.command()
@@ -202,8 +214,8 @@ def receive(
     Acknowledge it with `oah mailbox ack LEASE` (or --ack) before the lease ends, or another member gets it.
     Exit code 1 when there is none.
     """
-    client, where = connection.client, given(workspace=workspace)
-    found = client.receive_messages(address, group=group, wait=wait, **where)
+    client, scope = connection.client, omit_unset(workspace=workspace)
+    found = client.receive_messages(address, group=group, wait=wait, **scope)
     if not found:
         if as_json:
             emit_json({"items": []})
@@ -213,9 +225,9 @@ def receive(
     if not ack:
         click.echo(f"lease {message['lease_id']}", err=True)
     if as_json:
-        emit_json({"items": [_readable(message)]})
+        emit_json({"items": [_message_document(message)]})
     else:
-        _give(message, output, as_json=False)
+        _write_message(message, output, as_json=False)
     if ack:
         client.ack_message(message["lease_id"])
 
@@ -240,15 +252,17 @@ def watch(
     as_json: bool,
 ) -> None:
     """Print what is there, then each message as it comes, until the mailbox is gone. Every watcher gets all."""
-    options = given(priorities=list(priorities) or None, after=after, timeout=timeout, workspace=workspace)
+    options = omit_unset(priorities=list(priorities) or None, after=after, timeout=timeout, workspace=workspace)
     client = connection.client
-    client.mailbox(address, **given(workspace=workspace))  # what is wrong is said before the time is up
+    client.mailbox(address, **omit_unset(workspace=workspace))  # what is wrong is said before the time is up
     try:
         for message in client.subscribe(address, **options):
             if as_json:
-                emit_json(_readable(message), indent=None)
+                emit_json(_message_document(message), indent=None)
             else:
-                click.echo(f"{message['seq']} {message['priority']}: {cell(_text(message['payload']))}")
+                click.echo(
+                    f"{message['seq']} {message['priority']}: {format_cell(_decode_payload(message['payload']))}"
+                )
     except TimeoutError:
         return
     click.echo("the mailbox is gone", err=True)
@@ -260,7 +274,7 @@ def watch(
 @pass_connection
 def ack(connection: Connection, /, lease: str, *, as_json: bool) -> None:
     """The message of LEASE is done with. Exit code 3 or 4 when the lease was over: another member may have it now."""
-    _said(connection.client.ack_message(lease), f"{lease} acknowledged", as_json=as_json)
+    _print_result(connection.client.ack_message(lease), f"{lease} acknowledged", as_json=as_json)
 
 
 @mailbox.command()
@@ -270,7 +284,9 @@ def ack(connection: Connection, /, lease: str, *, as_json: bool) -> None:
 @pass_connection
 def nack(connection: Connection, /, lease: str, *, delay: float | None, as_json: bool) -> None:
     """Give the message of LEASE back, for the next member of the group."""
-    _said(connection.client.nack_message(lease, **given(delay=delay)), f"{lease} given back", as_json=as_json)
+    _print_result(
+        connection.client.nack_message(lease, **omit_unset(delay=delay)), f"{lease} given back", as_json=as_json
+    )
 
 
 @mailbox.command()
@@ -293,16 +309,16 @@ def delete(
     as_json: bool,
 ) -> None:
     """Delete the message SEQ; without SEQ the mailbox, after a question. Exit code 3 when there was none."""
-    client, where = connection.client, given(workspace=workspace)
+    client, scope = connection.client, omit_unset(workspace=workspace)
     if seq is not None:
-        deleted = client.delete_message(address, seq, **where)
+        deleted = client.delete_message(address, seq, **scope)
     else:
         if not yes:
-            count = client.mailbox(address, **where)["messages"]
+            count = client.mailbox(address, **scope)["messages"]
             click.confirm(f"delete {address} and its {count} message(s)?", abort=True, err=True)
-        deleted = client.delete_mailbox(address, **where)
+        deleted = client.delete_mailbox(address, **scope)
     subject = address if seq is None else f"{address} {seq}"
-    _said({"deleted": deleted}, f"{subject} {'deleted' if deleted else 'was not there'}", as_json=as_json)
+    _print_result({"deleted": deleted}, f"{subject} {'deleted' if deleted else 'was not there'}", as_json=as_json)
     if not deleted:
         ctx.exit(Exit.NOT_FOUND)
 
@@ -315,32 +331,32 @@ def delete(
 @pass_connection
 def purge(connection: Connection, /, address: str, *, yes: bool, workspace: str | None, as_json: bool) -> None:
     """Delete all messages; the mailbox stays."""
-    client, where = connection.client, given(workspace=workspace)
+    client, scope = connection.client, omit_unset(workspace=workspace)
     if not yes:
-        count = client.mailbox(address, **where)["messages"]
+        count = client.mailbox(address, **scope)["messages"]
         click.confirm(f"delete {count} message(s) of {address}?", abort=True, err=True)
-    deleted = client.purge_mailbox(address, **where)
-    _said({"deleted": deleted}, f"{deleted} message(s) deleted", as_json=as_json)
+    deleted = client.purge_mailbox(address, **scope)
+    _print_result({"deleted": deleted}, f"{deleted} message(s) deleted", as_json=as_json)
 
 
-def _said(document: Mapping[str, Any], words: str, *, as_json: bool) -> None:
+def _print_result(document: Mapping[str, Any], words: str, *, as_json: bool) -> None:
     if as_json:
         emit_json(document)
     else:
         click.echo(words)
 
 
-def _give(message: Document, output: Path | None, *, as_json: bool) -> None:
+def _write_message(message: Document, output: Path | None, *, as_json: bool) -> None:
     """A payload, to where it was asked for."""
     if output is not None:
         output.write_bytes(message["payload"])
     if as_json:
-        emit_json(_readable(message))
+        emit_json(_message_document(message))
     elif output is None:
         write_bytes(message["payload"])
 
 
-def _readable(message: Document) -> Document:
+def _message_document(message: Document) -> Document:
     """A message as JSON has it: text where the payload is text, else base64."""
     import base64
 
@@ -352,5 +368,5 @@ def _readable(message: Document) -> Document:
         return {**rest, "payload_base64": base64.b64encode(payload).decode()}
 
 
-def _text(payload: bytes) -> str:
+def _decode_payload(payload: bytes) -> str:
     return payload.decode("utf-8", "replace")

@@ -55,7 +55,7 @@ def oah(ctx: click.Context, /, *, url: str | None) -> None:
     The API's address is OAH_API_URL, the key OAH_API_KEY; on the machine of `oah up` the key is found below the data
     directory. Exit codes: 0 done, 1 it failed, 2 bad input, 3 not found, 4 conflict or refused, 5 server unavailable.
     """
-    ctx.ensure_object(Connection).at(url)
+    ctx.ensure_object(Connection).override_url(url)
 
 
 @click.command()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import cell, emit_json, json_option
+from oah.cli.output import emit_json, format_cell, json_option
 
 
 @click.group()
@@ -25,5 +25,5 @@ def trace(connection: Connection, /, message_id: str, *, as_json: bool) -> None:
         return
     width = max((len(hop["hop"]) for hop in found["hops"]), default=0)
     for hop in found["hops"]:
-        facts = " ".join(f"{name}={cell(value)}" for name, value in hop["data"].items() if value is not None)
-        click.echo(f"{hop['at']}  {hop['hop'].ljust(width)}  {facts}".rstrip())
+        details = " ".join(f"{name}={format_cell(value)}" for name, value in hop["data"].items() if value is not None)
+        click.echo(f"{hop['at']}  {hop['hop'].ljust(width)}  {details}".rstrip())

@@ -37,14 +37,14 @@ STATUS_COLOURS: Mapping[str, str] = {
 json_option = click.option("--json", "as_json", is_flag=True, help="Print one JSON document instead.")
 
 
-def plain(value: Any) -> Any:
+def to_jsonable(value: Any) -> Any:
     """A value as JSON knows it: dataclasses become objects, moments RFC 3339, durations seconds."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return {f.name: plain(getattr(value, f.name)) for f in dataclasses.fields(value)}
+        return {f.name: to_jsonable(getattr(value, f.name)) for f in dataclasses.fields(value)}
     if isinstance(value, Mapping):
-        return {str(k): plain(v) for k, v in value.items()}
+        return {str(k): to_jsonable(v) for k, v in value.items()}
     if isinstance(value, (list, tuple, set, frozenset)):
-        return [plain(v) for v in value]
+        return [to_jsonable(v) for v in value]
     if isinstance(value, datetime):
         return value.astimezone(UTC).isoformat().replace("+00:00", "Z")
     if isinstance(value, timedelta):
@@ -56,7 +56,7 @@ def plain(value: Any) -> Any:
 
 def emit_json(value: Any, *, indent: int | None = 2) -> None:
     """Print one document. A lone surrogate becomes its JSON escape, whatever the terminal's encoding is."""
-    text = json.dumps(plain(value), ensure_ascii=False, indent=indent)
+    text = json.dumps(to_jsonable(value), ensure_ascii=False, indent=indent)
     write_text(text + "\n", errors="backslashreplace")
 
 
@@ -79,7 +79,7 @@ def write_bytes(data: bytes) -> None:
     sys.stdout.buffer.flush()
 
 
-def cell(value: Any, *, width: int | None = None) -> str:
+def format_cell(value: Any, *, width: int | None = None) -> str:
     """One printable line for a table; ``width`` cuts it with an ellipsis."""
     if value is None or value == "":
         return "-"
@@ -95,15 +95,17 @@ def cell(value: Any, *, width: int | None = None) -> str:
     return text
 
 
-def age(moment: Any, *, now: datetime | None = None) -> str:
+def format_age(timestamp: Any, *, now: datetime | None = None) -> str:
     """How long ago an RFC 3339 moment was: ``12s``, ``3m``, ``5h``, ``2d``."""
-    if not moment:
+    if not timestamp:
         return "-"
-    then = moment if isinstance(moment, datetime) else datetime.fromisoformat(str(moment).replace("Z", "+00:00"))
-    return span(((now or datetime.now(UTC)) - then).total_seconds())
+    then = (
+        timestamp if isinstance(timestamp, datetime) else datetime.fromisoformat(str(timestamp).replace("Z", "+00:00"))
+    )
+    return format_duration(((now or datetime.now(UTC)) - then).total_seconds())
 
 
-def span(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """A duration in its largest unit."""
     seconds = max(0.0, seconds)
     if seconds < 10:
@@ -124,10 +126,10 @@ def version_cell(worker: Document) -> str:
 
 def slots_cell(worker: Document) -> str:
     """Slots in use of those open, and how many it may open: ``3/4 of 8``; in brackets what its runs weigh."""
-    busy, slots, most = worker.get("busy") or 0, worker.get("slots") or 0, worker.get("slots_max") or 0
+    busy, slots, maximum = worker.get("busy") or 0, worker.get("slots") or 0, worker.get("slots_max") or 0
     weight = worker.get("weight") or busy
     taken = f"{busy}" if weight == busy else f"{busy} ({weight})"
-    return f"{taken}/{slots} of {most}" if most > slots else f"{taken}/{slots}"
+    return f"{taken}/{slots} of {maximum}" if maximum > slots else f"{taken}/{slots}"
 
 
 def pressure_cell(worker: Document) -> str:
@@ -142,7 +144,7 @@ def seconds_cell(name: str) -> Callable[[Document], Any]:
         seconds = item.get(name)
         if seconds is None:
             return None
-        return f"{float(seconds) * 1000:.0f}ms" if 0 < float(seconds) < 1 else span(float(seconds))
+        return f"{float(seconds) * 1000:.0f}ms" if 0 < float(seconds) < 1 else format_duration(float(seconds))
 
     return pick
 
@@ -152,41 +154,45 @@ def field(name: str) -> Callable[[Document], Any]:
     return lambda item: item.get(name)
 
 
-def table(items: Iterable[Document], columns: Sequence[Column]) -> None:
+def print_table(items: Iterable[Document], columns: Sequence[Column]) -> None:
     """Aligned columns with a head line. States are coloured on a terminal."""
-    rows = [[cell(pick(item), width=60) for _, pick in columns] for item in items]
-    heads = [title for title, _ in columns]
-    widths = [max(len(heads[i]), *(len(row[i]) for row in rows)) if rows else len(heads[i]) for i in range(len(heads))]
-    click.secho("  ".join(h.ljust(w) for h, w in zip(heads, widths, strict=True)).rstrip(), bold=True)
+    rows = [[format_cell(pick(item), width=60) for _, pick in columns] for item in items]
+    headers = [title for title, _ in columns]
+    widths = [
+        max(len(headers[i]), *(len(row[i]) for row in rows)) if rows else len(headers[i]) for i in range(len(headers))
+    ]
+    click.secho("  ".join(h.ljust(w) for h, w in zip(headers, widths, strict=True)).rstrip(), bold=True)
     for row in rows:
-        click.echo("  ".join(_coloured(v, w) for v, w in zip(row, widths, strict=True)).rstrip())
+        click.echo("  ".join(_colour_cell(v, w) for v, w in zip(row, widths, strict=True)).rstrip())
 
 
-def _coloured(value: str, width: int) -> str:
+def _colour_cell(value: str, width: int) -> str:
     colour = STATUS_COLOURS.get(value)
     padded = value.ljust(width)
     return click.style(padded, fg=colour) if colour else padded
 
 
-def facts(item: Document, *, skip: Sequence[str] = ()) -> None:
+def print_fields(item: Document, *, skip: Sequence[str] = ()) -> None:
     """One name and value a line; nested documents are flattened with dots, absent values left out."""
-    lines = [(name, value) for name, value in _flat(item) if name not in skip and value is not None]
+    lines = [(name, value) for name, value in _flatten(item) if name not in skip and value is not None]
     width = max((len(name) for name, _ in lines), default=0)
     for name, value in lines:
-        shown = cell(value)
+        shown = format_cell(value)
         colour = STATUS_COLOURS.get(shown)
         click.echo(f"{name.ljust(width)}  {click.style(shown, fg=colour) if colour else shown}")
 
 
-def _flat(item: Document, prefix: str = "") -> Iterable[tuple[str, Any]]:
+def _flatten(item: Document, prefix: str = "") -> Iterable[tuple[str, Any]]:
     for name, value in item.items():
         if isinstance(value, Mapping) and value:
-            yield from _flat(value, f"{prefix}{name}.")
+            yield from _flatten(value, f"{prefix}{name}.")
         else:
             yield f"{prefix}{name}", value
 
 
-def listing(items: Sequence[Document], columns: Sequence[Column], *, as_json: bool, limit: int | None = None) -> None:
+def print_list(
+    items: Sequence[Document], columns: Sequence[Column], *, as_json: bool, limit: int | None = None
+) -> None:
     """A list: as ``{items, more}``, or as columns. A caller with a ``limit`` asks for one item more than that, which
     is how we know that there are more."""
     more = limit is not None and len(items) > limit
@@ -194,14 +200,14 @@ def listing(items: Sequence[Document], columns: Sequence[Column], *, as_json: bo
     if as_json:
         emit_json({"items": shown, "more": more})
         return
-    table(shown, columns)
+    print_table(shown, columns)
     if more:
         click.echo(f"only the first {limit} are shown; --limit shows more", err=True)
 
 
-def showing(item: Document, *, as_json: bool, skip: Sequence[str] = ()) -> None:
+def print_item(item: Document, *, as_json: bool, skip: Sequence[str] = ()) -> None:
     """One thing: as JSON, or as lines."""
     if as_json:
         emit_json(item)
     else:
-        facts(item, skip=skip)
+        print_fields(item, skip=skip)

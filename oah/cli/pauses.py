@@ -5,26 +5,26 @@ from __future__ import annotations
 import click
 
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import Document, age, emit_json, field, json_option, listing
+from oah.cli.output import Document, emit_json, field, format_age, json_option, print_list
 
 _KINDS = click.Choice(["workspace", "pool", "profile", "session", "all"])
-_PAUSES = (
+_PAUSE_COLUMNS = (
     ("KIND", field("kind")),
     ("NAME", field("name")),
-    ("SINCE", lambda item: age(item.get("at"))),
+    ("SINCE", lambda item: format_age(item.get("at"))),
     ("BY", field("by")),
     ("REASON", field("reason")),
 )
-_CAPS = (
+_CAP_COLUMNS = (
     ("KIND", field("kind")),
     ("NAME", field("name")),
     ("MAX ACTIVE", field("max_active_runs")),
     ("BY", field("by")),
-    ("SET", lambda item: age(item.get("at"))),
+    ("SET", lambda item: format_age(item.get("at"))),
 )
 
 
-def _required(kind: str, name: str | None) -> None:
+def _validate_target(kind: str, name: str | None) -> None:
     if (kind == "all") == bool(name):
         raise click.UsageError("all has no name" if name else f"which {kind}?")
 
@@ -37,14 +37,14 @@ def _required(kind: str, name: str | None) -> None:
 @pass_connection
 def pause(connection: Connection, /, kind: str, name: str | None, *, reason: str | None, as_json: bool) -> None:
     """Start no run of a KIND: workspace, pool, profile, session, or all (no NAME); what runs goes on."""
-    _required(kind, name)
+    _validate_target(kind, name)
     if kind == "session":
         if reason is not None:
             raise click.UsageError("a session is paused without a reason")
-        made = connection.client.pause_session(name or "")
+        result = connection.client.pause_session(name or "")
     else:
-        made = connection.client.pause(kind, name, reason=reason)
-    _said(made, f"{kind} {name} paused" if name else "all paused", as_json=as_json)
+        result = connection.client.pause(kind, name, reason=reason)
+    _print_result(result, f"{kind} {name} paused" if name else "all paused", as_json=as_json)
 
 
 @click.command()
@@ -54,12 +54,12 @@ def pause(connection: Connection, /, kind: str, name: str | None, *, reason: str
 @pass_connection
 def resume(connection: Connection, /, kind: str, name: str | None, *, as_json: bool) -> None:
     """Undo a pause; KIND and NAME as there."""
-    _required(kind, name)
+    _validate_target(kind, name)
     client = connection.client
-    done = client.resume_session(name or "") if kind == "session" else client.resume(kind, name)
-    was = done.get("was_paused", True)
-    words = "resumed" if was else "was not paused"
-    _said(done, f"{kind} {name} {words}" if name else f"all {words}", as_json=as_json)
+    result = client.resume_session(name or "") if kind == "session" else client.resume(kind, name)
+    was_paused = result.get("was_paused", True)
+    summary = "resumed" if was_paused else "was not paused"
+    _print_result(result, f"{kind} {name} {summary}" if name else f"all {summary}", as_json=as_json)
 
 
 @click.command()
@@ -67,7 +67,7 @@ def resume(connection: Connection, /, kind: str, name: str | None, *, as_json: b
 @pass_connection
 def pauses(connection: Connection, /, *, as_json: bool) -> None:
     """Workspaces, pools and profiles that are paused. (Sessions: oah session list.)"""
-    listing(connection.client.pauses(), _PAUSES, as_json=as_json)
+    print_list(connection.client.pauses(), _PAUSE_COLUMNS, as_json=as_json)
 
 
 @click.group()
@@ -80,7 +80,7 @@ def cap() -> None:
 @pass_connection
 def list_(connection: Connection, /, *, as_json: bool) -> None:
     """Caps that stand. (A workspace's: oah workspace list.)"""
-    listing(connection.client.caps(), _CAPS, as_json=as_json)
+    print_list(connection.client.caps(), _CAP_COLUMNS, as_json=as_json)
 
 
 @cap.command("set")
@@ -95,16 +95,18 @@ def set_(connection: Connection, /, kind: str, name_and_most: tuple[str, ...], *
         raise click.UsageError("oah cap set all RUNS" if kind == "all" else f"oah cap set {kind} NAME RUNS")
     if word != "none" and not (word.isascii() and word.isdigit() and int(word) > 0):
         raise click.UsageError(f"{word!r} is no number of runs; 1 or more, or none")
-    most = None if word == "none" else int(word)
+    limit = None if word == "none" else int(word)
     client = connection.client
     if kind == "workspace":
-        made = client.update_workspace(names[0], max_active_runs=most)
+        result = client.update_workspace(names[0], max_active_runs=limit)
     else:
-        made = client.set_cap(kind, names[0] if names else None, max_active_runs=most)
-    _said(made, f"{' '.join((kind, *names))}: {'no cap' if most is None else f'{most} at once'}", as_json=as_json)
+        result = client.set_cap(kind, names[0] if names else None, max_active_runs=limit)
+    _print_result(
+        result, f"{' '.join((kind, *names))}: {'no cap' if limit is None else f'{limit} at once'}", as_json=as_json
+    )
 
 
-def _said(document: Document, words: str, *, as_json: bool) -> None:
+def _print_result(document: Document, words: str, *, as_json: bool) -> None:
     if as_json:
         emit_json(document)
     else:

@@ -6,16 +6,16 @@ import click
 
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import (
-    age,
     emit_json,
-    facts,
     field,
+    format_age,
     json_option,
-    listing,
     pressure_cell,
+    print_fields,
+    print_list,
+    print_table,
     seconds_cell,
     slots_cell,
-    table,
 )
 
 POOL_COLUMNS = (
@@ -34,7 +34,7 @@ POOL_COLUMNS = (
     ("P95", seconds_cell("wait_p95_seconds")),
     ("SURE", field("sure")),
 )
-_MEMBERS = (
+_WORKER_COLUMNS = (
     ("WORKER", field("id")),
     ("HOST", field("host")),
     ("STATE", lambda item: "draining" if item.get("draining") else item.get("state")),
@@ -42,10 +42,10 @@ _MEMBERS = (
     ("PARKED", field("parked")),
     ("CORDONED", field("cordoned")),
     ("PRESSURE", pressure_cell),
-    ("SEEN", lambda item: age(item.get("last_seen_at"))),
+    ("SEEN", lambda item: format_age(item.get("last_seen_at"))),
     ("VERSION", field("version")),
 )
-_DECISIONS = (
+_DECISION_COLUMNS = (
     ("AT", field("at")),
     ("CURRENT", field("current")),
     ("DESIRED", field("desired")),
@@ -66,7 +66,7 @@ def pool() -> None:
 @pass_connection
 def list_(connection: Connection, /, *, as_json: bool) -> None:
     """Pools in which anything waits, runs or serves. What waits and runs counts as the slots that it takes."""
-    listing(connection.client.pools(), POOL_COLUMNS, as_json=as_json)
+    print_list(connection.client.pools(), POOL_COLUMNS, as_json=as_json)
 
 
 @pool.command()
@@ -79,11 +79,11 @@ def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
     if as_json:
         emit_json(found)
         return
-    facts(found, skip=("members", "decisions"))
-    for items, columns in ((found["members"], _MEMBERS), (found["decisions"], _DECISIONS)):
+    print_fields(found, skip=("members", "decisions"))
+    for items, columns in ((found["members"], _WORKER_COLUMNS), (found["decisions"], _DECISION_COLUMNS)):
         if items:
             click.echo()
-            table(items, columns)
+            print_table(items, columns)
 
 
 @pool.command()

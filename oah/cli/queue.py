@@ -9,10 +9,20 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.connection import Connection, actor, pass_connection
+from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_broker, direct_option, direct_store
 from oah.cli.failures import Exit
-from oah.cli.output import Document, cell, emit_json, facts, field, json_option, plain, seconds_cell, table
+from oah.cli.output import (
+    Document,
+    emit_json,
+    field,
+    format_cell,
+    json_option,
+    print_fields,
+    print_table,
+    seconds_cell,
+    to_jsonable,
+)
 from oah.cli.pools import POOL_COLUMNS
 from oah.errors import Forbidden
 
@@ -20,7 +30,7 @@ if TYPE_CHECKING:
     from oah.client import Client
     from oah.settings import Settings
 
-_NAMED = 5
+_MAX_LISTED = 5
 
 _QUEUE_COLUMNS = (
     ("RUN", field("id")),
@@ -54,11 +64,11 @@ def stats(connection: Connection, /, *, as_json: bool) -> None:
     if as_json:
         emit_json(found)
         return
-    facts(found, skip=("lanes", "pools"))
+    print_fields(found, skip=("lanes", "pools"))
     for items, columns in ((found.get("lanes"), _LANE_COLUMNS), (found.get("pools"), POOL_COLUMNS)):
         if items:
             click.echo()
-            table(items, columns)
+            print_table(items, columns)
 
 
 @queue.command()
@@ -72,39 +82,39 @@ def inspect(connection: Connection, /, session_id: str, *, direct: bool, as_json
         document = _inspect_directly(connection.settings, session_id)
     else:
         client = connection.client
-        document = {"session": client.session(session_id), **_seen(client, session_id)}
+        document = {"session": client.session(session_id), **_fetch_placement(client, session_id)}
         document["queue"] = client.session_queue(session_id)
     if as_json:
         emit_json(document)
         return
-    facts({name: value for name, value in document.items() if name != "queue"})
+    print_fields({name: value for name, value in document.items() if name != "queue"})
     click.echo()
-    table(document["queue"], _QUEUE_COLUMNS)
+    print_table(document["queue"], _QUEUE_COLUMNS)
 
 
-def _seen(client: Client, session_id: str) -> dict[str, Any]:
+def _fetch_placement(client: Client, session_id: str) -> dict[str, Any]:
     """Its owner and its place; not for a key that may only read."""
     try:
-        seen = client.queue_session(session_id)
+        placement = client.queue_session(session_id)
     except Forbidden:
         return {}
-    return {"owner": seen["owner"], "broker": seen["broker"]}
+    return {"owner": placement["owner"], "broker": placement["broker"]}
 
 
 def _inspect_directly(settings: Settings, session_id: str) -> dict[str, Any]:
     from oah.core.model.ids import SessionId
-    from oah.services.ready_queue import of_session
+    from oah.services.ready_queue import get_session_ownership
 
     name = SessionId(session_id)
     with direct_store(settings) as store, direct_broker(settings) as broker:
-        session = store.sessions.session(name, None)
-        owner, place = of_session(store.owners, store.recovery, broker, name)
-        runs = store.runs.queue_of(name, limit=1_000)
+        session = store.sessions.get_session(name, None)
+        owner, place = get_session_ownership(store.owners, store.recovery, broker, name)
+        runs = store.runs.list_session_queue(name, limit=1_000)
     return {
-        "session": plain(session),
-        "owner": plain(owner),
-        "broker": plain(place),
-        "queue": [{**plain(run), "class": str(run.run_class)} for run in runs],
+        "session": to_jsonable(session),
+        "owner": to_jsonable(owner),
+        "broker": to_jsonable(place),
+        "queue": [{**to_jsonable(run), "class": str(run.run_class)} for run in runs],
     }
 
 
@@ -127,92 +137,94 @@ def repair(
     if dry_run and reconcile:
         raise click.UsageError("--dry-run changes nothing: leave --reconcile out")
     pages = (
-        _pages_directly(connection.settings, dry_run=dry_run, reconcile=reconcile)
+        _scan_directly(connection.settings, dry_run=dry_run, reconcile=reconcile)
         if direct
-        else _pages(connection, dry_run=dry_run, reconcile=reconcile)
+        else _scan_via_api(connection, dry_run=dry_run, reconcile=reconcile)
     )
-    total = _Total()
+    total = _RepairSummary()
     for page in pages:
         total.add(page)
-    left = total.left()
+    unrepaired = total.find_unrepaired()
     if as_json:
-        emit_json(total.document(left))
+        emit_json(total.document(unrepaired))
     else:
-        for line in total.lines():
+        for line in total.format_lines():
             click.echo(line)
-        click.echo(f"repaired {len(total.repaired)}, left {len(left)}")
-    ctx.exit(Exit.FAILED if left else Exit.DONE)
+        click.echo(f"repaired {len(total.repaired)}, left {len(unrepaired)}")
+    ctx.exit(Exit.FAILED if unrepaired else Exit.DONE)
 
 
-def _pages(connection: Connection, *, dry_run: bool, reconcile: bool) -> Iterator[Document]:
+def _scan_via_api(connection: Connection, *, dry_run: bool, reconcile: bool) -> Iterator[Document]:
     client = connection.client
     return client.queue_faults() if dry_run else client.repair_queue(reconcile=reconcile)
 
 
-def _pages_directly(settings: Settings, *, dry_run: bool, reconcile: bool) -> Iterator[Document]:
-    from oah.services.ready_queue import ReadyQueue
+def _scan_directly(settings: Settings, *, dry_run: bool, reconcile: bool) -> Iterator[Document]:
+    from oah.services.ready_queue import QueueRepair
 
     with direct_store(settings) as store, direct_broker(settings) as broker:
-        ready = ReadyQueue(store, broker, lease=settings.lease, pause=time.sleep)
+        ready = QueueRepair(store, broker, lease=settings.lease, pause=time.sleep)
         cursor: str | None = None
         while True:
             reconciled = ready.reconcile(cursor) if reconcile else 0
-            look = ready.look(cursor)
-            repaired = [] if dry_run else ready.mend(look)
+            scan = ready.check_page(cursor)
+            repaired = [] if dry_run else ready.repair(scan)
             if repaired or reconciled:
-                data = {"part": look.part, "repaired": len(repaired), "reconciled": reconciled}
-                store.audit_log.note_action(actor(), "queue.repaired", "queue", data)
-            faults = {str(fault): list(names) for fault, names in look.faults.items()}
-            yield {"part": look.part, "looked": look.looked, "faults": faults, "repaired": repaired}
-            cursor = look.next_cursor
+                data = {"part": scan.part, "repaired": len(repaired), "reconciled": reconciled}
+                store.audit_log.record_action(get_cli_actor(), "queue.repaired", "queue", data)
+            faults = {str(fault): list(names) for fault, names in scan.faults.items()}
+            yield {"part": scan.part, "looked": scan.looked, "faults": faults, "repaired": repaired}
+            cursor = scan.next_cursor
             if cursor is None:
                 return
 
 
-class _Total:
+class _RepairSummary:
     """Pages, added up."""
 
     def __init__(self) -> None:
-        self.looked: Counter[str] = Counter()
+        self.scanned: Counter[str] = Counter()
         self.faults: dict[str, list[str]] = {}
         self.repaired: set[str] = set()
 
     def add(self, page: Document) -> None:
         """One more."""
-        self.looked[str(page["part"])] += page["looked"]
+        self.scanned[str(page["part"])] += page["looked"]
         for fault, names in page["faults"].items():
             known = self.faults.setdefault(fault, [])
             known += [name for name in names if name not in known]
         self.repaired |= set(page["repaired"])
 
-    def left(self) -> set[str]:
+    def find_unrepaired(self) -> set[str]:
         """What was not put right."""
-        from oah.core.policy.ready_faults import LEADERS
+        from oah.core.policy.ready_faults import LEADER_ONLY_FAULTS
 
         return {
             name
             for fault, names in self.faults.items()
             for name in names
-            if fault in LEADERS or name not in self.repaired
+            if fault in LEADER_ONLY_FAULTS or name not in self.repaired
         }
 
     def document(self, left: set[str]) -> Document:
         """All of it."""
         return {
-            "queued_sessions": self.looked["sessions"],
-            "owners": self.looked["owners"],
-            "entries": self.looked["ready"],
+            "queued_sessions": self.scanned["sessions"],
+            "owners": self.scanned["owners"],
+            "entries": self.scanned["ready"],
             "faults": self.faults,
             "repaired": sorted(self.repaired),
             "left": len(left),
         }
 
-    def lines(self) -> Iterator[str]:
+    def format_lines(self) -> Iterator[str]:
         """For people."""
-        from oah.core.policy.ready_faults import WORDS, Fault
+        from oah.core.policy.ready_faults import FAULT_DESCRIPTIONS, Fault
 
-        sessions, owners, entries = (self.looked[part] for part in ("sessions", "owners", "ready"))
+        sessions, owners, entries = (self.scanned[part] for part in ("sessions", "owners", "ready"))
         yield f"{sessions} session(s) with queued runs, {owners} owner(s), {entries} ready entries looked at"
         for fault, names in self.faults.items():
-            named = ", ".join(cell(name) for name in names[:_NAMED]) + (" …" if len(names) > _NAMED else "")
-            yield f"{len(names)} {WORDS[Fault(fault)]}: {named}"
+            named = ", ".join(format_cell(name) for name in names[:_MAX_LISTED]) + (
+                " …" if len(names) > _MAX_LISTED else ""
+            )
+            yield f"{len(names)} {FAULT_DESCRIPTIONS[Fault(fault)]}: {named}"

@@ -5,14 +5,14 @@ from __future__ import annotations
 import click
 
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import age, emit_json, facts, field, json_option, table
+from oah.cli.output import emit_json, field, format_age, json_option, print_fields, print_table
 
 _COLUMNS = (
     ("RUN", field("id")),
     ("SESSION", field("session_id")),
     ("REASON", lambda item: (item.get("recovery") or {}).get("reason")),
     ("ATTEMPTS", lambda item: (item.get("recovery") or {}).get("attempts")),
-    ("ENDED", lambda item: age(item.get("ended_at"))),
+    ("ENDED", lambda item: format_age(item.get("ended_at"))),
     ("NOTE", field("note")),
 )
 
@@ -27,7 +27,7 @@ def recovery(connection: Connection, /, *, as_json: bool) -> None:
         emit_json(found)
         return
     reasons = {each["reason"]: each["count"] for each in found["reasons"]}
-    facts({**{name: value for name, value in found.items() if name != "quarantined"}, "reasons": reasons})
+    print_fields({**{name: value for name, value in found.items() if name != "quarantined"}, "reasons": reasons})
     if found["quarantined"]:
         click.echo()
-        table(found["quarantined"], _COLUMNS)
+        print_table(found["quarantined"], _COLUMNS)

@@ -8,32 +8,34 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, given, workspace_option
-from oah.cli.connection import Connection, actor, pass_connection
+from oah.cli.arguments import DURATION, omit_unset, workspace_option
+from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_option, direct_store
-from oah.cli.failures import Exit, complain
-from oah.cli.jobs import follow, progress, told
-from oah.cli.output import Document, age, cell, emit_json, field, json_option, plain, table
+from oah.cli.failures import Exit, print_error
+from oah.cli.jobs import follow_job, job_progress_bar, report_job_result
+from oah.cli.output import Document, emit_json, field, format_age, format_cell, json_option, print_table, to_jsonable
 
 if TYPE_CHECKING:
     from oah.ports.jobs import Job
     from oah.ports.store import Store
     from oah.settings import Settings
 
-_ENDED = ("failed", "timed_out", "cancelled")
-_SAMPLE = (
+_REQUEUEABLE_STATUSES = ("failed", "timed_out", "cancelled")
+_SAMPLE_COLUMNS = (
     ("RUN", field("id")),
     ("SESSION", field("session_id")),
     ("STATUS", field("status")),
     ("ERROR", lambda item: (item.get("error") or {}).get("code")),
     ("NOTE", field("note")),
-    ("ENDED", lambda item: age(item.get("ended_at"))),
+    ("ENDED", lambda item: format_age(item.get("ended_at"))),
 )
 
 
 @click.command()
 @click.argument("run_ids", metavar="[RUN]...", nargs=-1)
-@click.option("--status", type=click.Choice(_ENDED), multiple=True, help="Repeatable; failed and timed_out else.")
+@click.option(
+    "--status", type=click.Choice(_REQUEUEABLE_STATUSES), multiple=True, help="Repeatable; failed and timed_out else."
+)
 @click.option("--error-code", help="Only runs that failed with this code.")
 @click.option("--recovery-state", type=click.Choice(["requeued", "failed", "quarantined"]), help="Only these.")
 @click.option("--agent", help="Only runs of this agent.")
@@ -67,18 +69,18 @@ def requeue(
     Each becomes eligible now, at the end of its session's queue, with its counters anew; runs of one session keep
     their order. Exit 1 when one could not be put back.
     """
-    which = _filter(**options)
-    if bool(run_ids) == bool(which):
+    filters = _collect_filters(**options)
+    if bool(run_ids) == bool(filters):
         raise click.UsageError("name runs, or say which: --status, --error-code, --recovery-state, …")
-    desk = _Direct(connection.settings) if direct else _Api(connection)
+    backend = _DirectBackend(connection.settings) if direct else _ApiBackend(connection)
     if run_ids:
-        ctx.exit(_by_id(desk, run_ids, dry_run=dry_run, reason=reason, wait=wait, as_json=as_json))
-    found = desk.look(which)
+        ctx.exit(_requeue_by_id(backend, run_ids, dry_run=dry_run, reason=reason, wait=wait, as_json=as_json))
+    found = backend.preview(filters)
     if dry_run:
         if as_json:
             emit_json(found)
         else:
-            _outlook(found)
+            _print_preview(found)
         return
     if found["total"] == 0:
         if as_json:
@@ -86,19 +88,19 @@ def requeue(
         else:
             click.echo("there is nothing to requeue")
         return
-    if not (yes or _confirmed(found)):
-        complain("nothing was requeued")
+    if not (yes or _confirm(found)):
+        print_error("nothing was requeued")
         ctx.exit(Exit.FAILED)
-    ctx.exit(desk.all(which, reason=reason, wait=wait, as_json=as_json))
+    ctx.exit(backend.requeue_matching(filters, reason=reason, wait=wait, as_json=as_json))
 
 
-def _filter(*, since: float | None, status: tuple[str, ...], **options: Any) -> dict[str, Any]:
-    moment = None if since is None else datetime.now(UTC) - timedelta(seconds=since)
-    return given(status=list(status) or None, since=moment, **options)
+def _collect_filters(*, since: float | None, status: tuple[str, ...], **options: Any) -> dict[str, Any]:
+    cutoff = None if since is None else datetime.now(UTC) - timedelta(seconds=since)
+    return omit_unset(status=list(status) or None, since=cutoff, **options)
 
 
-def _by_id(
-    desk: _Api | _Direct,
+def _requeue_by_id(
+    backend: _ApiBackend | _DirectBackend,
     run_ids: Sequence[str],
     *,
     dry_run: bool,
@@ -107,69 +109,71 @@ def _by_id(
     as_json: bool,
 ) -> Exit:
     if len(run_ids) == 1 and not dry_run:
-        one = desk.one(run_ids[0], reason=reason)
+        one = backend.requeue_one(run_ids[0], reason=reason)
         if as_json:
             emit_json(one)
         else:
             click.echo(f"{one['id']} {one['status']}")
         return Exit.DONE
-    answer = desk.some(run_ids, dry_run=dry_run, reason=reason)
-    if isinstance(desk, _Api) and answer["job"] is not None:
-        return desk.job(answer["job"], wait=wait, as_json=as_json)
+    response = backend.requeue_ids(run_ids, dry_run=dry_run, reason=reason)
+    if isinstance(backend, _ApiBackend) and response["job"] is not None:
+        return backend.report_job(response["job"], wait=wait, as_json=as_json)
     if as_json:
-        emit_json(answer)
+        emit_json(response)
     else:
-        for item in answer["items"]:
+        for item in response["items"]:
             at = f" at {item['position']}" if item["position"] is not None else ""
             was = f" ({item['status']})" if item["outcome"] == "invalid_status" else ""
-            click.echo(cell(f"{item['id']} {item['outcome']}{was}{at}"))
-    return Exit.DONE if answer["total"] == len(answer["items"]) else Exit.FAILED
+            click.echo(format_cell(f"{item['id']} {item['outcome']}{was}{at}"))
+    return Exit.DONE if response["total"] == len(response["items"]) else Exit.FAILED
 
 
-def _outlook(found: Document) -> None:
-    table(found["sample"], _SAMPLE)
-    click.echo(f"{found['total']} would be requeued" + _shown(found))
+def _print_preview(found: Document) -> None:
+    print_table(found["sample"], _SAMPLE_COLUMNS)
+    click.echo(f"{found['total']} would be requeued" + _format_sample_note(found))
 
 
-def _confirmed(found: Document) -> bool:
+def _confirm(found: Document) -> bool:
     """Ask on stderr, so that stdout stays the answer."""
     for item in found["sample"][:5]:
         error = (item.get("error") or {}).get("code")
-        click.echo(cell(f"  {item['id']} {item['status']} {error or ''}"), err=True)
+        click.echo(format_cell(f"  {item['id']} {item['status']} {error or ''}"), err=True)
     return click.confirm(f"Requeue {found['total']} runs?", err=True)
 
 
-def _shown(found: Document) -> str:
+def _format_sample_note(found: Document) -> str:
     return f", {len(found['sample'])} are shown" if len(found["sample"]) < found["total"] else ""
 
 
-class _Api:
+class _ApiBackend:
     """Through the API."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._client = connection.client
 
-    def one(self, run_id: str, *, reason: str | None) -> Document:
+    def requeue_one(self, run_id: str, *, reason: str | None) -> Document:
         """Raises NotFound, Conflict."""
         return self._client.requeue(run_id, reason=reason)
 
-    def some(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> Document:
+    def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> Document:
         """Answered one by one, or a job."""
         return self._client.requeue_many(run_ids, dry_run=dry_run, reason=reason)
 
-    def look(self, which: dict[str, Any]) -> Document:
+    def preview(self, which: dict[str, Any]) -> Document:
         """How many, and the first of them."""
         return self._client.requeue_many(filter=which, dry_run=True)
 
-    def all(self, which: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
+    def requeue_matching(self, which: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
         """As a job."""
-        return self.job(self._client.requeue_many(filter=which, reason=reason)["job"], wait=wait, as_json=as_json)
+        return self.report_job(
+            self._client.requeue_many(filter=which, reason=reason)["job"], wait=wait, as_json=as_json
+        )
 
-    def job(self, asked: Document, *, wait: bool, as_json: bool) -> Exit:
+    def report_job(self, asked: Document, *, wait: bool, as_json: bool) -> Exit:
         """Wait for it, or say its name."""
         if wait:
-            return follow(self._connection, asked["id"], as_json=as_json)
+            return follow_job(self._connection, asked["id"], as_json=as_json)
         if as_json:
             emit_json(asked)
         else:
@@ -178,33 +182,33 @@ class _Api:
         return Exit.DONE
 
 
-class _Direct:
+class _DirectBackend:
     """In the database, without an API. A job is done here and now: its row is the same, and so is its result. What the
     broker does not hear of, the leader's relay lets it hear."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
 
-    def one(self, run_id: str, *, reason: str | None) -> Document:
+    def requeue_one(self, run_id: str, *, reason: str | None) -> Document:
         """Raises NotFound, Conflict."""
         from oah.core.model.ids import RunId
 
         with direct_store(self._settings) as store:
-            run = store.requeues.requeue(RunId(run_id), None, by=actor(), reason=reason).run
+            run = store.requeues.requeue(RunId(run_id), None, by=get_cli_actor(), reason=reason).run
         return {"id": run.id, "session_id": run.session_id, "status": run.status, "position": run.position}
 
-    def some(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> Document:
+    def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> Document:
         """Here and now."""
         from oah.core.model.ids import RunId
-        from oah.ports.requeue import Requeued, RequeueOutcome
-        from oah.services.requeue import AT_ONCE
+        from oah.ports.requeue import RequeueOutcome, RequeueResult
+        from oah.services.requeue import REQUEUE_BATCH_SIZE
 
-        wanted = [RunId(run_id) for run_id in dict.fromkeys(run_ids)]
-        done: list[Requeued] = []
+        unique_ids = [RunId(run_id) for run_id in dict.fromkeys(run_ids)]
+        done: list[RequeueResult] = []
         with direct_store(self._settings) as store:
-            for begin in range(0, len(wanted), AT_ONCE):
-                chunk = wanted[begin : begin + AT_ONCE]
-                done += store.requeues.requeue_runs(chunk, None, by=actor(), reason=reason, dry_run=dry_run)
+            for begin in range(0, len(unique_ids), REQUEUE_BATCH_SIZE):
+                chunk = unique_ids[begin : begin + REQUEUE_BATCH_SIZE]
+                done += store.requeues.requeue_runs(chunk, None, by=get_cli_actor(), reason=reason, dry_run=dry_run)
         items = [
             {
                 "id": each.run_id,
@@ -217,32 +221,41 @@ class _Direct:
         total = sum(each.outcome is RequeueOutcome.REQUEUED for each in done)
         return {"dry_run": dry_run, "total": total, "items": items, "job": None}
 
-    def look(self, which: dict[str, Any]) -> Document:
+    def preview(self, which: dict[str, Any]) -> Document:
         """How many, and the first of them."""
         with direct_store(self._settings) as store:
-            found = store.requeues.count_requeue(_where(store, which))
-        return {"dry_run": True, "total": found.total, "items": [], "sample": [plain(run) for run in found.sample]}
+            found = store.requeues.count_requeue(_build_store_filter(store, which))
+        return {
+            "dry_run": True,
+            "total": found.total,
+            "items": [],
+            "sample": [to_jsonable(run) for run in found.sample],
+        }
 
-    def all(self, which: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
+    def requeue_matching(self, which: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
         """Done when this returns, whether it was to be waited for or not."""
-        from oah.bootstrap.jobs import requeue_here
+        from oah.bootstrap.jobs import run_requeue_directly
 
-        with direct_store(self._settings) as store, progress("requeue") as advance:
-            ended = requeue_here(
-                store, _where(store, which), by=actor(), reason=reason, seen=lambda job: advance(_document(job))
+        with direct_store(self._settings) as store, job_progress_bar("requeue") as advance:
+            ended = run_requeue_directly(
+                store,
+                _build_store_filter(store, which),
+                by=get_cli_actor(),
+                reason=reason,
+                seen=lambda job: advance(_job_document(job)),
             )
-            outcomes = store.requeues.job_outcomes(ended.id)
-        return told({**_document(ended), "outcomes": outcomes}, as_json=as_json)
+            outcomes = store.requeues.count_job_outcomes(ended.id)
+        return report_job_result({**_job_document(ended), "outcomes": outcomes}, as_json=as_json)
 
 
-def _where(store: Store, which: dict[str, Any]) -> Any:
+def _build_store_filter(store: Store, which: dict[str, Any]) -> Any:
     from oah.core.model.ids import SessionId
     from oah.core.model.run import RecoveryState, RunStatus
     from oah.ports.requeue import RequeueFilter
 
     workspace, session, state = which.get("workspace"), which.get("session"), which.get("recovery_state")
-    fields = given(
-        workspace_id=None if workspace is None else store.access.workspace(workspace).id,
+    fields = omit_unset(
+        workspace_id=None if workspace is None else store.access.get_workspace(workspace).id,
         session_id=None if session is None else SessionId(session),
         recovery_state=None if state is None else RecoveryState(state),
         status=tuple(RunStatus(status) for status in which.get("status", ())),
@@ -253,6 +266,6 @@ def _where(store: Store, which: dict[str, Any]) -> Any:
     return RequeueFilter(**fields)
 
 
-def _document(job: Job) -> dict[str, Any]:
-    document: dict[str, Any] = plain(job)
+def _job_document(job: Job) -> dict[str, Any]:
+    document: dict[str, Any] = to_jsonable(job)
     return document

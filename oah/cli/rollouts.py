@@ -7,10 +7,10 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import DURATION, given, limit_option
+from oah.cli.arguments import DURATION, limit_option, omit_unset
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.failures import Exit, complain
-from oah.cli.output import Document, age, emit_json, facts, field, json_option, listing
+from oah.cli.failures import Exit, print_error
+from oah.cli.output import Document, emit_json, field, format_age, json_option, print_fields, print_list
 from oah.cli.workers import drain_options
 
 _COLUMNS = (
@@ -20,21 +20,21 @@ _COLUMNS = (
     ("DONE", lambda item: f"{item.get('done')}/{item.get('workers')}"),
     ("BATCH", field("batch")),
     ("BY", field("created_by")),
-    ("AGE", lambda item: age(item.get("created_at"))),
+    ("AGE", lambda item: format_age(item.get("created_at"))),
     ("ERROR", field("error")),
 )
-_MEMBERS = (
+_WORKER_COLUMNS = (
     ("WORKER", field("name")),
     ("HOST", field("host")),
     ("STAGE", field("stage")),
-    ("SINCE", lambda item: age(item.get("since"))),
-    ("VERSION", lambda item: _became(item.get("version"), item.get("successor_version"))),
+    ("SINCE", lambda item: format_age(item.get("since"))),
+    ("VERSION", lambda item: _format_version_change(item.get("version"), item.get("successor_version"))),
     ("SUCCESSOR", field("successor")),
     ("REASON", field("reason")),
 )
 
 
-def _became(before: Any, after: Any) -> str:
+def _format_version_change(before: Any, after: Any) -> str:
     return str(before) if after in (None, before) else f"{before} -> {after}"
 
 
@@ -59,13 +59,13 @@ def restart(
     ctx: click.Context, connection: Connection, /, pool: str, *, wait: bool, as_json: bool, **options: Any
 ) -> None:
     """Drain every worker of POOL and wait until its supervisor has started it again, a batch at a time."""
-    begun = connection.client.restart_pool(pool, **given(**options))
+    started = connection.client.restart_pool(pool, **omit_unset(**options))
     if wait:
-        ctx.exit(_follow(connection, begun["id"], timeout=None, as_json=as_json))
+        ctx.exit(_follow(connection, started["id"], timeout=None, as_json=as_json))
     if as_json:
-        emit_json(begun)
+        emit_json(started)
     else:
-        click.echo(f"{begun['id']} restarts {begun['workers']} workers of {pool}, {begun['batch']} at a time")
+        click.echo(f"{started['id']} restarts {started['workers']} workers of {pool}, {started['batch']} at a time")
 
 
 @rollout.command("list")
@@ -75,7 +75,7 @@ def restart(
 @pass_connection
 def list_(connection: Connection, /, *, pool: str | None, limit: int, as_json: bool) -> None:
     """Rolling restarts, newest first."""
-    listing(connection.client.rollouts(limit=limit + 1, pool=pool), _COLUMNS, as_json=as_json, limit=limit)
+    print_list(connection.client.rollouts(limit=limit + 1, pool=pool), _COLUMNS, as_json=as_json, limit=limit)
 
 
 @rollout.command()
@@ -88,9 +88,9 @@ def status(connection: Connection, /, rollout_id: str, *, as_json: bool) -> None
     if as_json:
         emit_json(found)
         return
-    facts(found, skip=("members",))
+    print_fields(found, skip=("members",))
     click.echo()
-    listing(found["members"], _MEMBERS, as_json=False)
+    print_list(found["members"], _WORKER_COLUMNS, as_json=False)
 
 
 @rollout.command()
@@ -121,21 +121,21 @@ def abort(connection: Connection, /, rollout_id: str, *, as_json: bool) -> None:
 
 def _follow(connection: Connection, rollout_id: str, *, timeout: float | None, as_json: bool) -> Exit:
     try:
-        ended = connection.client.wait_rollout(rollout_id, timeout=timeout, on_progress=_telling())
+        ended = connection.client.wait_rollout(rollout_id, timeout=timeout, on_progress=_build_progress_printer())
     except TimeoutError as error:
-        complain(str(error), hint=f"oah rollout status {rollout_id}")
+        print_error(str(error), hint=f"oah rollout status {rollout_id}")
         return Exit.FAILED
     if as_json:
         emit_json(ended)
     else:
         click.echo(f"{ended['id']} {ended['state']}: {ended['done']} of {ended['workers']}")
     if ended["state"] != "completed":
-        complain(f"rollout {ended['id']} {ended['state']}: {ended['error'] or 'no reason'}")
+        print_error(f"rollout {ended['id']} {ended['state']}: {ended['error'] or 'no reason'}")
         return Exit.FAILED
     return Exit.DONE
 
 
-def _telling() -> Callable[[Document], None]:
+def _build_progress_printer() -> Callable[[Document], None]:
     """Each change of a worker's stage, on stderr."""
     last: dict[str, str] = {}
 

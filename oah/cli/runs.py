@@ -8,12 +8,22 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, given, limit_option, read_text, workspace_option
+from oah.cli.arguments import DURATION, limit_option, omit_unset, read_text, workspace_option
 from oah.cli.attach import attach_run
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.failures import Exit, complain
-from oah.cli.inside import give_input, question_lines, steps, wait_children
-from oah.cli.output import Document, age, cell, emit_json, field, json_option, listing, showing, write_text
+from oah.cli.failures import Exit, print_error
+from oah.cli.inside import format_question, give_input, steps, wait_children
+from oah.cli.output import (
+    Document,
+    emit_json,
+    field,
+    format_age,
+    format_cell,
+    json_option,
+    print_item,
+    print_list,
+    write_text,
+)
 from oah.cli.stops import cancel, steer
 
 if TYPE_CHECKING:
@@ -27,7 +37,7 @@ ORDERS = ("strict", "skip_failed")
 
 ON_BUSY = ("enqueue", "reject", "interrupt", "rollback", "steer")
 
-_SO_FAR_SECONDS = 1.0
+_LOG_READ_SECONDS = 1.0
 """How long `logs` without `--follow` listens to a run that is still active."""
 
 _COLUMNS = (
@@ -38,7 +48,7 @@ _COLUMNS = (
     ("ATTEMPT", field("attempt")),
     ("ERROR", lambda item: (item.get("error") or {}).get("code")),
     ("WAITS FOR", lambda item: (item.get("wait_reason") or {}).get("code")),
-    ("AGE", lambda item: age(item.get("created_at"))),
+    ("AGE", lambda item: format_age(item.get("created_at"))),
     ("INPUT", lambda item: "(messages)" if item.get("kind") == "wake" else item.get("input")),
 )
 
@@ -99,8 +109,8 @@ def submit(
     if follow and as_json:
         raise click.UsageError("--follow and --json exclude each other; use --wait --json")
     client = connection.client
-    more = {"retry": _retry(options) or None, "recovery": _recovery(options) or None}
-    accepted = client.submit(session_id, read_text(text), **given(**options, **more))
+    policies = {"retry": _pop_retry_options(options) or None, "recovery": _pop_recovery_options(options) or None}
+    accepted = client.submit(session_id, read_text(text), **omit_unset(**options, **policies))
     if not (wait or follow):
         if as_json:
             emit_json(accepted)
@@ -118,34 +128,34 @@ def submit(
     if as_json:
         emit_json({**ended, "output": result.get("output"), "exit_code": result.get("exit_code")})
     elif wait and not follow:
-        write_text(_line(str(result.get("output") or "")))
-    ctx.exit(_verdict(ended))
+        write_text(_ensure_newline(str(result.get("output") or "")))
+    ctx.exit(_report_outcome(ended))
 
 
-def _retry(options: dict[str, Any]) -> Document:
+def _pop_retry_options(options: dict[str, Any]) -> Document:
     """Takes the options about retries out, as the document of the interface."""
     names = {"initial_seconds": "retry_initial", "factor": "retry_factor", "max_seconds": "retry_max"}
     on = list(options.pop("retry_on"))
-    return given(**{field: options.pop(option) for field, option in names.items()}, on=on or None)
+    return omit_unset(**{field: options.pop(option) for field, option in names.items()}, on=on or None)
 
 
-def _recovery(options: dict[str, Any]) -> Document:
+def _pop_recovery_options(options: dict[str, Any]) -> Document:
     """Takes the options about recovery out, as the document of the interface."""
     strategy, attempts = options.pop("recovery_strategy"), options.pop("recovery_max_attempts")
-    return given(strategy=strategy, max_attempts=attempts)
+    return omit_unset(strategy=strategy, max_attempts=attempts)
 
 
-def _line(text: str) -> str:
+def _ensure_newline(text: str) -> str:
     return text if not text or text.endswith("\n") else text + "\n"
 
 
-def _verdict(ended: Document) -> Exit:
+def _report_outcome(ended: Document) -> Exit:
     """0 for a completed run; else say why not and 1."""
     if ended["status"] == "completed":
         return Exit.DONE
     error = ended.get("error") or {}
     reason = ": ".join(str(error[name]) for name in ("code", "message") if error.get(name))
-    complain(
+    print_error(
         f"run {ended['id']} {ended['status']}{': ' + reason if reason else ''}", hint=f"oah run logs {ended['id']}"
     )
     return Exit.FAILED
@@ -173,7 +183,7 @@ def _print_output(events: Iterable[Event]) -> None:
 @pass_connection
 def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
     """Runs, newest first; inside a run its children."""
-    listing(connection.client.runs(limit=limit + 1, **given(**options)), _COLUMNS, as_json=as_json, limit=limit)
+    print_list(connection.client.runs(limit=limit + 1, **omit_unset(**options)), _COLUMNS, as_json=as_json, limit=limit)
 
 
 @run.command()
@@ -188,9 +198,9 @@ def show(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
     question = found.get("question")
     if not as_json and question:
         found["question"] = f"{question['number']} ({question['kind']}); see: oah run input {run_id}"
-    showing(found, as_json=as_json)
+    print_item(found, as_json=as_json)
     if not as_json and question:
-        click.echo("\n" + "\n".join(question_lines(question)))
+        click.echo("\n" + "\n".join(format_question(question)))
 
 
 @run.command()
@@ -203,7 +213,7 @@ def show(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
 def logs(connection: Connection, /, run_id: str, *, follow: bool, events: bool, after: int, as_json: bool) -> None:
     """What a run has said, or with --events what has happened to it."""
     client = connection.client
-    stream = client.stream(run_id, after=after) if follow else _events_so_far(client, run_id, after=after)
+    stream = client.stream(run_id, after=after) if follow else _read_existing_events(client, run_id, after=after)
     if as_json and follow:
         for event in stream:
             emit_json(event, indent=None)
@@ -211,24 +221,24 @@ def logs(connection: Connection, /, run_id: str, *, follow: bool, events: bool, 
         emit_json({"items": list(stream), "more": False})
     elif events:
         for event in stream:
-            click.echo(_event_line(event))
+            click.echo(_format_event(event))
     else:
         _print_output(stream)
 
 
-def _events_so_far(client: Client, run_id: str, *, after: int) -> Iterator[Event]:
+def _read_existing_events(client: Client, run_id: str, *, after: int) -> Iterator[Event]:
     """Events up to now. The stream of a run that has ended ends by itself; that of another is left when it is silent
     for a moment."""
     ended = client.run(run_id)["status"] in TERMINAL
     try:
-        yield from client.stream(run_id, after=after, timeout=None if ended else _SO_FAR_SECONDS)
+        yield from client.stream(run_id, after=after, timeout=None if ended else _LOG_READ_SECONDS)
     except TimeoutError:
         return
 
 
-def _event_line(event: Event) -> str:
+def _format_event(event: Event) -> str:
     data = " ".join(f"{k}={v!r}" for k, v in event.data.items() if v is not None)
-    return cell(f"{event.number:>6}  {event.at}  {event.type:<16} {data}")
+    return format_cell(f"{event.number:>6}  {event.at}  {event.type:<16} {data}")
 
 
 @run.command()
@@ -243,7 +253,7 @@ def wait(ctx: click.Context, connection: Connection, /, run_id: str, *, as_json:
         emit_json(ended)
     else:
         click.echo(ended["status"])
-    ctx.exit(_verdict(ended))
+    ctx.exit(_report_outcome(ended))
 
 
 @run.command()
@@ -252,11 +262,11 @@ def wait(ctx: click.Context, connection: Connection, /, run_id: str, *, as_json:
 @pass_connection
 def result(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
     """The answer of a run that has ended."""
-    answer = connection.client.result(run_id)
+    response = connection.client.result(run_id)
     if as_json:
-        emit_json(answer)
+        emit_json(response)
     else:
-        write_text(_line(str(answer.get("output") or "")))
+        write_text(_ensure_newline(str(response.get("output") or "")))
 
 
 @run.command()
@@ -276,7 +286,7 @@ def attempts(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
         ("ENDED", field("ended_at")),
         ("OUTCOME", field("outcome")),
     )
-    listing(connection.client.attempts(run_id), columns, as_json=as_json)
+    print_list(connection.client.attempts(run_id), columns, as_json=as_json)
 
 
 @run.command()
@@ -287,7 +297,7 @@ def attempts(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
 @pass_connection
 def recording(connection: Connection, /, run_id: str, *, attempt: int | None, output: str | None, text: bool) -> None:
     """The terminal of an attempt, as asciicast v2 (asciinema play FILE)."""
-    cast: bytes = connection.client.recording(run_id, text=text, **given(attempt=attempt))
+    cast: bytes = connection.client.recording(run_id, text=text, **omit_unset(attempt=attempt))
     if output is None:
         sys.stdout.buffer.write(cast)
         return

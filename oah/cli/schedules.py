@@ -6,9 +6,9 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import DURATION, given, limit_option, read_text, workspace_option
+from oah.cli.arguments import DURATION, limit_option, omit_unset, read_text, workspace_option
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import age, emit_json, field, json_option, listing, showing
+from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
 
 _COLUMNS = (
     ("SCHEDULE", field("name")),
@@ -17,9 +17,9 @@ _COLUMNS = (
     ("OVERLAP", field("overlap")),
     ("TO", lambda item: item.get("session_id") or f"new {(item.get('session') or {}).get('agent', '')}"),
     ("NEXT", lambda item: "paused" if item.get("paused") else item.get("next_at") or "never"),
-    ("LAST", lambda item: age(item.get("last_at"))),
+    ("LAST", lambda item: format_age(item.get("last_at"))),
 )
-_FIRINGS = (
+_FIRING_COLUMNS = (
     ("FIRE TIME", field("fire_at")),
     ("OUTCOME", field("outcome")),
     ("RUN", field("run_id")),
@@ -75,15 +75,20 @@ def create(
     """
     if (session_id is None) == (agent is None):
         raise click.UsageError("say --session SESSION, or --agent AGENT for a session of its own for each run")
-    run = {"input": read_text(text), **given(**{"class": run_class, "priority": priority, "timeout_seconds": timeout})}
-    session = None if agent is None else {"agent": agent, **given(pool=pool, cwd=cwd)}
-    made = connection.client.create_schedule(
-        name, cron, run=run, session_id=session_id, session=session, paused=paused or None, **given(**options)
+    run = {
+        "input": read_text(text),
+        **omit_unset(**{"class": run_class, "priority": priority, "timeout_seconds": timeout}),
+    }
+    session = None if agent is None else {"agent": agent, **omit_unset(pool=pool, cwd=cwd)}
+    created = connection.client.create_schedule(
+        name, cron, run=run, session_id=session_id, session=session, paused=paused or None, **omit_unset(**options)
     )
     if as_json:
-        emit_json(made)
+        emit_json(created)
     else:
-        click.echo(f"{made['name']} " + ("is paused" if made["paused"] else f"fires next at {made['next_at']}"))
+        click.echo(
+            f"{created['name']} " + ("is paused" if created["paused"] else f"fires next at {created['next_at']}")
+        )
 
 
 @schedule.command("list")
@@ -93,7 +98,7 @@ def create(
 @pass_connection
 def list_(connection: Connection, /, *, workspace: str | None, limit: int, as_json: bool) -> None:
     """Schedules and when they fire next."""
-    listing(connection.client.schedules(limit=limit, **given(workspace=workspace)), _COLUMNS, as_json=as_json)
+    print_list(connection.client.schedules(limit=limit, **omit_unset(workspace=workspace)), _COLUMNS, as_json=as_json)
 
 
 @schedule.command()
@@ -102,7 +107,7 @@ def list_(connection: Connection, /, *, workspace: str | None, limit: int, as_js
 @pass_connection
 def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
     """One schedule, by name or id."""
-    showing(connection.client.schedule(name), as_json=as_json)
+    print_item(connection.client.schedule(name), as_json=as_json)
 
 
 @schedule.command()
@@ -119,12 +124,12 @@ def update(
     connection: Connection, /, name: str, *, renamed: str | None, text: str | None, as_json: bool, **options: Any
 ) -> None:
     """Change a schedule."""
-    changes = given(name=renamed, **options)
+    changes = omit_unset(name=renamed, **options)
     if text is not None:
         changes["run"] = {**connection.client.schedule(name)["run"], "input": read_text(text)}
     if not changes:
         raise click.UsageError("nothing to change: see --help")
-    showing(connection.client.update_schedule(name, **changes), as_json=as_json)
+    print_item(connection.client.update_schedule(name, **changes), as_json=as_json)
 
 
 @schedule.command()
@@ -133,7 +138,7 @@ def update(
 @pass_connection
 def pause(connection: Connection, /, name: str, *, as_json: bool) -> None:
     """Let it fire no more until it is resumed."""
-    _said(connection.client.update_schedule(name, paused=True), "is paused", as_json=as_json)
+    _print_result(connection.client.update_schedule(name, paused=True), "is paused", as_json=as_json)
 
 
 @schedule.command()
@@ -143,7 +148,7 @@ def pause(connection: Connection, /, name: str, *, as_json: bool) -> None:
 def resume(connection: Connection, /, name: str, *, as_json: bool) -> None:
     """Let it fire again, at its next time from now on."""
     changed = connection.client.update_schedule(name, paused=False)
-    _said(changed, f"fires next at {changed['next_at']}", as_json=as_json)
+    _print_result(changed, f"fires next at {changed['next_at']}", as_json=as_json)
 
 
 @schedule.command()
@@ -152,7 +157,7 @@ def resume(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @pass_connection
 def delete(connection: Connection, /, name: str, *, as_json: bool) -> None:
     """Delete a schedule; its runs stay."""
-    _said(connection.client.delete_schedule(name), "is deleted", as_json=as_json)
+    _print_result(connection.client.delete_schedule(name), "is deleted", as_json=as_json)
 
 
 @schedule.command()
@@ -175,7 +180,7 @@ def trigger(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @pass_connection
 def firings(connection: Connection, /, name: str, *, limit: int, as_json: bool) -> None:
     """What came of its fire times, newest first."""
-    listing(connection.client.schedule_firings(name, limit=limit), _FIRINGS, as_json=as_json)
+    print_list(connection.client.schedule_firings(name, limit=limit), _FIRING_COLUMNS, as_json=as_json)
 
 
 @schedule.command()
@@ -186,16 +191,16 @@ def firings(connection: Connection, /, name: str, *, limit: int, as_json: bool) 
 @pass_connection
 def preview(connection: Connection, /, cron: str, *, timezone: str | None, count: int, as_json: bool) -> None:
     """When CRON would fire next, and what it says in words."""
-    found = connection.client.preview_schedule(cron, count=count, **given(timezone=timezone))
+    found = connection.client.preview_schedule(cron, count=count, **omit_unset(timezone=timezone))
     if as_json:
         emit_json(found)
         return
     click.echo(found["told"])
-    for moment in found["times"]:
-        click.echo(moment)
+    for fire_time in found["times"]:
+        click.echo(fire_time)
 
 
-def _said(document: Any, what: str, *, as_json: bool) -> None:
+def _print_result(document: Any, what: str, *, as_json: bool) -> None:
     if as_json:
         emit_json(document)
     else:

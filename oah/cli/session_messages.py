@@ -6,11 +6,11 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import DURATION, given, limit_option, read_text
+from oah.cli.arguments import DURATION, limit_option, omit_unset, read_text
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import age, emit_json, field, json_option, listing
+from oah.cli.output import emit_json, field, format_age, json_option, print_list
 
-_COLUMNS = (
+_MESSAGE_COLUMNS = (
     ("MESSAGE", field("id")),
     ("SEQ", field("seq")),
     ("MODE", field("mode")),
@@ -18,7 +18,7 @@ _COLUMNS = (
     ("OUTCOME", field("outcome")),
     ("TRIES", field("attempts")),
     ("FROM", lambda item: item["sender"]["session_id"] or item["sender"]["by"]),
-    ("AGE", lambda item: age(item.get("created_at"))),
+    ("AGE", lambda item: format_age(item.get("created_at"))),
     ("REASON", field("reason")),
 )
 
@@ -39,7 +39,7 @@ def send(
     connection: Connection, /, session_id: str, *, text: str, mode: str | None, as_json: bool, **options: Any
 ) -> None:
     """Give a session's agent a message: at its next boundary, unless asked otherwise."""
-    sent = connection.client.send_to_session(session_id, read_text(text), **given(mode=mode, **options))
+    sent = connection.client.send_to_session(session_id, read_text(text), **omit_unset(mode=mode, **options))
     if as_json:
         emit_json(sent)
         return
@@ -55,8 +55,8 @@ def send(
 @pass_connection
 def messages(connection: Connection, /, session_id: str, *, limit: int, as_json: bool, **options: Any) -> None:
     """Messages for a session's agent, newest first."""
-    found = connection.client.session_messages(session_id, limit=limit + 1, **given(**options))
-    listing(found, _COLUMNS, as_json=as_json, limit=limit)
+    found = connection.client.session_messages(session_id, limit=limit + 1, **omit_unset(**options))
+    print_list(found, _MESSAGE_COLUMNS, as_json=as_json, limit=limit)
 
 
 @click.command()

@@ -6,10 +6,10 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import PAIR, WORKTREE, given, limit_option, workspace_option
+from oah.cli.arguments import PAIR, WORKTREE, limit_option, omit_unset, workspace_option
 from oah.cli.attach import attach_session
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import Document, age, emit_json, field, json_option, listing, showing
+from oah.cli.output import Document, emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.session_messages import messages, send, wake
 
 _COLUMNS = (
@@ -18,8 +18,8 @@ _COLUMNS = (
     ("POOL", field("pool")),
     ("STATE", field("state")),
     ("QUEUED", field("queued_count")),
-    ("HELD", lambda item: ",".join(_holds(item))),
-    ("AGE", lambda item: age(item.get("created_at"))),
+    ("HELD", lambda item: ",".join(_get_hold_reasons(item))),
+    ("AGE", lambda item: format_age(item.get("created_at"))),
     ("TITLE", field("title")),
 )
 
@@ -65,11 +65,11 @@ def create(
     """Open a session and print its id. Inside a run it is for children of that run."""
     values = {**dict(env), **{variable: {"secret": name} for variable, name in secret}}
     options["worktree"] = worktree
-    made = connection.client.create_session(agent, **given(env=values, labels=dict(label), **options))
+    created = connection.client.create_session(agent, **omit_unset(env=values, labels=dict(label), **options))
     if as_json:
-        emit_json(made)
+        emit_json(created)
     else:
-        click.echo(made["id"])
+        click.echo(created["id"])
 
 
 @session.command("list")
@@ -80,7 +80,9 @@ def create(
 @pass_connection
 def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
     """Sessions, newest first."""
-    listing(connection.client.sessions(limit=limit + 1, **given(**options)), _COLUMNS, as_json=as_json, limit=limit)
+    print_list(
+        connection.client.sessions(limit=limit + 1, **omit_unset(**options)), _COLUMNS, as_json=as_json, limit=limit
+    )
 
 
 @session.command()
@@ -89,7 +91,7 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
 @pass_connection
 def show(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
     """One session."""
-    showing(connection.client.session(session_id), as_json=as_json)
+    print_item(connection.client.session(session_id), as_json=as_json)
 
 
 @session.command()
@@ -106,7 +108,7 @@ def queue(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
         ("WAITS FOR", lambda item: (item.get("wait_reason") or {}).get("message")),
         ("INPUT", field("input")),
     )
-    listing(connection.client.session_queue(session_id), columns, as_json=as_json)
+    print_list(connection.client.session_queue(session_id), columns, as_json=as_json)
 
 
 @session.command()
@@ -135,17 +137,17 @@ def pause(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
 @pass_connection
 def resume(connection: Connection, /, session_id: str, *, unkillable: bool, as_json: bool) -> None:
     """Let a paused session start its runs again."""
-    _report(connection.client.resume_session(session_id, **given(unkillable=unkillable or None)), as_json=as_json)
+    _report(connection.client.resume_session(session_id, **omit_unset(unkillable=unkillable or None)), as_json=as_json)
 
 
 def _report(item: Any, *, as_json: bool) -> None:
     if as_json:
         emit_json(item)
         return
-    holds = _holds(item)
+    holds = _get_hold_reasons(item)
     click.echo(f"{item['id']} {item['state']}{' held: ' + ', '.join(holds) if holds else ''}")
 
 
-def _holds(item: Document) -> list[str]:
+def _get_hold_reasons(item: Document) -> list[str]:
     """Why no run of the session may start."""
     return [str(hold["reason"]) for hold in item.get("holds") or ()]

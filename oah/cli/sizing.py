@@ -6,17 +6,17 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from oah.cli.findings import Finding, bad, ok, warn
-from oah.cli.output import age
+from oah.cli.findings import Finding, fail, ok, warn
+from oah.cli.output import format_age
 
 _HINT = "oah controller decisions"
-_MORE = "OAH_SCALE__MAXIMUM"
+_MAXIMUM_HINT = "OAH_SCALE__MAXIMUM"
 
-LONG = timedelta(hours=1)
+SLOW_DRAIN_THRESHOLD = timedelta(hours=1)
 """A drain that takes longer is worth a word: by default nothing bounds it."""
 
 
-def judge_scaling(
+def check_scaling(
     pools: Sequence[Mapping[str, Any]], decisions: Sequence[Mapping[str, Any]], *, now: datetime | None = None
 ) -> Iterator[Finding]:
     """Of each pool the newest of ``decisions``, which are the newest first."""
@@ -27,24 +27,26 @@ def judge_scaling(
     found = [
         finding
         for pool, decision in sorted(last.items())
-        for finding in _of_pool(pool, decision, ready.get(pool, 0), now or datetime.now(UTC))
+        for finding in _check_pool(pool, decision, ready.get(pool, 0), now or datetime.now(UTC))
     ]
     yield from found or [ok("scaling", f"{len(last)} pool(s) were decided about")]
 
 
-def _of_pool(pool: str, decision: Mapping[str, Any], ready: int, now: datetime) -> Iterator[Finding]:
-    told, inputs = decision.get("detail") or {}, decision.get("inputs") or {}
+def _check_pool(pool: str, decision: Mapping[str, Any], ready: int, now: datetime) -> Iterator[Finding]:
+    detail, inputs = decision.get("detail") or {}, decision.get("inputs") or {}
     outcome, target = decision.get("outcome"), decision.get("target")
     if outcome == "failed":
-        said = told.get("error") or "it did not do what it was asked"
-        yield bad("scaling", f"pool {pool}: {target} failed {age(decision['at'], now=now)} ago: {said}", _HINT)
+        error = detail.get("error") or "it did not do what it was asked"
+        yield fail("scaling", f"pool {pool}: {target} failed {format_age(decision['at'], now=now)} ago: {error}", _HINT)
     since = [str(each["since"]) for each in (decision.get("going") or {}).values()]
-    if since and now - datetime.fromisoformat(min(since).replace("Z", "+00:00")) > LONG:
+    if since and now - datetime.fromisoformat(min(since).replace("Z", "+00:00")) > SLOW_DRAIN_THRESHOLD:
         names = ", ".join(sorted(decision["going"])[:5])
-        yield warn("scaling", f"pool {pool}: {names} drain for {age(min(since), now=now)}", "OAH_SCALE__DRAIN_SECONDS")
-    counted, have = inputs.get("slots_per_unit"), inputs.get("capacities") or ()
-    if target != "none" and any(each != counted for each in have):
-        words = f"pool {pool}: workers have {', '.join(map(str, have))} slots, the controller counts on {counted}"
-        yield warn("scaling", words, "OAH_WORKER__SLOTS has to be the same for controllers and workers")
+        yield warn(
+            "scaling", f"pool {pool}: {names} drain for {format_age(min(since), now=now)}", "OAH_SCALE__DRAIN_SECONDS"
+        )
+    expected_slots, capacities = inputs.get("slots_per_unit"), inputs.get("capacities") or ()
+    if target != "none" and any(each != expected_slots for each in capacities):
+        message = f"pool {pool}: workers have {', '.join(map(str, capacities))} slots, the controller counts on {expected_slots}"
+        yield warn("scaling", message, "OAH_WORKER__SLOTS has to be the same for controllers and workers")
     if ready and target != "none" and "maximum" in inputs and decision.get("desired") == inputs["maximum"]:
-        yield warn("scaling", f"pool {pool} is at its maximum, and {ready} slot(s) more are wanted", _MORE)
+        yield warn("scaling", f"pool {pool} is at its maximum, and {ready} slot(s) more are wanted", _MAXIMUM_HINT)

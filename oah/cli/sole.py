@@ -10,14 +10,14 @@ from pathlib import Path
 
 from oah.errors import Conflict
 
-NAME = "up.lock"
+LOCK_FILENAME = "up.lock"
 
 
 @contextmanager
-def sole(data_dir: Path) -> Iterator[None]:
+def instance_lock(data_dir: Path) -> Iterator[None]:
     """Hold the directory for this process; however it ends, it lets go. Raises Conflict ``already_up``."""
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    descriptor = os.open(data_dir / NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    descriptor = os.open(data_dir / LOCK_FILENAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

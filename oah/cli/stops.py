@@ -6,7 +6,7 @@ import click
 
 from oah.cli.arguments import DURATION, read_text
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.failures import Exit, complain, exit_code
+from oah.cli.failures import Exit, exit_code, print_error
 from oah.cli.output import Document, emit_json, json_option
 from oah.errors import OahError
 
@@ -35,21 +35,23 @@ def cancel(
     if force and grace is not None:
         raise click.UsageError("--force and --grace exclude each other")
     if len(run_ids) == 1:
-        answer = connection.client.cancel(run_ids[0], grace=grace, force=force)
-        emit_json(answer) if as_json else click.echo(f"{answer['id']} {answer.get('result') or answer['status']}")
+        response = connection.client.cancel(run_ids[0], grace=grace, force=force)
+        emit_json(response) if as_json else click.echo(
+            f"{response['id']} {response.get('result') or response['status']}"
+        )
         return
     items: list[Document] = []
     worst = Exit.DONE
     for run_id in run_ids:
         try:
-            answer = connection.client.cancel(run_id, grace=grace, force=force)
+            response = connection.client.cancel(run_id, grace=grace, force=force)
         except OahError as error:
             worst = worst or exit_code(error)
-            complain(f"{run_id}: {error.message}", hint=error.hint)
-            answer = {"id": run_id, "error": {"code": error.code, "message": error.message}}
-        items.append(answer)
-        if not as_json and "error" not in answer:
-            click.echo(f"{answer['id']} {answer.get('result') or answer['status']}")
+            print_error(f"{run_id}: {error.message}", hint=error.hint)
+            response = {"id": run_id, "error": {"code": error.code, "message": error.message}}
+        items.append(response)
+        if not as_json and "error" not in response:
+            click.echo(f"{response['id']} {response.get('result') or response['status']}")
     if as_json:
         emit_json({"items": items})
     ctx.exit(worst)
@@ -67,5 +69,5 @@ def steer(connection: Connection, /, session_id: str, text: str, *, idempotency_
     Prints the run and what became of it: delivered (its terminal has shown the text), unverified (typed, not proved),
     or queued (nothing was active any more: the text became a run). Exit 4 where the agent takes no text.
     """
-    answer = connection.client.steer(session_id, read_text(text), idempotency_key=idempotency_key)
-    emit_json(answer) if as_json else click.echo(f"{answer['id']} {answer['delivery']}")
+    response = connection.client.steer(session_id, read_text(text), idempotency_key=idempotency_key)
+    emit_json(response) if as_json else click.echo(f"{response['id']} {response['delivery']}")

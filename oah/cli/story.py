@@ -9,11 +9,11 @@ from typing import Any
 
 Json = Mapping[str, Any]
 
-ENDED = frozenset({"completed", "failed", "cancelled", "timed_out"})
+TERMINAL_STATUSES = frozenset({"completed", "failed", "cancelled", "timed_out"})
 
 
 @dataclass(slots=True)
-class Story:
+class DemoState:
     """What has happened so far; the board shows it, the verdict is drawn from it."""
 
     data_dir: Path
@@ -42,11 +42,13 @@ class Story:
         return counts
 
     @property
-    def over(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether nothing more will happen: all ended, and who was killed was started again."""
         return self.finished and (self.restarted or self.killed_worker is None)
 
     @property
     def finished(self) -> bool:
         """Whether every run has ended."""
-        return len(self.seen) == len(self.runs) and all(run["status"] in ENDED for run in self.seen.values())
+        return len(self.seen) == len(self.runs) and all(
+            run["status"] in TERMINAL_STATUSES for run in self.seen.values()
+        )

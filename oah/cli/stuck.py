@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from oah.cli.findings import Finding, bad, ok, warn
-from oah.cli.output import span
-from oah.core.policy.waiting import why_withdrawn
+from oah.cli.findings import Finding, fail, ok, warn
+from oah.cli.output import format_duration
+from oah.core.policy.waiting import format_withdrawals
 
-_NAMED = 5
+_MAX_LISTED = 5
 
-_BAD = {
+_ERROR_MESSAGES = {
     "silent": (
         "owner(s) have marked nothing for more than a lease and are not recovered",
         "is there a leader? oah controller show; what it did: oah controller decisions --at HOST:PORT",
@@ -27,73 +27,83 @@ _BAD = {
 }
 
 
-def judge_diagnosis(document: Mapping[str, Any]) -> Iterator[Finding]:
+def check_diagnosis(document: Mapping[str, Any]) -> Iterator[Finding]:
     """A finding per kind, naming the first few of it; one that all moves when it does."""
-    cut = set(document.get("truncated") or ())
+    truncated = set(document.get("truncated") or ())
     found = []
-    for name, (words, hint) in _BAD.items():
+    for name, (message, hint) in _ERROR_MESSAGES.items():
         items = document.get(name) or ()
         if items:
-            found.append(bad(f"stuck_{name}", f"{_count(items, cut, name)} {words}: {_names(items)}", hint))
+            found.append(
+                fail(
+                    f"stuck_{name}", f"{_format_count(items, truncated, name)} {message}: {_format_items(items)}", hint
+                )
+            )
     unplaced = document.get("unplaced") or ()
     if unplaced:
         found.append(
             warn(
                 "stuck_unplaced",
-                f"{len(unplaced)} session(s) with waiting runs have no place in the broker: {_first(unplaced)}",
+                f"{len(unplaced)} session(s) with waiting runs have no place in the broker: {_join_truncated(unplaced)}",
                 "a leader puts that right within a minute; now: oah queue repair",
             )
         )
-    found += [*_waiting(document, cut), *_undelivered(document, cut), *_lanes(document)]
+    found += [
+        *_check_waiting_runs(document, truncated),
+        *_check_undelivered_messages(document, truncated),
+        *_check_unserved_lanes(document),
+    ]
     yield from found or [ok("stuck", "everything that should move moves")]
 
 
-def _waiting(document: Mapping[str, Any], cut: set[str]) -> Iterator[Finding]:
+def _check_waiting_runs(document: Mapping[str, Any], cut: set[str]) -> Iterator[Finding]:
     waiting = document.get("waiting") or ()
     if not waiting:
         return
     reasons = document.get("waiting_reasons") or {}
     main = ", ".join(f"{count}x {code}" for code, count in reasons.items())
-    oldest = span(float(document.get("oldest_waiting_seconds") or 0))
+    oldest = format_duration(float(document.get("oldest_waiting_seconds") or 0))
     yield warn(
         "stuck_waiting",
-        f"{_count(waiting, cut, 'waiting')} eligible run(s) have waited for long, up to {oldest} ({main}):"
-        f" {_names(waiting)}",
+        f"{_format_count(waiting, cut, 'waiting')} eligible run(s) have waited for long, up to {oldest} ({main}):"
+        f" {_format_items(waiting)}",
         "oah run show RUN says why each waits",
     )
 
 
-def _undelivered(document: Mapping[str, Any], cut: set[str]) -> Iterator[Finding]:
+def _check_undelivered_messages(document: Mapping[str, Any], cut: set[str]) -> Iterator[Finding]:
     waiting = document.get("undelivered") or ()
     if waiting:
         yield warn(
             "stuck_messages",
-            f"{_count(waiting, cut, 'undelivered')} session(s) with messages that nobody delivers: {_names(waiting)}",
+            f"{_format_count(waiting, cut, 'undelivered')} session(s) with messages that nobody delivers: {_format_items(waiting)}",
             "oah session show SESSION says under wake why; oah session wake SESSION tries again",
         )
 
 
-def _lanes(document: Mapping[str, Any]) -> Iterator[Finding]:
+def _check_unserved_lanes(document: Mapping[str, Any]) -> Iterator[Finding]:
     lanes = document.get("unserved_lanes") or ()
     if lanes:
-        words = ", ".join(
-            f"{each['lane']} ({each['sessions']}{why_withdrawn(each.get('withdrawn') or {})})"
-            for each in lanes[:_NAMED]
+        message = ", ".join(
+            f"{each['lane']} ({each['sessions']}{format_withdrawals(each.get('withdrawn') or {})})"
+            for each in lanes[:_MAX_LISTED]
         )
-        yield bad(
+        yield fail(
             "stuck_lanes",
-            f"{len(lanes)} lane(s) with ready sessions and nobody to take them: {words}",
+            f"{len(lanes)} lane(s) with ready sessions and nobody to take them: {message}",
             "start a worker for that pool and profile, or uncordon one; why one does not serve it: oah worker show",
         )
 
 
-def _count(items: Sequence[Any], cut: set[str], name: str) -> str:
+def _format_count(items: Sequence[Any], cut: set[str], name: str) -> str:
     return f"{'at least ' if name in cut else ''}{len(items)}"
 
 
-def _names(items: Sequence[Mapping[str, Any]]) -> str:
-    return _first([f"{each.get('run_id') or each['session_id']} (since {span(each['seconds'])})" for each in items])
+def _format_items(items: Sequence[Mapping[str, Any]]) -> str:
+    return _join_truncated(
+        [f"{each.get('run_id') or each['session_id']} (since {format_duration(each['seconds'])})" for each in items]
+    )
 
 
-def _first(names: Sequence[str]) -> str:
-    return ", ".join(names[:_NAMED]) + (" …" if len(names) > _NAMED else "")
+def _join_truncated(names: Sequence[str]) -> str:
+    return ", ".join(names[:_MAX_LISTED]) + (" …" if len(names) > _MAX_LISTED else "")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.fleet import Death, Fleet, describe_exit
+from oah.cli.fleet import ChildExit, LocalStack, describe_exit
 
 if TYPE_CHECKING:
     from types import FrameType
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _COLOURS = ("cyan", "green", "yellow", "magenta", "blue", "bright_cyan", "bright_green", "bright_yellow")
 
 
-class Lines:
+class LogOutput:
     """Prints lines of many children, one at a time, each with its coloured name."""
 
     def __init__(self, *, names: tuple[str, ...]) -> None:
@@ -34,51 +34,51 @@ class Lines:
             prefix = click.style(f"{name.ljust(self._width)} | ", fg=self._colour[name])
             click.echo(prefix + line)
 
-    def say(self, text: str, *, bold: bool = False) -> None:
+    def log(self, text: str, *, bold: bool = False) -> None:
         """A line of the supervisor's own."""
         prefix = click.style(f"{'up'.ljust(self._width)} | ", bold=True)
         with self._lock:
             click.echo(prefix + (click.style(text, bold=True) if bold else text))
 
 
-class Interrupts:
+class InterruptCounter:
     """Counts SIGINT and SIGTERM and wakes whoever waits."""
 
     def __init__(self) -> None:
         self.count = 0
-        self._woken = threading.Event()
+        self._signalled = threading.Event()
 
     def install(self) -> None:
         """Take both signals; from the main thread."""
-        signal.signal(signal.SIGINT, self._take)
-        signal.signal(signal.SIGTERM, self._take)
+        signal.signal(signal.SIGINT, self._handle_signal)
+        signal.signal(signal.SIGTERM, self._handle_signal)
 
-    def _take(self, _number: int, _frame: FrameType | None) -> None:
+    def _handle_signal(self, _number: int, _frame: FrameType | None) -> None:
         self.count += 1
-        self._woken.set()
+        self._signalled.set()
 
-    def pause(self, seconds: float) -> None:
+    def wait(self, seconds: float) -> None:
         """Wait, but not beyond the first signal."""
-        self._woken.wait(seconds)
+        self._signalled.wait(seconds)
 
 
-def tell(death: Death, lines: Lines) -> None:
+def report_child_exit(child_exit: ChildExit, lines: LogOutput) -> None:
     """A death, and the last lines of one that dies again and again."""
-    lines.say(
-        f"{death.name} ended with {describe_exit(death.exit_code)}; starting it again in {death.restart_in:g} s"
-        + (f" (death {death.in_a_row} in a row)" if death.in_a_row > 1 else "")
+    lines.log(
+        f"{child_exit.name} ended with {describe_exit(child_exit.exit_code)}; starting it again in {child_exit.restart_in:g} s"
+        + (f" (death {child_exit.in_a_row} in a row)" if child_exit.in_a_row > 1 else "")
     )
-    if death.in_a_row > 1:
-        lines.say(f"its last lines, once more ({len(death.last_lines)}):")
-        for line in death.last_lines[-15:]:
-            lines(death.name, f"  {line}")
+    if child_exit.in_a_row > 1:
+        lines.log(f"its last lines, once more ({len(child_exit.last_lines)}):")
+        for line in child_exit.last_lines[-15:]:
+            lines(child_exit.name, f"  {line}")
 
 
-def stop(fleet: Fleet, lines: Lines, interrupts: Interrupts, *, grace: float) -> None:
+def stop_stack(stack: LocalStack, lines: LogOutput, interrupts: InterruptCounter, *, grace: float) -> None:
     """End all, at once when asked once more."""
     seen = max(1, interrupts.count)
-    lines.say("stopping: " + ", ".join(fleet.running()))
-    killed = fleet.stop(grace=grace, hurry=lambda: interrupts.count > seen)
+    lines.log("stopping: " + ", ".join(stack.running()))
+    killed = stack.stop(grace=grace, hurry=lambda: interrupts.count > seen)
     if killed:
-        lines.say("had to be killed: " + ", ".join(killed))
-    lines.say("stopped")
+        lines.log("had to be killed: " + ", ".join(killed))
+    lines.log("stopped")

@@ -12,26 +12,26 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.adapters.processes.roster import Roster
+from oah.adapters.processes.roster import PoolStateFile
 from oah.cli.connection import load_settings
-from oah.cli.crew import Between, Crew, Workers, scaled_by
-from oah.cli.failures import Exit, complain
-from oah.cli.fleet import WORKER, Death, Fleet, key_path, plan_from, require_port, shell_hint
-from oah.cli.sole import sole
-from oah.cli.supervision import Interrupts, Lines, stop, tell
+from oah.cli.crew import LocalWorkerPool, WorkerRange, WorkerRangeParam, build_scaling_env
+from oah.cli.failures import Exit, print_error
+from oah.cli.fleet import WORKER, ChildExit, LocalStack, key_path, plan_from_settings, require_port, shell_hint
+from oah.cli.sole import instance_lock
+from oah.cli.supervision import InterruptCounter, LogOutput, report_child_exit, stop_stack
 
 if TYPE_CHECKING:
     from oah.settings import Settings
 
 _GATEWAY_HINT = "a NATS server, another oah up? choose one with --gateway-port, or go without: --no-gateway"
-_GIVE_UP_BEFORE_READY = 3
+_MAX_STARTUP_FAILURES = 3
 """Deaths in a row of one child before the system was ever ready: then it is not going to be."""
 
 
 @click.command()
 @click.option(
     "--workers",
-    type=Workers(most=64),
+    type=WorkerRangeParam(most=64),
     default="2",
     show_default=True,
     help="Worker processes; MIN..MAX: as many as the load asks for.",
@@ -42,72 +42,74 @@ _GIVE_UP_BEFORE_READY = 3
 @click.option("--gateway/--no-gateway", default=True, show_default=True, help="Mailboxes for NATS clients.")
 @click.option("--gateway-port", type=click.IntRange(1, 65535), help="Port for NATS clients; 4222 when left out.")
 @click.pass_context
-def up(ctx: click.Context, /, *, workers: Between, slots: int | None, gateway: bool, **options: Any) -> None:
+def up(ctx: click.Context, /, *, workers: WorkerRange, slots: int | None, gateway: bool, **options: Any) -> None:
     """The whole system on this machine: server, API, controller, gateway, workers; Ctrl-C stops all."""
     settings = load_settings(**options)
-    with sole(settings.data_dir):
+    with instance_lock(settings.data_dir):
         ctx.exit(_run(settings, workers=workers, slots=slots, gateway=gateway))
 
 
-def _run(settings: Settings, *, workers: Between, slots: int | None, gateway: bool) -> Exit:
+def _run(settings: Settings, *, workers: WorkerRange, slots: int | None, gateway: bool) -> Exit:
     """The exit code, once all has ended."""
     require_port(settings.api_host, settings.api_port)
     if gateway:
         require_port(settings.gateway.host, settings.gateway_listens_at, hint=_GATEWAY_HINT)
-    plan = plan_from(settings, workers=workers.least, slots=slots, gateway=gateway)
-    crew = None
+    plan = plan_from_settings(settings, workers=workers.least, slots=slots, gateway=gateway)
+    worker_pool = None
     if workers.elastic:
-        plan = replace(plan, env={**plan.env, **scaled_by(workers, settings)})
-    lines = Lines(names=tuple(spec.name for spec in plan.specs()))
-    fleet = Fleet(plan, sink=lines)
+        plan = replace(plan, env={**plan.env, **build_scaling_env(workers, settings)})
+    output = LogOutput(names=tuple(spec.name for spec in plan.specs()))
+    stack = LocalStack(plan, sink=output)
     if workers.elastic:
-        roster = Roster(settings.data_dir, settings.worker.pool)
-        crew = Crew(fleet, roster, lines.say, count=workers.least, prefix=WORKER)
-    interrupts = Interrupts()
+        state_file = PoolStateFile(settings.data_dir, settings.worker.pool)
+        worker_pool = LocalWorkerPool(stack, state_file, output.log, count=workers.least, prefix=WORKER)
+    interrupts = InterruptCounter()
     interrupts.install()
     code = Exit.FAILED
     try:
-        fleet.start()
-        code = _supervise(fleet, lines, interrupts, crew)
+        stack.start()
+        code = _supervise(stack, output, interrupts, worker_pool)
     finally:
-        stop(fleet, lines, interrupts, grace=settings.worker.drain_grace_seconds + 5)
+        stop_stack(stack, output, interrupts, grace=settings.worker.drain_grace_seconds + 5)
     return code
 
 
-def _supervise(fleet: Fleet, lines: Lines, interrupts: Interrupts, crew: Crew | None) -> Exit:
+def _supervise(
+    stack: LocalStack, lines: LogOutput, interrupts: InterruptCounter, worker_pool: LocalWorkerPool | None
+) -> Exit:
     """Until somebody interrupts, or the system turns out not to come up."""
     ready = False
     while not interrupts.count:
-        for death in fleet.restart_dead():
-            if not ready and (code := hopeless(death)) is not None:
+        for child_exit in stack.restart_dead():
+            if not ready and (code := check_startup_failure(child_exit)) is not None:
                 return code
-            tell(death, lines)
-        if crew is not None:
-            crew()
-        if not ready and fleet.can_run() and fleet.ready():
+            report_child_exit(child_exit, lines)
+        if worker_pool is not None:
+            worker_pool()
+        if not ready and stack.can_run() and stack.ready():
             ready = True
-            _greet(fleet, lines)
-        interrupts.pause(0.1 if not ready else 0.25)
+            _print_ready_banner(stack, lines)
+        interrupts.wait(0.1 if not ready else 0.25)
     return Exit.DONE
 
 
-def hopeless(death: Death) -> Exit | None:
+def check_startup_failure(child_exit: ChildExit) -> Exit | None:
     """What to end with because of a child that has never been up; None: it may come up yet. Complains."""
-    if death.exit_code == Exit.USAGE:
-        complain(f"{death.name} cannot run with these settings", hint="its last lines are above")
+    if child_exit.exit_code == Exit.USAGE:
+        print_error(f"{child_exit.name} cannot run with these settings", hint="its last lines are above")
         return Exit.USAGE
-    if death.in_a_row >= _GIVE_UP_BEFORE_READY:
-        complain(f"{death.name} does not come up", hint="its last lines are above")
+    if child_exit.in_a_row >= _MAX_STARTUP_FAILURES:
+        print_error(f"{child_exit.name} does not come up", hint="its last lines are above")
         return Exit.UNAVAILABLE
     return None
 
 
-def _greet(fleet: Fleet, lines: Lines) -> None:
-    plan = fleet.plan
-    lines.say(f"ready: {plan.url}", bold=True)
+def _print_ready_banner(stack: LocalStack, lines: LogOutput) -> None:
+    plan = stack.plan
+    lines.log(f"ready: {plan.url}", bold=True)
     key = key_path(plan.data_dir)
-    lines.say(f"key:   {key}" if key.exists() else "key:   one of those that this database has (oah key list --direct)")
-    lines.say(f"in another terminal: {shell_hint(plan)} ; oah session create --agent shell")
+    lines.log(f"key:   {key}" if key.exists() else "key:   one of those that this database has (oah key list --direct)")
+    lines.log(f"in another terminal: {shell_hint(plan)} ; oah session create --agent shell")
     if plan.gateway_port is not None:
-        lines.say(f"NATS:  nats://{plan.host}:{plan.gateway_port}")
-    lines.say("Ctrl-C stops all; twice: at once")
+        lines.log(f"NATS:  nats://{plan.host}:{plan.gateway_port}")
+    lines.log("Ctrl-C stops all; twice: at once")

@@ -8,12 +8,12 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import DURATION, given, workspace_option
+from oah.cli.arguments import DURATION, omit_unset, workspace_option
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import age, emit_json, field, json_option, listing, showing
+from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
 
 
-def _last(delivery: Mapping[str, Any]) -> str:
+def _format_last_attempt(delivery: Mapping[str, Any]) -> str:
     """How the last try went."""
     log = delivery.get("log") or [{}]
     entry = log[-1]
@@ -27,18 +27,18 @@ _COLUMNS = (
     ("ACTIVE", field("active")),
     ("OFF", field("off_reason")),
     ("FAILURES", field("failures")),
-    ("AGE", lambda item: age(item.get("created_at"))),
+    ("AGE", lambda item: format_age(item.get("created_at"))),
 )
-_DELIVERIES = (
+_DELIVERY_COLUMNS = (
     ("DELIVERY", field("id")),
     ("TYPE", field("type")),
     ("RUN", field("run_id")),
     ("STATE", field("state")),
     ("TRIES", field("tries")),
-    ("LAST", _last),
-    ("AGE", lambda item: age(item.get("created_at"))),
+    ("LAST", _format_last_attempt),
+    ("AGE", lambda item: format_age(item.get("created_at"))),
 )
-_LOOK_SECONDS = 0.2
+_POLL_SECONDS = 0.2
 
 
 @click.group()
@@ -68,13 +68,15 @@ def create(
     as_json: bool,
 ) -> None:
     """Make a webhook and print its secret, which is shown here and nowhere else."""
-    options = given(description=description, timeout=timeout, secret=secret, workspace=workspace, events=events or None)
-    made = connection.client.create_webhook(url, **options)
+    options = omit_unset(
+        description=description, timeout=timeout, secret=secret, workspace=workspace, events=events or None
+    )
+    created = connection.client.create_webhook(url, **options)
     if as_json:
-        emit_json(made)
+        emit_json(created)
     else:
-        click.echo(f"{made['id']} {made['url']}", err=True)
-        click.echo(made["secret"])
+        click.echo(f"{created['id']} {created['url']}", err=True)
+        click.echo(created["secret"])
 
 
 @webhook.command("list")
@@ -83,7 +85,7 @@ def create(
 @pass_connection
 def list_(connection: Connection, /, *, workspace: str | None, as_json: bool) -> None:
     """Webhooks without their secrets."""
-    listing(connection.client.webhooks(**given(workspace=workspace)), _COLUMNS, as_json=as_json)
+    print_list(connection.client.webhooks(**omit_unset(workspace=workspace)), _COLUMNS, as_json=as_json)
 
 
 @webhook.command()
@@ -92,7 +94,7 @@ def list_(connection: Connection, /, *, workspace: str | None, as_json: bool) ->
 @pass_connection
 def show(connection: Connection, /, webhook_id: str, *, as_json: bool) -> None:
     """One webhook."""
-    showing(connection.client.webhook(webhook_id), as_json=as_json)
+    print_item(connection.client.webhook(webhook_id), as_json=as_json)
 
 
 @webhook.command()
@@ -116,10 +118,10 @@ def update(
     **options: Any,
 ) -> None:
     """Change a webhook; switched on again it delivers what is pending."""
-    changes = given(timeout_seconds=timeout, events=list(events) or None, **options)
+    changes = omit_unset(timeout_seconds=timeout, events=list(events) or None, **options)
     if not changes:
         raise click.UsageError("say what is to change")
-    showing(connection.client.update_webhook(webhook_id, **changes), as_json=as_json)
+    print_item(connection.client.update_webhook(webhook_id, **changes), as_json=as_json)
 
 
 @webhook.command()
@@ -128,9 +130,9 @@ def update(
 @pass_connection
 def delete(connection: Connection, /, webhook_id: str, *, as_json: bool) -> None:
     """Delete a webhook with its deliveries."""
-    gone = connection.client.delete_webhook(webhook_id)
+    deleted = connection.client.delete_webhook(webhook_id)
     if as_json:
-        emit_json(gone)
+        emit_json(deleted)
     else:
         click.echo(f"{webhook_id} deleted")
 
@@ -144,15 +146,15 @@ def test(connection: Connection, /, webhook_id: str, *, no_wait: bool, as_json: 
     """Send something now and say how it went; exit code 1 when it was not taken."""
     client = connection.client
     delivery = client.test_webhook(webhook_id)
-    patience = client.webhook(webhook_id)["timeout_seconds"] + 30
-    deadline = time.monotonic() + patience
+    wait_seconds = client.webhook(webhook_id)["timeout_seconds"] + 30
+    deadline = time.monotonic() + wait_seconds
     while not no_wait and delivery["state"] == "pending" and time.monotonic() < deadline:
-        time.sleep(_LOOK_SECONDS)
+        time.sleep(_POLL_SECONDS)
         delivery = client.webhook_delivery(webhook_id, delivery["id"])
     if as_json:
         emit_json(delivery)
     else:
-        click.echo(f"{delivery['id']} {delivery['state']} {_last(delivery)}".rstrip())
+        click.echo(f"{delivery['id']} {delivery['state']} {_format_last_attempt(delivery)}".rstrip())
     if not no_wait and delivery["state"] != "delivered":
         click.get_current_context().exit(1)
 
@@ -165,8 +167,8 @@ def test(connection: Connection, /, webhook_id: str, *, no_wait: bool, as_json: 
 @pass_connection
 def deliveries(connection: Connection, /, webhook_id: str, *, state: str | None, limit: int, as_json: bool) -> None:
     """What it was told, newest first, with every try."""
-    found = connection.client.webhook_deliveries(webhook_id, limit=limit + 1, **given(state=state))
-    listing(found, _DELIVERIES, as_json=as_json, limit=limit)
+    found = connection.client.webhook_deliveries(webhook_id, limit=limit + 1, **omit_unset(state=state))
+    print_list(found, _DELIVERY_COLUMNS, as_json=as_json, limit=limit)
 
 
 @webhook.command()
@@ -176,8 +178,8 @@ def deliveries(connection: Connection, /, webhook_id: str, *, state: str | None,
 @pass_connection
 def redeliver(connection: Connection, /, webhook_id: str, delivery_id: str, *, as_json: bool) -> None:
     """Deliver once more, under the same id."""
-    again = connection.client.redeliver(webhook_id, delivery_id)
+    delivery = connection.client.redeliver(webhook_id, delivery_id)
     if as_json:
-        emit_json(again)
+        emit_json(delivery)
     else:
-        click.echo(f"{delivery_id} {again['state']}")
+        click.echo(f"{delivery_id} {delivery['state']}")

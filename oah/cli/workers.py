@@ -11,17 +11,27 @@ import click
 from oah.cli.arguments import DURATION
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.crew import supervise
-from oah.cli.output import age, emit_json, field, json_option, listing, pressure_cell, showing, slots_cell, version_cell
+from oah.cli.output import (
+    emit_json,
+    field,
+    format_age,
+    json_option,
+    pressure_cell,
+    print_item,
+    print_list,
+    slots_cell,
+    version_cell,
+)
 from oah.cli.processes import worker_run
 
 
-def _cordoned(worker: Mapping[str, Any]) -> Any:
+def _cordon_cell(worker: Mapping[str, Any]) -> Any:
     """By whom and for how long, where an operator wants it kept."""
-    kept = worker.get("cordon")
-    return worker.get("cordoned") if not kept else _kept(kept)
+    persistent = worker.get("cordon")
+    return worker.get("cordoned") if not persistent else _format_cordon(persistent)
 
 
-def _kept(cordon: Mapping[str, Any]) -> str:
+def _format_cordon(cordon: Mapping[str, Any]) -> str:
     until = cordon.get("until")
     return f"by {cordon.get('by')}" + (f" until {until[:16]}Z" if until else "")
 
@@ -35,26 +45,26 @@ _COLUMNS = (
     ("BUSY", slots_cell),
     ("PRESSURE", pressure_cell),
     ("PARKED", field("parked")),
-    ("CORDONED", _cordoned),
+    ("CORDONED", _cordon_cell),
     ("CPU%", lambda item: f"{item.get('cpu_percent') or 0:.0f}"),
     ("RSS", lambda item: f"{(item.get('rss_bytes') or 0) / 2**20:.0f}M"),
-    ("SEEN", lambda item: age(item.get("last_seen_at"))),
+    ("SEEN", lambda item: format_age(item.get("last_seen_at"))),
     ("VERSION", version_cell),
 )
 
 
-_CORDONS = (
+_CORDON_COLUMNS = (
     ("NAME", field("name")),
     ("HOST", field("host")),
     ("POOL", field("pool")),
     ("ALIVE", field("alive")),
-    ("CORDONED", _kept),
+    ("CORDONED", _format_cordon),
 )
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 
 
-def _whom(command: _F) -> _F:
+def _worker_selector(command: _F) -> _F:
     """Workers by id or name, or all of a pool."""
     option = click.option("--pool", help="Every worker of this pool that is alive now.")
     return option(click.argument("worker_ids", metavar="[WORKER]...", nargs=-1)(command))
@@ -90,7 +100,7 @@ worker.add_command(supervise)
 @pass_connection
 def list_(connection: Connection, /, *, as_json: bool) -> None:
     """Workers that report, with slots and figures."""
-    listing(connection.client.workers(), _COLUMNS, as_json=as_json)
+    print_list(connection.client.workers(), _COLUMNS, as_json=as_json)
 
 
 @worker.command()
@@ -99,11 +109,11 @@ def list_(connection: Connection, /, *, as_json: bool) -> None:
 @pass_connection
 def show(connection: Connection, /, worker_id: str, *, as_json: bool) -> None:
     """One worker."""
-    showing(connection.client.worker(worker_id), as_json=as_json)
+    print_item(connection.client.worker(worker_id), as_json=as_json)
 
 
 @worker.command()
-@_whom
+@_worker_selector
 @click.option("--for", "for_seconds", type=DURATION, help="How long; until it is uncordoned when left out.")
 @json_option
 @pass_connection
@@ -118,8 +128,11 @@ def cordon(
 ) -> None:
     """Take no new runs, in this life and the next ones of that name."""
     client = connection.client
-    one, all_ = partial(client.cordon, for_seconds=for_seconds), partial(client.cordon_pool, for_seconds=for_seconds)
-    _tell(worker_ids, pool, "cordon", one, all_, as_json=as_json)
+    for_worker, for_pool = (
+        partial(client.cordon, for_seconds=for_seconds),
+        partial(client.cordon_pool, for_seconds=for_seconds),
+    )
+    _send_command(worker_ids, pool, "cordon", for_worker, for_pool, as_json=as_json)
 
 
 @worker.command()
@@ -127,21 +140,21 @@ def cordon(
 @pass_connection
 def cordons(connection: Connection, /, *, as_json: bool) -> None:
     """Workers that are cordoned by name, also those that are gone."""
-    listing(connection.client.cordons(), _CORDONS, as_json=as_json)
+    print_list(connection.client.cordons(), _CORDON_COLUMNS, as_json=as_json)
 
 
 @worker.command()
-@_whom
+@_worker_selector
 @json_option
 @pass_connection
 def uncordon(connection: Connection, /, worker_ids: tuple[str, ...], pool: str | None, *, as_json: bool) -> None:
     """Take runs again, also who comes after a worker that is gone; ends a drain that has not ended the worker yet."""
     client = connection.client
-    _tell(worker_ids, pool, "uncordon", client.uncordon, client.uncordon_pool, as_json=as_json)
+    _send_command(worker_ids, pool, "uncordon", client.uncordon, client.uncordon_pool, as_json=as_json)
 
 
 @worker.command()
-@_whom
+@_worker_selector
 @drain_options
 @click.option("--stay", is_flag=True, help="Take nothing, and do not end.")
 @click.option("--wait", is_flag=True, help="Wait until they are gone, or empty.")
@@ -152,17 +165,17 @@ def drain(
 ) -> None:
     """Finish current runs, then stop; of --pool all at once (one batch after the other: oah rollout restart)."""
     client = connection.client
-    one, all_ = partial(client.drain, **wish), partial(client.drain_pool, **wish)
-    told = _tell(worker_ids, pool, "drain", one, all_, as_json=as_json)
+    for_worker, for_pool = partial(client.drain, **wish), partial(client.drain_pool, **wish)
+    target_ids = _send_command(worker_ids, pool, "drain", for_worker, for_pool, as_json=as_json)
     if wait:
-        client.wait_drained(told)
+        client.wait_drained(target_ids)
 
 
-def _tell(
+def _send_command(
     worker_ids: tuple[str, ...],
     pool: str | None,
     verb: str,
-    one: Callable[[str], Any],
+    for_worker: Callable[[str], Any],
     whole: Callable[[str], Any],
     *,
     as_json: bool,
@@ -171,15 +184,15 @@ def _tell(
     if bool(worker_ids) == (pool is not None):
         raise click.UsageError("say which workers, or --pool POOL")
     if pool is not None:
-        answers = [whole(pool)]
-        told = [str(each) for each in answers[0]["workers"]]
-        shown = [*told, *map(str, answers[0].get("gone", ()))]
+        responses = [whole(pool)]
+        target_ids = [str(each) for each in responses[0]["workers"]]
+        shown = [*target_ids, *map(str, responses[0].get("gone", ()))]
     else:
-        answers = [one(each) for each in worker_ids]
-        shown, told = list(worker_ids), [str(each["id"]) for each in answers]
+        responses = [for_worker(each) for each in worker_ids]
+        shown, target_ids = list(worker_ids), [str(each["id"]) for each in responses]
     if as_json:
-        emit_json(answers[0] if len(answers) == 1 else answers)
+        emit_json(responses[0] if len(responses) == 1 else responses)
     else:
         for each in shown:
             click.echo(f"{each} {verb} asked for")
-    return told
+    return target_ids

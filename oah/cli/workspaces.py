@@ -7,9 +7,9 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import WORKTREE, given
+from oah.cli.arguments import WORKTREE, omit_unset
 from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import age, emit_json, field, json_option, listing, showing
+from oah.cli.output import emit_json, field, format_age, json_option, print_item, print_list
 
 _COLUMNS = (
     ("WORKSPACE", field("id")),
@@ -18,7 +18,7 @@ _COLUMNS = (
     ("MAX ACTIVE", field("max_active_runs")),
     ("MAX QUEUED", field("max_queued_runs")),
     ("RUNS/MIN", field("runs_per_minute")),
-    ("AGE", lambda item: age(item.get("created_at"))),
+    ("AGE", lambda item: format_age(item.get("created_at"))),
 )
 
 
@@ -32,7 +32,7 @@ def workspace() -> None:
 @pass_connection
 def list_(connection: Connection, /, *, as_json: bool) -> None:
     """Workspaces that the key may see."""
-    listing(connection.client.workspaces(), _COLUMNS, as_json=as_json)
+    print_list(connection.client.workspaces(), _COLUMNS, as_json=as_json)
 
 
 _STRATEGIES = ("fail", "requeue_running", "requeue_all")
@@ -51,11 +51,11 @@ _STRATEGIES = ("fail", "requeue_running", "requeue_all")
 @pass_connection
 def create(connection: Connection, /, name: str, *, as_json: bool, **options: Any) -> None:
     """Make a workspace and print its id."""
-    made = connection.client.create_workspace(name, **given(**options))
+    created = connection.client.create_workspace(name, **omit_unset(**options))
     if as_json:
-        emit_json(made)
+        emit_json(created)
     else:
-        click.echo(made["id"])
+        click.echo(created["id"])
 
 
 @workspace.command()
@@ -65,10 +65,10 @@ def create(connection: Connection, /, name: str, *, as_json: bool, **options: An
 def show(connection: Connection, /, workspace: str, *, as_json: bool) -> None:
     """One workspace, by id or name."""
     found = connection.client.workspace(workspace)
-    showing(found, as_json=as_json)
+    print_item(found, as_json=as_json)
 
 
-def _rules(file: Any) -> list[Any]:
+def _load_answer_rules(file: Any) -> list[Any]:
     try:
         rules = json.load(file)
     except ValueError as error:
@@ -87,8 +87,8 @@ class _OrNone(click.ParamType[object]):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> object:
         """The value, or ``TAKEN_BACK``."""
-        if value in ("none", TAKEN_BACK):
-            return TAKEN_BACK
+        if value in ("none", CLEARED):
+            return CLEARED
         if isinstance(self.inner, click.IntRange) and not str(value).lstrip("+-").isdigit():
             self.fail(f"{value!r} is neither a number nor none", param, ctx)
         return self.inner.convert(value, param, ctx)
@@ -100,7 +100,7 @@ class _OrNone(click.ParamType[object]):
         return f"{self.inner.get_metavar(param, ctx) or self.inner.name.upper()}|none"
 
 
-TAKEN_BACK = object()
+CLEARED = object()
 
 
 @workspace.command()
@@ -136,12 +136,12 @@ TAKEN_BACK = object()
 def update(connection: Connection, /, workspace: str, *, as_json: bool, **options: Any) -> None:
     """Change weight, caps, the rate of submits, or what becomes of runs whose worker is lost."""
     file = options.pop("answers")
-    if file not in (None, TAKEN_BACK):
-        options["answers"] = _rules(file)
-    elif file is TAKEN_BACK:
-        options["answers"] = TAKEN_BACK
-    changes = {name: None if value is TAKEN_BACK else value for name, value in given(**options).items()}
+    if file not in (None, CLEARED):
+        options["answers"] = _load_answer_rules(file)
+    elif file is CLEARED:
+        options["answers"] = CLEARED
+    changes = {name: None if value is CLEARED else value for name, value in omit_unset(**options).items()}
     if not changes:
         raise click.UsageError("nothing to change; see --help")
     changed = connection.client.update_workspace(workspace, **changes)
-    showing(changed, as_json=as_json)
+    print_item(changed, as_json=as_json)

@@ -10,15 +10,15 @@ from urllib.parse import quote
 from oah.client.transport import Json, Transport
 from oah.errors import NotFound
 
-PAGE = 200
+PAGE_SIZE = 200
 
 
-class Calls:
+class ClientBase:
     """Base of the client's parts: calls over one transport."""
 
     _api: Transport
 
-    def _one(self, method: str, path: str, **more: Any) -> Json:
+    def _request(self, method: str, path: str, **more: Any) -> Json:
         document: Json = self._api.json(method, path, **more) or {}
         return document
 
@@ -26,31 +26,31 @@ class Calls:
         items: list[Json] = []
         cursor: str | None = None
         while True:
-            want = PAGE if limit is None else min(PAGE, limit - len(items))
-            page = self._api.json("GET", path, params={**params, "cursor": cursor, "limit": want})
+            page_size = PAGE_SIZE if limit is None else min(PAGE_SIZE, limit - len(items))
+            page = self._api.json("GET", path, params={**params, "cursor": cursor, "limit": page_size})
             items += page["items"]
             cursor = page.get("next_cursor")
             if cursor is None or (limit is not None and len(items) >= limit):
                 return items
 
 
-def part(text: str) -> str:
+def quote_id(text: str) -> str:
     """One path segment: an id from outside must not lead elsewhere. An empty one would name the collection."""
     if text in ("", ".", ".."):
         raise NotFound(f"{text!r} is no id")
     return quote(text, safe="")
 
 
-def given(**fields: Any) -> Json:
+def omit_none(**fields: Any) -> Json:
     """Without what is None."""
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def seconds(value: timedelta | float | None) -> float | None:
+def to_seconds(value: timedelta | float | None) -> float | None:
     """A duration as the interface has it."""
     return value.total_seconds() if isinstance(value, timedelta) else value
 
 
-def moment(value: datetime | None) -> str | None:
+def format_timestamp(value: datetime | None) -> str | None:
     """A moment as the interface has it."""
     return None if value is None else value.astimezone().isoformat()

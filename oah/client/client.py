@@ -43,17 +43,17 @@ from typing import Any, TypedDict
 import httpx
 
 from oah.client.agent_messages import AgentMessageCalls
-from oah.client.calls import given, moment, part, seconds
-from oah.client.governance import GovernanceCalls
-from oah.client.inside import InsideCalls
+from oah.client.calls import format_timestamp, omit_none, quote_id, to_seconds
+from oah.client.governance import WorkerCalls
+from oah.client.inside import StepCalls
 from oah.client.jobs import JobCalls
-from oah.client.letters import LetterCalls
+from oah.client.letters import DeadLetterCalls
 from oah.client.mailboxes import MailboxCalls
 from oah.client.pauses import PauseCalls
 from oah.client.pools import PoolCalls
 from oah.client.schedules import ScheduleCalls
-from oah.client.sse import RUN_ENDS, Event, follow
-from oah.client.tenancy import TenancyCalls
+from oah.client.sse import RUN_END_EVENTS, Event, follow_events
+from oah.client.tenancy import AccessCalls
 from oah.client.terminal import TerminalCalls
 from oah.client.transport import Json, Transport
 from oah.client.webhooks import WebhookCalls
@@ -77,16 +77,16 @@ class SubmitItem(TypedDict, total=False):
 
 
 class Client(
-    TenancyCalls,
+    AccessCalls,
     WebhookCalls,
-    LetterCalls,
+    DeadLetterCalls,
     JobCalls,
-    InsideCalls,
+    StepCalls,
     TerminalCalls,
     MailboxCalls,
     AgentMessageCalls,
     ScheduleCalls,
-    GovernanceCalls,
+    WorkerCalls,
     PauseCalls,
     PoolCalls,
 ):
@@ -138,10 +138,10 @@ class Client(
 
         With the key of a run it is for children of that run: ``agent`` and ``pool`` are its own when left out, and
         ``idempotency_key`` (of a run only) finds the session that the run has opened under it before."""
-        body = given(agent=agent, pool=pool, workspace=workspace, title=title, cwd=cwd, worktree=worktree, env=env)
-        body |= given(labels=labels, metadata=metadata, wake=wake)
+        body = omit_none(agent=agent, pool=pool, workspace=workspace, title=title, cwd=cwd, worktree=worktree, env=env)
+        body |= omit_none(labels=labels, metadata=metadata, wake=wake)
         headers = None if idempotency_key is None else {"idempotency-key": idempotency_key}
-        return self._one("POST", "/v1/sessions", body=body, headers=headers, once=headers is None)
+        return self._request("POST", "/v1/sessions", body=body, headers=headers, once=headers is None)
 
     def sessions(
         self, *, workspace: str | None = None, state: str | None = None, limit: int | None = None
@@ -151,29 +151,29 @@ class Client(
 
     def session(self, session_id: str) -> Json:
         """One session. Raises NotFound."""
-        return self._one("GET", f"/v1/sessions/{part(session_id)}")
+        return self._request("GET", f"/v1/sessions/{quote_id(session_id)}")
 
     def update_session(self, session_id: str, **changes: Any) -> Json:
         """Change ``title``, ``labels``, ``metadata``, ``wake``."""
-        return self._one("PATCH", f"/v1/sessions/{part(session_id)}", body=changes)
+        return self._request("PATCH", f"/v1/sessions/{quote_id(session_id)}", body=changes)
 
     def close_session(self, session_id: str, *, cancel: bool = False) -> Json:
         """Take no more runs. Raises Conflict while a run is active, unless ``cancel``."""
         params = {"cancel": "true"} if cancel else None
-        return self._one("DELETE", f"/v1/sessions/{part(session_id)}", params=params)
+        return self._request("DELETE", f"/v1/sessions/{quote_id(session_id)}", params=params)
 
     def session_queue(self, session_id: str) -> list[Json]:
         """Queued and active runs in the order in which they will run."""
-        return self._list(f"/v1/sessions/{part(session_id)}/queue", {})
+        return self._list(f"/v1/sessions/{quote_id(session_id)}/queue", {})
 
     def pause_session(self, session_id: str) -> Json:
         """Start no further run until ``resume_session``."""
-        return self._one("POST", f"/v1/sessions/{part(session_id)}/pause")
+        return self._request("POST", f"/v1/sessions/{quote_id(session_id)}/pause")
 
     def resume_session(self, session_id: str, *, unkillable: bool = False) -> Json:
         """Undo ``pause_session``; ``unkillable``: also the hold for a process that could not be killed."""
         params = {"unkillable": "true"} if unkillable else None
-        return self._one("POST", f"/v1/sessions/{part(session_id)}/resume", params=params)
+        return self._request("POST", f"/v1/sessions/{quote_id(session_id)}/resume", params=params)
 
     # --- runs -------------------------------------------------------------------------------------------------------
 
@@ -220,14 +220,14 @@ class Client(
         Repeats after a lost answer find the same run, by the key given or one made here. Raises Conflict
         (``session_busy``, ``idempotency_conflict``), LimitReached, NotFound, InvalidRequest, PayloadTooLarge.
         """
-        fields: Json = {"class": run_class, "delay_seconds": seconds(delay), "run_at": moment(run_at)}
-        body = given(
+        fields: Json = {"class": run_class, "delay_seconds": to_seconds(delay), "run_at": format_timestamp(run_at)}
+        body = omit_none(
             input=input,
-            timeout_seconds=seconds(timeout),
-            deadline=moment(deadline),
-            start_timeout_seconds=seconds(start_timeout),
-            idle_timeout_seconds=seconds(idle_timeout),
-            step_timeout_seconds=seconds(step_timeout),
+            timeout_seconds=to_seconds(timeout),
+            deadline=format_timestamp(deadline),
+            start_timeout_seconds=to_seconds(start_timeout),
+            idle_timeout_seconds=to_seconds(idle_timeout),
+            step_timeout_seconds=to_seconds(step_timeout),
             max_retries=max_retries,
             retry=retry or None,
             recovery=recovery or None,
@@ -239,19 +239,19 @@ class Client(
             metadata=metadata,
             **fields,
         )
-        headers = {"idempotency-key": idempotency_key or new_key()}
-        response = self._api.call("POST", f"/v1/sessions/{part(session_id)}/runs", body=body, headers=headers)
+        headers = {"idempotency-key": idempotency_key or new_idempotency_key()}
+        response = self._api.call("POST", f"/v1/sessions/{quote_id(session_id)}/runs", body=body, headers=headers)
         return {**response.json(), "replayed": response.headers.get("idempotent-replayed") == "true"}
 
     def submit_many(self, items: Sequence[SubmitItem]) -> list[Json]:
         """Up to 1,000 runs at once; per item the run, or ``{"error": problem}``. Order inside a session is kept."""
-        body = {"items": [_item(item) for item in items]}
-        answer: list[Json] = self._api.json("POST", "/v1/runs:batch", body=body)["items"]
-        return answer
+        body = {"items": [_encode_submit_item(item) for item in items]}
+        results: list[Json] = self._api.json("POST", "/v1/runs:batch", body=body)["items"]
+        return results
 
     def run(self, run_id: str) -> Json:
         """One run. Raises NotFound."""
-        return self._one("GET", f"/v1/runs/{part(run_id)}")
+        return self._request("GET", f"/v1/runs/{quote_id(run_id)}")
 
     def runs(self, *, limit: int | None = None, **filters: Any) -> list[Json]:
         """Runs, newest first. Filters: status, workspace, session, parent, error_code, recovery_state, run_class,
@@ -262,11 +262,13 @@ class Client(
 
     def wait(self, run_id: str, *, timeout: timedelta | float | None = None) -> Json:
         """The run once it is terminal. Raises TimeoutError; the run goes on then."""
-        deadline = None if timeout is None else time.monotonic() + (seconds(timeout) or 0.0)
+        deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
         run = self.run(run_id)
         last = None
         while run["status"] not in TERMINAL:
-            for event in follow(self._api, _run_events(run_id), after=last, deadline=deadline, ends=RUN_ENDS):
+            for event in follow_events(
+                self._api, _run_events_path(run_id), after=last, deadline=deadline, ends=RUN_END_EVENTS
+            ):
                 last = event.number
             run = self.run(run_id)
         return run
@@ -283,10 +285,10 @@ class Client(
         Reconnects by itself and goes on where it was, without gap or repeat. An event of type ``reset`` says that
         older ones are gone. Raises TimeoutError, NotFound.
         """
-        deadline = None if timeout is None else time.monotonic() + (seconds(timeout) or 0.0)
+        deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
         if id.startswith("ses"):
-            return follow(self._api, f"/v1/sessions/{part(id)}/events", after=after, deadline=deadline)
-        return follow(self._api, _run_events(id), after=after, deadline=deadline, ends=RUN_ENDS)
+            return follow_events(self._api, f"/v1/sessions/{quote_id(id)}/events", after=after, deadline=deadline)
+        return follow_events(self._api, _run_events_path(id), after=after, deadline=deadline, ends=RUN_END_EVENTS)
 
     def steer(self, session_id: str, text: str, *, idempotency_key: str | None = None) -> Json:
         """Say a text into the session's live run; a run of its own where nothing is active.
@@ -302,44 +304,44 @@ class Client(
         ``result``: ``removed``, ``signalled`` or ``too_late``. ``grace``: when its agent is killed should it not have
         ended by then; ``force``: at once. Left out: after the graces of the worker's ladder.
         """
-        body = given(grace_seconds=seconds(grace), force=force or None)
-        return self._one("POST", f"/v1/runs/{part(run_id)}/cancel", body=body or None)
+        body = omit_none(grace_seconds=to_seconds(grace), force=force or None)
+        return self._request("POST", f"/v1/runs/{quote_id(run_id)}/cancel", body=body or None)
 
     def note(self, run_id: str, note: str) -> Json:
         """Write an operator's note on a run."""
-        return self._one("PATCH", f"/v1/runs/{part(run_id)}", body={"note": note})
+        return self._request("PATCH", f"/v1/runs/{quote_id(run_id)}", body={"note": note})
 
     def result(self, run_id: str) -> Json:
         """``{status, output, exit_code, error}``; ``output`` is the agent's answer as text."""
-        return self._one("GET", f"/v1/runs/{part(run_id)}/result")
+        return self._request("GET", f"/v1/runs/{quote_id(run_id)}/result")
 
     def output(self, run_id: str) -> str:
         """The whole answer, also where ``result`` shows only a part of it. Raises NotFound ``no_output``."""
-        return self._api.call("GET", f"/v1/runs/{part(run_id)}/output").text
+        return self._api.call("GET", f"/v1/runs/{quote_id(run_id)}/output").text
 
     def attempts(self, run_id: str) -> list[Json]:
         """Every execution of the run, and why it was started."""
-        return self._list(f"/v1/runs/{part(run_id)}/attempts", {})
+        return self._list(f"/v1/runs/{quote_id(run_id)}/attempts", {})
 
     def recording(self, run_id: str, *, attempt: int | None = None, text: bool = False) -> bytes:
         """The asciicast of an attempt (the last one by default), or what it showed as plain text. Raises NotFound
         ``no_recording``."""
         params = {"attempt": attempt, "format": "text" if text else None}
-        return self._api.call("GET", f"/v1/runs/{part(run_id)}/transcript", params=params).content
+        return self._api.call("GET", f"/v1/runs/{quote_id(run_id)}/transcript", params=params).content
 
     # --- fleet ------------------------------------------------------------------------------------------------------
 
     def recovery(self) -> Json:
         """What recovery did: counts, quarantine, latest times, main reasons."""
-        return self._one("GET", "/v1/recovery")
+        return self._request("GET", "/v1/recovery")
 
     def diagnosis(self, *, waiting_seconds: float | None = None, limit: int | None = None) -> Json:
         """What has not moved for too long: silent owners, unheeded cancels, unkillable sessions, runs that wait."""
-        return self._one("GET", "/v1/diagnosis", params=given(waiting_seconds=waiting_seconds, limit=limit))
+        return self._request("GET", "/v1/diagnosis", params=omit_none(waiting_seconds=waiting_seconds, limit=limit))
 
     def controller(self) -> Json:
         """Leader and epoch."""
-        return self._one("GET", "/v1/controller")
+        return self._request("GET", "/v1/controller")
 
     def agents(self) -> list[Json]:
         """Agent programs that sessions may be created for."""
@@ -349,29 +351,29 @@ class Client(
 
     def health(self) -> Json:
         """The process is alive."""
-        return self._one("GET", "/healthz")
+        return self._request("GET", "/healthz")
 
     def ready(self) -> Json:
         """The process can serve. Raises Unavailable otherwise."""
-        return self._one("GET", "/readyz")
+        return self._request("GET", "/readyz")
 
     def metrics(self) -> str:
         """The exposition for Prometheus."""
         return self._api.call("GET", "/metrics").text
 
 
-def new_key() -> str:
+def new_idempotency_key() -> str:
     """An idempotency key."""
     return uuid.uuid4().hex
 
 
-def _run_events(run_id: str) -> str:
-    return f"/v1/runs/{part(run_id)}/events"
+def _run_events_path(run_id: str) -> str:
+    return f"/v1/runs/{quote_id(run_id)}/events"
 
 
-def _item(item: SubmitItem) -> Json:
+def _encode_submit_item(item: SubmitItem) -> Json:
     fields: Json = dict(item)
     if "run_class" in fields:
         fields["class"] = fields.pop("run_class")
-    fields.setdefault("idempotency_key", new_key())
+    fields.setdefault("idempotency_key", new_idempotency_key())
     return fields

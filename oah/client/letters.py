@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
-from oah.client.calls import Calls, given, moment, part
+from oah.client.calls import ClientBase, format_timestamp, omit_none, quote_id
 from oah.client.transport import Json
 
 
-class LetterCalls(Calls):
+class DeadLetterCalls(ClientBase):
     """The client's part that speaks of dead letters."""
 
     def dead_letters(
@@ -25,11 +25,11 @@ class LetterCalls(Calls):
         limit: int | None = None,
     ) -> list[Json]:
         """Without their payloads, those that died last first. ``state``: ``dead`` or ``redriven``; None: both."""
-        return self._list("/v1/dead-letters", _where(workspace, kind, session, code, since, state), limit=limit)
+        return self._list("/v1/dead-letters", _build_filter(workspace, kind, session, code, since, state), limit=limit)
 
     def dead_letter(self, letter_id: str) -> Json:
         """One letter, whole. Raises NotFound."""
-        return self._one("GET", f"/v1/dead-letters/{part(letter_id)}")
+        return self._request("GET", f"/v1/dead-letters/{quote_id(letter_id)}")
 
     def redrive(
         self,
@@ -45,9 +45,9 @@ class LetterCalls(Calls):
         """Let what they are about go on: those with these ``ids``, or all dead ones that the filter finds.
 
         ``{items: [{id, outcome, run_id, error}], done, failed, job, more}``; ``job`` when there are many."""
-        where = _where(workspace, kind, session, code, since, None)
-        body = {"ids": list(ids)} if ids is not None else {"filter": where}
-        return self._one("POST", "/v1/dead-letters/redrive", body={**body, "dry_run": dry_run}, once=True)
+        filters = _build_filter(workspace, kind, session, code, since, None)
+        body = {"ids": list(ids)} if ids is not None else {"filter": filters}
+        return self._request("POST", "/v1/dead-letters/redrive", body={**body, "dry_run": dry_run}, once=True)
 
     def purge(
         self,
@@ -64,14 +64,14 @@ class LetterCalls(Calls):
     ) -> Json:
         """Delete letters: those with these ``ids``, or all that the filter finds (``everything`` for one that
         restricts nothing). The same answer as ``redrive``."""
-        where = _where(workspace, kind, session, code, since, state)
-        params: dict[str, Any] = {**where, **given(id=None if ids is None else list(ids))}
+        filters = _build_filter(workspace, kind, session, code, since, state)
+        params: dict[str, Any] = {**filters, **omit_none(id=None if ids is None else list(ids))}
         params |= {"all": "true"} if everything else {}
         params |= {"dry_run": "true"} if dry_run else {}
-        return self._one("DELETE", "/v1/dead-letters", params=params, once=True)
+        return self._request("DELETE", "/v1/dead-letters", params=params, once=True)
 
 
-def _where(
+def _build_filter(
     workspace: str | None,
     kind: str | None,
     session: str | None,
@@ -79,4 +79,6 @@ def _where(
     since: datetime | None,
     state: str | None,
 ) -> Json:
-    return given(workspace=workspace, kind=kind, session=session, code=code, since=moment(since), state=state)
+    return omit_none(
+        workspace=workspace, kind=kind, session=session, code=code, since=format_timestamp(since), state=state
+    )

@@ -13,18 +13,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from oah.client.calls import Calls, given, moment, part, seconds
-from oah.client.sse import reconnecting
+from oah.client.calls import ClientBase, format_timestamp, omit_none, quote_id, to_seconds
+from oah.client.sse import follow_frames
 from oah.client.transport import Json
 from oah.errors import NotFound
 
-GONE = "gone"
+GONE_EVENT = "gone"
 """The last event of a subscription: its mailbox has expired or was deleted."""
-LONGEST_ASK = 20.0
+MAX_POLL_SECONDS = 20.0
 """Seconds that one request of a longer wait takes."""
 
 
-class MailboxCalls(Calls):
+class MailboxCalls(ClientBase):
     """The client's part that speaks of mailboxes. ``workspace``: only a key of all workspaces needs it."""
 
     def create_mailbox(
@@ -38,23 +38,25 @@ class MailboxCalls(Calls):
         """A mailbox under a name that others know, or, without ``address``, a private one with an address that nobody
         can guess. Idempotent: ``new`` says whether it was made now; the first ``ttl`` stands. Raises InvalidRequest
         ``invalid_address``, LimitReached."""
-        body = given(address=address, ttl_seconds=seconds(ttl), description=description)
+        body = omit_none(address=address, ttl_seconds=to_seconds(ttl), description=description)
         # A private one that is made twice is one that nobody knows of.
-        return self._one("POST", "/v1/mailboxes", body=body, params=given(workspace=workspace), once=address is None)
+        return self._request(
+            "POST", "/v1/mailboxes", body=body, params=omit_none(workspace=workspace), once=address is None
+        )
 
     def mailboxes(self, *, private: bool = False, workspace: str | None = None, limit: int | None = None) -> list[Json]:
         """By address. ``private``: those with secret addresses and those of sessions, too (scope ``operate``)."""
-        params = given(workspace=workspace, private="true" if private else None)
+        params = omit_none(workspace=workspace, private="true" if private else None)
         return self._list("/v1/mailboxes", params, limit=limit)
 
     def mailbox(self, address: str, *, workspace: str | None = None) -> Json:
         """One mailbox. Raises NotFound ``mailbox_not_found``, ``mailbox_expired``."""
-        return self._one("GET", _path(address), params=given(workspace=workspace))
+        return self._request("GET", _mailbox_path(address), params=omit_none(workspace=workspace))
 
     def delete_mailbox(self, address: str, *, workspace: str | None = None) -> bool:
         """With its messages; whether there was one. Raises Conflict for a session's."""
-        params = given(workspace=workspace)
-        return bool(self._one("DELETE", _path(address), params=params)["deleted"])
+        params = omit_none(workspace=workspace)
+        return bool(self._request("DELETE", _mailbox_path(address), params=params)["deleted"])
 
     # --- messages ---------------------------------------------------------------------------------------------------
 
@@ -76,19 +78,23 @@ class MailboxCalls(Calls):
         urgent or critical. ``key``: an older message of the same key goes. Repeats after lost answers find the first
         message, by the ``idempotency_key`` given or one made here. Raises NotFound, LimitReached ``mailbox_full``,
         PayloadTooLarge."""
-        body = given(
+        body = omit_none(
             payload=payload if isinstance(payload, str) else None,
             payload_base64=None if isinstance(payload, str) else base64.b64encode(payload).decode(),
             priority=priority,
             headers=headers,
-            ttl_seconds=seconds(ttl),
-            delay_seconds=seconds(delay),
+            ttl_seconds=to_seconds(ttl),
+            delay_seconds=to_seconds(delay),
             key=key,
             tags=None if tags is None else list(tags),
         )
-        named = {"idempotency-key": idempotency_key or uuid.uuid4().hex}
-        return self._one(
-            "POST", f"{_path(address)}/messages", body=body, params=given(workspace=workspace), headers=named
+        request_headers = {"idempotency-key": idempotency_key or uuid.uuid4().hex}
+        return self._request(
+            "POST",
+            f"{_mailbox_path(address)}/messages",
+            body=body,
+            params=omit_none(workspace=workspace),
+            headers=request_headers,
         )
 
     def messages(
@@ -102,23 +108,23 @@ class MailboxCalls(Calls):
         limit: int | None = None,
     ) -> list[Json]:
         """What is in it, in the order in which it would be read, without payloads; it disturbs nobody."""
-        params = given(key=key, tag=tag, since=moment(since), workspace=workspace)
-        return self._list(f"{_path(address)}/messages", params, limit=limit)
+        params = omit_none(key=key, tag=tag, since=format_timestamp(since), workspace=workspace)
+        return self._list(f"{_mailbox_path(address)}/messages", params, limit=limit)
 
     def message(self, address: str, seq: int, *, workspace: str | None = None) -> Json:
         """One message, whole; it stays. Raises NotFound."""
-        path = f"{_path(address)}/messages/{int(seq)}"
-        return with_bytes(self._one("GET", path, params=given(workspace=workspace)))
+        path = f"{_mailbox_path(address)}/messages/{int(seq)}"
+        return decode_payload(self._request("GET", path, params=omit_none(workspace=workspace)))
 
     def delete_message(self, address: str, seq: int, *, workspace: str | None = None) -> bool:
         """Whether something was deleted."""
-        path = f"{_path(address)}/messages/{int(seq)}"
-        return bool(self._one("DELETE", path, params=given(workspace=workspace))["deleted"])
+        path = f"{_mailbox_path(address)}/messages/{int(seq)}"
+        return bool(self._request("DELETE", path, params=omit_none(workspace=workspace))["deleted"])
 
     def purge_mailbox(self, address: str, *, workspace: str | None = None) -> int:
         """Delete all messages; how many there were."""
-        answer = self._one("DELETE", f"{_path(address)}/messages", params=given(workspace=workspace))
-        return int(answer["deleted"])
+        response = self._request("DELETE", f"{_mailbox_path(address)}/messages", params=omit_none(workspace=workspace))
+        return int(response["deleted"])
 
     # --- reading ----------------------------------------------------------------------------------------------------
 
@@ -137,20 +143,25 @@ class MailboxCalls(Calls):
         Reconnects by itself. ``after``: the ``position`` of a message, to go on after it. Raises TimeoutError,
         NotFound when there is no such mailbox to begin with.
         """
-        deadline = None if timeout is None else time.monotonic() + (seconds(timeout) or 0.0)
-        params = given(priority=list(priorities) if priorities else None, workspace=workspace)
-        frames = reconnecting(
-            self._api, f"{_path(address)}/subscribe", after=after, deadline=deadline, ends=_ENDS, params=params
+        deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
+        params = omit_none(priority=list(priorities) if priorities else None, workspace=workspace)
+        frames = follow_frames(
+            self._api,
+            f"{_mailbox_path(address)}/subscribe",
+            after=after,
+            deadline=deadline,
+            ends=_END_EVENTS,
+            params=params,
         )
-        begun = False
+        started = False
         try:
             for frame in frames:
-                begun = True
-                if frame.name in _ENDS:
+                started = True
+                if frame.name in _END_EVENTS:
                     return
-                yield with_bytes({**json.loads(frame.data), "position": frame.id})
+                yield decode_payload({**json.loads(frame.data), "position": frame.id})
         except NotFound:
-            if not begun:
+            if not started:
                 raise
 
     def receive_messages(
@@ -166,41 +177,45 @@ class MailboxCalls(Calls):
         """The next messages that nobody else of ``group`` has, each under a lease: ``ack`` it (or delete the message)
         before ``lease_seconds`` have passed, or another member gets it. Waits up to ``wait`` for one; else empty.
         ``holder``: a name of your own, to prolong all its leases with ``extend_leases``."""
-        end = time.monotonic() + (seconds(wait) or 0.0)
+        end = time.monotonic() + (to_seconds(wait) or 0.0)
         while True:
-            left = max(0.0, end - time.monotonic())
-            ask = min(left, LONGEST_ASK)
-            body = given(group=group, limit=limit, wait_seconds=ask, holder=holder)
-            answer = self._one(
-                "POST", f"{_path(address)}/receive", body=body, params=given(workspace=workspace), patience=ask
+            remaining = max(0.0, end - time.monotonic())
+            poll_seconds = min(remaining, MAX_POLL_SECONDS)
+            body = omit_none(group=group, limit=limit, wait_seconds=poll_seconds, holder=holder)
+            response = self._request(
+                "POST",
+                f"{_mailbox_path(address)}/receive",
+                body=body,
+                params=omit_none(workspace=workspace),
+                patience=poll_seconds,
             )
-            if answer["items"] or left <= LONGEST_ASK:
-                return [with_bytes(item) for item in answer["items"]]
+            if response["items"] or remaining <= MAX_POLL_SECONDS:
+                return [decode_payload(item) for item in response["items"]]
 
     def ack_message(self, lease_id: str) -> Json:
         """The group is done with it. Raises Conflict ``lease_over``, NotFound ``lease_not_found``: somebody else may
         have it by now."""
-        return self._one("POST", f"/v1/mailboxes/leases/{part(lease_id)}/ack")
+        return self._request("POST", f"/v1/mailboxes/leases/{quote_id(lease_id)}/ack")
 
     def nack_message(self, lease_id: str, *, delay: timedelta | float | None = None) -> Json:
         """Give it back, for the next member, after ``delay``. Raises as ``ack_message``."""
-        body = given(delay_seconds=seconds(delay)) or None
-        return self._one("POST", f"/v1/mailboxes/leases/{part(lease_id)}/nack", body=body)
+        body = omit_none(delay_seconds=to_seconds(delay)) or None
+        return self._request("POST", f"/v1/mailboxes/leases/{quote_id(lease_id)}/nack", body=body)
 
     def extend_leases(self, holder: str, *, workspace: str | None = None) -> int:
         """What ``holder`` holds is its for another ``lease_seconds``; how many there are."""
-        body, params = {"holder": holder}, given(workspace=workspace)
-        return int(self._one("POST", "/v1/mailboxes/leases/extend", body=body, params=params)["extended"])
+        body, params = {"holder": holder}, omit_none(workspace=workspace)
+        return int(self._request("POST", "/v1/mailboxes/leases/extend", body=body, params=params)["extended"])
 
     def trace_message(self, message_id: str) -> Json:
         """Where a message has been, with the time of every hop. Raises NotFound."""
-        return self._one("GET", f"/v1/messages/{part(message_id)}/trace")
+        return self._request("GET", f"/v1/messages/{quote_id(message_id)}/trace")
 
 
-_ENDS = frozenset({GONE})
+_END_EVENTS = frozenset({GONE_EVENT})
 
 
-def with_bytes(document: Mapping[str, Any]) -> Json:
+def decode_payload(document: Mapping[str, Any]) -> Json:
     """A message's document with its payload as bytes, whichever way JSON had it."""
     found: Json = dict(document)
     encoded = found.pop("payload_base64", None)
@@ -211,5 +226,5 @@ def with_bytes(document: Mapping[str, Any]) -> Json:
     return found
 
 
-def _path(address: str) -> str:
-    return f"/v1/mailboxes/{part(address)}"
+def _mailbox_path(address: str) -> str:
+    return f"/v1/mailboxes/{quote_id(address)}"

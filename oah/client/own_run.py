@@ -15,7 +15,7 @@ from oah.client.mailboxes import MailboxCalls
 from oah.client.transport import Json
 from oah.errors import InvalidRequest
 
-LOOK_EVERY = 0.5
+POLL_SECONDS = 0.5
 """Seconds between two looks at whether a run still waits for its children."""
 
 
@@ -37,9 +37,9 @@ class OwnRun:
 
     def __init__(self, environment: Mapping[str, str] | None = None, *, timeout: float = 30.0) -> None:
         """``environment``: in place of the process's. Raises InvalidRequest outside a run."""
-        found = os.environ if environment is None else environment
+        env = os.environ if environment is None else environment
         try:
-            url, key, self.run_id = found["OAH_API_URL"], found["OAH_RUN_KEY"], found["OAH_RUN_ID"]
+            url, key, self.run_id = env["OAH_API_URL"], env["OAH_RUN_KEY"], env["OAH_RUN_ID"]
         except KeyError as error:
             raise InvalidRequest(
                 f"this is not inside a run: {error.args[0]} is not set", code="not_inside_a_run"
@@ -72,13 +72,13 @@ class OwnRun:
     ) -> Iterator[dict[str, Any]]:
         """A step around a block; what is put into the dict it gives is told at its end. An exception fails it."""
         number = self.client.begin_step(self.run_id, name, kind=kind, timeout=timeout, data=data)["number"]
-        told: dict[str, Any] = {}
+        result_data: dict[str, Any] = {}
         try:
-            yield told
+            yield result_data
         except BaseException:
-            self.client.end_step(self.run_id, number, failed=True, data=told)
+            self.client.end_step(self.run_id, number, failed=True, data=result_data)
             raise
-        self.client.end_step(self.run_id, number, data=told)
+        self.client.end_step(self.run_id, number, data=result_data)
 
     def progress(self, text: str | None = None, *, percent: float | None = None) -> None:
         """A sign of life."""
@@ -98,11 +98,11 @@ class OwnRun:
         Raises Forbidden (``child_agent``, ``child_pool``), Conflict (``tree_too_deep``, ``too_many_children``,
         ``attempt_over``, ``run_stopping``), LimitReached (``too_many_live_children``).
         """
-        opening = {name: more.pop(name) for name in ("agent", "pool", "cwd", "env", "title") if name in more}
+        session_options = {name: more.pop(name) for name in ("agent", "pool", "cwd", "env", "title") if name in more}
         if session_id is None:
-            session_id = self.client.create_session(**opening, idempotency_key=idempotency_key)["id"]
-        elif opening:
-            raise InvalidRequest(f"the session is there already: {', '.join(opening)} cannot be given")
+            session_id = self.client.create_session(**session_options, idempotency_key=idempotency_key)["id"]
+        elif session_options:
+            raise InvalidRequest(f"the session is there already: {', '.join(session_options)} cannot be given")
         return self.client.submit(session_id, text, idempotency_key=idempotency_key, **more)
 
     def children(self) -> list[Json]:
@@ -113,7 +113,7 @@ class OwnRun:
         """Returns when no run with this one as its parent lives any more and this run has a slot again; its slot is
         free meanwhile. ``timeout``: after it the run ends (``wait_timeout``)."""
         while self.client.begin_wait(self.run_id, timeout=timeout, children=True)["status"] == "waiting_tool":
-            time.sleep(LOOK_EVERY)
+            time.sleep(POLL_SECONDS)
 
     def resume(self) -> None:
         """What it waited for came otherwise."""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from oah.client.calls import Calls, given
+from oah.client.calls import ClientBase, omit_none
 from oah.client.transport import Json
 
 
-class PauseCalls(Calls):
+class PauseCalls(ClientBase):
     """What takes no new runs, or only so many. ``kind``: ``workspace``, ``pool``, ``profile``, ``all``."""
 
     def pauses(self) -> list[Json]:
@@ -15,11 +15,11 @@ class PauseCalls(Calls):
 
     def pause(self, kind: str, name: str | None = None, *, reason: str | None = None) -> Json:
         """Start no run of it; what runs goes on. Raises NotFound, Forbidden."""
-        return self._one("POST", "/v1/pauses", body=given(kind=kind, name=name, reason=reason))
+        return self._request("POST", "/v1/pauses", body=omit_none(kind=kind, name=name, reason=reason))
 
     def resume(self, kind: str, name: str | None = None) -> Json:
         """Undo ``pause``."""
-        return self._one("POST", "/v1/pauses/resume", body=given(kind=kind, name=name))
+        return self._request("POST", "/v1/pauses/resume", body=omit_none(kind=kind, name=name))
 
     def caps(self) -> list[Json]:
         """Caps of profiles and of all."""
@@ -27,4 +27,6 @@ class PauseCalls(Calls):
 
     def set_cap(self, kind: str, name: str | None = None, *, max_active_runs: int | None) -> Json:
         """Of ``profile`` or ``all``; None lifts it. A workspace's: ``update_workspace``."""
-        return self._one("PUT", "/v1/caps", body={**given(kind=kind, name=name), "max_active_runs": max_active_runs})
+        return self._request(
+            "PUT", "/v1/caps", body={**omit_none(kind=kind, name=name), "max_active_runs": max_active_runs}
+        )

@@ -8,16 +8,16 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from oah.client.transport import Transport, pause
+from oah.client.transport import Transport, compute_retry_delay
 from oah.errors import Unavailable
 
 READ_TIMEOUT = 45.0
 """Three keep-alives of the server (15 s each) without a byte: the connection is dead."""
 
-RECONNECTS = 20
+MAX_RECONNECTS = 20
 """Fruitless connections in a row before the stream gives up: about a minute and a half."""
 
-RUN_ENDS = frozenset({"run.completed", "run.failed", "run.cancelled", "run.timed_out"})
+RUN_END_EVENTS = frozenset({"run.completed", "run.failed", "run.cancelled", "run.timed_out"})
 RESET = "reset"
 
 
@@ -34,19 +34,19 @@ class Event:
     at: str | None = None
 
 
-def follow(
+def follow_events(
     api: Transport, path: str, *, after: int | None, deadline: float | None, ends: frozenset[str] = frozenset()
 ) -> Iterator[Event]:
     """Events from ``after`` on. Reconnects until the server closes after an event of ``ends``, or has nothing more.
 
     ``deadline`` by time.monotonic(). Raises TimeoutError, Unavailable after many fruitless connections, NotFound.
     """
-    frames = reconnecting(api, path, after=None if after is None else str(after), deadline=deadline, ends=ends)
-    return (_event(frame) for frame in frames)
+    frames = follow_frames(api, path, after=None if after is None else str(after), deadline=deadline, ends=ends)
+    return (_decode_event(frame) for frame in frames)
 
 
 @dataclass(frozen=True, slots=True)
-class Frame:
+class SseFrame:
     """One frame of a stream. ``id``: where to go on after it."""
 
     name: str
@@ -54,7 +54,7 @@ class Frame:
     data: str
 
 
-def reconnecting(
+def follow_frames(
     api: Transport,
     path: str,
     *,
@@ -62,67 +62,67 @@ def reconnecting(
     deadline: float | None,
     ends: frozenset[str],
     params: Mapping[str, Any] | None = None,
-) -> Iterator[Frame]:
+) -> Iterator[SseFrame]:
     """Frames after the position ``after``. As ``follow``."""
     last, name = after, ""
-    fruitless = 0
+    empty_connections = 0
     while True:
-        asked = 0.0
+        requested_delay = 0.0
         try:
             for frame in _read(api, path, last, deadline, params or {}):
-                fruitless = 0
+                empty_connections = 0
                 last, name = frame.id or last, frame.name
                 yield frame
             if name in ends:
                 return
-        except _NothingMore:
+        except _StreamExhausted:
             return
         except Unavailable as failure:
-            asked = failure.retry_after.total_seconds()
-            if fruitless >= RECONNECTS:
+            requested_delay = failure.retry_after.total_seconds()
+            if empty_connections >= MAX_RECONNECTS:
                 raise
-        _expire(deadline)
-        fruitless += 1
-        if fruitless > 1:
-            time.sleep(_bounded(max(pause(fruitless), asked), deadline))
-        _expire(deadline)
+        _check_deadline(deadline)
+        empty_connections += 1
+        if empty_connections > 1:
+            time.sleep(_clamp_to_deadline(max(compute_retry_delay(empty_connections), requested_delay), deadline))
+        _check_deadline(deadline)
 
 
-class _NothingMore(Exception):
+class _StreamExhausted(Exception):
     """204: everything was sent in an earlier connection."""
 
 
-def _bounded(seconds: float, deadline: float | None) -> float:
+def _clamp_to_deadline(seconds: float, deadline: float | None) -> float:
     return seconds if deadline is None else max(0.0, min(seconds, deadline - time.monotonic()))
 
 
-def _expire(deadline: float | None) -> None:
+def _check_deadline(deadline: float | None) -> None:
     if deadline is not None and time.monotonic() >= deadline:
         raise TimeoutError("time is up; what was watched goes on")
 
 
 def _read(
     api: Transport, path: str, last: str | None, deadline: float | None, asked: Mapping[str, Any]
-) -> Iterator[Frame]:
+) -> Iterator[SseFrame]:
     """The frames of one connection."""
     timeout, params = READ_TIMEOUT, dict(asked)
     if deadline is not None:  # a comment a second, so that the deadline is met on an idle stream
         timeout, params["keep_alive"] = min(READ_TIMEOUT, max(0.05, deadline - time.monotonic())), 1
-    with api.lines(path, params=params, last_event_id=last, read_timeout=timeout) as lines:
+    with api.stream_lines(path, params=params, last_event_id=last, read_timeout=timeout) as lines:
         if lines is None:
-            raise _NothingMore
+            raise _StreamExhausted
         yield from _parse(lines, deadline)
 
 
-def _parse(lines: Iterator[str], deadline: float | None) -> Iterator[Frame]:
+def _parse(lines: Iterator[str], deadline: float | None) -> Iterator[SseFrame]:
     name, position, data = "message", "", list[str]()
     for line in lines:
-        _expire(deadline)
+        _check_deadline(deadline)
         field_name, _, value = line.partition(":")
         value = value.removeprefix(" ")
         if not line:
             if data:
-                yield Frame(name, position, "\n".join(data))
+                yield SseFrame(name, position, "\n".join(data))
             name, position, data = "message", "", []
         elif field_name == "event":
             name = value
@@ -132,7 +132,7 @@ def _parse(lines: Iterator[str], deadline: float | None) -> Iterator[Frame]:
             data.append(value)
 
 
-def _event(frame: Frame) -> Event:
+def _decode_event(frame: SseFrame) -> Event:
     document = json.loads(frame.data)
     return Event(
         number=document.get("number", int(frame.id) if frame.id.isdigit() else 0),

@@ -6,11 +6,11 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import Any
 
-from oah.client.calls import Calls, given, moment, part
+from oah.client.calls import ClientBase, format_timestamp, omit_none, quote_id
 from oah.client.transport import Json
 
 
-class TenancyCalls(Calls):
+class AccessCalls(ClientBase):
     """Who may do what, and how much."""
 
     def workspaces(self) -> list[Json]:
@@ -19,7 +19,7 @@ class TenancyCalls(Calls):
 
     def workspace(self, id_or_name: str) -> Json:
         """One workspace. Raises NotFound."""
-        return self._one("GET", f"/v1/workspaces/{part(id_or_name)}")
+        return self._request("GET", f"/v1/workspaces/{quote_id(id_or_name)}")
 
     def create_workspace(
         self,
@@ -34,7 +34,7 @@ class TenancyCalls(Calls):
         recovery_max_attempts: int | None = None,
     ) -> Json:
         """A new workspace. Raises Conflict when the name is taken."""
-        body = given(
+        body = omit_none(
             name=name,
             weight=weight,
             max_active_runs=max_active_runs,
@@ -44,12 +44,12 @@ class TenancyCalls(Calls):
             recovery_strategy=recovery_strategy,
             recovery_max_attempts=recovery_max_attempts,
         )
-        return self._one("POST", "/v1/workspaces", body=body, once=True)
+        return self._request("POST", "/v1/workspaces", body=body, once=True)
 
     def update_workspace(self, id_or_name: str, **changes: Any) -> Json:
         """Change ``weight``, ``max_active_runs``, ``max_queued_runs``, ``recovery_strategy``,
         ``recovery_max_attempts``, ``answers``, ``worktree``; None takes what was said back."""
-        return self._one("PATCH", f"/v1/workspaces/{part(id_or_name)}", body=changes)
+        return self._request("PATCH", f"/v1/workspaces/{quote_id(id_or_name)}", body=changes)
 
     def keys(self, *, workspace: str | None = None) -> list[Json]:
         """Keys without their secrets."""
@@ -64,9 +64,9 @@ class TenancyCalls(Calls):
         expires_at: datetime | None = None,
     ) -> Json:
         """A new key; its ``secret`` is in this answer and nowhere else."""
-        body = given(name=name, workspace=workspace, scopes=list(scopes), expires_at=moment(expires_at))
-        return self._one("POST", "/v1/keys", body=body, once=True)
+        body = omit_none(name=name, workspace=workspace, scopes=list(scopes), expires_at=format_timestamp(expires_at))
+        return self._request("POST", "/v1/keys", body=body, once=True)
 
     def revoke_key(self, key_id: str) -> Json:
         """End a key."""
-        return self._one("DELETE", f"/v1/keys/{part(key_id)}")
+        return self._request("DELETE", f"/v1/keys/{quote_id(key_id)}")

@@ -18,21 +18,21 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidSta
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Subprotocol
 
-from oah.client.calls import Calls, given, part
-from oah.client.transport import Json, Transport, error_of
+from oah.client.calls import ClientBase, omit_none, quote_id
+from oah.client.transport import Json, Transport, error_from_response
 from oah.core.dialogue.frames import LONGEST_FRAME, SUBPROTOCOL, Frame, Note, decoded, encoded
 from oah.errors import InvalidRequest, Unavailable
 
-OPEN_SECONDS = 10.0
-ABNORMAL = 1006
+OPEN_TIMEOUT_SECONDS = 10.0
+ABNORMAL_CLOSURE = 1006
 
 
-class TerminalCalls(Calls):
+class TerminalCalls(ClientBase):
     """The client's part about live terminals."""
 
     def screen(self, *, run_id: str | None = None, session_id: str | None = None) -> Json:
         """What the terminal shows now, as text. Raises NotFound ``no_terminal``, Conflict ``run_not_active``."""
-        return self._one("GET", f"/v1/{_subject(run_id, session_id)}/screen")
+        return self._request("GET", f"/v1/{_target_path(run_id, session_id)}/screen")
 
     def attach(
         self,
@@ -44,13 +44,13 @@ class TerminalCalls(Calls):
     ) -> Terminal:
         """The terminal of a run, until that ends, or of a session. ``write``: type too, unless somebody else does
         (``takeover``: even then). Raises what ``screen`` does."""
-        return Terminal(self._api, _subject(run_id, session_id), write=write, takeover=takeover)
+        return Terminal(self._api, _target_path(run_id, session_id), write=write, takeover=takeover)
 
 
-def _subject(run_id: str | None, session_id: str | None) -> str:
+def _target_path(run_id: str | None, session_id: str | None) -> str:
     if (run_id is None) == (session_id is None):
         raise InvalidRequest("name a run or a session")
-    return f"runs/{part(run_id)}" if run_id is not None else f"sessions/{part(session_id or '')}"
+    return f"runs/{quote_id(run_id)}" if run_id is not None else f"sessions/{quote_id(session_id or '')}"
 
 
 class Terminal:
@@ -59,31 +59,31 @@ class Terminal:
     def __init__(self, api: Transport, subject: str, *, write: bool, takeover: bool) -> None:
         self.code: int | None = None
         self.reason = ""
-        self._sending = threading.Lock()
+        self._send_lock = threading.Lock()
         scheme, rest = api.url.split("://", 1)
-        asked = httpx.QueryParams(given(write="1" if write else None, takeover="1" if takeover else None))
+        query = httpx.QueryParams(omit_none(write="1" if write else None, takeover="1" if takeover else None))
         url = f"{'wss' if scheme == 'https' else 'ws'}://{rest.rstrip('/')}/v1/{subject}/terminal"
         self._stack = ExitStack()
         try:
             self._connection: ClientConnection = self._stack.enter_context(
                 connect(
-                    f"{url}?{asked}" if asked else url,
+                    f"{url}?{query}" if query else url,
                     additional_headers={} if api.key is None else {"Authorization": f"Bearer {api.key}"},
                     subprotocols=[Subprotocol(SUBPROTOCOL)],
                     compression=None,
-                    open_timeout=OPEN_SECONDS,
+                    open_timeout=OPEN_TIMEOUT_SECONDS,
                     close_timeout=2,
                     max_size=LONGEST_FRAME,
                 )
             )
         except InvalidStatus as error:
-            said = error.response
-            answer = httpx.Response(
-                said.status_code, headers=dict(said.headers.raw_items()), content=bytes(said.body or b"")
+            rejection = error.response
+            response = httpx.Response(
+                rejection.status_code, headers=dict(rejection.headers.raw_items()), content=bytes(rejection.body or b"")
             )
-            raise error_of(answer) from error
+            raise error_from_response(response) from error
         except (OSError, InvalidHandshake, TimeoutError) as error:
-            raise api.unreachable(error) from error
+            raise api.connection_error(error) from error
 
     def __enter__(self) -> Terminal:
         return self
@@ -106,7 +106,9 @@ class Terminal:
                 return None
             except (ConnectionClosed, OSError) as error:
                 closed = error.rcvd if isinstance(error, ConnectionClosed) else None
-                self.code, self.reason = (closed.code, closed.reason) if closed else (ABNORMAL, "the connection broke")
+                self.code, self.reason = (
+                    (closed.code, closed.reason) if closed else (ABNORMAL_CLOSURE, "the connection broke")
+                )
                 return None
             if frame is not None:
                 return frame
@@ -131,7 +133,7 @@ class Terminal:
 
     def _send(self, message: bytes | str) -> None:
         try:
-            with self._sending:
+            with self._send_lock:
                 self._connection.send(message)
         except (ConnectionClosed, OSError) as error:
             raise Unavailable("the terminal is detached", code="detached") from error

@@ -38,12 +38,12 @@ Json = dict[str, Any]
 
 NO_CONTENT = 204
 NEVER_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
-RETRIED = frozenset({502, 503, 504})
-FIRST_PAUSE = 0.1
-LONGEST_PAUSE = 5.0
-LONGEST_RETRY_AFTER = 30.0
+RETRYABLE_STATUSES = frozenset({502, 503, 504})
+INITIAL_BACKOFF_SECONDS = 0.1
+MAX_BACKOFF_SECONDS = 5.0
+MAX_RETRY_AFTER_SECONDS = 30.0
 
-_BY_STATUS: Mapping[int, type[RequestError]] = {
+_ERRORS_BY_STATUS: Mapping[int, type[RequestError]] = {
     400: InvalidRequest,
     401: Unauthorized,
     403: Forbidden,
@@ -57,19 +57,19 @@ _BY_STATUS: Mapping[int, type[RequestError]] = {
 _UNAVAILABLE: Mapping[str, type[Unavailable]] = {"in_doubt": InDoubt, "backpressure": Backpressure}
 
 
-def error_of(response: httpx.Response) -> OahError:
+def error_from_response(response: httpx.Response) -> OahError:
     """The typed error of a problem document (or of whatever a proxy answered instead)."""
-    problem = _problem(response)
+    problem = _parse_problem(response)
     code = problem.get("code")
     message = str(problem.get("detail") or problem.get("title") or f"HTTP {response.status_code}")
     hint = problem.get("hint")
     status = response.status_code
-    if status in RETRIED:
+    if status in RETRYABLE_STATUSES:
         kind = _UNAVAILABLE.get(str(code), Unavailable)
-        return kind(message, code=code, hint=hint, retry_after=timedelta(seconds=retry_after(response) or 1))
-    request = _BY_STATUS.get(status)
+        return kind(message, code=code, hint=hint, retry_after=timedelta(seconds=parse_retry_after(response) or 1))
+    request = _ERRORS_BY_STATUS.get(status)
     if request is LimitReached:
-        wait = retry_after(response)
+        wait = parse_retry_after(response)
         after = None if wait is None else timedelta(seconds=wait)
         return LimitReached(message, code=code, hint=hint, retry_after=after)
     if request is not None:
@@ -81,12 +81,12 @@ def error_of(response: httpx.Response) -> OahError:
     return Broken(message, code=code or "server_error", hint=hint or "the server's log says more")
 
 
-def _refused(response: httpx.Response, failure: OahError) -> bool:
+def _was_not_processed(response: httpx.Response, failure: OahError) -> bool:
     """Whether the server surely did nothing: it said itself that something is away, and not in the middle of it."""
-    return response.status_code == 503 and "code" in _problem(response) and not isinstance(failure, InDoubt)
+    return response.status_code == 503 and "code" in _parse_problem(response) and not isinstance(failure, InDoubt)
 
 
-def _problem(response: httpx.Response) -> Json:
+def _parse_problem(response: httpx.Response) -> Json:
     try:
         document = response.json()
     except ValueError:
@@ -94,7 +94,7 @@ def _problem(response: httpx.Response) -> Json:
     return document if isinstance(document, dict) else {}
 
 
-def retry_after(response: httpx.Response) -> float | None:
+def parse_retry_after(response: httpx.Response) -> float | None:
     """Seconds of `Retry-After`, None when it is absent or a date."""
     try:
         return max(0.0, float(response.headers["retry-after"]))
@@ -147,7 +147,7 @@ class Transport:
     ) -> httpx.Response:
         """The answer of a request that succeeded; `once`: it must not arrive twice; `patience`: seconds that the server
         may take beyond the usual. Raises `oah.errors`."""
-        given = {name: value for name, value in (params or {}).items() if value is not None}
+        query = {name: value for name, value in (params or {}).items() if value is not None}
         tries = 0
         while True:
             tries += 1
@@ -155,22 +155,24 @@ class Transport:
             wait: float | None = None
             try:
                 response = self._http.request(
-                    method, path, json=body, params=given, headers=headers, timeout=self._timeout + patience
+                    method, path, json=body, params=query, headers=headers, timeout=self._timeout + patience
                 )
             except (httpx.TransportError, httpx.InvalidURL) as error:
-                failure = self.unreachable(error)
+                failure = self.connection_error(error)
                 if once and not isinstance(error, NEVER_SENT):
                     raise failure from error
             else:
                 if response.is_success:
                     return response
-                failure = error_of(response)
-                if response.status_code not in RETRIED or (once and not _refused(response, failure)):
+                failure = error_from_response(response)
+                if response.status_code not in RETRYABLE_STATUSES or (
+                    once and not _was_not_processed(response, failure)
+                ):
                     raise failure
-                wait = retry_after(response)
+                wait = parse_retry_after(response)
             if tries > self._retries:
                 raise failure
-            time.sleep(pause(tries, asked=wait))
+            time.sleep(compute_retry_delay(tries, asked=wait))
 
     def json(self, method: str, path: str, **more: Any) -> Any:
         """The answer's document, None when there is none."""
@@ -178,7 +180,7 @@ class Transport:
         return response.json() if response.content else None
 
     @contextmanager
-    def lines(
+    def stream_lines(
         self, path: str, *, params: Mapping[str, Any], last_event_id: int | str | None, read_timeout: float
     ) -> Iterator[Iterator[str] | None]:
         """The lines of an event stream, None when there is nothing more (204). Not repeated: the caller knows where to
@@ -191,12 +193,12 @@ class Transport:
             with self._http.stream("GET", path, params=params, headers=headers, timeout=timeout) as response:
                 if not response.is_success:
                     response.read()
-                    raise error_of(response)
+                    raise error_from_response(response)
                 yield None if response.status_code == NO_CONTENT else response.iter_lines()
         except httpx.TransportError as error:
-            raise self.unreachable(error) from error
+            raise self.connection_error(error) from error
 
-    def unreachable(self, error: Exception) -> Unavailable:
+    def connection_error(self, error: Exception) -> Unavailable:
         """A connection that failed, as the typed error."""
         return Unavailable(
             f"no answer from {self.url}: {str(error) or type(error).__name__}",
@@ -205,8 +207,8 @@ class Transport:
         )
 
 
-def pause(tries: int, *, asked: float | None = None) -> float:
+def compute_retry_delay(tries: int, *, asked: float | None = None) -> float:
     """Seconds before the next try: what the server asked for, or doubling; jittered so that clients spread out."""
     if asked is not None:
-        return min(asked, LONGEST_RETRY_AFTER) * random.uniform(1.0, 1.25)
-    return float(min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** (tries - 1)) * random.uniform(0.5, 1.0))
+        return min(asked, MAX_RETRY_AFTER_SECONDS) * random.uniform(1.0, 1.25)
+    return float(min(MAX_BACKOFF_SECONDS, INITIAL_BACKOFF_SECONDS * 2 ** (tries - 1)) * random.uniform(0.5, 1.0))

@@ -18,13 +18,13 @@ from oah.errors import EpochMismatch
 from oah.ports.clock import Clock
 from oah.ports.telemetry import Telemetry
 from oah.runtime.leadership import Leadership
-from oah.services.decisions import Decisions
-from oah.services.epoch import Checked, EpochKeeper
-from oah.services.rehydrate import Rehydrate
+from oah.services.decisions import DecisionLog
+from oah.services.epoch import EpochCheck, EpochTracker
+from oah.services.rehydrate import Rehydrator
 
 
 @dataclass(frozen=True, slots=True)
-class Duty:
+class PeriodicTask:
     """A name, how often, and what to call."""
 
     name: str
@@ -32,40 +32,40 @@ class Duty:
     do: Callable[[], object]
 
 
-class Rota:
+class PeriodicRunner:
     """Calls the duties that are due, in order. ``floor``: how often the loop that calls it passes."""
 
     def __init__(
-        self, duties: Sequence[Duty], clock: Clock, epochs: EpochKeeper, *, going_on: Callable[[], bool]
+        self, tasks: Sequence[PeriodicTask], clock: Clock, epochs: EpochTracker, *, going_on: Callable[[], bool]
     ) -> None:
-        self._duties = tuple(duties)
+        self._tasks = tuple(tasks)
         self._clock = clock
         self._epochs = epochs
-        self._going_on = going_on
-        self._next = [0.0] * len(self._duties)
+        self._should_continue = going_on
+        self._next_run_at = [0.0] * len(self._tasks)
 
     def restart(self) -> None:
         """A new leadership: everything is due."""
-        self._next = [0.0] * len(self._duties)
+        self._next_run_at = [0.0] * len(self._tasks)
 
     def __call__(self) -> timedelta | None:
         """One pass. Raises what a duty raises; on ``EpochMismatch`` the epoch has been read again."""
-        for index, duty in enumerate(self._duties):
+        for index, task in enumerate(self._tasks):
             now = self._clock.monotonic()
-            if now < self._next[index]:
+            if now < self._next_run_at[index]:
                 continue
-            if not self._going_on():
+            if not self._should_continue():
                 return None
-            self._next[index] = now + duty.every.total_seconds()
+            self._next_run_at[index] = now + task.every.total_seconds()
             try:
-                duty.do()
+                task.do()
             except EpochMismatch:
                 self._epochs.refresh()
                 raise
         return None
 
 
-class Acting:
+class LeaderStepTracker:
     """One thread's work under the leader lease.
 
     What may not take longer than the lease is a step, not a pass: rebuilding a large shard takes many steps, and giving
@@ -76,37 +76,37 @@ class Acting:
         self._leadership = leadership
         self._step = ExitStack()
 
-    def only(self, work: Callable[[], timedelta | None]) -> Callable[[], timedelta | None]:
+    def leader_only(self, work: Callable[[], timedelta | None]) -> Callable[[], timedelta | None]:
         """``work`` for a loop, done only while this process leads."""
 
-        def pass_of_the_leader() -> timedelta | None:
-            if not self._leadership.leads():
+        def run_if_leader() -> timedelta | None:
+            if not self._leadership.is_leader():
                 return None
             with self._step:
-                self._begin()
+                self._begin_step()
                 return work()
 
-        return pass_of_the_leader
+        return run_if_leader
 
-    def going_on(self) -> bool:
+    def checkpoint(self) -> bool:
         """Asked between two steps: whether this process still leads; a new step begins."""
         self._step.close()
-        self._begin()
-        return self._leadership.leads()
+        self._begin_step()
+        return self._leadership.is_leader()
 
-    def _begin(self) -> None:
-        self._step.enter_context(self._leadership.acting())
+    def _begin_step(self) -> None:
+        self._step.enter_context(self._leadership.track_pass())
 
 
-class KeepEpoch:
+class EpochMonitor:
     """Check the epoch; rebuild the shard under a new one when it is suspect, or finish what another began."""
 
     def __init__(
         self,
-        epochs: EpochKeeper,
-        rehydrate: Rehydrate,
+        epochs: EpochTracker,
+        rehydrate: Rehydrator,
         telemetry: Telemetry,
-        decisions: Decisions,
+        decisions: DecisionLog,
         *,
         going_on: Callable[[], bool],
     ) -> None:
@@ -114,35 +114,35 @@ class KeepEpoch:
         self._rehydrate = rehydrate
         self._telemetry = telemetry
         self._decisions = decisions
-        self._going_on = going_on
-        self.settled = False
+        self._should_continue = going_on
+        self.is_open = False
         """Whether the shard was found open and filled: before that the relay would disturb the order of age."""
 
     def __call__(self) -> None:
         """One check, and what follows from it. Raises Unavailable and EpochMismatch."""
         checked = self._epochs.check()
-        self.settled = isinstance(checked.decision, Trusted)
-        if self.settled:
-            self._show("open")
+        self.is_open = isinstance(checked.decision, Trusted)
+        if self.is_open:
+            self._set_state_gauge("open")
             return
-        epoch = self._to_rebuild(checked)
+        epoch = self._prepare_rebuild(checked)
         if epoch is not None:
-            self._show("rebuilding")
-            self._rehydrate(epoch, self._going_on)
-            self.settled = isinstance(self._epochs.check().decision, Trusted)
-        if self.settled:
-            self._show("open")
+            self._set_state_gauge("rebuilding")
+            self._rehydrate(epoch, self._should_continue)
+            self.is_open = isinstance(self._epochs.check().decision, Trusted)
+        if self.is_open:
+            self._set_state_gauge("open")
 
-    def _to_rebuild(self, checked: Checked) -> EpochId | None:
+    def _prepare_rebuild(self, checked: EpochCheck) -> EpochId | None:
         match checked.decision:
             case Unfinished():
                 return checked.newest
             case Suspect():
-                self._show("suspect")
+                self._set_state_gauge("suspect")
                 return self._epochs.mint(checked, self._decisions)
             case Trusted():
                 return None
 
-    def _show(self, now: str) -> None:
+    def _set_state_gauge(self, now: str) -> None:
         for state in ("open", "rebuilding", "suspect"):
             self._telemetry.gauge("oah_epoch_state", int(state == now), state=state)

@@ -13,7 +13,7 @@ from oah.settings import Settings
 
 
 @dataclass(frozen=True, slots=True)
-class ControllerRules:
+class ControllerConfig:
     """Intervals and lives. Defaults are those of the settings."""
 
     recovery: recovery.Rules
@@ -64,13 +64,13 @@ class ControllerRules:
         return placement.Rules(self.lease)
 
 
-def recovery_rules(settings: Settings) -> recovery.Rules:
+def build_recovery_rules(settings: Settings) -> recovery.Rules:
     """What an operator wants done with runs whose owner is gone; a starting worker needs it too."""
     strategy = recovery.Strategy(settings.recovery_strategy.value)
     return recovery.Rules(strategy, settings.stale_run_recovery_max_attempts)
 
 
-def retention_rules(settings: Settings) -> RetentionRules:
+def build_retention_rules(settings: Settings) -> RetentionRules:
     """What ages out, and when; `oah db prune` needs it too."""
     section = settings.retention
 
@@ -92,11 +92,11 @@ def retention_rules(settings: Settings) -> RetentionRules:
     )
 
 
-def controller_rules(settings: Settings, profiles: Mapping[str, Override] | None = None) -> ControllerRules:
+def build_controller_config(settings: Settings, profiles: Mapping[str, Override] | None = None) -> ControllerConfig:
     """The rules of a deployment, and of the profiles known here."""
     section = settings.controller
-    return ControllerRules(
-        recovery=recovery_rules(settings),
+    return ControllerConfig(
+        recovery=build_recovery_rules(settings),
         lease=settings.lease,
         margin=settings.margin,
         leader_lease=timedelta(seconds=section.leader_lease_seconds),
@@ -113,7 +113,7 @@ def controller_rules(settings: Settings, profiles: Mapping[str, Override] | None
         wake=wake.Rules(timedelta(seconds=settings.mail.wake_pause_seconds), settings.mail.wake_failures),
         home_wait=timedelta(seconds=settings.home_wait_seconds),
         dead_letters=settings.limits.dead_letters,
-        retention=retention_rules(settings),
+        retention=build_retention_rules(settings),
         prune_every=timedelta(seconds=settings.retention.every_seconds),
         prune_rows=settings.retention.batch_rows,
         prune_batches=settings.retention.batches,

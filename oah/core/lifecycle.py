@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 
 from oah.core.model.message import MessageState
 from oah.core.model.run import RunStatus
-from oah.core.model.session import Place, SessionState
+from oah.core.model.session import Placement, SessionState
 from oah.core.model.worker import WorkerState
 from oah.errors import Broken
 
@@ -20,7 +20,7 @@ S = TypeVar("S", bound=StrEnum)
 
 
 @dataclass(frozen=True, slots=True)
-class Step(Generic[S]):
+class Transition(Generic[S]):
     """One arrow: by what, from where, to where."""
 
     by: str
@@ -29,12 +29,12 @@ class Step(Generic[S]):
 
 
 @dataclass(frozen=True, slots=True)
-class Table(Generic[S]):
+class StateMachine(Generic[S]):
     """The arrows of one machine and where it begins."""
 
     name: str
     first: S
-    steps: tuple[Step[S], ...]
+    steps: tuple[Transition[S], ...]
 
     def allows(self, source: S, target: S, *, by: str | None = None) -> bool:
         """Whether an arrow leads from `source` to `target` (by `by`, when given)."""
@@ -51,19 +51,19 @@ class Table(Generic[S]):
 
     def mermaid(self) -> str:
         """The diagram, as the documentation shows it."""
-        arrows: dict[tuple[S, S], list[str]] = {}
+        edges: dict[tuple[S, S], list[str]] = {}
         for step in self.steps:
-            arrows.setdefault((step.source, step.target), []).append(step.by)
+            edges.setdefault((step.source, step.target), []).append(step.by)
         lines = ["stateDiagram-v2", f"    [*] --> {self.first}"]
-        lines += [f"    {source} --> {target}: {', '.join(by)}" for (source, target), by in arrows.items()]
+        lines += [f"    {source} --> {target}: {', '.join(by)}" for (source, target), by in edges.items()]
         final = [s for s in type(self.first) if not self.targets(s)]
         return "\n".join([*lines, *(f"    {state} --> [*]" for state in final)])
 
 
-def _steps(arrows: Mapping[str, Mapping[S, tuple[S, ...]]]) -> tuple[Step[S], ...]:
+def _build_transitions(edges: Mapping[str, Mapping[S, tuple[S, ...]]]) -> tuple[Transition[S], ...]:
     return tuple(
-        Step(by, source, target)
-        for by, each in arrows.items()
+        Transition(by, source, target)
+        for by, each in edges.items()
         for source, targets in each.items()
         for target in targets
     )
@@ -72,10 +72,10 @@ def _steps(arrows: Mapping[str, Mapping[S, tuple[S, ...]]]) -> tuple[Step[S], ..
 _R = RunStatus
 _ACTIVE_ENDS = (_R.COMPLETED, _R.FAILED, _R.CANCELLED, _R.TIMED_OUT)
 
-RUN: Table[RunStatus] = Table(
+RUN: StateMachine[RunStatus] = StateMachine(
     "run",
     _R.QUEUED,
-    _steps(
+    _build_transitions(
         {
             "start": {_R.QUEUED: (_R.RUNNING,)},
             "wait": {_R.RUNNING: (_R.WAITING_TOOL,)},
@@ -102,10 +102,10 @@ RUN: Table[RunStatus] = Table(
 
 _W = WorkerState
 
-WORKER: Table[WorkerState] = Table(
+WORKER: StateMachine[WorkerState] = StateMachine(
     "worker",
     _W.STARTING,
-    _steps(
+    _build_transitions(
         {
             "ready": {_W.STARTING: (_W.IDLE,)},
             "claim": {_W.IDLE: (_W.BUSY,)},
@@ -115,10 +115,10 @@ WORKER: Table[WorkerState] = Table(
     ),
 )
 
-SESSION: Table[SessionState] = Table(
+SESSION: StateMachine[SessionState] = StateMachine(
     "session",
     SessionState.OPEN,
-    _steps(
+    _build_transitions(
         {
             "close": {SessionState.OPEN: (SessionState.CLOSING, SessionState.CLOSED)},
             "last run ends": {SessionState.CLOSING: (SessionState.CLOSED,)},
@@ -126,12 +126,12 @@ SESSION: Table[SessionState] = Table(
     ),
 )
 
-_P = Place
+_P = Placement
 
-PLACE: Table[Place] = Table(
+PLACE: StateMachine[Placement] = StateMachine(
     "session place",
     _P.IDLE,
-    _steps(
+    _build_transitions(
         {
             "enqueue": {_P.IDLE: (_P.READY,)},
             "ensure": {_P.IDLE: (_P.READY,), _P.HELD: (_P.READY,)},
@@ -164,10 +164,10 @@ PLACE: Table[Place] = Table(
 
 _M = MessageState
 
-MESSAGE: Table[MessageState] = Table(
+MESSAGE: StateMachine[MessageState] = StateMachine(
     "message",
     _M.QUEUED,
-    _steps(
+    _build_transitions(
         {
             "inject": {_M.QUEUED: (_M.DELIVERED,)},
             "turn over": {_M.QUEUED: (_M.ACKED,), _M.DELIVERED: (_M.ACKED,)},

@@ -24,11 +24,11 @@ from oah.errors import (
     PayloadTooLarge,
     RequestError,
 )
-from oah.gateway.subjects import Era, Refused
-from oah.ports.mailboxes import Sent
+from oah.gateway.subjects import InvalidSubject, ProtocolVersion
+from oah.ports.mailboxes import SendReceipt
 
-Answer = Mapping[str, Any]
-OVERHEAD = 1_024
+ResponseBody = Mapping[str, Any]
+ENVELOPE_BYTES = 1_024
 """Bytes of an answer that are no items."""
 
 _CODES: Mapping[type[OahError], int] = {
@@ -41,17 +41,17 @@ _CODES: Mapping[type[OahError], int] = {
 }
 
 
-def encoded(answer: Answer) -> bytes:
+def encode_response(answer: ResponseBody) -> bytes:
     """As it goes over the wire."""
     return json.dumps(answer, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "replace")
 
 
-def done(era: Era, **fields: Any) -> Answer:
+def build_success(version: ProtocolVersion, **fields: Any) -> ResponseBody:
     """A good answer."""
-    return {"error": "", **fields} if era is Era.PULL else fields
+    return {"error": "", **fields} if version is ProtocolVersion.PULL else fields
 
 
-def failed(error: OahError) -> Answer:
+def build_error(error: OahError) -> ResponseBody:
     """A refusal, or that it could not be done now. What is ours to know stays with us."""
     if not isinstance(error, RequestError):
         return {"error": "the service is not available, try again", "code": 503}
@@ -59,45 +59,45 @@ def failed(error: OahError) -> Answer:
     return {"error": error.message, "code": code}
 
 
-def refused(wrong: Refused) -> Answer:
+def build_subject_error(error: InvalidSubject) -> ResponseBody:
     """A subject that cannot be used."""
-    return {"error": wrong.text, "code": wrong.code}
+    return {"error": error.text, "code": error.code}
 
 
-def number(era: Era, seq: int | None) -> str | int:
+def format_msg_id(version: ProtocolVersion, seq: int | None) -> str | int:
     """``msg_id``; of a delayed message, which has none yet, -1."""
     found = -1 if seq is None else seq
-    return str(found) if era is Era.MAIL else found
+    return str(found) if version is ProtocolVersion.MAIL else found
 
 
-def created(mailbox: Mailbox, *, new: bool) -> Answer:
+def build_create_response(mailbox: Mailbox, *, new: bool) -> ResponseBody:
     """For both generations at once."""
     return {"mail_id": mailbox.address, "mail_address": mailbox.address, "is_new": new}
 
 
-def sent(era: Era, found: Sent) -> Answer:
+def build_send_response(version: ProtocolVersion, found: SendReceipt) -> ResponseBody:
     """The receipt of a message."""
-    fields: dict[str, Any] = {"msg_id": number(era, found.seq)}
+    fields: dict[str, Any] = {"msg_id": format_msg_id(version, found.seq)}
     if found.duplicate:
         fields["duplicate"] = True
-    return done(era, **fields)
+    return build_success(version, **fields)
 
 
-def metadata(message: Message) -> Answer:
+def serialize_metadata(message: Message) -> ResponseBody:
     """An item of LIST."""
     return {
-        "msg_id": number(Era.MAIL, message.seq),
-        "priority": message.priority.word,
+        "msg_id": format_msg_id(ProtocolVersion.MAIL, message.seq),
+        "priority": message.priority.label,
         "ts": int(message.sent_at.timestamp()),
     }
 
 
-def whole(message: Message, *, attempt: int | None = None) -> Answer:
+def serialize_message(message: Message, *, attempt: int | None = None) -> ResponseBody:
     """An item of FETCH and QUERY: its payload in base64, which is what the clients decode and what keeps bytes."""
     fields: dict[str, Any] = {
         "msg_id": message.seq,
         "payload": base64.b64encode(message.payload).decode(),
-        "priority": message.priority.word,
+        "priority": message.priority.label,
         "header": list(message.headers) or None,
         "create_time": int(message.sent_at.timestamp()),
     }
@@ -106,12 +106,12 @@ def whole(message: Message, *, attempt: int | None = None) -> Answer:
     return fields
 
 
-def fitting(items: Iterable[Answer], room: int, *, least: int = 0) -> tuple[Sequence[Answer], bool]:
+def fit_items(items: Iterable[ResponseBody], budget: int, *, least: int = 0) -> tuple[Sequence[ResponseBody], bool]:
     """As many as fit into so many bytes, and the first ``least`` however large; whether that was all."""
-    found: list[Answer] = []
+    found: list[ResponseBody] = []
     for item in items:
-        room -= len(encoded(item)) + 1
-        if room < 0 and len(found) >= least:
+        budget -= len(encode_response(item)) + 1
+        if budget < 0 and len(found) >= least:
             return found, False
         found.append(item)
     return found, True

@@ -10,39 +10,39 @@ import asyncio
 from contextlib import suppress
 from typing import Generic, TypeVar
 
-Of = TypeVar("Of")
+ConnectionT = TypeVar("ConnectionT")
 
 
-class Attention(Generic[Of]):
+class ClientWatchlist(Generic[ConnectionT]):
     """One of the process."""
 
     def __init__(self) -> None:
-        self.unsent: set[Of] = set()
+        self.unsent: set[ConnectionT] = set()
         """Something waits to go out to them."""
-        self.nameless: set[Of] = set()
+        self.unauthenticated: set[ConnectionT] = set()
         """They have to say who they are."""
-        self.keyed: set[Of] = set()
+        self.keyed: set[ConnectionT] = set()
         """They have shown a key that may end."""
-        self._bell = asyncio.Event()
+        self._added = asyncio.Event()
 
     @property
-    def closely(self) -> bool:
+    def needs_polling(self) -> bool:
         """Whether somebody has to be looked at often."""
-        return bool(self.unsent or self.nameless)
+        return bool(self.unsent or self.unauthenticated)
 
-    def note(self, among: set[Of], who: Of) -> None:
+    def add(self, among: set[ConnectionT], connection: ConnectionT) -> None:
         """From now on."""
-        if who not in among:
-            among.add(who)
-            self._bell.set()
+        if connection not in among:
+            among.add(connection)
+            self._added.set()
 
-    def forget(self, who: Of) -> None:
+    def remove(self, connection: ConnectionT) -> None:
         """It has gone."""
-        for among in (self.unsent, self.nameless, self.keyed):
-            among.discard(who)
+        for group in (self.unsent, self.unauthenticated, self.keyed):
+            group.discard(connection)
 
-    async def rest(self, seconds: float) -> None:
+    async def wait(self, seconds: float) -> None:
         """Until somebody is noted, at most so long."""
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._bell.wait(), seconds)
-        self._bell.clear()
+            await asyncio.wait_for(self._added.wait(), seconds)
+        self._added.clear()

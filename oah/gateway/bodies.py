@@ -11,16 +11,16 @@ from typing import Any
 
 from oah.errors import InvalidRequest
 
-LONGEST = 65_536
+MAX_BODY_BYTES = 65_536
 """Bytes of a request's body; messages are no bodies."""
-LATEST_MOMENT = 253_402_300_799
+MAX_TIMESTAMP = 253_402_300_799
 """The last second that a date can say."""
 
 
-def read(payload: bytes) -> Mapping[str, Any]:
+def parse_body(payload: bytes) -> Mapping[str, Any]:
     """The object; nothing, and the empty text that some clients send, is an empty one. Raises InvalidRequest."""
-    if len(payload) > LONGEST:
-        raise InvalidRequest(f"a request has at most {LONGEST} bytes")
+    if len(payload) > MAX_BODY_BYTES:
+        raise InvalidRequest(f"a request has at most {MAX_BODY_BYTES} bytes")
     if not payload.strip():
         return {}
     try:
@@ -34,7 +34,7 @@ def read(payload: bytes) -> Mapping[str, Any]:
     return found
 
 
-def text(body: Mapping[str, Any], name: str, *, most: int = 1_024) -> str | None:
+def get_string(body: Mapping[str, Any], name: str, *, most: int = 1_024) -> str | None:
     """A text; None where there is none."""
     value = body.get(name)
     if value is None or value == "":
@@ -48,7 +48,7 @@ def text(body: Mapping[str, Any], name: str, *, most: int = 1_024) -> str | None
     return value
 
 
-def truth(body: Mapping[str, Any], name: str) -> bool:
+def get_bool(body: Mapping[str, Any], name: str) -> bool:
     """Whether it is said."""
     value = body.get(name, False)
     if not isinstance(value, bool):
@@ -56,7 +56,7 @@ def truth(body: Mapping[str, Any], name: str) -> bool:
     return value
 
 
-def whole_number(body: Mapping[str, Any], name: str, *, otherwise: int, least: int, most: int) -> int:
+def get_int(body: Mapping[str, Any], name: str, *, otherwise: int, least: int, most: int) -> int:
     """A number; beyond ``most`` it is that."""
     value = body.get(name)
     if value is None:
@@ -66,7 +66,7 @@ def whole_number(body: Mapping[str, Any], name: str, *, otherwise: int, least: i
     return min(value, most)
 
 
-def seconds(body: Mapping[str, Any], name: str) -> timedelta | None:
+def get_duration(body: Mapping[str, Any], name: str) -> timedelta | None:
     """A duration; None where there is none. Zero is a duration."""
     value = body.get(name)
     if value is None:
@@ -78,18 +78,18 @@ def seconds(body: Mapping[str, Any], name: str) -> timedelta | None:
     return timedelta(seconds=value)
 
 
-def moment(body: Mapping[str, Any], name: str) -> datetime | None:
+def get_timestamp(body: Mapping[str, Any], name: str) -> datetime | None:
     """Seconds since 1970."""
     value = body.get(name)
     if value is None:
         return None
-    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= LATEST_MOMENT:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= MAX_TIMESTAMP:
         raise InvalidRequest(f"'{name}' is no moment (seconds since 1970)")
     return datetime.fromtimestamp(value, UTC)
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class FetchRequest:
     """What a FETCH asks for."""
 
     group: str | None
@@ -100,31 +100,31 @@ class Wanted:
     wait: timedelta
 
 
-DELIVER = ("latest", "earliest", "from_time", "from_id")
-MOST_FETCHED = 1_000
-LONGEST_WAIT_MS = 60_000
+DELIVER_POLICIES = ("latest", "earliest", "from_time", "from_id")
+MAX_FETCH_MESSAGES = 1_000
+MAX_WAIT_MS = 60_000
 
 
-def fetch(body: Mapping[str, Any]) -> Wanted:
+def parse_fetch_request(body: Mapping[str, Any]) -> FetchRequest:
     """Raises InvalidRequest."""
     config = body.get("config") or {}
     if not isinstance(config, dict):
         raise InvalidRequest("'config' is no JSON object")
-    deliver = text(body, "deliver") or "latest"
-    if deliver not in DELIVER:
-        raise InvalidRequest(f"'deliver' is one of {', '.join(DELIVER)}")
-    wait = whole_number(config, "max_wait_ms", otherwise=500, least=0, most=LONGEST_WAIT_MS)
-    return Wanted(
-        group=text(body, "group_name", most=128),
+    deliver = get_string(body, "deliver") or "latest"
+    if deliver not in DELIVER_POLICIES:
+        raise InvalidRequest(f"'deliver' is one of {', '.join(DELIVER_POLICIES)}")
+    wait = get_int(config, "max_wait_ms", otherwise=500, least=0, most=MAX_WAIT_MS)
+    return FetchRequest(
+        group=get_string(body, "group_name", most=128),
         deliver=deliver,
-        from_id=whole_number(body, "from_id", otherwise=0, least=0, most=2**62),
-        from_time=moment(body, "from_time"),
-        limit=whole_number(config, "num_msgs", otherwise=100, least=1, most=MOST_FETCHED),
+        from_id=get_int(body, "from_id", otherwise=0, least=0, most=2**62),
+        from_time=get_timestamp(body, "from_time"),
+        limit=get_int(config, "num_msgs", otherwise=100, least=1, most=MAX_FETCH_MESSAGES),
         wait=timedelta(milliseconds=wait),
     )
 
 
-def tags(body: Mapping[str, Any]) -> Sequence[str]:
+def get_tags(body: Mapping[str, Any]) -> Sequence[str]:
     """Of a QUERY: a list, or a text with commas."""
     value = body.get("tags")
     if value is None:

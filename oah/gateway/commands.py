@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-LENIENT = "surrogateescape"
+UTF8_ERRORS = "surrogateescape"
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class Unsubscribe:
 Command = Connect | Ping | Pong | Publish | Subscribe | Unsubscribe
 
 
-class Violation(Exception):
+class ProtocolViolation(Exception):
     """The client has broken the protocol: it is told the text, and let go."""
 
     def __init__(self, text: str) -> None:

@@ -12,158 +12,169 @@ from oah.errors import Forbidden, NotFound, OahError, RequestError, Unavailable
 from oah.gateway import answers, frames, letters, subjects
 from oah.gateway.access import Identity
 from oah.gateway.commands import Publish
-from oah.gateway.feeds import Feed
-from oah.gateway.groups import GroupKey, Groups
-from oah.gateway.mail import Mail
-from oah.gateway.requests import Requests
-from oah.gateway.sender import Sender
-from oah.gateway.subjects import Asked, Era, Reading, Refused, Verb
-from oah.gateway.subscription import Client, Subscription
-from oah.gateway.switch import Switch
-from oah.ports.mailboxes import Sent
+from oah.gateway.feeds import MailboxSubscriber
+from oah.gateway.groups import GroupKey, QueueGroups
+from oah.gateway.mail import AsyncMailboxService
+from oah.gateway.requests import MailboxRequests
+from oah.gateway.sender import BatchWriter
+from oah.gateway.subjects import InvalidSubject, MailboxSelector, ProtocolVersion, RequestSubject, Verb
+from oah.gateway.subscription import ClientConnection, Subscription
+from oah.gateway.switch import SubjectRouter
+from oah.ports.mailboxes import SendReceipt
 
 
-class Desk:
+class MailboxHandler:
     """One of the process; for the loop's thread."""
 
-    def __init__(self, mail: Mail, sender: Sender, switch: Switch, groups: Groups, requests: Requests) -> None:
+    def __init__(
+        self,
+        mail: AsyncMailboxService,
+        sender: BatchWriter,
+        router: SubjectRouter,
+        groups: QueueGroups,
+        requests: MailboxRequests,
+    ) -> None:
         self._mail = mail
-        self._sender = sender
-        self._switch = switch
+        self._writer = sender
+        self._router = router
         self._groups = groups
         self._requests = requests
 
     # Publish
 
-    def publish(self, connection: Client, command: Publish) -> Awaitable[None] | None:
+    def publish(self, connection: ClientConnection, command: Publish) -> Awaitable[None] | None:
         """A request or a message. What is returned has to be waited for before the client's next command."""
-        asked = subjects.read_publish(command.subject)
-        if isinstance(asked, Refused):
-            self._refuse(connection, command, answers.refused(asked))
+        request = subjects.parse_publish_subject(command.subject)
+        if isinstance(request, InvalidSubject):
+            self._reject(connection, command, answers.build_subject_error(request))
             return None
-        wrong = self._forbidden(connection.identity, asked)
-        if wrong is not None:
-            self._refuse(connection, command, answers.failed(wrong))
+        denial = self._check_access(connection.identity, request)
+        if denial is not None:
+            self._reject(connection, command, answers.build_error(denial))
             return None
-        if asked.verb is Verb.SEND:
-            return self._send(connection, command, asked)
-        return self._ask(connection, command, asked)
+        if request.verb is Verb.SEND:
+            return self._send(connection, command, request)
+        return self._schedule_request(connection, command, request)
 
     @staticmethod
-    def _forbidden(identity: Identity | None, asked: Asked) -> RequestError | None:
+    def _check_access(identity: Identity | None, asked: RequestSubject) -> RequestError | None:
         if identity is None:
             return Forbidden("no key was shown")
         if not identity.writes and asked.verb not in (Verb.LIST, Verb.QUERY, Verb.DISCOVER):
             return Forbidden("the key may only read")
-        if asked.address and not identity.reaches(asked.address):
+        if asked.address and not identity.can_access(asked.address):
             return Forbidden("mailboxes of sessions are reached with a key")
-        if asked.verb is not Verb.SEND and not identity.reads(asked.address):
+        if asked.verb is not Verb.SEND and not identity.can_read(asked.address):
             return NotFound(f"no mailbox {asked.address}", code="mailbox_not_found")
         return None
 
-    def _send(self, connection: Client, command: Publish, asked: Asked) -> Awaitable[None] | None:
+    def _send(self, connection: ClientConnection, command: Publish, asked: RequestSubject) -> Awaitable[None] | None:
         identity = connection.identity
         assert identity is not None
         try:
-            letter = letters.outgoing(
+            message = letters.decode_publish(
                 asked, command, workspace_id=identity.workspace_id, sender=identity.by, agent=identity.sender
             )
         except RequestError as error:
-            self._refuse(connection, command, answers.failed(error))
+            self._reject(connection, command, answers.build_error(error))
             return None
 
         size = len(command.payload)
 
-        def then(answer: Sent | OahError) -> None:
-            connection.stored(size)
-            self._receipt(connection, command, asked.era, answer)
+        def then(answer: SendReceipt | OahError) -> None:
+            connection.finish_send(size)
+            self._send_receipt(connection, command, asked.era, answer)
 
-        self._sender.submit(letter, then)
-        waiting = connection.sending(size)
-        return connection.settled() if connection.verbose else waiting
+        self._writer.submit(message, then)
+        waiting = connection.begin_send(size)
+        return connection.wait_for_sends() if connection.verbose else waiting
 
-    def _receipt(self, connection: Client, command: Publish, era: Era, answer: Sent | OahError) -> None:
-        if isinstance(answer, Sent):
+    def _send_receipt(
+        self, connection: ClientConnection, command: Publish, version: ProtocolVersion, answer: SendReceipt | OahError
+    ) -> None:
+        if isinstance(answer, SendReceipt):
             self._mail.telemetry.count("oah_gateway_requests_total", verb="send", result="done")
             if command.reply is not None:
-                self._switch.answer(connection, command.reply, answers.sent(era, answer))
-            connection.ok()
+                self._router.send_response(connection, command.reply, answers.build_send_response(version, answer))
+            connection.send_ok()
             return
         result = "failed" if isinstance(answer, Unavailable) else "refused"
         self._mail.telemetry.count("oah_gateway_requests_total", verb="send", result=result)
-        self._tell(connection, command, answers.failed(answer))
+        self._respond(connection, command, answers.build_error(answer))
 
-    def _refuse(self, connection: Client, command: Publish, answer: answers.Answer) -> None:
+    def _reject(self, connection: ClientConnection, command: Publish, answer: answers.ResponseBody) -> None:
         self._mail.telemetry.count("oah_gateway_refusals_total", what="publish")
-        self._tell(connection, command, answer)
+        self._respond(connection, command, answer)
 
-    def _tell(self, connection: Client, command: Publish, answer: answers.Answer) -> None:
+    def _respond(self, connection: ClientConnection, command: Publish, answer: answers.ResponseBody) -> None:
         if command.reply is not None:
-            self._switch.answer(connection, command.reply, answer)
-            connection.ok()
+            self._router.send_response(connection, command.reply, answer)
+            connection.send_ok()
         else:
-            connection.write(frames.refused_publish(command.subject))
+            connection.write(frames.encode_publish_denied(command.subject))
 
-    async def _ask(self, connection: Client, command: Publish, asked: Asked) -> None:
-        await connection.settled()  # a client that has sent and then lists sees what it has sent
-        waiting = self._answer(connection, command, asked)
-        if asked.verb is Verb.FETCH and not connection.verbose and connection.beside(waiting):
+    async def _schedule_request(self, connection: ClientConnection, command: Publish, asked: RequestSubject) -> None:
+        await connection.wait_for_sends()  # a client that has sent and then lists sees what it has sent
+        waiting = self._execute_request(connection, command, asked)
+        if asked.verb is Verb.FETCH and not connection.verbose and connection.run_concurrently(waiting):
             return  # it may wait for what this very client is about to send
         await waiting
 
-    async def _answer(self, connection: Client, command: Publish, asked: Asked) -> None:
+    async def _execute_request(self, connection: ClientConnection, command: Publish, asked: RequestSubject) -> None:
         identity = connection.identity
         assert identity is not None
         verb = asked.verb.name.lower()
         try:
-            answer = await self._requests.answer(identity, connection, asked, command.payload)
+            answer = await self._requests.execute(identity, connection, asked, command.payload)
         except RequestError as error:
-            answer, result = answers.failed(error), "refused"
+            answer, result = answers.build_error(error), "refused"
         except Unavailable as error:
-            answer, result = answers.failed(error), "failed"
+            answer, result = answers.build_error(error), "failed"
         else:
             result = "done"
         self._mail.telemetry.count("oah_gateway_requests_total", verb=verb, result=result)
         if result == "done" and command.reply is None:
-            connection.ok()
+            connection.send_ok()
         else:
-            self._tell(connection, command, answer)
+            self._respond(connection, command, answer)
 
     # Subscribe
 
     def subscribe(self, subscription: Subscription) -> Awaitable[None] | None:
         """A reader of a mailbox; refused, it never counted."""
         connection = subscription.connection
-        reading = subjects.read_subscription(subscription.subject)
+        selector = subjects.parse_subscribe_subject(subscription.subject)
         identity = connection.identity
-        if isinstance(reading, Refused) or identity is None:
-            connection.refuse(subscription)
+        if isinstance(selector, InvalidSubject) or identity is None:
+            connection.reject_subscription(subscription)
             return None
-        if not identity.reaches(reading.address) or not identity.reads(reading.address):
-            connection.refuse(subscription)
+        if not identity.can_access(selector.address) or not identity.can_read(selector.address):
+            connection.reject_subscription(subscription)
             return None
         if subscription.queue is not None and not identity.writes:
-            connection.refuse(subscription)  # to take a message from others is more than to read
+            connection.reject_subscription(subscription)  # to take a message from others is more than to read
             return None
-        return self._open(subscription, identity, reading)
+        return self._open_subscription(subscription, identity, selector)
 
-    async def _open(self, subscription: Subscription, identity: Identity, reading: Reading) -> None:
+    async def _open_subscription(
+        self, subscription: Subscription, identity: Identity, selector: MailboxSelector
+    ) -> None:
         connection = subscription.connection
-        await connection.settled()
+        await connection.wait_for_sends()
         try:
-            mailbox = await self._mail.call(self._mail.post.mailbox, identity.workspace_id, reading.address)
+            mailbox = await self._mail.call(self._mail.service.mailbox, identity.workspace_id, selector.address)
         except (RequestError, Unavailable):
-            connection.refuse(subscription)
+            connection.reject_subscription(subscription)
             return
-        if connection.ended is not None:
+        if connection.close_reason is not None:
             return
         if subscription.queue is not None and mailbox.session_id is not None:
-            connection.refuse(subscription)  # a session's messages are its agent's
+            connection.reject_subscription(subscription)  # a session's messages are its agent's
             return
-        connection.keep(subscription)
+        connection.add_subscription(subscription)
         if subscription.queue is None:
-            subscription.source = Feed(self._mail, subscription, mailbox, reading.priorities)
+            subscription.source = MailboxSubscriber(self._mail, subscription, mailbox, selector.priorities)
         else:
-            key = GroupKey(mailbox.id, subscription.queue, reading.priorities)
+            key = GroupKey(mailbox.id, subscription.queue, selector.priorities)
             subscription.source = self._groups.join(key, mailbox, subscription)
-        connection.ok()  # last: a client that takes it no more is let go by this, and leaves its mailbox
+        connection.send_ok()  # last: a client that takes it no more is let go by this, and leaves its mailbox

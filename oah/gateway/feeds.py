@@ -15,111 +15,117 @@ from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Message, Priority
 from oah.errors import NotFound, OahError
 from oah.gateway import letters
-from oah.gateway.mail import Mail
+from oah.gateway.mail import AsyncMailboxService
 from oah.gateway.subjects import message_subject
 from oah.gateway.subscription import Subscription
-from oah.ports.mailboxes import Head, Watermarks
+from oah.ports.mailboxes import MailboxHead, Watermarks
 
 log = logging.getLogger(__name__)
 
-FEWEST, MOST = 4, 256
+MIN_READ_BATCH, MAX_READ_BATCH = 4, 256
 """Messages read at once."""
-BYTES = 65_536
+READ_BATCH_BYTES = 65_536
 """Of payloads read at once; a message larger than that comes alone."""
-STALE = 0.5
+MAX_BATCH_AGE_SECONDS = 0.5
 """Seconds after which what was read is read again: it may have expired."""
-PAUSE = 0.5
+READ_RETRY_SECONDS = 0.5
 """Seconds before a store that is away is asked again."""
 
 
-class Pump:
+class CoalescingTask:
     """Runs `work` while there may be something to do; many rings are one. For the loop's thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, work: Callable[[], Awaitable[None]]) -> None:
         self._loop = loop
         self._work = work
-        self._again = False
+        self._pending = False
         self._task: asyncio.Task[None] | None = None
         self.closed = False
 
-    def ring(self) -> None:
+    def trigger(self) -> None:
         """There may be something."""
-        self._again = True
+        self._pending = True
         if self._task is None and not self.closed:
             self._task = self._loop.create_task(self._run())
 
     async def _run(self) -> None:
         try:
-            while self._again and not self.closed:
-                self._again = False
-                await self._once()
+            while self._pending and not self.closed:
+                self._pending = False
+                await self._run_once()
         finally:
             self._task = None
 
-    async def _once(self) -> None:
+    async def _run_once(self) -> None:
         try:
             await self._work()
         except OahError as error:
             log.warning("a mailbox cannot be read, again soon: %s", error, extra={"code": error.code})
-            self._again = True
-            await asyncio.sleep(PAUSE)
+            self._pending = True
+            await asyncio.sleep(READ_RETRY_SECONDS)
 
 
-class Feed:
+class MailboxSubscriber:
     """Of one plain subscription."""
 
     def __init__(
-        self, mail: Mail, subscription: Subscription, mailbox: Mailbox, priorities: Sequence[Priority]
+        self, mail: AsyncMailboxService, subscription: Subscription, mailbox: Mailbox, priorities: Sequence[Priority]
     ) -> None:
         self._mail = mail
         self._subscription = subscription
         self._mailbox = mailbox
         self._priorities = priorities
-        self._had = Watermarks()
-        self._limit = FEWEST
-        self._pump = Pump(mail.loop, self._work)
-        self._unwatch = mail.watch(mailbox.id, self._told, seen=mailbox)
-        self._pump.ring()
+        self._watermarks = Watermarks()
+        self._limit = MIN_READ_BATCH
+        self._delivery_task = CoalescingTask(mail.loop, self._deliver_pending)
+        self._unwatch = mail.watch(mailbox.id, self._on_change, seen=mailbox)
+        self._delivery_task.trigger()
 
     def leave(self, subscription: Subscription) -> None:
         """It wants no more."""
-        self._pump.closed = True
+        self._delivery_task.closed = True
         self._unwatch()
 
-    def _told(self, head: Head) -> None:
+    def _on_change(self, head: MailboxHead) -> None:
         if head.gone:
-            self._gone()
+            self._on_mailbox_gone()
         else:
-            self._pump.ring()
+            self._delivery_task.trigger()
 
-    def _gone(self) -> None:
+    def _on_mailbox_gone(self) -> None:
         """The mailbox has expired or was deleted: the subscriber is told in the form of a refusal."""
         subscription = self._subscription
         if not subscription.gone:
-            subscription.connection.refuse(subscription)
-            subscription.connection.drop(subscription)
+            subscription.connection.reject_subscription(subscription)
+            subscription.connection.remove_subscription(subscription)
 
-    async def _work(self) -> None:
+    async def _deliver_pending(self) -> None:
         while not self._subscription.gone:
             read_at = self._mail.now()
             try:
-                found = await self._mail.read(self._mailbox.id, self._had, self._limit, self._priorities, BYTES)
+                messages = await self._mail.read(
+                    self._mailbox.id, self._watermarks, self._limit, self._priorities, READ_BATCH_BYTES
+                )
             except NotFound:
-                self._gone()
+                self._on_mailbox_gone()
                 return
-            if not found:
+            if not messages:
                 return
-            self._write(found, read_at)
-            self._limit = min(MOST, self._limit * 2) if len(found) == self._limit else max(FEWEST, len(found))
-            await self._subscription.connection.room()
+            self._write(messages, read_at)
+            self._limit = (
+                min(MAX_READ_BATCH, self._limit * 2)
+                if len(messages) == self._limit
+                else max(MIN_READ_BATCH, len(messages))
+            )
+            await self._subscription.connection.wait_writable()
 
     def _write(self, found: Sequence[Message], read_at: float) -> None:
         connection = self._subscription.connection
         for message in found:
-            if connection.full or self._mail.now() - read_at > STALE:
+            if connection.buffer_full or self._mail.now() - read_at > MAX_BATCH_AGE_SECONDS:
                 return
             subject = message_subject(self._mailbox.address, message.priority)
-            if not self._subscription.deliver(subject, message.payload, block=letters.block(message)):
+            if not self._subscription.deliver(subject, message.payload, block=letters.build_delivery_headers(message)):
                 return
-            self._had = self._had.after(message)
-            self._mail.pushed()
+            self._watermarks = self._watermarks.advance(message)
+            self._mail.record_push()

@@ -18,19 +18,19 @@ from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Priority
 from oah.errors import NotFound, RequestError
 from oah.gateway import letters
-from oah.gateway.feeds import Pump
-from oah.gateway.mail import Mail
+from oah.gateway.feeds import CoalescingTask
+from oah.gateway.mail import AsyncMailboxService
 from oah.gateway.subjects import message_subject
 from oah.gateway.subscription import Subscription
-from oah.ports.mailboxes import MOST_BYTES, Head, Leased
+from oah.ports.mailboxes import MAX_READ_BYTES, LeasedMessage, MailboxHead
 
 log = logging.getLogger(__name__)
 
-MOST = 32
+MAX_LEASE_BATCH = 32
 """Handed out to one member at once, when there is much."""
-WAIT = 0.05
+FULL_RETRY_SECONDS = 0.05
 """Seconds before members that were all full are looked at again."""
-GATHER = 0.05
+JOIN_DELAY_SECONDS = 0.05
 """Seconds between the first member and the first message: members of one program join together, and share."""
 
 
@@ -43,76 +43,78 @@ class GroupKey:
     priorities: tuple[Priority, ...]
 
 
-class Group:
+class QueueGroup:
     """The members that this gateway has of one group."""
 
-    def __init__(self, mail: Mail, key: GroupKey, mailbox: Mailbox, on_end: Callable[[Group], None]) -> None:
+    def __init__(
+        self, mail: AsyncMailboxService, key: GroupKey, mailbox: Mailbox, on_end: Callable[[QueueGroup], None]
+    ) -> None:
         self._mail = mail
         self._on_end = on_end
         self.key = key
         self._mailbox = mailbox
         self._members: list[Subscription] = []
-        self._turn = 0
+        self._next_index = 0
         self._limit = 1
-        self._gathered = False
-        self._pump = Pump(mail.loop, self._work)
-        self._unwatch = mail.watch(mailbox.id, self._told, seen=mailbox)
+        self._started = False
+        self._delivery_task = CoalescingTask(mail.loop, self._deliver_pending)
+        self._unwatch = mail.watch(mailbox.id, self._on_change, seen=mailbox)
 
     def join(self, subscription: Subscription) -> None:
         """One more member."""
         self._members.append(subscription)
         self._limit = 1  # what is left is shared with the new one, in small portions at first
-        self._pump.ring()
+        self._delivery_task.trigger()
 
     def leave(self, subscription: Subscription) -> None:
         """One less; the last one ends the group here."""
         if subscription in self._members:
             self._members.remove(subscription)
         if not self._members:
-            self._pump.closed = True
+            self._delivery_task.closed = True
             self._unwatch()
             self._on_end(self)
 
-    def ring(self) -> None:
+    def trigger(self) -> None:
         """Leases may have ended without anybody telling."""
-        self._pump.ring()
+        self._delivery_task.trigger()
 
-    def _told(self, head: Head) -> None:
+    def _on_change(self, head: MailboxHead) -> None:
         if head.gone:
-            self._gone()
+            self._drop_members()
         else:
-            self._pump.ring()
+            self._delivery_task.trigger()
 
-    def _gone(self) -> None:
+    def _drop_members(self) -> None:
         for member in list(self._members):
-            member.connection.refuse(member)
-            member.connection.drop(member)
+            member.connection.reject_subscription(member)
+            member.connection.remove_subscription(member)
 
-    async def _work(self) -> None:
-        if not self._gathered:
-            self._gathered = True
-            await asyncio.sleep(GATHER)
+    async def _deliver_pending(self) -> None:
+        if not self._started:
+            self._started = True
+            await asyncio.sleep(JOIN_DELAY_SECONDS)
         while self._members:
-            member = self._next()
+            member = self._next_member()
             if member is None:
-                await asyncio.sleep(WAIT)
+                await asyncio.sleep(FULL_RETRY_SECONDS)
                 continue
-            limit = min(self._limit, member.wants or self._limit)
+            limit = min(self._limit, member.remaining or self._limit)
             try:
                 leased = await self._lease(member, limit)
             except NotFound:
-                self._gone()
+                self._drop_members()
                 return
             except RequestError as error:
                 log.info("a group cannot be served: %s", error, extra={"code": error.code})
-                self._gone()
+                self._drop_members()
                 return
             if not leased:
                 return
-            self._limit = min(MOST, self._limit * 2) if len(leased) == limit else 1
-            await self._deal(member, leased)
+            self._limit = min(MAX_LEASE_BATCH, self._limit * 2) if len(leased) == limit else 1
+            await self._deliver_batch(member, leased)
 
-    async def _lease(self, member: Subscription, limit: int) -> list[Leased]:
+    async def _lease(self, member: Subscription, limit: int) -> list[LeasedMessage]:
         key = self.key
         return await self._mail.lease(
             member.connection,
@@ -121,54 +123,54 @@ class Group:
             key.name,
             limit=limit,
             priorities=key.priorities,
-            most_bytes=MOST_BYTES,
+            most_bytes=MAX_READ_BYTES,
         )
 
-    def _next(self) -> Subscription | None:
+    def _next_member(self) -> Subscription | None:
         """The next in turn whose client takes something."""
         for step in range(len(self._members)):
-            member = self._members[(self._turn + step) % len(self._members)]
-            if not member.connection.full and member.wants != 0:
-                self._turn = (self._turn + step + 1) % len(self._members)
+            member = self._members[(self._next_index + step) % len(self._members)]
+            if not member.connection.buffer_full and member.remaining != 0:
+                self._next_index = (self._next_index + step + 1) % len(self._members)
                 return member
         return None
 
-    async def _deal(self, member: Subscription, leased: Sequence[Leased]) -> None:
+    async def _deliver_batch(self, member: Subscription, leased: Sequence[LeasedMessage]) -> None:
         for at, each in enumerate(leased):
             subject = message_subject(self._mailbox.address, each.message.priority)
-            block = letters.block(each.message, attempt=each.attempt)
+            block = letters.build_delivery_headers(each.message, attempt=each.attempt)
             if not member.deliver(subject, each.message.payload, block=block):
-                await self._mail.give_back(self._mailbox.id, leased[at:])
+                await self._mail.release_undelivered(self._mailbox.id, leased[at:])
                 return
-            self._mail.pushed()
+            self._mail.record_push()
 
 
-class Groups:
+class QueueGroups:
     """All groups of one gateway; for the loop's thread."""
 
-    def __init__(self, mail: Mail) -> None:
+    def __init__(self, mail: AsyncMailboxService) -> None:
         self._mail = mail
-        self._groups: dict[GroupKey, Group] = {}
+        self._groups: dict[GroupKey, QueueGroup] = {}
 
-    def join(self, key: GroupKey, mailbox: Mailbox, subscription: Subscription) -> Group:
+    def join(self, key: GroupKey, mailbox: Mailbox, subscription: Subscription) -> QueueGroup:
         """A member of that group, which begins with its first one."""
-        found = self._groups.get(key)
-        if found is None:
-            found = self._groups[key] = Group(self._mail, key, mailbox, self._forget)
-        found.join(subscription)
-        return found
+        group = self._groups.get(key)
+        if group is None:
+            group = self._groups[key] = QueueGroup(self._mail, key, mailbox, self._remove)
+        group.join(subscription)
+        return group
 
-    async def look_for_ended(self) -> None:
+    async def poll_expired_leases(self) -> None:
         """Groups look again where leases have ended and nobody has told: whoever tells may be away. Raises
         Unavailable."""
-        names = {key.mailbox_id for key in self._groups}
-        if not names:
+        mailbox_ids = {key.mailbox_id for key in self._groups}
+        if not mailbox_ids:
             return
-        ended = await self._mail.call(self._mail.post.ended_leases, names)
+        ended = await self._mail.call(self._mail.service.find_expired_leases, mailbox_ids)
         for key, group in list(self._groups.items()):
             if key.mailbox_id in ended:
-                group.ring()
+                group.trigger()
 
-    def _forget(self, group: Group) -> None:
+    def _remove(self, group: QueueGroup) -> None:
         if self._groups.get(group.key) is group:
             del self._groups[group.key]

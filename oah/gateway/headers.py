@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from oah.gateway.commands import LENIENT
+from oah.gateway.commands import UTF8_ERRORS
 
-BEGIN = b"NATS/1.0"
+VERSION_LINE = b"NATS/1.0"
 MSG_ID = "mq9-msg-id"
 PRIORITY = "mq9-priority"
 TIME = "mq9-time"
@@ -20,45 +20,45 @@ TAGS = "mq9-tags"
 TTL = "mq9-ttl"
 DELAY = "mq9-delay"
 DEDUP = "Nats-Msg-Id"
-OURS = frozenset({MSG_ID, PRIORITY, TIME, ATTEMPT, TTL, DELAY})
+RESERVED_HEADERS = frozenset({MSG_ID, PRIORITY, TIME, ATTEMPT, TTL, DELAY})
 """Of these a receiver sees only what we say."""
 
 
-def fields(block: bytes) -> list[tuple[str, str]]:
+def parse_headers(block: bytes) -> list[tuple[str, str]]:
     """Names and values of a block, in order; lines that are none are left out."""
     found = []
     for line in block.split(b"\r\n")[1:]:
-        name, colon, value = line.decode("utf-8", LENIENT).partition(":")
+        name, colon, value = line.decode("utf-8", UTF8_ERRORS).partition(":")
         if colon and name:
             found.append((name, value.strip()))
     return found
 
 
-def first(of: Sequence[tuple[str, str]], name: str) -> str | None:
+def get_header(of: Sequence[tuple[str, str]], name: str) -> str | None:
     """The first value of a name."""
     return next((value for each, value in of if each == name), None)
 
 
-def kept(block: bytes) -> bytes:
+def extract_user_headers(block: bytes) -> bytes:
     """The lines of a sender that are stored: as they came, without ours."""
-    return theirs(block.partition(b"\r\n")[2])
+    return sanitize_header_lines(block.partition(b"\r\n")[2])
 
 
-def theirs(lines: bytes) -> bytes:
+def sanitize_header_lines(lines: bytes) -> bytes:
     """The lines that cannot be taken for ours: receivers' parsers end a line at a lone CR or LF too, fold one that
     begins with a blank into the one before it, and take blanks around a name away."""
-    return b"".join(line + b"\r\n" for line in lines.split(b"\r\n") if _is_theirs(line))
+    return b"".join(line + b"\r\n" for line in lines.split(b"\r\n") if _is_user_header(line))
 
 
-def _is_theirs(line: bytes) -> bool:
+def _is_user_header(line: bytes) -> bool:
     name, colon, _ = line.partition(b":")
     if not colon or not name.strip() or line[:1].isspace() or b"\r" in line or b"\n" in line:
         return False
-    return name.strip().decode("utf-8", LENIENT) not in OURS
+    return name.strip().decode("utf-8", UTF8_ERRORS) not in RESERVED_HEADERS
 
 
-def block(lines: bytes = b"", ours: Iterable[tuple[str, str]] = (), *, status: str = "") -> bytes:
+def build_header_block(lines: bytes = b"", ours: Iterable[tuple[str, str]] = (), *, status: str = "") -> bytes:
     """A whole block. ``lines``: stored ones, each with its CRLF."""
-    said = "".join(f"{name}: {value}\r\n" for name, value in ours).encode("utf-8", LENIENT)
-    begin = BEGIN + (b" " + status.encode() if status else b"")
-    return begin + b"\r\n" + said + lines + b"\r\n"
+    encoded = "".join(f"{name}: {value}\r\n" for name, value in ours).encode("utf-8", UTF8_ERRORS)
+    begin = VERSION_LINE + (b" " + status.encode() if status else b"")
+    return begin + b"\r\n" + encoded + lines + b"\r\n"

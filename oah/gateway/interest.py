@@ -27,7 +27,7 @@ class _Node(Generic[L]):
         self.here: dict[int, L] = {}
 
 
-class Interest(Generic[L]):
+class SubjectTrie(Generic[L]):
     """The subscriptions of one workspace."""
 
     def __init__(self) -> None:
@@ -63,17 +63,17 @@ class Interest(Generic[L]):
                 return
             del parent.next[token]
 
-    def matching(self, subject: str) -> Iterator[L]:
+    def find_matches(self, subject: str) -> Iterator[L]:
         """All whose pattern matches a literal subject."""
         return _walk(self._root, subject.split("."), 0)
 
-    def chosen(self, subject: str, pick: Callable[[int], int], but: Callable[[L], bool]) -> list[L]:
+    def select_recipients(self, subject: str, pick: Callable[[int], int], exclude: Callable[[L], bool]) -> list[L]:
         """Who gets a message: every plain listener, and of each queue group one, picked by ``pick(how many)``; none of
         those that ``but`` names."""
         plain: list[L] = []
         groups: dict[str, list[L]] = {}
-        for listener in self.matching(subject):
-            if but(listener):
+        for listener in self.find_matches(subject):
+            if exclude(listener):
                 continue
             if listener.queue is None:
                 plain.append(listener)

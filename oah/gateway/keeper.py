@@ -18,140 +18,149 @@ from oah.errors import OahError
 from oah.gateway import frames
 from oah.gateway.commands import REVOKED, UNAUTHORIZED
 from oah.gateway.connection import Connection
-from oah.gateway.hub import Hub
-from oah.gateway.mail import FETCHES
+from oah.gateway.hub import ServerState
+from oah.gateway.mail import FETCH_HOLDER_SUFFIX
 
 log = logging.getLogger(__name__)
 
-LOOK = 0.5
+CHECK_INTERVAL_SECONDS = 0.5
 """Seconds between two looks at those who need it."""
-ALL = 10
+SCANS_PER_PING = 10
 """Looks at all clients in the time after which a silent one is asked."""
-MOST_QUESTIONS = 2
+MAX_UNANSWERED_PINGS = 2
 """PINGs without an answer; when the next one would be due the client is let go."""
-ASK_AGAIN = 5.0
+KEY_RECHECK_SECONDS = 5.0
 """Seconds between two looks at the keys that clients have shown: one that is revoked holds that much longer."""
-CONNECT_WITHIN = 2.0
+AUTH_TIMEOUT_SECONDS = 2.0
 """Seconds that a client may take to say who it is, where it has to; what the store takes to know it does not count."""
 
 
-class Keeper:
+class Keepalive:
     """For the loop's thread."""
 
-    def __init__(self, hub: Hub) -> None:
-        self._hub = hub
-        self._asked: dict[Connection, float] = {}
-        self._extended_at = self._proven_at = self._seen_at = hub.now()
-        self._left: dict[str, float] = {}
+    def __init__(self, server: ServerState) -> None:
+        self._server = server
+        self._pinged_at: dict[Connection, float] = {}
+        self._extended_at = self._keys_checked_at = self._scanned_at = server.now()
+        self._unsubscribed_at: dict[str, float] = {}
 
     async def run(self) -> None:
         """For ever."""
         while True:
-            spare = self.pause() - LOOK
+            spare = self.next_delay() - CHECK_INTERVAL_SECONDS
             if spare > 0:
-                await self._hub.attention.rest(spare)
-            await asyncio.sleep(LOOK)
+                await self._server.watchlist.wait(spare)
+            await asyncio.sleep(CHECK_INTERVAL_SECONDS)
             await self.step()
 
     async def step(self) -> None:
         """What it is time for."""
-        self.look()
-        if self._hub.now() - self._extended_at >= self._third - LOOK / 2:
-            self._extended_at = self._hub.now()
-            await self.extend()
-        if self._hub.now() - self._proven_at >= ASK_AGAIN:
-            self._proven_at = self._hub.now()
-            await self.prove()
+        self.check_connections()
+        if self._server.now() - self._extended_at >= self._extend_interval - CHECK_INTERVAL_SECONDS / 2:
+            self._extended_at = self._server.now()
+            await self.extend_leases()
+        if self._server.now() - self._keys_checked_at >= KEY_RECHECK_SECONDS:
+            self._keys_checked_at = self._server.now()
+            await self.revalidate_keys()
 
     @property
-    def _third(self) -> float:
+    def _extend_interval(self) -> float:
         """Of a lease: members are asked, and their leases extended, so often."""
-        return self._hub.rules.lease.total_seconds() / 3
+        return self._server.rules.lease.total_seconds() / 3
 
     @property
-    def _all_every(self) -> float:
-        return max(LOOK, min(self._hub.rules.ping_every.total_seconds() / ALL, self._third))
+    def _scan_interval(self) -> float:
+        return max(
+            CHECK_INTERVAL_SECONDS,
+            min(self._server.rules.ping_every.total_seconds() / SCANS_PER_PING, self._extend_interval),
+        )
 
-    def pause(self) -> float:
+    def next_delay(self) -> float:
         """Seconds until there is something to do, if nothing happens."""
-        attention, now = self._hub.attention, self._hub.now()
-        if attention.closely:
-            return LOOK
-        until = self._seen_at + self._all_every
-        if attention.keyed:
-            until = min(until, self._proven_at + ASK_AGAIN)
+        watchlist, now = self._server.watchlist, self._server.now()
+        if watchlist.needs_polling:
+            return CHECK_INTERVAL_SECONDS
+        until = self._scanned_at + self._scan_interval
+        if watchlist.keyed:
+            until = min(until, self._keys_checked_at + KEY_RECHECK_SECONDS)
         return until - now
 
-    def look(self) -> None:
+    def check_connections(self) -> None:
         """At all connections when it is time, else at those who need it."""
-        attention = self._hub.attention
-        members = set(self._hub.mail.holders.values())
-        for connection in list(self._due()):
-            self._look_at(connection, connection in members)
+        watchlist = self._server.watchlist
+        members = set(self._server.mail.holders.values())
+        for connection in list(self._select_due()):
+            self._check_connection(connection, connection in members)
             if not connection.unsent:
-                attention.unsent.discard(connection)
-        self._left = {holder: when for holder, when in self._left.items() if holder in self._hub.mail.holders}
-        self._asked = {each: when for each, when in self._asked.items() if each in self._hub.connections}
+                watchlist.unsent.discard(connection)
+        self._unsubscribed_at = {
+            holder: when for holder, when in self._unsubscribed_at.items() if holder in self._server.mail.holders
+        }
+        self._pinged_at = {each: when for each, when in self._pinged_at.items() if each in self._server.connections}
 
-    def _due(self) -> Iterable[Connection]:
-        attention, now = self._hub.attention, self._hub.now()
-        if now - self._seen_at < self._all_every - LOOK / 2:
-            return attention.unsent | attention.nameless
-        self._seen_at = now
-        return self._hub.connections
+    def _select_due(self) -> Iterable[Connection]:
+        watchlist, now = self._server.watchlist, self._server.now()
+        if now - self._scanned_at < self._scan_interval - CHECK_INTERVAL_SECONDS / 2:
+            return watchlist.unsent | watchlist.unauthenticated
+        self._scanned_at = now
+        return self._server.connections
 
-    def _look_at(self, connection: Connection, member: bool) -> None:  # noqa: FBT001 (one caller)
-        rules, now = self._hub.rules, self._hub.now()
-        if self._stuck(connection, now):
-            connection.end("slow", "Slow Consumer")
+    def _check_connection(self, connection: Connection, member: bool) -> None:  # noqa: FBT001 (one caller)
+        rules, now = self._server.rules, self._server.now()
+        if self._is_write_stalled(connection, now):
+            connection.close("slow", "Slow Consumer")
             return
-        if connection.identity is None and not connection.asking and now - connection.opened_at > CONNECT_WITHIN:
-            connection.end("refused", "Authentication Timeout" if connection.connected else UNAUTHORIZED)
+        if (
+            connection.identity is None
+            and not connection.authenticating
+            and now - connection.opened_at > AUTH_TIMEOUT_SECONDS
+        ):
+            connection.close("refused", "Authentication Timeout" if connection.connected else UNAUTHORIZED)
             return
-        every = rules.ping_every.total_seconds()
-        if now - connection.heard_at > every * (MOST_QUESTIONS + 1):
-            connection.end("stale", "Stale Connection")
+        interval = rules.ping_every.total_seconds()
+        if now - connection.last_received_at > interval * (MAX_UNANSWERED_PINGS + 1):
+            connection.close("stale", "Stale Connection")
             return
         if member:
-            every = min(every, self._third)
-        if now - max(connection.heard_at, self._asked.get(connection, 0.0)) < every:
+            interval = min(interval, self._extend_interval)
+        if now - max(connection.last_received_at, self._pinged_at.get(connection, 0.0)) < interval:
             return
-        self._asked[connection] = now
+        self._pinged_at[connection] = now
         connection.write(frames.PING)
 
-    def _stuck(self, connection: Connection, now: float) -> bool:
+    def _is_write_stalled(self, connection: Connection, now: float) -> bool:
         """Whether nothing of what waits has gone out for too long."""
         unsent = connection.unsent
-        gone, since = connection.moved
-        if not unsent or connection.written - unsent != gone:
-            connection.moved = (connection.written - unsent, now)
+        sent, since = connection.write_progress
+        if not unsent or connection.written - unsent != sent:
+            connection.write_progress = (connection.written - unsent, now)
             return False
-        return now - since > self._hub.rules.write_deadline.total_seconds()
+        return now - since > self._server.rules.write_deadline.total_seconds()
 
-    async def prove(self) -> None:
+    async def revalidate_keys(self) -> None:
         """Let those go whose key does not hold any more; while the store is away all stay."""
-        shown = {each: each.identity.secret for each in self._hub.attention.keyed if each.identity is not None}
-        secrets = set(filter(None, shown.values()))
+        presented = {each: each.identity.secret for each in self._server.watchlist.keyed if each.identity is not None}
+        secrets = set(filter(None, presented.values()))
         if not secrets:
             return
         try:
-            revoked = await self._hub.mail.call(self._hub.access.revoked, secrets)
+            revoked = await self._server.mail.call(self._server.auth.find_revoked, secrets)
         except OahError as error:
             log.warning("keys cannot be looked at: %s", error, extra={"code": error.code})
             return
-        for connection, secret in shown.items():
+        for connection, secret in presented.items():
             if secret in revoked:
-                connection.end("refused", REVOKED)
+                connection.close("refused", REVOKED)
 
-    async def extend(self) -> None:
+    async def extend_leases(self) -> None:
         """Leases of members that were heard of; groups look again for what came back without a word."""
-        fresh = self._hub.now() - self._hub.rules.lease.total_seconds()
-        mail = self._hub.mail
+        cutoff = self._server.now() - self._server.rules.lease.total_seconds()
+        mail = self._server.mail
         for holder, client in list(mail.holders.items()):
-            if not isinstance(client, Connection) or client.heard_at < fresh:
+            if not isinstance(client, Connection) or client.last_received_at < cutoff:
                 continue
-            if not holder.endswith(FETCHES) and holder[len(client.name) + 1 :] not in client.subscriptions:
-                self._forget(holder)
+            if not holder.endswith(FETCH_HOLDER_SUFFIX) and holder[len(client.name) + 1 :] not in client.subscriptions:
+                self._expire_holder(holder)
                 continue
             try:
                 await mail.extend(holder)
@@ -159,13 +168,13 @@ class Keeper:
                 log.warning("leases cannot be extended: %s", error, extra={"code": error.code})
                 return
         try:
-            await self._hub.groups.look_for_ended()
+            await self._server.groups.poll_expired_leases()
         except OahError as error:
             log.warning("ended leases cannot be looked for: %s", error, extra={"code": error.code})
 
-    def _forget(self, holder: str) -> None:
+    def _expire_holder(self, holder: str) -> None:
         """One that has unsubscribed: what it has is its own for one more lease."""
-        since = self._left.setdefault(holder, self._hub.now())
-        if self._hub.now() - since > self._hub.rules.lease.total_seconds():
-            del self._left[holder]
-            self._hub.mail.holders.pop(holder, None)
+        since = self._unsubscribed_at.setdefault(holder, self._server.now())
+        if self._server.now() - since > self._server.rules.lease.total_seconds():
+            del self._unsubscribed_at[holder]
+            self._server.mail.holders.pop(holder, None)

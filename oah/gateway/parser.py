@@ -12,31 +12,31 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from oah.gateway.commands import (
-    LENIENT,
     TOO_LARGE,
     TOO_LONG,
     UNAUTHORIZED,
     UNKNOWN,
+    UTF8_ERRORS,
     Command,
     Connect,
     Ping,
     Pong,
+    ProtocolViolation,
     Publish,
     Subscribe,
     Unsubscribe,
-    Violation,
 )
 
 MAX_CONTROL = 4_096
 """Bytes of a control line: the default of NATS servers."""
 MAX_HEADERS = 65_536
 """Bytes of a header block, beyond those of the payload: clients measure the payload alone."""
-LONGEST_NUMBER = 9
+MAX_DIGITS = 9
 """Digits of a length or a count."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Announced:
+class _PendingPublish:
     """A publish whose payload is still to come."""
 
     subject: str
@@ -54,148 +54,148 @@ class Parser:
         self._max_control = max_control
         self._buffer = bytearray()
         self._searched = 0
-        self._announced: _Announced | None = None
+        self._pending: _PendingPublish | None = None
 
     @property
-    def kept(self) -> int:
+    def buffered_bytes(self) -> int:
         """Bytes that wait to become commands."""
         return len(self._buffer)
 
     @property
     def within_payload(self) -> bool:
         """Whether the rest of a payload is awaited."""
-        return self._announced is not None
+        return self._pending is not None
 
     def feed(self, data: bytes | bytearray | memoryview) -> None:
         """Take bytes, in pieces of any size."""
         self._buffer += data
 
-    def take(self) -> Command | None:
+    def next_command(self) -> Command | None:
         """The next command; None: it has not wholly come. Raises Violation, after which nothing more is to be asked."""
-        if self._announced is None:
-            line = self._line()
+        if self._pending is None:
+            line = self._read_line()
             if line is None:
                 return None
-            command = self._read(line)
+            command = self._parse_line(line)
             if command is not None:
                 return command
-        return self._payload()
+        return self._read_payload()
 
-    def _line(self) -> bytes | None:
+    def _read_line(self) -> bytes | None:
         """Up to the next LF, without it and the CR before it."""
         end = self._buffer.find(b"\n", self._searched)
         if end < 0:
             self._searched = len(self._buffer)
             if self._searched > self._max_control:
-                raise Violation(TOO_LONG)
+                raise ProtocolViolation(TOO_LONG)
             return None
         if end > self._max_control:
-            raise Violation(TOO_LONG)
+            raise ProtocolViolation(TOO_LONG)
         line = bytes(self._buffer[:end])
         del self._buffer[: end + 1]
         self._searched = 0
         return line[:-1] if line.endswith(b"\r") else line
 
-    def _read(self, line: bytes) -> Command | None:
+    def _parse_line(self, line: bytes) -> Command | None:
         """The command of a line; None: its payload follows."""
         head = line.split(None, 1)
         if not head or line[:1].isspace():
-            raise Violation(UNKNOWN)
+            raise ProtocolViolation(UNKNOWN)
         verb = bytes(head[0]).upper()
         if self.locked and verb not in (b"CONNECT", b"PING", b"PONG"):
-            raise Violation(UNAUTHORIZED)
+            raise ProtocolViolation(UNAUTHORIZED)
         if verb == b"CONNECT":
-            return Connect(_options(head[1] if len(head) > 1 else b""))
-        read = _READ.get(verb)
+            return Connect(_parse_options(head[1] if len(head) > 1 else b""))
+        read = _PARSERS.get(verb)
         if read is None:
-            raise Violation(UNKNOWN)
-        found = read([word.decode("utf-8", LENIENT) for word in line.split()[1:]])
-        if not isinstance(found, _Announced):
-            return found
-        if found.headers > MAX_HEADERS or found.total - found.headers > self._max_payload:
-            raise Violation(TOO_LARGE)
-        self._announced = found
+            raise ProtocolViolation(UNKNOWN)
+        parsed = read([word.decode("utf-8", UTF8_ERRORS) for word in line.split()[1:]])
+        if not isinstance(parsed, _PendingPublish):
+            return parsed
+        if parsed.headers > MAX_HEADERS or parsed.total - parsed.headers > self._max_payload:
+            raise ProtocolViolation(TOO_LARGE)
+        self._pending = parsed
         return None
 
-    def _payload(self) -> Command | None:
-        announced = self._announced
-        assert announced is not None
-        total = announced.total
+    def _read_payload(self) -> Command | None:
+        pending = self._pending
+        assert pending is not None
+        total = pending.total
         if len(self._buffer) < total + 2:
             return None
         if self._buffer[total : total + 2] != b"\r\n":
-            raise Violation(UNKNOWN)
+            raise ProtocolViolation(UNKNOWN)
         with memoryview(self._buffer) as view:
-            headers, payload = bytes(view[: announced.headers]), bytes(view[announced.headers : total])
+            headers, payload = bytes(view[: pending.headers]), bytes(view[pending.headers : total])
         del self._buffer[: total + 2]
-        self._announced = None
-        return Publish(announced.subject, payload, announced.reply, headers)
+        self._pending = None
+        return Publish(pending.subject, payload, pending.reply, headers)
 
 
-def _options(text: bytes) -> Mapping[str, object]:
+def _parse_options(text: bytes) -> Mapping[str, object]:
     try:
-        found = json.loads(text)
+        parsed = json.loads(text)
     except (ValueError, RecursionError):
-        found = None
-    if not isinstance(found, dict):
-        raise Violation(UNKNOWN)
-    return found
+        parsed = None
+    if not isinstance(parsed, dict):
+        raise ProtocolViolation(UNKNOWN)
+    return parsed
 
 
-def _number(word: str) -> int:
-    if not (word.isascii() and word.isdigit()) or len(word) > LONGEST_NUMBER:
-        raise Violation(UNKNOWN)
+def _parse_number(word: str) -> int:
+    if not (word.isascii() and word.isdigit()) or len(word) > MAX_DIGITS:
+        raise ProtocolViolation(UNKNOWN)
     return int(word)
 
 
-def _pub(words: Sequence[str]) -> _Announced:
+def _parse_pub(words: Sequence[str]) -> _PendingPublish:
     match words:
         case [subject, size]:
-            return _Announced(subject, None, 0, _number(size))
+            return _PendingPublish(subject, None, 0, _parse_number(size))
         case [subject, reply, size]:
-            return _Announced(subject, reply, 0, _number(size))
+            return _PendingPublish(subject, reply, 0, _parse_number(size))
         case _:
-            raise Violation(UNKNOWN)
+            raise ProtocolViolation(UNKNOWN)
 
 
-def _hpub(words: Sequence[str]) -> _Announced:
+def _parse_hpub(words: Sequence[str]) -> _PendingPublish:
     match words:
         case [subject, headers, total]:
-            found = _Announced(subject, None, _number(headers), _number(total))
+            parsed = _PendingPublish(subject, None, _parse_number(headers), _parse_number(total))
         case [subject, reply, headers, total]:
-            found = _Announced(subject, reply, _number(headers), _number(total))
+            parsed = _PendingPublish(subject, reply, _parse_number(headers), _parse_number(total))
         case _:
-            raise Violation(UNKNOWN)
-    if found.headers > found.total:
-        raise Violation(UNKNOWN)
-    return found
+            raise ProtocolViolation(UNKNOWN)
+    if parsed.headers > parsed.total:
+        raise ProtocolViolation(UNKNOWN)
+    return parsed
 
 
-def _sub(words: Sequence[str]) -> Subscribe:
+def _parse_sub(words: Sequence[str]) -> Subscribe:
     match words:
         case [subject, sid]:
             return Subscribe(subject, sid)
         case [subject, queue, sid]:
             return Subscribe(subject, sid, queue)
         case _:
-            raise Violation(UNKNOWN)
+            raise ProtocolViolation(UNKNOWN)
 
 
-def _unsub(words: Sequence[str]) -> Unsubscribe:
+def _parse_unsub(words: Sequence[str]) -> Unsubscribe:
     match words:
         case [sid]:
             return Unsubscribe(sid)
         case [sid, most]:
-            return Unsubscribe(sid, _number(most))
+            return Unsubscribe(sid, _parse_number(most))
         case _:
-            raise Violation(UNKNOWN)
+            raise ProtocolViolation(UNKNOWN)
 
 
-_READ: Mapping[bytes, Callable[[Sequence[str]], Command | _Announced]] = {
-    b"PUB": _pub,
-    b"HPUB": _hpub,
-    b"SUB": _sub,
-    b"UNSUB": _unsub,
+_PARSERS: Mapping[bytes, Callable[[Sequence[str]], Command | _PendingPublish]] = {
+    b"PUB": _parse_pub,
+    b"HPUB": _parse_hpub,
+    b"SUB": _parse_sub,
+    b"UNSUB": _parse_unsub,
     b"PING": lambda words: Ping(),
     b"PONG": lambda words: Pong(),
 }

@@ -9,7 +9,7 @@ from oah.core.model.ids import WorkspaceId
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GatewayRules:
+class GatewayConfig:
     """See ``GatewaySettings``. ``strangers``: clients that show nothing are let in, but reach no session."""
 
     name: str

@@ -12,34 +12,34 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 
 from oah.errors import InDoubt, OahError, RequestError, Unavailable
-from oah.ports.mailboxes import Outgoing, Sent
+from oah.ports.mailboxes import OutgoingMessage, SendReceipt
 from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)
 
-BATCH = 256
-BATCH_BYTES = 8_388_608
-PATIENCE = 3.0
+MAX_BATCH_MESSAGES = 256
+MAX_BATCH_BYTES = 8_388_608
+RETRY_TIMEOUT_SECONDS = 3.0
 """Seconds of trying again: clients wait for five."""
-PAUSE = 0.1
+RETRY_DELAY_SECONDS = 0.1
 
-Answer = Sent | OahError
-Store = Callable[[Sequence[Outgoing]], Awaitable[Sequence[Sent | RequestError]]]
+SendResult = SendReceipt | OahError
+StoreBatch = Callable[[Sequence[OutgoingMessage]], Awaitable[Sequence[SendReceipt | RequestError]]]
 
 
-class Sender:
+class BatchWriter:
     """For the loop's thread. ``store`` stores a batch elsewhere; ``then`` of a letter hears its answer, here."""
 
-    def __init__(self, store: Store, now: Callable[[], float], telemetry: Telemetry) -> None:
+    def __init__(self, store: StoreBatch, now: Callable[[], float], telemetry: Telemetry) -> None:
         self._store = store
         self._now = now
         self._telemetry = telemetry
-        self._waiting: deque[tuple[Outgoing, Callable[[Answer], None], float]] = deque()
+        self._queue: deque[tuple[OutgoingMessage, Callable[[SendResult], None], float]] = deque()
         self._task: asyncio.Task[None] | None = None
 
-    def submit(self, letter: Outgoing, then: Callable[[Answer], None]) -> None:
+    def submit(self, message: OutgoingMessage, then: Callable[[SendResult], None]) -> None:
         """Store it soon."""
-        self._waiting.append((letter, then, self._now()))
+        self._queue.append((message, then, self._now()))
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._run())
 
@@ -50,25 +50,27 @@ class Sender:
 
     async def _run(self) -> None:
         try:
-            while self._waiting:
-                batch = self._next()
-                answers = await self._stored([letter for letter, _, _ in batch])
-                for (_, then, since), answer in zip(batch, answers, strict=True):
+            while self._queue:
+                batch = self._take_batch()
+                results = await self._store_with_retry([message for message, _, _ in batch])
+                for (_, callback, since), result in zip(batch, results, strict=True):
                     self._telemetry.observe("oah_gateway_send_seconds", self._now() - since)
-                    then(answer)
+                    callback(result)
         finally:
             self._task = None
 
-    def _next(self) -> list[tuple[Outgoing, Callable[[Answer], None], float]]:
-        batch = [self._waiting.popleft()]
+    def _take_batch(self) -> list[tuple[OutgoingMessage, Callable[[SendResult], None], float]]:
+        batch = [self._queue.popleft()]
         size = len(batch[0][0].payload)
-        while self._waiting and len(batch) < BATCH and size + len(self._waiting[0][0].payload) <= BATCH_BYTES:
-            batch.append(self._waiting.popleft())
+        while (
+            self._queue and len(batch) < MAX_BATCH_MESSAGES and size + len(self._queue[0][0].payload) <= MAX_BATCH_BYTES
+        ):
+            batch.append(self._queue.popleft())
             size += len(batch[-1][0].payload)
         return batch
 
-    async def _stored(self, letters: Sequence[Outgoing]) -> Sequence[Answer]:
-        until = self._now() + PATIENCE
+    async def _store_with_retry(self, letters: Sequence[OutgoingMessage]) -> Sequence[SendResult]:
+        until = self._now() + RETRY_TIMEOUT_SECONDS
         while True:
             try:
                 return await self._store(letters)
@@ -77,7 +79,7 @@ class Sender:
             except Unavailable as error:
                 if self._now() >= until:
                     return [error] * len(letters)
-                await asyncio.sleep(PAUSE)
+                await asyncio.sleep(RETRY_DELAY_SECONDS)
             except OahError as error:
                 log.exception("messages could not be stored")
                 return [error] * len(letters)

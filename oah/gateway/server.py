@@ -13,20 +13,20 @@ from typing import cast
 
 from oah.errors import InvalidRequest, Unavailable
 from oah.gateway import frames
-from oah.gateway.connection import UNSENT, Connection
-from oah.gateway.hub import Hub
-from oah.gateway.keeper import Keeper
-from oah.gateway.rules import GatewayRules
+from oah.gateway.connection import WRITE_HIGH_WATER, Connection
+from oah.gateway.hub import ServerState
+from oah.gateway.keeper import Keepalive
+from oah.gateway.rules import GatewayConfig
 from oah.runtime.component import ThreadComponent
 
 log = logging.getLogger(__name__)
 
 BACKLOG = 1_024
-HANDSHAKE = 5.0
+TLS_HANDSHAKE_SECONDS = 5.0
 """Seconds for TLS."""
 
 
-def bind(rules: GatewayRules) -> socket.socket:
+def bind(rules: GatewayConfig) -> socket.socket:
     """The listening socket. Raises Unavailable ``address_taken``."""
     family = socket.AF_INET6 if ":" in rules.host else socket.AF_INET
     listener = socket.socket(family)
@@ -44,7 +44,7 @@ def bind(rules: GatewayRules) -> socket.socket:
     return listener
 
 
-def tls_context(rules: GatewayRules) -> ssl.SSLContext | None:
+def tls_context(rules: GatewayConfig) -> ssl.SSLContext | None:
     """None: no TLS. Raises InvalidRequest for files that are none."""
     if rules.certificate is None:
         return None
@@ -64,12 +64,12 @@ class GatewayServer(ThreadComponent):
     """``make`` builds what the connections share, in the loop's thread."""
 
     def __init__(
-        self, rules: GatewayRules, listener: socket.socket, tls: ssl.SSLContext | None, make: Callable[[], Hub]
+        self, rules: GatewayConfig, listener: socket.socket, tls: ssl.SSLContext | None, make: Callable[[], ServerState]
     ) -> None:
         super().__init__("gateway")
         self._rules = rules
         self._listener = listener
-        self._make = make
+        self._make_state = make
         self._tls = tls
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stop: asyncio.Event | None = None
@@ -89,43 +89,47 @@ class GatewayServer(ThreadComponent):
 
     async def _serve(self) -> None:
         self._loop, self._stop = asyncio.get_running_loop(), asyncio.Event()
-        hub = self._make()
-        hub.info = self._info()
-        keeper = self._loop.create_task(Keeper(hub).run())
-        keeper.add_done_callback(lambda _task: self._stop.set() if self._stop is not None else None)
-        server = await self._loop.create_server(lambda: self._accept(hub), sock=self._listener, backlog=BACKLOG)
+        state = self._make_state()
+        state.info = self._build_info()
+        keepalive = self._loop.create_task(Keepalive(state).run())
+        keepalive.add_done_callback(lambda _task: self._stop.set() if self._stop is not None else None)
+        server = await self._loop.create_server(lambda: self._accept(state), sock=self._listener, backlog=BACKLOG)
         log.info("listening", extra={"url": f"nats://{self.address[0]}:{self.address[1]}"})
         try:
             if not self.stopping.is_set():
-                self.serving()
+                self.mark_started()
                 await self._stop.wait()
-            if keeper.done():
-                keeper.result()
+            if keepalive.done():
+                keepalive.result()
         finally:
             server.close()
-            keeper.cancel()
-            await self._farewell(hub)
-            hub.mail.close()
+            keepalive.cancel()
+            await self._drain_connections(state)
+            state.mail.close()
 
-    async def _farewell(self, hub: Hub) -> None:
+    async def _drain_connections(self, state: ServerState) -> None:
         """No new clients; those that are here hear of it, have what they sent stored, and go."""
-        told = frames.info({**hub.info, "ldm": True})
-        for connection in list(hub.connections):
-            connection.write(told)
+        notice = frames.encode_info({**state.info, "ldm": True})
+        for connection in list(state.connections):
+            connection.write(notice)
         grace = max(self.grace, timedelta(seconds=0.1)).total_seconds()
         with suppress(TimeoutError):
-            await asyncio.wait_for(hub.finish(), grace)
-        for connection in list(hub.connections):
-            connection.end("stop")
+            await asyncio.wait_for(state.flush(), grace)
+        for connection in list(state.connections):
+            connection.close("stop")
         with suppress(TimeoutError):
-            await asyncio.wait_for(hub.finish(), grace)
+            await asyncio.wait_for(state.flush(), grace)
         await asyncio.sleep(0)
 
-    def _accept(self, hub: Hub) -> asyncio.Protocol:
-        connection = hub.accept()
-        return Secured(connection, self._tls, self._pending) if self._tls is not None else Plain(connection)
+    def _accept(self, state: ServerState) -> asyncio.Protocol:
+        connection = state.accept()
+        return (
+            TlsUpgradeProtocol(connection, self._tls, self._pending)
+            if self._tls is not None
+            else PlainProtocol(connection)
+        )
 
-    def _info(self) -> dict[str, object]:
+    def _build_info(self) -> dict[str, object]:
         rules, (host, port) = self._rules, self.address
         return {
             "server_id": rules.name,
@@ -143,19 +147,19 @@ class GatewayServer(ThreadComponent):
         }
 
 
-class Plain(asyncio.Protocol):
+class PlainProtocol(asyncio.Protocol):
     """The socket of a client, tuned."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        tune(transport)
+        configure_socket(transport)
         transport.set_protocol(self.connection)
         self.connection.connection_made(transport)
 
 
-class Secured(asyncio.Protocol):
+class TlsUpgradeProtocol(asyncio.Protocol):
     """INFO goes out in the clear, as the protocol has it; then the client begins TLS."""
 
     def __init__(self, connection: Connection, context: ssl.SSLContext, pending: set[asyncio.Task[None]]) -> None:
@@ -164,11 +168,11 @@ class Secured(asyncio.Protocol):
         self._pending = pending
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        tune(transport)
+        configure_socket(transport)
         raw = cast(asyncio.Transport, transport)
         raw.pause_reading()  # what comes next is TLS, for somebody else to read
         self._connection.connection_made(transport)
-        self._connection.securing()
+        self._connection.begin_tls()
         task = asyncio.get_running_loop().create_task(self._upgrade(raw))
         self._pending.add(task)
         task.add_done_callback(self._pending.discard)
@@ -176,25 +180,25 @@ class Secured(asyncio.Protocol):
     async def _upgrade(self, raw: asyncio.Transport) -> None:
         try:
             secured = await asyncio.get_running_loop().start_tls(
-                raw, self._connection, self._context, server_side=True, ssl_handshake_timeout=HANDSHAKE
+                raw, self._connection, self._context, server_side=True, ssl_handshake_timeout=TLS_HANDSHAKE_SECONDS
             )
         except (OSError, ssl.SSLError) as error:
             log.info("no TLS with a client: %s", error, extra={"client": self._connection.name})
-            self._connection.end("refused")
+            self._connection.close("refused")
             return
         if secured is not None:
-            self._connection.secured(secured)
+            self._connection.finish_tls(secured)
 
     def connection_lost(self, error: Exception | None) -> None:
         self._connection.connection_lost(error)
 
 
-def tune(transport: asyncio.BaseTransport) -> None:
+def configure_socket(transport: asyncio.BaseTransport) -> None:
     """Small frames leave at once, and the kernel keeps little that has not been sent: what is in its buffer cannot be
     overtaken by anything more urgent."""
     raw = transport.get_extra_info("socket")
     with suppress(OSError):
         raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if hasattr(socket, "TCP_NOTSENT_LOWAT"):
-            raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT)
+            raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, WRITE_HIGH_WATER)
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

@@ -6,25 +6,25 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from oah.gateway.access import Access
-from oah.gateway.attention import Attention
-from oah.gateway.desk import Desk
-from oah.gateway.mail import Mail
-from oah.gateway.rules import GatewayRules
-from oah.gateway.switch import Switch
+from oah.gateway.access import GatewayAuthenticator
+from oah.gateway.attention import ClientWatchlist
+from oah.gateway.desk import MailboxHandler
+from oah.gateway.mail import AsyncMailboxService
+from oah.gateway.rules import GatewayConfig
+from oah.gateway.switch import SubjectRouter
 from oah.ports.store import RunFence
 from oah.ports.telemetry import Telemetry
 
 
-class Shared(Protocol):
+class ConnectionContext(Protocol):
     """What all connections share."""
 
     name: str
-    rules: GatewayRules
-    access: Access
-    attention: Attention[Any]  # of connections, which import this module
-    desk: Desk
-    switch: Switch
+    rules: GatewayConfig
+    auth: GatewayAuthenticator
+    watchlist: ClientWatchlist[Any]  # of connections, which import this module
+    handler: MailboxHandler
+    router: SubjectRouter
     telemetry: Telemetry
     loop: asyncio.AbstractEventLoop
 
@@ -32,10 +32,10 @@ class Shared(Protocol):
     def now(self) -> Callable[[], float]: ...
 
     @property
-    def mail(self) -> Mail: ...
+    def mail(self) -> AsyncMailboxService: ...
 
     # A connection, which imports this module.
-    def arrived(self, connection: Any) -> None: ...
-    def leave(self, connection: Any, reason: str) -> None: ...
-    def subscribed(self, change: int) -> None: ...
-    def agents(self, run: RunFence) -> int: ...
+    def add_connection(self, connection: Any) -> None: ...
+    def remove_connection(self, connection: Any, reason: str) -> None: ...
+    def adjust_subscription_count(self, change: int) -> None: ...
+    def count_run_connections(self, run: RunFence) -> int: ...

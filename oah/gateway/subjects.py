@@ -13,20 +13,20 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from oah.core.model.mailbox import LONGEST_ADDRESS
+from oah.core.model.mailbox import MAX_ADDRESS_LENGTH
 from oah.core.model.message import Priority
 
 ROOT = "$mq9"
 BASE = f"{ROOT}.AI."
 MESSAGES = f"{BASE}MAILBOX.MSG."
-LONGEST_SUBJECT = 1_024
+MAX_SUBJECT_LENGTH = 1_024
 LITERAL_TOKENS = 2
 """An answer of ours goes to a listener on another connection only where its pattern names so much of the subject."""
 _ADDRESS = re.compile(r"[a-z0-9_-]+(\.[a-z0-9_-]+)*\Z")
-_PRIORITIES = {priority.word: priority for priority in Priority}
+_PRIORITIES = {priority.label: priority for priority in Priority}
 
 
-class Era(Enum):
+class ProtocolVersion(Enum):
     """Which generation of the protocol asks: they differ in words and in the types of answers."""
 
     MAIL = auto()
@@ -52,18 +52,18 @@ class Verb(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class RequestSubject:
     """A request. ``number``: the message's, as text. ``priority`` None: not said by the subject."""
 
     verb: Verb
-    era: Era = Era.MAIL
+    era: ProtocolVersion = ProtocolVersion.MAIL
     address: str = ""
     priority: Priority | None = None
     number: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class MailboxSelector:
     """A subscription of a mailbox."""
 
     address: str
@@ -71,40 +71,40 @@ class Reading:
 
 
 @dataclass(frozen=True, slots=True)
-class Refused:
+class InvalidSubject:
     """Why a subject cannot be used: ``code`` as in the protocol's table of errors."""
 
     code: int
     text: str
 
 
-NO_SUCH = Refused(400, "unknown subject")
-WILDCARD = Refused(403, "wildcards over mailboxes are not allowed")
-BAD_ADDRESS = Refused(400, "invalid mail_address")
+UNKNOWN_SUBJECT = InvalidSubject(400, "unknown subject")
+WILDCARD = InvalidSubject(403, "wildcards over mailboxes are not allowed")
+BAD_ADDRESS = InvalidSubject(400, "invalid mail_address")
 
 
-def is_ours(subject: str) -> bool:
+def is_mailbox_subject(subject: str) -> bool:
     """Whether it lies in the namespace of the mailboxes."""
     return subject == ROOT or subject.startswith(ROOT + ".")
 
 
 def is_literal(subject: str) -> bool:
     """Whether something can be published there."""
-    return bool(subject) and len(subject) <= LONGEST_SUBJECT and _tokens_are(subject.split("."), wild=False)
+    return bool(subject) and len(subject) <= MAX_SUBJECT_LENGTH and _are_valid_tokens(subject.split("."), wild=False)
 
 
 def is_pattern(subject: str) -> bool:
     """Whether something can be subscribed by that."""
-    return bool(subject) and len(subject) <= LONGEST_SUBJECT and _tokens_are(subject.split("."), wild=True)
+    return bool(subject) and len(subject) <= MAX_SUBJECT_LENGTH and _are_valid_tokens(subject.split("."), wild=True)
 
 
-def names_much(pattern: str) -> bool:
+def has_literal_prefix(pattern: str) -> bool:
     """Whether it begins like an inbox that somebody has chosen, not like everybody's."""
     tokens = pattern.split(".")
     return len(tokens) >= LITERAL_TOKENS and not {"*", ">"} & set(tokens[:LITERAL_TOKENS])
 
 
-def _tokens_are(tokens: Sequence[str], *, wild: bool) -> bool:
+def _are_valid_tokens(tokens: Sequence[str], *, wild: bool) -> bool:
     for at, token in enumerate(tokens):
         if not token or (token in ("*", ">") and not wild) or (token == ">" and at < len(tokens) - 1):
             return False
@@ -113,71 +113,71 @@ def _tokens_are(tokens: Sequence[str], *, wild: bool) -> bool:
 
 def message_subject(address: str, priority: Priority) -> str:
     """Where a message is published to, and therefore the subject that it is delivered with."""
-    return MESSAGES + address if priority is Priority.NORMAL else f"{MESSAGES}{address}.{priority.word}"
+    return MESSAGES + address if priority is Priority.NORMAL else f"{MESSAGES}{address}.{priority.label}"
 
 
-def read_subscription(subject: str) -> Reading | Refused:
+def parse_subscribe_subject(subject: str) -> MailboxSelector | InvalidSubject:
     """What a SUB in our namespace asks for."""
     if not subject.startswith(MESSAGES):
-        return WILDCARD if _is_wild(subject) else NO_SUCH
+        return WILDCARD if _has_wildcard(subject) else UNKNOWN_SUBJECT
     rest, _, last = subject[len(MESSAGES) :].rpartition(".")
     if rest and last in ("*", ">"):
-        return _reading(rest, tuple(Priority))
+        return _build_selector(rest, tuple(Priority))
     if rest and last in _PRIORITIES:
-        return _reading(rest, (_PRIORITIES[last],))
-    return _reading(subject[len(MESSAGES) :], tuple(Priority))
+        return _build_selector(rest, (_PRIORITIES[last],))
+    return _build_selector(subject[len(MESSAGES) :], tuple(Priority))
 
 
-def _reading(address: str, priorities: tuple[Priority, ...]) -> Reading | Refused:
-    wrong = _fault(address)
-    return wrong or Reading(address, priorities)
+def _build_selector(address: str, priorities: tuple[Priority, ...]) -> MailboxSelector | InvalidSubject:
+    error = _check_address(address)
+    return error or MailboxSelector(address, priorities)
 
 
-def _fault(address: str) -> Refused | None:
-    if _ADDRESS.match(address) and len(address) <= LONGEST_ADDRESS:
+def _check_address(address: str) -> InvalidSubject | None:
+    if _ADDRESS.match(address) and len(address) <= MAX_ADDRESS_LENGTH:
         return None
-    return WILDCARD if _is_wild(address) else BAD_ADDRESS
+    return WILDCARD if _has_wildcard(address) else BAD_ADDRESS
 
 
-def _is_wild(subject: str) -> bool:
+def _has_wildcard(subject: str) -> bool:
     return any(token in ("*", ">") for token in subject.split("."))
 
 
-_PLAIN = {
-    "MAILBOX.CREATE": Asked(Verb.CREATE),
-    "AGENT.REGISTER": Asked(Verb.REGISTER, Era.PULL),
-    "AGENT.UNREGISTER": Asked(Verb.UNREGISTER, Era.PULL),
-    "AGENT.REPORT": Asked(Verb.REPORT, Era.PULL),
-    "AGENT.DISCOVER": Asked(Verb.DISCOVER, Era.PULL),
+_WITHOUT_ADDRESS = {
+    "MAILBOX.CREATE": RequestSubject(Verb.CREATE),
+    "AGENT.REGISTER": RequestSubject(Verb.REGISTER, ProtocolVersion.PULL),
+    "AGENT.UNREGISTER": RequestSubject(Verb.UNREGISTER, ProtocolVersion.PULL),
+    "AGENT.REPORT": RequestSubject(Verb.REPORT, ProtocolVersion.PULL),
+    "AGENT.DISCOVER": RequestSubject(Verb.DISCOVER, ProtocolVersion.PULL),
 }
 _WITH_ADDRESS = {
-    "MAILBOX.MSG": (Verb.SEND, Era.MAIL),
-    "MAILBOX.LIST": (Verb.LIST, Era.MAIL),
-    "MAILBOX.DELETE": (Verb.DELETE, Era.MAIL),
-    "MSG.SEND": (Verb.SEND, Era.PULL),
-    "MSG.FETCH": (Verb.FETCH, Era.PULL),
-    "MSG.ACK": (Verb.ACK, Era.PULL),
-    "MSG.QUERY": (Verb.QUERY, Era.PULL),
-    "MSG.DELETE": (Verb.DELETE, Era.PULL),
+    "MAILBOX.MSG": (Verb.SEND, ProtocolVersion.MAIL),
+    "MAILBOX.LIST": (Verb.LIST, ProtocolVersion.MAIL),
+    "MAILBOX.DELETE": (Verb.DELETE, ProtocolVersion.MAIL),
+    "MSG.SEND": (Verb.SEND, ProtocolVersion.PULL),
+    "MSG.FETCH": (Verb.FETCH, ProtocolVersion.PULL),
+    "MSG.ACK": (Verb.ACK, ProtocolVersion.PULL),
+    "MSG.QUERY": (Verb.QUERY, ProtocolVersion.PULL),
+    "MSG.DELETE": (Verb.DELETE, ProtocolVersion.PULL),
 }
 
 
-def read_publish(subject: str) -> Asked | Refused:
+def parse_publish_subject(subject: str) -> RequestSubject | InvalidSubject:
     """What a PUB in our namespace asks for."""
     if not subject.startswith(BASE):
-        return NO_SUCH
+        return UNKNOWN_SUBJECT
     rest = subject[len(BASE) :]
-    if rest in _PLAIN:
-        return _PLAIN[rest]
+    if rest in _WITHOUT_ADDRESS:
+        return _WITHOUT_ADDRESS[rest]
     parts = rest.split(".", 2)
     known = _WITH_ADDRESS.get(".".join(parts[:2])) if len(parts) == 3 else None
     if known is None:
-        return NO_SUCH
-    verb, era = known
+        return UNKNOWN_SUBJECT
+    verb, version = known
     address, number, priority = parts[2], "", None
     before, _, last = address.rpartition(".")
     if verb is Verb.DELETE:
         address, number = before, last
-    elif verb is Verb.SEND and era is Era.MAIL and before and last in _PRIORITIES:
+    elif verb is Verb.SEND and version is ProtocolVersion.MAIL and before and last in _PRIORITIES:
         address, priority = before, _PRIORITIES[last]
-    return _fault(address) or Asked(verb, era, address, priority, number)
+    return _check_address(address) or RequestSubject(verb, version, address, priority, number)

@@ -13,18 +13,18 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Protocol
 
-from oah.core.model.delivery import Outcome
+from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import Question
 from oah.core.model.timeout import TimeoutReason
-from oah.ports.commands import Delivery
-from oah.ports.opening import Opening
+from oah.ports.commands import InputDelivery
+from oah.ports.opening import ResumeInfo
 
 MAX_RESULT_BYTES = 1024 * 1024
 """Result text kept in the row; what is longer lies as a blob (source: details.md, Defaults)."""
 
 
 @dataclass(frozen=True, slots=True)
-class KillLadder:
+class KillEscalation:
     """Graces of the rungs between a cancel and SIGKILL of the tree: the profile's interrupt key, SIGINT, SIGTERM."""
 
     key: timedelta = timedelta(seconds=5)
@@ -79,11 +79,11 @@ class TurnRequest:
     timeout: timedelta | None = None
     deadline_in: timedelta | None = None
     idle: timedelta | None = None
-    ladder: KillLadder = KillLadder()
+    ladder: KillEscalation = KillEscalation()
     env: Mapping[str, str] = field(default_factory=dict)
     one_line: bool = False
     goes_on: bool = False
-    delivered: Callable[[Outcome], None] = lambda outcome: None
+    delivered: Callable[[InjectionOutcome], None] = lambda outcome: None
 
 
 class TurnControl(Protocol):
@@ -151,7 +151,7 @@ class TurnResult:
     dropped_bytes: int = 0
     session_ref: str | None = None
     question: Question | None = None
-    delivery: Outcome | None = None
+    delivery: InjectionOutcome | None = None
     output_cut: bool = False
 
 
@@ -166,20 +166,20 @@ class Agent(Protocol):
         """Whether it lives, is idle and may be kept parked."""
 
     @property
-    def opening(self) -> Opening:
+    def resume_info(self) -> ResumeInfo:
         """How it stands to the conversation: after `open`, and again after a turn, which may have shown more."""
 
     def bind(self, *, run_id: str, attempt: int) -> None:
         """A warm agent gets its next run: a recording of its own begins. `open` has bound the first one."""
 
-    def turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
+    def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         """Give the input, wait for the answer. Everything the agent does wrong is a result, not an exception.
 
         Raises LeaseError `fenced` when the deadman killed it (deadline or late rule): write nothing, the session may
         be somebody else's.
         """
 
-    def finish(self) -> str | None:
+    def finish_attempt(self) -> str | None:
         """No further text follows in this attempt, although the last one said so (`goes_on`): its recording's key."""
 
     def resume(self, request: TurnRequest, answer: str | None, control: TurnControl) -> TurnResult:
@@ -194,18 +194,18 @@ class Agent(Protocol):
         was typed, the turn waits on. Conflict `not_waiting` when no turn of it waits. LeaseError as `turn`.
         """
 
-    def asks(self) -> bool:
+    def has_pending_question(self) -> bool:
         """Whether the question of a `waiting` turn still stands, as far as its terminal says: somebody may have
         answered there. From any thread while it waits; cheap while nothing changes."""
 
-    def say(self, text: str, timeout: timedelta, *, asked_for: bool = False) -> Delivery:
+    def steer(self, text: str, timeout: timedelta, *, asked_for: bool = False) -> InputDelivery:
         """Say a text into the turn that runs, from another thread than the slot's: once, or not at all. `asked_for`:
         the run waits for it, so it also goes to agents that are not spoken to while they work.
 
         Waits at most `timeout` for a turn that listens, and as long again for the terminal to show the text.
         """
 
-    def alive(self) -> bool:
+    def is_alive(self) -> bool:
         """Whether the root process lives."""
 
     def close(self, grace: timedelta) -> bool:

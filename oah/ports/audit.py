@@ -41,10 +41,10 @@ class AuditFilter:
 class AuditStore(Protocol):
     """Rows of ``audit``."""
 
-    def audit_rows(self, where: AuditFilter) -> Page[AuditRow]:
+    def list_audit_entries(self, where: AuditFilter) -> Page[AuditRow]:
         """Newest first. Raises InvalidRequest for a cursor that is none."""
         ...
 
-    def note_action(self, by: str, action: str, subject: str, data: Mapping[str, Any]) -> None:
+    def record_action(self, by: str, action: str, subject: str, data: Mapping[str, Any]) -> None:
         """What an operator did about the deployment, where no row of another table says so."""
         ...

@@ -18,36 +18,36 @@ from oah.core.model.epoch import EpochView
 from oah.core.model.group import Group
 from oah.core.model.ids import ClaimToken, EpochId, MailboxId, RunId, SessionId, WorkerId
 from oah.core.model.lane import Lane
-from oah.core.model.session import Place
+from oah.core.model.session import Placement
 from oah.core.model.worker import WorkerReport
 from oah.ports.dispatch import (
-    Bind,
-    Bound,
-    Claimed,
+    BindRequest,
+    BoundSession,
+    BrokerQueueStats,
+    ClaimedSession,
     ClaimReply,
     ClaimRequest,
-    Due,
-    Ensure,
-    Expired,
-    Free,
-    Freed,
+    DueEntry,
+    EnqueueRequest,
+    EnsureRequest,
+    ExpiredLease,
+    FreeAndClaimReply,
+    FreeRequest,
+    FreeResult,
     GroupCap,
-    Hear,
-    Held,
-    Hold,
+    HeldLease,
+    HoldRequest,
     LaneDepth,
     LeaseView,
-    Placed,
-    QueueFigures,
-    Recover,
-    Release,
-    Renewal,
+    PlacementResult,
+    RecoverRequest,
+    ReleaseRequest,
+    RenewalStatus,
     RenewReply,
-    Restore,
-    Target,
+    RestoreRequest,
+    TargetPlacement,
     TickReply,
-    Turn,
-    Unbind,
+    UnbindRequest,
     WakeKind,
     WorkspaceLimit,
 )
@@ -56,38 +56,38 @@ from oah.ports.ready import ReadySets
 __all__ = [
     "Broker",
     "BrokerOptions",
-    "Dispatch",
-    "Epochs",
-    "Registry",
-    "Signals",
-    "Bind",
-    "Bound",
+    "BrokerDispatch",
+    "BrokerEpochs",
+    "WorkerRegistry",
+    "BrokerNotifications",
+    "BindRequest",
+    "BoundSession",
     "ClaimReply",
     "ClaimRequest",
-    "Claimed",
-    "Due",
-    "Ensure",
-    "Expired",
-    "Free",
-    "Freed",
+    "ClaimedSession",
+    "DueEntry",
+    "EnsureRequest",
+    "ExpiredLease",
+    "FreeRequest",
+    "FreeResult",
     "GroupCap",
-    "Hear",
-    "Held",
-    "Hold",
+    "EnqueueRequest",
+    "HeldLease",
+    "HoldRequest",
     "LaneDepth",
     "LeaseView",
-    "Placed",
+    "PlacementResult",
     "PoisonValue",
-    "QueueFigures",
-    "Recover",
-    "Release",
+    "BrokerQueueStats",
+    "RecoverRequest",
+    "ReleaseRequest",
     "RenewReply",
-    "Renewal",
-    "Restore",
-    "Target",
+    "RenewalStatus",
+    "RestoreRequest",
+    "TargetPlacement",
     "TickReply",
-    "Turn",
-    "Unbind",
+    "FreeAndClaimReply",
+    "UnbindRequest",
     "WakeKind",
     "WorkspaceLimit",
 ]
@@ -126,24 +126,24 @@ class PoisonValue:
         return len(self.data) == self.size
 
 
-class Dispatch(Protocol):
+class BrokerDispatch(Protocol):
     """The scripts of the protocol."""
 
-    def enqueue(self, epoch: EpochId, hears: Sequence[Hear], *, quick: bool = False) -> list[Placed]:
+    def enqueue(self, epoch: EpochId, hears: Sequence[EnqueueRequest], *, quick: bool = False) -> list[PlacementResult]:
         """``quick``: a user waits for the answer; give up after ``submit_timeout`` (the relay does the rest)."""
         ...
 
-    def ensure(self, epoch: EpochId, sessions: Sequence[Ensure]) -> list[Placed]: ...
-    def hold(self, epoch: EpochId, holds: Sequence[Hold]) -> list[Place]: ...
+    def ensure(self, epoch: EpochId, sessions: Sequence[EnsureRequest]) -> list[PlacementResult]: ...
+    def hold(self, epoch: EpochId, holds: Sequence[HoldRequest]) -> list[Placement]: ...
     def claim(self, epoch: EpochId, request: ClaimRequest) -> ClaimReply: ...
-    def turn(
+    def free_and_claim(
         self,
         epoch: EpochId,
-        frees: Sequence[Free],
+        frees: Sequence[FreeRequest],
         request: ClaimRequest,
         *,
         heads: Sequence[SessionId] = (),
-    ) -> Turn:
+    ) -> FreeAndClaimReply:
         """``popped`` (for ``heads``), ``free`` and ``claim`` in one round trip, in this order."""
         ...
 
@@ -151,7 +151,7 @@ class Dispatch(Protocol):
         self,
         epoch: EpochId,
         worker_id: WorkerId,
-        table: Sequence[Held],
+        table: Sequence[HeldLease],
         *,
         lease: timedelta,
         counter: int,
@@ -162,40 +162,40 @@ class Dispatch(Protocol):
         request, claimed under a lower ``counter``, goes back to ready and is reported."""
         ...
 
-    def restore(self, epoch: EpochId, sessions: Sequence[Restore]) -> list[bool]: ...
-    def free(self, epoch: EpochId, sessions: Sequence[Free]) -> list[Freed]: ...
-    def release(self, epoch: EpochId, sessions: Sequence[Release]) -> list[Freed]: ...
-    def bind(self, epoch: EpochId, sessions: Sequence[Bind]) -> list[Freed]: ...
-    def unbind(self, epoch: EpochId, sessions: Sequence[Unbind]) -> list[Place]: ...
-    def expire(self, epoch: EpochId, *, limit: int, lease: timedelta = timedelta(0)) -> list[Expired]:
+    def restore(self, epoch: EpochId, sessions: Sequence[RestoreRequest]) -> list[bool]: ...
+    def free(self, epoch: EpochId, sessions: Sequence[FreeRequest]) -> list[FreeResult]: ...
+    def release(self, epoch: EpochId, sessions: Sequence[ReleaseRequest]) -> list[FreeResult]: ...
+    def bind(self, epoch: EpochId, sessions: Sequence[BindRequest]) -> list[FreeResult]: ...
+    def unbind(self, epoch: EpochId, sessions: Sequence[UnbindRequest]) -> list[Placement]: ...
+    def expire(self, epoch: EpochId, *, limit: int, lease: timedelta = timedelta(0)) -> list[ExpiredLease]:
         """Leases that have passed. ``lease``: what anybody is given at most; leases that end later than two of them
         were written under a clock that has jumped back since, and end in one. 0: they are let be."""
         ...
 
-    def recover(self, epoch: EpochId, sessions: Sequence[Recover]) -> list[Freed]: ...
-    def cancel(self, epoch: EpochId, sessions: Sequence[SessionId]) -> list[Place]: ...
-    def undue(self, epoch: EpochId, runs: Sequence[RunId]) -> None:
+    def recover(self, epoch: EpochId, sessions: Sequence[RecoverRequest]) -> list[FreeResult]: ...
+    def cancel(self, epoch: EpochId, sessions: Sequence[SessionId]) -> list[Placement]: ...
+    def remove_due(self, epoch: EpochId, runs: Sequence[RunId]) -> None:
         """Drop entries of ``due`` whose run SQL no longer defers (cancelled, promoted by somebody else)."""
         ...
 
     def tick(self, epoch: EpochId, *, limit: int) -> TickReply: ...
-    def popped(self, epoch: EpochId, heads: Sequence[SessionId]) -> None:
+    def pop_run_hints(self, epoch: EpochId, heads: Sequence[SessionId]) -> None:
         """A start took a run of each: pop one head of each session's hint list. May be folded into others."""
         ...
 
-    def leases(self, epoch: EpochId, sessions: Sequence[SessionId]) -> list[LeaseView]:
+    def get_leases(self, epoch: EpochId, sessions: Sequence[SessionId]) -> list[LeaseView]:
         """The broker's view of the sessions given, in order; ``place`` idle when absent."""
         ...
 
-    def limits(self, epoch: EpochId, workspaces: Sequence[WorkspaceLimit]) -> None:
+    def set_workspace_limits(self, epoch: EpochId, workspaces: Sequence[WorkspaceLimit]) -> None:
         """Weights and caps of workspaces (set at start, on change, and by reconcile)."""
         ...
 
-    def caps(self, epoch: EpochId, caps: Sequence[GroupCap]) -> None:
+    def set_group_caps(self, epoch: EpochId, caps: Sequence[GroupCap]) -> None:
         """All caps and pauses of profiles, of pools and of all together; what is not given has none any more."""
         ...
 
-    def active(self, groups: Sequence[Group]) -> list[list[SessionId]]:
+    def list_active_sessions(self, groups: Sequence[Group]) -> list[list[SessionId]]:
         """The sessions that count against the caps of these (reconcile), in order."""
         ...
 
@@ -204,10 +204,10 @@ class Dispatch(Protocol):
         ...
 
 
-class Epochs(Protocol):
+class BrokerEpochs(Protocol):
     """The epoch key."""
 
-    def view(self) -> EpochView: ...
+    def read_epoch(self) -> EpochView: ...
     def mint(self, new: EpochId, *, seen: EpochId | None) -> bool:
         """Write a new epoch in state ``rebuilding`` over the one that was seen; False when it is another by now."""
         ...
@@ -217,7 +217,7 @@ class Epochs(Protocol):
         ...
 
 
-class Signals(Protocol):
+class BrokerNotifications(Protocol):
     """Waking workers. Tokens are hints: losing one costs time, never a run."""
 
     def wait(self, worker_id: WorkerId, lanes: Sequence[Lane], *, timeout: timedelta) -> WakeKind | None:
@@ -226,7 +226,7 @@ class Signals(Protocol):
         Uses a connection of its own, and may be called by one thread at a time."""
         ...
 
-    def look(self, workers: Iterable[WorkerId], *, quick: bool = False) -> None:
+    def notify_workers(self, workers: Iterable[WorkerId], *, quick: bool = False) -> None:
         """Push ``look`` on the control lists. ``quick``: a user waits; give up after ``submit_timeout``."""
         ...
 
@@ -234,44 +234,44 @@ class Signals(Protocol):
         """Push one wake token per lane (bounded)."""
         ...
 
-    def publish(self, hints: Sequence[tuple[SessionId, int]]) -> None:
+    def publish_event_hints(self, hints: Sequence[tuple[SessionId, int]]) -> None:
         """Tell event tailers of (session, last event number). Best effort."""
         ...
 
-    def hints(self, *, timeout: timedelta) -> list[tuple[SessionId, int]]:
+    def receive_event_hints(self, *, timeout: timedelta) -> list[tuple[SessionId, int]]:
         """Block for hints of other processes; empty on time-out. One thread at a time."""
         ...
 
-    def publish_mail(self, hints: Sequence[tuple[MailboxId, int]]) -> None:
+    def publish_mailbox_hints(self, hints: Sequence[tuple[MailboxId, int]]) -> None:
         """Tell readers of (mailbox, last number); see ``runtime/mail_watch.py`` for 0 and less. Best effort."""
         ...
 
-    def mail_hints(self, *, timeout: timedelta) -> list[tuple[MailboxId, int]]:
+    def receive_mailbox_hints(self, *, timeout: timedelta) -> list[tuple[MailboxId, int]]:
         """Block for those of other processes; empty on time-out. One thread at a time."""
         ...
 
 
-class Registry(Protocol):
+class WorkerRegistry(Protocol):
     """Who is alive, by their own report."""
 
-    def report(self, worker: WorkerReport, *, ttl: timedelta, serves: Sequence[Lane] = ()) -> None:
+    def heartbeat(self, worker: WorkerReport, *, ttl: timedelta, serves: Sequence[Lane] = ()) -> None:
         """``serves``: lanes of its host that it takes sessions of now."""
         ...
 
-    def served(self, lanes: Sequence[Lane]) -> list[timedelta | None]:
+    def time_since_served(self, lanes: Sequence[Lane]) -> list[timedelta | None]:
         """How long ago a worker last said that it serves these; None: nobody has for days."""
         ...
 
-    def workers(self) -> list[WorkerReport]: ...
-    def departed(self) -> list[WorkerId]:
+    def list_workers(self) -> list[WorkerReport]: ...
+    def list_expired_workers(self) -> list[WorkerId]:
         """Incarnations whose report has expired and that nobody has forgotten yet."""
         ...
 
-    def forget(self, worker_id: WorkerId) -> None:
+    def deregister_worker(self, worker_id: WorkerId) -> None:
         """Remove the report and the lists of an incarnation that is gone. What it still leases stays for recovery."""
         ...
 
-    def lead(self, holder: str, *, lease: timedelta) -> bool:
+    def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         """Take or keep the leader lease; True while ``holder`` has it."""
         ...
 
@@ -279,27 +279,27 @@ class Registry(Protocol):
     def leader(self) -> str | None: ...
 
 
-class Broker(Dispatch, Epochs, Signals, Registry, ReadySets, Protocol):
+class Broker(BrokerDispatch, BrokerEpochs, BrokerNotifications, WorkerRegistry, ReadySets, Protocol):
     """Everything the broker offers; one object per process, safe to use from many threads."""
 
-    def figures(self) -> QueueFigures: ...
+    def queue_stats(self) -> BrokerQueueStats: ...
     def now(self) -> float:
         """The broker's clock in seconds since the epoch; for comparing clocks, never for deciding (I7)."""
         ...
 
-    def facts(self) -> dict[str, str]:
+    def server_info(self) -> dict[str, str]:
         """Version, eviction policy, persistence, memory: what ``oah doctor`` and ``/readyz`` look at."""
         ...
 
-    def poison(self, *, limit: int = 100) -> list[tuple[str, bytes]]:
+    def peek_poison(self, *, limit: int = 100) -> list[tuple[str, bytes]]:
         """Values that could not be decoded, set aside with their key and bytes."""
         ...
 
-    def set_aside_values(self) -> list[PoisonValue]:
+    def list_poison_values(self) -> list[PoisonValue]:
         """The same, to be carried away; one without data has expired."""
         ...
 
-    def drop_set_aside(self, values: Sequence[PoisonValue]) -> int:
+    def drop_poison_values(self, values: Sequence[PoisonValue]) -> int:
         """They are kept elsewhere now; how many were still there. The rest of one that is not ``complete`` stays
         under its ``place`` until it expires, unlisted."""
         ...

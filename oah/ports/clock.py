@@ -34,5 +34,5 @@ class Ids(Protocol):
     def nonce(self) -> str:
         """128 random bits as 32 hex digits: claim tokens, request ids, boot nonces. Compared for equality only."""
 
-    def chance(self) -> float:
+    def random_fraction(self) -> float:
         """A random number in [0, 1), for jitter and weighted choices of pure policies."""

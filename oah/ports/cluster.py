@@ -8,7 +8,7 @@ from typing import Any
 
 
 @dataclass(frozen=True, slots=True)
-class WorkloadFacts:
+class WorkloadDiagnostics:
     """A workload that a controller scales, or why it is none (``trouble``). ``template``: the specification of its
     pods."""
 
@@ -22,7 +22,7 @@ class WorkloadFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterFacts:
+class ClusterDiagnostics:
     """``missing``: rights that are needed and not given. ``elects``: a Lease of it elects; ``holder``: who is written
     there, None when nobody is."""
 
@@ -31,4 +31,4 @@ class ClusterFacts:
     missing: tuple[str, ...] = ()
     elects: bool = False
     holder: str | None = None
-    workloads: tuple[WorkloadFacts, ...] = ()
+    workloads: tuple[WorkloadDiagnostics, ...] = ()

@@ -31,7 +31,7 @@ class CommandKind(StrEnum):
     """Of a run that is asked to stop: kill its agent ``data.after_ms`` after the worker heard of it, if need be."""
 
 
-KEPT = "kept"
+PERSISTENT_CORDON_KEY = "kept"
 """In the data of a cordon: there is a row of it, which is also for who comes after this worker."""
 
 
@@ -48,7 +48,7 @@ class WorkerCommand:
     data: Mapping[str, Any] = field(default_factory=dict)
 
 
-class Delivery(StrEnum):
+class InputDelivery(StrEnum):
     """What became of a text for a live run."""
 
     DELIVERED = "delivered"
@@ -62,25 +62,25 @@ class Delivery(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Spoken:
+class RunCommandStatus:
     """A command about a run as its asker finds it again. ``answer`` None: nobody has answered yet."""
 
     command_id: int
     run_id: RunId
     taken: bool
-    answer: Delivery | None
+    answer: InputDelivery | None
 
 
 class CommandStore(Protocol):
     """Writing, taking and answering commands."""
 
-    def command_worker(
+    def send_worker_command(
         self, worker_id: WorkerId, kind: CommandKind, *, by: str, data: Mapping[str, Any] | None = None
     ) -> None:
         """Write a command (and an audit row). ``data``: what it carries, see ``core.model.drain`` for a drain."""
         ...
 
-    def command_run(
+    def send_run_command(
         self,
         worker_id: WorkerId,
         kind: CommandKind,
@@ -93,7 +93,7 @@ class CommandStore(Protocol):
         """Write a command about a run; its id."""
         ...
 
-    def command_session(self, session_id: SessionId, kind: CommandKind, *, by: str) -> WorkerId | None:
+    def send_session_command(self, session_id: SessionId, kind: CommandKind, *, by: str) -> WorkerId | None:
         """Write a command to whoever owns the session; None: nobody does."""
         ...
 
@@ -101,11 +101,11 @@ class CommandStore(Protocol):
         """Commands for this worker, oldest first, each handed out once."""
         ...
 
-    def answer_command(self, command_id: int, delivery: Delivery) -> int:
+    def complete_command(self, command_id: int, delivery: InputDelivery) -> int:
         """Once; with the event ``run.steered``. The event's number, 0 when it was answered before. Raises NotFound."""
         ...
 
-    def spoken(self, request_id: RunId) -> Spoken | None:
+    def get_command_status(self, request_id: RunId) -> RunCommandStatus | None:
         """The command that a steer has become, by the id that its run would have had."""
         ...
 

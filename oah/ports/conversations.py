@@ -27,7 +27,7 @@ class OpenedAgent:
 class ConversationStore(Protocol):
     """The truth about conversations."""
 
-    def opened(self, fence: RunFence, agent: OpenedAgent) -> bool:
+    def record_agent_opened(self, fence: RunFence, agent: OpenedAgent) -> bool:
         """Record it with the attempt and the session, and tell it (``run.agent``). False: the fence refused."""
         ...
 

@@ -23,10 +23,10 @@ class CordonStore(Protocol):
         """Take back the cordons of these and tell each; likewise those of workers that are gone, who cannot be told."""
         ...
 
-    def cordon_of(self, host: str, name: str) -> Cordon | None:
+    def get_cordon(self, host: str, name: str) -> Cordon | None:
         """The one that stands; None: there is none, or its time is over."""
         ...
 
-    def cordons(self, pool: str | None = None) -> list[Cordon]:
+    def list_cordons(self, pool: str | None = None) -> list[Cordon]:
         """All that stand, by name and host."""
         ...

@@ -10,12 +10,12 @@ from oah.core.model.group import Group
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
-from oah.core.model.session import HoldReason, Place
+from oah.core.model.session import HoldReason, Placement
 from oah.errors import OahError
 
 
 @dataclass(frozen=True, slots=True)
-class Hear:
+class EnqueueRequest:
     """``enqueue``: an eligible (or delayed) run exists."""
 
     session_id: SessionId
@@ -28,7 +28,7 @@ class Hear:
 
 
 @dataclass(frozen=True, slots=True)
-class Ensure:
+class EnsureRequest:
     """``ensure``: SQL says that this session has an eligible run. ``runs`` rewrites the hint list when given."""
 
     session_id: SessionId
@@ -46,15 +46,15 @@ class Ensure:
 
 
 @dataclass(frozen=True, slots=True)
-class Placed:
+class PlacementResult:
     """Where a session stands after the call; ``owner`` when it is parked and was called: push ``look`` to it."""
 
-    place: Place
+    place: Placement
     owner: WorkerId | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Hold:
+class HoldRequest:
     """``hold``: idle or ready → held. ``until_in`` None: no end by itself."""
 
     session_id: SessionId
@@ -81,7 +81,7 @@ class ClaimRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Claimed:
+class ClaimedSession:
     """One session of a claim. A called parked session keeps its own token (``parked`` True)."""
 
     session_id: SessionId
@@ -94,7 +94,7 @@ class Claimed:
 class ClaimReply:
     """Answer of a claim. Raises ``EpochMismatch`` or ``Rebuilding`` instead where those apply."""
 
-    sessions: tuple[Claimed, ...]
+    sessions: tuple[ClaimedSession, ...]
     more_left: bool
     next_due_in: timedelta | None
     ticked_ago: timedelta | None
@@ -102,14 +102,14 @@ class ClaimReply:
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class HeldLease:
     """One entry of a worker's own table."""
 
     session_id: SessionId
     token: ClaimToken
 
 
-class Renewal(StrEnum):
+class RenewalStatus(StrEnum):
     """What a renewal says of one listed session."""
 
     EXTENDED = "extended"
@@ -126,13 +126,13 @@ class RenewReply:
     next renewal (``agentless``) that it has no agent for them.
     """
 
-    states: tuple[Renewal, ...]
+    states: tuple[RenewalStatus, ...]
     returned: tuple[SessionId, ...] = ()
     strangers: tuple[SessionId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class Restore:
+class RestoreRequest:
     """``restore``: leased or parked again for the owner that SQL names."""
 
     session_id: SessionId
@@ -147,7 +147,7 @@ class Restore:
     """A foreign token that may be replaced (the caller's own claim that met an active run)."""
 
 
-class Target(StrEnum):
+class TargetPlacement(StrEnum):
     """Where ``free`` and ``recover`` may put a session."""
 
     READY = "ready"
@@ -157,12 +157,12 @@ class Target(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Free:
+class FreeRequest:
     """``free`` with the token: the run is settled; ``heard`` is honoured."""
 
     session_id: SessionId
     token: ClaimToken
-    target: Target
+    target: TargetPlacement
     ready_class: ReadyClass | None = None
     """For READY: the highest waiting class (``suspect`` if the first eligible run is one)."""
     until_in: timedelta | None = None
@@ -171,28 +171,28 @@ class Free:
 
 
 @dataclass(frozen=True, slots=True)
-class Freed:
+class FreeResult:
     """Resulting place; None = ``other``: somebody else's token, nothing was done. ``owner`` as in Placed.
 
     A session that nobody holds (the first answer of a repeated call was lost) answers where it stands.
     """
 
-    place: Place | None
+    place: Placement | None
     owner: WorkerId | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
+class FreeAndClaimReply:
     """Answer of ``turn``: what became of the sessions freed, and the claim's answer or why there is none."""
 
-    freed: tuple[Freed, ...]
+    freed: tuple[FreeResult, ...]
     claim: ClaimReply | None
     refused: OahError | None = None
     """``Rebuilding`` or ``Backpressure``: the frees were done, nothing was claimed."""
 
 
 @dataclass(frozen=True, slots=True)
-class Release:
+class ReleaseRequest:
     """``release`` with the token: back to ready at the old score, in the class given."""
 
     session_id: SessionId
@@ -201,7 +201,7 @@ class Release:
 
 
 @dataclass(frozen=True, slots=True)
-class Bind:
+class BindRequest:
     """``bind`` with the token: back to ready at the old score, for workers of ``host`` alone. ``wait``: after that
     ``tick`` lists it."""
 
@@ -213,7 +213,7 @@ class Bind:
 
 
 @dataclass(frozen=True, slots=True)
-class Unbind:
+class UnbindRequest:
     """``unbind``: ready for every worker of its lane; with ``wait``: for its host's still, and listed again then."""
 
     session_id: SessionId
@@ -221,7 +221,7 @@ class Unbind:
 
 
 @dataclass(frozen=True, slots=True)
-class Bound:
+class BoundSession:
     """A ready session whose host is to be asked about; ``lane.host`` names it."""
 
     session_id: SessionId
@@ -229,7 +229,7 @@ class Bound:
 
 
 @dataclass(frozen=True, slots=True)
-class Expired:
+class ExpiredLease:
     """A lease that has passed, by the broker's clock."""
 
     session_id: SessionId
@@ -240,7 +240,7 @@ class Expired:
 
 
 @dataclass(frozen=True, slots=True)
-class Recover:
+class RecoverRequest:
     """``recover`` with the dead owner's token: → ready at the old score, held, or idle.
 
     On an idle session (after a flush) as asked too, which is why lane and workspace are given.
@@ -248,7 +248,7 @@ class Recover:
 
     session_id: SessionId
     token: ClaimToken
-    target: Target
+    target: TargetPlacement
     lane: Lane
     workspace_id: WorkspaceId
     ready_class: ReadyClass | None = None
@@ -258,7 +258,7 @@ class Recover:
 
 
 @dataclass(frozen=True, slots=True)
-class Due:
+class DueEntry:
     """An entry of ``due``: a delayed run whose time has come. It stays listed until ``ensure`` or ``undue``."""
 
     run_id: RunId
@@ -269,11 +269,11 @@ class Due:
 class TickReply:
     """What time has brought; promotion clears it in SQL and then calls ``ensure``."""
 
-    due: tuple[Due, ...]
+    due: tuple[DueEntry, ...]
     holds_ended: tuple[SessionId, ...]
     next_due_in: timedelta | None
     oldest_ready: timedelta | None
-    bound: tuple[Bound, ...] = ()
+    bound: tuple[BoundSession, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,7 +298,7 @@ class LeaseView:
     """A session as the broker sees it (repair, doctor, inspect)."""
 
     session_id: SessionId
-    place: Place
+    place: Placement
     worker_id: WorkerId | None = None
     token: ClaimToken | None = None
     life: timedelta | None = None
@@ -327,7 +327,7 @@ class LaneDepth:
 
 
 @dataclass(frozen=True, slots=True)
-class QueueFigures:
+class BrokerQueueStats:
     """Ready sessions by lane and class, the age of the oldest, leases and entries waiting for a time. Its cost is that
     of the lanes and of the workspaces that wait in them, whatever the backlog."""
 

@@ -10,7 +10,7 @@ class Election(Protocol):
     """Where the leader lease is kept. A holder is valid for `lease` from before the call that answered True, never
     longer: a keeper must not hand the lease to another before that, whatever the clocks of machines say."""
 
-    def lead(self, holder: str, *, lease: timedelta) -> bool:
+    def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         """Take or keep the lease; True while `holder` has it. Raises Unavailable."""
         ...
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from oah.core.model.ids import EpochId
-from oah.ports.broker import Epochs
+from oah.ports.broker import BrokerEpochs
 
 
 class EpochSource(Protocol):
@@ -19,6 +19,6 @@ class EpochSource(Protocol):
         """Read the id from SQL again, after an ``EpochMismatch``. Raises Unavailable."""
         ...
 
-    def for_renewal(self, through: Epochs) -> EpochId:
+    def refresh_for_renewal(self, through: BrokerEpochs) -> EpochId:
         """As ``refresh``; with SQL away the id found in Redis, which a renewal, and only a renewal, may use."""
         ...

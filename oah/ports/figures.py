@@ -13,7 +13,7 @@ from oah.core.model.run import RecoveryState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RecoveryFigures:
+class RecoveryStats:
     """What recovery did last with the runs that exist now."""
 
     counts: Mapping[RecoveryState, int]
@@ -25,7 +25,7 @@ class RecoveryFigures:
 
 
 @dataclass(frozen=True, slots=True)
-class LaneRuns:
+class LaneRunCounts:
     """Active runs of the sessions of one lane, whoever has them."""
 
     running: int = 0
@@ -37,14 +37,14 @@ class LaneRuns:
 class RunStatsStore(Protocol):
     """Aggregates for people and for scaling."""
 
-    def lane_runs(self) -> Mapping[Lane, LaneRuns]:
+    def count_runs_by_lane(self) -> Mapping[Lane, LaneRunCounts]:
         """By lane; those without any are missing. Its cost is that of the active runs, whatever the backlog."""
         ...
 
-    def known_sessions(self, sessions: Sequence[SessionId]) -> set[SessionId]:
+    def filter_existing_sessions(self, sessions: Sequence[SessionId]) -> set[SessionId]:
         """Those of these that exist."""
         ...
 
-    def recovery_figures(self, workspace_id: WorkspaceId | None) -> RecoveryFigures:
+    def recovery_stats(self, workspace_id: WorkspaceId | None) -> RecoveryStats:
         """Of a workspace, or of all; one pass over the runs that recovery ever met."""
         ...

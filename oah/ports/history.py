@@ -8,18 +8,18 @@ from typing import Protocol
 from oah.ports.store import RunFence, Settlement
 
 
-class OutcomeLog(Protocol):
+class OutcomeSpool(Protocol):
     """Kept beside the worker's name lock. ``keep`` returns only when the outcome is on the disk."""
 
-    def keep(self, settlements: Sequence[Settlement]) -> None:
+    def save(self, settlements: Sequence[Settlement]) -> None:
         """Write outcomes; one that is kept already stays once. Raises Unavailable: the disk does not take them."""
         ...
 
-    def kept(self) -> list[Settlement]:
+    def list_pending(self) -> list[Settlement]:
         """What has not been delivered yet, oldest first."""
         ...
 
-    def delivered(self, fences: Sequence[RunFence]) -> None:
+    def mark_delivered(self, fences: Sequence[RunFence]) -> None:
         """SQL has answered for these (written or refused by the fence)."""
         ...
 
@@ -27,7 +27,7 @@ class OutcomeLog(Protocol):
         """Incarnations of this name that ran in this directory before."""
         ...
 
-    def incarnation(self, worker_id: str) -> None:
+    def record_worker_id(self, worker_id: str) -> None:
         """Record this incarnation, before its first claim."""
         ...
 

@@ -13,7 +13,7 @@ from oah.core.model.session import Session
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HomePlace:
+class PreparedHome:
     """Paths for an agent. `state`: what the session is to remember of them. `lost`: why a conversation cannot be gone
     on with here (`home_lost`, `cwd_changed`). `own_cwd`: `cwd` is the session's own, to be created if missing."""
 
@@ -25,21 +25,21 @@ class HomePlace:
 
 
 @dataclass(frozen=True, slots=True)
-class Leftover:
+class SessionDirectory:
     """A session of which something lies here. `age`: since its directory was last changed."""
 
     session_id: SessionId
     age: timedelta
 
 
-class Leftovers(Protocol):
+class SessionDirectoryCleaner(Protocol):
     """Directories of sessions in one place, of which somebody else says which are over."""
 
-    def clear(self) -> None:
+    def empty_trash(self) -> None:
         """Go on with what was removed and is not gone yet; bounded. Raises nothing."""
         ...
 
-    def window(self, limit: int) -> Sequence[Leftover]:
+    def next_batch(self, limit: int) -> Sequence[SessionDirectory]:
         """The next ones of a lap that begins anew at its end; empty: there is nothing. Raises nothing."""
         ...
 
@@ -52,14 +52,14 @@ class Leftovers(Protocol):
 class Homes(Protocol):
     """Of one worker."""
 
-    def place(self, session: Session, rules: HomeRules) -> HomePlace:
+    def prepare(self, session: Session, rules: HomeRules) -> PreparedHome:
         """Where the session's agent is to be started; an archived home is unpacked where this copy is not the last.
 
         Raises AgentError `home_unavailable` when the archive cannot be read now, the directory cannot be made, or there
         is none for shared homes."""
         ...
 
-    def keep(self, place: HomePlace, session: Session, rules: HomeRules) -> SessionHome:
+    def save(self, place: PreparedHome, session: Session, rules: HomeRules) -> SessionHome:
         """After a turn, before its outcome is settled: what the session is to remember. An archived home is packed;
         the older archive stays until the next one, so that whichever the outcome names is there. One that cannot be
         packed (too large, or nowhere to put it) is bound to this host until the next run. Raises nothing of that."""

@@ -14,7 +14,7 @@ EXCERPT_BYTES = 2_048
 
 
 @dataclass(frozen=True, slots=True)
-class HookAnswer:
+class HookResult:
     """`reason` None: it went well. Else a stable word: `timeout`, `exit_status`, `not_started`, `interrupted`,
     `http_status`, or the fault of an HTTP call (ports/http.py)."""
 
@@ -27,15 +27,15 @@ class HookAnswer:
 class HookCaller(Protocol):
     """Safe to use from many threads."""
 
-    def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Callable[[], bool] = lambda: False) -> HookAnswer:
+    def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Callable[[], bool] = lambda: False) -> HookResult:
         """Call it with these facts: a command gets them as its environment (NAME → value), a URL as a JSON document
         (name → value). `stop`: asked a few times a second whether nobody needs the answer any more. Never raises."""
         ...
 
 
-class NoHookCaller:
+class NullHookCaller:
     """Where there are no hooks to be called."""
 
-    def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Callable[[], bool] = lambda: False) -> HookAnswer:
+    def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Callable[[], bool] = lambda: False) -> HookResult:
         """Nothing is called."""
-        return HookAnswer("not_started", "hooks are not called here", timedelta(0))
+        return HookResult("not_started", "hooks are not called here", timedelta(0))

@@ -26,7 +26,7 @@ class HttpFault(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class HttpCall:
+class HttpRequest:
     """One request. ``timeout`` bounds all of it, from the look-up of the name to the last byte that is read of the
     answer; ``excerpt`` is how many bytes of its body are."""
 
@@ -39,7 +39,7 @@ class HttpCall:
 
 
 @dataclass(frozen=True, slots=True)
-class HttpAnswer:
+class HttpResponse:
     """What a server answered, whatever its status; redirects are not followed. ``text``: the beginning of the body.
     ``retry_after``: what the server asked for, if it did in seconds."""
 
@@ -50,7 +50,7 @@ class HttpAnswer:
 
 
 @dataclass(frozen=True, slots=True)
-class HttpFailed:
+class HttpFailure:
     """There was no answer."""
 
     fault: HttpFault
@@ -61,7 +61,7 @@ class HttpFailed:
 class HttpSender(Protocol):
     """Safe to use from many threads. Never raises for what a server or the network does."""
 
-    def send(self, call: HttpCall) -> HttpAnswer | HttpFailed: ...
-    def send_all(self, calls: Sequence[HttpCall]) -> list[HttpAnswer | HttpFailed]:
+    def send(self, call: HttpRequest) -> HttpResponse | HttpFailure: ...
+    def send_all(self, calls: Sequence[HttpRequest]) -> list[HttpResponse | HttpFailure]:
         """All of them at once; their answers in order, when the last one is there."""
         ...

@@ -26,18 +26,18 @@ class JobQueue(Protocol):
         ...
 
 
-class UntoldQueue:
+class NullJobQueue:
     """Carries nothing: the leader finds the rows by itself, a few seconds later."""
 
     def enqueue(self, task: str, subject: str, *, delay: timedelta | None = None) -> None:
         """Nothing."""
 
 
-Handler = Callable[[str], timedelta | None]
+TaskHandler = Callable[[str], timedelta | None]
 """Performs a task for one row, which it reads and locks itself; safe to repeat. Returns when to be called again, None
 when the row is done. An exception is retried after a while."""
 
-Handlers = Mapping[str, Handler]
+TaskHandlers = Mapping[str, TaskHandler]
 
 
 class JobState(StrEnum):
@@ -50,7 +50,7 @@ class JobState(StrEnum):
     CANCELLED = "cancelled"
 
     @property
-    def over(self) -> bool:
+    def is_terminal(self) -> bool:
         """Nothing more will happen."""
         return self not in (JobState.QUEUED, JobState.RUNNING)
 
@@ -99,7 +99,7 @@ class JobItem:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class JobFigures:
+class JobStats:
     """Jobs that are open now, and how many ended in a stretch of time; ``until``: where the next one begins."""
 
     queued: int
@@ -122,11 +122,11 @@ class JobStore(Protocol):
         total: int,
         by: str,
     ) -> Job: ...
-    def job(self, job_id: str, workspace_id: WorkspaceId | None) -> Job:
+    def get_job(self, job_id: str, workspace_id: WorkspaceId | None) -> Job:
         """Raises NotFound, also for another workspace's job."""
         ...
 
-    def jobs(
+    def list_jobs(
         self,
         workspace_id: WorkspaceId | None,
         *,
@@ -135,7 +135,7 @@ class JobStore(Protocol):
         cursor: str | None = None,
         limit: int = 100,
     ) -> Page[Job]: ...
-    def job_items(self, job_id: str, *, after: int = 0, limit: int = 1_000) -> list[JobItem]: ...
+    def list_job_items(self, job_id: str, *, after: int = 0, limit: int = 1_000) -> list[JobItem]: ...
     def claim_job(self, job_id: str, holder: str, *, stale_for: timedelta) -> Job | None:
         """Take a job that nobody holds, or whose holder was not seen for so long; None: it is over or held."""
         ...
@@ -155,10 +155,10 @@ class JobStore(Protocol):
         """A queued one ends now, a held one after its chunk. One that is over stays as it is."""
         ...
 
-    def job_figures(self, *, since: datetime | None) -> JobFigures:
+    def job_stats(self, *, since: datetime | None) -> JobStats:
         """``since`` None: no ended ones, only where to begin."""
         ...
 
-    def waiting_jobs(self, *, stale_for: timedelta, limit: int) -> Sequence[str]:
+    def list_stale_jobs(self, *, stale_for: timedelta, limit: int) -> Sequence[str]:
         """Open jobs that nobody has been seen to hold for so long, oldest first."""
         ...

@@ -16,15 +16,15 @@ from oah.core.model.ids import MailboxId, MessageId, SessionId, WorkerId, Worksp
 from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Message, MessageMode, Priority, Sender
 from oah.errors import RequestError
-from oah.ports.rows import Accepted, Page
+from oah.ports.rows import AcceptedRun, Page
 
-AGAIN = 0
+HINT_REDELIVERABLE = 0
 """As the number of a hint: something that was stored before can be read again."""
-GONE = -1
+HINT_GONE = -1
 """As the number of a hint: the mailbox has expired or was deleted."""
-Hint = tuple[MailboxId, int]
+MailboxHint = tuple[MailboxId, int]
 """A mailbox with the number of its newest message, or one of these words."""
-MOST_BYTES = 8_388_608
+MAX_READ_BYTES = 8_388_608
 """Of payloads read at once: a reader that is slow must not make a process hold a mailbox full of large ones."""
 
 
@@ -43,7 +43,7 @@ class NewMailbox:
 
 
 @dataclass(frozen=True, slots=True)
-class Created:
+class CreateMailboxResult:
     """``new`` False: it was there, and is as it was created first."""
 
     mailbox: Mailbox
@@ -51,7 +51,7 @@ class Created:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ForAgent:
+class AgentDeliveryOptions:
     """What a message to a session's mailbox asks for besides."""
 
     mode: MessageMode
@@ -60,7 +60,7 @@ class ForAgent:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outgoing:
+class OutgoingMessage:
     """A message to be sent, as its sender has it."""
 
     workspace_id: WorkspaceId
@@ -74,12 +74,12 @@ class Outgoing:
     tags: tuple[str, ...] = ()
     ttl: timedelta | None = None
     delay: timedelta | None = None
-    for_agent: ForAgent | None = None
+    for_agent: AgentDeliveryOptions | None = None
     """None: the defaults, where the mailbox is a session's."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NewMessage(Outgoing):
+class NewMessage(OutgoingMessage):
     """A message to store. Of a dedup key the first message within ``dedup_window`` counts; the answer names it."""
 
     id: MessageId
@@ -89,7 +89,7 @@ class NewMessage(Outgoing):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sent:
+class SendReceipt:
     """A message is stored. ``seq`` None: it is delayed and has no number yet. ``duplicate``: it was sent before."""
 
     message_id: MessageId
@@ -100,7 +100,7 @@ class Sent:
     """Whose agent it is for."""
     event_number: int = 0
     """Of ``message.queued`` in that session."""
-    wake: Accepted | None = None
+    wake: AcceptedRun | None = None
     """A run that was made to deliver it: the broker is to hear of it, as of any submit; what it misses the relay
     repeats."""
     look: WorkerId | None = None
@@ -113,13 +113,13 @@ class Watermarks:
 
     had: Mapping[Priority, int] = field(default_factory=dict)
 
-    def after(self, message: Message) -> Watermarks:
+    def advance(self, message: Message) -> Watermarks:
         """With this one had."""
         return Watermarks({**self.had, message.priority: max(message.seq, self.had.get(message.priority, 0))})
 
 
 @dataclass(frozen=True, slots=True)
-class Head:
+class MailboxHead:
     """What a mailbox has come to. ``gone``: expired or deleted. ``turn`` counts what makes stored messages readable
     again: leases that ended, messages given back."""
 
@@ -130,7 +130,7 @@ class Head:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Leased:
+class LeasedMessage:
     """A message handed to one member of a group until ``lease`` ends or it is deleted, acked or given back."""
 
     message: Message
@@ -139,7 +139,7 @@ class Leased:
 
 
 @dataclass(frozen=True, slots=True)
-class Swept:
+class MailboxSweepResult:
     """What a sweep has done. ``changed``: mailboxes that have something new to be pushed (delayed messages that are
     due, leases that ended); ``gone``: mailboxes that went."""
 
@@ -150,14 +150,14 @@ class Swept:
     freed: int = 0
     """Leases that ended."""
     dead: int = 0
-    sent: tuple[Sent, ...] = ()
+    sent: tuple[SendReceipt, ...] = ()
     """Of the due ones those for agents, as a send would have answered."""
     changed: tuple[tuple[MailboxId, int], ...] = ()
     gone: tuple[MailboxId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class MailFigures:
+class MailboxStats:
     """All mailboxes that live, and the messages in them."""
 
     mailboxes: int
@@ -167,18 +167,18 @@ class MailFigures:
 class MailboxStore(Protocol):
     """Rows of ``mailboxes``, ``messages``, ``message_keys`` and ``group_leases``."""
 
-    def create_mailbox(self, new: NewMailbox, *, most: int | None = None) -> Created:
+    def create_mailbox(self, new: NewMailbox, *, most: int | None = None) -> CreateMailboxResult:
         """Idempotent by address; the first ttl, limit and description stand. One that has expired is replaced by a new
         one, whose messages are none of the old. Concurrent calls: exactly one is told ``new``. Raises LimitReached
         ``mailboxes_full`` where ``most`` of the workspace live (those of sessions do not count), at the cost of a
         look at a count; NotFound for an unknown workspace."""
         ...
 
-    def mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
+    def get_mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
         """Raises NotFound ``mailbox_not_found``; for one that has expired ``mailbox_expired``."""
         ...
 
-    def mailboxes(
+    def list_mailboxes(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100, public: bool = True
     ) -> Page[Mailbox]:
         """By address. ``public`` False: private ones and those of sessions, too (for operators)."""
@@ -188,12 +188,12 @@ class MailboxStore(Protocol):
         """With its messages. False: there was none. Raises Conflict for a session's."""
         ...
 
-    def heads(self, known: Mapping[MailboxId, Head | None]) -> Mapping[MailboxId, Head]:
+    def get_changed_heads(self, known: Mapping[MailboxId, MailboxHead | None]) -> Mapping[MailboxId, MailboxHead]:
         """What has become of all that a process has readers of, in one statement: those that are not as they were
         known (None: not at all). What has expired, was deleted or never was is gone, also when that is known."""
         ...
 
-    def mail_figures(self) -> MailFigures: ...
+    def mailbox_stats(self) -> MailboxStats: ...
 
 
 class MessageSendStore(Protocol):
@@ -201,7 +201,7 @@ class MessageSendStore(Protocol):
 
     def send_messages(
         self, messages: Sequence[NewMessage], *, session_messages: int = 256
-    ) -> list[Sent | RequestError]:
+    ) -> list[SendReceipt | RequestError]:
         """One transaction, mailboxes locked in id order. A refusal fails its message only: NotFound (see ``mailbox``),
         LimitReached ``mailbox_full``, Conflict ``session_closed``. ``session_messages``: unsettled ones that a session
         may have; its mailbox is made by the first."""
@@ -211,14 +211,14 @@ class MessageSendStore(Protocol):
 class MessageReadStore(Protocol):
     """Read and delete stored messages."""
 
-    def ready_messages(
+    def read_messages(
         self,
         mailbox_id: MailboxId,
         had: Watermarks,
         *,
         limit: int,
         priorities: Sequence[Priority] = tuple(Priority),
-        most_bytes: int = MOST_BYTES,
+        most_bytes: int = MAX_READ_BYTES,
     ) -> list[Message]:
         """What a reader has not had, highest priority first, oldest first within one: at most ``limit`` messages and
         ``most_bytes`` of payload (but one message at least). By index, however long the mailbox is. Raises NotFound
@@ -265,15 +265,15 @@ class QueueGroupStore(Protocol):
         lease: timedelta,
         most_attempts: int,
         priorities: Sequence[Priority] = tuple(Priority),
-        most_bytes: int = MOST_BYTES,
-    ) -> list[Leased]:
+        most_bytes: int = MAX_READ_BYTES,
+    ) -> list[LeasedMessage]:
         """Hand out what nobody of the group holds, in priority order, stored messages included; ``limit`` and
         ``most_bytes`` as for ``ready_messages``. What has been handed out ``most_attempts`` times becomes a dead letter
         of kind ``message`` and the group is done with it. Concurrent members never get the same message. Raises
         NotFound, Conflict ``session_mailbox``: a session's messages are its agent's."""
         ...
 
-    def leased_mailbox(self, lease_id: str) -> Mailbox:
+    def get_mailbox_for_lease(self, lease_id: str) -> Mailbox:
         """Whose message a lease is for. Raises NotFound ``lease_not_found``."""
         ...
 
@@ -303,10 +303,10 @@ class QueueGroupStore(Protocol):
 class MessageExpiryStore(Protocol):
     """Expire messages, mailboxes and leases."""
 
-    def ended_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
+    def find_mailboxes_with_expired_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
         """In which of them a lease is over that no sweep has ended yet: one statement, by index."""
         ...
 
-    def sweep_mail(self, *, limit: int = 500) -> Swept:
+    def sweep_mailboxes(self, *, limit: int = 500) -> MailboxSweepResult:
         """Delete what has expired, number delayed messages that are due, end leases. By index, bounded."""
         ...

@@ -10,11 +10,11 @@ from typing import Protocol
 from oah.core.model.ids import DeliveryId, MessageId, RunId, SessionId, WorkspaceId
 from oah.core.model.message import AgentMessage, Cursors, MessageState, WakeMode
 from oah.core.policy.wake import Rules
-from oah.ports.rows import Accepted, Page, RunFence
+from oah.ports.rows import AcceptedRun, Page, RunFence
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Injected:
+class InjectionReport:
     """What became of an attempt to give a message to an agent. ``outcome``: as in core/model/delivery.py.
     ``turn_over``: the turn that it began has ended. ``refused``: why this program will never take this text: it is
     dead. ``untried``: nothing was typed, for a reason that passes: the attempt does not count."""
@@ -29,7 +29,7 @@ class Injected:
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class TakenMessages:
     """``messages`` for the agent, oldest first. ``number``: the last event that this wrote (dead letters)."""
 
     messages: tuple[AgentMessage, ...] = ()
@@ -37,7 +37,7 @@ class Taken:
 
 
 @dataclass(frozen=True, slots=True)
-class Settled:
+class RecordedInjections:
     """The state of each message after ``injected``, and the last event number of the session."""
 
     states: tuple[MessageState, ...] = ()
@@ -56,7 +56,7 @@ class MessageFilter:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Woken:
+class WakeResult:
     """What a wake by hand has come to. ``why_not``: why none was made (core/policy/wake.py)."""
 
     session_id: SessionId
@@ -64,12 +64,12 @@ class Woken:
     waiting: int
     run_id: RunId | None = None
     why_not: str | None = None
-    accepted: Accepted | None = None
+    accepted: AcceptedRun | None = None
     number: int = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Overdue:
+class OverdueMessages:
     """Messages whose recipient is ready and that nobody delivers."""
 
     session_id: SessionId
@@ -78,7 +78,7 @@ class Overdue:
 
 
 @dataclass(frozen=True, slots=True)
-class MailSwept:
+class AgentMessageSweepResult:
     """What a sweep has done about messages for agents. ``told``: (session, last event number) of theirs and of their
     senders'. ``wakes``: runs that were missing. ``stopped``: sessions whose agents messages start no more."""
 
@@ -86,7 +86,7 @@ class MailSwept:
     dead: int = 0
     returned: int = 0
     acked: int = 0
-    wakes: tuple[Accepted, ...] = ()
+    wakes: tuple[AcceptedRun, ...] = ()
     stopped: tuple[SessionId, ...] = ()
     told: tuple[tuple[SessionId, int], ...] = field(default_factory=tuple)
 
@@ -94,26 +94,26 @@ class MailSwept:
 class AgentMessageStore(Protocol):
     """Rows of ``agent_messages`` and the wake columns of ``sessions``. Sending is ``MailboxStore.send_messages``."""
 
-    def agent_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> AgentMessage:
+    def get_agent_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> AgentMessage:
         """Raises NotFound."""
         ...
 
-    def agent_messages(self, where: MessageFilter) -> Page[AgentMessage]:
+    def list_agent_messages(self, where: MessageFilter) -> Page[AgentMessage]:
         """Newest first, without their payloads."""
         ...
 
-    def cursors(self, session_id: SessionId) -> Cursors:
+    def get_message_cursors(self, session_id: SessionId) -> Cursors:
         """By index: acked is the number before the first unsettled one."""
         ...
 
-    def take_messages(self, fence: RunFence, *, limit: int, most_attempts: int) -> Taken:
+    def take_messages(self, fence: RunFence, *, limit: int, most_attempts: int) -> TakenMessages:
         """The next ones for the agent of the session that this attempt holds, oldest first: each gets a new delivery
         identity, its attempt counted before it is typed; one that an earlier attempt may have typed says so
         (``redelivered``). What was tried ``most_attempts`` times becomes a dead letter. Empty where the fence is
         refused. A wake that is told of none has looked for the last time: what comes later makes another."""
         ...
 
-    def lose_messages(self, fence: RunFence, *, code: str, after_turns: bool = False) -> int:
+    def dead_letter_pending_messages(self, fence: RunFence, *, code: str, after_turns: bool = False) -> int:
         """Nothing that waits can be delivered to this session's agent: all of it is dead. ``after_turns``: only if
         there was a conversation that is lost now. The last event number; 0: nothing was lost."""
         ...
@@ -122,7 +122,7 @@ class AgentMessageStore(Protocol):
         """This wake will not look again, and nothing is wrong: what waits, waits."""
         ...
 
-    def injected(self, fence: RunFence, done: Sequence[Injected]) -> Settled:
+    def record_injections(self, fence: RunFence, done: Sequence[InjectionReport]) -> RecordedInjections:
         """Writes event ``message.delivered`` (and ``message.acked``) in the same transaction. Late ones, of an older
         delivery identity, change nothing."""
         ...
@@ -132,7 +132,7 @@ class AgentMessageStore(Protocol):
         With the last event number, 0 when nothing changed."""
         ...
 
-    def wake_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str) -> Woken:
+    def wake_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str) -> WakeResult:
         """By hand: failures and pause are forgotten, and if messages wait a wake is made, of a lazy session as well.
         Raises NotFound, Conflict ``session_closed``."""
         ...
@@ -141,11 +141,11 @@ class AgentMessageStore(Protocol):
 class MessageRecoveryStore(Protocol):
     """Recover stalled agent messages and report overdue ones."""
 
-    def sweep_messages(self, rules: Rules, *, limit: int = 500) -> MailSwept:
+    def sweep_messages(self, rules: Rules, *, limit: int = 500) -> AgentMessageSweepResult:
         """Whatever time and lost runs ask for: expiry (state, events, dead letter), deliveries whose run is over, runs
         that messages became, wakes that failed, wakes that are missing."""
         ...
 
-    def overdue_messages(self, *, longer_than: timedelta, limit: int = 100) -> list[Overdue]:
+    def flag_overdue_messages(self, *, longer_than: timedelta, limit: int = 100) -> list[OverdueMessages]:
         """Queued so long although their recipient is ready; the event ``message.overdue`` is written once of each."""
         ...

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-REFUSED = "resume_refused"
+RESUME_REFUSED = "resume_refused"
 """Error code of an opening: the program does not go on with the conversation."""
 
 
@@ -23,7 +23,7 @@ class AgentKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Opening:
+class ResumeInfo:
     """`reason`: see core/model/run.py, Attempt. `session_ref`: the program's name of the conversation, None where it is
     not known (yet). `before`: the name of a conversation that was given up. `resumable`: whether the profile can go on
     with one at all; where it cannot nothing of this is worth telling."""

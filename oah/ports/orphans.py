@@ -11,7 +11,7 @@ from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, Workspace
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass, RunStatus
 from oah.core.model.session import HoldReason
-from oah.core.policy.recovery import SAYS_NOTHING, Override
+from oah.core.policy.recovery import NO_OVERRIDE, Override
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,8 +35,8 @@ class OwnerRow:
     attempt: int = 0
     recovery_attempts: int = 0
     cancel_requested: bool = False
-    run_policy: Override = SAYS_NOTHING
-    workspace_policy: Override = SAYS_NOTHING
+    run_policy: Override = NO_OVERRIDE
+    workspace_policy: Override = NO_OVERRIDE
 
 
 class RecoveryAction(StrEnum):

@@ -10,7 +10,7 @@ from oah.core.model.ids import SessionId
 
 
 @dataclass(frozen=True, slots=True)
-class IsPaused:
+class SessionPaused:
     """A session that was claimed has a run, and is one of a paused group: back to ready, where it stays once the broker
     knows."""
 
@@ -20,7 +20,7 @@ class IsPaused:
 class PauseStore(Protocol):
     """Rows of SQL; each change that is one leaves an audit row."""
 
-    def pauses(self) -> list[Pause]:
+    def list_pauses(self) -> list[Pause]:
         """All, in the order of their groups."""
         ...
 
@@ -32,7 +32,7 @@ class PauseStore(Protocol):
         """Whether it was paused."""
         ...
 
-    def caps(self) -> list[Cap]:
+    def list_caps(self) -> list[Cap]:
         """All but those of workspaces, in the order of their groups."""
         ...
 

@@ -13,16 +13,16 @@ from typing import Any, Protocol
 
 from oah.core.model.ids import WorkerId
 from oah.core.model.run import Step
-from oah.ports.rows import AfterRun, RunFence
-from oah.ports.steps import Inside
+from oah.ports.rows import RunFence, RunTransitionResult
+from oah.ports.steps import RunCaller
 
-TERMINAL = "terminal"
+TERMINAL_ACTOR = "terminal"
 """Who has "answered" a question that has left the program's screen: somebody at the terminal, or the program itself
 when its countdown was over."""
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class NewQuestion:
     """A turn that was left because its program asks. ``question``: as ``core/model/question.py`` writes it down;
     ``key``: of this asking, so that a repetition is found; ``timeout``: how long the question stands."""
 
@@ -34,15 +34,15 @@ class Asked:
 
 
 @dataclass(frozen=True, slots=True)
-class AskReply:
+class RecordedQuestion:
     """``number``: of the question; 0 where the fence refused it."""
 
-    after: AfterRun
+    after: RunTransitionResult
     number: int = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Resumed:
+class ResumedAnswer:
     """A run that goes on: what was answered, and its event's number (0: that was said before)."""
 
     answer: str
@@ -53,26 +53,26 @@ class Resumed:
 class QuestionStore(Protocol):
     """Every write is fenced by the attempt, and under the lock of the session."""
 
-    def ask(self, asked: Sequence[Asked]) -> list[AskReply]:
+    def record_questions(self, asked: Sequence[NewQuestion]) -> list[RecordedQuestion]:
         """``running`` → ``waiting_tool``, the owner row parked, event ``run.waiting_tool``. Repeatable by its key."""
         ...
 
-    def question_of(self, inside: Inside) -> Step | None:
+    def get_open_question(self, inside: RunCaller) -> Step | None:
         """The open wait with a question. Raises NotFound."""
         ...
 
-    def answer_question(self, inside: Inside, number: int, answer: str) -> WorkerId | None:
+    def answer_question(self, inside: RunCaller, number: int, answer: str) -> WorkerId | None:
         """Write the answer down, once; whose the run is. The run goes on when its owner has a slot for it.
 
         Raises NotFound, Conflict ``run_not_waiting``, ``question_over``, ``already_answered``.
         """
         ...
 
-    def resume_answered(self, worker_id: WorkerId, waits: Sequence[tuple[RunFence, int]]) -> list[Resumed | None]:
+    def resume_answered(self, worker_id: WorkerId, waits: Sequence[tuple[RunFence, int]]) -> list[ResumedAnswer | None]:
         """``waiting_tool`` → ``running`` of answered questions, the owner row no longer parked, event ``run.resumed``.
         None: not answered yet, or no longer ours. Repeatable."""
         ...
 
-    def note_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
+    def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
         """A ``run.answered`` event: a policy has answered a question. 0: the fence refused it."""
         ...

@@ -11,11 +11,11 @@ from oah.core.model.ids import EpochId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 
-EVERY = WorkspaceId("")
+ALL_WORKSPACES = WorkspaceId("")
 """In place of a workspace: all of them together."""
 
 
-class Fit(StrEnum):
+class EntryConsistency(StrEnum):
     """Whether the session's own record agrees with an entry."""
 
     WELL = "well"
@@ -33,7 +33,7 @@ class ReadySet:
 
     lane: Lane
     ready_class: ReadyClass
-    workspace_id: WorkspaceId = EVERY
+    workspace_id: WorkspaceId = ALL_WORKSPACES
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,21 +42,21 @@ class ReadyEntry:
 
     ready_set: ReadySet
     session_id: SessionId
-    fit: Fit
+    fit: EntryConsistency
 
 
 class ReadySets(Protocol):
     """Raises Unavailable, EpochMismatch."""
 
-    def ready_sets(self, workspaces: Sequence[WorkspaceId] = ()) -> list[ReadySet]:
+    def list_ready_sets(self, workspaces: Sequence[WorkspaceId] = ()) -> list[ReadySet]:
         """Those that are not empty, sorted: of the lanes that the broker knows, by age and of each workspace that
         stands in a ring, is capped, or is named."""
         ...
 
-    def ready_entries(self, epoch: EpochId, where: ReadySet, *, first: int, limit: int) -> list[ReadyEntry]:
+    def list_ready_entries(self, epoch: EpochId, where: ReadySet, *, first: int, limit: int) -> list[ReadyEntry]:
         """A stretch of a set, the oldest first."""
         ...
 
-    def weed(self, epoch: EpochId, entries: Sequence[ReadyEntry]) -> int:
+    def remove_stray_entries(self, epoch: EpochId, entries: Sequence[ReadyEntry]) -> int:
         """Remove those entries that are strays still; how many."""
         ...

@@ -11,7 +11,7 @@ from typing import Protocol
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import RecoveryState, Run, RunStatus
 from oah.ports.jobs import JobFence
-from oah.ports.rows import Accepted
+from oah.ports.rows import AcceptedRun
 
 
 class RequeueOutcome(StrEnum):
@@ -26,12 +26,12 @@ class RequeueOutcome(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Requeued:
+class RequeueResult:
     """The answer for one run; ``accepted`` when it waits again, ``run`` as it was found otherwise."""
 
     run_id: RunId
     outcome: RequeueOutcome
-    accepted: Accepted | None = None
+    accepted: AcceptedRun | None = None
     run: Run | None = None
 
 
@@ -63,7 +63,7 @@ class RequeueStore(Protocol):
 
     def requeue(
         self, run_id: RunId, workspace_id: WorkspaceId | None, *, by: str, reason: str | None = None
-    ) -> Accepted:
+    ) -> AcceptedRun:
         """A terminal run becomes eligible now with a new position; counters restart. Conflict
         ``run_requeue_invalid_status`` or ``session_closed`` otherwise."""
         ...
@@ -76,18 +76,18 @@ class RequeueStore(Protocol):
         by: str,
         reason: str | None = None,
         dry_run: bool = False,
-    ) -> list[Requeued]:
+    ) -> list[RequeueResult]:
         """Many in one transaction, those of one session in their old order; answers in the order given."""
         ...
 
     def count_requeue(self, where: RequeueFilter, *, sample: int = 20) -> RequeueCount: ...
-    def list_requeue(self, fence: JobFence, where: RequeueFilter, *, last: str, limit: int = 5_000) -> None:
+    def stage_requeue_by_filter(self, fence: JobFence, where: RequeueFilter, *, last: str, limit: int = 5_000) -> None:
         """Write the next page of what the filter finds into the job's items, sessions in id order and runs in the
         order of their places: runs that had ended when the job was asked for. The job's cursor goes on; it is ``last``
         when there is no more."""
         ...
 
-    def list_requeue_of(
+    def stage_requeue_by_ids(
         self, fence: JobFence, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, last: str
     ) -> None:
         """The same for runs by id, all at once; unknown ones stand at the end."""
@@ -95,11 +95,11 @@ class RequeueStore(Protocol):
 
     def requeue_items(
         self, fence: JobFence, workspace_id: WorkspaceId | None, *, by: str, reason: str | None, limit: int = 100
-    ) -> list[Accepted] | None:
+    ) -> list[AcceptedRun] | None:
         """Requeue the job's next items and write what became of each, in one transaction; None: there are no more.
         Raises LeaseError ``job_lost``."""
         ...
 
-    def job_outcomes(self, job_id: str) -> Mapping[str, int]:
+    def count_job_outcomes(self, job_id: str) -> Mapping[str, int]:
         """How many items of a job came to what."""
         ...

@@ -12,11 +12,11 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from oah.core.model.ids import RunId, SessionId
-from oah.core.policy.retention import Aged
+from oah.core.policy.retention import RetentionKind
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
+class RetentionCursor:
     """How far a lap came: the last row that was looked at."""
 
     keys: tuple[str | int, ...]
@@ -24,15 +24,15 @@ class Mark:
 
 
 @dataclass(frozen=True, slots=True)
-class Pruned:
+class PruneResult:
     """``count`` rows went (or would go). ``mark``: where the next window begins; None: the lap is over."""
 
     count: int
-    mark: Mark | None = None
+    mark: RetentionCursor | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Recorded:
+class ExpiredRecording:
     """The recording of an attempt of a run that ended long ago."""
 
     run_id: RunId
@@ -41,32 +41,32 @@ class Recorded:
 
 
 @dataclass(frozen=True, slots=True)
-class Recordings:
+class ExpiredRecordingBatch:
     """A window of them."""
 
-    items: tuple[Recorded, ...] = ()
-    mark: Mark | None = None
+    items: tuple[ExpiredRecording, ...] = ()
+    mark: RetentionCursor | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class AgedRuns:
+class PrunableRunBatch:
     """Runs that may go, and the blobs that only they name."""
 
     ids: tuple[RunId, ...] = ()
     blobs: tuple[str, ...] = field(default=())
-    mark: Mark | None = None
+    mark: RetentionCursor | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Archived:
+class ExpiredArchiveBatch:
     """Sessions that ended long ago and have an archive of their home."""
 
     ids: tuple[SessionId, ...] = ()
-    mark: Mark | None = None
+    mark: RetentionCursor | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Over:
+class RemovableSessions:
     """Of some sessions those that ended long ago and have no agent any more, and those that no row tells of."""
 
     closed: frozenset[SessionId] = frozenset()
@@ -78,32 +78,38 @@ class RetentionStore(Protocol):
 
     def prune(
         self,
-        what: Aged,
+        what: RetentionKind,
         age: timedelta,
         *,
-        after: Mark | None,
+        after: RetentionCursor | None,
         limit: int,
         keep: Collection[str] = (),
         dry_run: bool = False,
-    ) -> Pruned:
+    ) -> PruneResult:
         """One window of everything but recordings and runs. ``keep``: ids of workers that live."""
         ...
 
-    def aged_recordings(self, age: timedelta, *, after: Mark | None, limit: int) -> Recordings:
+    def find_expired_recordings(
+        self, age: timedelta, *, after: RetentionCursor | None, limit: int
+    ) -> ExpiredRecordingBatch:
         """Of a window of ``limit`` ended runs. Their blobs go first, the references by ``forget_recordings``."""
         ...
 
-    def forget_recordings(self, recordings: Sequence[Recorded]) -> None: ...
-    def aged_archives(self, age: timedelta, *, after: Mark | None, limit: int) -> Archived:
+    def clear_recording_refs(self, recordings: Sequence[ExpiredRecording]) -> None: ...
+    def find_expired_archives(
+        self, age: timedelta, *, after: RetentionCursor | None, limit: int
+    ) -> ExpiredArchiveBatch:
         """Of a window of ``limit`` closed sessions. Their blobs go first, the references by ``forget_archives``."""
         ...
 
-    def forget_archives(self, sessions: Sequence[SessionId]) -> None: ...
-    def over(self, sessions: Sequence[SessionId], age: timedelta) -> Over:
+    def clear_archive_refs(self, sessions: Sequence[SessionId]) -> None: ...
+    def find_removable_sessions(self, sessions: Sequence[SessionId], age: timedelta) -> RemovableSessions:
         """A closed session takes no run ever again. One whose process could not be killed is not over."""
         ...
 
-    def aged_runs(self, age: timedelta, *, after: Mark | None, limit: int, with_events: bool = False) -> AgedRuns:
+    def find_prunable_runs(
+        self, age: timedelta, *, after: RetentionCursor | None, limit: int, with_events: bool = False
+    ) -> PrunableRunBatch:
         """Of a window of ``limit`` ended runs those that nothing needs: no event, no dead letter, no child.
         ``with_events``: those, too, whose events would have to go first."""
         ...

@@ -22,8 +22,8 @@ from oah.core.model.run import (
     StopReason,
 )
 from oah.core.model.session import HoldReason, Session
-from oah.ports.children import Parent
-from oah.ports.pauses import IsPaused
+from oah.ports.children import ParentAttempt
+from oah.ports.pauses import SessionPaused
 
 T = TypeVar("T")
 
@@ -63,11 +63,11 @@ class NewRun:
     is asked to stop, this one goes before all others. ``steer``: said into the active run instead, if there is one."""
     by: str = ""
     """Who submits it: also who asks the active run to stop."""
-    parent: Parent | None = None  # where its agent submits it
+    parent: ParentAttempt | None = None  # where its agent submits it
 
 
 @dataclass(frozen=True, slots=True)
-class Stopped:
+class InterruptedRun:
     """An active run that was asked to stop, and whose it is."""
 
     run_id: RunId
@@ -75,7 +75,7 @@ class Stopped:
 
 
 @dataclass(frozen=True, slots=True)
-class Accepted:
+class AcceptedRun:
     """A committed run, and how to make the broker hear of it. ``replayed``: an earlier submit's run."""
 
     run: Run
@@ -84,7 +84,7 @@ class Accepted:
     due_in: timedelta | None
     event_number: int
     replayed: bool = False
-    stopped: Stopped | None = None
+    stopped: InterruptedRun | None = None
     """The active run that was asked to stop for this one (``interrupt``, ``rollback``)."""
     steer: RunId | None = None
     """No run was made: ``run`` is the active one, and the command found by this id has the text for it."""
@@ -113,7 +113,7 @@ class StartClaim:
 
 
 @dataclass(frozen=True, slots=True)
-class Started:
+class StartedRun:
     """The session's first eligible run is running under our token."""
 
     session: Session
@@ -135,7 +135,7 @@ class AlreadyActive:
 
 
 @dataclass(frozen=True, slots=True)
-class IsHeld:
+class SessionHeld:
     """The session is held: free to held."""
 
     session_id: SessionId
@@ -144,14 +144,14 @@ class IsHeld:
 
 
 @dataclass(frozen=True, slots=True)
-class IsSuspect:
+class SessionSuspect:
     """Its first eligible run is a suspect and there is no place for one: ``release`` into that class."""
 
     session_id: SessionId
 
 
 @dataclass(frozen=True, slots=True)
-class IsElsewhere:
+class SessionOnOtherHost:
     """It has a run, and its home is at another place: ``bind`` to it. ``lane.host`` names it."""
 
     session_id: SessionId
@@ -165,7 +165,9 @@ class NothingEligible:
     session_id: SessionId
 
 
-StartReply = Started | AlreadyActive | IsHeld | IsPaused | IsSuspect | IsElsewhere | NothingEligible
+StartReply = (
+    StartedRun | AlreadyActive | SessionHeld | SessionPaused | SessionSuspect | SessionOnOtherHost | NothingEligible
+)
 
 
 # --- settle, release ------------------------------------------------------------------------------------------------
@@ -216,7 +218,7 @@ class DeferredRun:
 
 
 @dataclass(frozen=True, slots=True)
-class AfterRun:
+class RunTransitionResult:
     """What the session looks like after settle, release, or cancel: where ``free`` must put it."""
 
     applied: bool
@@ -248,7 +250,7 @@ class OutputChunk:
 
 
 @dataclass(frozen=True, slots=True)
-class Stop:
+class StopRequest:
     """An active run that is to be ended, by whom and why."""
 
     fence: RunFence
@@ -261,7 +263,7 @@ class MarkReply:
     """Which of the listed (session, token) are still ours; which of our runs somebody wants stopped."""
 
     confirmed: frozenset[SessionId]
-    stops: tuple[Stop, ...] = ()
+    stops: tuple[StopRequest, ...] = ()
     unread: frozenset[SessionId] = frozenset()
     """Rows that somebody else kept locked: neither ours still nor lost."""
     heard: Mapping[SessionId, timedelta] = field(default_factory=dict)
@@ -275,7 +277,7 @@ class MarkReply:
 
 # --- reading --------------------------------------------------------------------------------------------------------
 
-EXCERPT = 2_000
+INPUT_EXCERPT_CHARS = 2_000
 """Characters of an input that a list of runs shows: a page of whole ones could be hundreds of megabytes."""
 
 

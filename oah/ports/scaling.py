@@ -12,15 +12,15 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, Protocol
 
-from oah.core.model.scaling import Going
-from oah.ports.rollouts import Order
+from oah.core.model.scaling import PendingRemoval
+from oah.ports.rollouts import NewWorkerCommand
 from oah.ports.rows import Page
 
-NONE = "none"
+NO_SCALE_TARGET = "none"
 """The name of no target: what is decided is shown, and somebody else acts on the figures."""
 
 
-class Outcome(StrEnum):
+class ScaleOutcome(StrEnum):
     """What came of a decision at its target."""
 
     BEGUN = "begun"
@@ -58,7 +58,7 @@ class ScaleTarget(Protocol):
         ...
 
     def read(self) -> TargetState: ...
-    def choose(self, state: TargetState, idle: Sequence[str], count: int) -> Sequence[str]:
+    def select_for_removal(self, state: TargetState, idle: Sequence[str], count: int) -> Sequence[str]:
         """Which members would go if its size shrank by `count`, when it may prefer `idle` in this order (a StatefulSet
         always takes its highest ordinals). Units that it asks for and does not have count first."""
         ...
@@ -84,10 +84,10 @@ class ScaleDecision:
     current: int
     desired: int
     reason: str
-    outcome: Outcome
+    outcome: ScaleOutcome
     inputs: Mapping[str, Any] = field(default_factory=dict)
     detail: Mapping[str, Any] = field(default_factory=dict)
-    going: Mapping[str, Going] = field(default_factory=dict)
+    going: Mapping[str, PendingRemoval] = field(default_factory=dict)
     version: int = 0
 
 
@@ -102,10 +102,10 @@ class NewDecision:
     current: int
     desired: int
     reason: str
-    outcome: Outcome
+    outcome: ScaleOutcome
     inputs: Mapping[str, Any] = field(default_factory=dict)
     detail: Mapping[str, Any] = field(default_factory=dict)
-    going: Mapping[str, Going] = field(default_factory=dict)
+    going: Mapping[str, PendingRemoval] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,27 +121,27 @@ class ScalingStore(Protocol):
     """Decisions; bounded by retention, which leaves open ones (`BEGUN`, `DRAINING`) alone. A pool has one open at most:
     it says who is going, and whoever leads goes on with it."""
 
-    def scale_decisions(self, where: DecisionFilter) -> Page[ScaleDecision]:
+    def list_scale_decisions(self, where: DecisionFilter) -> Page[ScaleDecision]:
         """The newest first. Raises InvalidRequest for a cursor or limit that is none."""
         ...
 
-    def open_decision(self, pool: str) -> ScaleDecision | None: ...
+    def get_open_decision(self, pool: str) -> ScaleDecision | None: ...
     def add_decision(
-        self, decision: NewDecision, *, over: ScaleDecision | None = None, orders: Sequence[Order] = ()
+        self, decision: NewDecision, *, over: ScaleDecision | None = None, orders: Sequence[NewWorkerCommand] = ()
     ) -> ScaleDecision:
         """Write it together with the commands to workers that follow; the open one that was read, `over`, is overtaken
         with it. Raises Conflict (``scaling_taken``) when another leader has written meanwhile: nothing is then."""
         ...
 
-    def change_decision(
+    def update_decision(
         self,
         decision: ScaleDecision,
         *,
-        outcome: Outcome,
+        outcome: ScaleOutcome,
         detail: Mapping[str, Any],
-        going: Mapping[str, Going],
+        going: Mapping[str, PendingRemoval],
         by: str,
-        orders: Sequence[Order] = (),
+        orders: Sequence[NewWorkerCommand] = (),
     ) -> ScaleDecision:
         """The row as it was read, with these, together with the commands that `by` gives. Raises Conflict
         (``scaling_taken``) as above."""

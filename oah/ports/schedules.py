@@ -15,14 +15,14 @@ from typing import Any, Protocol
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.schedule import Firing, Overlap, Schedule
 from oah.core.model.session import Session
-from oah.ports.rows import Accepted, NewRun, Page, SubmitLimits
+from oah.ports.rows import AcceptedRun, NewRun, Page, SubmitLimits
 
 
 class CronTimes(Protocol):
     """Reads cron expressions. In the hours when clocks are put forward or back, a time of day that does not exist fires
     at the moment after the gap, and one that exists twice fires once; an expression that repeats goes on repeating."""
 
-    def check(self, cron: str, timezone: str) -> None:
+    def validate(self, cron: str, timezone: str) -> None:
         """Raises InvalidRequest (``invalid_cron``, ``unknown_timezone``)."""
         ...
 
@@ -34,7 +34,7 @@ class CronTimes(Protocol):
         """The last fire time up to and including `at`."""
         ...
 
-    def told(self, cron: str) -> str:
+    def describe(self, cron: str) -> str:
         """In words."""
         ...
 
@@ -75,11 +75,11 @@ class DueRun:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Fired:
+class FireResult:
     """What was written of a schedule that was due. `accepted`: its run, if there is one."""
 
     firings: Sequence[Firing]
-    accepted: Accepted | None = None
+    accepted: AcceptedRun | None = None
 
 
 class ScheduleStore(Protocol):
@@ -90,13 +90,13 @@ class ScheduleStore(Protocol):
         ``too_many_schedules``."""
         ...
 
-    def schedules(
+    def list_schedules(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100
     ) -> Page[Schedule]:
         """Newest first."""
         ...
 
-    def schedule(self, named: str, workspace_id: WorkspaceId | None) -> Schedule:
+    def get_schedule(self, named: str, workspace_id: WorkspaceId | None) -> Schedule:
         """By id, or by name within a workspace. Raises NotFound."""
         ...
 
@@ -125,7 +125,7 @@ class FiringStore(Protocol):
         """Newest first."""
         ...
 
-    def due_schedules(self, *, limit: int) -> tuple[datetime, list[DueSchedule]]:
+    def list_due_schedules(self, *, limit: int) -> tuple[datetime, list[DueSchedule]]:
         """The database's moment, and the schedules whose time has come by it, the most overdue first."""
         ...
 
@@ -138,14 +138,14 @@ class FiringStore(Protocol):
         next_at: datetime | None,
         limits: SubmitLimits,
         keep: int,
-    ) -> Fired | None:
+    ) -> FireResult | None:
         """Submit the run, write its firing and these, and move on: all of it, if the schedule still stands where it was
         read, or nothing. None: somebody else fired it, or it was changed. A run that is refused is a firing that says
         so, and leaves no session; a fire time that has a firing gets no other run. The oldest firings beyond `keep`
         go."""
         ...
 
-    def trigger(self, schedule: Schedule, due: DueRun, *, limits: SubmitLimits, by: str) -> Accepted:
+    def trigger(self, schedule: Schedule, due: DueRun, *, limits: SubmitLimits, by: str) -> AcceptedRun:
         """The run and its firing, by hand: the schedule does not move. Raises NotFound, and what a submit raises; then
         nothing is written."""
         ...

@@ -10,14 +10,14 @@ from oah.core.model.ids import WorkspaceId
 class Secrets(Protocol):
     """Where a worker's secrets come from."""
 
-    def secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
+    def get_secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
         """What the name stands for in this workspace; None: nothing."""
         ...
 
 
-class NoSecrets:
+class NullSecrets:
     """There are none."""
 
-    def secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
+    def get_secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
         """None."""
         return None

@@ -8,7 +8,7 @@ from enum import StrEnum
 from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import Run
-from oah.ports.rows import AfterRun
+from oah.ports.rows import RunTransitionResult
 
 
 class CancelResult(StrEnum):
@@ -23,13 +23,13 @@ class CancelResult(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Cancelled:
+class CancelReply:
     """Answer of a cancel; ``owner`` to be told to look; ``after`` when it was removed from the queue."""
 
     run: Run
     result: CancelResult
     owner: WorkerId | None = None
     lane: Lane | None = None
-    after: AfterRun | None = None
+    after: RunTransitionResult | None = None
     unheld: bool = False
     """It was waiting for its retry, and the hold of its session ended with it."""

@@ -42,14 +42,11 @@ from oah.ports.requeue import RequeueStore
 from oah.ports.retention import RetentionStore
 from oah.ports.rollouts import RolloutStore
 from oah.ports.rows import (
-    EXCERPT,
-    Accepted,
-    AfterRun,
+    INPUT_EXCERPT_CHARS,
+    AcceptedRun,
     AlreadyActive,
     DeferredRun,
-    IsElsewhere,
-    IsHeld,
-    IsSuspect,
+    InterruptedRun,
     MarkReply,
     NewRun,
     NothingEligible,
@@ -58,36 +55,39 @@ from oah.ports.rows import (
     RetryPlan,
     RunFence,
     RunFilter,
+    RunTransitionResult,
+    SessionHeld,
+    SessionOnOtherHost,
+    SessionSuspect,
     Settlement,
     StartClaim,
-    Started,
+    StartedRun,
     StartReply,
-    Stop,
-    Stopped,
+    StopRequest,
     StoreCounts,
     SubmitLimits,
 )
 from oah.ports.scaling import ScalingStore
 from oah.ports.schedules import FiringStore, ScheduleStore
 from oah.ports.steps import StepStore, TimeoutStore
-from oah.ports.stops import Cancelled, CancelResult
+from oah.ports.stops import CancelReply, CancelResult
 from oah.ports.traces import MessageTraceStore
 from oah.ports.viewing import TerminalAuditStore
 from oah.ports.waits import WaitReasonStore
 from oah.ports.webhooks import DeliveryStore, WebhookStore
 
 __all__ = [
-    "EXCERPT",
-    "Accepted",
-    "AfterRun",
+    "INPUT_EXCERPT_CHARS",
+    "AcceptedRun",
+    "RunTransitionResult",
     "AlreadyActive",
     "CancelResult",
-    "Cancelled",
+    "CancelReply",
     "CommandKind",
     "DeferredRun",
-    "IsElsewhere",
-    "IsHeld",
-    "IsSuspect",
+    "SessionOnOtherHost",
+    "SessionHeld",
+    "SessionSuspect",
     "MarkReply",
     "NewRun",
     "NothingEligible",
@@ -103,9 +103,9 @@ __all__ = [
     "Settlement",
     "StartClaim",
     "StartReply",
-    "Started",
-    "Stop",
-    "Stopped",
+    "StartedRun",
+    "StopRequest",
+    "InterruptedRun",
     "Store",
     "StoreCounts",
     "SubmitLimits",
@@ -126,8 +126,8 @@ __all__ = [
 class SubmissionStore(Protocol):
     """Accept new runs and record their dispatch to the broker."""
 
-    def submit(self, runs: Sequence[NewRun], *, limits: SubmitLimits) -> list[Accepted | RequestError]: ...
-    def heard(self, runs: Sequence[RunId], epoch: EpochId) -> None:
+    def submit(self, runs: Sequence[NewRun], *, limits: SubmitLimits) -> list[AcceptedRun | RequestError]: ...
+    def mark_enqueued(self, runs: Sequence[RunId], epoch: EpochId) -> None:
         """The broker has heard of these runs under this epoch (``dispatched_epoch``)."""
         ...
 
@@ -139,26 +139,28 @@ class AttemptStore(Protocol):
         """Two statements: lock the session rows in id order, then choose with a new snapshot and update (HN2)."""
         ...
 
-    def start_outcome(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
+    def resolve_in_doubt_start(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
         """After InDoubt: by locked reads, ``Started`` where a run is active under our token, else
         ``NothingEligible`` (the caller releases)."""
         ...
 
-    def settle(self, settlements: Sequence[Settlement]) -> list[AfterRun]: ...
-    def settle_outcome(self, settlements: Sequence[Settlement]) -> list[AfterRun]:
+    def settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]: ...
+    def resolve_in_doubt_settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
         """After InDoubt: ``applied`` where the attempt is terminal as asked; where it is still active under the
         token, ``applied`` False and ``status`` active: settle again."""
         ...
 
-    def release(self, fences: Sequence[RunFence]) -> list[AfterRun]:
+    def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
         """Back to ``queued`` at its place, nothing counted; the owner row goes (the tree is verified empty)."""
         ...
 
-    def drop_owner(self, worker_id: WorkerId, sessions: Sequence[tuple[SessionId, ClaimToken]]) -> list[AfterRun]:
+    def drop_owner(
+        self, worker_id: WorkerId, sessions: Sequence[tuple[SessionId, ClaimToken]]
+    ) -> list[RunTransitionResult]:
         """A parked agent ended and its tree is empty: the owner row goes."""
         ...
 
-    def output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
+    def append_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
         """Append ``run.output`` events; the event's number, or None where the fence refused."""
         ...
 
@@ -177,26 +179,26 @@ class QueueStore(Protocol):
         Returns the sessions concerned for ``ensure``/``hold`` (also those with nothing left: ``ready_class`` None)."""
         ...
 
-    def queued_sessions(
+    def list_queued_sessions(
         self, epoch: EpochId, *, after: SessionId | None, limit: int, wrong_epoch_only: bool = False
     ) -> list[QueuedSession]:
         """Sessions with queued runs in id order, from ``after`` on; an index probe per session."""
         ...
 
-    def queued_sessions_of(self, sessions: Sequence[SessionId], epoch: EpochId) -> list[QueuedSession]: ...
-    def deferred(self, *, after: RunId | None, limit: int) -> list[DeferredRun]: ...
-    def unheard(self, epoch: EpochId, *, older_than: timedelta, limit: int) -> list[Accepted]: ...
+    def get_queued_sessions(self, sessions: Sequence[SessionId], epoch: EpochId) -> list[QueuedSession]: ...
+    def list_deferred_runs(self, *, after: RunId | None, limit: int) -> list[DeferredRun]: ...
+    def pending_enqueue(self, epoch: EpochId, *, older_than: timedelta, limit: int) -> list[AcceptedRun]: ...
 
 
 class OwnerStore(Protocol):
     """Look up the workers that own sessions."""
 
-    def owners(
+    def list_owners(
         self, *, stale_for: timedelta | None = None, limit: int = 1_000, after: SessionId | None = None
     ) -> list[OwnerRow]: ...
-    def owners_of(self, sessions: Sequence[SessionId]) -> list[OwnerRow]: ...
-    def owners_by_worker(self, workers: Sequence[WorkerId]) -> list[OwnerRow]: ...
-    def owning_names(self, names: Collection[str], *, host: str | None = None) -> set[str]:
+    def get_owners(self, sessions: Sequence[SessionId]) -> list[OwnerRow]: ...
+    def list_owners_by_worker(self, workers: Sequence[WorkerId]) -> list[OwnerRow]: ...
+    def filter_names_owning_sessions(self, names: Collection[str], *, host: str | None = None) -> set[str]:
         """Those of which any incarnation (on this host) owns sessions."""
         ...
 
@@ -204,7 +206,7 @@ class OwnerStore(Protocol):
 class RecoveryStore(Protocol):
     """What the leader and a starting worker do."""
 
-    def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[AfterRun]:
+    def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult]:
         """Each in a savepoint; ``applied`` False where the compare-and-set lost."""
         ...
 
@@ -213,7 +215,7 @@ class RecoveryStore(Protocol):
         """Compare-and-set of the newest row of ``dispatch_epochs``."""
         ...
 
-    def knows_epoch(self, epoch: EpochId) -> bool: ...
+    def has_epoch(self, epoch: EpochId) -> bool: ...
 
     def record_worker(self, worker_id: WorkerId, name: str, host: str) -> None: ...
 
@@ -225,7 +227,7 @@ class StatsStore(RunStatsStore, Protocol):
         """Set the workspaces' counters of queued runs to what is queued; how many were off (reconcile, once a lap)."""
         ...
 
-    def counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta) -> StoreCounts: ...
+    def get_counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta) -> StoreCounts: ...
 
 
 class AccessStore(Protocol):
@@ -245,8 +247,8 @@ class AccessStore(Protocol):
         recovery_max_attempts: int | None = None,
         by: str = "system",
     ) -> Workspace: ...
-    def workspaces(self) -> list[Workspace]: ...
-    def workspace(self, id_or_name: str) -> Workspace: ...
+    def list_workspaces(self) -> list[Workspace]: ...
+    def get_workspace(self, id_or_name: str) -> Workspace: ...
     def update_workspace(self, id_or_name: str, changes: Mapping[str, Any], *, by: str = "system") -> Workspace: ...
     def create_key(
         self,
@@ -259,13 +261,13 @@ class AccessStore(Protocol):
         expires_at: datetime | None,
         by: str = "system",
     ) -> ApiKey: ...
-    def key_by_digest(self, digest: str) -> ApiKey | None: ...
+    def get_key_by_digest(self, digest: str) -> ApiKey | None: ...
 
-    def keys_by_digest(self, digests: Collection[str]) -> Mapping[str, ApiKey]:
+    def get_keys_by_digest(self, digests: Collection[str]) -> Mapping[str, ApiKey]:
         """The same of many, in one statement; those that there are."""
         ...
 
-    def keys(self, workspace_id: WorkspaceId | None) -> list[ApiKey]: ...
+    def list_keys(self, workspace_id: WorkspaceId | None) -> list[ApiKey]: ...
     def revoke_key(self, key_id: KeyId, *, by: str = "system") -> ApiKey: ...
 
 
@@ -273,11 +275,11 @@ class SessionStore(Protocol):
     """Create, read, hold and close sessions."""
 
     def create_session(self, session: Session) -> Session: ...
-    def session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
+    def get_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
         """Raises NotFound, also for another workspace's session."""
         ...
 
-    def sessions(
+    def list_sessions(
         self,
         workspace_id: WorkspaceId | None,
         *,
@@ -306,17 +308,17 @@ class SessionStore(Protocol):
 class RunStore(Protocol):
     """Read, cancel and annotate runs."""
 
-    def run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run: ...
-    def runs(self, where: RunFilter) -> Page[Run]:
+    def get_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run: ...
+    def list_runs(self, where: RunFilter) -> Page[Run]:
         """Newest first, as excerpts: inputs are cut after ``EXCERPT`` + 1 characters and results left out."""
         ...
 
-    def queue_of(self, session_id: SessionId, *, limit: int) -> list[Run]:
+    def list_session_queue(self, session_id: SessionId, *, limit: int) -> list[Run]:
         """Queued and active runs of a session in the order in which they will run, as excerpts."""
         ...
 
-    def attempts(self, run_id: RunId) -> list[Attempt]: ...
-    def steps(self, run_id: RunId) -> list[Step]: ...
+    def list_attempts(self, run_id: RunId) -> list[Attempt]: ...
+    def list_steps(self, run_id: RunId) -> list[Step]: ...
     def cancel(
         self,
         run_id: RunId,
@@ -324,7 +326,7 @@ class RunStore(Protocol):
         *,
         by: str,
         reason: StopReason = StopReason.CANCEL,
-    ) -> Cancelled: ...
+    ) -> CancelReply: ...
     def annotate_run(
         self, run_id: RunId, workspace_id: WorkspaceId | None, note: str, *, by: str = "system"
     ) -> Run: ...
@@ -333,8 +335,10 @@ class RunStore(Protocol):
 class EventStore(Protocol):
     """Read session events."""
 
-    def events(self, session_id: SessionId, *, after: int, limit: int, run_id: RunId | None = None) -> list[Event]: ...
-    def events_since(self, cursors: Mapping[SessionId, int], *, limit: int) -> list[Event]:
+    def list_events(
+        self, session_id: SessionId, *, after: int, limit: int, run_id: RunId | None = None
+    ) -> list[Event]: ...
+    def list_events_since(self, cursors: Mapping[SessionId, int], *, limit: int) -> list[Event]:
         """For a tailer: events of many sessions after their cursors, in one statement, each session's in order. A
         session gets at least its share, ``limit // len(cursors)``, if it has that many."""
         ...
@@ -431,5 +435,5 @@ class Store(Protocol):
         """The database's clock in seconds since the epoch; for comparing clocks only."""
         ...
 
-    def facts(self) -> dict[str, str]: ...
+    def server_info(self) -> dict[str, str]: ...
     def close(self) -> None: ...

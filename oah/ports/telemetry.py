@@ -23,7 +23,7 @@ class Telemetry(Protocol):
     def observe(self, name: str, value: float, **labels: str) -> None:
         """Add one observation to a distribution; durations in seconds, sizes in bytes."""
 
-    def forget(self, name: str, **labels: str) -> None:
+    def remove_gauge(self, name: str, **labels: str) -> None:
         """Drop a level whose subject is gone (a lane that is no longer served): better no figure than an old one."""
 
 
@@ -36,4 +36,4 @@ class NullTelemetry:
 
     def observe(self, name: str, value: float, **labels: str) -> None: ...
 
-    def forget(self, name: str, **labels: str) -> None: ...
+    def remove_gauge(self, name: str, **labels: str) -> None: ...

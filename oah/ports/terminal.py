@@ -82,14 +82,14 @@ class OutputSink(Protocol):
     def feed(self, data: bytes) -> None:
         """Output of the program, in order, in arbitrary pieces."""
 
-    def lost(self, count: int) -> None:
+    def record_lost_bytes(self, count: int) -> None:
         """So many bytes were never seen (the terminal was closed before the end was read)."""
 
 
 class Terminal(Protocol):
     """One agent's terminal as its slot thread sees it. Safe for one consumer and any number of observers."""
 
-    def take(self, size: int, timeout: timedelta | None) -> bytes | None:
+    def read(self, size: int, timeout: timedelta | None) -> bytes | None:
         """Up to `size` buffered bytes; None when `timeout` passed with none (None = wait for ever); b'' at the end.
 
         The end means that nobody holds the terminal any more, not that the program exited.
@@ -103,13 +103,13 @@ class Terminal(Protocol):
     def resize(self, *, rows: int, cols: int) -> None:
         """Tell kernel and recording the new size."""
 
-    def record(self, sink: OutputSink | None) -> None:
+    def set_output_sink(self, sink: OutputSink | None) -> None:
         """From now on give everything read to this sink (None = nobody)."""
 
-    def canonical(self) -> bool:
+    def is_canonical(self) -> bool:
         """Whether the line discipline collects whole lines now."""
 
-    def echoes(self) -> bool:
+    def is_echo_enabled(self) -> bool:
         """Whether the kernel echoes input now."""
 
     def close(self) -> None:
@@ -136,7 +136,7 @@ class AgentProcess(Protocol):
     @property
     def terminal(self) -> Terminal: ...
 
-    def exited(self) -> ExitNotice | None:
+    def poll(self) -> ExitNotice | None:
         """The exit of the root process, None while it lives."""
 
     def wait(self, timeout: timedelta | None) -> ExitNotice | None:
@@ -206,7 +206,7 @@ class AgentHost(Protocol):
         mapping still asks for an acknowledgement.
         Never blocks."""
 
-    def marked(self, *, begun_boottime: float) -> None:
+    def confirm_mark(self, *, begun_boottime: float) -> None:
         """A mark in SQL succeeded that was begun at this moment. Trees frozen by the late rule go on only if it was
         begun after the freeze. Never blocks."""
 
@@ -226,5 +226,5 @@ class AgentHost(Protocol):
         gone and verified. False after `timeout`: the tree is unkillable; the caller holds the session and cordons the
         worker."""
 
-    def live(self) -> tuple[str, ...]:
+    def live_agent_ids(self) -> tuple[str, ...]:
         """Agent ids whose trees are not known to be empty."""

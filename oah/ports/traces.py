@@ -14,7 +14,7 @@ from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import AgentMessage, Message
 
 
-class ShareState(StrEnum):
+class GroupDeliveryState(StrEnum):
     """How far a queue group is with a message."""
 
     AHEAD = "ahead"
@@ -27,17 +27,17 @@ class ShareState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class GroupShare:
+class GroupDelivery:
     """What a queue group has done with a message. ``until``: the end of the lease, or of being kept back."""
 
     group: str
-    state: ShareState
+    state: GroupDeliveryState
     attempts: int = 0
     until: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LetterMark:
+class DeadLetterSummary:
     """A dead letter about it, in short."""
 
     id: str
@@ -60,8 +60,8 @@ class MessageTrace:
     due_at: datetime | None
     settled_at: datetime | None
     for_agent: AgentMessage | None
-    groups: Sequence[GroupShare]
-    letters: Sequence[LetterMark]
+    groups: Sequence[GroupDelivery]
+    letters: Sequence[DeadLetterSummary]
     events: Sequence[Event]
 
 

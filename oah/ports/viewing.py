@@ -43,7 +43,7 @@ class LiveTerminal(Protocol):
     def state(self) -> ViewState: ...
 
     @property
-    def end(self) -> int:
+    def end_offset(self) -> int:
         """Offset of the byte that comes next."""
 
     def read(self, offset: int, limit: int) -> bytes | None:
@@ -58,13 +58,13 @@ class LiveTerminal(Protocol):
     def wait(self, offset: int, version: int, timeout: timedelta) -> None:
         """Until there are bytes after `offset`, the state is not of this version any more, or the time is up."""
 
-    def type(self, data: bytes, timeout: timedelta) -> None:
+    def send_keys(self, data: bytes, timeout: timedelta) -> None:
         """A person's keys, whole: never inside a text that is being given to the program. Raises AgentError
         `agent_not_reading`, `agent_gone`, `line_too_long`, `typing_busy` (nothing was typed)."""
 
     def resize(self, *, rows: int, columns: int) -> None: ...
 
-    def let_go(self) -> None:
+    def detach_writer(self) -> None:
         """The writer has gone: the size is the profile's again, a half-typed line of a line-wise program is cleared."""
 
 
@@ -76,7 +76,7 @@ class LiveTerminals(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class WorkerPlace:
+class TerminalLocation:
     """Where a session's terminal is served."""
 
     worker_id: str
@@ -85,34 +85,36 @@ class WorkerPlace:
     session_id: SessionId
 
 
-class Line(Protocol):
+class WorkerConnection(Protocol):
     """A connection to a worker's endpoint."""
 
     async def receive(self) -> Frame | None:
         """The next frame; None: the worker has ended it, or is gone."""
 
-    async def note(self, kind: str, data: Mapping[str, Any]) -> None:
+    async def send_note(self, kind: str, data: Mapping[str, Any]) -> None:
         """Send a JSON frame. Raises Unavailable."""
 
-    async def keys(self, data: bytes) -> None:
+    async def send_keys(self, data: bytes) -> None:
         """Send typed bytes. Raises Unavailable."""
 
 
-class WorkerLines(Protocol):
+class WorkerConnector(Protocol):
     """How an API process reaches workers' endpoints. Opening raises NotFound `no_terminal`, Conflict
     `writer_present`, Unavailable `worker_unreachable`."""
 
-    def terminal(self, place: WorkerPlace) -> AbstractAsyncContextManager[Line]:
+    def open_output(self, place: TerminalLocation) -> AbstractAsyncContextManager[WorkerConnection]:
         """What a terminal shows."""
 
-    def keyboard(self, place: WorkerPlace, *, by: str, takeover: bool) -> AbstractAsyncContextManager[Line]:
+    def open_input(
+        self, place: TerminalLocation, *, by: str, takeover: bool
+    ) -> AbstractAsyncContextManager[WorkerConnection]:
         """The writer's lease, as long as the connection lives."""
 
-    async def screen(self, place: WorkerPlace) -> Mapping[str, Any]:
+    async def fetch_screen(self, place: TerminalLocation) -> Mapping[str, Any]:
         """The screen as a document."""
 
 
-class WriterNote(StrEnum):
+class WriterEvent(StrEnum):
     """What is written of those who type."""
 
     ATTACHED = "terminal.attached"
@@ -123,10 +125,10 @@ class WriterNote(StrEnum):
 class TerminalAuditStore(Protocol):
     """Events and rows of the audit about those who type."""
 
-    def note_writer(
+    def record_writer_event(
         self,
         session_id: SessionId,
-        note: WriterNote,
+        note: WriterEvent,
         *,
         by: str,
         workspace_id: WorkspaceId,
@@ -139,21 +141,23 @@ class TerminalAuditStore(Protocol):
         ...
 
 
-class NoWorkerLines:
+class NullWorkerConnector:
     """Where no workers are reached."""
 
-    def terminal(self, place: WorkerPlace) -> AbstractAsyncContextManager[Line]:
+    def open_output(self, place: TerminalLocation) -> AbstractAsyncContextManager[WorkerConnection]:
         """See WorkerLines."""
-        raise _nobody()
+        raise _unreachable_error()
 
-    def keyboard(self, place: WorkerPlace, *, by: str, takeover: bool) -> AbstractAsyncContextManager[Line]:
+    def open_input(
+        self, place: TerminalLocation, *, by: str, takeover: bool
+    ) -> AbstractAsyncContextManager[WorkerConnection]:
         """See WorkerLines."""
-        raise _nobody()
+        raise _unreachable_error()
 
-    async def screen(self, place: WorkerPlace) -> Mapping[str, Any]:
+    async def fetch_screen(self, place: TerminalLocation) -> Mapping[str, Any]:
         """See WorkerLines."""
-        raise _nobody()
+        raise _unreachable_error()
 
 
-def _nobody() -> Unavailable:
+def _unreachable_error() -> Unavailable:
     return Unavailable("this process reaches no workers", code="worker_unreachable")

@@ -11,11 +11,11 @@ from oah.core.model.group import Pause
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.session import HoldReason
-from oah.core.policy.waiting import Before, Cap
+from oah.core.policy.waiting import BlockingRun, CapUsage
 
 
 @dataclass(frozen=True, slots=True)
-class WaitFacts:
+class WaitDetails:
     """Of one queued run: its session, what runs or waits before it, and caps and pauses that concern it."""
 
     lane: Lane
@@ -25,15 +25,15 @@ class WaitFacts:
     failed_attempts: int
     recovery_attempts: int
     holds: Mapping[HoldReason, datetime | None]
-    before: Before | None
-    caps: tuple[Cap, ...] = ()
+    before: BlockingRun | None
+    caps: tuple[CapUsage, ...] = ()
     """Of its workspace, its profile, all, as far as there are any."""
     pause: Pause | None = None
     """Of a group that it belongs to; the widest first."""
 
 
 @dataclass(frozen=True, slots=True)
-class Stuck:
+class StuckItem:
     """One thing that should have moved. ``age``: for how long it has not."""
 
     session_id: SessionId
@@ -46,15 +46,15 @@ class Stuck:
 class Diagnosis:
     """What did not move; each list is bounded, the longest first."""
 
-    silent: tuple[Stuck, ...] = ()
+    silent: tuple[StuckItem, ...] = ()
     """Owners that have marked nothing for more than a lease: recovery should have moved them."""
-    unheeded: tuple[Stuck, ...] = ()
+    unheeded: tuple[StuckItem, ...] = ()
     """Active runs that somebody asked to stop, longer ago than the ladder takes."""
-    unkillable: tuple[Stuck, ...] = ()
+    unkillable: tuple[StuckItem, ...] = ()
     """Sessions held because a process of theirs could not be killed."""
-    waiting: tuple[Stuck, ...] = ()
+    waiting: tuple[StuckItem, ...] = ()
     """Eligible runs that have waited longer than asked for; looked for among the 10,000 oldest queued ones."""
-    undelivered: tuple[Stuck, ...] = ()
+    undelivered: tuple[StuckItem, ...] = ()
     """Sessions whose agent could be given a message that has been queued for longer than that, or could have been, had
     not too many wakes failed."""
     truncated: frozenset[str] = field(default_factory=frozenset)
@@ -64,11 +64,11 @@ class Diagnosis:
 class WaitReasonStore(Protocol):
     """Reads only, each by an index."""
 
-    def waits(self, runs: Sequence[RunId]) -> dict[RunId, WaitFacts]:
+    def get_wait_details(self, runs: Sequence[RunId]) -> dict[RunId, WaitDetails]:
         """Of those of the runs that are queued; three statements, whatever their number; one more where caps stand."""
         ...
 
-    def diagnosis(
+    def find_stuck(
         self,
         workspace_id: WorkspaceId | None,
         *,

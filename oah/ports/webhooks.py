@@ -13,10 +13,10 @@ from enum import StrEnum
 from typing import Any, Protocol
 
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.policy.webhooks import Verdict
+from oah.core.policy.webhooks import DeliveryDecision
 from oah.ports.rows import Page
 
-LOGGED = 32
+MAX_LOGGED_ATTEMPTS = 32
 """Tries that a delivery's log keeps, the newest."""
 
 
@@ -62,7 +62,7 @@ class Webhook:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Delivery:
+class WebhookDelivery:
     """A row of ``webhook_deliveries``. ``tries`` of this series; ``log``: one document per try, oldest first:
     ``{try, at, outcome, status, duration_ms, error, excerpt}``."""
 
@@ -82,7 +82,7 @@ class Delivery:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sending:
+class ClaimedDelivery:
     """A delivery that was taken for one try. ``body`` is kept: every try says the same."""
 
     id: str
@@ -94,7 +94,7 @@ class Sending:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Round:
+class DeliveryBatch:
     """Deliveries of one webhook that were taken together. Without any: ``wait`` until there may be one, None when
     nothing is pending or the webhook is off."""
 
@@ -103,21 +103,21 @@ class Round:
     secret: str = ""
     timeout: timedelta = timedelta(0)
     failures: int = 0
-    sendings: tuple[Sending, ...] = ()
+    sendings: tuple[ClaimedDelivery, ...] = ()
     wait: timedelta | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Tried:
+class DeliveryAttemptResult:
     """How a try went. ``entry``: what is added to the log's document of it."""
 
-    sending: Sending
-    verdict: Verdict
+    sending: ClaimedDelivery
+    verdict: DeliveryDecision
     entry: Mapping[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
-class Backlog:
+class WebhookBacklog:
     """Deliveries that are pending, the age of the oldest, and webhooks that were switched off for their failures."""
 
     pending: int
@@ -129,13 +129,13 @@ class WebhookStore(Protocol):
     """Rows of ``webhooks`` and ``webhook_deliveries``."""
 
     def create_webhook(self, webhook: NewWebhook) -> Webhook: ...
-    def webhooks(
+    def list_webhooks(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100
     ) -> Page[Webhook]:
         """Newest first."""
         ...
 
-    def webhook(self, webhook_id: str, workspace_id: WorkspaceId | None) -> Webhook:
+    def get_webhook(self, webhook_id: str, workspace_id: WorkspaceId | None) -> Webhook:
         """Raises NotFound, also for another workspace's webhook."""
         ...
 
@@ -154,7 +154,7 @@ class WebhookStore(Protocol):
 class DeliveryStore(Protocol):
     """Queue, claim and complete webhook deliveries."""
 
-    def deliveries(
+    def list_deliveries(
         self,
         webhook_id: str,
         workspace_id: WorkspaceId | None,
@@ -162,33 +162,37 @@ class DeliveryStore(Protocol):
         state: DeliveryState | None = None,
         cursor: str | None = None,
         limit: int = 100,
-    ) -> Page[Delivery]:
+    ) -> Page[WebhookDelivery]:
         """Newest first."""
         ...
 
-    def delivery(self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None) -> Delivery: ...
-    def add_test_delivery(self, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Delivery:
+    def get_delivery(self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None) -> WebhookDelivery: ...
+    def add_test_delivery(self, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str) -> WebhookDelivery:
         """Raises Conflict ``webhook_inactive``."""
         ...
 
-    def redeliver(self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Delivery:
+    def redeliver(
+        self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None, *, by: str
+    ) -> WebhookDelivery:
         """Due now, with all its tries before it, under the same id. Raises Conflict ``webhook_inactive``."""
         ...
 
-    def due_webhooks(self, *, limit: int) -> Sequence[str]:
+    def list_due_webhooks(self, *, limit: int) -> Sequence[str]:
         """Webhooks that have something to deliver now, or a try that was interrupted."""
         ...
 
-    def webhook_backlog(self) -> Backlog:
+    def webhook_backlog(self) -> WebhookBacklog:
         """Of all workspaces."""
         ...
 
-    def take_deliveries(self, webhook_id: str, *, limit: int, hold: timedelta) -> Round:
+    def claim_deliveries(self, webhook_id: str, *, limit: int, hold: timedelta) -> DeliveryBatch:
         """Take due deliveries for a try each, oldest first: counted and logged before anything is sent. Nobody else
         takes them for the webhook's time-out and ``hold``. While rounds fail, one at a time."""
         ...
 
-    def end_deliveries(self, webhook_id: str, tried: Sequence[Tried], *, pause: timedelta, off_after: int) -> bool:
+    def settle_deliveries(
+        self, webhook_id: str, tried: Sequence[DeliveryAttemptResult], *, pause: timedelta, off_after: int
+    ) -> bool:
         """Record how the tries of a round went; what somebody else has taken meanwhile is left alone. What is given up
         becomes a dead letter. ``pause``: when all failed. ``off_after`` failed rounds in a row, or a receiver that is
         gone, switch the webhook off, with an audit row: whether that happened."""

@@ -9,7 +9,7 @@ from typing import Protocol
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class EndpointRequest:
     """A request: decoded path, query and bearer token ('' for none)."""
 
     path: str
@@ -20,7 +20,7 @@ class Asked:
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class EndpointResponse:
     """An answer that is no conversation."""
 
     status: int
@@ -28,15 +28,15 @@ class Page:
     content_type: str
 
 
-class Hangup(Exception):
+class PeerDisconnected(Exception):
     """The other side has gone, or does not read any more."""
 
 
-class Wire(Protocol):
+class EndpointConnection(Protocol):
     """A WebSocket that was accepted. One thread sends, one receives."""
 
     @property
-    def asked(self) -> Asked: ...
+    def request(self) -> EndpointRequest: ...
 
     def send(self, message: bytes | str) -> None:
         """Blocks while the other side does not read. Raises Hangup."""
@@ -48,7 +48,7 @@ class Wire(Protocol):
         """Say goodbye. Repeatable."""
 
 
-class WireServer(Protocol):
+class EndpointServer(Protocol):
     """Serves until it is shut."""
 
     @property
@@ -58,16 +58,21 @@ class WireServer(Protocol):
     def serve(self) -> None:
         """In the calling thread; conversations have threads of their own."""
 
-    def shut(self) -> None:
+    def shutdown(self) -> None:
         """End it with all conversations. From any thread, repeatable, does not wait for those that hang."""
 
 
-class OpenServer(Protocol):
+class EndpointServerFactory(Protocol):
     """Binds and makes a server. `page` answers every request first: None lets a WebSocket through to `talk`.
 
     Raises Unavailable `address_taken`.
     """
 
     def __call__(
-        self, *, host: str, port: int, page: Callable[[Asked], Page | None], talk: Callable[[Wire], None]
-    ) -> WireServer: ...
+        self,
+        *,
+        host: str,
+        port: int,
+        page: Callable[[EndpointRequest], EndpointResponse | None],
+        talk: Callable[[EndpointConnection], None],
+    ) -> EndpointServer: ...

@@ -21,9 +21,9 @@ from oah.runtime.loop import Backoff
 
 log = logging.getLogger(__name__)
 
-SETTLED = timedelta(seconds=30)
+STABLE_UPTIME = timedelta(seconds=30)
 """A child that lived this long is not in a row of deaths."""
-PAUSES = Backoff(first=timedelta(milliseconds=500), cap=timedelta(seconds=15))
+RESTART_BACKOFF = Backoff(first=timedelta(milliseconds=500), cap=timedelta(seconds=15))
 
 
 class ChildProcess(ThreadComponent):
@@ -36,16 +36,16 @@ class ChildProcess(ThreadComponent):
         *,
         env: Callable[[], Mapping[str, str]],
         clock: Clock,
-        backoff: Backoff = PAUSES,
+        backoff: Backoff = RESTART_BACKOFF,
     ) -> None:
         super().__init__(name)
         self._command = command
         self._env = env
         self._clock = clock
         self._backoff = backoff
-        self._guard = threading.Lock()
+        self._process_lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
-        self._killer: threading.Timer | None = None
+        self._kill_timer: threading.Timer | None = None
         self.starts = 0
 
     @property
@@ -56,52 +56,52 @@ class ChildProcess(ThreadComponent):
 
     def run(self) -> None:
         """One child after the other until `stop`."""
-        self.serving()
-        in_a_row = 0
+        self.mark_started()
+        consecutive_exits = 0
         while not self.stopping.is_set():
-            began = self._clock.monotonic()
-            code = self._one()
+            started_at = self._clock.monotonic()
+            code = self._run_child()
             if self.stopping.is_set():
                 break
-            lived = self._clock.monotonic() - began
-            in_a_row = 1 if lived >= SETTLED.total_seconds() else in_a_row + 1
-            pause = self._backoff.after(failures=in_a_row, chance=0)
+            uptime = self._clock.monotonic() - started_at
+            consecutive_exits = 1 if uptime >= STABLE_UPTIME.total_seconds() else consecutive_exits + 1
+            pause = self._backoff.delay(failures=consecutive_exits, chance=0)
             log.warning(
                 "child ended, starting it again", extra={"child": self.name, "code": code, "in": pause.total_seconds()}
             )
             self.stopping.wait(pause.total_seconds())
-        if self._killer is not None:
-            self._killer.cancel()
+        if self._kill_timer is not None:
+            self._kill_timer.cancel()
 
     def interrupt(self) -> None:
         """SIGTERM, and SIGKILL when the grace is over."""
-        with self._guard:
+        with self._process_lock:
             process = self._process
             if process is None or process.poll() is not None:
                 return
-            if self._killer is not None:
-                self._killer.cancel()
+            if self._kill_timer is not None:
+                self._kill_timer.cancel()
             if self.grace <= timedelta(0):
                 process.kill()
                 return
             process.terminate()
-            self._killer = threading.Timer(self.grace.total_seconds(), self._kill, args=(process,))
-            self._killer.daemon = True
-            self._killer.start()
+            self._kill_timer = threading.Timer(self.grace.total_seconds(), self._kill, args=(process,))
+            self._kill_timer.daemon = True
+            self._kill_timer.start()
 
-    def _one(self) -> int | None:
+    def _run_child(self) -> int | None:
         """Start one and wait for its end."""
-        watched, lifeline = os.pipe()
+        read_fd, write_fd = os.pipe()
         try:
-            with self._guard:
+            with self._process_lock:
                 if self.stopping.is_set():
                     return None
                 process = self._process = subprocess.Popen(
-                    list(self._command(watched)),
+                    list(self._command(read_fd)),
                     stdin=subprocess.DEVNULL,
                     env=dict(self._env()),
                     start_new_session=True,
-                    pass_fds=(watched,),
+                    pass_fds=(read_fd,),
                 )
                 self.starts += 1
             log.info("child started", extra={"child": self.name, "pid": process.pid})
@@ -110,8 +110,8 @@ class ChildProcess(ThreadComponent):
             log.error("child cannot be started: %s", error, extra={"child": self.name})
             return None
         finally:
-            os.close(watched)
-            os.close(lifeline)
+            os.close(read_fd)
+            os.close(write_fd)
 
     def _kill(self, process: subprocess.Popen[bytes]) -> None:
         with suppress(ProcessLookupError):

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def still() -> Iterator[None]:
+def pause_gc() -> Iterator[None]:
     """No collections until the end of the block, or until ``set_apart``."""
     gc.disable()
     try:
@@ -21,7 +21,7 @@ def still() -> Iterator[None]:
         gc.enable()
 
 
-def set_apart() -> None:
+def freeze_gc() -> None:
     """Everything that there is now is not looked at any more; collections begin."""
     gc.freeze()
     gc.enable()

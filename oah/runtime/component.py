@@ -41,7 +41,7 @@ class Component(Protocol):
     def join(self, timeout: timedelta | None = None) -> bool:
         """Wait for the end; False when `timeout` passed before."""
 
-    def watch(self, on_end: Callable[[Component], None]) -> None:
+    def add_exit_callback(self, on_end: Callable[[Component], None]) -> None:
         """Call back once when it ends, from its own thread (at once if it has ended)."""
 
 
@@ -52,7 +52,7 @@ class ThreadComponent(ABC):
         self._name = name
         self._started = threading.Event()
         self._failure: BaseException | None = None
-        self._watchers: list[Callable[[Component], None]] = []
+        self._exit_callbacks: list[Callable[[Component], None]] = []
         self._ended = False
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
@@ -78,7 +78,7 @@ class ThreadComponent(ABC):
     def run(self) -> None:
         """The work, in the component's thread. Call `serving()` once it works."""
 
-    def serving(self) -> None:
+    def mark_started(self) -> None:
         """Say that the component works."""
         self._started.set()
 
@@ -90,7 +90,7 @@ class ThreadComponent(ABC):
         with self._lock:
             if self._thread is not None:
                 raise Broken(f"component {self._name} was started twice")
-            self._thread = threading.Thread(target=self._live, name=self._name, daemon=True)
+            self._thread = threading.Thread(target=self._thread_main, name=self._name, daemon=True)
         self._thread.start()
 
     def stop(self, grace: timedelta) -> None:
@@ -106,15 +106,15 @@ class ThreadComponent(ABC):
         self._thread.join(None if timeout is None else max(0.0, timeout.total_seconds()))
         return not self._thread.is_alive()
 
-    def watch(self, on_end: Callable[[Component], None]) -> None:
+    def add_exit_callback(self, on_end: Callable[[Component], None]) -> None:
         """Remember who wants to know of the end."""
         with self._lock:
             if not self._ended:
-                self._watchers.append(on_end)
+                self._exit_callbacks.append(on_end)
                 return
         on_end(self)
 
-    def _live(self) -> None:
+    def _thread_main(self) -> None:
         try:
             if not self.stopping.is_set():
                 self.run()
@@ -125,8 +125,8 @@ class ThreadComponent(ABC):
         finally:
             with self._lock:
                 self._ended = True
-                watchers, self._watchers = self._watchers, []
-            for on_end in watchers:
+                callbacks, self._exit_callbacks = self._exit_callbacks, []
+            for on_end in callbacks:
                 on_end(self)
             # Last: who waits for it finds the watchers told.
             self._started.set()

@@ -9,27 +9,27 @@ from oah.errors import OahError
 from oah.ports.election import Election
 
 
-class Announced:
+class MirroredElection:
     """Decides by `election`; the winner also takes the lease of `board`, so that whoever reads there (`oah doctor`, the
     API) sees who leads. What stands on the board decides nothing: one that is away delays nobody's leadership longer
     than its own time-out, and the name of a dead leader goes with its lease."""
 
-    def __init__(self, election: Election, board: Election) -> None:
+    def __init__(self, election: Election, mirror: Election) -> None:
         self._election = election
-        self._board = board
+        self._mirror = mirror
 
-    def lead(self, holder: str, *, lease: timedelta) -> bool:
+    def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         """Raises Unavailable when the election does."""
-        has = self._election.lead(holder, lease=lease)
-        if has:
+        acquired = self._election.acquire_leadership(holder, lease=lease)
+        if acquired:
             with contextlib.suppress(OahError):
-                self._board.lead(holder, lease=lease)
-        return has
+                self._mirror.acquire_leadership(holder, lease=lease)
+        return acquired
 
     def resign(self, holder: str) -> None:
         """Raises Unavailable when the election does."""
         with contextlib.suppress(OahError):
-            self._board.resign(holder)
+            self._mirror.resign(holder)
         self._election.resign(holder)
 
     def leader(self) -> str | None:

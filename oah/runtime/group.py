@@ -16,11 +16,11 @@ from oah.runtime.component import Component
 
 log = logging.getLogger(__name__)
 
-SETTLE = timedelta(seconds=20)
+CLEANUP_TIMEOUT = timedelta(seconds=20)
 """Beyond the grace, to put in order what is over, also when a store is away. Supervisors wait for grace + 30 s."""
 
 
-class Group:
+class ComponentGroup:
     """Components of one process. `start`, `wait`, `stop` are for its main thread; `request_stop`, `hurry` for any."""
 
     def __init__(
@@ -29,22 +29,22 @@ class Group:
         self._components = tuple(components)
         self._clock = clock
         self._start_timeout = start_timeout
-        self._begun: list[Component] = []
+        self._started_components: list[Component] = []
         self._ended = threading.Event()
-        self._hurried = threading.Event()
+        self._forced = threading.Event()
         self._lock = threading.Lock()
-        self._first: Component | None = None
+        self._first_failed: Component | None = None
         self._stopping = False
 
     @property
     def failure(self) -> BaseException | None:
         """The error of the component that failed first."""
-        return self._first.failure if self._first is not None else None
+        return self._first_failed.failure if self._first_failed is not None else None
 
     @property
-    def failed(self) -> str | None:
+    def failed_component(self) -> str | None:
         """The name of the component that failed first, or ended although nobody asked."""
-        return self._first.name if self._first is not None else None
+        return self._first_failed.name if self._first_failed is not None else None
 
     def start(self) -> None:
         """Start all. When one fails or is late, those that run are stopped and its error is raised.
@@ -53,7 +53,7 @@ class Group:
         """
         try:
             for component in self._components:
-                self._begin(component)
+                self._start_component(component)
                 if self._ended.is_set():
                     break
             self.raise_failure()
@@ -61,9 +61,9 @@ class Group:
             self.stop(timedelta(0))
             raise
 
-    def _begin(self, component: Component) -> None:
-        self._begun.append(component)
-        component.watch(self._on_end)
+    def _start_component(self, component: Component) -> None:
+        self._started_components.append(component)
+        component.add_exit_callback(self._on_end)
         component.start()
         if not component.started.wait(self._start_timeout.total_seconds()):
             raise Unavailable(f"{component.name} did not start in time", code="start_timeout")
@@ -72,19 +72,19 @@ class Group:
         """End `wait`. From any thread."""
         self._ended.set()
 
-    def hurry(self) -> None:
+    def force_stop(self) -> None:
         """No more grace: what is being stopped ends now. From any thread."""
-        self._hurried.set()
+        self._forced.set()
         self._ended.set()
         if self._stopping:
-            for component in reversed(self._begun):
+            for component in reversed(self._started_components):
                 component.stop(timedelta(0))
 
     def wait(self, timeout: timedelta | None = None) -> bool:
         """Block until a stop is requested or a component ended by itself; False when `timeout` passed before."""
         return self._ended.wait(None if timeout is None else timeout.total_seconds())
 
-    def stop(self, grace: timedelta, *, settle: timedelta = SETTLE) -> list[str]:
+    def stop(self, grace: timedelta, *, settle: timedelta = CLEANUP_TIMEOUT) -> list[str]:
         """Stop all in reverse, the grace shared by all; each gets `settle` beyond it to end.
 
         Returns the names of those that did not end. Repeatable.
@@ -93,29 +93,29 @@ class Group:
             self._stopping = True
         self._ended.set()
         deadline = self._clock.monotonic() + grace.total_seconds()
-        late = []
-        for component in reversed(self._begun):
-            left = timedelta(seconds=max(0.0, deadline - self._clock.monotonic()))
-            if self._hurried.is_set():
-                left = timedelta(0)
-            component.stop(left)
-            if not component.join(left + settle):
+        still_running = []
+        for component in reversed(self._started_components):
+            remaining = timedelta(seconds=max(0.0, deadline - self._clock.monotonic()))
+            if self._forced.is_set():
+                remaining = timedelta(0)
+            component.stop(remaining)
+            if not component.join(remaining + settle):
                 log.error("component does not stop", extra={"component": component.name})
-                late.append(component.name)
-        return late
+                still_running.append(component.name)
+        return still_running
 
     def raise_failure(self) -> None:
         """Raise what the first failed component raised, or Broken for one that ended although nobody asked."""
-        if self._first is None:
+        if self._first_failed is None:
             return
-        if self._first.failure is not None:
-            raise self._first.failure
-        raise Broken(f"component {self._first.name} ended by itself")
+        if self._first_failed.failure is not None:
+            raise self._first_failed.failure
+        raise Broken(f"component {self._first_failed.name} ended by itself")
 
     def _on_end(self, component: Component) -> None:
         with self._lock:
             if self._stopping and component.failure is None:
                 return
-            if self._first is None:
-                self._first = component
+            if self._first_failed is None:
+                self._first_failed = component
         self._ended.set()

@@ -20,11 +20,11 @@ from oah.errors import Unavailable
 from oah.ports.clock import Clock
 from oah.ports.election import Election
 from oah.ports.telemetry import NullTelemetry, Telemetry
-from oah.runtime.loop import Loop, Wait, wait_for_event
+from oah.runtime.loop import EventWait, Loop, wait_for_event
 
 log = logging.getLogger(__name__)
 
-CONTEND = timedelta(seconds=1)
+CAMPAIGN_INTERVAL = timedelta(seconds=1)
 """How often a process without the lease asks for it: another takes over at most so long after the lease has ended."""
 
 
@@ -33,7 +33,7 @@ class Leadership(Loop):
 
     def __init__(
         self,
-        keeper: Election,
+        election: Election,
         holder: str,
         *,
         clock: Clock,
@@ -42,78 +42,78 @@ class Leadership(Loop):
         telemetry: Telemetry | None = None,
         on_gain: Callable[[], None] = lambda: None,
         on_loss: Callable[[], None] = lambda: None,
-        wait: Wait = wait_for_event,
+        wait: EventWait = wait_for_event,
     ) -> None:
         super().__init__("leadership", self.campaign, interval=renew, clock=clock, telemetry=telemetry, wait=wait)
-        self._keeper = keeper
+        self._election = election
         self._holder = holder
         self._boottime = clock.boottime
         self._lease = lease
-        self._figures = telemetry or NullTelemetry()
+        self._leader_telemetry = telemetry or NullTelemetry()
         self._on_gain = on_gain
         self._on_loss = on_loss
-        self._until = 0.0
+        self._valid_until = 0.0
         self._held = False
         self._in_doubt = False
-        self._passes: dict[int, float] = {}
-        self._numbers = itertools.count()
+        self._pass_start_times: dict[int, float] = {}
+        self._pass_ids = itertools.count()
         self._lock = threading.Lock()
 
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this process may act as the leader now."""
-        return self._held and self._boottime() < self._until
+        return self._held and self._boottime() < self._valid_until
 
     @contextlib.contextmanager
-    def acting(self) -> Iterator[None]:
+    def track_pass(self) -> Iterator[None]:
         """Around one pass of the leader's work, so that a pass that hangs is seen."""
-        number = next(self._numbers)
+        pass_id = next(self._pass_ids)
         with self._lock:
-            self._passes[number] = self._boottime()
+            self._pass_start_times[pass_id] = self._boottime()
         try:
             yield
         finally:
             with self._lock:
-                del self._passes[number]
+                del self._pass_start_times[pass_id]
 
-    def only(self, work: Callable[[], timedelta | None]) -> Callable[[], timedelta | None]:
+    def leader_only(self, work: Callable[[], timedelta | None]) -> Callable[[], timedelta | None]:
         """`work` for a loop, done only while this process leads."""
 
-        def pass_of_the_leader() -> timedelta | None:
-            if not self.leads():
+        def run_if_leader() -> timedelta | None:
+            if not self.is_leader():
                 return None
-            with self.acting():
+            with self.track_pass():
                 return work()
 
-        return pass_of_the_leader
+        return run_if_leader
 
     def campaign(self) -> timedelta | None:
         """One step: take or keep the lease, or give it up. Raises Unavailable."""
-        if self._hanging():
+        if self._has_hung_pass():
             if self._held:
                 log.error("a pass takes longer than the leader lease: giving it up")
-                self._lose()
+                self._step_down()
                 self._in_doubt = True
-                self._keeper.resign(self._holder)
+                self._election.resign(self._holder)
                 self._in_doubt = False
-            return CONTEND
-        before = self._boottime()
+            return CAMPAIGN_INTERVAL
+        requested_at = self._boottime()
         try:
-            has = self._keeper.lead(self._holder, lease=self._lease)
+            acquired = self._election.acquire_leadership(self._holder, lease=self._lease)
         except Unavailable:
             self._in_doubt = True  # it may have been written all the same
-            if self._held and not self.leads():
-                self._lose()
+            if self._held and not self.is_leader():
+                self._step_down()
             raise
         self._in_doubt = False
-        if not has:
+        if not acquired:
             if self._held:
-                self._lose()
+                self._step_down()
         else:
-            self._until = before + self._lease.total_seconds()
+            self._valid_until = requested_at + self._lease.total_seconds()
             if not self._held:
-                self._gain()
-        self._figures.gauge("oah_leader", 1 if self.leads() else 0)
-        return None if self._held else CONTEND
+                self._become_leader()
+        self._leader_telemetry.gauge("oah_leader", 1 if self.is_leader() else 0)
+        return None if self._held else CAMPAIGN_INTERVAL
 
     def run(self) -> None:
         """Compete until `stop`, then resign, so that another can take over at once."""
@@ -122,24 +122,24 @@ class Leadership(Loop):
         finally:
             held = self._held
             if held:
-                self._lose()
+                self._step_down()
             if held or self._in_doubt:
                 with contextlib.suppress(Unavailable):
-                    self._keeper.resign(self._holder)
+                    self._election.resign(self._holder)
 
-    def _hanging(self) -> bool:
+    def _has_hung_pass(self) -> bool:
         with self._lock:
-            oldest = min(self._passes.values(), default=None)
+            oldest = min(self._pass_start_times.values(), default=None)
         return oldest is not None and self._boottime() - oldest > self._lease.total_seconds()
 
-    def _gain(self) -> None:
+    def _become_leader(self) -> None:
         self._held = True
         log.info("leader", extra={"holder": self._holder})
         self._on_gain()
 
-    def _lose(self) -> None:
+    def _step_down(self) -> None:
         self._held = False
-        self._until = 0.0
+        self._valid_until = 0.0
         log.warning("no longer leader", extra={"holder": self._holder})
-        self._figures.gauge("oah_leader", 0)
+        self._leader_telemetry.gauge("oah_leader", 0)
         self._on_loss()

@@ -20,7 +20,7 @@ from oah.runtime.component import ThreadComponent
 
 log = logging.getLogger(__name__)
 
-Wait = Callable[[threading.Event, float], bool]
+EventWait = Callable[[threading.Event, float], bool]
 """Waits for an event at most so many seconds; True when it is set."""
 
 
@@ -36,7 +36,7 @@ class Backoff:
     first: timedelta = timedelta(milliseconds=100)
     cap: timedelta = timedelta(seconds=1)
 
-    def after(self, *, failures: int, chance: float) -> timedelta:
+    def delay(self, *, failures: int, chance: float) -> timedelta:
         """`failures` ≥ 1; `chance` in [0, 1) takes up to half of the wait away."""
         doubled = self.first * (1 << min(failures - 1, 20))
         return min(doubled, self.cap) * (1 - chance / 2)
@@ -61,19 +61,19 @@ class Loop(ThreadComponent):
         backoff: Backoff | None = None,
         floor: timedelta = timedelta(milliseconds=1),
         on_failure: Callable[[OahError, int], None] | None = None,
-        wait: Wait = wait_for_event,
+        wait: EventWait = wait_for_event,
     ) -> None:
         super().__init__(name)
         self._work = work
         self._interval = interval
         self._clock = clock
         self._telemetry = telemetry or NullTelemetry()
-        self._chance = chance
+        self._random_fraction = chance
         self._backoff = backoff or Backoff()
         self._floor = floor
         self._on_failure = on_failure
         self._wait = wait
-        self._bell = threading.Event()
+        self._wake_event = threading.Event()
         self._failures = 0
 
     @property
@@ -83,42 +83,42 @@ class Loop(ThreadComponent):
 
     def wake(self) -> None:
         """Make the next pass come now. From any thread; many wakes are one."""
-        self._bell.set()
+        self._wake_event.set()
 
     def interrupt(self) -> None:
         """Let `stop` end the wait."""
-        self._bell.set()
+        self._wake_event.set()
 
     def run(self) -> None:
         """Pass after pass until `stop`."""
-        self.serving()
+        self.mark_started()
         while not self.stopping.is_set():
-            self._bell.clear()
-            pause = self._pass()
+            self._wake_event.clear()
+            delay = self._run_pass()
             if self._failures:
-                self._wait(self.stopping, pause.total_seconds())
+                self._wait(self.stopping, delay.total_seconds())
                 continue
-            if self._wait(self.stopping, min(pause, self._floor).total_seconds()):
+            if self._wait(self.stopping, min(delay, self._floor).total_seconds()):
                 return
-            if pause > self._floor:
-                self._wait(self._bell, (pause - self._floor).total_seconds())
+            if delay > self._floor:
+                self._wait(self._wake_event, (delay - self._floor).total_seconds())
 
-    def _pass(self) -> timedelta:
-        begun = self._clock.monotonic()
+    def _run_pass(self) -> timedelta:
+        started_at = self._clock.monotonic()
         try:
-            pause = self._work()
+            delay = self._work()
         except OahError as error:
             if not error.retryable:
                 raise
-            return self._failed(error)
+            return self._record_failure(error)
         if self._failures:
             log.info("loop works again", extra={"loop": self.name, "failures": self._failures})
             self._failures = 0
         self._telemetry.count("oah_loop_passes_total", loop=self.name)
-        self._telemetry.observe("oah_loop_pass_seconds", self._clock.monotonic() - begun, loop=self.name)
-        return self._interval if pause is None else max(pause, timedelta(0))
+        self._telemetry.observe("oah_loop_pass_seconds", self._clock.monotonic() - started_at, loop=self.name)
+        return self._interval if delay is None else max(delay, timedelta(0))
 
-    def _failed(self, error: OahError) -> timedelta:
+    def _record_failure(self, error: OahError) -> timedelta:
         self._failures += 1
         self._telemetry.count("oah_loop_failures_total", loop=self.name)
         if self._failures == 1 or self._failures % 60 == 0:
@@ -127,4 +127,4 @@ class Loop(ThreadComponent):
             )
         if self._on_failure is not None:
             self._on_failure(error, self._failures)
-        return max(self._backoff.after(failures=self._failures, chance=self._chance()), self._floor)
+        return max(self._backoff.delay(failures=self._failures, chance=self._random_fraction()), self._floor)

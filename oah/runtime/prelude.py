@@ -13,16 +13,16 @@ from datetime import timedelta
 from oah.errors import OahError
 from oah.ports.clock import Clock
 from oah.runtime.component import Component, ThreadComponent
-from oah.runtime.group import Group
+from oah.runtime.group import ComponentGroup
 
 log = logging.getLogger(__name__)
 
-LONGEST_PAUSE = 2.0
+MAX_RETRY_SECONDS = 2.0
 """Seconds between two attempts, at most: the shortest lease that is allowed holds recovery for longer when the database
 comes back, and a worker that waits for it must be up by then."""
 
 
-class Prelude(ThreadComponent):
+class StartupGate(ThreadComponent):
     """``prepare`` is repeated while it raises a retryable error; then ``components()`` are started as a group."""
 
     def __init__(
@@ -37,7 +37,7 @@ class Prelude(ThreadComponent):
         self._prepare = prepare
         self._components = components
         self._clock = clock
-        self._group: Group | None = None
+        self._group: ComponentGroup | None = None
         self.prepared = False
         """Whether everything behind it was started."""
 
@@ -49,14 +49,14 @@ class Prelude(ThreadComponent):
         if self.grace > timedelta(0):
             group.request_stop()
         else:
-            group.hurry()
+            group.force_stop()
 
     def run(self) -> None:
         """Prepare, start, serve, stop in reverse. Raises what a component raised."""
-        self.serving()
-        if not self._persist():
+        self.mark_started()
+        if not self._prepare_with_retry():
             return
-        self._group = Group(self._components(), clock=self._clock)
+        self._group = ComponentGroup(self._components(), clock=self._clock)
         if self.stopping.is_set():
             return
         self._group.start()
@@ -66,17 +66,17 @@ class Prelude(ThreadComponent):
         self._group.stop(self.grace)
         self._group.raise_failure()
 
-    def _persist(self) -> bool:
-        pause = 0.2
+    def _prepare_with_retry(self) -> bool:
+        delay = 0.2
         while not self.stopping.is_set():
             try:
                 self._prepare()
             except OahError as error:
                 if not error.retryable:
                     raise
-                log.warning("not ready, again in %.1f s: %s", pause, error, extra={"hint": error.hint or ""})
-                self.stopping.wait(pause)
-                pause = min(pause * 2, LONGEST_PAUSE)
+                log.warning("not ready, again in %.1f s: %s", delay, error, extra={"hint": error.hint or ""})
+                self.stopping.wait(delay)
+                delay = min(delay * 2, MAX_RETRY_SECONDS)
             else:
                 return True
         return False

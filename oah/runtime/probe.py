@@ -23,11 +23,11 @@ Exposition = Callable[[], tuple[bytes, str]]
 REQUEST_TIMEOUT = 5
 """Seconds that one client may take; a connection serves one request."""
 
-LOOK = 0.25
+STOP_POLL_SECONDS = 0.25
 """Seconds between looks at whether to stop."""
 
 
-class Pages:
+class ProbeRoutes:
     """``/healthz``, ``/readyz``, ``/metrics`` and further pages.
 
     ``reasons`` answers why the process is not ready (empty: it is), ``stuck`` why it is better started again. ``pages``
@@ -42,35 +42,43 @@ class Pages:
         pages: Mapping[str, Callable[[], Any]] | None = None,
         stuck: Callable[[], Sequence[str]] = list,
     ) -> None:
-        self._reasons = reasons
-        self._stuck = stuck
+        self._readiness_failures = reasons
+        self._liveness_failures = stuck
         self._metrics = metrics
         self._pages = dict(pages or {})
 
-    def answer(self, path: str) -> tuple[int, bytes, str]:
+    def handle(self, path: str) -> tuple[int, bytes, str]:
         """Status, body and content type for a path."""
         if path == "/metrics":
             body, content_type = self._metrics()
             return 200, body, content_type
         if path == "/healthz":
-            reasons = list(self._stuck())
-            return _json(503, {"status": "stuck", "reasons": reasons}) if reasons else _json(200, {"status": "alive"})
+            reasons = list(self._liveness_failures())
+            return (
+                _json_response(503, {"status": "stuck", "reasons": reasons})
+                if reasons
+                else _json_response(200, {"status": "alive"})
+            )
         if path == "/readyz":
-            reasons = list(self._reasons())
-            return _json(503, {"status": "unready", "reasons": reasons}) if reasons else _json(200, {"status": "ready"})
+            reasons = list(self._readiness_failures())
+            return (
+                _json_response(503, {"status": "unready", "reasons": reasons})
+                if reasons
+                else _json_response(200, {"status": "ready"})
+            )
         if path in self._pages:
-            return self._page(self._pages[path])
-        return _json(404, {"code": "not_found", "title": f"no page {path}"})
+            return self._render_page(self._pages[path])
+        return _json_response(404, {"code": "not_found", "title": f"no page {path}"})
 
     @staticmethod
-    def _page(page: Callable[[], Any]) -> tuple[int, bytes, str]:
+    def _render_page(page: Callable[[], Any]) -> tuple[int, bytes, str]:
         try:
-            return _json(200, page())
+            return _json_response(200, page())
         except OahError as error:
-            return _json(503 if error.retryable else 500, {"code": error.code, "title": error.message})
+            return _json_response(503 if error.retryable else 500, {"code": error.code, "title": error.message})
 
 
-class Probe(ThreadComponent):
+class ProbeServer(ThreadComponent):
     """Serves ``Pages`` in a process that has no other endpoint."""
 
     def __init__(
@@ -85,7 +93,7 @@ class Probe(ThreadComponent):
         super().__init__("probe")
         self._host = host
         self._port = port
-        self._pages = Pages(reasons=reasons, metrics=metrics, pages=pages)
+        self._routes = ProbeRoutes(reasons=reasons, metrics=metrics, pages=pages)
         self._bound: tuple[str, int] | None = None
 
     @property
@@ -96,7 +104,7 @@ class Probe(ThreadComponent):
     def run(self) -> None:
         """Answer until `stop`. Raises Unavailable when the address is taken."""
         try:
-            server = ThreadingHTTPServer((self._host, self._port), self._handler())
+            server = ThreadingHTTPServer((self._host, self._port), self._build_handler())
         except OSError as error:
             raise Unavailable(
                 f"cannot listen on {self._host}:{self._port}: {error.strerror or error}",
@@ -105,14 +113,14 @@ class Probe(ThreadComponent):
             ) from error
         with server:
             server.daemon_threads = True
-            server.timeout = LOOK
+            server.timeout = STOP_POLL_SECONDS
             self._bound = (self._host, server.server_address[1])
-            self.serving()
+            self.mark_started()
             while not self.stopping.is_set():
                 server.handle_request()
 
-    def _handler(self) -> type[BaseHTTPRequestHandler]:
-        answer = self._pages.answer
+    def _build_handler(self) -> type[BaseHTTPRequestHandler]:
+        answer = self._routes.handle
 
         class Handler(BaseHTTPRequestHandler):
             timeout = REQUEST_TIMEOUT
@@ -135,5 +143,5 @@ class Probe(ThreadComponent):
         return Handler
 
 
-def _json(status: int, value: Any) -> tuple[int, bytes, str]:
+def _json_response(status: int, value: Any) -> tuple[int, bytes, str]:
     return status, json.dumps(value, default=str).encode() + b"\n", "application/json"

@@ -10,16 +10,16 @@ from collections.abc import Callable
 from datetime import timedelta
 
 from oah.errors import OahError
-from oah.runtime.group import Group
-from oah.runtime.signals import Signals
+from oah.runtime.group import ComponentGroup
+from oah.runtime.signals import ShutdownSignals
 
 log = logging.getLogger(__name__)
 
 
-def serve(group: Group, *, grace: timedelta, on_serving: Callable[[], None] = lambda: None) -> int:
+def serve(group: ComponentGroup, *, grace: timedelta, on_serving: Callable[[], None] = lambda: None) -> int:
     """Run `group` from the main thread. Returns the exit code: 0 after an orderly stop, 1 after a failure or when
     something would not stop. `on_serving` is called once everything works."""
-    with Signals(drain=group.request_stop, now=group.hurry):
+    with ShutdownSignals(drain=group.request_stop, now=group.force_stop):
         try:
             group.start()
             on_serving()
@@ -27,8 +27,8 @@ def serve(group: Group, *, grace: timedelta, on_serving: Callable[[], None] = la
         except OahError as error:
             log.critical("cannot start: %s", error, extra={"code": error.code, "hint": error.hint or ""})
             return 1
-        late = group.stop(grace)
-    if group.failed is not None:
-        log.critical("stopped by a failure", extra={"component": group.failed})
+        still_running = group.stop(grace)
+    if group.failed_component is not None:
+        log.critical("stopped by a failure", extra={"component": group.failed_component})
         return 1
-    return 1 if late else 0
+    return 1 if still_running else 0

@@ -19,61 +19,61 @@ from oah.errors import Broken
 
 log = logging.getLogger(__name__)
 
-WATCHED = (signal.SIGTERM, signal.SIGINT)
+SHUTDOWN_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
-class Signals:
+class ShutdownSignals:
     """While entered, SIGTERM and SIGINT are answered by `drain`, then `now`, in a thread of their own."""
 
     def __init__(self, *, drain: Callable[[], None], now: Callable[[], None]) -> None:
-        self._answers = (("drain", drain), ("now", now))
-        self._before: dict[signal.Signals, Any] = {}
-        self._read = self._write = self._wakeup = -1
+        self._callbacks = (("drain", drain), ("now", now))
+        self._previous_handlers: dict[signal.Signals, Any] = {}
+        self._read_fd = self._write_fd = self._previous_wakeup_fd = -1
         self._thread: threading.Thread | None = None
 
     def __enter__(self) -> Self:
         """Install the handlers. Raises Broken outside the main thread (the system delivers signals only there)."""
         if threading.current_thread() is not threading.main_thread():
             raise Broken("signals can only be watched from the main thread")
-        self._read, self._write = os.pipe()
-        os.set_blocking(self._write, False)  # a full pipe means that thousands of signals wait already
-        self._wakeup = signal.set_wakeup_fd(self._write, warn_on_full_buffer=False)
-        self._thread = threading.Thread(target=self._answer, name="signals", daemon=True)
+        self._read_fd, self._write_fd = os.pipe()
+        os.set_blocking(self._write_fd, False)  # a full pipe means that thousands of signals wait already
+        self._previous_wakeup_fd = signal.set_wakeup_fd(self._write_fd, warn_on_full_buffer=False)
+        self._thread = threading.Thread(target=self._dispatch_signals, name="signals", daemon=True)
         self._thread.start()
-        for number in WATCHED:
-            self._before[number] = signal.signal(number, _written_already)
+        for signum in SHUTDOWN_SIGNALS:
+            self._previous_handlers[signum] = signal.signal(signum, _noop_handler)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Put the former handlers back and end the thread."""
-        for number, handler in self._before.items():
-            signal.signal(number, handler)
-        self._before.clear()
-        signal.set_wakeup_fd(self._wakeup)
-        os.close(self._write)
+        for signum, handler in self._previous_handlers.items():
+            signal.signal(signum, handler)
+        self._previous_handlers.clear()
+        signal.set_wakeup_fd(self._previous_wakeup_fd)
+        os.close(self._write_fd)
         if self._thread is not None and self._thread is not threading.current_thread():
             self._thread.join()
-        os.close(self._read)
+        os.close(self._read_fd)
 
-    def _answer(self) -> None:
-        for name, answer in self._answers:
-            number = self._next()
-            if number is None:
+    def _dispatch_signals(self) -> None:
+        for name, callback in self._callbacks:
+            signum = self._read_signal()
+            if signum is None:
                 return
-            log.info("signal", extra={"signal": signal.Signals(number).name, "answer": name})
-            answer()
-        while os.read(self._read, 64):
+            log.info("signal", extra={"signal": signal.Signals(signum).name, "answer": name})
+            callback()
+        while os.read(self._read_fd, 64):
             pass
 
-    def _next(self) -> int | None:
+    def _read_signal(self) -> int | None:
         """The next signal that is ours; None at the end. The pipe has those of others, too."""
-        while got := os.read(self._read, 1):
-            if got[0] in WATCHED:
-                return got[0]
+        while data := os.read(self._read_fd, 1):
+            if data[0] in SHUTDOWN_SIGNALS:
+                return data[0]
         return None
 
 
-def _written_already(number: int, frame: FrameType | None) -> None:
+def _noop_handler(number: int, frame: FrameType | None) -> None:
     """The handler in Python: without one there would be none in C."""

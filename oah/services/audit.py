@@ -8,26 +8,26 @@ from datetime import timedelta
 
 from oah.core.model.ids import EpochId, SessionId
 from oah.ports.store import OwnerStore
-from oah.services.orphans import Judged, JudgeOwners
+from oah.services.orphans import OwnerChecker, OwnerCheckResult
 
 
 @dataclass(frozen=True, slots=True)
-class AuditOwners:
+class StaleOwnerSweep:
     """Finds owners whose lease is in no list any more (flushed, lost, another's)."""
 
     store: OwnerStore
-    judge: JudgeOwners
+    judge: OwnerChecker
     lease: timedelta
     page: int = 1_000
 
-    def __call__(self, epoch: EpochId, going_on: Callable[[], bool]) -> Judged:
+    def __call__(self, epoch: EpochId, going_on: Callable[[], bool]) -> OwnerCheckResult:
         """One pass over all stale rows. Raises Unavailable and EpochMismatch."""
-        total = Judged()
+        total = OwnerCheckResult()
         after: SessionId | None = None
         while going_on():
-            rows = self.store.owners(stale_for=self.lease, limit=self.page, after=after)
-            judged = self.judge(epoch, rows)
-            total = Judged(total.restored + judged.restored, total.recovered + judged.recovered)
+            rows = self.store.list_owners(stale_for=self.lease, limit=self.page, after=after)
+            result = self.judge(epoch, rows)
+            total = OwnerCheckResult(total.restored + result.restored, total.recovered + result.recovered)
             if len(rows) < self.page:
                 break
             after = rows[-1].session_id

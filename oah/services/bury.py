@@ -10,15 +10,15 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.ports.broker import Broker, PoisonValue
-from oah.ports.dead_letters import NO_WORKSPACE, DeadLetterStore, Evicted, LetterKind, NewLetter
+from oah.ports.dead_letters import NO_WORKSPACE, DeadLetterKind, DeadLetterStore, EvictedDeadLetter, NewDeadLetter
 from oah.ports.telemetry import Telemetry
 
-LOOK_BACK = timedelta(minutes=5)
+SCAN_WINDOW = timedelta(minutes=5)
 """A letter becomes visible a moment after its time; a leader that was away for longer looks everywhere first."""
 
 
 @dataclass(slots=True)
-class EvictLetters:
+class DeadLetterEvictor:
     """Keep at most ``keep`` dead letters of a workspace and kind, a batch a call: a bound that was lowered must not
     keep the leader from what is urgent. It looks everywhere until it found nothing once: there may have been nobody
     to look for a while. Raises Unavailable."""
@@ -31,7 +31,7 @@ class EvictLetters:
 
     def __call__(self) -> int:
         """How many gave way."""
-        evicted = self._evict(None if not self._looked else LOOK_BACK)
+        evicted = self._evict(None if not self._looked else SCAN_WINDOW)
         self._looked = self._looked or not evicted
         for kind, count in self.store.count_dead_letters().items():
             self.telemetry.gauge("oah_dead_letters_now", count, kind=str(kind))
@@ -43,21 +43,21 @@ class EvictLetters:
 
     def clear(self) -> None:
         """No longer leader: the figure is another's now."""
-        self.telemetry.forget("oah_dead_letters_now")
+        self.telemetry.remove_gauge("oah_dead_letters_now")
 
     def _evict(self, since: timedelta | None) -> int:
         evicted = self.store.evict_dead_letters(keep=self.keep, since=since)
         self._publish(evicted)
         return len(evicted)
 
-    def _publish(self, evicted: list[Evicted]) -> None:
+    def _publish(self, evicted: list[EvictedDeadLetter]) -> None:
         hints = [(each.session_id, each.number) for each in evicted if each.session_id is not None and each.number]
         if hints:
-            self.broker.publish(hints)
+            self.broker.publish_event_hints(hints)
 
 
 @dataclass(frozen=True, slots=True)
-class BuryPoison:
+class PoisonSweep:
     """Carry values that were set aside from Redis into SQL. Written first, removed second: a death in between writes
     the same letter again, which changes nothing but its count. Raises Unavailable."""
 
@@ -66,19 +66,19 @@ class BuryPoison:
 
     def __call__(self) -> int:
         """How many were carried."""
-        found = self.broker.set_aside_values()
+        found = self.broker.list_poison_values()
         for value in filter(lambda each: each.data, found):
-            self.store.add_dead_letter(letter_of(value))
-        return self.broker.drop_set_aside(found)
+            self.store.add_dead_letter(build_poison_dead_letter(value))
+        return self.broker.drop_poison_values(found)
 
 
-def letter_of(value: PoisonValue) -> NewLetter:
+def build_poison_dead_letter(value: PoisonValue) -> NewDeadLetter:
     """The same bytes under the same key are the same letter."""
     digest = hashlib.sha256(value.key.encode() + b"\0" + value.data).hexdigest()[:32]
-    return NewLetter(
+    return NewDeadLetter(
         id=f"dl_poison_{digest}",
         workspace_id=NO_WORKSPACE,
-        kind=LetterKind.POISON,
+        kind=DeadLetterKind.POISON,
         subject=digest,
         code="unreadable",
         reason=f"the value under {value.key} could not be read",

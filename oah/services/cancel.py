@@ -19,15 +19,15 @@ from oah.core.model.ids import EpochId, RunId, WorkspaceId
 from oah.core.model.run import StopReason
 from oah.errors import LeaseError, NotFound, Unavailable
 from oah.ports.broker import Broker
-from oah.ports.children import Child
+from oah.ports.children import ChildToCancel
 from oah.ports.commands import CommandKind, CommandStore
-from oah.ports.store import Cancelled, CancelResult, Store
-from oah.services.place import Places, awake
+from oah.ports.store import CancelReply, CancelResult, Store
+from oah.services.place import SessionPlacement, force_ready_if_unheld
 
-WITH_THE_PARENT = 200
+MAX_INLINE_CHILD_CANCELS = 200
 """Children that are cancelled before the cancel of their parent is answered; a leader goes on with the rest."""
 
-PAGE = 500
+PAGE_SIZE = 500
 
 
 def cancel(
@@ -39,25 +39,25 @@ def cancel(
     *,
     by: str,
     kill_after: timedelta | None = None,
-) -> Cancelled:
+) -> CancelReply:
     """What the cancel found. ``kill_after``: an active run's agent is killed then, should it take longer to end.
 
     Raises NotFound, Unavailable (of the store; the broker's absence repairs itself).
     """
-    found = cancel_one(store, broker, epoch, run_id, workspace_id, by=by, reason=StopReason.CANCEL)
-    if found.result is CancelResult.SIGNALLED and kill_after is not None:
-        _hurry(store.commands, broker, found, kill_after, by=by)
-    if found.result is not CancelResult.TOO_LATE:
+    cancellation = cancel_one(store, broker, epoch, run_id, workspace_id, by=by, reason=StopReason.CANCEL)
+    if cancellation.result is CancelResult.SIGNALLED and kill_after is not None:
+        _request_kill(store.commands, broker, cancellation, kill_after, by=by)
+    if cancellation.result is not CancelResult.TOO_LATE:
         cancel_children(store, broker, epoch, run_id)
-    return found
+    return cancellation
 
 
 def cancel_children(store: Store, broker: Broker, epoch: EpochId | None, parent: RunId) -> int:
     """Cancel what descends from a run that was just asked to stop; how many. What fails is left to the leader."""
     level, done = [parent], 0
     with contextlib.suppress(Unavailable):
-        while level and done < WITH_THE_PARENT:
-            children = store.child_runs.children_to_cancel(level, limit=WITH_THE_PARENT - done)
+        while level and done < MAX_INLINE_CHILD_CANCELS:
+            children = store.child_runs.list_children_to_cancel(level, limit=MAX_INLINE_CHILD_CANCELS - done)
             for child in children:
                 _cancel_child(store, broker, epoch, child)
             done += len(children)
@@ -77,33 +77,33 @@ class CancelChildren:
         after: RunId | None = None
         cancelled = 0
         while going_on():
-            parents = self.store.child_runs.parents_of_live(after=after, limit=PAGE)
-            children = self.store.child_runs.children_to_cancel(parents, limit=PAGE)
+            parents = self.store.child_runs.list_parents_with_live_children(after=after, limit=PAGE_SIZE)
+            children = self.store.child_runs.list_children_to_cancel(parents, limit=PAGE_SIZE)
             for child in children:
                 cancelled += _cancel_child(self.store, self.broker, epoch, child)
-            if len(children) == PAGE:
+            if len(children) == PAGE_SIZE:
                 continue  # the same parents may have more
-            if len(parents) < PAGE:
+            if len(parents) < PAGE_SIZE:
                 break
             after = parents[-1]
         return cancelled
 
 
-def _hurry(store: CommandStore, broker: Broker, found: Cancelled, kill_after: timedelta, *, by: str) -> None:
+def _request_kill(store: CommandStore, broker: Broker, found: CancelReply, kill_after: timedelta, *, by: str) -> None:
     if found.owner is None:
         return
     data = {"after_ms": kill_after // timedelta(milliseconds=1)}
-    store.command_run(found.owner, CommandKind.KILL, found.run.id, found.run.attempt, by=by, data=data)
+    store.send_run_command(found.owner, CommandKind.KILL, found.run.id, found.run.attempt, by=by, data=data)
     with contextlib.suppress(Unavailable):  # it reads its commands with every heartbeat
-        broker.look([found.owner], quick=True)
+        broker.notify_workers([found.owner], quick=True)
 
 
-def _cancel_child(store: Store, broker: Broker, epoch: EpochId | None, child: Child) -> bool:
+def _cancel_child(store: Store, broker: Broker, epoch: EpochId | None, child: ChildToCancel) -> bool:
     try:
-        found = cancel_one(store, broker, epoch, child.run_id, None, by=child.by, reason=StopReason.PARENT)
+        cancellation = cancel_one(store, broker, epoch, child.run_id, None, by=child.by, reason=StopReason.PARENT)
     except NotFound:
         return False  # retention was faster
-    return found.result is not CancelResult.TOO_LATE
+    return cancellation.result is not CancelResult.TOO_LATE
 
 
 def cancel_one(
@@ -115,34 +115,36 @@ def cancel_one(
     *,
     by: str,
     reason: StopReason,
-) -> Cancelled:
+) -> CancelReply:
     """Without its children. Raises NotFound, Unavailable (of the store)."""
-    found = store.runs.cancel(run_id, workspace_id, by=by, reason=reason)
+    cancellation = store.runs.cancel(run_id, workspace_id, by=by, reason=reason)
     # Should this fail: the mark is in SQL. The owner's next mark reads it, a start finds nothing, reconcile repairs the
     # ready set.
     with contextlib.suppress(Unavailable, LeaseError):
-        _tell(store, broker, epoch, found)
-    return found
+        _notify_broker(store, broker, epoch, cancellation)
+    return cancellation
 
 
-def _tell(store: Store, broker: Broker, epoch: EpochId | None, found: Cancelled) -> None:
+def _notify_broker(store: Store, broker: Broker, epoch: EpochId | None, found: CancelReply) -> None:
     if found.after is not None and found.after.event_number:
-        broker.publish([(found.run.session_id, found.after.event_number)])
+        broker.publish_event_hints([(found.run.session_id, found.after.event_number)])
     match found.result:
         case CancelResult.SIGNALLED:
-            broker.look([found.owner] if found.owner is not None else [], quick=True)
+            broker.notify_workers([found.owner] if found.owner is not None else [], quick=True)
         case CancelResult.REMOVED if epoch is not None:
-            _forget(store, broker, epoch, found)
+            _dequeue(store, broker, epoch, found)
         case _:
             return
 
 
-def _forget(store: Store, broker: Broker, epoch: EpochId, found: Cancelled) -> None:
+def _dequeue(store: Store, broker: Broker, epoch: EpochId, found: CancelReply) -> None:
     session_id = found.run.session_id
     if found.run.due_at is not None:  # it may have waited for its time; it does not any more
-        broker.undue(epoch, [found.run.id])
+        broker.remove_due(epoch, [found.run.id])
     if found.unheld:
-        Places(store, broker).put(epoch, [awake(each) for each in store.queues.queued_sessions_of([session_id], epoch)])
+        SessionPlacement(store, broker).put(
+            epoch, [force_ready_if_unheld(each) for each in store.queues.get_queued_sessions([session_id], epoch)]
+        )
     elif found.after is not None and found.after.waiting is None:
         broker.cancel(epoch, [session_id])
-        Places(store, broker).put(epoch, store.queues.queued_sessions_of([session_id], epoch))
+        SessionPlacement(store, broker).put(epoch, store.queues.get_queued_sessions([session_id], epoch))

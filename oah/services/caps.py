@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 from dataclasses import dataclass, field
 
-from oah.core.model.group import ALL, Group, GroupKind, of_workspace
+from oah.core.model.group import ALL, Group, GroupKind, group_for_workspace
 from oah.core.model.ids import EpochId, SessionId
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker import Broker, GroupCap, WorkspaceLimit
@@ -21,44 +21,44 @@ from oah.ports.telemetry import Telemetry
 
 
 @dataclass(frozen=True, slots=True)
-class Governed:
+class DispatchLimits:
     """What the broker is told."""
 
     workspaces: tuple[WorkspaceLimit, ...]
     groups: tuple[GroupCap, ...]
 
     @classmethod
-    def read(cls, access: AccessStore, pauses: PauseStore) -> Governed:
+    def read(cls, access: AccessStore, pauses: PauseStore) -> DispatchLimits:
         """As SQL has it. Raises Unavailable."""
-        paused = {pause.group for pause in pauses.pauses()}
+        paused = {pause.group for pause in pauses.list_pauses()}
         workspaces = tuple(
-            WorkspaceLimit(w.id, w.weight, 0 if of_workspace(w.id) in paused else w.max_active_runs)
-            for w in access.workspaces()
+            WorkspaceLimit(w.id, w.weight, 0 if group_for_workspace(w.id) in paused else w.max_active_runs)
+            for w in access.list_workspaces()
         )
-        caps = {cap.group: cap.max_active_runs for cap in pauses.caps()}
+        caps = {cap.group: cap.max_active_runs for cap in pauses.list_caps()}
         caps |= {group: 0 for group in paused if group.kind is not GroupKind.WORKSPACE}
         return cls(workspaces, tuple(GroupCap(group, most) for group, most in sorted(caps.items())))
 
 
-def tell(pause_store: PauseStore, access_store: AccessStore, broker: Broker, epoch: EpochId) -> Governed:
+def sync_limits(pause_store: PauseStore, access_store: AccessStore, broker: Broker, epoch: EpochId) -> DispatchLimits:
     """All of it. Raises Unavailable, EpochMismatch."""
-    governed = Governed.read(access_store, pause_store)
-    broker.limits(epoch, governed.workspaces)
-    broker.caps(epoch, governed.groups)
-    return governed
+    limits = DispatchLimits.read(access_store, pause_store)
+    broker.set_workspace_limits(epoch, limits.workspaces)
+    broker.set_group_caps(epoch, limits.groups)
+    return limits
 
 
-def tell_now(pause_store: PauseStore, access_store: AccessStore, broker: Broker, epoch: EpochId | None) -> bool:
+def try_sync_limits(pause_store: PauseStore, access_store: AccessStore, broker: Broker, epoch: EpochId | None) -> bool:
     """After a change, best effort: what the broker was not told, reconcile tells it within seconds."""
     if epoch is not None:
         with contextlib.suppress(Unavailable, LeaseError):
-            tell(pause_store, access_store, broker, epoch)
+            sync_limits(pause_store, access_store, broker, epoch)
             return True
     return False
 
 
 @dataclass(slots=True)
-class KeepGoverned:
+class LimitSync:
     """A broker that was away while something was paused or capped hears of it soon after its return. One pass costs two
     small reads while nothing has changed. Raises Unavailable, EpochMismatch: the next pass tells it."""
 
@@ -69,11 +69,11 @@ class KeepGoverned:
 
     def __call__(self, epoch: EpochId) -> bool:
         """Whether there was something to tell."""
-        rows = (epoch, self.pause_store.pauses(), self.pause_store.caps())
+        rows = (epoch, self.pause_store.list_pauses(), self.pause_store.list_caps())
         if rows == self._told:
             return False
         self._told = None
-        tell(self.pause_store, self.access_store, self.broker, epoch)
+        sync_limits(self.pause_store, self.access_store, self.broker, epoch)
         self._told = rows
         return True
 
@@ -89,12 +89,12 @@ class RecomputeCaps:
 
     def __call__(self, epoch: EpochId) -> int:
         """How many sessions stopped counting."""
-        governed = tell(self.store.pauses, self.store.access, self.broker, epoch)
-        groups = [ALL, *(of_workspace(w.workspace_id) for w in governed.workspaces)]
-        groups += [cap.group for cap in governed.groups if cap.group.kind is GroupKind.PROFILE]
-        counted = dict(zip(groups, self.broker.active(groups), strict=True))
+        limits = sync_limits(self.store.pauses, self.store.access, self.broker, epoch)
+        groups = [ALL, *(group_for_workspace(w.workspace_id) for w in limits.workspaces)]
+        groups += [cap.group for cap in limits.groups if cap.group.kind is GroupKind.PROFILE]
+        counted = dict(zip(groups, self.broker.list_active_sessions(groups), strict=True))
         everywhere = sorted({session for sessions in counted.values() for session in sessions})
-        owned = {row.session_id for row in self.store.owners.owners_of(everywhere)} if everywhere else set()
+        owned = {row.session_id for row in self.store.owners.get_owners(everywhere)} if everywhere else set()
         missing = {group: frozenset(sessions) - owned for group, sessions in counted.items() if sessions}
         dropped: set[SessionId] = set()
         for group, sessions in missing.items():

@@ -15,28 +15,28 @@ from oah.core.model.run import Run
 from oah.core.model.session import Session
 from oah.core.policy import admission, children
 from oah.errors import NotFound
-from oah.ports.children import Parent
+from oah.ports.children import ParentAttempt
 from oah.ports.clock import Clock, Ids
 from oah.ports.store import RunFence, RunStore, Store
 from oah.services import sessions
-from oah.services.submit import Asked
+from oah.services.submit import SubmitRequest
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class ChildRunRules:
     """Of a deployment."""
 
-    bounds: children.Bounds = field(default_factory=children.Bounds)
-    reach: children.Reach = field(default_factory=children.Reach)
+    bounds: children.ChildBounds = field(default_factory=children.ChildBounds)
+    reach: children.ChildAllowlist = field(default_factory=children.ChildAllowlist)
 
 
 @dataclass(frozen=True, slots=True)
-class Lineage:
+class ParentScope:
     """One attempt's agent and what is below it."""
 
     store: Store
     fence: RunFence
-    rules: Rules
+    rules: ChildRunRules
     own: Session
     """The session of the attempt."""
 
@@ -46,35 +46,35 @@ class Lineage:
         return self.own.workspace_id
 
     @property
-    def parent(self) -> Parent:
+    def parent(self) -> ParentAttempt:
         """What its submits are fenced by."""
         fence = self.fence
-        return Parent(fence.session_id, fence.run_id, fence.attempt, fence.token, self.rules.bounds)
+        return ParentAttempt(fence.session_id, fence.run_id, fence.attempt, fence.token, self.rules.bounds)
 
     def session(self, session_id: SessionId) -> Session:
         """One that the run has opened. Raises NotFound."""
         if session_id == self.own.id:
             raise NotFound(f"no session {session_id}")
-        return self._entered(session_id)
+        return self._get_accessible_session(session_id)
 
-    def _entered(self, session_id: SessionId) -> Session:
-        session = self.store.sessions.session(session_id, self.workspace_id)
-        if not children.may_enter(session, self.own, self.fence.run_id):
+    def _get_accessible_session(self, session_id: SessionId) -> Session:
+        session = self.store.sessions.get_session(session_id, self.workspace_id)
+        if not children.can_submit_to(session, self.own, self.fence.run_id):
             raise NotFound(f"no session {session_id}")
         return session
 
-    def adopt(self, asked: Asked) -> Asked:
+    def prepare_submit(self, asked: SubmitRequest) -> SubmitRequest:
         """A submit as the child that it will be; its idempotency key is one of this run's own. Raises Forbidden,
         NotFound, Conflict ``own_session``, InvalidRequest."""
-        children.parent_of(asked.parent_run_id, self.fence.run_id)
-        children.check_run(asked.run_class, asked.on_busy)
-        self._entered(asked.session_id)
-        key = admission.idempotency_key(asked.idempotency_key)
-        return replace(asked, idempotency_key=None if key is None else _own_key(self.fence.run_id, key))
+        children.resolve_parent(asked.parent_run_id, self.fence.run_id)
+        children.validate_child_run(asked.run_class, asked.on_busy)
+        self._get_accessible_session(asked.session_id)
+        key = admission.validate_idempotency_key(asked.idempotency_key)
+        return replace(asked, idempotency_key=None if key is None else _scope_idempotency_key(self.fence.run_id, key))
 
-    def open(
+    def create_session(
         self,
-        asked: sessions.AskedSession,
+        asked: sessions.SessionRequest,
         key: str | None,
         *,
         clock: Clock,
@@ -88,29 +88,29 @@ class Lineage:
             raise NotFound(f"no workspace '{asked.workspace_id[:80]}'")
         session = sessions.prepare(self.store.access, clock, ids, asked, agents=agents, rules=rules)
         self.rules.reach.check(session.lane, self.own.lane)
-        children.check_surroundings(asked.env, asked.worktree, self.own, wake=asked.wake)
+        children.validate_child_session(asked.env, asked.worktree, self.own, wake=asked.wake)
         if session.worktree is not None and not children.has_repository(session.worktree, self.own):
             session = replace(session, worktree=None)  # the workspace says so, not the agent
         session = replace(session, parent_run_id=self.fence.run_id)
-        if admission.idempotency_key(key) is not None:
+        if admission.validate_idempotency_key(key) is not None:
             session = replace(session, id=SessionId(f"ses_{_digest(self.fence.run_id, str(key))[:26]}"))
         return self.store.child_runs.open_child_session(session, self.parent)
 
 
-def lineage(store: Store, fence: RunFence, rules: Rules) -> Lineage:
+def load_parent_scope(store: Store, fence: RunFence, rules: ChildRunRules) -> ParentScope:
     """Of the agent that a run's key names. Raises NotFound, Unavailable."""
-    return Lineage(store, fence, rules, store.sessions.session(fence.session_id, None))
+    return ParentScope(store, fence, rules, store.sessions.get_session(fence.session_id, None))
 
 
-def child(store: RunStore, parent: RunId, run_id: RunId) -> Run:
+def get_child_run(store: RunStore, parent: RunId, run_id: RunId) -> Run:
     """A run that has this parent. Raises NotFound, as for one that does not exist."""
-    run = store.run(run_id, None)
+    run = store.get_run(run_id, None)
     if run.parent_run_id != parent:
         raise NotFound(f"no run {run_id}")
     return run
 
 
-def _own_key(run_id: RunId, key: str) -> str:
+def _scope_idempotency_key(run_id: RunId, key: str) -> str:
     """Within the workspace; keys of a run are no other's."""
     return f"{run_id}:{_digest(run_id, key)}"
 

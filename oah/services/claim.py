@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from oah.errors import Backpressure, EpochMismatch, Rebuilding, Unavailable
-from oah.ports.broker import ClaimReply, ClaimRequest, Dispatch
+from oah.ports.broker import BrokerDispatch, ClaimReply, ClaimRequest
 from oah.ports.epochs import EpochSource
 from oah.ports.telemetry import Telemetry
 
@@ -18,7 +18,7 @@ from oah.ports.telemetry import Telemetry
 class ClaimSessions:
     """One claim. Raises what the broker raises; on ``EpochMismatch`` the epoch has been read again."""
 
-    broker: Dispatch
+    broker: BrokerDispatch
     epochs: EpochSource
     telemetry: Telemetry
 

@@ -12,10 +12,10 @@ from oah.ports.broker import Broker
 from oah.ports.clock import Clock
 from oah.ports.store import Store
 from oah.ports.telemetry import Telemetry
-from oah.services.decisions import Decisions
+from oah.services.decisions import DecisionLog
 
 
-class WatchClocks:
+class ClockMonitor:
     """What one leader remembers. ``begin`` at every beginning of leadership, ``keep_watch`` in every pass, ``look``
     before every decision."""
 
@@ -26,24 +26,24 @@ class WatchClocks:
         clock: Clock,
         telemetry: Telemetry,
         rules: clocks.Rules,
-        decisions: Decisions,
+        decisions: DecisionLog,
     ) -> None:
         self._sources: dict[str, Callable[[], float]] = {"redis": broker.now, "database": store.now}
         self._clock = clock
         self._telemetry = telemetry
         self._rules = rules
         self._decisions = decisions
-        self._watches: dict[str, clocks.Watch] = {}
+        self._watches: dict[str, clocks.ClockState] = {}
         self._marks_seen_at: float | None = None
         self.begin()
 
     def begin(self) -> None:
         """A new leader knows no baseline: recovery is on hold for one lease."""
         now = self._clock.boottime()
-        self._watches = {name: clocks.begin(now, self._rules) for name in self._sources}
+        self._watches = {name: clocks.create_clock_state(now, self._rules) for name in self._sources}
         self._marks_seen_at = None
 
-    def keep_watch(self) -> bool:
+    def poll(self) -> bool:
         """One look of many at even distances. Raises Unavailable.
 
         A step shows only against an earlier reading, so there must be one however long nothing was to be judged. And a
@@ -57,11 +57,11 @@ class WatchClocks:
         if seen_at is not None and now - seen_at > lease / 2:
             watch = self._watches["database"]
             self._watches["database"] = replace(watch, hold_until=max(watch.hold_until, now + lease))
-            self._decisions.note("clock", "database", "recovery_on_hold", f"was away for {now - seen_at:.3f} s")
+            self._decisions.record("clock", "database", "recovery_on_hold", f"was away for {now - seen_at:.3f} s")
         self._read("redis")
         return self.on_hold()
 
-    def look(self) -> bool:
+    def check(self) -> bool:
         """Read both clocks; True while recovery is on hold. Raises Unavailable: then nothing may be decided."""
         for name in self._sources:
             self._read(name)
@@ -69,14 +69,14 @@ class WatchClocks:
 
     def _read(self, name: str) -> None:
         before = self._clock.boottime()
-        moment = self._sources[name]()
-        reading = clocks.Reading(before, moment, self._clock.boottime())
-        seen = self._watches[name]
-        now = clocks.watch(seen, reading, self._rules)
-        if now.last_step != seen.last_step:
-            self._telemetry.gauge("oah_clock_step_seconds", now.last_step, clock=name)
-            self._decisions.note("clock", name, "recovery_on_hold", f"stepped by {now.last_step:.3f} s")
-        self._watches[name] = now
+        timestamp = self._sources[name]()
+        reading = clocks.ClockSample(before, timestamp, self._clock.boottime())
+        previous = self._watches[name]
+        updated = clocks.record_clock_sample(previous, reading, self._rules)
+        if updated.last_step != previous.last_step:
+            self._telemetry.gauge("oah_clock_step_seconds", updated.last_step, clock=name)
+            self._decisions.record("clock", name, "recovery_on_hold", f"stepped by {updated.last_step:.3f} s")
+        self._watches[name] = updated
 
     def on_hold(self) -> bool:
         """Whether recovery must not decide, as of the last look."""

@@ -11,11 +11,11 @@ from oah.core.model.worker import WorkerReport
 from oah.errors import Conflict, NotFound
 from oah.ports.broker import Broker
 from oah.ports.cordons import CordonStore
-from oah.services.commands import find, hint, of_pool
+from oah.services.commands import find_pool_workers, find_worker, notify_workers
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class CordonResult:
     """A worker whose cordon was made or taken back. `alive`: it has a command; else nobody was there to be told."""
 
     worker_id: WorkerId
@@ -23,24 +23,26 @@ class Told:
     alive: bool = True
 
 
-def cordon(store: CordonStore, broker: Broker, named: str, *, lasting: timedelta | None, by: str) -> Told:
+def cordon(store: CordonStore, broker: Broker, named: str, *, lasting: timedelta | None, by: str) -> CordonResult:
     """`lasting`: from now on; None: until it is uncordoned. Raises NotFound, Conflict ``ambiguous_worker``,
     Unavailable."""
-    return _cordon(store, broker, [find(broker, named)], lasting=lasting, by=by)[0]
+    return _cordon(store, broker, [find_worker(broker, named)], lasting=lasting, by=by)[0]
 
 
-def cordon_pool(store: CordonStore, broker: Broker, pool: str, *, lasting: timedelta | None, by: str) -> list[Told]:
+def cordon_pool(
+    store: CordonStore, broker: Broker, pool: str, *, lasting: timedelta | None, by: str
+) -> list[CordonResult]:
     """Those that are alive now. Raises NotFound, Unavailable."""
-    return _cordon(store, broker, of_pool(broker, pool), lasting=lasting, by=by)
+    return _cordon(store, broker, find_pool_workers(broker, pool), lasting=lasting, by=by)
 
 
-def uncordon(store: CordonStore, broker: Broker, named: str, *, by: str) -> Told:
+def uncordon(store: CordonStore, broker: Broker, named: str, *, by: str) -> CordonResult:
     """Also the end of a drain that has not ended the worker. Of one that is gone, what was kept for the next one.
     Raises as `cordon`."""
     try:
-        return _uncordon(store, broker, [find(broker, named)], [], by=by)[0]
+        return _uncordon(store, broker, [find_worker(broker, named)], [], by=by)[0]
     except NotFound:
-        gone = [each for each in store.cordons() if named in (each.name, each.worker_id)]
+        gone = [each for each in store.list_cordons() if named in (each.name, each.worker_id)]
         if not gone:
             raise
     if len(gone) > 1:
@@ -50,43 +52,43 @@ def uncordon(store: CordonStore, broker: Broker, named: str, *, by: str) -> Told
             code="ambiguous_worker",
             hint="say its id: `oah worker cordons`",
         )
-    alive = [each for each in broker.workers() if (each.host, each.name) == (gone[0].host, gone[0].name)]
+    alive = [each for each in broker.list_workers() if (each.host, each.name) == (gone[0].host, gone[0].name)]
     if alive:  # it was named by the id of an earlier life
         return _uncordon(store, broker, [max(alive, key=lambda each: each.started_at)], [], by=by)[0]
     return _uncordon(store, broker, [], gone, by=by)[0]
 
 
-def uncordon_pool(store: CordonStore, broker: Broker, pool: str, *, by: str) -> list[Told]:
+def uncordon_pool(store: CordonStore, broker: Broker, pool: str, *, by: str) -> list[CordonResult]:
     """Its workers, and what is kept for those that will come. Raises NotFound, Unavailable."""
-    kept = store.cordons(pool)
+    stored = store.list_cordons(pool)
     try:
-        alive = of_pool(broker, pool)
+        alive = find_pool_workers(broker, pool)
     except NotFound:
-        if not kept:
+        if not stored:
             raise
         alive = []
-    there = {(each.host, each.name) for each in alive}
-    return _uncordon(store, broker, alive, [each for each in kept if (each.host, each.name) not in there], by=by)
+    live_names = {(each.host, each.name) for each in alive}
+    return _uncordon(store, broker, alive, [each for each in stored if (each.host, each.name) not in live_names], by=by)
 
 
-def listed(store: CordonStore, broker: Broker) -> list[tuple[Cordon, bool]]:
+def list_cordons_with_liveness(store: CordonStore, broker: Broker) -> list[tuple[Cordon, bool]]:
     """All that stand, and whether a worker of that name is alive. Raises Unavailable."""
-    there = {(each.host, each.name) for each in broker.workers()}
-    return [(each, (each.host, each.name) in there) for each in store.cordons()]
+    live_names = {(each.host, each.name) for each in broker.list_workers()}
+    return [(each, (each.host, each.name) in live_names) for each in store.list_cordons()]
 
 
 def _cordon(
     store: CordonStore, broker: Broker, workers: list[WorkerReport], *, lasting: timedelta | None, by: str
-) -> list[Told]:
+) -> list[CordonResult]:
     store.cordon_workers(workers, lasting=lasting, by=by)
-    hint(broker, [each.id for each in workers])
-    return [Told(each.id, each.name) for each in workers]
+    notify_workers(broker, [each.id for each in workers])
+    return [CordonResult(each.id, each.name) for each in workers]
 
 
 def _uncordon(
     store: CordonStore, broker: Broker, workers: list[WorkerReport], gone: list[Cordon], *, by: str
-) -> list[Told]:
+) -> list[CordonResult]:
     store.uncordon_workers(workers, gone, by=by)
-    hint(broker, [each.id for each in workers])
-    told = [Told(each.id, each.name) for each in workers]
-    return [*told, *(Told(each.worker_id, each.name, alive=False) for each in gone)]
+    notify_workers(broker, [each.id for each in workers])
+    results = [CordonResult(each.id, each.name) for each in workers]
+    return [*results, *(CordonResult(each.worker_id, each.name, alive=False) for each in gone)]

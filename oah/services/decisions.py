@@ -22,14 +22,14 @@ class Decision:
     worker_id: str | None = None
 
 
-class Decisions:
+class DecisionLog:
     """A ring of the last ``keep`` decisions, newest last. Safe to read from another thread."""
 
     def __init__(self, clock: Clock, *, keep: int = 500) -> None:
         self._clock = clock
         self._ring: deque[Decision] = deque(maxlen=keep)
 
-    def note(
+    def record(
         self,
         kind: str,
         subject: str,
@@ -42,6 +42,6 @@ class Decisions:
         """Remember one; the oldest is forgotten."""
         self._ring.append(Decision(self._clock.now(), kind, subject, outcome, reason, run_id, worker_id))
 
-    def last(self, *, limit: int = 100) -> list[Decision]:
+    def recent(self, *, limit: int = 100) -> list[Decision]:
         """The newest first."""
         return list(self._ring.copy())[::-1][:limit]

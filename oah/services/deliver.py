@@ -12,19 +12,28 @@ from datetime import timedelta
 from typing import Any
 
 from oah.core.policy import signatures
-from oah.core.policy.webhooks import TEST, Again, Delivered, GivenUp, Rules, Verdict, judge, pause
+from oah.core.policy.webhooks import (
+    TEST_EVENT,
+    AbandonDelivery,
+    Delivered,
+    DeliveryDecision,
+    RetryDelivery,
+    Rules,
+    compute_endpoint_backoff,
+    evaluate_delivery,
+)
 from oah.ports.clock import Clock, Ids
-from oah.ports.http import HttpAnswer, HttpCall, HttpFailed, HttpSender
+from oah.ports.http import HttpFailure, HttpRequest, HttpResponse, HttpSender
 from oah.ports.telemetry import Telemetry
-from oah.ports.webhooks import DeliveryStore, Round, Sending, Tried
+from oah.ports.webhooks import ClaimedDelivery, DeliveryAttemptResult, DeliveryBatch, DeliveryStore
 
 log = logging.getLogger(__name__)
 
-HOLD = timedelta(seconds=10)
+CLAIM_MARGIN = timedelta(seconds=10)
 """Beyond its time-out, how long a try belongs to who took it: time to record it on a busy machine."""
-SLICE = timedelta(seconds=5)
+TIME_SLICE = timedelta(seconds=5)
 """How long a webhook may go on before others have their turn."""
-EXCERPT = 500
+MAX_EXCERPT_CHARS = 500
 """Characters of an answer that the log keeps."""
 
 
@@ -45,60 +54,62 @@ class DeliverWebhook:
     def __call__(self, webhook_id: str) -> timedelta | None:
         """Rounds until nothing is due, the slice is used up or the process stops; when to come again, None when nothing
         is pending. Raises Unavailable: what was taken is tried again later."""
-        until = self.clock.monotonic() + SLICE.total_seconds()
+        until = self.clock.monotonic() + TIME_SLICE.total_seconds()
         while self.going_on() and self.clock.monotonic() < until:
-            found = self.store.take_deliveries(webhook_id, limit=self.at_once, hold=HOLD)
-            if not found.sendings:
-                return found.wait
-            left_alone = self._round(found)
-            if left_alone is not None:
-                return left_alone
+            batch = self.store.claim_deliveries(webhook_id, limit=self.at_once, hold=CLAIM_MARGIN)
+            if not batch.sendings:
+                return batch.wait
+            backoff = self._send_batch(batch)
+            if backoff is not None:
+                return backoff
         return timedelta(0)
 
-    def _round(self, found: Round) -> timedelta | None:
+    def _send_batch(self, found: DeliveryBatch) -> timedelta | None:
         """Send and record. How long the webhook is left alone now; None: go on."""
-        answers = self.sender.send_all([_call(found, each, self.version) for each in found.sendings])
-        tried = [self._tried(each, answer) for each, answer in zip(found.sendings, answers, strict=True)]
-        wait = pause(found.failures + 1, self.rules)
-        off = self.store.end_deliveries(found.webhook_id, tried, pause=wait, off_after=self.rules.rounds)
-        for each in tried:
-            self.telemetry.count("oah_webhook_deliveries_total", outcome=_outcome(each.verdict))
-        if off:
+        responses = self.sender.send_all([_build_request(found, each, self.version) for each in found.sendings])
+        results = [
+            self._evaluate_response(each, response) for each, response in zip(found.sendings, responses, strict=True)
+        ]
+        wait = compute_endpoint_backoff(found.failures + 1, self.rules)
+        disabled = self.store.settle_deliveries(found.webhook_id, results, pause=wait, off_after=self.rules.rounds)
+        for each in results:
+            self.telemetry.count("oah_webhook_deliveries_total", outcome=_outcome_label(each.verdict))
+        if disabled:
             log.warning("webhook %s was switched off: its receiver takes nothing", found.webhook_id)
             self.telemetry.count("oah_webhooks_switched_off_total")
-        return None if any(isinstance(each.verdict, Delivered) for each in tried) else wait
+        return None if any(isinstance(each.verdict, Delivered) for each in results) else wait
 
-    def _tried(self, sending: Sending, answer: HttpAnswer | HttpFailed) -> Tried:
+    def _evaluate_response(self, sending: ClaimedDelivery, answer: HttpResponse | HttpFailure) -> DeliveryAttemptResult:
         entry: dict[str, Any] = {"duration_ms": round(answer.duration.total_seconds() * 1_000)}
         status, retry_after = None, None
         match answer:
-            case HttpAnswer():
+            case HttpResponse():
                 status, retry_after = answer.status, answer.retry_after
-                entry |= {"status": status, "excerpt": answer.text[:EXCERPT]}
-            case HttpFailed():
-                entry |= {"error": f"{answer.fault}: {answer.message}"[:EXCERPT]}
-        verdict = judge(
+                entry |= {"status": status, "excerpt": answer.text[:MAX_EXCERPT_CHARS]}
+            case HttpFailure():
+                entry |= {"error": f"{answer.fault}: {answer.message}"[:MAX_EXCERPT_CHARS]}
+        verdict = evaluate_delivery(
             status,
             tries=sending.tries,
-            testing=sending.type == TEST,
+            testing=sending.type == TEST_EVENT,
             retry_after=retry_after,
-            chance=self.ids.chance(),
+            chance=self.ids.random_fraction(),
             rules=self.rules,
         )
-        return Tried(sending=sending, verdict=verdict, entry=entry)
+        return DeliveryAttemptResult(sending=sending, verdict=verdict, entry=entry)
 
 
-def _outcome(verdict: Verdict) -> str:
+def _outcome_label(verdict: DeliveryDecision) -> str:
     match verdict:
         case Delivered():
             return "delivered"
-        case Again():
+        case RetryDelivery():
             return "retried"
-        case GivenUp():
+        case AbandonDelivery():
             return "failed"
 
 
-def _call(found: Round, sending: Sending, version: str) -> HttpCall:
+def _build_request(found: DeliveryBatch, sending: ClaimedDelivery, version: str) -> HttpRequest:
     body, timestamp = sending.body.encode(), int(sending.at.timestamp())
     headers = {
         "content-type": "application/json",
@@ -107,4 +118,4 @@ def _call(found: Round, sending: Sending, version: str) -> HttpCall:
         "webhook-timestamp": str(timestamp),
         "webhook-signature": signatures.sign(found.secret, message_id=sending.id, timestamp=timestamp, body=body),
     }
-    return HttpCall(found.url, body, headers, timeout=found.timeout)
+    return HttpRequest(found.url, body, headers, timeout=found.timeout)

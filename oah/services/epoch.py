@@ -10,17 +10,17 @@ from dataclasses import dataclass
 
 from oah.core.model.epoch import EpochView
 from oah.core.model.ids import EpochId
-from oah.core.policy.epochs import Decision, Suspect, judge
+from oah.core.policy.epochs import Decision, Suspect, evaluate_epoch
 from oah.errors import Rebuilding, Unavailable
-from oah.ports.broker import Broker, Epochs
+from oah.ports.broker import Broker, BrokerEpochs
 from oah.ports.clock import Ids
 from oah.ports.store import RecoveryStore
 from oah.ports.telemetry import Telemetry
-from oah.services.decisions import Decisions
+from oah.services.decisions import DecisionLog
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class EpochCheck:
     """What was compared and what follows."""
 
     decision: Decision
@@ -28,7 +28,7 @@ class Checked:
     newest: EpochId | None
 
 
-class EpochKeeper:
+class EpochTracker:
     """The epoch id of a process, cached; it satisfies ``EpochSource``."""
 
     def __init__(self, store: RecoveryStore, broker: Broker, ids: Ids, telemetry: Telemetry) -> None:
@@ -50,7 +50,7 @@ class EpochKeeper:
         self._current = newest
         return newest
 
-    def for_renewal(self, through: Epochs) -> EpochId:
+    def refresh_for_renewal(self, through: BrokerEpochs) -> EpochId:
         """The id from SQL; with SQL away the one found in Redis, which renewals, and only they, may use.
 
         ``through``: the witness's own connection, so that the look takes no longer than a renewal may.
@@ -58,26 +58,26 @@ class EpochKeeper:
         try:
             return self.refresh()
         except Unavailable:
-            found = through.view().id
+            found = through.read_epoch().id
             if found is None:
                 raise
             return found
 
-    def check(self) -> Checked:
+    def check(self) -> EpochCheck:
         """Compare. SQL is read first: a mismatch is judged again if SQL has moved on meanwhile."""
         newest = self._store.current_epoch()
         while True:
-            view = self._broker.view()
-            known = view.id is not None and view.id != newest and self._store.knows_epoch(view.id)
-            decision = judge(view, newest, known=known)
+            view = self._broker.read_epoch()
+            known = view.id is not None and view.id != newest and self._store.has_epoch(view.id)
+            decision = evaluate_epoch(view, newest, known=known)
             again = self._store.current_epoch() if isinstance(decision, Suspect) else newest
             if again == newest:
                 break
             newest = again
         self._current = newest
-        return Checked(decision, view, newest)
+        return EpochCheck(decision, view, newest)
 
-    def mint(self, checked: Checked, decisions: Decisions) -> EpochId | None:
+    def mint(self, checked: EpochCheck, decisions: DecisionLog) -> EpochId | None:
         """A new epoch in both stores, ``rebuilding``; None when somebody else was faster. Leaders only."""
         if not isinstance(checked.decision, Suspect):
             return None
@@ -87,7 +87,7 @@ class EpochKeeper:
         self._current = new
         if not self._broker.mint(new, seen=checked.view.id):
             return None
-        why = checked.decision.why
-        self._telemetry.count("oah_epochs_minted_total", reason=str(why))
-        decisions.note("epoch", new, "minted", str(why))
+        reason = checked.decision.why
+        self._telemetry.count("oah_epochs_minted_total", reason=str(reason))
+        decisions.record("epoch", new, "minted", str(reason))
         return new

@@ -12,11 +12,11 @@ from dataclasses import dataclass
 
 from oah.core.model.ids import EpochId
 from oah.ports.broker import Broker
-from oah.ports.steps import Expired, Overdue, TimeoutStore
+from oah.ports.steps import ExpiredRun, OverdueStep, TimeoutStore
 from oah.ports.store import QueueStore
 from oah.ports.telemetry import Telemetry
-from oah.services.decisions import Decisions
-from oah.services.place import Places, awake
+from oah.services.decisions import DecisionLog
+from oah.services.place import SessionPlacement, force_ready_if_unheld
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,9 +26,9 @@ class ExpireRuns:
     timeout_store: TimeoutStore
     queue_store: QueueStore
     broker: Broker
-    places: Places
+    places: SessionPlacement
     telemetry: Telemetry
-    decisions: Decisions
+    decisions: DecisionLog
     limit: int = 500
 
     def __call__(self, epoch: EpochId) -> int:
@@ -39,34 +39,36 @@ class ExpireRuns:
         for each in expired:
             self.telemetry.count("oah_timeouts_total", code=each.reason.value)
             self.telemetry.count("oah_runs_settled_total", status="timed_out", class_=each.run.run_class.value)
-            self.decisions.note("limit", each.run.session_id, "timed_out", each.reason.value, run_id=each.run.id)
+            self.decisions.record("limit", each.run.session_id, "timed_out", each.reason.value, run_id=each.run.id)
         for step in overdue:
-            why = f"{step.reason.value} of step {step.step}"
-            self.decisions.note("limit", step.session_id, "stopped", why, run_id=step.run_id)
-        self._tell_owners(overdue)
-        self._forget(epoch, expired)
+            reason = f"{step.reason.value} of step {step.step}"
+            self.decisions.record("limit", step.session_id, "stopped", reason, run_id=step.run_id)
+        self._notify_owners(overdue)
+        self._dequeue(epoch, expired)
         return len(expired) + len(overdue)
 
-    def _tell_owners(self, overdue: Sequence[Overdue]) -> None:
+    def _notify_owners(self, overdue: Sequence[OverdueStep]) -> None:
         owners = {each.owner for each in overdue if each.owner is not None}
         if owners:
-            self.broker.look(owners)
+            self.broker.notify_workers(owners)
 
-    def _forget(self, epoch: EpochId, expired: Sequence[Expired]) -> None:
+    def _dequeue(self, epoch: EpochId, expired: Sequence[ExpiredRun]) -> None:
         if not expired:
             return
-        self.broker.publish([(each.run.session_id, each.after.event_number) for each in expired])
+        self.broker.publish_event_hints([(each.run.session_id, each.after.event_number) for each in expired])
         deferred = [each.run.id for each in expired if each.run.due_at is not None]
         if deferred:
-            self.broker.undue(epoch, deferred)
+            self.broker.remove_due(epoch, deferred)
         unheld = sorted({each.run.session_id for each in expired if each.unheld})
         if unheld:
-            self.places.put(epoch, [awake(one) for one in self.queue_store.queued_sessions_of(unheld, epoch)])
+            self.places.put(
+                epoch, [force_ready_if_unheld(one) for one in self.queue_store.get_queued_sessions(unheld, epoch)]
+            )
         # Read again: the look that each was answered with may be older than another member's end.
         touched = sorted({each.run.session_id for each in expired})
         empty = [
-            one.session_id for one in self.queue_store.queued_sessions_of(touched, epoch) if one.ready_class is None
+            one.session_id for one in self.queue_store.get_queued_sessions(touched, epoch) if one.ready_class is None
         ]
         if empty:
             self.broker.cancel(epoch, empty)
-            self.places.put(epoch, self.queue_store.queued_sessions_of(empty, epoch))
+            self.places.put(epoch, self.queue_store.get_queued_sessions(empty, epoch))

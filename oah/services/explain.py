@@ -12,25 +12,25 @@ from oah.core.model.epoch import EpochState
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import Run, RunStatus, Step
-from oah.core.model.session import Place
+from oah.core.model.session import Placement
 from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.policy import waiting
 from oah.core.policy.waiting import WaitCode, WaitReason
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.broker import Broker
-from oah.ports.dispatch import QueueFigures
+from oah.ports.dispatch import BrokerQueueStats
 from oah.ports.steps import StepStore
 from oah.ports.store import RecoveryStore
-from oah.ports.waits import Diagnosis, Stuck, WaitFacts, WaitReasonStore
+from oah.ports.waits import Diagnosis, StuckItem, WaitDetails, WaitReasonStore
 
-LADDER = timedelta(seconds=20)
+MAX_STOP_DURATION = timedelta(seconds=20)
 """The longest that the owner of a run takes to end it once it knows: key, INT, TERM with 5 s each, and the kill."""
-LONG = timedelta(minutes=1)
+LONG_WAIT = timedelta(minutes=1)
 """A run that is eligible for longer than this wants an explanation."""
 
 
 @dataclass(frozen=True, slots=True)
-class Dispatch:
+class DispatchState:
     """The broker's side at one moment, for any number of runs."""
 
     workers: tuple[WorkerReport, ...] = ()
@@ -39,45 +39,45 @@ class Dispatch:
     leader: bool = True
 
 
-def dispatch(broker: Broker) -> Dispatch:
+def read_dispatch_state(broker: Broker) -> DispatchState:
     """Three calls. An absence of the broker is an answer too."""
     try:
-        view = broker.view()
+        view = broker.read_epoch()
         rebuilding = view.state is not EpochState.OPEN
-        return Dispatch(tuple(broker.workers()), rebuilding=rebuilding, leader=broker.leader() is not None)
+        return DispatchState(tuple(broker.list_workers()), rebuilding=rebuilding, leader=broker.leader() is not None)
     except Unavailable:
-        return Dispatch(away=True)
+        return DispatchState(away=True)
 
 
-def wait_reasons(
-    wait_reason_store: WaitReasonStore, step_store: StepStore, look: Callable[[], Dispatch], runs: Sequence[Run]
+def get_wait_reasons(
+    wait_reason_store: WaitReasonStore, step_store: StepStore, look: Callable[[], DispatchState], runs: Sequence[Run]
 ) -> dict[RunId, WaitReason]:
     """Of those of the runs that wait. ``look``: at the broker; two statements and one look, or none when no run is
     queued, and one statement for all that wait for an answer."""
     found: dict[RunId, WaitReason] = {}
-    asking = step_store.waits_for([run.id for run in runs if run.status is RunStatus.WAITING_TOOL])
+    open_steps = step_store.get_open_waits([run.id for run in runs if run.status is RunStatus.WAITING_TOOL])
     for run in runs:
         if run.status is RunStatus.WAITING_TOOL:
-            reason = waiting.why(waiting.View(status=run.status, lane=_NO_LANE))
+            reason = waiting.find_wait_reason(waiting.View(status=run.status, lane=_NO_LANE))
             assert reason is not None
-            step = asking.get(run.id)
-            found[run.id] = reason if step is None else _asked(reason, step)
+            step = open_steps.get(run.id)
+            found[run.id] = reason if step is None else _add_step_details(reason, step)
     queued = [run.id for run in runs if run.status is RunStatus.QUEUED]
-    return {**found, **_reasons_of(wait_reason_store, look, queued)}
+    return {**found, **_explain_queued_runs(wait_reason_store, look, queued)}
 
 
-def _reasons_of(
-    store: WaitReasonStore, look: Callable[[], Dispatch], queued: Sequence[RunId]
+def _explain_queued_runs(
+    store: WaitReasonStore, look: Callable[[], DispatchState], queued: Sequence[RunId]
 ) -> dict[RunId, WaitReason]:
     """Of those that are still queued."""
-    facts = store.waits(queued) if queued else {}
+    facts = store.get_wait_details(queued) if queued else {}
     if not facts:
         return {}
-    at = look()
-    return {run_id: _reason(each, at) for run_id, each in facts.items()}
+    state = look()
+    return {run_id: _explain_wait(each, state) for run_id, each in facts.items()}
 
 
-def _asked(reason: WaitReason, step: Step) -> WaitReason:
+def _add_step_details(reason: WaitReason, step: Step) -> WaitReason:
     """With what it has asked for; an answered question only waits for a slot."""
     data = {"asked": step.name, "since": step.at}
     if "children" in step.data:
@@ -87,19 +87,19 @@ def _asked(reason: WaitReason, step: Step) -> WaitReason:
     return replace(reason, data=data)
 
 
-def question_of(store: StepStore, run: Run) -> Step | None:
+def get_open_question(store: StepStore, run: Run) -> Step | None:
     """The open question of a run's program."""
     if run.status is not RunStatus.WAITING_TOOL:
         return None
-    step = store.waits_for([run.id]).get(run.id)
+    step = store.get_open_waits([run.id]).get(run.id)
     return step if step is not None and "question" in step.data else None
 
 
 _NO_LANE = Lane("none", "none")
 
 
-def _reason(facts: WaitFacts, at: Dispatch) -> WaitReason:
-    reason = waiting.why(
+def _explain_wait(facts: WaitDetails, at: DispatchState) -> WaitReason:
+    reason = waiting.find_wait_reason(
         waiting.View(
             status=RunStatus.QUEUED,
             lane=facts.lane,
@@ -123,7 +123,7 @@ def _reason(facts: WaitFacts, at: Dispatch) -> WaitReason:
 
 
 @dataclass(frozen=True, slots=True)
-class Explained:
+class QueueDiagnosis:
     """What did not move, why runs wait, and lanes that nobody serves."""
 
     found: Diagnosis
@@ -138,7 +138,7 @@ class Explained:
     """Of the sessions of the runs that wait: those that the broker does not know of, though nothing holds them."""
 
     @property
-    def dominant(self) -> tuple[tuple[str, int], ...]:
+    def reason_counts(self) -> tuple[tuple[str, int], ...]:
         """How often each reason stands among the runs that wait, most frequent first."""
         return tuple(Counter(str(reason.code) for reason in self.reasons.values()).most_common())
 
@@ -150,67 +150,71 @@ def diagnose(
     workspace_id: WorkspaceId | None,
     *,
     lease: timedelta,
-    waiting_for: timedelta = LONG,
+    waiting_for: timedelta = LONG_WAIT,
     limit: int = 20,
-    at: Dispatch | None = None,
-    figures: QueueFigures | None = None,
-) -> Explained:
+    at: DispatchState | None = None,
+    figures: BrokerQueueStats | None = None,
+) -> QueueDiagnosis:
     """Raises Unavailable when SQL is away; what only the broker knows is left out when it is. ``at`` and ``figures``:
     the broker's side, for a caller that has just looked."""
-    found = wait_reason_store.diagnosis(
-        workspace_id, lease=lease, unheeded_for=LADDER + lease, waiting_for=waiting_for, limit=limit
+    found = wait_reason_store.find_stuck(
+        workspace_id, lease=lease, unheeded_for=MAX_STOP_DURATION + lease, waiting_for=waiting_for, limit=limit
     )
-    at = at or dispatch(broker)
-    waits = wait_reason_store.waits([each.run_id for each in found.waiting if each.run_id is not None])
-    reasons = {run_id: _reason(each, at) for run_id, each in waits.items()}
+    at = at or read_dispatch_state(broker)
+    waits = wait_reason_store.get_wait_details([each.run_id for each in found.waiting if each.run_id is not None])
+    reasons = {run_id: _explain_wait(each, at) for run_id, each in waits.items()}
     # Started, cancelled or held meanwhile: it does not wait any more.
-    still = tuple(each for each in found.waiting if each.run_id in waits)
+    still_waiting = tuple(each for each in found.waiting if each.run_id in waits)
     try:
-        unserved = {} if at.away else unserved_lanes(figures or broker.figures(), at.workers)
+        unserved = {} if at.away else find_unserved_lanes(figures or broker.queue_stats(), at.workers)
     except OahError:
         unserved = {}
-    return Explained(
-        found=replace(found, waiting=still),
+    return QueueDiagnosis(
+        found=replace(found, waiting=still_waiting),
         reasons=reasons,
         unserved=unserved,
-        withdrawn={lane: waiting.withdrawn(at.workers, lane) for lane in unserved},
+        withdrawn={lane: waiting.count_withdrawals(at.workers, lane) for lane in unserved},
         leader=at.leader,
         broker_away=at.away,
-        unplaced=() if at.away else _unplaced(recovery_store, broker, still, reasons),
+        unplaced=() if at.away else _find_unplaced(recovery_store, broker, still_waiting, reasons),
     )
 
 
-_PLACELESS = frozenset({WaitCode.SESSION_HELD, WaitCode.BEHIND_RUN, WaitCode.REBUILDING})
+_NOT_READY_CODES = frozenset({WaitCode.SESSION_HELD, WaitCode.BEHIND_RUN, WaitCode.REBUILDING})
 """Reasons that explain why a session is in no ready set."""
 
 
-def _unplaced(
-    store: RecoveryStore, broker: Broker, waiting: Sequence[Stuck], reasons: Mapping[RunId, WaitReason]
+def _find_unplaced(
+    store: RecoveryStore, broker: Broker, waiting: Sequence[StuckItem], reasons: Mapping[RunId, WaitReason]
 ) -> tuple[SessionId, ...]:
-    asked = [each.session_id for each in waiting if each.run_id and reasons[each.run_id].code not in _PLACELESS]
-    epoch = store.current_epoch() if asked else None
+    session_ids = [
+        each.session_id for each in waiting if each.run_id and reasons[each.run_id].code not in _NOT_READY_CODES
+    ]
+    epoch = store.current_epoch() if session_ids else None
     if epoch is None:
         return ()
     try:
-        return tuple(view.session_id for view in broker.leases(epoch, asked) if view.place is Place.IDLE)
+        return tuple(view.session_id for view in broker.get_leases(epoch, session_ids) if view.place is Placement.IDLE)
     except (Unavailable, LeaseError):
         return ()
 
 
-def told(explained: Explained) -> dict[str, Any]:
+def serialize_diagnosis(explained: QueueDiagnosis) -> dict[str, Any]:
     """As plain values, for the API and for doctor."""
     found = explained.found
     names = ("silent", "unheeded", "unkillable", "undelivered")
-    lists = {name: [_one(each) for each in getattr(found, name)] for name in names}
+    lists = {name: [_serialize_stuck(each) for each in getattr(found, name)] for name in names}
     waiting = [
-        {**_one(each), "wait_reason": _words(explained.reasons[each.run_id])} for each in found.waiting if each.run_id
+        {**_serialize_stuck(each), "wait_reason": _serialize_reason(explained.reasons[each.run_id])}
+        for each in found.waiting
+        if each.run_id
     ]
     return {
         "leader": explained.leader,
         "broker_away": explained.broker_away,
         **lists,
         "waiting": waiting,
-        "waiting_reasons": dict(explained.dominant),
+        "waiting_reasons": dict(explained.reason_counts),
         "oldest_waiting_seconds": max((each["seconds"] for each in waiting), default=0.0),
         "unplaced": list(explained.unplaced),
         "unserved_lanes": [
@@ -221,7 +225,7 @@ def told(explained: Explained) -> dict[str, Any]:
     }
 
 
-def _one(stuck: Stuck) -> dict[str, Any]:
+def _serialize_stuck(stuck: StuckItem) -> dict[str, Any]:
     seconds = stuck.age.total_seconds()
     return {
         "session_id": stuck.session_id,
@@ -231,11 +235,11 @@ def _one(stuck: Stuck) -> dict[str, Any]:
     }
 
 
-def _words(reason: WaitReason) -> dict[str, str]:
+def _serialize_reason(reason: WaitReason) -> dict[str, str]:
     return {"code": str(reason.code), "message": reason.message}
 
 
-def unserved_lanes(figures: QueueFigures, workers: Sequence[WorkerReport]) -> dict[Lane, int]:
+def find_unserved_lanes(figures: BrokerQueueStats, workers: Sequence[WorkerReport]) -> dict[Lane, int]:
     """Lanes with ready sessions that no live worker takes: how many sessions."""
     served = {
         lane

@@ -10,23 +10,23 @@ from datetime import datetime, timedelta
 from itertools import count
 
 from oah.core.model.run import RunStatus
-from oah.core.model.schedule import Firing, FiringOutcome, Schedule, refused
-from oah.core.policy.schedules import Plan, Rules, View, plan
+from oah.core.model.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
+from oah.core.policy.schedules import FiringPlan, Rules, View, plan_firing
 from oah.errors import InvalidRequest, NotFound, RequestError
 from oah.ports.schedules import DueRun, DueSchedule
 from oah.ports.telemetry import Telemetry
 from oah.services.cancel import cancel
-from oah.services.schedules import Clerk
+from oah.services.schedules import ScheduleService
 
 log = logging.getLogger(__name__)
 
-LIMIT = 25
+BATCH_SIZE = 25
 """Schedules of one pass: short enough for a slow database not to look like a leader that hangs."""
 
-KEPT = 1_000
+MAX_STORED_FIRINGS = 1_000
 """Firings that are kept of each schedule."""
 
-COUNTED = 1_000
+MAX_COUNTED_MISSES = 1_000
 """Missed fire times that are counted one by one; beyond it is "more than"."""
 
 
@@ -46,19 +46,19 @@ class Backlog:
 
 
 @dataclass(frozen=True, slots=True)
-class FireSchedules:
+class CronScheduler:
     """One pass. Of several that pass at the same moment one writes, the others find it done. Raises Unavailable."""
 
-    clerk: Clerk
+    clerk: ScheduleService
     telemetry: Telemetry
     rules: Rules = field(default_factory=Rules)
     backlog: Backlog = field(default_factory=Backlog)
 
     def __call__(self, going_on: Callable[[], bool] = lambda: True) -> bool:
         """Whether there may be more to fire at once."""
-        now, due = self.clerk.store.firings.due_schedules(limit=LIMIT)
+        now, due = self.clerk.store.firings.list_due_schedules(limit=BATCH_SIZE)
         since = self.backlog.since(now, self.rules.catch_up)
-        more = len(due) == LIMIT
+        more = len(due) == BATCH_SIZE
         for each in due:
             if not going_on():
                 more = False
@@ -77,62 +77,68 @@ class FireSchedules:
             following = times.next(schedule.cron, schedule.timezone, after=max(latest, schedule.next_at, now))
         except InvalidRequest as error:  # it could be read when it was written: another zone database, another release
             log.warning("schedule %s fires no more: %s", schedule.name, error.message)
-            self._write(schedule, [refused(schedule, schedule.next_at, error)], None, following=None)
+            self._record_firings(
+                schedule, [build_refused_firing(schedule, schedule.next_at, error)], None, following=None
+            )
             return
-        view = View(schedule.next_at, max(latest, schedule.next_at), since, schedule.overlap, self._previous(found))
-        decided = plan(view, self.rules)
-        firings, due = self._missed(schedule, decided, view), None
-        if decided.skip is not None:
-            firings.append(_firing(schedule, decided.skip, FiringOutcome.SKIPPED, f"{found.previous} has not ended"))
-        if decided.fire is not None:
+        view = View(
+            schedule.next_at, max(latest, schedule.next_at), since, schedule.overlap, self._get_previous_status(found)
+        )
+        decision = plan_firing(view, self.rules)
+        firings, due = self._summarize_missed(schedule, decision, view), None
+        if decision.skip is not None:
+            firings.append(
+                _build_firing(schedule, decision.skip, FiringOutcome.SKIPPED, f"{found.previous} has not ended")
+            )
+        if decision.fire is not None:
             by = f"schedule:{schedule.name}"
-            if decided.cancel and found.previous is not None:
+            if decision.cancel and found.previous is not None:
                 with contextlib.suppress(NotFound):  # it is gone meanwhile
                     cancel(self.clerk.store, self.clerk.broker, self.clerk.epoch(), found.previous, None, by=by)
             try:
-                due = self.clerk.due(schedule, decided.fire, by=by)
+                due = self.clerk.prepare_run(schedule, decision.fire, by=by)
             except RequestError as error:
-                firings.append(refused(schedule, decided.fire, error))
-        self._write(schedule, firings, due, following=following)
+                firings.append(build_refused_firing(schedule, decision.fire, error))
+        self._record_firings(schedule, firings, due, following=following)
 
-    def _write(
+    def _record_firings(
         self, schedule: Schedule, firings: Sequence[Firing], due: DueRun | None, *, following: datetime | None
     ) -> None:
         fired = self.clerk.store.firings.fire(
-            schedule, firings, due=due, next_at=following, limits=self.clerk.limits, keep=KEPT
+            schedule, firings, due=due, next_at=following, limits=self.clerk.limits, keep=MAX_STORED_FIRINGS
         )
         if fired is None:
             return
         if fired.accepted is not None:
-            self.clerk.hear(fired.accepted)
+            self.clerk.enqueue(fired.accepted)
         for firing in fired.firings:
             self.telemetry.count("oah_schedule_firings_total", outcome=str(firing.outcome))
             log.info("schedule %s at %s: %s", schedule.name, firing.fire_at.isoformat(), firing.outcome)
 
-    def _previous(self, found: DueSchedule) -> RunStatus | None:
+    def _get_previous_status(self, found: DueSchedule) -> RunStatus | None:
         if found.previous is None:
             return None
         try:
-            return self.clerk.store.runs.run(found.previous, None).status
+            return self.clerk.store.runs.get_run(found.previous, None).status
         except NotFound:
             return None
 
-    def _missed(self, schedule: Schedule, decided: Plan, view: View) -> list[Firing]:
-        if decided.missed is None:
+    def _summarize_missed(self, schedule: Schedule, decision: FiringPlan, view: View) -> list[Firing]:
+        if decision.missed is None:
             return []
-        last = view.latest if decided.fire is None and decided.skip is None else None
-        missed, at, over = 0, decided.missed, False
+        last = view.latest if decision.fire is None and decision.skip is None else None
+        missed, at, reached_end = 0, decision.missed, False
         for missed in count(1):
             following = self.clerk.times.next(schedule.cron, schedule.timezone, after=at)
-            over = following is None or following > view.latest or (last is None and following == view.latest)
-            if over or missed == COUNTED:
+            reached_end = following is None or following > view.latest or (last is None and following == view.latest)
+            if reached_end or missed == MAX_COUNTED_MISSES:
                 break
             assert following is not None
             at = following
-        told = "1 fire time" if missed == 1 else f"{missed} fire times"
-        told = f"{told}, the last at {at.isoformat()}" if over else f"more than {told}"
-        return [_firing(schedule, decided.missed, FiringOutcome.MISSED, told)]
+        detail = "1 fire time" if missed == 1 else f"{missed} fire times"
+        detail = f"{detail}, the last at {at.isoformat()}" if reached_end else f"more than {detail}"
+        return [_build_firing(schedule, decision.missed, FiringOutcome.MISSED, detail)]
 
 
-def _firing(schedule: Schedule, fire_at: datetime, outcome: FiringOutcome, detail: str) -> Firing:
+def _build_firing(schedule: Schedule, fire_at: datetime, outcome: FiringOutcome, detail: str) -> Firing:
     return Firing(schedule_id=schedule.id, fire_at=fire_at, outcome=outcome, detail=detail)

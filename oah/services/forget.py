@@ -10,7 +10,7 @@ from oah.ports.telemetry import Telemetry
 
 
 @dataclass(frozen=True, slots=True)
-class ForgetWorkers:
+class WorkerCleanup:
     """Recovery comes first: a record that somebody may still need is never removed. Raises Unavailable."""
 
     store: OwnerStore
@@ -19,12 +19,12 @@ class ForgetWorkers:
 
     def __call__(self) -> int:
         """How many were forgotten."""
-        departed = self.broker.departed()
+        departed = self.broker.list_expired_workers()
         if not departed:
             return 0
-        owning = {row.worker_id for row in self.store.owners_by_worker(departed)}
+        owning = {row.worker_id for row in self.store.list_owners_by_worker(departed)}
         gone = [worker_id for worker_id in departed if worker_id not in owning]
         for worker_id in gone:
-            self.broker.forget(worker_id)
+            self.broker.deregister_worker(worker_id)
         self.telemetry.count("oah_reconcile_repairs_total", len(gone), repair="stale_key")
         return len(gone)

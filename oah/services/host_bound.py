@@ -13,60 +13,62 @@ from datetime import timedelta
 
 from oah.core.model.ids import EpochId
 from oah.core.model.lane import Lane
-from oah.ports.broker import Bind, Bound, Broker, Claimed, Release, Unbind
+from oah.ports.broker import BindRequest, BoundSession, Broker, ClaimedSession, ReleaseRequest, UnbindRequest
 from oah.ports.conversations import ConversationStore
 
-SOONEST = timedelta(seconds=1)
+MIN_CHECK_INTERVAL = timedelta(seconds=1)
 """A host is asked about at most so often."""
 
 
 @dataclass(frozen=True, slots=True)
-class HostBound:
+class HostAffinity:
     """Raises Unavailable and EpochMismatch: what was not finished is met again."""
 
     store: ConversationStore
     broker: Broker
     wait: timedelta
 
-    def hand_over(self, epoch: EpochId, claims: Sequence[tuple[Claimed, Lane]]) -> None:
+    def route_to_hosts(self, epoch: EpochId, claims: Sequence[tuple[ClaimedSession, Lane]]) -> None:
         """Claimed here, at home there: to its host's workers, or at once to all if it has been gone for long."""
         if not claims:
             return
-        given_up = self._given_up([lane for _, lane in claims])
-        self.store.unbind_homes([(claim.session_id, lane.host) for claim, lane in claims if lane in given_up])
+        abandoned = self._find_abandoned_lanes([lane for _, lane in claims])
+        self.store.unbind_homes([(claim.session_id, lane.host) for claim, lane in claims if lane in abandoned])
         binds = [
-            Bind(claim.session_id, claim.token, claim.ready_class, lane.host, self.wait)
+            BindRequest(claim.session_id, claim.token, claim.ready_class, lane.host, self.wait)
             for claim, lane in claims
-            if lane not in given_up
+            if lane not in abandoned
         ]
-        releases = [Release(c.session_id, c.token, c.ready_class) for c, lane in claims if lane in given_up]
+        releases = [ReleaseRequest(c.session_id, c.token, c.ready_class) for c, lane in claims if lane in abandoned]
         if binds:
             self.broker.bind(epoch, binds)
         if releases:
             self.broker.release(epoch, releases)
 
-    def look(self, epoch: EpochId, bound: Sequence[Bound]) -> int:
+    def check_hosts(self, epoch: EpochId, bound: Sequence[BoundSession]) -> int:
         """Those that have waited: is their host there? How many wait no longer."""
         if not bound:
             return 0
         lanes = sorted({each.lane for each in bound if each.lane.host})
-        ages = dict(zip(lanes, self.broker.served(lanes), strict=True)) if lanes else {}
+        ages = dict(zip(lanes, self.broker.time_since_served(lanes), strict=True)) if lanes else {}
         gone = {lane for lane in lanes if self._is_gone(ages[lane], unheard=True)}
         lost = [(each.session_id, each.lane.host) for each in bound if each.lane in gone]
         self.store.unbind_homes(lost)
-        waits = [Unbind(each.session_id, self._left(each, ages.get(each.lane), gone)) for each in bound]
+        waits = [
+            UnbindRequest(each.session_id, self._remaining_wait(each, ages.get(each.lane), gone)) for each in bound
+        ]
         self.broker.unbind(epoch, waits)
         return len(lost)
 
-    def _left(self, each: Bound, age: timedelta | None, gone: set[Lane]) -> timedelta | None:
+    def _remaining_wait(self, each: BoundSession, age: timedelta | None, gone: set[Lane]) -> timedelta | None:
         if each.lane in gone or not each.lane.host or age is None:
             return None
-        return max(self.wait - age, SOONEST)
+        return max(self.wait - age, MIN_CHECK_INTERVAL)
 
-    def _given_up(self, lanes: Sequence[Lane]) -> set[Lane]:
+    def _find_abandoned_lanes(self, lanes: Sequence[Lane]) -> set[Lane]:
         """One of which nothing is known is waited for: Redis may have been emptied."""
         known = sorted(set(lanes))
-        ages = self.broker.served(known)
+        ages = self.broker.time_since_served(known)
         return {lane for lane, age in zip(known, ages, strict=True) if self._is_gone(age, unheard=False)}
 
     def _is_gone(self, age: timedelta | None, *, unheard: bool) -> bool:

@@ -14,13 +14,13 @@ from oah.core.model.epoch import EpochView
 from oah.core.model.ids import EpochId, WorkerId, WorkspaceId
 from oah.core.model.run import ReadyClass, RecoveryState, Run, RunClass
 from oah.core.model.worker import WorkerReport, WorkerState
-from oah.core.policy.quantiles import merged, quantile
+from oah.core.policy.quantiles import merge_histograms, quantile
 from oah.errors import Unavailable
-from oah.ports.broker import Broker, LaneDepth, QueueFigures
-from oah.ports.figures import RecoveryFigures
+from oah.ports.broker import Broker, BrokerQueueStats, LaneDepth
+from oah.ports.figures import RecoveryStats
 from oah.ports.store import RecoveryStore, RunFilter, RunStore, StatsStore, StoreCounts
 
-SHOWN = 20
+MAX_QUARANTINED_SHOWN = 20
 """Quarantined runs that the overview shows; the list of runs has all."""
 
 
@@ -37,7 +37,7 @@ class ClassWaits:
     """Of the ready sessions that a worker may take."""
 
 
-LATELY = timedelta(minutes=5)
+WAIT_STATS_WINDOW = timedelta(minutes=5)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,11 +77,11 @@ class QueueSnapshot:
     subagent_reserve_deficit: int
     waits: Mapping[RunClass, ClassWaits]
     counts: StoreCounts
-    figures: QueueFigures
+    figures: BrokerQueueStats
 
 
 @dataclass(frozen=True, slots=True)
-class Counted:
+class QueueCounts:
     """What counting SQL found, and how many sessions were ready in the broker a moment before: compared with those of
     another moment, the counts would tell of sessions that only came or went meanwhile."""
 
@@ -94,15 +94,15 @@ class Counted:
         return max(0, self.ready_sessions - self.counts.ready_sessions)
 
 
-def count(store: StatsStore, broker: Broker, *, lease: timedelta) -> Counted:
+def count_queue(store: StatsStore, broker: Broker, *, lease: timedelta) -> QueueCounts:
     """Count, at the cost of what is queued. Raises Unavailable."""
-    ready = sum(depth.sessions for depth in broker.figures().ready)
-    return Counted(store.counts(None, lease=lease), ready)
+    ready = sum(depth.sessions for depth in broker.queue_stats().ready)
+    return QueueCounts(store.get_counts(None, lease=lease), ready)
 
 
-def queue_snapshot(
-    counted: Counted,
-    figures: QueueFigures,
+def build_queue_snapshot(
+    counted: QueueCounts,
+    figures: BrokerQueueStats,
     reports: Sequence[WorkerReport],
     *,
     local: frozenset[WorkerId],
@@ -111,17 +111,17 @@ def queue_snapshot(
     """The health snapshot, out of what SQL, broker and registry say: half a picture would mislead."""
     counts = counted.counts
     workers = [worker for worker in reports if worker.state is not WorkerState.STOPPING]
-    mine = [worker for worker in workers if worker.id in local]
+    local_workers = [worker for worker in workers if worker.id in local]
     served = {lane for worker in workers if not (worker.cordoned or worker.draining) for lane in worker.lanes}
     schedulable = [depth for depth in figures.ready if depth.lane in served]
     ready = sum(depth.sessions for depth in figures.ready)
-    could = sum(depth.sessions for depth in schedulable)
+    schedulable_count = sum(depth.sessions for depth in schedulable)
     subagents = sum(depth.sessions for depth in figures.ready if depth.ready_class is ReadyClass.SUBAGENT)
-    idle = sum(worker.free for worker in workers)
+    idle = sum(worker.free_slots for worker in workers)
     target = subagent_reserve if subagents else 0
     busy = [worker for worker in workers if worker.busy]
     return QueueSnapshot(
-        ready_session_count=could,
+        ready_session_count=schedulable_count,
         ready_queue_depth=counts.ready_runs,
         unique_ready_session_count=ready,
         subagent_ready_session_count=subagents,
@@ -130,39 +130,39 @@ def queue_snapshot(
         stale_ready_session_count=counted.stale,
         capped_ready_session_count=sum(depth.capped for depth in figures.ready),
         oldest_schedulable_ready_age=_oldest(schedulable),
-        busy_workers=sum(1 for worker in mine if worker.busy),
-        idle_workers=sum(1 for worker in mine if not worker.busy),
-        slot_capacity=sum(worker.capacity for worker in mine),
-        busy_slots=sum(worker.taken for worker in mine),
-        idle_slots=sum(max(0, worker.capacity - worker.taken) for worker in mine),
+        busy_workers=sum(1 for worker in local_workers if worker.busy),
+        idle_workers=sum(1 for worker in local_workers if not worker.busy),
+        slot_capacity=sum(worker.capacity for worker in local_workers),
+        busy_slots=sum(worker.used_slots for worker in local_workers),
+        idle_slots=sum(max(0, worker.capacity - worker.used_slots) for worker in local_workers),
         global_active_workers=len(workers),
         global_busy_workers=len(busy),
-        remote_active_workers=len(workers) - len(mine),
+        remote_active_workers=len(workers) - len(local_workers),
         remote_busy_workers=sum(1 for worker in busy if worker.id not in local),
         global_slot_capacity=sum(worker.capacity for worker in workers),
-        global_busy_slots=sum(worker.taken for worker in workers),
+        global_busy_slots=sum(worker.used_slots for worker in workers),
         available_idle_capacity=idle,
-        ready_sessions_per_active_worker=could / len(workers) if workers else float(could),
+        ready_sessions_per_active_worker=schedulable_count / len(workers) if workers else float(schedulable_count),
         subagent_reserve_target=target,
         subagent_reserve_deficit=max(0, target - idle),
-        waits=class_waits(workers, figures.ready),
+        waits=compute_class_waits(workers, figures.ready),
         counts=counts,
         figures=figures,
     )
 
 
-def class_waits(workers: Sequence[WorkerReport], ready: Sequence[LaneDepth]) -> dict[RunClass, ClassWaits]:
+def compute_class_waits(workers: Sequence[WorkerReport], ready: Sequence[LaneDepth]) -> dict[RunClass, ClassWaits]:
     """By class; what is ready as `resume` or `suspect` is of any class, and counts in none."""
     found = {}
     for run_class in RunClass:
-        lately = merged(worker.waits.get(run_class, {}) for worker in workers)
-        now = [depth for depth in ready if depth.ready_class.value == run_class.value]
+        histogram = merge_histograms(worker.waits.get(run_class, {}) for worker in workers)
+        depths = [depth for depth in ready if depth.ready_class.value == run_class.value]
         found[run_class] = ClassWaits(
-            started=sum(lately.values()),
-            p50=quantile(lately, 0.5),
-            p95=quantile(lately, 0.95),
-            ready_sessions=sum(depth.sessions for depth in now),
-            oldest=_oldest(now),
+            started=sum(histogram.values()),
+            p50=quantile(histogram, 0.5),
+            p95=quantile(histogram, 0.95),
+            ready_sessions=sum(depth.sessions for depth in depths),
+            oldest=_oldest(depths),
         )
     return found
 
@@ -175,22 +175,24 @@ def _oldest(depths: Iterable[LaneDepth]) -> timedelta | None:
 class RecoveryOverview:
     """What recovery has done with the runs that exist now."""
 
-    figures: RecoveryFigures
+    figures: RecoveryStats
     quarantine: tuple[Run, ...]
     """The newest of them."""
     stale_owners: int
 
 
-def recovery_overview(
+def load_recovery_overview(
     stats_store: StatsStore, run_store: RunStore, workspace_id: WorkspaceId | None, *, lease: timedelta
 ) -> RecoveryOverview:
     """Counts by state, quarantine, latest times, main reasons. Raises Unavailable."""
-    figures = stats_store.recovery_figures(workspace_id)
-    latest = run_store.runs(RunFilter(workspace_id=workspace_id, recovery_state=RecoveryState.QUARANTINED, limit=SHOWN))
+    stats = stats_store.recovery_stats(workspace_id)
+    latest = run_store.list_runs(
+        RunFilter(workspace_id=workspace_id, recovery_state=RecoveryState.QUARANTINED, limit=MAX_QUARANTINED_SHOWN)
+    )
     return RecoveryOverview(
-        figures=figures,
+        figures=stats,
         quarantine=latest.items,
-        stale_owners=stats_store.counts(workspace_id, lease=lease).stale_owners,
+        stale_owners=stats_store.get_counts(workspace_id, lease=lease).stale_owners,
     )
 
 
@@ -204,17 +206,17 @@ class ControllerView:
     workers: int
 
 
-def controller_view(store: RecoveryStore, broker: Broker) -> ControllerView:
+def load_controller_view(store: RecoveryStore, broker: Broker) -> ControllerView:
     """Raises Unavailable."""
     return ControllerView(
         leader=broker.leader(),
         epoch=store.current_epoch(),
-        broker=broker.view(),
-        workers=len(broker.workers()),
+        broker=broker.read_epoch(),
+        workers=len(broker.list_workers()),
     )
 
 
-def agents(profiles: Sequence[str], broker: Broker) -> dict[str, int]:
+def count_workers_by_agent(profiles: Sequence[str], broker: Broker) -> dict[str, int]:
     """Agents that sessions may be created for → live workers that serve them now (0 when the broker is away)."""
     known = Counter(dict.fromkeys(profiles, 0))
     for worker in live_workers(broker):
@@ -225,6 +227,6 @@ def agents(profiles: Sequence[str], broker: Broker) -> dict[str, int]:
 def live_workers(broker: Broker) -> list[WorkerReport]:
     """Workers by their own report; none while the broker is away."""
     try:
-        return broker.workers()
+        return broker.list_workers()
     except Unavailable:
         return []

@@ -14,34 +14,36 @@ from oah.core.model.run import OnBusy, Run, RunStatus, StopReason
 from oah.core.model.session import HoldReason, Session
 from oah.errors import LeaseError, NotFound, Unavailable
 from oah.ports.broker import Broker
-from oah.ports.store import Accepted, NewRun, Store
+from oah.ports.store import AcceptedRun, NewRun, Store
 from oah.services.cancel import cancel_children, cancel_one
 
-LOOKED_AT = 1_000
+SCAN_LIMIT = 1_000
 """As many runs as a session may have queued (details.md, Defaults)."""
 
 
-def make_way(store: Store, broker: Broker, epoch: EpochId | None, new: NewRun, accepted: Accepted) -> None:
+def interrupt_current_run(
+    store: Store, broker: Broker, epoch: EpochId | None, new: NewRun, accepted: AcceptedRun
+) -> None:
     """Tell the owner of the run that was asked to stop, and its children. Raises nothing that has to be answered."""
-    if accepted.replayed or not new.on_busy.stops:
+    if accepted.replayed or not new.on_busy.stops_active_run:
         return
     stopped = accepted.stopped
     with contextlib.suppress(Unavailable, LeaseError, NotFound):
         if stopped is None:
-            _end_retry(store, broker, epoch, new)
+            _cancel_pending_retry(store, broker, epoch, new)
             return
         if stopped.worker_id is not None:
             with contextlib.suppress(Unavailable):  # its next mark says it
-                broker.look([stopped.worker_id], quick=True)
+                broker.notify_workers([stopped.worker_id], quick=True)
         cancel_children(store, broker, epoch, stopped.run_id)
 
 
-def _end_retry(store: Store, broker: Broker, epoch: EpochId | None, new: NewRun) -> None:
-    session = store.sessions.session(new.session_id, None)
+def _cancel_pending_retry(store: Store, broker: Broker, epoch: EpochId | None, new: NewRun) -> None:
+    session = store.sessions.get_session(new.session_id, None)
     if HoldReason.BACKOFF not in session.holds:
         return
     reason = StopReason.ROLLBACK if new.on_busy is OnBusy.ROLLBACK else StopReason.INTERRUPT
-    for run in store.runs.queue_of(new.session_id, limit=LOOKED_AT):
+    for run in store.runs.list_session_queue(new.session_id, limit=SCAN_LIMIT):
         if _waits_for_retry(run, session) and (new.parent is None or run.parent_run_id == new.parent.run_id):
             cancel_one(store, broker, epoch, run.id, None, by=new.by, reason=reason)
             cancel_children(store, broker, epoch, run.id)

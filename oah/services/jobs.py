@@ -23,15 +23,15 @@ log = logging.getLogger(__name__)
 
 TASK = "job"
 """The name under which jobs are queued; their handler is ``RunJob``."""
-SLICE = timedelta(seconds=5)
+TIME_SLICE = timedelta(seconds=5)
 """How long a job may go on before other tasks have their turn."""
-AGAIN = timedelta(0)
+NO_DELAY = timedelta(0)
 
-Work = Callable[[Job, JobFence], bool]
+ChunkHandler = Callable[[Job, JobFence], bool]
 """Does one chunk of a job and writes its progress in the same transaction (``adapters/sql/jobs.py: advance``); True
 when nothing is left. Takes seconds at most. Raises LeaseError ``job_lost`` when the fence refused."""
 
-Works = Mapping[str, Work]
+ChunkHandlers = Mapping[str, ChunkHandler]
 """Kind of job → its work."""
 
 
@@ -62,7 +62,7 @@ class RunJob:
     """The handler of jobs. ``holder`` names this process; ``stale_for``: how long a silent holder is believed."""
 
     store: JobStore
-    works: Works
+    works: ChunkHandlers
     clock: Clock
     ids: Ids
     holder: str
@@ -75,21 +75,21 @@ class RunJob:
         job = self.store.claim_job(job_id, fence.holder, stale_for=self.stale_for)
         if job is None:
             return None
-        work = self.works.get(job.kind)
-        if work is None:
+        handler = self.works.get(job.kind)
+        if handler is None:
             self.store.finish_job(fence, JobState.FAILED, error=f"this release knows no job of kind {job.kind}")
             return None
         try:
-            return self._perform(job, fence, work)
+            return self._perform(job, fence, handler)
         except OahError as error:
-            self._ended_by(error, fence)
+            self._handle_error(error, fence)
         except Exception as error:
             log.exception("job %s failed", job_id)
             self.store.finish_job(fence, JobState.FAILED, error=f"{type(error).__name__}: {error}")
         return None
 
-    def _perform(self, job: Job, fence: JobFence, work: Work) -> timedelta | None:
-        until = self.clock.monotonic() + SLICE.total_seconds()
+    def _perform(self, job: Job, fence: JobFence, work: ChunkHandler) -> timedelta | None:
+        until = self.clock.monotonic() + TIME_SLICE.total_seconds()
         while job.holder == fence.holder:
             if job.cancel_requested_at is not None:
                 self.store.finish_job(fence, JobState.CANCELLED)
@@ -97,13 +97,13 @@ class RunJob:
             if work(job, fence):
                 self.store.finish_job(fence, JobState.COMPLETED)
                 return None
-            job = self.store.job(job.id, None)
+            job = self.store.get_job(job.id, None)
             if not self.going_on() or self.clock.monotonic() >= until:
                 self.store.release_job(fence)
-                return AGAIN
+                return NO_DELAY
         return None
 
-    def _ended_by(self, error: OahError, fence: JobFence) -> None:
+    def _handle_error(self, error: OahError, fence: JobFence) -> None:
         if isinstance(error, LeaseError) and error.code == "job_lost":
             log.warning("job %s was taken over", fence.job_id)
         elif error.retryable:
@@ -115,7 +115,7 @@ class RunJob:
 
 
 @dataclass(slots=True)
-class MeasureJobs:
+class JobMetrics:
     """Leader: how many jobs there are, and how those ended that ended while it leads."""
 
     store: JobStore
@@ -124,36 +124,36 @@ class MeasureJobs:
 
     def __call__(self) -> None:
         """One look. Raises Unavailable."""
-        figures = self.store.job_figures(since=self._since)
-        self._since = figures.until
-        self.telemetry.gauge("oah_jobs_queued", figures.queued)
-        self.telemetry.gauge("oah_jobs_running", figures.running)
-        for (kind, state), count in figures.ended.items():
+        stats = self.store.job_stats(since=self._since)
+        self._since = stats.until
+        self.telemetry.gauge("oah_jobs_queued", stats.queued)
+        self.telemetry.gauge("oah_jobs_running", stats.running)
+        for (kind, state), count in stats.ended.items():
             self.telemetry.count("oah_jobs_total", count, kind=kind, outcome=str(state))
 
     def clear(self) -> None:
         """Another leads now."""
         self._since = None
-        self.telemetry.forget("oah_jobs_queued")
-        self.telemetry.forget("oah_jobs_running")
+        self.telemetry.remove_gauge("oah_jobs_queued")
+        self.telemetry.remove_gauge("oah_jobs_running")
 
 
-Lost = Callable[[], Sequence[str]]
+StalledQuery = Callable[[], Sequence[str]]
 """Ids of open rows that nobody has been seen to work on for a while."""
 
 
 @dataclass(frozen=True, slots=True)
-class TellAgain:
+class ReenqueueStalled:
     """Leader: let the queue hear again of rows that it may have lost. ``lost``: task → rows; repeating is harmless."""
 
     queue: JobQueue
-    lost: Mapping[str, Lost]
+    lost: Mapping[str, StalledQuery]
 
     def __call__(self) -> int:
         """One look at each kind of row; how many were told. Raises Unavailable."""
-        told = 0
+        enqueued = 0
         for task, rows in self.lost.items():
             for subject in rows():
                 self.queue.enqueue(task, subject)
-                told += 1
-        return told
+                enqueued += 1
+        return enqueued

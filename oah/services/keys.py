@@ -15,7 +15,7 @@ from oah.ports.clock import Clock, Ids
 from oah.ports.store import AccessStore
 
 PREFIX = "oahk_"
-LONGEST = 256
+MAX_KEY_LENGTH = 256
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,13 +45,13 @@ def create(
 
     Raises InvalidRequest, NotFound (workspace), Unavailable.
     """
-    admission.clean(name, what="name", limit=200, empty=False)
+    admission.validate_text(name, what="name", limit=200, empty=False)
     if not scopes:
         raise InvalidRequest("a key needs a scope", hint="read, run, operate or admin")
     if (Scope.ADMIN in scopes) != (workspace_id is None):
         raise InvalidRequest("a key has a workspace, unless its scope is admin; then it sees all of them")
     if workspace_id is not None:
-        workspace_id = store.workspace(workspace_id).id
+        workspace_id = store.get_workspace(workspace_id).id
     secret = PREFIX + ids.nonce()
     key = store.create_key(
         KeyId(ids.new("key")),
@@ -70,33 +70,33 @@ def create_admin(store: AccessStore, ids: Ids, *, name: str = "admin") -> NewKey
     return create(store, ids, name=name, workspace_id=None, scopes=frozenset({Scope.ADMIN}))
 
 
-def known(store: AccessStore, clock: Clock, secret: str) -> ApiKey:
+def authenticate(store: AccessStore, clock: Clock, secret: str) -> ApiKey:
     """The key that a secret opens. Raises Unauthorized, Unavailable."""
-    if not secret or len(secret) > LONGEST or not secret.isascii():
+    if not secret or len(secret) > MAX_KEY_LENGTH or not secret.isascii():
         raise Unauthorized("the key is unknown")
-    return known_by(store, clock, digest(secret))
+    return authenticate_digest(store, clock, digest(secret))
 
 
-def known_by(store: AccessStore, clock: Clock, secret_digest: str) -> ApiKey:
+def authenticate_digest(store: AccessStore, clock: Clock, secret_digest: str) -> ApiKey:
     """The key whose secret has this digest. Raises Unauthorized, Unavailable."""
-    key = store.key_by_digest(secret_digest)
+    key = store.get_key_by_digest(secret_digest)
     if key is None:
         raise Unauthorized("the key is unknown")
-    return valid(clock, key)
+    return require_valid(clock, key)
 
 
-def holding(store: AccessStore, clock: Clock, secrets: Iterable[str]) -> set[str]:
+def filter_valid(store: AccessStore, clock: Clock, secrets: Iterable[str]) -> set[str]:
     """Those of the keys that are neither revoked nor expired, of many. Raises Unavailable."""
     digests = {secret: digest(secret) for secret in secrets}
-    found = store.keys_by_digest(set(digests.values()))
-    return {secret for secret, each in digests.items() if each in found and _holds(clock, found[each])}
+    found = store.get_keys_by_digest(set(digests.values()))
+    return {secret for secret, each in digests.items() if each in found and _is_valid(clock, found[each])}
 
 
-def _holds(clock: Clock, key: ApiKey) -> bool:
+def _is_valid(clock: Clock, key: ApiKey) -> bool:
     return key.revoked_at is None and (key.expires_at is None or key.expires_at > clock.now())
 
 
-def valid(clock: Clock, key: ApiKey) -> ApiKey:
+def require_valid(clock: Clock, key: ApiKey) -> ApiKey:
     """The key itself while it is neither revoked nor expired. Raises Unauthorized."""
     if key.revoked_at is not None:
         raise Unauthorized("the key was revoked")
@@ -107,6 +107,6 @@ def valid(clock: Clock, key: ApiKey) -> ApiKey:
 
 def revoke(store: AccessStore, key_id: KeyId, *, by: str = "system") -> ApiKey:
     """End a key. Repeatable. Raises NotFound."""
-    if len(key_id) > LONGEST:
+    if len(key_id) > MAX_KEY_LENGTH:
         raise NotFound("no such key")
     return store.revoke_key(key_id, by=by)

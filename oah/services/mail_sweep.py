@@ -6,28 +6,35 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.ports.broker import Signals
-from oah.ports.mailboxes import AGAIN, GONE, MailboxStore, MessageExpiryStore, Sent, Swept
+from oah.ports.broker import BrokerNotifications
+from oah.ports.mailboxes import (
+    HINT_GONE,
+    HINT_REDELIVERABLE,
+    MailboxStore,
+    MailboxSweepResult,
+    MessageExpiryStore,
+    SendReceipt,
+)
 from oah.ports.telemetry import Telemetry
 
 
 @dataclass(frozen=True, slots=True)
-class SweepMail:
+class MailboxExpiry:
     """A leader's loop; two at once do no harm. ``for_agents`` hears of delayed messages that agents have now."""
 
     mailbox_store: MailboxStore
     message_expiry_store: MessageExpiryStore
-    signals: Signals
+    signals: BrokerNotifications
     telemetry: Telemetry
-    for_agents: Callable[[Sequence[Sent]], None] = lambda sent: None
+    for_agents: Callable[[Sequence[SendReceipt]], None] = lambda sent: None
     limit: int = 500
 
     def __call__(self) -> timedelta | None:
         """One bounded pass; zero when there may be more to do. Raises Unavailable."""
-        swept = self.message_expiry_store.sweep_mail(limit=self.limit)
-        self._count(swept)
-        hints = [(mailbox_id, number or AGAIN) for mailbox_id, number in swept.changed]
-        self.signals.publish_mail([*hints, *((mailbox_id, GONE) for mailbox_id in swept.gone)])
+        swept = self.message_expiry_store.sweep_mailboxes(limit=self.limit)
+        self._record_metrics(swept)
+        hints = [(mailbox_id, number or HINT_REDELIVERABLE) for mailbox_id, number in swept.changed]
+        self.signals.publish_mailbox_hints([*hints, *((mailbox_id, HINT_GONE) for mailbox_id in swept.gone)])
         if swept.sent:
             self.for_agents(swept.sent)
         full = max(swept.mailboxes, swept.messages, swept.due, swept.freed) >= self.limit
@@ -35,16 +42,16 @@ class SweepMail:
 
     def measure(self) -> None:
         """How much there is."""
-        figures = self.mailbox_store.mail_figures()
-        self.telemetry.gauge("oah_mailboxes", figures.mailboxes)
-        self.telemetry.gauge("oah_mailbox_messages", figures.messages)
+        stats = self.mailbox_store.mailbox_stats()
+        self.telemetry.gauge("oah_mailboxes", stats.mailboxes)
+        self.telemetry.gauge("oah_mailbox_messages", stats.messages)
 
     def clear(self) -> None:
         """No longer leader: the figures are another's now."""
-        self.telemetry.forget("oah_mailboxes")
-        self.telemetry.forget("oah_mailbox_messages")
+        self.telemetry.remove_gauge("oah_mailboxes")
+        self.telemetry.remove_gauge("oah_mailbox_messages")
 
-    def _count(self, swept: Swept) -> None:
+    def _record_metrics(self, swept: MailboxSweepResult) -> None:
         self.telemetry.count("oah_messages_expired_total", swept.messages)
         self.telemetry.count("oah_messages_due_total", swept.due)
         self.telemetry.count("oah_message_leases_ended_total", swept.freed)

@@ -9,16 +9,16 @@ from datetime import timedelta
 from oah.core.model.run import ReadyClass, RunStatus
 from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.policy.waiting import WaitCode
-from oah.ports.broker import Broker, QueueFigures
+from oah.ports.broker import Broker, BrokerQueueStats
 from oah.ports.clock import Clock
 from oah.ports.store import Store
 from oah.ports.telemetry import Telemetry
-from oah.services.explain import Dispatch, diagnose
-from oah.services.inspect import Counted, count
-from oah.services.sparing import Sparing
+from oah.services.explain import DispatchState, diagnose
+from oah.services.inspect import QueueCounts, count_queue
+from oah.services.sparing import AdaptiveCache
 
-_LOOKED_AT = 100
-_LEADERS = (
+_DIAGNOSIS_LIMIT = 100
+_LEADER_GAUGES = (
     "oah_queued_runs",
     "oah_deferred_runs",
     "oah_ready_runs",
@@ -45,7 +45,7 @@ _LEADERS = (
 
 
 @dataclass(slots=True)
-class MeasureQueues:
+class QueueGauges:
     """One pass. Raises Unavailable: old figures stay, their loop's failures are counted."""
 
     store: Store
@@ -53,12 +53,12 @@ class MeasureQueues:
     telemetry: Telemetry
     lease: timedelta
     clock: Clock
-    _count: Sparing[Counted] = field(init=False)
+    _count: AdaptiveCache[QueueCounts] = field(init=False)
     _lanes: frozenset[tuple[str, ReadyClass]] = field(default_factory=frozenset)
     _unserved: frozenset[str] = field(default_factory=frozenset)
 
     def __post_init__(self) -> None:
-        self._count = Sparing(self.clock, lambda: count(self.store.stats, self.broker, lease=self.lease))
+        self._count = AdaptiveCache(self.clock, lambda: count_queue(self.store.stats, self.broker, lease=self.lease))
 
     def __call__(self) -> None:
         """SQL, then the broker, then the registry."""
@@ -72,56 +72,56 @@ class MeasureQueues:
         gauge("oah_running_runs_without_heartbeat", counts.stale_owners)
         for status in (RunStatus.RUNNING, RunStatus.WAITING_TOOL):
             gauge("oah_active_runs", counts.runs.get(status, 0), status=str(status))
-        figures = self.broker.figures()
-        self._queues(figures)
-        workers = tuple(self.broker.workers())
+        stats = self.broker.queue_stats()
+        self._export_queues(stats)
+        workers = tuple(self.broker.list_workers())
         states = Counter(worker.state for worker in workers)
         for state in WorkerState:
             gauge("oah_workers_active", states[state], state=str(state))
-        self._stuck(figures, workers)
-        self._webhooks()
+        self._export_stuck(stats, workers)
+        self._export_webhooks()
 
-    def _stuck(self, figures: QueueFigures, workers: tuple[WorkerReport, ...]) -> None:
+    def _export_stuck(self, figures: BrokerQueueStats, workers: tuple[WorkerReport, ...]) -> None:
         """What has not moved for too long."""
-        at = Dispatch(workers)
-        found = diagnose(
+        at = DispatchState(workers)
+        diagnosis = diagnose(
             self.store.wait_reasons,
             self.store.recovery,
             self.broker,
             None,
             lease=self.lease,
-            limit=_LOOKED_AT,
+            limit=_DIAGNOSIS_LIMIT,
             at=at,
             figures=figures,
         )
         gauge = self.telemetry.gauge
-        gauge("oah_cancels_unheeded", len(found.found.unheeded))
-        gauge("oah_unkillable_sessions", len(found.found.unkillable))
-        gauge("oah_sessions_without_place", len(found.unplaced))
-        reasons = dict(found.dominant)
+        gauge("oah_cancels_unheeded", len(diagnosis.found.unheeded))
+        gauge("oah_unkillable_sessions", len(diagnosis.found.unkillable))
+        gauge("oah_sessions_without_place", len(diagnosis.unplaced))
+        reasons = dict(diagnosis.reason_counts)
         for code in WaitCode:
             gauge("oah_long_waiting_runs", reasons.get(str(code), 0), reason=str(code))
-        oldest = max((each.age.total_seconds() for each in found.found.waiting), default=0.0)
+        oldest = max((each.age.total_seconds() for each in diagnosis.found.waiting), default=0.0)
         gauge("oah_oldest_waiting_age_seconds", oldest)
-        unserved = {str(lane): sessions for lane, sessions in found.unserved.items()}
+        unserved = {str(lane): sessions for lane, sessions in diagnosis.unserved.items()}
         for lane, sessions in unserved.items():
             gauge("oah_lane_without_worker_sessions", sessions, lane=lane)
         for lane in self._unserved - unserved.keys():
-            self.telemetry.forget("oah_lane_without_worker_sessions", lane=lane)
+            self.telemetry.remove_gauge("oah_lane_without_worker_sessions", lane=lane)
         self._unserved = frozenset(unserved)
 
-    def _queues(self, figures: QueueFigures) -> None:
-        now = {(str(depth.lane), depth.ready_class): depth.sessions for depth in figures.ready}
-        for (lane, ready_class), sessions in now.items():
+    def _export_queues(self, figures: BrokerQueueStats) -> None:
+        depths = {(str(depth.lane), depth.ready_class): depth.sessions for depth in figures.ready}
+        for (lane, ready_class), sessions in depths.items():
             self.telemetry.gauge("oah_ready_sessions", sessions, lane=lane, class_=str(ready_class))
-        for lane, ready_class in self._lanes - now.keys():
-            self.telemetry.forget("oah_ready_sessions", lane=lane, class_=str(ready_class))
-        self._lanes = frozenset(now)
+        for lane, ready_class in self._lanes - depths.keys():
+            self.telemetry.remove_gauge("oah_ready_sessions", lane=lane, class_=str(ready_class))
+        self._lanes = frozenset(depths)
         oldest = figures.oldest_ready.total_seconds() if figures.oldest_ready is not None else 0.0
         self.telemetry.gauge("oah_oldest_ready_age_seconds", oldest)
-        self.telemetry.gauge("oah_poison_values", len(self.broker.poison()))
+        self.telemetry.gauge("oah_poison_values", len(self.broker.peek_poison()))
 
-    def _webhooks(self) -> None:
+    def _export_webhooks(self) -> None:
         backlog = self.store.deliveries.webhook_backlog()
         self.telemetry.gauge("oah_webhook_deliveries_pending", backlog.pending)
         self.telemetry.gauge("oah_webhook_oldest_pending_age_seconds", backlog.oldest.total_seconds())
@@ -129,6 +129,6 @@ class MeasureQueues:
 
     def clear(self) -> None:
         """No longer leader: better no figure than an old one."""
-        for name in _LEADERS:
-            self.telemetry.forget(name)
+        for name in _LEADER_GAUGES:
+            self.telemetry.remove_gauge(name)
         self._lanes, self._unserved = frozenset(), frozenset()

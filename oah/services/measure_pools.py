@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from oah.core.policy.quantiles import merged, quantile
+from oah.core.policy.quantiles import merge_histograms, quantile
 from oah.ports.telemetry import Telemetry
-from oah.services.inspect import class_waits
-from oah.services.signals import PoolSignals, PoolView
+from oah.services.inspect import compute_class_waits
+from oah.services.signals import PoolLoadReader, PoolView
 
-_POOL = (
+_POOL_GAUGES = (
     "oah_pool_load",
     "oah_pool_ready",
     "oah_pool_capped_sessions",
@@ -20,18 +20,18 @@ _POOL = (
     "oah_pool_workers",
     "oah_pool_oldest_wait_seconds",
 )
-_WAIT = "oah_queue_wait_seconds"
-_POOL_WAIT = "oah_pool_wait_seconds"
+_QUEUE_WAIT_GAUGE = "oah_queue_wait_seconds"
+_POOL_WAIT_GAUGE = "oah_pool_wait_seconds"
 _QUANTILES = {"0.5": 0.5, "0.95": 0.95}
 
 
 @dataclass(slots=True)
-class MeasurePools:
+class PoolGauges:
     """One pass. Raises Unavailable: old figures stay, their loop's failures are counted. A load that could be too
     little is not shown at all: whoever scales by it holds."""
 
     telemetry: Telemetry
-    signals: PoolSignals
+    signals: PoolLoadReader
     _shown: set[tuple[str, tuple[tuple[str, str], ...]]] = field(default_factory=set)
 
     def __call__(self) -> None:
@@ -39,16 +39,16 @@ class MeasurePools:
         views = self.signals.views()
         before, self._shown = self._shown, set()
         for view in views:
-            self._pool(view)
+            self._export_pool(view)
         workers = [worker for view in views for worker in view.workers]
-        for run_class, waits in class_waits(workers, ()).items():
+        for run_class, waits in compute_class_waits(workers, ()).items():
             for label, value in (("0.5", waits.p50), ("0.95", waits.p95)):
                 if value is not None:
-                    self._show(_WAIT, value.total_seconds(), class_=str(run_class), quantile=label)
+                    self._set_gauge(_QUEUE_WAIT_GAUGE, value.total_seconds(), class_=str(run_class), quantile=label)
         for name, labels in before - self._shown:
-            self.telemetry.forget(name, **dict(labels))
+            self.telemetry.remove_gauge(name, **dict(labels))
 
-    def _pool(self, view: PoolView) -> None:
+    def _export_pool(self, view: PoolView) -> None:
         signals = view.signals
         values = {
             "oah_pool_load": view.load if signals.sure else None,
@@ -61,22 +61,22 @@ class MeasurePools:
             "oah_pool_workers": len(view.workers),
             "oah_pool_oldest_wait_seconds": signals.oldest_wait.total_seconds(),
         }
-        for name in _POOL:
+        for name in _POOL_GAUGES:
             value = values[name]
             if value is not None:
-                self._show(name, value, pool=view.pool)
-        waits = merged(buckets for worker in view.workers for buckets in worker.waits.values())
+                self._set_gauge(name, value, pool=view.pool)
+        waits = merge_histograms(buckets for worker in view.workers for buckets in worker.waits.values())
         for label, share in _QUANTILES.items():
             wait = quantile(waits, share)
             if wait is not None:
-                self._show(_POOL_WAIT, wait.total_seconds(), pool=view.pool, quantile=label)
+                self._set_gauge(_POOL_WAIT_GAUGE, wait.total_seconds(), pool=view.pool, quantile=label)
 
-    def _show(self, name: str, value: float, **labels: str) -> None:
+    def _set_gauge(self, name: str, value: float, **labels: str) -> None:
         self.telemetry.gauge(name, value, **labels)
         self._shown.add((name, tuple(sorted(labels.items()))))
 
     def clear(self) -> None:
         """No longer leader: better no figure than an old one."""
-        for name in (*_POOL, _WAIT, _POOL_WAIT):
-            self.telemetry.forget(name)
+        for name in (*_POOL_GAUGES, _QUEUE_WAIT_GAUGE, _POOL_WAIT_GAUGE):
+            self.telemetry.remove_gauge(name)
         self._shown.clear()

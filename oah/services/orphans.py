@@ -16,66 +16,66 @@ from oah.core.policy import orphan
 from oah.core.policy.orphan import Orphan, Restore
 from oah.ports.broker import Broker, LeaseView
 from oah.ports.store import OwnerRow
-from oah.services.clocks import WatchClocks
-from oah.services.decisions import Decisions
-from oah.services.place import Places
-from oah.services.recover import Recovered, RecoverOwners
+from oah.services.clocks import ClockMonitor
+from oah.services.decisions import DecisionLog
+from oah.services.place import SessionPlacement
+from oah.services.recover import RecoverOwners, RecoveryResult
 
 
 @dataclass(frozen=True, slots=True)
-class Judged:
+class OwnerCheckResult:
     """What one look did."""
 
     restored: int = 0
-    recovered: tuple[Recovered, ...] = ()
+    recovered: tuple[RecoveryResult, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class JudgeOwners:
+class OwnerChecker:
     """Load: the caller (rows), we (leases). Decide: ``core/policy/orphan.py``. Commit: restore and recover."""
 
     broker: Broker
-    places: Places
+    places: SessionPlacement
     recover: RecoverOwners
-    clocks: WatchClocks
+    clocks: ClockMonitor
     rules: orphan.Rules
-    decisions: Decisions
+    decisions: DecisionLog
     holder: str
 
-    def __call__(self, epoch: EpochId, rows: Sequence[OwnerRow]) -> Judged:
+    def __call__(self, epoch: EpochId, rows: Sequence[OwnerRow]) -> OwnerCheckResult:
         """Judge these rows. Raises Unavailable and EpochMismatch, before or between two commits."""
         if not rows:
-            return Judged()
+            return OwnerCheckResult()
         open_for = self._open_for(epoch)
-        leases = self.broker.leases(epoch, [row.session_id for row in rows])
-        on_hold = self.clocks.look()
-        lives: dict[SessionId, timedelta] = {}
-        over: dict[SessionId, ClaimToken] = {}
+        leases = self.broker.get_leases(epoch, [row.session_id for row in rows])
+        on_hold = self.clocks.check()
+        ttls: dict[SessionId, timedelta] = {}
+        replaced_tokens: dict[SessionId, ClaimToken] = {}
         fresh: list[OwnerRow] = []
         orphans: list[OwnerRow] = []
         for row, lease in zip(rows, leases, strict=True):
-            decision = orphan.judge(self._view(row, lease, open_for, on_hold=on_hold), self.rules)
+            decision = orphan.evaluate_owner(self._view(row, lease, open_for, on_hold=on_hold), self.rules)
             match decision:
                 case Orphan():
                     orphans.append(row)
                 case Restore(life=life):
                     fresh.append(row)
-                    lives[row.session_id] = life
-                    if lease.token is not None and lease.token != row.token and _passed(lease):
-                        over[row.session_id] = lease.token
+                    ttls[row.session_id] = life
+                    if lease.token is not None and lease.token != row.token and _is_expired(lease):
+                        replaced_tokens[row.session_id] = lease.token
                 case _:
                     pass
-        done = self.places.restore(epoch, fresh, lives, over)
+        done = self.places.restore(epoch, fresh, ttls, replaced_tokens)
         for row, restored in zip(fresh, done, strict=True):
             if restored:
-                self.decisions.note(
+                self.decisions.record(
                     "lease", row.session_id, "restored", "mark is fresh", run_id=row.run_id, worker_id=row.worker_id
                 )
         recovered = self.recover(orphans, cause="worker_lost", by=self.holder)
-        return Judged(sum(done), tuple(recovered))
+        return OwnerCheckResult(sum(done), tuple(recovered))
 
     def _open_for(self, epoch: EpochId) -> timedelta | None:
-        view = self.broker.view()
+        view = self.broker.read_epoch()
         return view.open_for if view.id == epoch and view.state is EpochState.OPEN else None
 
     @staticmethod
@@ -90,6 +90,6 @@ class JudgeOwners:
         )
 
 
-def _passed(lease: LeaseView) -> bool:
+def _is_expired(lease: LeaseView) -> bool:
     """A foreign lease that has passed may be replaced; one that has not is a claim in flight."""
     return lease.life is not None and lease.life <= timedelta(0)

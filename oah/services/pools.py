@@ -8,15 +8,15 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.worker import WorkerReport
-from oah.core.policy.quantiles import merged, quantile
+from oah.core.policy.quantiles import merge_histograms, quantile
 from oah.errors import NotFound, Unavailable
 from oah.ports.broker import Broker
 from oah.ports.clock import Clock
 from oah.ports.scaling import DecisionFilter, ScaleDecision, ScalingStore
 from oah.ports.store import Store
-from oah.services.signals import PoolSignals, PoolView, Said
+from oah.services.signals import BrokerSnapshot, PoolLoadReader, PoolView
 
-SHOWN = 8
+MAX_DECISIONS_SHOWN = 8
 """Decisions of a pool that are shown with it; the list of decisions has all."""
 
 
@@ -42,7 +42,7 @@ class PoolSnapshot:
 
 
 @dataclass(frozen=True, slots=True)
-class Pools:
+class PoolQueries:
     """Reads only; any thread. ``trust``: for how long the queues of a new epoch are not believed to be filled."""
 
     store: Store
@@ -51,42 +51,44 @@ class Pools:
     trust: timedelta
     weigh: Callable[[str], int] = lambda profile: 1
 
-    def all(self, seen: Said | None = None) -> list[PoolSnapshot]:
+    def all(self, seen: BrokerSnapshot | None = None) -> list[PoolSnapshot]:
         """Those in which anything waits, runs or serves. ``seen``: what the broker has just said. Raises
         Unavailable."""
-        return [self._snapshot(view) for view in self._signals().views(seen=seen)]
+        return [self._snapshot(view) for view in self._create_load_reader().views(seen=seen)]
 
-    def one(self, pool: str) -> PoolSnapshot:
+    def get(self, pool: str) -> PoolSnapshot:
         """Raises Unavailable; NotFound for one in which nothing is, and about which nothing was ever decided."""
-        [view] = [each for each in self._signals().views([pool]) if each.pool == pool]
+        [view] = [each for each in self._create_load_reader().views([pool]) if each.pool == pool]
         found = self._snapshot(view)
         if not (view.workers or view.load or view.capped or found.decisions):
             raise NotFound(f"no pool '{pool}'")
         return found
 
-    def measured(self, pool: str) -> PoolView:
+    def get_reliable_view(self, pool: str) -> PoolView:
         """For an autoscaler that believes what it is told. Raises Unavailable when that could be too little: an empty
         queue that is only being filled again is no reason to shrink."""
-        view = self._signals().view(pool)
+        view = self._create_load_reader().view(pool)
         if not view.signals.sure:
             raise Unavailable(f"the load of pool '{pool}' is not known for sure: {', '.join(view.doubts)}")
         return view
 
-    def _signals(self) -> PoolSignals:
-        return PoolSignals(
+    def _create_load_reader(self) -> PoolLoadReader:
+        return PoolLoadReader(
             self.store.recovery, self.store.stats, self.broker, self.clock, trust=self.trust, weigh=self.weigh
         )
 
     def _snapshot(self, view: PoolView) -> PoolSnapshot:
-        waits = merged(buckets for worker in view.workers for buckets in worker.waits.values())
+        waits = merge_histograms(buckets for worker in view.workers for buckets in worker.waits.values())
         return PoolSnapshot(
             view=view,
-            decisions=_decisions(self.store.scaling, view.pool),
+            decisions=_load_decisions(self.store.scaling, view.pool),
             wait_p50=quantile(waits, 0.5),
             wait_p95=quantile(waits, 0.95),
         )
 
 
-def _decisions(store: ScalingStore, pool: str) -> tuple[ScaleDecision, ...]:
-    found: Sequence[ScaleDecision] = store.scale_decisions(DecisionFilter(pool=pool, limit=SHOWN)).items
+def _load_decisions(store: ScalingStore, pool: str) -> tuple[ScaleDecision, ...]:
+    found: Sequence[ScaleDecision] = store.list_scale_decisions(
+        DecisionFilter(pool=pool, limit=MAX_DECISIONS_SHOWN)
+    ).items
     return tuple(found)

@@ -15,29 +15,29 @@ from oah.core.model.ids import MailboxId, MessageId, WorkspaceId
 from oah.core.model.mailbox import PRIVATE_PREFIX, SESSION_PREFIX, Mailbox, require_public_address
 from oah.core.model.message import Message, Priority
 from oah.errors import InvalidRequest, PayloadTooLarge, RequestError
-from oah.ports.broker import Signals
+from oah.ports.broker import BrokerNotifications
 from oah.ports.clock import Ids
 from oah.ports.mailboxes import (
-    AGAIN,
-    GONE,
-    MOST_BYTES,
-    Created,
-    Hint,
-    Leased,
+    HINT_GONE,
+    HINT_REDELIVERABLE,
+    MAX_READ_BYTES,
+    CreateMailboxResult,
+    LeasedMessage,
+    MailboxHint,
     NewMailbox,
     NewMessage,
-    Outgoing,
-    Sent,
+    OutgoingMessage,
+    SendReceipt,
     Watermarks,
 )
 from oah.ports.rows import Page
 from oah.ports.store import Store
 from oah.ports.telemetry import Telemetry
 
-LONGEST_WORD = 256
+MAX_IDENTIFIER_LENGTH = 256
 """Characters of a key, a tag, a sender's name, a group."""
-MOST_TAGS = 16
-LONGEST_DELAY = timedelta(days=30)
+MAX_TAGS = 16
+MAX_MESSAGE_DELAY = timedelta(days=30)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,29 +61,29 @@ class MailRules:
     max_attempts: int = 5
 
 
-Commit = Callable[[Sequence[NewMessage]], list[Sent | RequestError]]
+Commit = Callable[[Sequence[NewMessage]], list[SendReceipt | RequestError]]
 
 
-class Watch(Protocol):
+class LocalReaders(Protocol):
     """The readers of this process (``runtime/mail_watch.py``)."""
 
-    def told(self, hints: Iterable[Hint]) -> None: ...
+    def apply_hints(self, hints: Iterable[MailboxHint]) -> None: ...
 
 
-class Post:
+class MailboxService:
     """One object per process, thread safe. ``for_agents`` hears of what was stored for agents, after the commit;
     ``together`` lets concurrent senders share their commits."""
 
     def __init__(
         self,
         store: Store,
-        signals: Signals,
+        signals: BrokerNotifications,
         ids: Ids,
         rules: MailRules,
         telemetry: Telemetry,
         *,
-        watch: Watch | None = None,
-        for_agents: Callable[[Sequence[Sent]], None] = lambda sent: None,
+        watch: LocalReaders | None = None,
+        for_agents: Callable[[Sequence[SendReceipt]], None] = lambda sent: None,
         together: Callable[[Commit], Commit] = lambda commit: commit,
     ) -> None:
         self.rules = rules
@@ -93,7 +93,7 @@ class Post:
         self._telemetry = telemetry
         self._watch = watch
         self._for_agents = for_agents
-        self._batches = together(self._commit)
+        self._commit_batch = together(self._commit)
 
     # --- mailboxes ---
 
@@ -105,7 +105,7 @@ class Post:
         public: bool = False,
         ttl: timedelta | None = None,
         description: str = "",
-    ) -> Created:
+    ) -> CreateMailboxResult:
         """Private under an address that nobody can guess, or public under the one given. ``ttl`` None: the default;
         zero: it lives until it is deleted, where the deployment lets mailboxes do that.
 
@@ -124,117 +124,121 @@ class Post:
             workspace_id=workspace_id,
             address=address,
             public=public,
-            ttl=self._life(ttl),
+            ttl=self._resolve_mailbox_ttl(ttl),
             max_messages=self.rules.max_messages,
-            description=_text("description", description, 2_000),
+            description=_validate_text("description", description, 2_000),
         )
         return self._store.mailboxes.create_mailbox(new, most=self.rules.max_mailboxes)
 
     def mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
         """Raises NotFound (``mailbox_not_found``, ``mailbox_expired``)."""
-        return self._store.mailboxes.mailbox(workspace_id, address)
+        return self._store.mailboxes.get_mailbox(workspace_id, address)
 
     def mailboxes(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100, public: bool = True
     ) -> Page[Mailbox]:
         """By address."""
-        return self._store.mailboxes.mailboxes(workspace_id, cursor=cursor, limit=limit, public=public)
+        return self._store.mailboxes.list_mailboxes(workspace_id, cursor=cursor, limit=limit, public=public)
 
     def delete_mailbox(self, workspace_id: WorkspaceId, address: str) -> bool:
         """With its messages; its readers are told. False: there was none. Raises Conflict for a session's."""
         try:
-            mailbox = self._store.mailboxes.mailbox(workspace_id, address)
+            mailbox = self._store.mailboxes.get_mailbox(workspace_id, address)
         except RequestError:
             return False
         deleted = self._store.mailboxes.delete_mailbox(workspace_id, address)
         if deleted:
-            self._tell([(mailbox.id, GONE)])
+            self._notify_readers([(mailbox.id, HINT_GONE)])
         return deleted
 
     # --- sending ---
 
-    def send(self, letters: Sequence[Outgoing]) -> list[Sent | RequestError]:
+    def send(self, letters: Sequence[OutgoingMessage]) -> list[SendReceipt | RequestError]:
         """Answers in order, after COMMIT. A message that cannot be sent fails alone: PayloadTooLarge, InvalidRequest,
         NotFound, LimitReached ``mailbox_full``, Conflict ``session_closed``. Raises Unavailable, InDoubt."""
-        answers: list[Sent | RequestError | None] = [None] * len(letters)
-        good: list[tuple[int, NewMessage]] = []
-        for index, letter in enumerate(letters):
+        results: list[SendReceipt | RequestError | None] = [None] * len(letters)
+        valid: list[tuple[int, NewMessage]] = []
+        for index, outgoing in enumerate(letters):
             try:
-                good.append((index, self._checked(letter)))
+                valid.append((index, self._prepare_message(outgoing)))
             except RequestError as error:
-                answers[index] = error
-        if good:
-            for (index, _), answer in zip(good, self._batches([message for _, message in good]), strict=True):
-                answers[index] = answer
-        return [answer for answer in answers if answer is not None]
+                results[index] = error
+        if valid:
+            for (index, _), result in zip(valid, self._commit_batch([message for _, message in valid]), strict=True):
+                results[index] = result
+        return [result for result in results if result is not None]
 
-    def _checked(self, letter: Outgoing) -> NewMessage:
+    def _prepare_message(self, outgoing: OutgoingMessage) -> NewMessage:
         rules = self.rules
-        if len(letter.payload) > rules.max_payload_bytes:
+        if len(outgoing.payload) > rules.max_payload_bytes:
             raise PayloadTooLarge(
-                f"a payload may have {rules.max_payload_bytes} bytes, this one has {len(letter.payload)}"
+                f"a payload may have {rules.max_payload_bytes} bytes, this one has {len(outgoing.payload)}"
             )
-        if len(letter.headers) > rules.max_header_bytes:
-            raise PayloadTooLarge(f"headers may have {rules.max_header_bytes} bytes, these have {len(letter.headers)}")
-        if len(letter.tags) > MOST_TAGS:
-            raise InvalidRequest(f"at most {MOST_TAGS} tags")
-        for name, value in (("sender", letter.sender), ("dedup_key", letter.dedup_key), ("key", letter.key)):
+        if len(outgoing.headers) > rules.max_header_bytes:
+            raise PayloadTooLarge(
+                f"headers may have {rules.max_header_bytes} bytes, these have {len(outgoing.headers)}"
+            )
+        if len(outgoing.tags) > MAX_TAGS:
+            raise InvalidRequest(f"at most {MAX_TAGS} tags")
+        for name, value in (("sender", outgoing.sender), ("dedup_key", outgoing.dedup_key), ("key", outgoing.key)):
             if value is not None:
-                _word(name, value)
-        for tag in letter.tags:
-            _word("tag", tag)
-        if letter.delay is not None and not timedelta(0) <= letter.delay <= LONGEST_DELAY:
-            raise InvalidRequest(f"a delay may be 0 to {LONGEST_DELAY.total_seconds():g} seconds", code="invalid_delay")
-        ttl = self._message_ttl(letter)
-        given = {each.name: getattr(letter, each.name) for each in fields(letter)}
-        given |= {"ttl": ttl, "delay": letter.delay or None}
+                _validate_identifier(name, value)
+        for tag in outgoing.tags:
+            _validate_identifier("tag", tag)
+        if outgoing.delay is not None and not timedelta(0) <= outgoing.delay <= MAX_MESSAGE_DELAY:
+            raise InvalidRequest(
+                f"a delay may be 0 to {MAX_MESSAGE_DELAY.total_seconds():g} seconds", code="invalid_delay"
+            )
+        ttl = self._message_ttl(outgoing)
+        given = {each.name: getattr(outgoing, each.name) for each in fields(outgoing)}
+        given |= {"ttl": ttl, "delay": outgoing.delay or None}
         given |= {"dedup_window": rules.dedup_window, "wake_pause": rules.wake_pause}
         return NewMessage(id=MessageId(self._ids.new("msg")), **given)
 
-    def _message_ttl(self, letter: Outgoing) -> timedelta | None:
-        if letter.ttl is None:
-            return self.rules.message_ttl if letter.address.startswith(SESSION_PREFIX) else None
-        if not timedelta(0) < letter.ttl <= self.rules.max_ttl:
+    def _message_ttl(self, outgoing: OutgoingMessage) -> timedelta | None:
+        if outgoing.ttl is None:
+            return self.rules.message_ttl if outgoing.address.startswith(SESSION_PREFIX) else None
+        if not timedelta(0) < outgoing.ttl <= self.rules.max_ttl:
             raise InvalidRequest(
                 f"a message lives more than 0 and at most {self.rules.max_ttl.total_seconds():g} seconds",
                 code="invalid_ttl",
             )
-        return letter.ttl
+        return outgoing.ttl
 
-    def _commit(self, messages: Sequence[NewMessage]) -> list[Sent | RequestError]:
-        answers = self._store.message_sends.send_messages(messages, session_messages=self.rules.session_messages)
-        sent = [answer for answer in answers if isinstance(answer, Sent)]
+    def _commit(self, messages: Sequence[NewMessage]) -> list[SendReceipt | RequestError]:
+        results = self._store.message_sends.send_messages(messages, session_messages=self.rules.session_messages)
+        sent = [result for result in results if isinstance(result, SendReceipt)]
         newest: dict[MailboxId, int] = {}
-        for message, answer in zip(messages, answers, strict=True):
-            if not isinstance(answer, Sent):
-                self._telemetry.count("oah_messages_refused_total", code=answer.code)
-            elif not answer.duplicate:
-                self._telemetry.count("oah_messages_sent_total", priority=message.priority.word)
-                if answer.seq is not None:
-                    newest[answer.mailbox_id] = max(answer.seq, newest.get(answer.mailbox_id, 0))
+        for message, result in zip(messages, results, strict=True):
+            if not isinstance(result, SendReceipt):
+                self._telemetry.count("oah_messages_refused_total", code=result.code)
+            elif not result.duplicate:
+                self._telemetry.count("oah_messages_sent_total", priority=message.priority.label)
+                if result.seq is not None:
+                    newest[result.mailbox_id] = max(result.seq, newest.get(result.mailbox_id, 0))
         self._telemetry.observe("oah_batch_size", len(messages), work="send")
-        self._tell(newest.items())
+        self._notify_readers(newest.items())
         if agents := [each for each in sent if each.session_id is not None and not each.duplicate]:
             self._for_agents(agents)
-        return answers
+        return results
 
     # --- reading ---
 
-    def ready(
+    def read_messages(
         self,
         mailbox_id: MailboxId,
         had: Watermarks,
         *,
         limit: int,
         priorities: Sequence[Priority] = tuple(Priority),
-        most_bytes: int = MOST_BYTES,
+        most_bytes: int = MAX_READ_BYTES,
     ) -> list[Message]:
         """What a reader has not had. Raises NotFound when the mailbox is gone."""
-        return self._store.messages.ready_messages(
+        return self._store.messages.read_messages(
             mailbox_id, had, limit=limit, priorities=priorities, most_bytes=most_bytes
         )
 
-    def listing(
+    def list_messages(
         self,
         mailbox_id: MailboxId,
         *,
@@ -273,13 +277,13 @@ class Post:
         *,
         limit: int,
         priorities: Sequence[Priority] = tuple(Priority),
-        most_bytes: int = MOST_BYTES,
-    ) -> list[Leased]:
+        most_bytes: int = MAX_READ_BYTES,
+    ) -> list[LeasedMessage]:
         """Messages that nobody of the group has, for a member; they are its own for ``rules.lease``."""
         leased = self._store.queue_groups.lease_messages(
             mailbox_id,
-            _word("group", group),
-            holder=_word("holder", holder),
+            _validate_identifier("group", group),
+            holder=_validate_identifier("holder", holder),
             limit=limit,
             lease=self.rules.lease,
             most_attempts=self.rules.max_attempts,
@@ -291,7 +295,7 @@ class Post:
 
     def leased_mailbox(self, lease_id: str) -> Mailbox:
         """Whose message a lease is for. Raises NotFound ``lease_not_found``."""
-        return self._store.queue_groups.leased_mailbox(lease_id)
+        return self._store.queue_groups.get_mailbox_for_lease(lease_id)
 
     def settle(
         self,
@@ -303,38 +307,40 @@ class Post:
         untried: bool = False,
     ) -> bool:
         """See MailboxStore.settle_lease; who waits hears of what was given back."""
-        if not timedelta(0) <= delay <= LONGEST_DELAY:
-            raise InvalidRequest(f"a delay may be 0 to {LONGEST_DELAY.total_seconds():g} seconds", code="invalid_delay")
+        if not timedelta(0) <= delay <= MAX_MESSAGE_DELAY:
+            raise InvalidRequest(
+                f"a delay may be 0 to {MAX_MESSAGE_DELAY.total_seconds():g} seconds", code="invalid_delay"
+            )
         settled = self._store.queue_groups.settle_lease(mailbox_id, lease_id, ack=ack, delay=delay, untried=untried)
         if settled and not ack and not delay:
-            self._tell([(mailbox_id, AGAIN)])
+            self._notify_readers([(mailbox_id, HINT_REDELIVERABLE)])
         return settled
 
     def extend(self, holder: str) -> int:
         """A member that lives keeps what it holds for another ``rules.lease``."""
         return self._store.queue_groups.extend_leases(holder, lease=self.rules.lease)
 
-    def ended_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
+    def find_expired_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
         """Those of the mailboxes in which a lease is over that nobody has ended yet."""
-        return self._store.message_expiry.ended_leases(mailboxes)
+        return self._store.message_expiry.find_mailboxes_with_expired_leases(mailboxes)
 
     def leave(self, holder: str) -> int:
         """A member has gone: others get what it held. In how many mailboxes."""
         free = self._store.queue_groups.release_holder(holder)
-        self._tell([(mailbox_id, AGAIN) for mailbox_id, _ in free])
+        self._notify_readers([(mailbox_id, HINT_REDELIVERABLE) for mailbox_id, _ in free])
         return len(free)
 
     # --- what both halves use ---
 
-    def _tell(self, hints: Iterable[Hint]) -> None:
+    def _notify_readers(self, hints: Iterable[MailboxHint]) -> None:
         hints = list(hints)
         if not hints:
             return
         if self._watch is not None:
-            self._watch.told(hints)
-        self._signals.publish_mail(hints)
+            self._watch.apply_hints(hints)
+        self._signals.publish_mailbox_hints(hints)
 
-    def _life(self, ttl: timedelta | None) -> timedelta | None:
+    def _resolve_mailbox_ttl(self, ttl: timedelta | None) -> timedelta | None:
         rules = self.rules
         if ttl is None:
             return rules.default_ttl
@@ -348,13 +354,13 @@ class Post:
         return ttl
 
 
-def _word(name: str, value: str) -> str:
+def _validate_identifier(name: str, value: str) -> str:
     if not value:
         raise InvalidRequest(f"an empty {name} is none")
-    return _text(name, value, LONGEST_WORD)
+    return _validate_text(name, value, MAX_IDENTIFIER_LENGTH)
 
 
-def _text(name: str, value: str, longest: int) -> str:
+def _validate_text(name: str, value: str, longest: int) -> str:
     if len(value) > longest:
         raise InvalidRequest(f"{name} may have {longest} characters, this one has {len(value)}")
     if "\0" in value or any("\ud800" <= each <= "\udfff" for each in value):

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from oah.core.model.ids import EpochId
 from oah.ports.broker import TickReply
 from oah.ports.store import QueueStore
-from oah.services.host_bound import HostBound
-from oah.services.place import Places, awake
+from oah.services.host_bound import HostAffinity
+from oah.services.place import SessionPlacement, force_ready_if_unheld
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,8 +20,8 @@ class PromoteRuns:
     """``tick`` in the broker, promotion in SQL, ``ensure`` in the broker."""
 
     store: QueueStore
-    places: Places
-    bound: HostBound | None = None
+    places: SessionPlacement
+    bound: HostAffinity | None = None
     """Who asks about hosts that are waited for."""
     limit: int = 1_000
 
@@ -30,13 +30,13 @@ class PromoteRuns:
         broker = self.places.broker
         reply = broker.tick(epoch, limit=self.limit)
         if self.bound is not None:
-            self.bound.look(epoch, reply.bound)
+            self.bound.check_hosts(epoch, reply.bound)
         if not reply.due and not reply.holds_ended:
             return reply
         runs = [each.run_id for each in reply.due]
         sessions = self.store.promote(runs, reply.holds_ended, epoch)
         ended = set(reply.holds_ended)
-        self.places.put(epoch, [awake(each) if each.session_id in ended else each for each in sessions])
+        self.places.put(epoch, [force_ready_if_unheld(each) if each.session_id in ended else each for each in sessions])
         if runs:
-            broker.undue(epoch, runs)
+            broker.remove_due(epoch, runs)
         return reply

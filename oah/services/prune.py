@@ -10,17 +10,17 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from oah.core.model.artifact import archives, prefixes
+from oah.core.model.artifact import home_archive_prefix, run_blob_prefixes
 from oah.core.model.ids import RunId
-from oah.core.policy.retention import Aged, Due, Rules, plan
+from oah.core.policy.retention import PruneStep, RetentionKind, Rules, plan_pruning
 from oah.ports.blobs import Blobs
-from oah.ports.broker import Registry
-from oah.ports.retention import Mark, RetentionStore
+from oah.ports.broker import WorkerRegistry
+from oah.ports.retention import RetentionCursor, RetentionStore
 from oah.ports.telemetry import Telemetry
 
 
 @dataclass(slots=True)
-class Prune:
+class RetentionPruner:
     """``window`` rows at a time. ``registry``: who lives, so that nobody's own row goes; None: nobody says, they stay.
 
     Where a lap stands is remembered between the passes. Raises Unavailable: the next pass goes on there.
@@ -28,79 +28,87 @@ class Prune:
 
     store: RetentionStore
     blobs: Blobs
-    registry: Registry | None
+    registry: WorkerRegistry | None
     telemetry: Telemetry
     rules: Rules
     window: int = 500
     windows: int | None = 8
     """Of each kind in a pass; None: until the lap is over."""
-    _marks: dict[Aged, Mark] = field(default_factory=dict)
+    _marks: dict[RetentionKind, RetentionCursor] = field(default_factory=dict)
 
-    def __call__(self, going_on: Callable[[], bool] = lambda: True, *, dry_run: bool = False) -> dict[Aged, int]:
+    def __call__(
+        self, going_on: Callable[[], bool] = lambda: True, *, dry_run: bool = False
+    ) -> dict[RetentionKind, int]:
         """One pass: how much of each went (or would go)."""
-        alive = {worker.id for worker in self.registry.workers()} if self.registry is not None else set()
-        counts: dict[Aged, int] = {}
-        for due in plan(self.rules):
-            if due.what is Aged.WORKERS and self.registry is None:
+        alive = {worker.id for worker in self.registry.list_workers()} if self.registry is not None else set()
+        counts: dict[RetentionKind, int] = {}
+        for due in plan_pruning(self.rules):
+            if due.what is RetentionKind.WORKERS and self.registry is None:
                 continue
             counts[due.what] = 0
             for _ in range(self.windows or 1_000_000_000):
                 if not going_on():
                     return counts
-                count, mark = self._window(due, self._marks.pop(due.what, None), alive, dry_run=dry_run)
+                count, cursor = self._prune_batch(due, self._marks.pop(due.what, None), alive, dry_run=dry_run)
                 counts[due.what] += count
-                if mark is None:
+                if cursor is None:
                     break
-                self._marks[due.what] = mark
+                self._marks[due.what] = cursor
         return counts
 
-    def _window(
-        self, due: Due, after: Mark | None, alive: Collection[str], *, dry_run: bool
-    ) -> tuple[int, Mark | None]:
+    def _prune_batch(
+        self, due: PruneStep, after: RetentionCursor | None, alive: Collection[str], *, dry_run: bool
+    ) -> tuple[int, RetentionCursor | None]:
         match due.what:
-            case Aged.RECORDINGS:
-                count, mark = self._recordings(due.age, after, dry_run=dry_run)
-            case Aged.HOMES:
-                count, mark = self._homes(due.age, after, dry_run=dry_run)
-            case Aged.RUNS:
-                count, mark = self._runs(due.age, after, dry_run=dry_run)
+            case RetentionKind.RECORDINGS:
+                count, cursor = self._prune_recordings(due.age, after, dry_run=dry_run)
+            case RetentionKind.HOMES:
+                count, cursor = self._prune_homes(due.age, after, dry_run=dry_run)
+            case RetentionKind.RUNS:
+                count, cursor = self._prune_runs(due.age, after, dry_run=dry_run)
             case _:
                 done = self.store.prune(due.what, due.age, after=after, limit=self.window, keep=alive, dry_run=dry_run)
-                count, mark = done.count, done.mark
+                count, cursor = done.count, done.mark
         if count and not dry_run:
             self.telemetry.count("oah_pruned_total", count, what=str(due.what))
-        return count, mark
+        return count, cursor
 
-    def _recordings(self, age: timedelta, after: Mark | None, *, dry_run: bool) -> tuple[int, Mark | None]:
-        found = self.store.aged_recordings(age, after=after, limit=self.window)
+    def _prune_recordings(
+        self, age: timedelta, after: RetentionCursor | None, *, dry_run: bool
+    ) -> tuple[int, RetentionCursor | None]:
+        found = self.store.find_expired_recordings(age, after=after, limit=self.window)
         if found.items and not dry_run:
             for each in found.items:
                 self.blobs.delete(each.key)
-            self.store.forget_recordings(found.items)
+            self.store.clear_recording_refs(found.items)
         return len(found.items), found.mark
 
-    def _homes(self, age: timedelta, after: Mark | None, *, dry_run: bool) -> tuple[int, Mark | None]:
+    def _prune_homes(
+        self, age: timedelta, after: RetentionCursor | None, *, dry_run: bool
+    ) -> tuple[int, RetentionCursor | None]:
         """Archives. What is in directories goes with those that have them (services/tidy.py)."""
-        found = self.store.aged_archives(age, after=after, limit=self.window)
+        found = self.store.find_expired_archives(age, after=after, limit=self.window)
         if found.ids and not dry_run:
             for session_id in found.ids:
-                for key in list(self.blobs.keys(archives(session_id))):
+                for key in list(self.blobs.keys(home_archive_prefix(session_id))):
                     self.blobs.delete(key)
-            self.store.forget_archives(found.ids)
+            self.store.clear_archive_refs(found.ids)
         return len(found.ids), found.mark
 
-    def _runs(self, age: timedelta, after: Mark | None, *, dry_run: bool) -> tuple[int, Mark | None]:
-        found = self.store.aged_runs(age, after=after, limit=self.window, with_events=dry_run)
+    def _prune_runs(
+        self, age: timedelta, after: RetentionCursor | None, *, dry_run: bool
+    ) -> tuple[int, RetentionCursor | None]:
+        found = self.store.find_prunable_runs(age, after=after, limit=self.window, with_events=dry_run)
         if dry_run:
             return len(found.ids), found.mark
         for key in found.blobs:
             self.blobs.delete(key)
         for run_id in found.ids:
-            self._unnamed(run_id)
+            self._delete_unreferenced_blobs(run_id)
         return self.store.prune_runs(found.ids, age), found.mark
 
-    def _unnamed(self, run_id: RunId) -> None:
+    def _delete_unreferenced_blobs(self, run_id: RunId) -> None:
         """Recordings of attempts that were lost, answers of those that were tried again: no row names them."""
-        for prefix in prefixes(run_id):
+        for prefix in run_blob_prefixes(run_id):
             for key in list(self.blobs.keys(prefix)):
                 self.blobs.delete(key)

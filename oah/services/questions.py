@@ -8,52 +8,52 @@ from __future__ import annotations
 import contextlib
 from dataclasses import dataclass
 
-from oah.core.model.question import Question, question_from
+from oah.core.model.question import Question, question_from_dict
 from oah.core.model.run import Run, Step
 from oah.core.policy import admission
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.broker import Broker
 from oah.ports.questions import QuestionStore
-from oah.ports.steps import Inside
+from oah.ports.steps import RunCaller
 from oah.ports.store import RunStore
 
 
 @dataclass(frozen=True, slots=True)
-class Answering:
+class QuestionService:
     """One caller, one run."""
 
     question_store: QuestionStore
     run_store: RunStore
     broker: Broker
     rules: admission.Rules
-    inside: Inside
+    inside: RunCaller
 
     def question(self) -> Step | None:
         """What the run's program asks now. Raises NotFound."""
-        return self.question_store.question_of(self.inside)
+        return self.question_store.get_open_question(self.inside)
 
     def answer(self, asked: Step, text: str, *, number: int | None) -> Run:
         """The run as it waits for its slot. ``number``: of the question that is meant; None: the one that stands.
 
         Raises InvalidRequest ``answer_unfit``, Conflict ``question_over``, ``already_answered``, ``run_not_waiting``.
         """
-        question = question_from(asked.data["question"])
-        admission.run_input(text, self.rules)
-        admission.spoken(text)
-        if number in (None, asked.number) and not question.takes(text):
+        question = question_from_dict(asked.data["question"])
+        admission.validate_run_input(text, self.rules)
+        admission.validate_typed_text(text)
+        if number in (None, asked.number) and not question.accepts(text):
             raise InvalidRequest(
-                "that is no answer to what the program asks", code="answer_unfit", hint=_choices(question)
+                "that is no answer to what the program asks", code="answer_unfit", hint=_format_choices(question)
             )
-        chosen = question.chosen(text)
+        chosen = question.match_choice(text)
         given = text if chosen is None else chosen.key
         owner = self.question_store.answer_question(self.inside, asked.number if number is None else number, given)
         if owner is not None:
             with contextlib.suppress(Unavailable):
-                self.broker.look([owner])
-        return self.run_store.run(self.inside.run_id, self.inside.workspace_id)
+                self.broker.notify_workers([owner])
+        return self.run_store.get_run(self.inside.run_id, self.inside.workspace_id)
 
 
-def _choices(question: Question) -> str:
+def _format_choices(question: Question) -> str:
     """What would be an answer."""
     offered = [f"{choice.key} ({choice.words})" for choice in question.choices]
     return "; ".join([*offered, *(["any text"] if question.free else [])])[:2_000]

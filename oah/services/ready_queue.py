@@ -16,20 +16,20 @@ from oah.core.model.ids import EpochId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.core.policy import ready_faults
-from oah.core.policy.ready_faults import Fault, Owned
+from oah.core.policy.ready_faults import Fault, OwnershipView
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.broker import Broker, LeaseView
-from oah.ports.ready import EVERY, Fit, ReadyEntry, ReadySet
+from oah.ports.ready import ALL_WORKSPACES, EntryConsistency, ReadyEntry, ReadySet
 from oah.ports.store import OwnerRow, OwnerStore, QueuedSession, RecoveryStore, Store
-from oah.services.place import Places
+from oah.services.place import SessionPlacement
 
-SECOND_LOOK = 2.0
+RECHECK_DELAY_SECONDS = 2.0
 PAGE = 1_000
 
 Faults = dict[Fault, set[SessionId]]
 
 
-class Part(StrEnum):
+class ScanPhase(StrEnum):
     """Parts of the walk, in order."""
 
     SESSIONS = "sessions"
@@ -38,11 +38,11 @@ class Part(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class ScanPage:
     """One page: how much was looked at of which part, the faults that were there twice, where to go on."""
 
     epoch: EpochId
-    part: Part
+    part: ScanPhase
     looked: int
     faults: Mapping[Fault, tuple[SessionId, ...]] = field(default_factory=dict)
     strays: tuple[ReadyEntry, ...] = ()
@@ -50,17 +50,17 @@ class Look:
 
 
 @dataclass(frozen=True, slots=True)
-class _Where:
-    part: Part
+class _Position:
+    part: ScanPhase
     after: str = ""
     ready_set: ReadySet | None = None
     first: int = 0
 
 
 @dataclass(slots=True)
-class _Found:
+class _ScanResult:
     looked: int
-    after: _Where | None
+    after: _Position | None
     faults: Faults = field(default_factory=dict)
     strays: list[ReadyEntry] = field(default_factory=list)
 
@@ -70,87 +70,87 @@ class _Found:
 
 
 @dataclass(frozen=True, slots=True)
-class Doubts:
+class UnconfirmedScan:
     """What one look found."""
 
     epoch: EpochId
-    where: _Where
+    where: _Position
     limit: int
-    found: _Found
+    found: _ScanResult
 
 
-class ReadyQueue:
+class QueueRepair:
     """Raises Unavailable, EpochMismatch (a rebuild began meanwhile), NotFound (no leader has ever run)."""
 
     def __init__(self, store: Store, broker: Broker, *, lease: timedelta, pause: Callable[[float], object]) -> None:
         self._store = store
         self._broker = broker
-        self._places = Places(store, broker)
+        self._placement = SessionPlacement(store, broker)
         self._lease = lease
         self._pause = pause
 
-    def look(self, cursor: str | None = None, *, limit: int = PAGE) -> Look:
+    def check_page(self, cursor: str | None = None, *, limit: int = PAGE) -> ScanPage:
         """A page of the walk, both looks. Raises InvalidRequest for a cursor that is none."""
-        doubts = self.begin(cursor, limit=limit)
-        if doubts.found.faults:
-            self._pause(SECOND_LOOK)
-        return self.confirm(doubts)
+        unconfirmed = self.begin(cursor, limit=limit)
+        if unconfirmed.found.faults:
+            self._pause(RECHECK_DELAY_SECONDS)
+        return self.confirm(unconfirmed)
 
-    def begin(self, cursor: str | None = None, *, limit: int = PAGE) -> Doubts:
+    def begin(self, cursor: str | None = None, *, limit: int = PAGE) -> UnconfirmedScan:
         """The first look at a page."""
-        where, epoch = _parse(cursor), self.epoch()
-        return Doubts(epoch, where, limit, self._once(epoch, where, limit))
+        where, epoch = _parse_cursor(cursor), self.epoch()
+        return UnconfirmedScan(epoch, where, limit, self._scan(epoch, where, limit))
 
-    def confirm(self, doubts: Doubts) -> Look:
+    def confirm(self, doubts: UnconfirmedScan) -> ScanPage:
         """The second, where there is anything to be seen."""
         found = doubts.found
         faults, strays = found.faults, found.strays
         if faults:
-            again = self._once(doubts.epoch, doubts.where, doubts.limit, again=found)
-            faults = {fault: names & again.faults.get(fault, set()) for fault, names in faults.items()}
+            again = self._scan(doubts.epoch, doubts.where, doubts.limit, again=found)
+            faults = {fault: session_ids & again.faults.get(fault, set()) for fault, session_ids in faults.items()}
             strays = [entry for entry in again.strays if entry in set(strays)]
-        return Look(
+        return ScanPage(
             epoch=doubts.epoch,
             part=doubts.where.part,
             looked=found.looked,
-            faults={fault: tuple(sorted(names)) for fault, names in faults.items() if names},
+            faults={fault: tuple(sorted(session_ids)) for fault, session_ids in faults.items() if session_ids},
             strays=tuple(strays),
-            next_cursor=None if found.after is None else _written(found.after),
+            next_cursor=None if found.after is None else _encode_cursor(found.after),
         )
 
-    def walk(self, *, limit: int = PAGE) -> Iterator[Look]:
+    def scan_all(self, *, limit: int = PAGE) -> Iterator[ScanPage]:
         """All pages."""
         cursor: str | None = None
         while True:
-            look = self.look(cursor, limit=limit)
-            yield look
-            cursor = look.next_cursor
+            page = self.check_page(cursor, limit=limit)
+            yield page
+            cursor = page.next_cursor
             if cursor is None:
                 return
 
-    def mend(self, look: Look) -> list[SessionId]:
+    def repair(self, look: ScanPage) -> list[SessionId]:
         """Put right what may be: whose faults they were. What is not so any more stays as it is."""
-        gone = self._named(look, Fault.STALE, Fault.FOREIGN)
+        gone = self._sessions_with_faults(look, Fault.STALE, Fault.FOREIGN)
         if gone:
             self._broker.cancel(look.epoch, gone)
-        placed = self._named(look, Fault.NO_PLACE, Fault.READY_WHILE_HELD, Fault.TORN)
+        placed = self._sessions_with_faults(look, Fault.NO_PLACE, Fault.READY_WHILE_HELD, Fault.TORN)
         if look.strays:
-            self._broker.weed(look.epoch, look.strays)
-        asked = sorted({*gone, *placed})
-        if asked:  # what became eligible since is ready again
-            self._places.put(look.epoch, self._store.queues.queued_sessions_of(asked, look.epoch))
-        return sorted({*asked, *(entry.session_id for entry in look.strays)})
+            self._broker.remove_stray_entries(look.epoch, look.strays)
+        affected = sorted({*gone, *placed})
+        if affected:  # what became eligible since is ready again
+            self._placement.put(look.epoch, self._store.queues.get_queued_sessions(affected, look.epoch))
+        return sorted({*affected, *(entry.session_id for entry in look.strays)})
 
     def reconcile(self, cursor: str | None = None, *, limit: int = PAGE) -> int:
         """Tell the broker once more of every session of this page with queued runs and no owner; how many."""
-        where = _parse(cursor)
-        if where.part is not Part.SESSIONS:
+        where = _parse_cursor(cursor)
+        if where.part is not ScanPhase.SESSIONS:
             return 0
         epoch = self.epoch()
-        page = self._store.queues.queued_sessions(epoch, after=_after(where), limit=limit)
-        free = [each for each in page if each.owner is None]
-        self._places.put(epoch, free)
-        return len(free)
+        page = self._store.queues.list_queued_sessions(epoch, after=_after(where), limit=limit)
+        unowned = [each for each in page if each.owner is None]
+        self._placement.put(epoch, unowned)
+        return len(unowned)
 
     def epoch(self) -> EpochId:
         """Raises NotFound."""
@@ -159,85 +159,98 @@ class ReadyQueue:
             raise NotFound("SQL has no epoch yet: no leader has ever run", hint="start oah-controller")
         return epoch
 
-    def _named(self, look: Look, *faults: Fault) -> list[SessionId]:
+    def _sessions_with_faults(self, look: ScanPage, *faults: Fault) -> list[SessionId]:
         return sorted({name for fault in faults for name in look.faults.get(fault, ())})
 
-    def _once(self, epoch: EpochId, where: _Where, limit: int, again: _Found | None = None) -> _Found:
+    def _scan(self, epoch: EpochId, where: _Position, limit: int, again: _ScanResult | None = None) -> _ScanResult:
         match where.part:
-            case Part.SESSIONS:
-                return self._sessions(epoch, where, limit, again)
-            case Part.OWNERS:
-                return self._owners(epoch, where, limit, again)
-            case Part.READY:
-                return self._ready(epoch, where, limit)
+            case ScanPhase.SESSIONS:
+                return self._scan_sessions(epoch, where, limit, again)
+            case ScanPhase.OWNERS:
+                return self._scan_owners(epoch, where, limit, again)
+            case ScanPhase.READY:
+                return self._scan_ready_sets(epoch, where, limit)
 
-    def _sessions(self, epoch: EpochId, where: _Where, limit: int, again: _Found | None) -> _Found:
+    def _scan_sessions(self, epoch: EpochId, where: _Position, limit: int, again: _ScanResult | None) -> _ScanResult:
         if again is None:
-            page = self._store.queues.queued_sessions(epoch, after=_after(where), limit=limit)
+            page = self._store.queues.list_queued_sessions(epoch, after=_after(where), limit=limit)
         else:
-            page = self._store.queues.queued_sessions_of(_suspects(again), epoch)
+            page = self._store.queues.get_queued_sessions(_faulty_session_ids(again), epoch)
         full = len(page) == limit
-        found = _Found(len(page), _Where(Part.SESSIONS, page[-1].session_id) if full else _Where(Part.OWNERS))
-        free = [each for each in page if each.owner is None]
-        for each, view in zip(free, self._views(epoch, [each.session_id for each in free]), strict=True):
+        found = _ScanResult(
+            len(page), _Position(ScanPhase.SESSIONS, page[-1].session_id) if full else _Position(ScanPhase.OWNERS)
+        )
+        unowned = [each for each in page if each.owner is None]
+        for each, view in zip(unowned, self._get_leases(epoch, [each.session_id for each in unowned]), strict=True):
             eligible = each.ready_class is not None
-            found.add(ready_faults.of_queued(view.place, held=bool(each.holds), eligible=eligible), each.session_id)
+            found.add(
+                ready_faults.find_queued_fault(view.place, held=bool(each.holds), eligible=eligible), each.session_id
+            )
         return found
 
-    def _owners(self, epoch: EpochId, where: _Where, limit: int, again: _Found | None) -> _Found:
+    def _scan_owners(self, epoch: EpochId, where: _Position, limit: int, again: _ScanResult | None) -> _ScanResult:
         rows: Sequence[OwnerRow]
         if again is None:
-            rows = self._store.owners.owners(after=_after(where), limit=limit)
+            rows = self._store.owners.list_owners(after=_after(where), limit=limit)
         else:
-            rows = self._store.owners.owners_of(_suspects(again))
+            rows = self._store.owners.get_owners(_faulty_session_ids(again))
         full = len(rows) == limit
-        found = _Found(len(rows), _Where(Part.OWNERS, rows[-1].session_id) if full else _Where(Part.READY))
-        for row, view in zip(rows, self._views(epoch, [row.session_id for row in rows]), strict=True):
-            seen = Owned(row.age, row.token, view.place, view.token)
-            found.add(ready_faults.of_owner(seen, lease=self._lease), row.session_id)
+        found = _ScanResult(
+            len(rows), _Position(ScanPhase.OWNERS, rows[-1].session_id) if full else _Position(ScanPhase.READY)
+        )
+        for row, view in zip(rows, self._get_leases(epoch, [row.session_id for row in rows]), strict=True):
+            seen = OwnershipView(row.age, row.token, view.place, view.token)
+            found.add(ready_faults.find_owner_fault(seen, lease=self._lease), row.session_id)
         return found
 
-    def _ready(self, epoch: EpochId, where: _Where, limit: int) -> _Found:
+    def _scan_ready_sets(self, epoch: EpochId, where: _Position, limit: int) -> _ScanResult:
         """As many sets as fit into the page; a set that is longer goes on with the next."""
-        sets = self._broker.ready_sets([each.id for each in self._store.access.workspaces()])
-        found, left = _Found(0, None), limit
+        sets = self._broker.list_ready_sets([each.id for each in self._store.access.list_workspaces()])
+        found, left = _ScanResult(0, None), limit
         for each in sets:
             if where.ready_set is not None and each < where.ready_set:
                 continue
             first = where.first if each == where.ready_set else 0
             if left <= 0:
-                found.after = _Where(Part.READY, ready_set=each, first=first)
+                found.after = _Position(ScanPhase.READY, ready_set=each, first=first)
                 break
-            entries = self._broker.ready_entries(epoch, each, first=first, limit=left)
-            self._judge(epoch, each, entries, found)
+            entries = self._broker.list_ready_entries(epoch, each, first=first, limit=left)
+            self._check_entries(epoch, each, entries, found)
             if len(entries) == left:
-                found.after = _Where(Part.READY, ready_set=each, first=first + left)
+                found.after = _Position(ScanPhase.READY, ready_set=each, first=first + left)
                 break
             left -= len(entries)
         return found
 
-    def _judge(self, epoch: EpochId, where: ReadySet, entries: Sequence[ReadyEntry], found: _Found) -> None:
+    def _check_entries(
+        self, epoch: EpochId, where: ReadySet, entries: Sequence[ReadyEntry], found: _ScanResult
+    ) -> None:
         found.looked += len(entries)
         for entry in entries:
-            if entry.fit is Fit.STRAY:
+            if entry.fit is EntryConsistency.STRAY:
                 found.strays.append(entry)
-            found.add({Fit.STRAY: Fault.STRAY, Fit.TORN: Fault.TORN}.get(entry.fit), entry.session_id)
-        if where.workspace_id != EVERY:
+            found.add(
+                {EntryConsistency.STRAY: Fault.STRAY, EntryConsistency.TORN: Fault.TORN}.get(entry.fit),
+                entry.session_id,
+            )
+        if where.workspace_id != ALL_WORKSPACES:
             return  # each stands in the set of all, too, or is torn
-        names = [entry.session_id for entry in entries if entry.fit is not Fit.STRAY]
+        session_ids = [entry.session_id for entry in entries if entry.fit is not EntryConsistency.STRAY]
         queued = (
-            {each.session_id: each for each in self._store.queues.queued_sessions_of(names, epoch)} if names else {}
+            {each.session_id: each for each in self._store.queues.get_queued_sessions(session_ids, epoch)}
+            if session_ids
+            else {}
         )
-        known = self._store.stats.known_sessions([name for name in names if name not in queued])
-        for name in names:
-            found.add(_against(queued.get(name), known=name in queued or name in known), name)
+        known = self._store.stats.filter_existing_sessions([name for name in session_ids if name not in queued])
+        for name in session_ids:
+            found.add(_classify_ready_entry(queued.get(name), known=name in queued or name in known), name)
 
-    def _views(self, epoch: EpochId, names: Sequence[SessionId]) -> list[LeaseView]:
-        return self._broker.leases(epoch, names) if names else []
+    def _get_leases(self, epoch: EpochId, names: Sequence[SessionId]) -> list[LeaseView]:
+        return self._broker.get_leases(epoch, names) if names else []
 
 
-def _against(session: QueuedSession | None, *, known: bool) -> Fault | None:
-    return ready_faults.of_ready(
+def _classify_ready_entry(session: QueuedSession | None, *, known: bool) -> Fault | None:
+    return ready_faults.find_ready_fault(
         known=known,
         eligible=session is not None and session.ready_class is not None,
         held=session is not None and bool(session.holds),
@@ -245,15 +258,15 @@ def _against(session: QueuedSession | None, *, known: bool) -> Fault | None:
     )
 
 
-def _suspects(found: _Found) -> list[SessionId]:
-    return sorted({name for names in found.faults.values() for name in names})
+def _faulty_session_ids(found: _ScanResult) -> list[SessionId]:
+    return sorted({name for session_ids in found.faults.values() for name in session_ids})
 
 
-def _after(where: _Where) -> SessionId | None:
+def _after(where: _Position) -> SessionId | None:
     return SessionId(where.after) if where.after else None
 
 
-def _written(where: _Where) -> str:
+def _encode_cursor(where: _Position) -> str:
     if where.ready_set is None:
         return f"{where.part},{where.after}"
     at = where.ready_set
@@ -261,18 +274,18 @@ def _written(where: _Where) -> str:
     return ",".join((where.part, str(at.lane), at.ready_class, workspace, str(where.first)))
 
 
-def _parse(cursor: str | None) -> _Where:
+def _parse_cursor(cursor: str | None) -> _Position:
     if cursor is None:
-        return _Where(Part.SESSIONS)
+        return _Position(ScanPhase.SESSIONS)
     try:
         part, *words = cursor.split(",")
         match words:
-            case [after] if not after or part != Part.READY:
-                return _Where(Part(part), after)
-            case [lane, ready_class, workspace, first] if part == Part.READY:
+            case [after] if not after or part != ScanPhase.READY:
+                return _Position(ScanPhase(part), after)
+            case [lane, ready_class, workspace, first] if part == ScanPhase.READY:
                 name = WorkspaceId(bytes.fromhex(workspace).decode("utf-8", "surrogateescape"))
                 at = ReadySet(Lane.parse(lane), ReadyClass(ready_class), name)
-                return _Where(Part.READY, ready_set=at, first=max(0, int(first)))
+                return _Position(ScanPhase.READY, ready_set=at, first=max(0, int(first)))
             case _:
                 pass
     except (ValueError, InvalidRequest):
@@ -280,25 +293,25 @@ def _parse(cursor: str | None) -> _Where:
     raise InvalidRequest("this is no cursor of ours", hint="pass next_cursor of the page before")
 
 
-def of_session(
+def get_session_ownership(
     owner_store: OwnerStore, recovery_store: RecoveryStore, broker: Broker, session_id: SessionId
 ) -> tuple[OwnerRow | None, LeaseView | None]:
     """Its owner in SQL and its place in the broker; None before the first epoch. Raises Unavailable, EpochMismatch."""
     epoch = recovery_store.current_epoch()
-    owners = owner_store.owners_of([session_id])
-    return (owners[0] if owners else None), (None if epoch is None else broker.leases(epoch, [session_id])[0])
+    owners = owner_store.get_owners([session_id])
+    return (owners[0] if owners else None), (None if epoch is None else broker.get_leases(epoch, [session_id])[0])
 
 
 @dataclass(slots=True)
-class Report:
+class ScanReport:
     """Pages, added up."""
 
-    looked: dict[Part, int] = field(default_factory=lambda: dict.fromkeys(Part, 0))
+    looked: dict[ScanPhase, int] = field(default_factory=lambda: dict.fromkeys(ScanPhase, 0))
     faults: dict[Fault, list[SessionId]] = field(default_factory=dict)
 
-    def add(self, look: Look) -> None:
+    def add(self, look: ScanPage) -> None:
         """One more."""
         self.looked[look.part] += look.looked
-        for fault, names in look.faults.items():
+        for fault, session_ids in look.faults.items():
             known = self.faults.setdefault(fault, [])
-            known += [name for name in names if name not in known]
+            known += [name for name in session_ids if name not in known]

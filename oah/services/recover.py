@@ -14,10 +14,10 @@ from oah.core.policy import recovery
 from oah.core.policy.recovery import Cancel, DropOwner, Fail, Quarantine, Requeue
 from oah.errors import EpochMismatch, LeaseError, OahError, Unavailable
 from oah.ports.epochs import EpochSource
-from oah.ports.store import AfterRun, OwnerRow, OwnerStore, RecoveryAction, RecoveryStore, RecoveryWrite
+from oah.ports.store import OwnerRow, OwnerStore, RecoveryAction, RecoveryStore, RecoveryWrite, RunTransitionResult
 from oah.ports.telemetry import Telemetry
-from oah.services.decisions import Decisions
-from oah.services.place import DeadLease, Places
+from oah.services.decisions import DecisionLog
+from oah.services.place import DeadLease, SessionPlacement
 
 _ACTIONS: dict[type[recovery.Decision], RecoveryAction] = {
     Requeue: RecoveryAction.REQUEUE,
@@ -27,7 +27,7 @@ _ACTIONS: dict[type[recovery.Decision], RecoveryAction] = {
     DropOwner: RecoveryAction.DROP_OWNER,
 }
 
-_COUNTED = {
+_ACTION_LABELS = {
     RecoveryAction.REQUEUE: "requeued",
     RecoveryAction.FAIL: "failed",
     RecoveryAction.QUARANTINE: "quarantined",
@@ -37,7 +37,7 @@ _COUNTED = {
 
 
 @dataclass(frozen=True, slots=True)
-class Recovered:
+class RecoveryResult:
     """What became of one owner row. ``applied`` False: somebody else was faster, or the owner is alive after all."""
 
     owner: OwnerRow
@@ -56,35 +56,35 @@ class RecoverOwners:
 
     owner_store: OwnerStore
     recovery_store: RecoveryStore
-    places: Places
+    places: SessionPlacement
     epochs: EpochSource
     telemetry: Telemetry
     rules: recovery.Rules
-    decisions: Decisions
+    decisions: DecisionLog
     profiles: Mapping[str, recovery.Override] = field(default_factory=dict)
 
-    def __call__(self, orphans: Sequence[OwnerRow], *, cause: str, by: str) -> list[Recovered]:
+    def __call__(self, orphans: Sequence[OwnerRow], *, cause: str, by: str) -> list[RecoveryResult]:
         """Decide, commit, tell the broker. ``cause``: ``worker_lost``, ``worker_restarted``."""
         if not orphans:
             return []
         writes = [self._decide(owner, cause=cause, by=by) for owner in orphans]
-        results = [self._result(write, reply) for write, reply in zip(writes, self._apply(writes), strict=True)]
+        results = [self._record_result(write, reply) for write, reply in zip(writes, self._apply(writes), strict=True)]
         applied = [DeadLease(each.owner.session_id, each.owner.token) for each in results if each.applied]
-        self._tell(applied)
+        self._release_leases(applied)
         return results
 
-    def known_dead(self, workers: Sequence[WorkerId], *, by: str) -> list[Recovered]:
+    def recover_dead_workers(self, workers: Sequence[WorkerId], *, by: str) -> list[RecoveryResult]:
         """All owner rows of incarnations whose trees the caller has killed and verified: orphans at once."""
         if not workers:
             return []
-        return self(self.owner_store.owners_by_worker(workers), cause="worker_restarted", by=by)
+        return self(self.owner_store.list_owners_by_worker(workers), cause="worker_restarted", by=by)
 
     def _decide(self, owner: OwnerRow, *, cause: str, by: str) -> RecoveryWrite:
         view = recovery.View(owner.run_status, owner.recovery_attempts, owner.cancel_requested)
         resolved = recovery.resolve(
             self.rules,
             run=owner.run_policy,
-            profile=self.profiles.get(owner.lane.profile, recovery.SAYS_NOTHING),
+            profile=self.profiles.get(owner.lane.profile, recovery.NO_OVERRIDE),
             workspace=owner.workspace_policy,
         )
         decision = recovery.decide(view, resolved.rules)
@@ -95,10 +95,10 @@ class RecoverOwners:
             max_attempts=resolved.rules.max_attempts,
             reason=_reason(decision, cause),
             by=by,
-            policy_from=resolved.policy_from,
+            policy_from=resolved.sources,
         )
 
-    def _apply(self, writes: Sequence[RecoveryWrite]) -> list[AfterRun | OahError]:
+    def _apply(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult | OahError]:
         try:
             return list(self.recovery_store.apply_recovery(writes))
         except Unavailable:
@@ -106,7 +106,7 @@ class RecoverOwners:
         except OahError:
             return [self._apply_one(write) for write in writes]
 
-    def _apply_one(self, write: RecoveryWrite) -> AfterRun | OahError:
+    def _apply_one(self, write: RecoveryWrite) -> RunTransitionResult | OahError:
         try:
             return self.recovery_store.apply_recovery([write])[0]
         except Unavailable:
@@ -114,34 +114,34 @@ class RecoverOwners:
         except OahError as error:
             return error
 
-    def _result(self, write: RecoveryWrite, reply: AfterRun | OahError) -> Recovered:
+    def _record_result(self, write: RecoveryWrite, reply: RunTransitionResult | OahError) -> RecoveryResult:
         owner = write.owner
         if isinstance(reply, OahError):
-            self.decisions.note("recovery", owner.session_id, "error", reply.message, run_id=owner.run_id)
-            return Recovered(owner, write.action, write.reason, applied=False, error=reply.message)
+            self.decisions.record("recovery", owner.session_id, "error", reply.message, run_id=owner.run_id)
+            return RecoveryResult(owner, write.action, write.reason, applied=False, error=reply.message)
         if not reply.applied:
             self.telemetry.count("oah_writes_refused_total", write="recover")
-            return Recovered(owner, write.action, write.reason, applied=False)
-        self.telemetry.count("oah_recoveries_total", decision=_COUNTED[write.action])
+            return RecoveryResult(owner, write.action, write.reason, applied=False)
+        self.telemetry.count("oah_recoveries_total", decision=_ACTION_LABELS[write.action])
         if write.action is RecoveryAction.QUARANTINE:
             self.telemetry.count("oah_runs_quarantined_total")
-        self.decisions.note(
+        self.decisions.record(
             "recovery",
             owner.session_id,
-            _COUNTED[write.action],
+            _ACTION_LABELS[write.action],
             write.reason,
             run_id=owner.run_id,
             worker_id=owner.worker_id,
         )
-        return Recovered(owner, write.action, write.reason, applied=True)
+        return RecoveryResult(owner, write.action, write.reason, applied=True)
 
-    def _tell(self, dead: Sequence[DeadLease]) -> None:
+    def _release_leases(self, dead: Sequence[DeadLease]) -> None:
         """SQL has decided. What the broker misses now it hears from the sweep, rehydrate or reconcile."""
         try:
             try:
-                self.places.hand_back(self.epochs.current(), dead)
+                self.places.release_unowned(self.epochs.current(), dead)
             except EpochMismatch:
-                self.places.hand_back(self.epochs.refresh(), dead)
+                self.places.release_unowned(self.epochs.refresh(), dead)
         except (Unavailable, LeaseError):
             self.telemetry.count("oah_redis_errors_total", kind="other")
 

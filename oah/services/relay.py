@@ -6,16 +6,16 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.ids import EpochId
-from oah.ports.broker import Hear
-from oah.ports.store import Accepted, QueueStore
+from oah.ports.broker import EnqueueRequest
+from oah.ports.store import AcceptedRun, QueueStore
 from oah.ports.telemetry import Telemetry
-from oah.services.place import Places
+from oah.services.place import SessionPlacement
 
 
-def hear(accepted: Accepted) -> Hear:
+def build_enqueue_entry(accepted: AcceptedRun) -> EnqueueRequest:
     """How the broker hears of an accepted run."""
     run = accepted.run
-    return Hear(
+    return EnqueueRequest(
         run.session_id,
         run.id,
         accepted.lane,
@@ -31,17 +31,17 @@ class RelayRuns:
     """``older_than``: younger ones are their submit's own business."""
 
     store: QueueStore
-    places: Places
+    places: SessionPlacement
     telemetry: Telemetry
     older_than: timedelta
     limit: int = 1_000
 
     def __call__(self, epoch: EpochId) -> int:
         """One page, oldest first; how many. Raises Unavailable, Backpressure, EpochMismatch: the next pass repeats."""
-        runs = self.store.unheard(epoch, older_than=self.older_than, limit=self.limit)
+        runs = self.store.pending_enqueue(epoch, older_than=self.older_than, limit=self.limit)
         if not runs:
             return 0
-        self.places.hear(epoch, [hear(each) for each in runs])
-        self.places.heard(epoch, [each.run.id for each in runs])
+        self.places.enqueue(epoch, [build_enqueue_entry(each) for each in runs])
+        self.places.mark_enqueued(epoch, [each.run.id for each in runs])
         self.telemetry.count("oah_relay_enqueued_total", len(runs))
         return len(runs)

@@ -17,17 +17,17 @@ from oah.errors import InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker import Broker
 from oah.ports.clock import Ids
 from oah.ports.jobs import Job, JobFence, JobQueue
-from oah.ports.requeue import Requeued, RequeueFilter
-from oah.ports.store import Accepted, Store
+from oah.ports.requeue import RequeueFilter, RequeueResult
+from oah.ports.store import AcceptedRun, Store
 from oah.services.jobs import ask
-from oah.services.place import Places
-from oah.services.submit import hear
+from oah.services.place import SessionPlacement
+from oah.services.submit import enqueue_accepted
 
 KIND = "requeue"
 """Of its jobs."""
-AT_ONCE = 100
+REQUEUE_BATCH_SIZE = 100
 """Runs by id that are put back while the caller waits; also the runs of one transaction."""
-MOST = 10_000
+MAX_REQUEUE_IDS = 10_000
 """Runs by id in one request; a filter has no such limit."""
 
 
@@ -40,14 +40,14 @@ def requeue(
     *,
     by: str,
     reason: str | None = None,
-) -> Accepted:
+) -> AcceptedRun:
     """The run as it waits now. Raises NotFound, Conflict ``run_requeue_invalid_status``, Unavailable (the store)."""
     accepted = store.requeues.requeue(run_id, workspace_id, by=by, reason=reason)
-    _tell(broker, store, epoch, [accepted])
+    _enqueue(broker, store, epoch, [accepted])
     return accepted
 
 
-def requeue_some(
+def requeue_batch(
     store: Store,
     broker: Broker,
     epoch: EpochId | None,
@@ -57,14 +57,14 @@ def requeue_some(
     by: str,
     reason: str | None = None,
     dry_run: bool = False,
-) -> list[Requeued]:
+) -> list[RequeueResult]:
     """At most ``AT_ONCE``, an answer each in the order given; a dry run only judges. Raises Unavailable (the store)."""
     done = store.requeues.requeue_runs(run_ids, workspace_id, by=by, reason=reason, dry_run=dry_run)
-    _tell(broker, store, epoch, [each.accepted for each in done if each.accepted is not None])
+    _enqueue(broker, store, epoch, [each.accepted for each in done if each.accepted is not None])
     return done
 
 
-def ask_requeue(
+def create_requeue_job(
     store: Store,
     queue: JobQueue,
     ids: Ids,
@@ -77,17 +77,17 @@ def ask_requeue(
 ) -> Job:
     """A job for many runs, or for what a filter finds. ``workspace_id``: who may see the job, and whose runs it may
     touch. Raises InvalidRequest."""
-    if len(run_ids) > MOST:
-        raise InvalidRequest(f"at most {MOST} runs by id", hint="use a filter")
+    if len(run_ids) > MAX_REQUEUE_IDS:
+        raise InvalidRequest(f"at most {MAX_REQUEUE_IDS} runs by id", hint="use a filter")
     arguments: dict[str, Any] = {"reason": reason}
     if where is None:
         arguments["run_ids"] = list(run_ids)
     else:
-        arguments["filter"] = written(checked(where))
+        arguments["filter"] = serialize_filter(validate_filter(where))
     return ask(store, queue, ids, KIND, workspace_id=workspace_id, arguments=arguments, by=by)
 
 
-def checked(where: RequeueFilter) -> RequeueFilter:
+def validate_filter(where: RequeueFilter) -> RequeueFilter:
     """A filter that says something, about runs that have failed. Raises InvalidRequest."""
     if where == RequeueFilter(workspace_id=where.workspace_id):
         raise InvalidRequest("the filter says nothing", hint="name at least a status: failed, timed_out or cancelled")
@@ -100,9 +100,9 @@ def checked(where: RequeueFilter) -> RequeueFilter:
     return where
 
 
-def written(where: RequeueFilter) -> dict[str, Any]:
+def serialize_filter(where: RequeueFilter) -> dict[str, Any]:
     """A filter as a job keeps it."""
-    moments = {name: getattr(where, name) for name in ("created_after", "since", "until")}
+    timestamps = {name: getattr(where, name) for name in ("created_after", "since", "until")}
     return {
         "workspace_id": where.workspace_id,
         "session_id": where.session_id,
@@ -110,11 +110,11 @@ def written(where: RequeueFilter) -> dict[str, Any]:
         "status": [status.value for status in where.status],
         "error_code": where.error_code,
         "recovery_state": where.recovery_state and where.recovery_state.value,
-        **{name: moment and moment.isoformat() for name, moment in moments.items()},
+        **{name: moment and moment.isoformat() for name, moment in timestamps.items()},
     }
 
 
-def read(kept: Mapping[str, Any]) -> RequeueFilter:
+def parse_filter(kept: Mapping[str, Any]) -> RequeueFilter:
     """The filter of a job's arguments."""
 
     def moment(name: str) -> datetime | None:
@@ -139,7 +139,7 @@ LISTED = "listed"
 
 
 @dataclass(frozen=True, slots=True)
-class RequeueWork:
+class RequeueJobHandler:
     """The work of a requeue job: its list page by page, then its items in chunks. ``epoch``: the one believed in;
     ``broker`` None: the relay tells it."""
 
@@ -150,23 +150,23 @@ class RequeueWork:
     def __call__(self, job: Job, fence: JobFence) -> bool:
         """One page or one chunk. Raises Unavailable, LeaseError ``job_lost``."""
         if job.cursor != LISTED:
-            self._list(job, fence)
+            self._store_selection(job, fence)
             return False
         accepted = self.store.requeues.requeue_items(
-            fence, job.workspace_id, by=job.created_by, reason=job.arguments.get("reason"), limit=AT_ONCE
+            fence, job.workspace_id, by=job.created_by, reason=job.arguments.get("reason"), limit=REQUEUE_BATCH_SIZE
         )
         if accepted is None:
             return True
         if self.broker is not None:
-            _tell(self.broker, self.store, self._epoch(), accepted)
+            _enqueue(self.broker, self.store, self._epoch(), accepted)
         return False
 
-    def _list(self, job: Job, fence: JobFence) -> None:
-        if (kept := job.arguments.get("filter")) is not None:
-            self.store.requeues.list_requeue(fence, read(kept), last=LISTED)
+    def _store_selection(self, job: Job, fence: JobFence) -> None:
+        if (stored := job.arguments.get("filter")) is not None:
+            self.store.requeues.stage_requeue_by_filter(fence, parse_filter(stored), last=LISTED)
             return
         run_ids = [RunId(run_id) for run_id in job.arguments["run_ids"]]
-        self.store.requeues.list_requeue_of(fence, run_ids, job.workspace_id, last=LISTED)
+        self.store.requeues.stage_requeue_by_ids(fence, run_ids, job.workspace_id, last=LISTED)
 
     def _epoch(self) -> EpochId | None:
         try:
@@ -175,14 +175,14 @@ class RequeueWork:
             return None
 
 
-def _tell(broker: Broker, store: Store, epoch: EpochId | None, accepted: Sequence[Accepted]) -> None:
+def _enqueue(broker: Broker, store: Store, epoch: EpochId | None, accepted: Sequence[AcceptedRun]) -> None:
     if not accepted:
         return
     try:
-        under = hear(broker, store, epoch, accepted)
-        if under is not None:  # who hears of a run does not hear that its session waits for no retry any more
-            places, sessions = Places(store, broker), {each.run.session_id for each in accepted}
-            places.put(under, store.queues.queued_sessions_of(list(sessions), under))
-            places.heard(under, [each.run.id for each in accepted])
+        enqueued_epoch = enqueue_accepted(broker, store, epoch, accepted)
+        if enqueued_epoch is not None:  # who hears of a run does not hear that its session waits for no retry any more
+            places, sessions = SessionPlacement(store, broker), {each.run.session_id for each in accepted}
+            places.put(enqueued_epoch, store.queues.get_queued_sessions(list(sessions), enqueued_epoch))
+            places.mark_enqueued(enqueued_epoch, [each.run.id for each in accepted])
     except (Unavailable, LeaseError):
         return  # committed: the relay lets the broker hear of it, reconcile repairs the rest

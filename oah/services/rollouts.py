@@ -19,18 +19,18 @@ from oah.errors import Conflict, NotFound
 from oah.ports.broker import Broker
 from oah.ports.clock import Ids
 from oah.ports.commands import CommandKind
-from oah.ports.rollouts import Order, RolloutStore
+from oah.ports.rollouts import NewWorkerCommand, RolloutStore
 from oah.ports.telemetry import Telemetry
-from oah.services.commands import hint
-from oah.services.decisions import Decisions
+from oah.services.commands import notify_workers
+from oah.services.decisions import DecisionLog
 
 log = logging.getLogger(__name__)
 
-TRIES = 5
+MAX_ABORT_ATTEMPTS = 5
 """How often an abort is tried against a leader that moves the row at the same time."""
 
 
-class RolloutClock(Protocol):
+class RolloutStoreWithClock(Protocol):
     """Its moments are the database's."""
 
     @property
@@ -46,7 +46,7 @@ def restart(
 
     Raises NotFound (no worker), Conflict (``rollout_open``; ``workers_embedded``: none of them can be restarted),
     Unavailable."""
-    members = policy.members_of(report for report in broker.workers() if report.pool == pool)
+    members = policy.build_members(report for report in broker.list_workers() if report.pool == pool)
     if not members:
         raise NotFound(f"no worker of pool '{pool[:80]}' is alive", hint="`oah worker list` shows who is")
     if all(member.stage is Stage.SKIPPED for member in members):
@@ -54,66 +54,66 @@ def restart(
     return store.create_rollout(ids.new("ro"), pool, members, rules, by=by, reason=reason)
 
 
-def abort(store: RolloutClock, broker: Broker, rollout_id: str, *, by: str) -> Rollout:
+def abort(store: RolloutStoreWithClock, broker: Broker, rollout_id: str, *, by: str) -> Rollout:
     """No more of it: who drains serves again, who has not been restarted never is. Raises NotFound, Conflict
     (``rollout_ended``), Unavailable."""
-    for _ in range(TRIES):
-        found = store.rollouts.rollout(rollout_id)
-        if not found.state.open:
+    for _ in range(MAX_ABORT_ATTEMPTS):
+        found = store.rollouts.get_rollout(rollout_id)
+        if not found.state.is_active:
             raise Conflict(f"rollout {rollout_id} has ended: {found.state}", code="rollout_ended")
-        moment = datetime.fromtimestamp(store.now(), UTC)
-        step = policy.end(found, RolloutState.ABORTED, f"by {by}", broker.workers(), moment)
+        now = datetime.fromtimestamp(store.now(), UTC)
+        step = policy.end(found, RolloutState.ABORTED, f"by {by}", broker.list_workers(), now)
         if _save(store.rollouts, broker, step, by=by):
-            return store.rollouts.rollout(rollout_id)
+            return store.rollouts.get_rollout(rollout_id)
     raise Conflict(f"rollout {rollout_id} moves too fast", code="rollout_moves", hint="once more")
 
 
 @dataclass(frozen=True, slots=True)
-class DriveRollouts:
+class RolloutRunner:
     """Leader: one step of each that goes on."""
 
-    store: RolloutClock
+    store: RolloutStoreWithClock
     broker: Broker
     telemetry: Telemetry
-    decisions: Decisions
+    decisions: DecisionLog
 
     def __call__(self) -> None:
         """One look. Raises Unavailable; nothing is half done then."""
-        found = self.store.rollouts.open_rollouts()
+        found = self.store.rollouts.list_open_rollouts()
         self.telemetry.gauge("oah_rollouts_open", len(found))
         if not found:
             return
-        alive = self.broker.workers()
-        moment = datetime.fromtimestamp(self.store.now(), UTC)
+        alive = self.broker.list_workers()
+        now = datetime.fromtimestamp(self.store.now(), UTC)
         for rollout in found:
-            self._drive(rollout, alive, moment)
+            self._advance(rollout, alive, now)
 
     def clear(self) -> None:
         """Another leads now."""
-        self.telemetry.forget("oah_rollouts_open")
+        self.telemetry.remove_gauge("oah_rollouts_open")
 
-    def _drive(self, rollout: Rollout, alive: Sequence[WorkerReport], moment: datetime) -> None:
-        step = policy.advance(rollout, alive, moment)
+    def _advance(self, rollout: Rollout, alive: Sequence[WorkerReport], now: datetime) -> None:
+        step = policy.advance(rollout, alive, now)
         if step.rollout == rollout or not _save(self.store.rollouts, self.broker, step, by=f"rollout:{rollout.id}"):
             return
         for before, after in zip(rollout.members, step.rollout.members, strict=True):
             if before.stage is not after.stage:
                 log.info("rollout %s: %s on %s is %s", rollout.id, after.name, after.host, after.stage)
-                self.decisions.note("rollout", rollout.pool, after.stage.value, after.reason or after.name)
-        if not step.rollout.state.open:
+                self.decisions.record("rollout", rollout.pool, after.stage.value, after.reason or after.name)
+        if not step.rollout.state.is_active:
             log.info("rollout %s of %s %s %s", rollout.id, rollout.pool, step.rollout.state, step.rollout.error or "")
             self.telemetry.count("oah_rollouts_total", state=step.rollout.state.value)
 
 
-def _save(store: RolloutStore, broker: Broker, step: policy.Step, *, by: str) -> bool:
+def _save(store: RolloutStore, broker: Broker, step: policy.RolloutStep, *, by: str) -> bool:
     """False: somebody else has moved it. What is taken back comes before what is asked for."""
     drain = step.rollout.rules.drain
-    orders = [
-        *(Order(worker_id, CommandKind.UNCORDON) for worker_id in step.uncordon),
-        *(Order(worker_id, CommandKind.CORDON) for worker_id in step.cordon),
-        *(Order(worker_id, CommandKind.DRAIN, drain) for worker_id in step.drain),
+    commands = [
+        *(NewWorkerCommand(worker_id, CommandKind.UNCORDON) for worker_id in step.uncordon),
+        *(NewWorkerCommand(worker_id, CommandKind.CORDON) for worker_id in step.cordon),
+        *(NewWorkerCommand(worker_id, CommandKind.DRAIN, drain) for worker_id in step.drain),
     ]
-    if not store.save_rollout(step.rollout, orders, by=by):
+    if not store.save_rollout(step.rollout, commands, by=by):
         return False
-    hint(broker, [order.worker_id for order in orders])
+    notify_workers(broker, [order.worker_id for order in commands])
     return True

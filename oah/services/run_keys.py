@@ -17,7 +17,7 @@ from oah.ports.rows import RunFence
 from oah.ports.steps import StepStore
 
 PREFIX = "oahr."
-LONGEST = 256
+MAX_KEY_LENGTH = 256
 
 
 def run_key(fence: RunFence) -> str:
@@ -30,39 +30,39 @@ def is_run_key(secret: str) -> bool:
     return secret.startswith(PREFIX)
 
 
-def opened(store: StepStore, secret: str) -> RunFence:
+def authenticate_run_key(store: StepStore, secret: str) -> RunFence:
     """The attempt whose key this is. Raises Unauthorized, also when it is over; Unavailable."""
-    run_id = _run_of(secret)
-    fence = store.active_fence(run_id) if run_id is not None else None
-    if fence is None or not _opens(secret, fence):
+    run_id = _parse_run_id(secret)
+    fence = store.get_active_fence(run_id) if run_id is not None else None
+    if fence is None or not _verify(secret, fence):
         raise Unauthorized("the key of the run is unknown, or its attempt is over")
     return fence
 
 
-def holding(store: StepStore, secrets: Iterable[str]) -> set[str]:
+def filter_valid(store: StepStore, secrets: Iterable[str]) -> set[str]:
     """Those whose attempts are under way, of many. Raises Unavailable."""
-    named = {secret: run_id for secret in secrets if (run_id := _run_of(secret)) is not None}
-    fences = store.active_fences(set(named.values()))
+    run_ids = {secret: run_id for secret in secrets if (run_id := _parse_run_id(secret)) is not None}
+    fences = store.get_active_fences(set(run_ids.values()))
     return {
         secret
-        for secret, run_id in named.items()
-        if (fence := fences.get(run_id)) is not None and _opens(secret, fence)
+        for secret, run_id in run_ids.items()
+        if (fence := fences.get(run_id)) is not None and _verify(secret, fence)
     }
 
 
-def _run_of(secret: str) -> RunId | None:
+def _parse_run_id(secret: str) -> RunId | None:
     """The run that a key says it is of."""
-    if len(secret) > LONGEST or not secret.isascii():
+    if len(secret) > MAX_KEY_LENGTH or not secret.isascii():
         return None
     run_id = secret.removeprefix(PREFIX).rpartition(".")[0].rpartition(".")[0]
     return RunId(run_id) if run_id else None
 
 
-def _opens(secret: str, fence: RunFence) -> bool:
+def _verify(secret: str, fence: RunFence) -> bool:
     rest, _, mac = secret.removeprefix(PREFIX).rpartition(".")
     return rest == f"{fence.run_id}.{fence.attempt}" and hmac.compare_digest(mac, _mac(fence))
 
 
 def _mac(fence: RunFence) -> str:
-    said = f"oah run key\n{fence.run_id}\n{fence.attempt}"
-    return hmac.new(fence.token.encode(), said.encode(), hashlib.sha256).hexdigest()
+    message = f"oah run key\n{fence.run_id}\n{fence.attempt}"
+    return hmac.new(fence.token.encode(), message.encode(), hashlib.sha256).hexdigest()

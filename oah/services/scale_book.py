@@ -10,17 +10,17 @@ from typing import Any
 from oah.core.policy.scaling import Decision
 from oah.errors import OahError
 from oah.ports.clock import Ids
-from oah.ports.scaling import DecisionFilter, NewDecision, Outcome, ScaleDecision, ScalingStore
+from oah.ports.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome, ScalingStore
 from oah.ports.telemetry import Telemetry
-from oah.services.scale_look import Look
-from oah.services.scale_story import OUTSIDE, why
+from oah.services.scale_look import PoolObservation
+from oah.services.scale_story import EXTERNAL_RESIZE_REASON, serialize_target_error
 
 log = logging.getLogger(__name__)
 
-_SHOWN = ("size", "desired", "going", "reporting")
+_UNIT_LABELS = ("size", "desired", "going", "reporting")
 
 
-class ScaleBook:
+class ScalingRecorder:
     """Of one pool and one leader; for one thread."""
 
     def __init__(
@@ -32,22 +32,22 @@ class ScaleBook:
         self._pool = pool
         self._target = target
         self._holder = holder
-        self.forget()
+        self.reset()
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """A new leadership."""
         self.failure: str | None = None
         """What the target says as long as it fails."""
-        self.told_size: int | None = None
+        self.recorded_size: int | None = None
         """The size that the rows are known to agree with."""
         self._size = 0
 
     def clear(self) -> None:
         """The figures are another's now."""
-        for what in _SHOWN:
-            self._telemetry.forget("oah_scale_units", pool=self._pool, what=what)
+        for what in _UNIT_LABELS:
+            self._telemetry.remove_gauge("oah_scale_units", pool=self._pool, what=what)
 
-    def row(self, current: int, desired: int, reason: str, outcome: Outcome) -> NewDecision:
+    def build_decision(self, current: int, desired: int, reason: str, outcome: ScaleOutcome) -> NewDecision:
         """To be added."""
         return NewDecision(
             id=self._ids.new("dec"),
@@ -60,41 +60,45 @@ class ScaleBook:
             outcome=outcome,
         )
 
-    def end(self, row: ScaleDecision, outcome: Outcome, detail: Mapping[str, Any]) -> None:
+    def record_outcome(self, row: ScaleDecision, outcome: ScaleOutcome, detail: Mapping[str, Any]) -> None:
         """What came of it."""
-        self._store.change_decision(row, outcome=outcome, detail=detail, going=row.going, by=self._holder)
+        self._store.update_decision(row, outcome=outcome, detail=detail, going=row.going, by=self._holder)
         self._telemetry.count("oah_scale_decisions_total", pool=self._pool, reason=row.reason, outcome=str(outcome))
 
-    def note(self, look: Look, decision: Decision, story: Mapping[str, Any]) -> None:
+    def record_recommendation(
+        self, look: PoolObservation, decision: Decision, decision_inputs: Mapping[str, Any]
+    ) -> None:
         """Nobody to act on it: written down when it is another than the last."""
-        rows = self._store.scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items
+        rows = self._store.list_scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items
         if decision.desired == (rows[0].desired if rows else look.state.size):
             return
-        row = self.row(look.state.size, decision.desired, decision.reason, Outcome.HELD)
-        self._store.add_decision(replace(row, inputs=story, detail={"why": "there is no target"}))
+        row = self.build_decision(look.state.size, decision.desired, decision.reason, ScaleOutcome.HELD)
+        self._store.add_decision(replace(row, inputs=decision_inputs, detail={"why": "there is no target"}))
         self._telemetry.count("oah_scale_decisions_total", pool=self._pool, reason=row.reason, outcome=str(row.outcome))
 
-    def tell_size(self, size: int) -> None:
+    def record_external_resize(self, size: int) -> None:
         """Somebody else has changed it, which is all that the last decision does not say."""
-        rows = self._store.scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items
-        if rows and rows[0].outcome is Outcome.SCALED and rows[0].desired != size:
-            self._store.add_decision(self.row(rows[0].desired, size, OUTSIDE, Outcome.SCALED))
-        self.told_size = size
+        rows = self._store.list_scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items
+        if rows and rows[0].outcome is ScaleOutcome.SCALED and rows[0].desired != size:
+            self._store.add_decision(
+                self.build_decision(rows[0].desired, size, EXTERNAL_RESIZE_REASON, ScaleOutcome.SCALED)
+            )
+        self.recorded_size = size
 
-    def failed(self, error: OahError) -> None:
+    def record_failure(self, error: OahError) -> None:
         """The target has. Once, until it says something else or works again."""
         self._telemetry.count("oah_scale_target_failures_total", pool=self._pool, target=self._target)
         if error.message == self.failure:
             return
         self.failure = error.message
         log.error("target %s of pool %s: %s", self._target, self._pool, error.message)
-        row = self.row(self._size, self._size, "target", Outcome.FAILED)
-        self._store.add_decision(replace(row, detail=why(error)))
+        row = self.build_decision(self._size, self._size, "target", ScaleOutcome.FAILED)
+        self._store.add_decision(replace(row, detail=serialize_target_error(error)))
 
-    def show(self, look: Look, decision: Decision) -> None:
+    def update_gauges(self, look: PoolObservation, decision: Decision) -> None:
         """As gauges."""
         self._size = look.state.size
         reporting = sum(1 for each in look.members if each.report is not None)
-        seen = (look.state.size, decision.desired, len(look.going), reporting)
-        for what, count in zip(_SHOWN, seen, strict=True):
+        seen = (look.state.size, decision.desired, len(look.departing), reporting)
+        for what, count in zip(_UNIT_LABELS, seen, strict=True):
             self._telemetry.gauge("oah_scale_units", count, pool=self._pool, what=what)

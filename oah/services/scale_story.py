@@ -9,17 +9,19 @@ from typing import Any
 
 from oah.core.policy.scaling import Decision, History, Rules, Signals
 from oah.errors import OahError
-from oah.ports.scaling import Outcome, ScaleDecision
+from oah.ports.scaling import ScaleDecision, ScaleOutcome
 from oah.services.signals import PoolView
 
 _DURATIONS = ("oldest_wait", "wait_p95")
-OUTSIDE = "outside"
+EXTERNAL_RESIZE_REASON = "outside"
 """The reason of a row that only tells of a size that somebody else has set."""
 
-UNDONE = (Outcome.FAILED, Outcome.HELD)
+UNAPPLIED_OUTCOMES = (ScaleOutcome.FAILED, ScaleOutcome.HELD)
 
 
-def inputs(view: PoolView, signals: Signals, decision: Decision, rules: Rules, *, staying: int) -> dict[str, Any]:
+def serialize_inputs(
+    view: PoolView, signals: Signals, decision: Decision, rules: Rules, *, staying: int
+) -> dict[str, Any]:
     """Everything that the policy was shown, and the pressures it saw. ``staying``: the size without those going."""
     counts = {name: value for name, value in asdict(signals).items() if name not in _DURATIONS}
     waits = {f"{name}_seconds": _seconds(getattr(signals, name)) for name in _DURATIONS}
@@ -43,26 +45,26 @@ def inputs(view: PoolView, signals: Signals, decision: Decision, rules: Rules, *
     }
 
 
-def why(error: OahError) -> dict[str, Any]:
+def serialize_target_error(error: OahError) -> dict[str, Any]:
     """What a target said when it refused."""
     return {"error": error.message, "code": error.code}
 
 
-def remembered(rows: Sequence[ScaleDecision], *, today: float, now: float) -> History:
+def restore_history(rows: Sequence[ScaleDecision], *, today: float, now: float) -> History:
     """From the newest rows of a pool, the newest first, what the policy wants to be told again. ``today``: the
     database's clock, ``now``: the one that the policy goes by."""
 
     def moment(found: Sequence[ScaleDecision]) -> float | None:
         return now - max(0.0, today - found[0].at.timestamp()) if found else None
 
-    ours = [row for row in rows if row.outcome not in UNDONE and row.reason != OUTSIDE]
-    done = [row for row in ours if row.desired != _staying(row)]
-    grown = [row for row in done if row.desired > _staying(row)]
+    ours = [row for row in rows if row.outcome not in UNAPPLIED_OUTCOMES and row.reason != EXTERNAL_RESIZE_REASON]
+    done = [row for row in ours if row.desired != _remaining_size(row)]
+    grown = [row for row in done if row.desired > _remaining_size(row)]
     strained = [row for row in grown if row.inputs.get("strained")]
     return History(last_up=moment(grown), last_change=moment(done), started=bool(rows), strained=moment(strained))
 
 
-def _staying(row: ScaleDecision) -> int:
+def _remaining_size(row: ScaleDecision) -> int:
     found: Mapping[str, Any] = row.inputs
     return int(found.get("staying", row.current))
 

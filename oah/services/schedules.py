@@ -18,7 +18,7 @@ from oah.errors import Conflict, InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.schedules import CronTimes, DueRun, NewSchedule
-from oah.ports.store import Accepted, Store, SubmitLimits
+from oah.ports.store import AcceptedRun, Store, SubmitLimits
 from oah.services import sessions, submit
 
 RUN_FIELDS = frozenset(
@@ -28,13 +28,13 @@ RUN_FIELDS = frozenset(
     }
 )  # fmt: skip
 SESSION_FIELDS = frozenset({"agent", "pool", "title", "cwd", "env", "labels", "metadata"})
-TRIES = 5
+MAX_UPDATE_ATTEMPTS = 5
 """Of a change, against others who change the same schedule."""
-_RENAMED = {"class": "run_class"}
+_FIELD_ALIASES = {"class": "run_class"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AskedSchedule:
+class ScheduleRequest:
     """A schedule as it came from outside. One of `session_id` and `session` (what each run's own is made of)."""
 
     workspace_id: WorkspaceId
@@ -49,7 +49,7 @@ class AskedSchedule:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Clerk:
+class ScheduleService:
     """What making and firing need. `agents`: those that sessions may be made for; None: any."""
 
     store: Store
@@ -62,47 +62,47 @@ class Clerk:
     limits: SubmitLimits = field(default_factory=SubmitLimits)
     agents: Callable[[], frozenset[str]] | None = None
 
-    def create(self, asked: AskedSchedule, *, by: str) -> Schedule:
+    def create(self, asked: ScheduleRequest, *, by: str) -> Schedule:
         """Raises InvalidRequest (``invalid_cron``, ``unknown_timezone``, ``unknown_agent``), PayloadTooLarge, NotFound,
         Conflict ``name_taken``."""
-        self.times.check(asked.cron, asked.timezone)
+        self.times.validate(asked.cron, asked.timezone)
         return self.store.schedules.create_schedule(
             NewSchedule(
                 id=self.ids.new("sch"),
                 workspace_id=asked.workspace_id,
-                name=admission.name(asked.name, what="schedule"),
+                name=admission.validate_name(asked.name, what="schedule"),
                 cron=asked.cron,
                 timezone=asked.timezone,
                 overlap=asked.overlap,
                 session_id=asked.session_id,
-                template=self._template(asked.workspace_id, asked.session_id, asked.session, asked.run),
+                template=self._build_template(asked.workspace_id, asked.session_id, asked.session, asked.run),
                 paused=asked.paused,
-                next_at=self.times.next(asked.cron, asked.timezone, after=self.moment()),
+                next_at=self.times.next(asked.cron, asked.timezone, after=self.database_now()),
                 by=by,
             )
         )
 
-    def change(self, named: str, workspace_id: WorkspaceId | None, changes: Mapping[str, Any], *, by: str) -> Schedule:
+    def update(self, named: str, workspace_id: WorkspaceId | None, changes: Mapping[str, Any], *, by: str) -> Schedule:
         """`changes` as in `AskedSchedule`. One whose times change, or that goes on after a pause, fires next at the
         first time from now on. Raises as `create`."""
         for tries in count(1):
-            before = self.store.schedules.schedule(named, workspace_id)
-            values = self._changed(before, changes)
+            before = self.store.schedules.get_schedule(named, workspace_id)
+            values = self._prepare_changes(before, changes)
             try:
                 return self.store.schedules.update_schedule(
                     before.id, workspace_id, values, by=by, seen=before.updated_at
                 )
             except Conflict as error:  # what follows from the change follows from what it was
-                if error.code != "schedule_changed" or tries == TRIES:
+                if error.code != "schedule_changed" or tries == MAX_UPDATE_ATTEMPTS:
                     raise
         raise AssertionError
 
     def trigger(self, named: str, workspace_id: WorkspaceId | None, *, by: str) -> Firing:
         """Fire it now, whatever its overlap says; it does not move. Raises NotFound, and what a submit raises."""
-        schedule = self.store.schedules.schedule(named, workspace_id)
-        due = self.due(schedule, self.moment(), by=by)
+        schedule = self.store.schedules.get_schedule(named, workspace_id)
+        due = self.prepare_run(schedule, self.database_now(), by=by)
         accepted = self.store.firings.trigger(schedule, due, limits=self.limits, by=by)
-        self.hear(accepted)
+        self.enqueue(accepted)
         return Firing(
             schedule_id=schedule.id,
             fire_at=due.fire_at,
@@ -112,18 +112,18 @@ class Clerk:
             detail=by,
         )
 
-    def due(self, schedule: Schedule, fire_at: datetime, *, by: str) -> DueRun:
+    def prepare_run(self, schedule: Schedule, fire_at: datetime, *, by: str) -> DueRun:
         """The run of a fire time, ready to be committed, and the session that it gets. Raises InvalidRequest,
         PayloadTooLarge."""
         try:
-            session = None if schedule.session_id is not None else self._own_session(schedule)
+            session = None if schedule.session_id is not None else self._prepare_session(schedule)
             session_id = schedule.session_id if session is None else session.id
             assert session_id is not None  # one of them is
             run = submit.prepare(
                 self.store.runs,
                 self.clock,
                 self.ids,
-                _asked(schedule.template.get("run") or {}, session_id),
+                _build_submit_request(schedule.template.get("run") or {}, session_id),
                 workspace_id=schedule.workspace_id,
                 rules=self.rules,
                 by=by,
@@ -132,16 +132,16 @@ class Clerk:
             raise InvalidRequest(f"the schedule's run or session is not well formed: {error}") from error
         return DueRun(fire_at=fire_at, run=run, session=session)
 
-    def hear(self, accepted: Accepted) -> None:
+    def enqueue(self, accepted: AcceptedRun) -> None:
         """Let the broker hear of a run that is committed."""
         with contextlib.suppress(Unavailable, LeaseError):  # the relay tells of it
-            submit.hear(self.broker, self.store, self.epoch(), [accepted])
+            submit.enqueue_accepted(self.broker, self.store, self.epoch(), [accepted])
 
-    def _changed(self, before: Schedule, changes: Mapping[str, Any]) -> dict[str, Any]:
+    def _prepare_changes(self, before: Schedule, changes: Mapping[str, Any]) -> dict[str, Any]:
         """With what follows from them."""
         values = dict(changes)
         if "name" in values:
-            admission.name(values["name"], what="schedule")
+            admission.validate_name(values["name"], what="schedule")
         if {"run", "session", "session_id"} & values.keys():
             session = values.pop("session", None)
             if session is not None and values.get("session_id") is None:
@@ -150,25 +150,25 @@ class Clerk:
             if session is None and session_id is None:
                 session = before.template.get("session")
             run = values.pop("run", None) or before.template["run"]
-            values["template"] = self._template(before.workspace_id, session_id, session, run)
+            values["template"] = self._build_template(before.workspace_id, session_id, session, run)
         cron, timezone = values.get("cron", before.cron), values.get("timezone", before.timezone)
         resumed = before.paused and values.get("paused") is False
         ended = before.next_at is None and not values.get("paused", before.paused)  # whatever it was, it is tried again
         if (cron, timezone) != (before.cron, before.timezone) or resumed or ended:
-            self.times.check(cron, timezone)
-            values["next_at"] = self.times.next(cron, timezone, after=self.moment())
+            self.times.validate(cron, timezone)
+            values["next_at"] = self.times.next(cron, timezone, after=self.database_now())
         return values
 
-    def moment(self) -> datetime:
+    def database_now(self) -> datetime:
         """The database's."""
         return datetime.fromtimestamp(self.store.now(), UTC)
 
-    def _own_session(self, schedule: Schedule) -> Session:
-        asked = _asked_session(schedule.template.get("session") or {}, schedule.workspace_id)
-        known = self.agents or (lambda: frozenset({asked.agent}))
-        return sessions.prepare(self.store.access, self.clock, self.ids, asked, agents=known, rules=self.rules)
+    def _prepare_session(self, schedule: Schedule) -> Session:
+        request = _build_session_request(schedule.template.get("session") or {}, schedule.workspace_id)
+        known = self.agents or (lambda: frozenset({request.agent}))
+        return sessions.prepare(self.store.access, self.clock, self.ids, request, agents=known, rules=self.rules)
 
-    def _template(
+    def _build_template(
         self,
         workspace_id: WorkspaceId,
         session_id: SessionId | None,
@@ -181,31 +181,33 @@ class Clerk:
         if unknown := (set(run) - RUN_FIELDS) | (set(session or {}) - SESSION_FIELDS):
             raise InvalidRequest(f"a schedule's run or session has no {', '.join(sorted(unknown))}")
         if session_id is not None:
-            if self.store.sessions.session(session_id, workspace_id).state is not SessionState.OPEN:
+            if self.store.sessions.get_session(session_id, workspace_id).state is not SessionState.OPEN:
                 raise Conflict(f"session {session_id} is closed: it takes no runs", code="session_closed")
         else:
-            asked = _asked_session(session or {}, workspace_id)
-            sessions.judge(asked, agents=self.agents or (lambda: frozenset({asked.agent})), rules=self.rules)
+            request = _build_session_request(session or {}, workspace_id)
+            sessions.validate_request(
+                request, agents=self.agents or (lambda: frozenset({request.agent})), rules=self.rules
+            )
         submit.prepare(
             self.store.runs,
             self.clock,
             self.ids,
-            _asked(run, session_id or SessionId("ses_none")),
+            _build_submit_request(run, session_id or SessionId("ses_none")),
             workspace_id=workspace_id,
             rules=self.rules,
         )
         return {"run": dict(run), **({} if session is None else {"session": dict(session)})}
 
 
-def _asked(run: Mapping[str, Any], session_id: SessionId) -> submit.Asked:
+def _build_submit_request(run: Mapping[str, Any], session_id: SessionId) -> submit.SubmitRequest:
     if "input" not in run:
         raise InvalidRequest("a schedule's run needs an input")
-    values = {_RENAMED.get(name, name): value for name, value in run.items() if name != "recovery"}
+    values = {_FIELD_ALIASES.get(name, name): value for name, value in run.items() if name != "recovery"}
     recovery = run.get("recovery") or {}
     try:
         if "run_class" in values:
             values["run_class"] = RunClass(values["run_class"])
-        return submit.Asked(
+        return submit.SubmitRequest(
             session_id=session_id,
             on_busy=OnBusy.ENQUEUE,
             recovery_strategy=recovery.get("strategy"),
@@ -216,10 +218,10 @@ def _asked(run: Mapping[str, Any], session_id: SessionId) -> submit.Asked:
         raise InvalidRequest(f"a schedule's run is not well formed: {error}") from error
 
 
-def _asked_session(session: Mapping[str, Any], workspace_id: WorkspaceId) -> sessions.AskedSession:
+def _build_session_request(session: Mapping[str, Any], workspace_id: WorkspaceId) -> sessions.SessionRequest:
     if not session.get("agent"):
         raise InvalidRequest("a schedule's session needs an agent")
     try:
-        return sessions.AskedSession(workspace_id=workspace_id, **session)
+        return sessions.SessionRequest(workspace_id=workspace_id, **session)
     except TypeError as error:  # of a release that knew more
         raise InvalidRequest(f"a schedule's session is not well formed: {error}") from error

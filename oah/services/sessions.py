@@ -7,27 +7,27 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from oah.core.model.home import Worktree, is_ref
+from oah.core.model.home import Worktree, is_valid_git_ref
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
 from oah.core.model.session import EnvValue, HoldReason, Session, SessionState
 from oah.core.policy import admission
 from oah.errors import InvalidRequest, LeaseError, Unavailable
-from oah.ports.broker import Broker, Hold
+from oah.ports.broker import Broker, HoldRequest
 from oah.ports.clock import Clock, Ids
 from oah.ports.commands import CommandKind, CommandStore
 from oah.ports.store import AccessStore, SessionStore, Store
 from oah.services.cancel import cancel
-from oah.services.place import Places, awake
+from oah.services.place import SessionPlacement, force_ready_if_unheld
 
 DEFAULT_POOL = "default"
-CANCELLED_AT_ONCE = 1_000
+MAX_CANCELS_ON_CLOSE = 1_000
 """Runs that closing with ``cancel`` ends; as many as a session may have queued (details.md, Defaults)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AskedSession:
+class SessionRequest:
     """A session as it came from outside, typed but not judged."""
 
     agent: str
@@ -47,7 +47,7 @@ def create(
     session_store: SessionStore,
     clock: Clock,
     ids: Ids,
-    asked: AskedSession,
+    asked: SessionRequest,
     *,
     agents: Callable[[], frozenset[str]],
     rules: admission.Rules,
@@ -60,16 +60,16 @@ def prepare(
     store: AccessStore,
     clock: Clock,
     ids: Ids,
-    asked: AskedSession,
+    asked: SessionRequest,
     *,
     agents: Callable[[], frozenset[str]],
     rules: admission.Rules,
 ) -> Session:
     """A checked session, ready to be written. Touches SQL only to read what its workspace says. Raises as `create`."""
-    lane, changes = judge(asked, agents=agents, rules=rules)
+    lane, changes = validate_request(asked, agents=agents, rules=rules)
     worktree = asked.worktree
     if worktree is None and asked.cwd is None:
-        worktree = store.workspace(asked.workspace_id).worktree
+        worktree = store.get_workspace(asked.workspace_id).worktree
     return Session(
         id=SessionId(ids.new("ses")),
         workspace_id=asked.workspace_id,
@@ -82,11 +82,11 @@ def prepare(
     )
 
 
-def judge(
-    asked: AskedSession, *, agents: Callable[[], frozenset[str]], rules: admission.Rules
+def validate_request(
+    asked: SessionRequest, *, agents: Callable[[], frozenset[str]], rules: admission.Rules
 ) -> tuple[Lane, dict[str, Any]]:
     """Whether there can be such a session: its lane, and the fields that people write. Raises as `create`."""
-    lane = Lane(admission.name(asked.pool, what="pool"), admission.name(asked.agent, what="agent"))
+    lane = Lane(admission.validate_name(asked.pool, what="pool"), admission.validate_name(asked.agent, what="agent"))
     known = agents()
     if lane.profile not in known:
         raise InvalidRequest(
@@ -94,7 +94,7 @@ def judge(
             code="unknown_agent",
             hint=f"known: {', '.join(sorted(known)) or '-'}",
         )
-    changes = checked(
+    changes = validate_fields(
         {"title": asked.title, "cwd": asked.cwd, "env": asked.env, "labels": asked.labels, "metadata": asked.metadata},
         rules,
     )
@@ -107,14 +107,14 @@ def judge(
 
 def check_worktree(worktree: Worktree) -> None:
     """Whether it may be made is for the worker to judge: only it sees the repository. Raises InvalidRequest."""
-    admission.clean(worktree.repo, what="worktree.repo", limit=4096, empty=False)
+    admission.validate_text(worktree.repo, what="worktree.repo", limit=4096, empty=False)
     if not worktree.repo.startswith("/"):
         raise InvalidRequest("worktree.repo must be an absolute path")
-    if worktree.ref is not None and not is_ref(worktree.ref):
+    if worktree.ref is not None and not is_valid_git_ref(worktree.ref):
         raise InvalidRequest("worktree.ref must name a branch, tag or commit")
 
 
-def change(
+def update(
     store: SessionStore,
     session_id: SessionId,
     workspace_id: WorkspaceId | None,
@@ -123,27 +123,27 @@ def change(
     rules: admission.Rules,
 ) -> Session:
     """Change title, labels, metadata. Raises NotFound, InvalidRequest, PayloadTooLarge."""
-    return store.update_session(session_id, workspace_id, checked(changes, rules))
+    return store.update_session(session_id, workspace_id, validate_fields(changes, rules))
 
 
-def checked(changes: Mapping[str, Any], rules: admission.Rules) -> dict[str, Any]:
+def validate_fields(changes: Mapping[str, Any], rules: admission.Rules) -> dict[str, Any]:
     """The fields of a session that people write, judged. Raises InvalidRequest, PayloadTooLarge."""
     for name, value in changes.items():
         if value is None:
             continue
         match name:
             case "title":
-                admission.clean(value, what=name, limit=rules.title_bytes)
+                admission.validate_text(value, what=name, limit=rules.title_bytes)
             case "cwd":
-                admission.clean(value, what=name, limit=4096, empty=False)
+                admission.validate_text(value, what=name, limit=4096, empty=False)
                 if not value.startswith("/"):
                     raise InvalidRequest("cwd must be an absolute path")
             case "wake":
                 WakeMode(value)
             case "env":
-                admission.environment(value, rules)
+                admission.validate_environment(value, rules)
             case _:
-                admission.document(value, what=name, rules=rules)
+                admission.validate_document(value, what=name, rules=rules)
     return dict(changes)
 
 
@@ -160,26 +160,26 @@ def close(
 ) -> Session:
     """Take no more runs. Raises NotFound; Conflict ``session_busy`` while a run is active, unless ``cancelling``:
     all of them, or ``children_of`` a run; others then come to their ends."""
-    session = store.sessions.session(session_id, workspace_id)
+    session = store.sessions.get_session(session_id, workspace_id)
     if session.state is SessionState.CLOSED:
         return session
     # Closed to new runs first, so that none slips in behind the last one that is cancelled.
     closing = store.sessions.close_session(session_id, workspace_id, cancelling=cancelling)
-    _end_agent(store.commands, broker, session_id, by=by)
+    _close_warm_agent(store.commands, broker, session_id, by=by)
     if not cancelling or closing.state is SessionState.CLOSED:
         return closing
-    for run in store.runs.queue_of(session_id, limit=CANCELLED_AT_ONCE):
+    for run in store.runs.list_session_queue(session_id, limit=MAX_CANCELS_ON_CLOSE):
         if children_of is None or run.parent_run_id == children_of:
             cancel(store, broker, epoch, run.id, workspace_id, by=by)
-    return store.sessions.session(session_id, workspace_id)
+    return store.sessions.get_session(session_id, workspace_id)
 
 
-def _end_agent(store: CommandStore, broker: Broker, session_id: SessionId, *, by: str) -> None:
+def _close_warm_agent(store: CommandStore, broker: Broker, session_id: SessionId, *, by: str) -> None:
     """Its warm agent, now or after the last run. Should this fail, the agent ends when it has been idle for long."""
     with contextlib.suppress(Unavailable, LeaseError):
-        owner = store.command_session(session_id, CommandKind.CLOSE, by=by)
+        owner = store.send_session_command(session_id, CommandKind.CLOSE, by=by)
         if owner is not None:
-            broker.look([owner], quick=True)
+            broker.notify_workers([owner], quick=True)
 
 
 def pause(
@@ -189,7 +189,7 @@ def pause(
     session = store.hold_session(session_id, workspace_id, HoldReason.PAUSED, until_in=None)
     if epoch is not None:
         try:
-            broker.hold(epoch, [Hold(session_id, tuple(session.holds), None)])
+            broker.hold(epoch, [HoldRequest(session_id, tuple(session.holds), None)])
         except (Unavailable, LeaseError):
             return session  # a start asks SQL, which says held
     return session
@@ -213,8 +213,8 @@ def resume(
         session = store.sessions.unhold_session(session_id, workspace_id, HoldReason.UNKILLABLE)
     if epoch is not None:
         try:
-            Places(store, broker).put(
-                epoch, [awake(each) for each in store.queues.queued_sessions_of([session_id], epoch)]
+            SessionPlacement(store, broker).put(
+                epoch, [force_ready_if_unheld(each) for each in store.queues.get_queued_sessions([session_id], epoch)]
             )
         except (Unavailable, LeaseError):
             return session  # reconcile finds it eligible and without a place

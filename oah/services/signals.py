@@ -18,16 +18,16 @@ from oah.core.model.ids import WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.core.model.worker import WorkerReport, WorkerState
-from oah.core.policy.quantiles import merged, quantile
+from oah.core.policy.quantiles import merge_histograms, quantile
 from oah.core.policy.scaling import Signals
 from oah.errors import Unavailable
 from oah.ports.broker import Broker
 from oah.ports.clock import Clock
-from oah.ports.dispatch import LaneDepth, QueueFigures
-from oah.ports.figures import LaneRuns
+from oah.ports.dispatch import BrokerQueueStats, LaneDepth
+from oah.ports.figures import LaneRunCounts
 from oah.ports.store import RecoveryStore, StatsStore
 
-MANY = 3
+MISSING_WORKER_DIVISOR = 3
 """One part in so many of the workers of a pool that vanish at once is a blip of the registry until it has lasted."""
 
 
@@ -58,19 +58,19 @@ class PoolView:
 
 
 @dataclass(frozen=True, slots=True)
-class Said:
+class BrokerSnapshot:
     """What the broker said: figures, then the registry."""
 
-    figures: QueueFigures
+    figures: BrokerQueueStats
     workers: Sequence[WorkerReport]
 
 
 @dataclass(frozen=True, slots=True)
-class _Look:
+class _Sample:
     """Everything, read once."""
 
     ready: Sequence[LaneDepth]
-    runs: Mapping[Lane, LaneRuns]
+    runs: Mapping[Lane, LaneRunCounts]
     workers: Sequence[WorkerReport]
     doubts: tuple[str, ...]
 
@@ -87,7 +87,7 @@ class _Members:
     missing: dict[WorkerId, float] = field(default_factory=dict)
 
 
-class PoolSignals:
+class PoolLoadReader:
     """One object per leader, asked by one thread at a time: it remembers who was there. ``trust``: for how long what
     has vanished (a worker, the filled queues of a new epoch) is not believed to be gone. ``weigh``: slots that a run of
     a profile takes."""
@@ -117,38 +117,38 @@ class PoolSignals:
     def view(self, pool: str) -> PoolView:
         """The same with the workers. When a store is away: what was seen last, and unsure."""
         try:
-            look = self._look()
+            sample = self._read_sample()
         except Unavailable as error:
             seen = self._last.get(pool, PoolView(pool=pool, signals=Signals()))
             return replace(seen, signals=replace(seen.signals, sure=False), doubts=(error.message,))
-        return self._judged(pool, look)
+        return self._build_view(pool, sample)
 
-    def views(self, also: Iterable[str] = (), *, seen: Said | None = None) -> list[PoolView]:
+    def views(self, also: Iterable[str] = (), *, seen: BrokerSnapshot | None = None) -> list[PoolView]:
         """All pools in which anything waits, runs or serves, and those named, by name. ``seen``: what the broker has
         just said. Raises Unavailable."""
-        look = self._look(seen)
-        return [self._judged(pool, look) for pool in sorted(look.pools() | set(also))]
+        sample = self._read_sample(seen)
+        return [self._build_view(pool, sample) for pool in sorted(sample.pools() | set(also))]
 
-    def _look(self, said: Said | None = None) -> _Look:
+    def _read_sample(self, said: BrokerSnapshot | None = None) -> _Sample:
         """SQL between two looks at the queues: what starts, or ends and is ready again, meanwhile counts twice rather
         than never."""
-        before = said.figures if said is not None else self._broker.figures()
-        runs = self._stats_store.lane_runs()
+        before = said.figures if said is not None else self._broker.queue_stats()
+        runs = self._stats_store.count_runs_by_lane()
         epoch = self._recovery_store.current_epoch()
-        after = said.figures if said is not None else self._broker.figures()
-        workers = said.workers if said is not None else self._broker.workers()
-        seen = self._broker.view()
+        after = said.figures if said is not None else self._broker.queue_stats()
+        workers = said.workers if said is not None else self._broker.list_workers()
+        seen = self._broker.read_epoch()
         doubts = []
         if seen.id != epoch or seen.state is not EpochState.OPEN:
             doubts.append("the queues are being rebuilt")
         elif seen.open_for is None or seen.open_for < self._trust:
             doubts.append("the queues were rebuilt a moment ago")
-        return _Look(_larger(before.ready, after.ready), runs, workers, tuple(doubts))
+        return _Sample(_max_depths(before.ready, after.ready), runs, workers, tuple(doubts))
 
-    def _judged(self, pool: str, look: _Look) -> PoolView:
+    def _build_view(self, pool: str, look: _Sample) -> PoolView:
         workers = sorted((worker for worker in look.workers if worker.pool == pool), key=lambda worker: worker.id)
-        doubts = (*look.doubts, *self._vanished(pool, workers))
-        view = pool_view(
+        doubts = (*look.doubts, *self._check_missing_workers(pool, workers))
+        view = build_pool_view(
             pool,
             ready=[depth for depth in look.ready if depth.lane.pool == pool],
             runs={lane: runs for lane, runs in look.runs.items() if lane.pool == pool},
@@ -159,30 +159,30 @@ class PoolSignals:
         self._last[pool] = view
         return view
 
-    def _vanished(self, pool: str, workers: Sequence[WorkerReport]) -> tuple[str, ...]:
+    def _check_missing_workers(self, pool: str, workers: Sequence[WorkerReport]) -> tuple[str, ...]:
         """Who went without a word, lately. One that comes back under its name has only been restarted."""
         members, now = self._members.setdefault(pool, _Members()), self._clock.monotonic()
-        here = {worker.id: worker for worker in workers}
+        present = {worker.id: worker for worker in workers}
         names = {(worker.host, worker.name) for worker in workers}
         for worker_id, last in members.known.items():
-            if worker_id not in here and not last.draining and last.state is not WorkerState.STOPPING:
+            if worker_id not in present and not last.draining and last.state is not WorkerState.STOPPING:
                 members.missing.setdefault(worker_id, now)
         gone = [
             worker_id
             for worker_id, since in members.missing.items()
-            if worker_id in here
+            if worker_id in present
             or now - since >= self._trust.total_seconds()
-            or _place(members.known[worker_id]) in names
+            or _host_and_name(members.known[worker_id]) in names
         ]
         for worker_id in gone:
             del members.missing[worker_id]
-        members.known = {**{each: members.known[each] for each in members.missing}, **here}
-        if len(members.missing) * MANY > len(members.known):
+        members.known = {**{each: members.known[each] for each in members.missing}, **present}
+        if len(members.missing) * MISSING_WORKER_DIVISOR > len(members.known):
             return (f"{len(members.missing)} of {len(members.known)} workers have stopped reporting",)
         return ()
 
 
-def _larger(before: Sequence[LaneDepth], after: Sequence[LaneDepth]) -> list[LaneDepth]:
+def _max_depths(before: Sequence[LaneDepth], after: Sequence[LaneDepth]) -> list[LaneDepth]:
     """Of each lane and class, where more could be taken."""
     depths: dict[tuple[Lane, ReadyClass], LaneDepth] = {}
     for depth in (*before, *after):
@@ -193,45 +193,45 @@ def _larger(before: Sequence[LaneDepth], after: Sequence[LaneDepth]) -> list[Lan
     return list(depths.values())
 
 
-def _place(worker: WorkerReport) -> tuple[str, str]:
+def _host_and_name(worker: WorkerReport) -> tuple[str, str]:
     return worker.host, worker.name
 
 
-def pool_view(
+def build_pool_view(
     pool: str,
     *,
     ready: Sequence[LaneDepth],
-    runs: Mapping[Lane, LaneRuns],
+    runs: Mapping[Lane, LaneRunCounts],
     workers: Sequence[WorkerReport],
     doubts: tuple[str, ...] = (),
     weigh: Callable[[str], int] = lambda profile: 1,
 ) -> PoolView:
     """Add up. What waits and runs counts as many slots as it takes; slots are those of workers that take new runs."""
     weights = _Weights(workers, weigh)
-    unserved = [depth for depth in ready if workers and not _served(depth.lane, workers)]
+    unserved = [depth for depth in ready if workers and not _is_served(depth.lane, workers)]
     bound: dict[str, int] = {}
     waiting = dict.fromkeys(ReadyClass, 0)
     for depth in ready:
-        slots = (depth.sessions - depth.capped) * weights.asked(depth.lane.profile)
+        slots = (depth.sessions - depth.capped) * weights.required_slots(depth.lane.profile)
         if depth not in unserved:
-            beyond = _beyond(depth.lane, slots, workers)
-            waiting[depth.ready_class] += slots - beyond
-            if beyond:
-                bound[depth.lane.host] = bound.get(depth.lane.host, 0) + beyond
-    running = sum(each.running * weights.taken(lane.profile) for lane, each in runs.items())
-    kept = sum(depth.sessions - depth.capped for depth in unserved)
-    if (kept or bound) and not running and not any(waiting.values()):
+            shortfall = _host_shortfall(depth.lane, slots, workers)
+            waiting[depth.ready_class] += slots - shortfall
+            if shortfall:
+                bound[depth.lane.host] = bound.get(depth.lane.host, 0) + shortfall
+    running = sum(each.running * weights.occupied_slots(lane.profile) for lane, each in runs.items())
+    unserved_count = sum(depth.sessions - depth.capped for depth in unserved)
+    if (unserved_count or bound) and not running and not any(waiting.values()):
         waiting[ReadyClass.INTERACTIVE] = 1  # somebody stays to say so: of an empty pool it would not be known
-    waits = merged(buckets for worker in workers for buckets in worker.waits_now.values())
-    helped = [depth for depth in ready if depth not in unserved and depth.lane.host not in bound]
+    waits = merge_histograms(buckets for worker in workers for buckets in worker.waits_now.values())
+    scalable = [depth for depth in ready if depth not in unserved and depth.lane.host not in bound]
     signals = Signals(
         ready=sum(waiting.values()),
         subagent_ready=waiting[ReadyClass.SUBAGENT],
         running=running,
         waiting=sum(each.waiting for each in runs.values()),
-        slots=sum(usable(worker) for worker in workers),
-        idle_slots=sum(worker.free for worker in workers),
-        oldest_wait=max((depth.oldest for depth in helped if depth.oldest is not None), default=timedelta(0)),
+        slots=sum(usable_slots(worker) for worker in workers),
+        idle_slots=sum(worker.free_slots for worker in workers),
+        oldest_wait=max((depth.oldest for depth in scalable if depth.oldest is not None), default=timedelta(0)),
         wait_p95=quantile(waits, 0.95),
         sure=not doubts,
     )
@@ -240,7 +240,7 @@ def pool_view(
         signals=signals,
         workers=tuple(workers),
         capped=sum(depth.capped for depth in ready),
-        unserved=kept,
+        unserved=unserved_count,
         bound=bound,
         doubts=doubts,
     )
@@ -251,37 +251,37 @@ class _Weights:
 
     def __init__(self, workers: Sequence[WorkerReport], weigh: Callable[[str], int]) -> None:
         self._weigh = weigh
-        self._told: dict[str, int] = {}
+        self._reported: dict[str, int] = {}
         for worker in workers:
             for profile in worker.profiles if worker.slots_max else ():  # an older one does not say
-                self._told[profile] = max(worker.weights.get(profile, 1), self._told.get(profile, 1))
-        self._most = max((worker.capacity for worker in workers), default=0)
+                self._reported[profile] = max(worker.weights.get(profile, 1), self._reported.get(profile, 1))
+        self._max_capacity = max((worker.capacity for worker in workers), default=0)
 
-    def taken(self, profile: str) -> int:
+    def occupied_slots(self, profile: str) -> int:
         """By a run."""
-        weight = max(self._told.get(profile) or self._weigh(profile), 1)
-        return min(weight, self._most) if self._most else weight
+        weight = max(self._reported.get(profile) or self._weigh(profile), 1)
+        return min(weight, self._max_capacity) if self._max_capacity else weight
 
-    def asked(self, profile: str) -> int:
+    def required_slots(self, profile: str) -> int:
         """For a run that waits. What is left of a worker when no further one fits is of no use to it: of weight 5 each
         asks for the 8 slots of a whole worker."""
-        weight = self.taken(profile)
-        return -(-self._most // (self._most // weight)) if self._most else weight
+        weight = self.occupied_slots(profile)
+        return -(-self._max_capacity // (self._max_capacity // weight)) if self._max_capacity else weight
 
 
-def _served(lane: Lane, workers: Sequence[WorkerReport]) -> bool:
+def _is_served(lane: Lane, workers: Sequence[WorkerReport]) -> bool:
     """By any of these. A host that nobody reports from may come back; if not, its sessions are soon bound no more."""
     return any(lane.profile in worker.profiles for worker in workers)
 
 
-def _beyond(lane: Lane, slots: int, workers: Sequence[WorkerReport]) -> int:
+def _host_shortfall(lane: Lane, slots: int, workers: Sequence[WorkerReport]) -> int:
     """Of so many slots that sessions of one host wait for, those that its workers do not have free."""
-    there = [worker for worker in workers if worker.host == lane.host]
-    return max(0, slots - sum(worker.free for worker in there)) if there else 0
+    host_workers = [worker for worker in workers if worker.host == lane.host]
+    return max(0, slots - sum(worker.free_slots for worker in host_workers)) if host_workers else 0
 
 
-def usable(worker: WorkerReport) -> int:
+def usable_slots(worker: WorkerReport) -> int:
     """Slots of a worker that takes runs; of one under pressure those that it uses."""
     if worker.cordoned or worker.draining:
         return 0
-    return worker.capacity if worker.takes else worker.taken
+    return worker.capacity if worker.accepts_runs else worker.used_slots

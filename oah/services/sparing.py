@@ -10,27 +10,27 @@ from oah.ports.clock import Clock
 
 T = TypeVar("T")
 
-QUICK = 0.02
+CACHE_THRESHOLD_SECONDS = 0.02
 """Seconds that are no matter."""
-SHARE = 20
+TTL_FACTOR = 20
 
 
-class Sparing(Generic[T]):
+class AdaptiveCache(Generic[T]):
     """One thread at a time. What it answers is at most ``SHARE`` times as old as counting takes."""
 
     def __init__(self, clock: Clock, count: Callable[[], T]) -> None:
         self._clock = clock
         self._count = count
-        self._kept: T | None = None
-        self._until = 0.0
+        self._cached: T | None = None
+        self._expires_at = 0.0
 
     def __call__(self) -> T:
         """Raises what counting raises."""
-        begun = self._clock.monotonic()
-        if self._kept is not None and begun < self._until:
-            return self._kept
+        started_at = self._clock.monotonic()
+        if self._cached is not None and started_at < self._expires_at:
+            return self._cached
         found = self._count()
-        took = self._clock.monotonic() - begun
-        self._kept = found if took > QUICK else None
-        self._until = begun + took * (1 + SHARE)
+        elapsed = self._clock.monotonic() - started_at
+        self._cached = found if elapsed > CACHE_THRESHOLD_SECONDS else None
+        self._expires_at = started_at + elapsed * (1 + TTL_FACTOR)
         return found

@@ -15,58 +15,64 @@ from datetime import timedelta
 from oah.core.model.ids import ClaimToken, SessionId, WorkerId
 from oah.core.model.run import ReadyClass
 from oah.errors import LeaseError, Unavailable
-from oah.ports.broker import Broker, Claimed, Free, Release, Restore, Target
+from oah.ports.broker import Broker, ClaimedSession, FreeRequest, ReleaseRequest, RestoreRequest, TargetPlacement
 from oah.ports.epochs import EpochSource
-from oah.ports.pauses import IsPaused
+from oah.ports.pauses import SessionPaused
 from oah.ports.store import (
     AlreadyActive,
-    IsElsewhere,
-    IsHeld,
-    IsSuspect,
     NothingEligible,
+    SessionHeld,
+    SessionOnOtherHost,
+    SessionSuspect,
     StartClaim,
-    Started,
+    StartedRun,
     StartReply,
     Store,
 )
 from oah.ports.telemetry import Telemetry
 from oah.services import caps
-from oah.services.host_bound import HostBound
+from oah.services.host_bound import HostAffinity
 
-_ANSWERS: dict[type, str] = {
-    Started: "started",
+_RESULT_LABELS: dict[type, str] = {
+    StartedRun: "started",
     AlreadyActive: "active",
-    IsHeld: "held",
-    IsPaused: "paused",
-    IsSuspect: "suspect",
-    IsElsewhere: "elsewhere",
+    SessionHeld: "held",
+    SessionPaused: "paused",
+    SessionSuspect: "suspect",
+    SessionOnOtherHost: "elsewhere",
     NothingEligible: "none",
 }
 
 
-def _back(claim: Claimed) -> Free | Release:
+def _undo_claim(claim: ClaimedSession) -> FreeRequest | ReleaseRequest:
     """To where it was: a parked one is called again."""
     if claim.parked:
-        return Free(claim.session_id, claim.token, Target.PARKED, claim.ready_class)
-    return Release(claim.session_id, claim.token, claim.ready_class)
+        return FreeRequest(claim.session_id, claim.token, TargetPlacement.PARKED, claim.ready_class)
+    return ReleaseRequest(claim.session_id, claim.token, claim.ready_class)
 
 
-def _move(claim: Claimed, reply: StartReply, *, in_doubt: bool) -> Free | Release | None:
+def _choose_placement(
+    claim: ClaimedSession, reply: StartReply, *, in_doubt: bool
+) -> FreeRequest | ReleaseRequest | None:
     """Where a claimed session goes that SQL did not start; None: it started, or its owner gets it back."""
     session_id, token = claim.session_id, claim.token
     match reply:
-        case IsHeld(reasons=reasons, until_in=until_in):
-            target = Target.PARKED if claim.parked else Target.HELD  # its agent waits for the end of the hold
-            return Free(session_id, token, target, None, until_in, reasons)
-        case IsPaused():
-            return _back(claim)
-        case IsSuspect():
-            return Release(session_id, token, ReadyClass.SUSPECT)
+        case SessionHeld(reasons=reasons, until_in=until_in):
+            target = (
+                TargetPlacement.PARKED if claim.parked else TargetPlacement.HELD
+            )  # its agent waits for the end of the hold
+            return FreeRequest(session_id, token, target, None, until_in, reasons)
+        case SessionPaused():
+            return _undo_claim(claim)
+        case SessionSuspect():
+            return ReleaseRequest(session_id, token, ReadyClass.SUSPECT)
         case NothingEligible():
             if in_doubt:  # never started, so its run still waits
-                return _back(claim)
-            return Free(session_id, token, Target.PARKED if claim.parked else Target.IDLE)  # its agent lives on
-        case Started() | AlreadyActive() | IsElsewhere():
+                return _undo_claim(claim)
+            return FreeRequest(
+                session_id, token, TargetPlacement.PARKED if claim.parked else TargetPlacement.IDLE
+            )  # its agent lives on
+        case StartedRun() | AlreadyActive() | SessionOnOtherHost():
             return None
 
 
@@ -79,34 +85,36 @@ class StartRuns:
     epochs: EpochSource
     telemetry: Telemetry
     lease: timedelta
-    bound: HostBound
+    bound: HostAffinity
 
-    def choose(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
+    def commit(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
         """One transaction. Raises InDoubt (ask ``outcome``) and Unavailable (release the claims)."""
         replies = self.store.attempts.start(worker_id, self.epochs.current(), claims)
-        self._count(replies)
+        self._record_metrics(replies)
         return replies
 
-    def outcome(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
+    def resolve_outcome(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
         """What an ``InDoubt`` start did, read under the lock. Raises Unavailable: ask again, release nothing."""
         self.telemetry.count("oah_starts_total", len(claims), answer="in_doubt")
-        return self.store.attempts.start_outcome(worker_id, claims)
+        return self.store.attempts.resolve_in_doubt_start(worker_id, claims)
 
-    def place(self, claimed: Sequence[Claimed], replies: Sequence[StartReply], *, in_doubt: bool = False) -> bool:
+    def place(
+        self, claimed: Sequence[ClaimedSession], replies: Sequence[StartReply], *, in_doubt: bool = False
+    ) -> bool:
         """Put right in Redis what was not started. False: Redis did not answer."""
-        moves = [_move(c, r, in_doubt=in_doubt) for c, r in zip(claimed, replies, strict=True)]
-        frees = [move for move in moves if isinstance(move, Free)]
-        releases = [move for move in moves if isinstance(move, Release)]
+        moves = [_choose_placement(c, r, in_doubt=in_doubt) for c, r in zip(claimed, replies, strict=True)]
+        frees = [move for move in moves if isinstance(move, FreeRequest)]
+        releases = [move for move in moves if isinstance(move, ReleaseRequest)]
         active = [
             (c.session_id, c.token) for c, r in zip(claimed, replies, strict=True) if isinstance(r, AlreadyActive)
         ]
         try:
             self._restore(active)
             epoch = self.epochs.current()
-            if any(isinstance(reply, IsPaused) for reply in replies):  # else it would be claimed again at once
-                caps.tell(self.store.pauses, self.store.access, self.broker, epoch)
-            self.bound.hand_over(
-                epoch, [(c, r.lane) for c, r in zip(claimed, replies, strict=True) if isinstance(r, IsElsewhere)]
+            if any(isinstance(reply, SessionPaused) for reply in replies):  # else it would be claimed again at once
+                caps.sync_limits(self.store.pauses, self.store.access, self.broker, epoch)
+            self.bound.route_to_hosts(
+                epoch, [(c, r.lane) for c, r in zip(claimed, replies, strict=True) if isinstance(r, SessionOnOtherHost)]
             )
             if frees:
                 self.broker.free(epoch, frees)
@@ -117,13 +125,15 @@ class StartRuns:
             return False
         return True
 
-    def give_back(self, claimed: Sequence[Claimed]) -> bool:
+    def release_claims(self, claimed: Sequence[ClaimedSession]) -> bool:
         """Release claims that will not be started (too late, draining, SQL away). False: Redis did not answer.
 
         A parked one stays parked, and called: its run still waits.
         """
-        releases = [Release(c.session_id, c.token, c.ready_class) for c in claimed if not c.parked]
-        parked = [Free(c.session_id, c.token, Target.PARKED, c.ready_class) for c in claimed if c.parked]
+        releases = [ReleaseRequest(c.session_id, c.token, c.ready_class) for c in claimed if not c.parked]
+        parked = [
+            FreeRequest(c.session_id, c.token, TargetPlacement.PARKED, c.ready_class) for c in claimed if c.parked
+        ]
         try:
             epoch = self.epochs.current()
             if releases:
@@ -139,9 +149,9 @@ class StartRuns:
         if not claims:
             return
         over = dict(claims)
-        owners = {row.session_id: row for row in self.store.owners.owners_of(list(over))}
+        owners = {row.session_id: row for row in self.store.owners.get_owners(list(over))}
         restores = [
-            Restore(
+            RestoreRequest(
                 session_id=row.session_id,
                 worker_id=row.worker_id,
                 token=row.token,
@@ -158,10 +168,10 @@ class StartRuns:
         if restores:
             self.broker.restore(epoch, restores)
         # The owner settled between the start and this look: hand the session back, a run may wait in it.
-        gone = [Release(s, t, ReadyClass.INTERACTIVE) for s, t in claims if s not in owners]
+        gone = [ReleaseRequest(s, t, ReadyClass.INTERACTIVE) for s, t in claims if s not in owners]
         if gone:
             self.broker.release(epoch, gone)
 
-    def _count(self, replies: Sequence[StartReply]) -> None:
+    def _record_metrics(self, replies: Sequence[StartReply]) -> None:
         for reply in replies:
-            self.telemetry.count("oah_starts_total", answer=_ANSWERS[type(reply)])
+            self.telemetry.count("oah_starts_total", answer=_RESULT_LABELS[type(reply)])

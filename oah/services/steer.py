@@ -14,52 +14,52 @@ from oah.core.model.run import OnBusy, ReadyClass, Run
 from oah.core.model.session import Session
 from oah.errors import Conflict, NotFound, Unavailable
 from oah.ports.broker import Broker
-from oah.ports.commands import CommandStore, Delivery
-from oah.ports.store import Accepted, NewRun, SessionStore
+from oah.ports.commands import CommandStore, InputDelivery
+from oah.ports.store import AcceptedRun, NewRun, SessionStore
 
-SILENT = "worker_silent"
+WORKER_SILENT = "worker_silent"
 """No worker took the text, and none will."""
-PATIENCE = timedelta(seconds=10)
+DELIVERY_TIMEOUT = timedelta(seconds=10)
 """How long the asker waits for the worker's answer; longer than the worker needs (``worker/speaker.py``)."""
 
 
-def call(store: SessionStore, broker: Broker, accepted: Accepted) -> int:
+def notify_owner(store: SessionStore, broker: Broker, accepted: AcceptedRun) -> int:
     """Tell the owner of the run to look; the number after which the session's events may bring the answer."""
     owner = accepted.run.worker_id
     if owner is not None and not accepted.replayed:
         try:
-            broker.look([owner], quick=True)
+            broker.notify_workers([owner], quick=True)
         except Unavailable:
             pass  # it reads its commands with every heartbeat
-    return store.session(accepted.run.session_id, None).event_seq
+    return store.get_session(accepted.run.session_id, None).event_seq
 
 
-def answer(store: CommandStore, request: RunId) -> Delivery | None:
+def get_delivery(store: CommandStore, request: RunId) -> InputDelivery | None:
     """What is known now. Raises NotFound, Unavailable."""
-    spoken = store.spoken(request)
-    if spoken is None:
+    command = store.get_command_status(request)
+    if command is None:
         raise NotFound(f"nothing was said under {request}")
-    return spoken.answer
+    return command.answer
 
 
-def last_answer(store: CommandStore, request: RunId) -> Delivery:
+def finalize_delivery(store: CommandStore, request: RunId) -> InputDelivery:
     """The answer once patience is at its end. Raises Unavailable: no worker took it, nothing was and will be said."""
-    spoken = store.spoken(request)
-    if spoken is None:
+    command = store.get_command_status(request)
+    if command is None:
         raise NotFound(f"nothing was said under {request}")
-    if spoken.answer is not None:
-        return spoken.answer
-    if not spoken.taken and store.withdraw_command(spoken.command_id):
-        raise Unavailable("the run's worker does not answer; nothing was said", code=SILENT)
-    return answer(store, request) or Delivery.UNVERIFIED
+    if command.answer is not None:
+        return command.answer
+    if not command.taken and store.withdraw_command(command.command_id):
+        raise Unavailable("the run's worker does not answer; nothing was said", code=WORKER_SILENT)
+    return get_delivery(store, request) or InputDelivery.UNVERIFIED
 
 
-def instead(new: NewRun, request: RunId) -> NewRun:
+def build_fallback_run(new: NewRun, request: RunId) -> NewRun:
     """The run that the text becomes because it missed the live one: under the id that the request has."""
     return replace(new, id=request, on_busy=OnBusy.ENQUEUE, idempotency_key=None, request_hash=None)
 
 
-def refusal(session_id: SessionId) -> Conflict:
+def unsupported_error(session_id: SessionId) -> Conflict:
     """Its agent cannot be spoken to while it works."""
     return Conflict(
         f"the agent of session {session_id} takes no text while it works",
@@ -68,6 +68,6 @@ def refusal(session_id: SessionId) -> Conflict:
     )
 
 
-def made_before(run: Run, session: Session) -> Accepted:
+def build_replayed_result(run: Run, session: Session) -> AcceptedRun:
     """The run that an earlier repetition has made of the text."""
-    return Accepted(run, session.lane, ReadyClass(run.run_class.value), None, 0, replayed=True)
+    return AcceptedRun(run, session.lane, ReadyClass(run.run_class.value), None, 0, replayed=True)

@@ -10,17 +10,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.ports.homes import Leftovers
+from oah.ports.homes import SessionDirectoryCleaner
 from oah.ports.retention import RetentionStore
 from oah.ports.telemetry import Telemetry
 
 
 @dataclass(slots=True)
-class Tidy:
+class HomeCleanup:
     """``window`` sessions at a time. ``age`` None: everything stays."""
 
     store: RetentionStore
-    at: Leftovers
+    at: SessionDirectoryCleaner
     telemetry: Telemetry
     age: timedelta | None
     window: int = 64
@@ -29,14 +29,14 @@ class Tidy:
         """One pass; how many sessions went. Raises Unavailable: the next pass looks at others first."""
         if self.age is None:
             return 0
-        self.at.clear()
-        found = self.at.window(self.window)
+        self.at.empty_trash()
+        found = self.at.next_batch(self.window)
         if not found:
             return 0
-        over = self.store.over([each.session_id for each in found], self.age)
+        expired = self.store.find_removable_sessions([each.session_id for each in found], self.age)
         old = {each.session_id for each in found if each.age >= self.age}
-        going = over.closed | (over.unknown & old)
-        gone = sum(self.at.remove(session_id) for session_id in sorted(going))
-        if gone:
-            self.telemetry.count("oah_pruned_total", gone, what="directories")
-        return gone
+        to_remove = expired.closed | (expired.unknown & old)
+        removed = sum(self.at.remove(session_id) for session_id in sorted(to_remove))
+        if removed:
+            self.telemetry.count("oah_pruned_total", removed, what="directories")
+        return removed

@@ -20,26 +20,31 @@ class Hop:
     data: Mapping[str, Any] = field(default_factory=dict)
 
 
-def hops(trace: MessageTrace) -> list[Hop]:
+def build_hops(trace: MessageTrace) -> list[Hop]:
     """All of them, in the order of their times."""
-    found = [*_mailbox(trace), *_agent(trace), *_letters(trace)]
+    found = [*_mailbox_hops(trace), *_agent_hops(trace), *_dead_letter_hops(trace)]
     return sorted(found, key=lambda hop: hop.at)
 
 
-def _mailbox(trace: MessageTrace) -> Iterator[Hop]:
+def _mailbox_hops(trace: MessageTrace) -> Iterator[Hop]:
     message, mailbox = trace.message, trace.mailbox
     if message is None:
         return
-    where = None if mailbox is None else mailbox.address
-    facts = {"mailbox": where, "seq": message.seq or None, "priority": message.priority.word, "sender": message.sender}
-    yield Hop(message.sent_at, "sent", {**facts, "size": message.size})
+    address = None if mailbox is None else mailbox.address
+    details = {
+        "mailbox": address,
+        "seq": message.seq or None,
+        "priority": message.priority.label,
+        "sender": message.sender,
+    }
+    yield Hop(message.sent_at, "sent", {**details, "size": message.size})
     if trace.due_at is not None:
         yield Hop(trace.due_at, "due", {"seq": message.seq or None})
     if message.expires_at is not None and trace.settled_at is None:
         yield Hop(message.expires_at, "expires", {})
 
 
-def _agent(trace: MessageTrace) -> Iterator[Hop]:
+def _agent_hops(trace: MessageTrace) -> Iterator[Hop]:
     """The events; where retention has taken them, what the row of the message says."""
     for event in trace.events:
         data = {name: value for name, value in event.data.items() if name not in ("message_id", "seq")}
@@ -47,18 +52,18 @@ def _agent(trace: MessageTrace) -> Iterator[Hop]:
     agent = trace.for_agent
     if agent is None:
         return
-    told = {event.type for event in trace.events}
-    if EventType.MESSAGE_QUEUED.value not in told:
+    event_types = {event.type for event in trace.events}
+    if EventType.MESSAGE_QUEUED.value not in event_types:
         yield Hop(agent.created_at, EventType.MESSAGE_QUEUED.value, {"session": agent.session_id, "mode": agent.mode})
-    if agent.delivered_at is not None and EventType.MESSAGE_DELIVERED.value not in told:
-        facts = {"session": agent.session_id, "run": agent.run_id, "outcome": agent.outcome}
-        yield Hop(agent.delivered_at, EventType.MESSAGE_DELIVERED.value, facts)
+    if agent.delivered_at is not None and EventType.MESSAGE_DELIVERED.value not in event_types:
+        details = {"session": agent.session_id, "run": agent.run_id, "outcome": agent.outcome}
+        yield Hop(agent.delivered_at, EventType.MESSAGE_DELIVERED.value, details)
     ended = f"message.{agent.state}"
-    if agent.ended_at is not None and ended not in told:
+    if agent.ended_at is not None and ended not in event_types:
         yield Hop(agent.ended_at, ended, {"session": agent.session_id, "reason": agent.reason})
 
 
-def _letters(trace: MessageTrace) -> Iterator[Hop]:
+def _dead_letter_hops(trace: MessageTrace) -> Iterator[Hop]:
     for letter in trace.letters:
         yield Hop(letter.last_at, "dead_letter", {"id": letter.id, "code": letter.code, "attempts": letter.attempts})
         if letter.redriven_at is not None:

@@ -13,14 +13,14 @@ from oah.core.policy import addresses, admission, signatures, webhooks
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.clock import Ids
 from oah.ports.jobs import JobQueue
-from oah.ports.webhooks import Delivery, DeliveryStore, NewWebhook, Webhook, WebhookStore
+from oah.ports.webhooks import DeliveryStore, NewWebhook, Webhook, WebhookDelivery, WebhookStore
 
 log = logging.getLogger(__name__)
 
 TASK = "webhook"
 """The name under which a webhook with something to deliver is queued; its handler is ``DeliverWebhook``."""
-NEVER_NULL = ("url", "events", "timeout_seconds", "secret", "active")
-LONGEST_TIMEOUT = timedelta(seconds=30)
+NON_NULLABLE_FIELDS = ("url", "events", "timeout_seconds", "secret", "active")
+MAX_WEBHOOK_TIMEOUT = timedelta(seconds=30)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class Limits:
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
+class CreatedWebhook:
     """A webhook with the only copy of its secret that anybody gets."""
 
     webhook: Webhook
@@ -51,27 +51,27 @@ def create(
     timeout_seconds: float | None,
     secret: str | None,
     by: str,
-) -> Made:
+) -> CreatedWebhook:
     """A new webhook. Raises InvalidRequest (``invalid_url``, ``address_refused``, ``unknown_event``, …), NotFound."""
     given = {"url": url, "description": description, "timeout_seconds": timeout_seconds, "secret": secret}
-    wish = _judged({name: value for name, value in given.items() if value is not None}, limits)
-    secret = secret or signatures.secret_of(bytes.fromhex(ids.nonce() + ids.nonce()))
-    made = store.create_webhook(
+    options = _validate_fields({name: value for name, value in given.items() if value is not None}, limits)
+    secret = secret or signatures.encode_secret(bytes.fromhex(ids.nonce() + ids.nonce()))
+    webhook = store.create_webhook(
         NewWebhook(
             id=ids.new("wh"),
             workspace_id=workspace_id,
             url=url,
             secret=secret,
-            events=webhooks.subscription(events),
-            timeout=wish.get("timeout", limits.timeout),
+            events=webhooks.validate_subscription(events),
+            timeout=options.get("timeout", limits.timeout),
             description=description,
             by=by,
         )
     )
-    return Made(made, secret)
+    return CreatedWebhook(webhook, secret)
 
 
-def change(
+def update(
     store: WebhookStore,
     limits: Limits,
     webhook_id: str,
@@ -81,39 +81,39 @@ def change(
     by: str,
 ) -> Webhook:
     """Change what is named. Raises as ``create``, NotFound."""
-    return store.update_webhook(webhook_id, workspace_id, _judged(changes, limits), by=by)
+    return store.update_webhook(webhook_id, workspace_id, _validate_fields(changes, limits), by=by)
 
 
-def _judged(changes: Mapping[str, Any], limits: Limits) -> dict[str, Any]:
-    judged = dict(changes)
-    for name in NEVER_NULL:
-        if name in judged and judged[name] is None:
+def _validate_fields(changes: Mapping[str, Any], limits: Limits) -> dict[str, Any]:
+    validated = dict(changes)
+    for name in NON_NULLABLE_FIELDS:
+        if name in validated and validated[name] is None:
             raise InvalidRequest(f"{name} cannot be null")
-    if "url" in judged:
-        addresses.check(addresses.target(judged["url"]), limits.addresses)
-    if "events" in judged:
-        judged["events"] = webhooks.subscription(judged["events"])
-    if judged.get("description") is not None:
-        admission.clean(judged["description"], what="description", limit=2_000)
-    if "secret" in judged:
-        signatures.key_of(judged["secret"])
-    if "timeout_seconds" in judged:
-        judged["timeout"] = _timeout(judged.pop("timeout_seconds"))
-    return judged
+    if "url" in validated:
+        addresses.validate_target(addresses.parse_target_url(validated["url"]), limits.addresses)
+    if "events" in validated:
+        validated["events"] = webhooks.validate_subscription(validated["events"])
+    if validated.get("description") is not None:
+        admission.validate_text(validated["description"], what="description", limit=2_000)
+    if "secret" in validated:
+        signatures.decode_secret(validated["secret"])
+    if "timeout_seconds" in validated:
+        validated["timeout"] = _validate_timeout(validated.pop("timeout_seconds"))
+    return validated
 
 
-def _timeout(seconds: float) -> timedelta:
-    if not 0.1 <= seconds <= LONGEST_TIMEOUT.total_seconds():
-        raise InvalidRequest(f"timeout_seconds must be 0.1 to {LONGEST_TIMEOUT.total_seconds():g}")
+def _validate_timeout(seconds: float) -> timedelta:
+    if not 0.1 <= seconds <= MAX_WEBHOOK_TIMEOUT.total_seconds():
+        raise InvalidRequest(f"timeout_seconds must be 0.1 to {MAX_WEBHOOK_TIMEOUT.total_seconds():g}")
     return timedelta(seconds=seconds)
 
 
-def test(
+def send_test(
     store: DeliveryStore, queue: JobQueue, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str
-) -> Delivery:
+) -> WebhookDelivery:
     """Something to deliver now, tried once. Raises NotFound, Conflict ``webhook_inactive``."""
     delivery = store.add_test_delivery(webhook_id, workspace_id, by=by)
-    _tell(queue, webhook_id)
+    _enqueue(queue, webhook_id)
     return delivery
 
 
@@ -125,14 +125,14 @@ def redeliver(
     workspace_id: WorkspaceId | None,
     *,
     by: str,
-) -> Delivery:
+) -> WebhookDelivery:
     """Deliver once more, whatever became of it. Raises NotFound, Conflict ``webhook_inactive``."""
     delivery = store.redeliver(webhook_id, delivery_id, workspace_id, by=by)
-    _tell(queue, webhook_id)
+    _enqueue(queue, webhook_id)
     return delivery
 
 
-def _tell(queue: JobQueue, webhook_id: str) -> None:
+def _enqueue(queue: JobQueue, webhook_id: str) -> None:
     try:
         queue.enqueue(TASK, webhook_id)
     except Unavailable as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from oah.core.model.home import worktree_of
+from oah.core.model.home import worktree_from_dict
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.run import RecoveryStrategy
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Workspace
@@ -15,12 +15,12 @@ from oah.ports.clock import Ids
 from oah.ports.store import AccessStore
 from oah.services.sessions import check_worktree
 
-_LARGEST = 1_000_000_000
-_MOST_OFTEN = 1_000_000
+_MAX_LIMIT = 1_000_000_000
+_MAX_RATE = 1_000_000
 _BOUNDS = {
     "recovery_max_attempts": (0, 1_000),
-    "runs_per_minute": (1, _MOST_OFTEN),
-    "runs_burst": (1, _MOST_OFTEN),
+    "runs_per_minute": (1, _MAX_RATE),
+    "runs_burst": (1, _MAX_RATE),
 }
 
 
@@ -39,8 +39,8 @@ def create(
     by: str = "system",
 ) -> Workspace:
     """A new workspace. Raises InvalidRequest; Conflict when the name is taken."""
-    admission.name(name, what="workspace")
-    _bounds(
+    admission.validate_name(name, what="workspace")
+    _validate_bounds(
         {
             "weight": weight,
             "max_active_runs": max_active_runs,
@@ -64,25 +64,25 @@ def create(
     )
 
 
-def change(store: AccessStore, workspace: WorkspaceId, changes: Mapping[str, Any], *, by: str = "system") -> Workspace:
+def update(store: AccessStore, workspace: WorkspaceId, changes: Mapping[str, Any], *, by: str = "system") -> Workspace:
     """Change weight, caps, rates and what it says about recovery. Raises NotFound, InvalidRequest."""
-    _bounds(
+    _validate_bounds(
         {name: value for name, value in changes.items() if name not in ("recovery_strategy", "answers", "worktree")}
     )
-    worktree = worktree_of(changes.get("worktree"))
+    worktree = worktree_from_dict(changes.get("worktree"))
     if worktree is not None:
         check_worktree(worktree)
-        changes = {**changes, "worktree": worktree.document()}
+        changes = {**changes, "worktree": worktree.to_dict()}
     return store.update_workspace(workspace, dict(changes), by=by)
 
 
-def _bounds(values: Mapping[str, int | None]) -> None:
+def _validate_bounds(values: Mapping[str, int | None]) -> None:
     for name, value in values.items():
         if name == "weight" and (value is None or not 1 <= value <= 1000):
             raise InvalidRequest("weight must be 1 to 1000")
-        least, largest = _BOUNDS.get(name, (0, _LARGEST))
-        if name != "weight" and value is not None and not least <= value <= largest:
-            raise InvalidRequest(f"{name} must be {least} to {largest}, or null for no word of its own")
+        minimum, maximum = _BOUNDS.get(name, (0, _MAX_LIMIT))
+        if name != "weight" and value is not None and not minimum <= value <= maximum:
+            raise InvalidRequest(f"{name} must be {minimum} to {maximum}, or null for no word of its own")
 
 
 def resolve(store: AccessStore, named: str | None, bound_to: WorkspaceId | None) -> WorkspaceId:
@@ -94,7 +94,7 @@ def resolve(store: AccessStore, named: str | None, bound_to: WorkspaceId | None)
         return bound_to or DEFAULT_WORKSPACE
     if named == bound_to:
         return bound_to
-    found = store.workspace(named)
+    found = store.get_workspace(named)
     if bound_to is not None and found.id != bound_to:
         raise NotFound(f"no workspace '{named[:80]}'")
     return found.id

@@ -70,10 +70,10 @@ class ScaleSettings(Section):
     """One that has been silent for so long, and owns nothing, is believed to be gone."""
 
     @model_validator(mode="after")
-    def _ordered(self) -> ScaleSettings:
-        for pool, own in {self.pool: PoolScaleSettings(), **self.pools}.items():
-            least = self.minimum if own.minimum is None else own.minimum
-            most = self.maximum if own.maximum is None else own.maximum
+    def _validate_bounds(self) -> ScaleSettings:
+        for pool, overrides in {self.pool: PoolScaleSettings(), **self.pools}.items():
+            least = self.minimum if overrides.minimum is None else overrides.minimum
+            most = self.maximum if overrides.maximum is None else overrides.maximum
             if least > most:
                 raise ValueError(f"of pool {pool} the minimum, {least}, is more than the maximum, {most}")
         return self

@@ -112,7 +112,7 @@ class HookSettings(Section):
 
     @field_validator("when", mode="before")
     @classmethod
-    def _several(cls, value: object) -> object:
+    def _coerce_to_tuple(cls, value: object) -> object:
         return (value,) if isinstance(value, str) else value
 
 

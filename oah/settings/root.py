@@ -108,7 +108,7 @@ class Settings(BaseSettings):
 
     @field_validator("data_dir", "blobs_dir", "homes_dir", "work_dir", "secrets_dir")
     @classmethod
-    def _absolute(cls, value: Path | None) -> Path | None:
+    def _make_absolute(cls, value: Path | None) -> Path | None:
         return None if value is None else Path(os.path.abspath(os.path.expanduser(value)))
 
     @classmethod

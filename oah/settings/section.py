@@ -6,16 +6,16 @@ from typing import Annotated
 
 from pydantic import AfterValidator, BaseModel, ConfigDict
 
-from oah.core.model.lane import NAME
+from oah.core.model.lane import NAME_PATTERN
 
 
-def _pool_name(text: str) -> str:
-    if not NAME.match(text):
+def _validate_pool_name(text: str) -> str:
+    if not NAME_PATTERN.match(text):
         raise ValueError(f"'{text}' is no pool name: lower-case letters, digits, '.', '_', '-'; at most 63 characters")
     return text
 
 
-PoolName = Annotated[str, AfterValidator(_pool_name)]
+PoolName = Annotated[str, AfterValidator(_validate_pool_name)]
 """A pool of any other name would have no lane that a session can have."""
 
 

@@ -120,9 +120,9 @@ class Diary:
                 case _:
                     pass
         texts = [entry["text"] for entry in self.lines if entry["type"] == "user"]
-        said = f"turns={len(texts)} first={texts[0]!r} name={self.name}{more}"
-        self.add(type="assistant", text=said)
-        return said
+        reply = f"turns={len(texts)} first={texts[0]!r} name={self.name}{more}"
+        self.add(type="assistant", text=reply)
+        return reply
 
 
 def serve(diary: Diary) -> None:

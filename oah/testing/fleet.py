@@ -23,10 +23,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import TracebackType
 
-from oah.cli.children import ChildSpec, Starter, execute
+from oah.cli.children import ChildSpec, ProcessStarter, spawn_child
 from oah.cli.connection import read_admin_key
-from oah.cli.fleet import API, CONTROLLER, EMBEDDED_URL, GATEWAY, Plan, describe_exit, free_port, worker_name
-from oah.cli.fleet import Fleet as Children
+from oah.cli.fleet import API, CONTROLLER, EMBEDDED_URL, GATEWAY, StackPlan, describe_exit, free_port, worker_name
+from oah.cli.fleet import LocalStack as Children
 from oah.client import Client
 from oah.errors import Unavailable
 from oah.testing import processes
@@ -37,18 +37,18 @@ _HOST_MODULE = "oah.adapters.pty.hostside.main"
 
 
 @dataclass(frozen=True, slots=True)
-class _Plan(Plan):
+class _Plan(StackPlan):
     """A plan with further controllers, in which single children are told something else, by name."""
 
     own: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     controllers: int = 1
 
     def specs(self) -> Iterator[ChildSpec]:
-        for spec in self._all():
+        for spec in self._base_specs():
             yield replace(spec, env={**spec.env, **self.own.get(spec.name, {})})
 
-    def _all(self) -> Iterator[ChildSpec]:
-        for spec in Plan.specs(self):
+    def _base_specs(self) -> Iterator[ChildSpec]:
+        for spec in StackPlan.specs(self):
             yield spec
             if spec.name == CONTROLLER:
                 for number in range(2, self.controllers + 1):
@@ -86,7 +86,7 @@ class Fleet:
         own: Mapping[str, Mapping[str, str]] | None = None,
         wait: bool = True,
         ready_within: float = 60,
-        starter: Starter = execute,
+        starter: ProcessStarter = spawn_child,
     ) -> None:
         self.data_dir = data_dir
         self.stubborn: list[str] = []
@@ -118,7 +118,7 @@ class Fleet:
             own=own or {},
             controllers=controllers,
         )
-        self._children = Children(self.plan, sink=self._take, starter=starter)
+        self._children = Children(self.plan, sink=self._record_line, starter=starter)
 
     def __enter__(self) -> Fleet:
         try:
@@ -185,10 +185,10 @@ class Fleet:
 
     def host_pid(self, worker: int | str) -> int:
         """The PTY host of a running worker. Raises Unavailable while there is none, or while one replaces another."""
-        pid = self._children[self._name(worker)].pid
+        pid = self._children[self._resolve_name(worker)].pid
         hosts = [child for child in processes.children(pid or 0) if _HOST_MODULE in processes.command(child)]
         if len(hosts) != 1:
-            raise Unavailable(f"{self._name(worker)} (pid {pid}) has {len(hosts)} PTY hosts")
+            raise Unavailable(f"{self._resolve_name(worker)} (pid {pid}) has {len(hosts)} PTY hosts")
         return hosts[0]
 
     def wait_workers(self, *, within: float = 30) -> None:
@@ -206,7 +206,7 @@ class Fleet:
 
     def kill(self, process: int | str, number: signal.Signals = signal.SIGKILL, *, reap: float = 10) -> int:
         """Send a signal that ends the process and wait until it is gone; its pid."""
-        name = self._name(process)
+        name = self._resolve_name(process)
         pid = self._children.kill(name, number)
         if self._children[name].wait(reap) is None:
             raise Unavailable(f"{name} still lives {reap:g} s after {number.name}")
@@ -214,11 +214,11 @@ class Fleet:
 
     def signal(self, process: int | str, number: signal.Signals) -> None:
         """Send any signal (SIGSTOP, SIGCONT, SIGTERM) without waiting."""
-        self._children[self._name(process)].signal(number)
+        self._children[self._resolve_name(process)].signal(number)
 
     def restart(self, process: int | str) -> int:
         """Start a process that has ended; its new pid."""
-        name = self._name(process)
+        name = self._resolve_name(process)
         self._children.start_one(name)
         pid = self._children[name].pid
         assert pid is not None
@@ -227,11 +227,11 @@ class Fleet:
     @contextmanager
     def supervised(self) -> Iterator[list[int]]:
         """Workers that end are started again at once, as a supervisor does; the exit codes of those that ended."""
-        over = threading.Event()
+        stopped = threading.Event()
         codes: list[int] = []
 
         def watch() -> None:
-            while not over.wait(0.05):
+            while not stopped.wait(0.05):
                 for name in self._children.worker_names:
                     code = self._children[name].exit_code
                     if code is not None:
@@ -243,12 +243,12 @@ class Fleet:
         try:
             yield codes
         finally:
-            over.set()
+            stopped.set()
             thread.join()
 
     def wait_exit(self, process: int | str, *, within: float = 15) -> int:
         """The exit code of a process that ends by itself. Raises Unavailable."""
-        name = self._name(process)
+        name = self._resolve_name(process)
         code = self._children[name].wait(within)
         if code is None:
             raise Unavailable(f"{name} still lives after {within:g} s")
@@ -261,7 +261,7 @@ class Fleet:
     def lines(self, process: int | str) -> list[str]:
         """What a process has printed over all its starts."""
         with self._lock:
-            return list(self._lines[self._name(process)])
+            return list(self._lines[self._resolve_name(process)])
 
     def report(self, *, last: int = 15) -> str:
         """State and last lines of every process, for the message of a failed test."""
@@ -272,9 +272,9 @@ class Fleet:
             parts.append("\n".join([f"--- {name} (pid {child.pid}, {state})", *self.lines(name)[-last:]]))
         return "\n".join(parts)
 
-    def _name(self, process: int | str) -> str:
+    def _resolve_name(self, process: int | str) -> str:
         return worker_name(process + 1) if isinstance(process, int) else process
 
-    def _take(self, name: str, line: str) -> None:
+    def _record_line(self, name: str, line: str) -> None:
         with self._lock:
             self._lines[name].append(line)

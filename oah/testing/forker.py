@@ -81,9 +81,9 @@ def main() -> None:
         with contextlib.suppress(ImportError):  # not on every platform, or not in every version
             importlib.import_module(name)
     gc.freeze()
-    told = serve(socket.socket(fileno=int(sys.argv[1])))
-    if told is not None:
-        become(*told)
+    request = serve(socket.socket(fileno=int(sys.argv[1])))
+    if request is not None:
+        become(*request)
         child.main()
 
 

@@ -251,24 +251,26 @@ class Inky:
                 self.work(text)
 
     def work(self, text: str) -> None:
-        said: list[str] = []
+        reply_lines: list[str] = []
         self.busy = "Thinking"
         self.draw()
         interrupted = not self.pass_time(0.15)
         if interrupted:
-            said.append("Interrupted")
+            reply_lines.append("Interrupted")
         for line in [] if interrupted else text.split("\n"):
-            order = re.fullmatch(r"\[\[([a-z-]+) ?(.*)\]\]", line)
-            if order is None:
+            directive = re.fullmatch(r"\[\[([a-z-]+) ?(.*)\]\]", line)
+            if directive is None:
                 continue
-            obey: Callable[[str], str | list[str] | None] = getattr(self, "do_" + order.group(1).replace("-", "_"))
-            made = obey(order.group(2))
-            said.extend([made] if isinstance(made, str) else made or [])
+            handler: Callable[[str], str | list[str] | None] = getattr(
+                self, "do_" + directive.group(1).replace("-", "_")
+            )
+            result = handler(directive.group(2))
+            reply_lines.extend([result] if isinstance(result, str) else result or [])
         plain = [line for line in text.split("\n") if line.strip() and not line.startswith("[[")]
         if plain:
-            said.append(f"heard {len(text)} characters, {hashlib.sha256(text.encode()).hexdigest()[:12]}")
+            reply_lines.append(f"heard {len(text)} characters, {hashlib.sha256(text.encode()).hexdigest()[:12]}")
         self.busy = ""
-        self.draw(["", *[("● " if n == 0 else "  ") + line for n, line in enumerate(said)], ""])
+        self.draw(["", *[("● " if n == 0 else "  ") + line for n, line in enumerate(reply_lines)], ""])
 
     def do_say(self, text: str) -> str | list[str] | None:
         return text

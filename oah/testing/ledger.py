@@ -73,9 +73,9 @@ def judge(lines: Iterable[Line], runs: Iterable[LedgerRun]) -> list[Violation]:
     found: list[Violation] = []
     for session, attempts in by_session.items():
         spans = sorted((min(times), max(times), run, attempt) for (run, attempt), times in attempts.items())
-        found += _overlaps(session, spans)
-        found += _disorder(session, spans, known)
-        found += _strangers(session, spans, known)
+        found += _check_overlaps(session, spans)
+        found += _check_order(session, spans, known)
+        found += _check_unknown_attempts(session, spans, known)
     seen = {key for attempts in by_session.values() for key in attempts}
     for run in known.values():
         if run.completed and (run.run, run.attempt) not in seen:
@@ -84,7 +84,7 @@ def judge(lines: Iterable[Line], runs: Iterable[LedgerRun]) -> list[Violation]:
     return sorted(found, key=lambda violation: violation.at)
 
 
-def _overlaps(session: str, spans: list[tuple[int, int, str, int]]) -> list[Violation]:
+def _check_overlaps(session: str, spans: list[tuple[int, int, str, int]]) -> list[Violation]:
     """No line of an attempt at or after the first line of a later one."""
     found = []
     for index, (_, last, run, attempt) in enumerate(spans):
@@ -95,7 +95,7 @@ def _overlaps(session: str, spans: list[tuple[int, int, str, int]]) -> list[Viol
     return found
 
 
-def _disorder(session: str, spans: list[tuple[int, int, str, int]], known: dict[str, LedgerRun]) -> list[Violation]:
+def _check_order(session: str, spans: list[tuple[int, int, str, int]], known: dict[str, LedgerRun]) -> list[Violation]:
     """Attempts begin in the order of their runs' places, and of their numbers."""
     found = []
     before: tuple[int, int] | None = None
@@ -111,7 +111,9 @@ def _disorder(session: str, spans: list[tuple[int, int, str, int]], known: dict[
     return found
 
 
-def _strangers(session: str, spans: list[tuple[int, int, str, int]], known: dict[str, LedgerRun]) -> list[Violation]:
+def _check_unknown_attempts(
+    session: str, spans: list[tuple[int, int, str, int]], known: dict[str, LedgerRun]
+) -> list[Violation]:
     found = []
     for first, _, run, attempt in spans:
         row = known.get(run)

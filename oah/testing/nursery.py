@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from oah.adapters.pty.hostside.pidfd import open_pidfd
-from oah.cli.children import Started, execute
+from oah.cli.children import ProcessHandle, spawn_child
 from oah.errors import Unavailable
 
 OWN = ("OAH_", "PYTEST_")
@@ -53,15 +53,15 @@ def receive(channel: socket.socket) -> tuple[dict[str, Any], list[int]] | None:
     descriptors = array.array("i")
     for _, _, data in extra:
         descriptors.frombytes(data[: len(data) - len(data) % width])
-    head += _exactly(channel, HEAD.size - len(head)) if head else b""
+    head += _recv_exactly(channel, HEAD.size - len(head)) if head else b""
     if len(head) < HEAD.size:
         return None
     size = HEAD.unpack(head)[0]
-    body = _exactly(channel, size)
+    body = _recv_exactly(channel, size)
     return (json.loads(body), list(descriptors)) if len(body) == size else None
 
 
-def _exactly(channel: socket.socket, size: int) -> bytes:
+def _recv_exactly(channel: socket.socket, size: int) -> bytes:
     """So many bytes, fewer only at the end."""
     found = b""
     while len(found) < size and (more := channel.recv(size - len(found))):
@@ -80,16 +80,16 @@ class Nursery:
     def __init__(self, env: Mapping[str, str] | None = None) -> None:
         # Children of a supervisor write without buffers; this is decided when an interpreter starts.
         self._env = {**(os.environ if env is None else env), "PYTHONUNBUFFERED": "1"}
-        self._guard = threading.Lock()
-        self._channel, theirs = socket.socketpair()
-        with theirs:
+        self._lock = threading.Lock()
+        self._channel, child_end = socket.socketpair()
+        with child_end:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "oah.testing.forker", str(theirs.fileno())],
+                [sys.executable, "-m", "oah.testing.forker", str(child_end.fileno())],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 env=self._env,
                 start_new_session=True,
-                pass_fds=(theirs.fileno(),),
+                pass_fds=(child_end.fileno(),),
             )
 
     @property
@@ -108,23 +108,23 @@ class Nursery:
         self._channel.close()
         self._process.wait()
 
-    def __call__(self, words: Sequence[str], *, lifeline: int, env: Mapping[str, str], cwd: Path) -> Started:
+    def __call__(self, words: Sequence[str], *, lifeline: int, env: Mapping[str, str], cwd: Path) -> ProcessHandle:
         """Start `oah.cli.child` with these words. Raises Unavailable when the nursery has ended."""
-        if _foreign(env) != _foreign(self._env):
-            return execute(words, lifeline=lifeline, env=env, cwd=cwd)
-        ours, theirs = os.pipe()
+        if _import_time_env(env) != _import_time_env(self._env):
+            return spawn_child(words, lifeline=lifeline, env=env, cwd=cwd)
+        parent_end, child_end = os.pipe()
         try:
-            told = self.ask({"words": list(words), "env": dict(env), "cwd": str(cwd)}, (theirs, lifeline))
+            reply = self.ask({"words": list(words), "env": dict(env), "cwd": str(cwd)}, (child_end, lifeline))
         except BaseException:
-            os.close(ours)
+            os.close(parent_end)
             raise
         finally:
-            os.close(theirs)
-        return Fork(self, int(told["pid"]), os.fdopen(ours, "rb"))
+            os.close(child_end)
+        return Fork(self, int(reply["pid"]), os.fdopen(parent_end, "rb"))
 
     def ask(self, message: Mapping[str, Any], descriptors: Sequence[int] = ()) -> dict[str, Any]:
         """A question and its answer. Raises Unavailable when the nursery has ended."""
-        with self._guard:
+        with self._lock:
             try:
                 send(self._channel, message, descriptors)
                 answer = receive(self._channel)
@@ -135,7 +135,7 @@ class Nursery:
         return answer[0]
 
 
-def _foreign(env: Mapping[str, str]) -> dict[str, str]:
+def _import_time_env(env: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in env.items() if not name.startswith(OWN)}
 
 
@@ -150,38 +150,38 @@ class Fork:
         self.stdout: IO[bytes] | None = stdout
         self._nursery = nursery
         self._code: int | None = None
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
         self._descriptor = open_pidfd(pid)
 
     def poll(self) -> int | None:
         """Its exit code, negative for a signal; None while it runs. Raises Unavailable when the nursery cannot say."""
-        return self._seen(0)
+        return self._reap(0)
 
     def wait(self, timeout: float | None = None) -> int:
         """The same, once it has ended. Raises subprocess.TimeoutExpired."""
-        code = self._seen(timeout)
+        code = self._reap(timeout)
         if code is None:
             raise subprocess.TimeoutExpired(f"pid {self.pid}", timeout or 0)
         return code
 
     def send_signal(self, sig: int, /) -> None:
         """To itself. Nothing when it has been reaped."""
-        with self._guard:
+        with self._lock:
             if self._code is None:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(self.pid, sig)
 
-    def _seen(self, timeout: float | None) -> int | None:
-        if self._code is None and self._ended(timeout):
-            with self._guard:
+    def _reap(self, timeout: float | None) -> int | None:
+        if self._code is None and self._wait_for_exit(timeout):
+            with self._lock:
                 if self._code is None:
                     self._code = int(self._nursery.ask({"reap": self.pid})["code"])
                     os.close(self._descriptor)
         return self._code
 
-    def _ended(self, timeout: float | None) -> bool:
+    def _wait_for_exit(self, timeout: float | None) -> bool:
         poll = select.poll()
-        with self._guard:
+        with self._lock:
             if self._code is not None:
                 return True
             # Not the descriptor itself: while this waits, another thread may see the end and close it.

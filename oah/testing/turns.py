@@ -15,7 +15,7 @@ class HeldTurn:
 
     def __init__(self, *, cancel_when: str | None = None) -> None:
         self._cancel = threading.Event()
-        self._when = cancel_when
+        self._cancel_when = cancel_when
         self.shown: list[str] = []
         self.asked: list[Question] = []
         self.answers: list[str] = []
@@ -44,7 +44,7 @@ class HeldTurn:
 
     def on_output(self, text: str) -> None:
         self.shown.append(text)
-        if self._when is not None and self._when in self.text:
+        if self._cancel_when is not None and self._cancel_when in self.text:
             self._cancel.set()
 
     @property

@@ -20,9 +20,9 @@ from oah.testing.ledger import LedgerRun, Line, Violation, judge
 Row = Mapping[str, Any]
 
 TERMINAL = frozenset({"completed", "failed", "cancelled", "timed_out"})
-_ENDS = {f"run.{status}": status for status in TERMINAL}
-_AFTER_AN_END = ("run.quarantined", "run.voided", "hook.", "dead_letter.", "queue.", "run.queued", "message.")
-_ASKED_STOPS = {"interrupt", "rollback", "parent"}
+_TERMINAL_EVENTS = {f"run.{status}": status for status in TERMINAL}
+_ALLOWED_AFTER_TERMINAL = ("run.quarantined", "run.voided", "hook.", "dead_letter.", "queue.", "run.queued", "message.")
+_REQUESTED_STOP_REASONS = {"interrupt", "rollback", "parent"}
 _LINES = re.compile(r"(\d+) lines")
 
 
@@ -59,7 +59,17 @@ class Facts:
 def find_violations(facts: Facts) -> list[Violation]:
     """Everything wrong."""
     found = judge(facts.lines, _ledger_runs(facts))
-    for rule in (_promises, _ends, _starts, _traces, _explanations, _recoveries, _events, _cancels, _leftovers):
+    for rule in (
+        _check_accepted_runs,
+        _check_final_statuses,
+        _check_attempt_counts,
+        _check_ledger_output,
+        _check_attempt_reasons,
+        _check_recovery_counts,
+        _check_events,
+        _check_cancellations,
+        _check_leftover_state,
+    ):
         found += rule(facts)
     for text in facts.residue:
         found.append(Violation("residue", "", text))
@@ -70,7 +80,9 @@ def disagreements(figures: Mapping[str, Mapping[str, float]]) -> Iterator[Violat
     """Figures that displays show differently."""
     for name, shown in figures.items():
         if len(set(shown.values())) > 1:
-            yield Violation("figures", "", f"{name}: " + ", ".join(f"{who} {value:g}" for who, value in shown.items()))
+            yield Violation(
+                "figures", "", f"{name}: " + ", ".join(f"{source} {value:g}" for source, value in shown.items())
+            )
 
 
 def _ledger_runs(facts: Facts) -> list[LedgerRun]:
@@ -82,35 +94,37 @@ def _ledger_runs(facts: Facts) -> list[LedgerRun]:
             position=row["position"],
             attempt=row["attempt"],
             completed=row["status"] == "completed" and bool(_LINES.search(row["result"] or "")),
-            ordered=(promise := promised.get(row["id"])) is not None and promise.ordered and not _moved(row),
+            ordered=(promise := promised.get(row["id"])) is not None
+            and promise.ordered
+            and not _was_manually_requeued(row),
         )
         for row in facts.runs
     ]
 
 
-def _moved(row: Row) -> bool:
+def _was_manually_requeued(row: Row) -> bool:
     """Requeued by hand, which makes it eligible anew."""
     return bool((row["recovery"] or {}).get("manual_requeue_count"))
 
 
-def _promises(facts: Facts) -> Iterator[Violation]:
+def _check_accepted_runs(facts: Facts) -> Iterator[Violation]:
     """I1, I6: what was accepted is there once, and over."""
     rows = {row["id"]: row for row in facts.runs}
-    told = Counter(promise.run for promise in facts.promises)
+    accepted = Counter(promise.run for promise in facts.promises)
     for promise in facts.promises:
         row = rows.get(promise.run)
         if row is None:
             yield Violation("lost", promise.session, f"{promise.run} was accepted and is not in SQL")
         elif row["status"] not in TERMINAL:
             yield Violation("open", promise.session, f"{promise.run} is {row['status']} ({row['queued_reason']})")
-        if told[promise.run] > 1:
-            yield Violation("merged", promise.session, f"{promise.run} is the answer to {told[promise.run]} keys")
+        if accepted[promise.run] > 1:
+            yield Violation("merged", promise.session, f"{promise.run} is the answer to {accepted[promise.run]} keys")
     for row in facts.runs:
-        if row["id"] not in told:
+        if row["id"] not in accepted:
             yield Violation("doubled", row["session_id"], f"{row['id']} is in SQL and nobody was told of it")
 
 
-def _ends(facts: Facts) -> Iterator[Violation]:
+def _check_final_statuses(facts: Facts) -> Iterator[Violation]:
     """Nothing fails, times out or is cancelled that nobody asked for."""
     cancelled = {run for run, _ in facts.cancels}
     promised = {promise.run: promise for promise in facts.promises}
@@ -118,13 +132,13 @@ def _ends(facts: Facts) -> Iterator[Violation]:
         promise, status = promised.get(row["id"]), row["status"]
         if promise is None or status not in TERMINAL or status == "completed" or status in promise.may:
             continue
-        if status == "cancelled" and (row["id"] in cancelled or row["stop_reason"] in _ASKED_STOPS):
+        if status == "cancelled" and (row["id"] in cancelled or row["stop_reason"] in _REQUESTED_STOP_REASONS):
             continue
         why = f"{row['error_code']}: {row['error_message']}" if row["error_code"] else row["stop_reason"]
         yield Violation("unasked-end", row["session_id"], f"{row['id']} is {status} ({why})")
 
 
-def _starts(facts: Facts) -> Iterator[Violation]:
+def _check_attempt_counts(facts: Facts) -> Iterator[Violation]:
     """``attempt`` is the number of starts; one row each; at most one process (and its grandchild) lives in each."""
     numbers = defaultdict[str, list[int]](list)
     for row in facts.attempts:
@@ -136,25 +150,25 @@ def _starts(facts: Facts) -> Iterator[Violation]:
     pids = defaultdict[tuple[str, str, int], set[int]](set)
     for line in facts.lines:
         pids[line.session, line.run, line.attempt].add(line.pid)
-    twins = {promise.run for promise in facts.promises if promise.grandchild}
+    with_grandchild = {promise.run for promise in facts.promises if promise.grandchild}
     for (session, run, attempt), found in pids.items():
-        if len(found) > (2 if run in twins else 1):
+        if len(found) > (2 if run in with_grandchild else 1):
             yield Violation("double-spawn", session, f"{run}#{attempt} was executed by {len(found)} processes")
 
 
-def _traces(facts: Facts) -> Iterator[Violation]:
+def _check_ledger_output(facts: Facts) -> Iterator[Violation]:
     """What a completed run says of its lines is what its last attempt wrote; who never started has written nothing."""
-    most = Counter[tuple[str, int]]()
+    line_counts = Counter[tuple[str, int]]()
     for line in facts.lines:
-        most[line.run, line.attempt] = max(most[line.run, line.attempt], line.number)
+        line_counts[line.run, line.attempt] = max(line_counts[line.run, line.attempt], line.number)
     for row in facts.runs:
-        said = _LINES.search(row["result"] or "") if row["status"] == "completed" else None
-        if said and int(said[1]) > most[row["id"], row["attempt"]]:
-            detail = f"{row['id']} says {said[0]}, its attempt {row['attempt']} wrote {most[row['id'], row['attempt']]}"
+        reported = _LINES.search(row["result"] or "") if row["status"] == "completed" else None
+        if reported and int(reported[1]) > line_counts[row["id"], row["attempt"]]:
+            detail = f"{row['id']} says {reported[0]}, its attempt {row['attempt']} wrote {line_counts[row['id'], row['attempt']]}"
             yield Violation("no-end", row["session_id"], detail)
 
 
-_BEFORE: Mapping[str, tuple[frozenset[str], str]] = {
+_START_PRECONDITIONS: Mapping[str, tuple[frozenset[str], str]] = {
     "recovered": (frozenset({"worker_lost"}), "run.recovered"),
     "released": (frozenset({"released"}), "run.released"),
     "retried": (frozenset({"failed", "timed_out"}), "run.retrying"),
@@ -165,7 +179,7 @@ _BEFORE: Mapping[str, tuple[frozenset[str], str]] = {
 
 def unexplained(attempts: Sequence[Row], events: Sequence[Row]) -> Iterator[Row]:
     """Attempts without a recorded reason, or whose reason contradicts the attempt before."""
-    told = {(row["run_id"], row["attempt"], row["type"]) for row in events}
+    recorded_events = {(row["run_id"], row["attempt"], row["type"]) for row in events}
     by_number = {(row["run_id"], row["attempt"]): row for row in attempts}
     for row in attempts:
         before = by_number.get((row["run_id"], row["attempt"] - 1))
@@ -173,12 +187,16 @@ def unexplained(attempts: Sequence[Row], events: Sequence[Row]) -> Iterator[Row]
             continue
         if row["reason"] == "requeued" and row["attempt"] == 1:
             continue  # it had ended before it was ever started
-        outcomes, event = _BEFORE.get(row["reason"], (frozenset(), ""))
-        if before is None or before["outcome"] not in outcomes or (row["run_id"], before["attempt"], event) not in told:
+        outcomes, event = _START_PRECONDITIONS.get(row["reason"], (frozenset(), ""))
+        if (
+            before is None
+            or before["outcome"] not in outcomes
+            or (row["run_id"], before["attempt"], event) not in recorded_events
+        ):
             yield row
 
 
-def _explanations(facts: Facts) -> Iterator[Violation]:
+def _check_attempt_reasons(facts: Facts) -> Iterator[Violation]:
     session = {row["id"]: row["session_id"] for row in facts.runs}
     outcome = {(row["run_id"], row["attempt"]): row["outcome"] for row in facts.attempts}
     for row in unexplained(facts.attempts, facts.events):
@@ -192,12 +210,12 @@ def _explanations(facts: Facts) -> Iterator[Violation]:
             yield Violation("unexplained", session.get(row["run_id"], ""), detail)
 
 
-def _recoveries(facts: Facts) -> Iterator[Violation]:
+def _check_recovery_counts(facts: Facts) -> Iterator[Violation]:
     """``recovery_attempts`` is what recovery has done since the last requeue by hand."""
     lost = Counter(row["run_id"] for row in facts.attempts if row["outcome"] == "worker_lost")
     for row in facts.runs:
         counted = row["recovery_attempts"] + int((row["recovery"] or {}).get("total", {}).get("recovered", 0) or 0)
-        if _moved(row) or row["status"] == "cancelled":
+        if _was_manually_requeued(row) or row["status"] == "cancelled":
             wrong = row["recovery_attempts"] > lost[row["id"]]
         else:
             wrong = counted != lost[row["id"]]
@@ -206,7 +224,7 @@ def _recoveries(facts: Facts) -> Iterator[Violation]:
             yield Violation("recoveries", row["session_id"], detail)
 
 
-def _events(facts: Facts) -> Iterator[Violation]:
+def _check_events(facts: Facts) -> Iterator[Violation]:
     """Numbers without gaps; after the last ``run.queued`` of a run exactly one end, and it is the one in its row."""
     numbers = defaultdict[str, list[int]](list)
     of_run = defaultdict[str, list[str]](list)
@@ -219,29 +237,29 @@ def _events(facts: Facts) -> Iterator[Violation]:
             detail = f"{len(numbers[row['id']])} events under numbers up to {row['event_seq']}"
             yield Violation("events", row["id"], detail)
     for row in facts.runs:
-        yield from _story(row, of_run[row["id"]])
+        yield from _check_run_events(row, of_run[row["id"]])
 
 
-def _story(row: Row, types: Sequence[str]) -> Iterator[Violation]:
+def _check_run_events(row: Row, types: Sequence[str]) -> Iterator[Violation]:
     last_queued = max((index for index, kind in enumerate(types) if kind == "run.queued"), default=-1)
-    ends = [kind for kind in types[last_queued + 1 :] if kind in _ENDS]
-    wanted = [f"run.{row['status']}"] if row["status"] in TERMINAL else []
-    if last_queued < 0 or ends != wanted:
+    ends = [kind for kind in types[last_queued + 1 :] if kind in _TERMINAL_EVENTS]
+    expected = [f"run.{row['status']}"] if row["status"] in TERMINAL else []
+    if last_queued < 0 or ends != expected:
         yield Violation("events", row["session_id"], f"{row['id']} is {row['status']}, its events are {list(types)}")
     ended = False
     for kind in types:
-        if ended and not kind.startswith(_AFTER_AN_END):
+        if ended and not kind.startswith(_ALLOWED_AFTER_TERMINAL):
             yield Violation("events", row["session_id"], f"{row['id']}: {kind} after its end, of {list(types)}")
-        ended = (ended or kind in _ENDS) and kind != "run.queued"
+        ended = (ended or kind in _TERMINAL_EVENTS) and kind != "run.queued"
 
 
-def _cancels(facts: Facts) -> Iterator[Violation]:
+def _check_cancellations(facts: Facts) -> Iterator[Violation]:
     """Removed: it never starts again, and ends cancelled. Too late: it had ended. Signalled: it ends."""
     rows = {row["id"]: row for row in facts.runs}
     wrote = {line.run for line in facts.lines}
     for run, answer in facts.cancels:
         row = rows.get(run)
-        if row is None or _moved(row):
+        if row is None or _was_manually_requeued(row):
             continue
         if answer == "removed" and row["status"] != "cancelled":
             yield Violation("cancel", row["session_id"], f"{run} was removed and is {row['status']}")
@@ -249,7 +267,7 @@ def _cancels(facts: Facts) -> Iterator[Violation]:
             yield Violation("cancel", row["session_id"], f"{run} was removed before any start, and has lived")
 
 
-def _leftovers(facts: Facts) -> Iterator[Violation]:
+def _check_leftover_state(facts: Facts) -> Iterator[Violation]:
     """Nobody owns, holds or awaits anything any more."""
     for row in facts.owners:
         detail = f"{row['session_id']} is owned by {row['worker_id']} (parked: {row['parked']})"

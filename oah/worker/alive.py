@@ -10,41 +10,41 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.ports.clock import Clock
-from oah.worker.engine import Engine
+from oah.worker.engine import DispatchLoop
 
 
 @dataclass(slots=True)
-class _Seen:
+class _Progress:
     turns: int
     since: float
 
 
-class Alive:
+class LivenessCheck:
     """Asked by probes, from any thread: what has not moved between two questions for ``limit`` is stuck."""
 
-    def __init__(self, clock: Clock, engines: Sequence[Engine], *, limit: timedelta) -> None:
+    def __init__(self, clock: Clock, loops: Sequence[DispatchLoop], *, limit: timedelta) -> None:
         self._clock = clock
-        self._engines = engines
+        self._loops = loops
         self._limit = limit.total_seconds()
         self._lock = threading.Lock()
-        self._seen: dict[str, _Seen] = {}
+        self._progress: dict[str, _Progress] = {}
 
     def stuck(self) -> list[str]:
         """Why this process is better started again; empty while everything moves, or is not to (before its start, after
         its stop)."""
-        found = [self._still(engine) for engine in self._engines if engine.turns and not engine.stopping.is_set()]
+        found = [self._check_loop(loop) for loop in self._loops if loop.progress_count and not loop.stopping.is_set()]
         return [reason for reason in found if reason is not None]
 
-    def _still(self, engine: Engine) -> str | None:
+    def _check_loop(self, loop: DispatchLoop) -> str | None:
         """The engine that claims hears something every few seconds. Another may sleep until there is work."""
-        now, turns = self._clock.monotonic(), engine.turns
-        sleeps = engine is not self._engines[-1] and not engine.stepping
+        now, turns = self._clock.monotonic(), loop.progress_count
+        sleeps = loop is not self._loops[-1] and not loop.stepping
         with self._lock:
-            seen = self._seen.get(engine.name)
+            seen = self._progress.get(loop.name)
             if seen is None or seen.turns != turns or sleeps:
-                self._seen[engine.name] = _Seen(turns, now)
+                self._progress[loop.name] = _Progress(turns, now)
                 return None
-            still = now - seen.since
-        if still < self._limit:
+            stalled_for = now - seen.since
+        if stalled_for < self._limit:
             return None
-        return f"the {engine.name} loop has not moved for {still:.0f} s"
+        return f"the {loop.name} loop has not moved for {stalled_for:.0f} s"

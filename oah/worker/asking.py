@@ -9,73 +9,77 @@ from datetime import timedelta
 
 from oah.core.model.ids import SessionId
 from oah.ports.agent import Agent
-from oah.ports.questions import Asked
+from oah.ports.questions import NewQuestion
 from oah.ports.store import RunFence
-from oah.services.settle import Ended, SettleRuns
+from oah.services.settle import SettledSession, SettleRuns
 from oah.worker.context import WorkerContext
-from oah.worker.table import Table
-from oah.worker.waiting import Waiting, numbered
-from oah.worker.work import Answered, Asks
+from oah.worker.table import LeaseTable
+from oah.worker.waiting import WaitingRuns, set_question_number
+from oah.worker.work import AutoAnswer, SuspendedAttempt
 
 
-class Asking:
+class QuestionRecorder:
     """``ask`` and ``tell`` raise Unavailable: call them again."""
 
-    def __init__(self, context: WorkerContext, table: Table, waiting: Waiting, service: SettleRuns) -> None:
+    def __init__(self, context: WorkerContext, table: LeaseTable, waiting: WaitingRuns, service: SettleRuns) -> None:
         self._context = context
         self._table = table
         self._waiting = waiting
         self._service = service
         self._lock = threading.Lock()
-        self._answers: deque[Answered] = deque()
+        self._answers: deque[AutoAnswer] = deque()
 
     @property
     def pending(self) -> bool:
         """Whether something is to be told."""
         return bool(self._answers)
 
-    def answered(self, answered: Answered) -> None:
+    def queue_answer(self, answered: AutoAnswer) -> None:
         """Hand over what a policy has answered; from any thread."""
         with self._lock:
             self._answers.append(answered)
 
-    def tell(self, happened: Callable[[Sequence[tuple[SessionId, int]]], None]) -> None:
+    def flush_answers(self, on_events: Callable[[Sequence[tuple[SessionId, int]]], None]) -> None:
         """Few, and each an event of its own; ``happened`` is told of committed ones."""
         while self._answers:
             each = self._answers[0]
             data = {"by": "policy", "rule": each.rule, "how": each.how, "choice": each.choice}
             question = {"name": each.question.name, "kind": each.question.kind.value, "text": each.question.text}
-            number = self._context.store.questions.note_answer(each.fence, {**data, "question": question})
+            number = self._context.store.questions.record_auto_answer(each.fence, {**data, "question": question})
             with self._lock:
                 self._answers.popleft()
             self._context.telemetry.count("oah_questions_total", kind=each.question.kind.value, outcome=each.how)
             if number:
-                happened([(each.fence.session_id, number)])
+                on_events([(each.fence.session_id, number)])
 
-    def ask(self, items: Sequence[Asks], refused: Callable[[RunFence, Agent | None], None]) -> list[Ended]:
+    def record_questions(
+        self, items: Sequence[SuspendedAttempt], refused: Callable[[RunFence, Agent | None], None]
+    ) -> list[SettledSession]:
         """The runs wait from now on; their sessions, to be freed as parked: they are called when somebody answers."""
-        replies = self._service.ask([self._asked(item) for item in items])
-        ended: list[Ended] = []
+        replies = self._service.record_questions([self._build_record(item) for item in items])
+        ended: list[SettledSession] = []
         for item, reply in zip(items, replies, strict=True):
             if not reply.after.applied:
                 refused(item.fence, item.waited.agent)
                 continue
             kind = item.waited.question.kind.value
             self._context.telemetry.count("oah_questions_total", kind=kind, outcome="asked")
-            self._waiting.put(numbered(item.assignment, reply.number))
-            self._table.waits(item.fence)
-            ended.append(Ended(item.fence.session_id, item.fence.token, reply.after, parked=True, waits=True))
+            self._waiting.put(set_question_number(item.assignment, reply.number))
+            self._table.set_waiting(item.fence)
+            ended.append(SettledSession(item.fence.session_id, item.fence.token, reply.after, parked=True, waits=True))
         return ended
 
-    def _asked(self, item: Asks) -> Asked:
+    def _build_record(self, item: SuspendedAttempt) -> NewQuestion:
         waited = item.waited
-        return Asked(item.fence, waited.key, _reason(item), waited.question.document(), self._wait_timeout(item))
+        return NewQuestion(
+            item.fence, waited.key, _summarize_question(item), waited.question.to_dict(), self._wait_timeout(item)
+        )
 
-    def _wait_timeout(self, item: Asks) -> timedelta:
+    def _wait_timeout(self, item: SuspendedAttempt) -> timedelta:
         return self._context.wait_timeout(item.assignment.started.session.lane.profile)
 
 
-def _reason(item: Asks) -> str:
+def _summarize_question(item: SuspendedAttempt) -> str:
     """What is asked, in a line."""
     question = item.waited.question
     first = next((line.strip() for line in question.text.splitlines() if line.strip()), "")

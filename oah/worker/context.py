@@ -16,14 +16,14 @@ from oah.core.model.lane import Lane
 from oah.core.policy import claim_order, pressure, retry
 from oah.core.policy.answers import Rule
 from oah.core.policy.pressure import Usage
-from oah.ports.agent import AgentFactory, KillLadder
+from oah.ports.agent import AgentFactory, KillEscalation
 from oah.ports.broker import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.epochs import EpochSource
-from oah.ports.history import OutcomeLog
+from oah.ports.history import OutcomeSpool
 from oah.ports.homes import Homes
-from oah.ports.hooks import HookCaller, NoHookCaller
-from oah.ports.secrets import NoSecrets, Secrets
+from oah.ports.hooks import HookCaller, NullHookCaller
+from oah.ports.secrets import NullSecrets, Secrets
 from oah.ports.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.ports.terminal import AgentHost
@@ -44,7 +44,7 @@ class WorkerRules:
     drain_then: AtDeadline = AtDeadline.REQUEUE
     """What becomes of runs that still run when the grace is over."""
     heartbeat: timedelta
-    ladder: KillLadder = field(default_factory=KillLadder)
+    ladder: KillEscalation = field(default_factory=KillEscalation)
     slots_min: int | None = None
     """Open at least; None: all of them, always."""
     slot_idle: timedelta = timedelta(minutes=1)
@@ -64,7 +64,7 @@ class WorkerRules:
     """The user that agents run as; None: the worker's own."""
 
     @property
-    def least(self) -> int:
+    def min_open_slots(self) -> int:
         """Slots that are always open."""
         return self.slots if self.slots_min is None else min(self.slots_min, self.slots)
 
@@ -79,7 +79,7 @@ class WorkerRules:
         return self.lease / 6
 
 
-class Figures(Protocol):
+class ProcessUsage(Protocol):
     """What this process uses now."""
 
     @property
@@ -110,14 +110,14 @@ class WorkerContext:
     telemetry: Telemetry
     agent_host: AgentHost
     agents: AgentFactory
-    outcomes: OutcomeLog
+    outcomes: OutcomeSpool
     recover: RecoverOwners
     """For runs whose owner is known to be gone, without waiting for the witnesses."""
     promote: Callable[[], None]
     claim_rules: claim_order.Rules
     retry_rules: Callable[[str], retry.Rules] = lambda profile: retry.Rules()
     """Of a profile, over those of the deployment."""
-    figures: Callable[[], Figures]
+    figures: Callable[[], ProcessUsage]
     """CPU percent and resident bytes of worker and host."""
     machine: Callable[[], Usage] = Usage
     """What the machine uses of its memory, processors and disk."""
@@ -131,7 +131,7 @@ class WorkerContext:
     """Takes away a little of what sessions that are over have left on this host."""
     home_rules: Callable[[str], HomeRules | None]
     """Of a profile; None: its agents have no files."""
-    secrets: Secrets = field(default_factory=NoSecrets)
+    secrets: Secrets = field(default_factory=NullSecrets)
     one_engine: bool
     """SQLite has one writer: claimer and settler share a thread."""
     address: Callable[[], str | None] = lambda: None
@@ -140,7 +140,7 @@ class WorkerContext:
     """What the private endpoint wants to hear."""
     hooks: Callable[[str], tuple[Hook, ...]] = lambda profile: ()
     """Of a profile, those of the deployment first."""
-    hook_caller: HookCaller = field(default_factory=NoHookCaller)
+    hook_caller: HookCaller = field(default_factory=NullHookCaller)
     api_url: Callable[[], str | None] = lambda: None
     """Where agents reach the API; told to them in ``OAH_API_URL``."""
     nats_url: str | None = None
@@ -170,7 +170,9 @@ class WorkerContext:
         if self.place is None:
             return ()
         rules = ((lane, self.home_rules(lane.profile)) for lane in self.lanes)
-        return tuple(lane.at(self.place) for lane, each in rules if each is not None and each.mode != HomeMode.SHARED)
+        return tuple(
+            lane.with_host(self.place) for lane, each in rules if each is not None and each.mode != HomeMode.SHARED
+        )
 
     @property
     def all_lanes(self) -> tuple[Lane, ...]:

@@ -11,15 +11,15 @@ from oah.core.model.timeout import TimeoutReason
 from oah.core.policy import answers
 from oah.ports.store import OutputChunk
 from oah.worker.settler import Settler
-from oah.worker.table import Entry
-from oah.worker.work import Answered, Assignment
+from oah.worker.table import LeaseEntry
+from oah.worker.work import Assignment, AutoAnswer
 
 
 @dataclass(slots=True)
-class Control:
+class WorkerTurnControl:
     """See ports.agent.TurnControl. ``policy``: what profile and workspace say about questions."""
 
-    entry: Entry
+    entry: LeaseEntry
     assignment: Assignment
     settler: Settler
     limit: int
@@ -38,7 +38,7 @@ class Control:
 
     def overdue(self) -> TimeoutReason | None:
         """A limit that the leader watches."""
-        return TimeoutReason.of_stop(self.entry.stop_reason)
+        return TimeoutReason.from_stop_reason(self.entry.stop_reason)
 
     def idle_for(self, seen: timedelta) -> timedelta | None:
         """SQL knows of steps, progress calls and waits; only a mark that begins from now on says that there were
@@ -50,16 +50,16 @@ class Control:
         if self.entry.sql_at < self.asked_at:
             return None
         self.asked_at = None
-        heard = self.entry.heard_at
-        return seen if heard is None else min(seen, timedelta(seconds=max(now - heard, 0.0)))
+        last_activity_at = self.entry.heard_at
+        return seen if last_activity_at is None else min(seen, timedelta(seconds=max(now - last_activity_at, 0.0)))
 
     def answer(self, question: Question) -> str | None:
         """What a rule says, told as an event; None: a person is asked."""
         decision = answers.decide(question, self.policy)
-        if isinstance(decision, answers.Ask):
+        if isinstance(decision, answers.AskUser):
             return None
         how = "denied" if isinstance(decision, answers.Deny) else "allowed"
-        self.settler.answered(Answered(self.assignment.fence, question, decision.choice, decision.rule, how))
+        self.settler.queue_answer(AutoAnswer(self.assignment.fence, question, decision.choice, decision.rule, how))
         return decision.choice
 
     def on_output(self, text: str) -> None:
@@ -68,4 +68,4 @@ class Control:
         if not text or self.assignment.said + size > self.limit:
             return
         self.assignment.said += size
-        self.settler.said(OutputChunk(self.assignment.fence, text))
+        self.settler.queue_output(OutputChunk(self.assignment.fence, text))

@@ -15,31 +15,31 @@ from datetime import timedelta
 from typing import Any, Protocol
 
 from oah.core.model.lane import Lane
-from oah.core.policy.pressure import Pressure, Resource, Usage, judge
+from oah.core.policy.pressure import Pressure, Resource, Usage, evaluate_pressure
 from oah.core.policy.scaling import Decision, History, Rules, Signals, decide
 from oah.errors import LeaseError, Unavailable
 from oah.worker.context import WorkerContext
-from oah.worker.shares import Shares
+from oah.worker.shares import LaneShares
 from oah.worker.slots import Slots
 from oah.worker.work import Assignment
 
 log = logging.getLogger(__name__)
 
-EVERY = timedelta(seconds=1)
+SLOT_SCALE_INTERVAL = timedelta(seconds=1)
 """How often it looks."""
-CALLED_EVERY = 0.25
+WARM_POLL_INTERVAL_SECONDS = 0.25
 """Seconds between two questions to SQL about warm agents: a pass may follow another at once."""
-RECENT = 8
+MAX_RECENT_CHANGES = 8
 """Changes that are remembered."""
 
 
-class Pressed(Protocol):
+class PressureCallback(Protocol):
     """Told whether the machine is under pressure."""
 
     def __call__(self, *, under: bool) -> None: ...
 
 
-class Elastic:
+class SlotScaler:
     """``__call__`` is one pass, in a thread of its own; others read ``pressure``, ``usage`` and ``view``."""
 
     def __init__(
@@ -52,9 +52,9 @@ class Elastic:
     ) -> None:
         self._context = context
         rules = context.rules
-        self._shares = self.shares = Shares(context.all_lanes, context.slot_weight, slots=rules.slots)
+        self._shares = self.shares = LaneShares(context.all_lanes, context.slot_weight, slots=rules.slots)
         self._slots = self.slots = Slots(
-            rules.least,
+            rules.min_open_slots,
             execute=execute,
             freed=freed,
             crashed=crashed,
@@ -63,33 +63,33 @@ class Elastic:
         self._reserve = context.claim_rules.subagent_reserve
         """Idle slots that are no one's but the subagents': what else is ready needs others."""
         self._last_used = [-rules.slot_idle.total_seconds()] * rules.slots
-        self._asked_at = -CALLED_EVERY
+        self._polled_at = -WARM_POLL_INTERVAL_SECONDS
         self._history = History()
-        self._recent: deque[dict[str, Any]] = deque(maxlen=RECENT)
+        self._recent: deque[dict[str, Any]] = deque(maxlen=MAX_RECENT_CHANGES)
         self.usage = Usage()
         self.pressure = Pressure()
-        self.pressed: Pressed = lambda *, under: None
+        self.on_pressure: PressureCallback = lambda *, under: None
         """Told when it begins and when it ends."""
-        self.taking: Callable[[], bool] = lambda: True
+        self.is_accepting: Callable[[], bool] = lambda: True
         """Whether new runs are taken at all: no slot is opened for a cordoned worker."""
-        self.resumes: Callable[[], Sequence[str]] = list
+        self.resumable_profiles: Callable[[], Sequence[str]] = list
         """The profiles of runs that waited and may go on: they are no figure of the queue. They get slots from a worker
         that takes nothing, too, for nobody else has their agents."""
-        self.called: Callable[[], Sequence[str]] = list
+        self.ready_warm_profiles: Callable[[], Sequence[str]] = list
         """The profiles of warm agents that have something to run, likewise. Raises Unavailable."""
-        self.opened: Callable[[], None] = lambda: None
+        self.on_slots_opened: Callable[[], None] = lambda: None
         """Told when there are more slots."""
 
     def __call__(self) -> None:
         """Raises nothing: without a broker slots stay as they are."""
         now = self._context.clock.monotonic()
-        self._press(now)
-        self._size(now)
+        self._update_pressure(now)
+        self._update_size(now)
 
     @property
     def may_open(self) -> bool:
         """Whether it would open more slots."""
-        return self._slots.size < self._context.rules.slots and not self.pressure and self.taking()
+        return self._slots.size < self._context.rules.slots and not self.pressure and self.is_accepting()
 
     @property
     def short_of_memory(self) -> bool:
@@ -101,64 +101,64 @@ class Elastic:
         slots, rules = self._slots, self._context.rules
         return {
             "slots": slots.size,
-            "slots_min": rules.least,
+            "slots_min": rules.min_open_slots,
             "slots_max": rules.slots,
             "busy": slots.busy,
             "weight": slots.used,
             "idle": slots.idle,
-            "saved_for": [str(lane) for lane in self._shares.saved_for],
+            "saved_for": [str(lane) for lane in self._shares.reserved_lanes],
             "pressure": list(self.pressure.names),
-            "usage": {str(resource): self.usage.of(resource) for resource in Resource},
+            "usage": {str(resource): self.usage.get(resource) for resource in Resource},
             "recent": list(self._recent),
         }
 
     # --- pressure ---
 
-    def _press(self, now: float) -> None:
+    def _update_pressure(self, now: float) -> None:
         before, telemetry = self.pressure, self._context.telemetry
         self.usage = self._context.machine()
-        self.pressure = judge(self.usage, self._context.pressure, before, now=now)
+        self.pressure = evaluate_pressure(self.usage, self._context.pressure, before, now=now)
         for resource in Resource:
             telemetry.gauge("oah_worker_pressure", int(resource in self.pressure.since), resource=str(resource))
-            telemetry.gauge("oah_worker_usage", self.usage.of(resource) or 0.0, resource=str(resource))
+            telemetry.gauge("oah_worker_usage", self.usage.get(resource) or 0.0, resource=str(resource))
         if self.pressure.names == before.names:
             return
         if self.pressure:
             log.warning("under pressure (%s): no new runs; %s", ", ".join(self.pressure.names), self.usage)
         else:
             log.info("no pressure any more; %s", self.usage)
-        self.pressed(under=bool(self.pressure))
+        self.on_pressure(under=bool(self.pressure))
 
     # --- size ---
 
-    def _size(self, now: float) -> None:
+    def _update_size(self, now: float) -> None:
         rules, slots = self._context.rules, self._slots
-        elastic = rules.least < rules.slots
+        elastic = rules.min_open_slots < rules.slots
         if not elastic and not self._shares.mixed:
             return
         short = slots.idle - self._reserve < self._shares.heaviest
-        asks = (self.may_open and short) or (self._shares.mixed and slots.used)
-        ready, sure = self._ready() if asks else ({}, True)
+        should_query = (self.may_open and short) or (self._shares.mixed and slots.used)
+        ready, sure = self._count_ready() if should_query else ({}, True)
         if sure:
-            self._shares.seen(ready, now=now)
+            self._shares.update_demand(ready, now=now)
         if elastic:
-            resumes, others = self._own() if short else ((), ())
+            resumes, others = self._read_local_demand() if short else ((), ())
             waiting = sum(count * self._shares.weight(lane.profile) for lane, count in ready.items())
-            self._decide(waiting + self._weigh(others), self._weigh(resumes), now, sure=sure)
+            self._decide(waiting + self._total_weight(others), self._total_weight(resumes), now, sure=sure)
 
-    def _own(self) -> tuple[Sequence[str], Sequence[str]]:
+    def _read_local_demand(self) -> tuple[Sequence[str], Sequence[str]]:
         """The profiles of what only this worker can go on with; the second are those that it does while it takes."""
-        resumes, now = self.resumes(), self._context.clock.monotonic()
-        if not self.may_open or now < self._asked_at + CALLED_EVERY:
+        resumes, now = self.resumable_profiles(), self._context.clock.monotonic()
+        if not self.may_open or now < self._polled_at + WARM_POLL_INTERVAL_SECONDS:
             return resumes, ()
-        self._asked_at = now
+        self._polled_at = now
         try:
-            return resumes, self.called()
+            return resumes, self.ready_warm_profiles()
         except (Unavailable, LeaseError) as error:
             log.debug("what is called is not known: %s", error)
             return resumes, ()
 
-    def _weigh(self, profiles: Sequence[str]) -> int:
+    def _total_weight(self, profiles: Sequence[str]) -> int:
         return sum(map(self._shares.weight, profiles))
 
     def _decide(self, ready: int, resumes: int, now: float, *, sure: bool) -> None:
@@ -171,13 +171,13 @@ class Elastic:
             sure=sure,
         )
         decision = decide(
-            signals, self._rules(now, size, slots.used + resumes), current=size, history=self._history, now=now
+            signals, self._build_rules(now, size, slots.used + resumes), current=size, history=self._history, now=now
         )
         self._history = decision.history
         if decision.desired != size:
-            self._change(size, decision, signals, now)
+            self._resize(size, decision, signals, now)
 
-    def _rules(self, now: float, size: int, needed: int) -> Rules:
+    def _build_rules(self, now: float, size: int, needed: int) -> Rules:
         """Never fewer than were used lately; under pressure never more than there are, and cordoned no more than what
         runs here already needs. What is used lately is all the damping there is, and the counts all the pressure: a
         slot carries one run, and waiting opens no other."""
@@ -185,20 +185,20 @@ class Elastic:
         used = self._slots.peak()
         for slot in range(min(used, rules.slots)):
             self._last_used[slot] = now
-        lately = sum(1 for moment in self._last_used if now - moment < idle)
-        more = 0 if self.pressure else rules.slots if self.taking() else needed
-        most = min(max(size, more), rules.slots)
-        least = min(max(rules.least, lately), most)
+        recently_used = sum(1 for used_at in self._last_used if now - used_at < idle)
+        more = 0 if self.pressure else rules.slots if self.is_accepting() else needed
+        maximum = min(max(size, more), rules.slots)
+        minimum = min(max(rules.min_open_slots, recently_used), maximum)
         return Rules(
-            minimum=least,
-            maximum=most,
+            minimum=minimum,
+            maximum=maximum,
             up_window=1,
             down_window=1,
             up_cooldown=timedelta(0),
             down_cooldown=timedelta(0),
         )
 
-    def _change(self, size: int, decision: Decision, signals: Signals, now: float) -> None:
+    def _resize(self, size: int, decision: Decision, signals: Signals, now: float) -> None:
         grows = decision.desired > size
         for slot in range(size, decision.desired):
             self._last_used[slot] = now  # it is about to be
@@ -216,18 +216,18 @@ class Elastic:
             }
         )
         if grows:
-            self.opened()
+            self.on_slots_opened()
 
-    def _ready(self) -> tuple[Mapping[Lane, int], bool]:
+    def _count_ready(self) -> tuple[Mapping[Lane, int], bool]:
         """Sessions that could be started, by lane; whether that is known."""
         lanes = set(self._context.all_lanes)
         ready: Counter[Lane] = Counter()
         try:
-            figures = self._context.broker.figures()
+            stats = self._context.broker.queue_stats()
         except (Unavailable, LeaseError) as error:
             log.debug("what is ready is not known: %s", error)
             return ready, False
-        for depth in figures.ready:
+        for depth in stats.ready:
             if depth.lane in lanes:
                 ready[depth.lane] += depth.sessions - depth.capped
         return ready, True

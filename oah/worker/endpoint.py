@@ -17,18 +17,18 @@ from oah.errors import Unavailable
 from oah.ports.clock import Clock
 from oah.ports.telemetry import Telemetry
 from oah.ports.viewing import LiveTerminal, LiveTerminals
-from oah.ports.wire import Asked, OpenServer, Page, Wire, WireServer
+from oah.ports.wire import EndpointConnection, EndpointRequest, EndpointResponse, EndpointServer, EndpointServerFactory
 from oah.runtime.component import ThreadComponent
-from oah.runtime.probe import Pages
-from oah.worker.showing import Keyboard, Show
-from oah.worker.writers import Writers
+from oah.runtime.probe import ProbeRoutes
+from oah.worker.showing import KeyboardStream, TerminalStream
+from oah.worker.writers import WriteLeases
 
-MOST_VIEWERS = 200
+MAX_VIEWERS = 200
 """Conversations at once: an API process needs one a terminal and one a writer."""
 _SESSIONS = "sessions"
 
 
-class Endpoint(ThreadComponent):
+class AttachServer(ThreadComponent):
     """``address`` is known once it has started."""
 
     def __init__(
@@ -37,9 +37,9 @@ class Endpoint(ThreadComponent):
         host: str,
         port: int,
         token: str,
-        pages: Pages,
+        pages: ProbeRoutes,
         terminals: LiveTerminals,
-        open_server: OpenServer,
+        open_server: EndpointServerFactory,
         clock: Clock,
         telemetry: Telemetry,
     ) -> None:
@@ -51,8 +51,8 @@ class Endpoint(ThreadComponent):
         self._open = open_server
         self._clock = clock
         self._telemetry = telemetry
-        self._writers = Writers()
-        self._server: WireServer | None = None
+        self._writers = WriteLeases()
+        self._server: EndpointServer | None = None
         self._lock = threading.Lock()
         self._viewers = 0
 
@@ -63,105 +63,109 @@ class Endpoint(ThreadComponent):
 
     def run(self) -> None:
         """Serve until `stop`. Raises Unavailable when it cannot listen there at all."""
-        self._server = self._bound()
-        self.serving()
+        self._server = self._bind()
+        self.mark_started()
         if self.stopping.is_set():
-            self._server.shut()
+            self._server.shutdown()
         self._server.serve()
 
-    def _bound(self) -> WireServer:
+    def _bind(self) -> EndpointServer:
         """At the port wanted, or any free one when it is taken: further workers of a host are found by the registry."""
         try:
-            return self._open(host=self._host, port=self._port, page=self._page, talk=self._talk)
+            return self._open(host=self._host, port=self._port, page=self._handle_request, talk=self._handle_websocket)
         except Unavailable:
             if self._port == 0:
                 raise
-        return self._open(host=self._host, port=0, page=self._page, talk=self._talk)
+        return self._open(host=self._host, port=0, page=self._handle_request, talk=self._handle_websocket)
 
     def interrupt(self) -> None:
         """Hang up on everybody."""
         if self._server is not None:
-            self._server.shut()
+            self._server.shutdown()
 
     # -- pages ------------------------------------------------------------------------------------------------------
 
-    def _page(self, asked: Asked) -> Page | None:
+    def _handle_request(self, asked: EndpointRequest) -> EndpointResponse | None:
         """None: a conversation begins."""
         parts = asked.path.strip("/").split("/")
         if parts[0] != _SESSIONS or len(parts) != 3:
-            return Page(*self._pages.answer(asked.path))
+            return EndpointResponse(*self._pages.handle(asked.path))
         if not hmac.compare_digest(asked.token.encode("utf-8", "replace"), self._token):
             return _problem(401, "unauthorized", "the token of this worker is needed")
-        session_id, what = SessionId(parts[1]), parts[2]
-        if what == "screen" and not asked.upgrades:
+        session_id, resource = SessionId(parts[1]), parts[2]
+        if resource == "screen" and not asked.upgrades:
             live = self._terminals.find(session_id)
-            return _missing() if live is None else Page(200, _json(_screen(live)), "application/json")
-        if what not in ("screen", "terminal", "keyboard") or not asked.upgrades:
+            return (
+                _no_terminal_response()
+                if live is None
+                else EndpointResponse(200, _json(_serialize_screen(live)), "application/json")
+            )
+        if resource not in ("screen", "terminal", "keyboard") or not asked.upgrades:
             return _problem(404, "not_found", f"no page {asked.path}")
-        return self._refusal(session_id, what, asked)
+        return self._check_upgrade(session_id, resource, asked)
 
-    def _refusal(self, session_id: SessionId, what: str, asked: Asked) -> Page | None:
-        if self._viewers >= MOST_VIEWERS:
+    def _check_upgrade(self, session_id: SessionId, what: str, asked: EndpointRequest) -> EndpointResponse | None:
+        if self._viewers >= MAX_VIEWERS:
             return _problem(503, "too_many_viewers", "too many viewers at this worker")
         if what != "keyboard":
-            return _missing() if self._terminals.find(session_id) is None else None
-        by = self._writers.who(session_id)
+            return _no_terminal_response() if self._terminals.find(session_id) is None else None
+        by = self._writers.get_holder(session_id)
         if by is not None and "takeover" not in asked.query:
             return _problem(409, "writer_present", f"{by} is typing there")
         return None
 
     # -- conversations ----------------------------------------------------------------------------------------------
 
-    def _talk(self, wire: Wire) -> None:
-        _, session, what = wire.asked.path.strip("/").split("/")
+    def _handle_websocket(self, connection: EndpointConnection) -> None:
+        _, session, resource = connection.request.path.strip("/").split("/")
         session_id = SessionId(session)
-        self._count(1)
+        self._adjust_viewers(1)
         try:
-            if what == "keyboard":
-                self._type(wire, session_id)
+            if resource == "keyboard":
+                self._stream_input(connection, session_id)
             else:
-                self._show(wire, session_id, once=what == "screen")
-            wire.close()
+                self._stream_output(connection, session_id, once=resource == "screen")
+            connection.close()
         finally:
-            self._count(-1)
+            self._adjust_viewers(-1)
 
-    def _show(self, wire: Wire, session_id: SessionId, *, once: bool) -> None:
+    def _stream_output(self, connection: EndpointConnection, session_id: SessionId, *, once: bool) -> None:
         live = self._terminals.find(session_id)
         if live is None:
-            wire.send(encoded(Note("end", {"reason": "agent_ended"})))
+            connection.send(encoded(Note("end", {"reason": "agent_ended"})))
         elif once:
-            wire.send(encoded(Note("screen", _screen(live))))
+            connection.send(encoded(Note("screen", _serialize_screen(live))))
         else:
-            Show(wire, live, writers=self._writers, clock=self._clock, telemetry=self._telemetry).run()
+            TerminalStream(connection, live, writers=self._writers, clock=self._clock, telemetry=self._telemetry).run()
 
-    def _type(self, wire: Wire, session_id: SessionId) -> None:
-        by = wire.asked.query.get("by", "")[:200]
-        writer = self._writers.take(session_id, by, takeover="takeover" in wire.asked.query)
+    def _stream_input(self, connection: EndpointConnection, session_id: SessionId) -> None:
+        by = connection.request.query.get("by", "")[:200]
+        writer = self._writers.acquire(session_id, by, takeover="takeover" in connection.request.query)
         if writer is None:
             note = {"code": "writer_present", "message": "somebody else is typing there"}
-            wire.send(encoded(Note("refused", note)))
+            connection.send(encoded(Note("refused", note)))
             return
-        self._gauge()
+        self._update_gauges()
         try:
-            Keyboard(wire, session_id, writer, self._terminals).run()
+            KeyboardStream(connection, session_id, writer, self._terminals).run()
         finally:
             live = self._terminals.find(session_id)
             if self._writers.release(session_id, writer) and live is not None:
-                live.let_go()
-            self._gauge()
+                live.detach_writer()
+            self._update_gauges()
 
-    def _count(self, change: int) -> None:
+    def _adjust_viewers(self, change: int) -> None:
         with self._lock:
             self._viewers += change
-        self._gauge()
+        self._update_gauges()
 
-    def _gauge(self) -> None:
+    def _update_gauges(self) -> None:
         writers = len(self._writers)
         self._telemetry.gauge("oah_viewers", writers, kind="write")
         self._telemetry.gauge("oah_viewers", max(self._viewers - writers, 0), kind="read")
 
 
-def _screen(live: LiveTerminal) -> dict[str, Any]:
+def _serialize_screen(live: LiveTerminal) -> dict[str, Any]:
     """A screen as a document."""
     state, screen = live.state(), live.screen()
     return {
@@ -181,9 +185,9 @@ def _json(value: object) -> bytes:
     return json.dumps(value).encode() + b"\n"
 
 
-def _problem(status: int, code: str, title: str) -> Page:
-    return Page(status, _json({"code": code, "title": title}), "application/json")
+def _problem(status: int, code: str, title: str) -> EndpointResponse:
+    return EndpointResponse(status, _json({"code": code, "title": title}), "application/json")
 
 
-def _missing() -> Page:
+def _no_terminal_response() -> EndpointResponse:
     return _problem(404, "no_terminal", "the session has no agent with a terminal here")

@@ -13,7 +13,7 @@ from typing import Protocol
 from oah.runtime.component import ThreadComponent
 
 
-class Duty(Protocol):
+class DispatchTask(Protocol):
     """Work without a thread of its own."""
 
     def pending(self) -> float | None:
@@ -23,46 +23,46 @@ class Duty(Protocol):
         """One batch."""
 
 
-class Engine(ThreadComponent):
+class DispatchLoop(ThreadComponent):
     """Steps its duties in order, again and again; sleeps while none is pending."""
 
     def __init__(self, name: str) -> None:
         super().__init__(name)
-        self._duties: Sequence[Duty] = ()
-        self._bell = threading.Event()
-        self.turns = 0
+        self._tasks: Sequence[DispatchTask] = ()
+        self._wakeup = threading.Event()
+        self.progress_count = 0
         """Grows with every look at the duties, and whenever one of them that takes long says that it goes on."""
         self.stepping = False
         """Whether a duty is being carried out now."""
 
-    def carry(self, *duties: Duty) -> None:
+    def set_tasks(self, *tasks: DispatchTask) -> None:
         """Give it its duties, before ``start``."""
-        self._duties = duties
+        self._tasks = tasks
 
     def wake(self) -> None:
         """Something may be pending now."""
-        self._bell.set()
+        self._wakeup.set()
 
-    def goes_on(self) -> None:
+    def report_progress(self) -> None:
         """A duty that waits for something within a step, as long as it takes, still lives."""
-        self.turns += 1
+        self.progress_count += 1
 
     def interrupt(self) -> None:
         """Let ``stop`` end the wait."""
-        self._bell.set()
+        self._wakeup.set()
 
     def run(self) -> None:
         """Until ``stop``."""
-        self.serving()
+        self.mark_started()
         while not self.stopping.is_set():
-            self._bell.clear()
-            self.turns += 1
-            waits = [self._carry(duty) for duty in self._duties]
+            self._wakeup.clear()
+            self.progress_count += 1
+            waits = [self._run_if_due(task) for task in self._tasks]
             soonest = min((wait for wait in waits if wait is not None), default=None)
             if soonest is None or soonest > 0:
-                self._bell.wait(soonest)
+                self._wakeup.wait(soonest)
 
-    def _carry(self, duty: Duty) -> float | None:
+    def _run_if_due(self, duty: DispatchTask) -> float | None:
         wait = duty.pending()
         if wait is None or wait > 0:
             return wait
@@ -71,5 +71,5 @@ class Engine(ThreadComponent):
             duty.step()
         finally:
             self.stepping = False
-            self.turns += 1
+            self.progress_count += 1
         return duty.pending()

@@ -7,26 +7,26 @@ from datetime import datetime
 from oah.core.model.cordon import Cordon
 from oah.core.model.worker import WorkerReport, WorkerState
 from oah.worker.context import WorkerContext
-from oah.worker.elastic import Elastic
-from oah.worker.recent import LATELY, NOW, RecentWaits
+from oah.worker.elastic import SlotScaler
+from oah.worker.recent import LONG_WINDOW, SHORT_WINDOW, WaitStats
 
 
-def beat(
+def send_heartbeat(
     context: WorkerContext,
     state: WorkerState,
-    elastic: Elastic,
+    scaler: SlotScaler,
     *,
     parked: int,
     cordoned: bool,
     cordon: Cordon | None,
     draining: bool,
     started_at: datetime,
-    waits: RecentWaits,
+    waits: WaitStats,
 ) -> None:
     """One report. Raises Unavailable."""
-    slots, usage = elastic.slots, elastic.usage
+    slots, usage = scaler.slots, scaler.usage
     working = slots.working
-    figures, telemetry = context.figures(), context.telemetry
+    process_stats, telemetry = context.figures(), context.telemetry
     for each in WorkerState:
         telemetry.gauge("oah_worker_state", 1 if each is state else 0, state=str(each))
     telemetry.gauge("oah_worker_slots", slots.size)
@@ -51,21 +51,21 @@ def beat(
         started_at=started_at,
         address=context.address(),
         token=context.token,
-        cpu_percent=figures.cpu_percent,
-        rss_bytes=figures.rss_bytes,
+        cpu_percent=process_stats.cpu_percent,
+        rss_bytes=process_stats.rss_bytes,
         sessions={a.fence.session_id: a.fence.run_id for a in working},
         withdrawn=context.withdrawn,
         embedded=context.embedded,
-        waits=waits.within(LATELY),
-        waits_now=waits.within(NOW),
+        waits=waits.within(LONG_WINDOW),
+        waits_now=waits.within(SHORT_WINDOW),
         slots_max=context.rules.slots,
         weight=slots.used,
-        weights=elastic.shares.weights,
-        pressure=elastic.pressure.names,
+        weights=scaler.shares.weights,
+        pressure=scaler.pressure.names,
         memory_ratio=usage.memory or 0.0,
         load_ratio=usage.load or 0.0,
         disk_ratio=usage.disk or 0.0,
         cordon=cordon,
     )
     serves = () if cordoned or draining else context.home_lanes
-    context.broker.report(report, ttl=max(context.rules.heartbeat * 3, context.rules.lease), serves=serves)
+    context.broker.heartbeat(report, ttl=max(context.rules.heartbeat * 3, context.rules.lease), serves=serves)

@@ -13,60 +13,60 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from oah.core.model.hook import Hook, HookWhen
+from oah.core.model.hook import Hook, HookTrigger
 from oah.core.model.ids import SessionId
 from oah.core.model.run import Outcome, RunStatus
 from oah.errors import OahError, Unavailable
-from oah.ports.hooks import HookAnswer
-from oah.ports.store import AfterRun
+from oah.ports.hooks import HookResult
+from oah.ports.store import RunTransitionResult
 from oah.worker.context import WorkerContext
-from oah.worker.work import Assignment, Finished
+from oah.worker.work import Assignment, FinishedAttempt
 
 log = logging.getLogger(__name__)
 
 THREADS = 4
-WAITING = 256
+MAX_QUEUED_CALLS = 256
 """Calls that wait for a thread; beyond it they are dropped, with a notice."""
-NOTICES = 5
+MAX_NOTICE_ATTEMPTS = 5
 """How often a notice is written to a store that is away, a second apart."""
 
 
-class Hooks:
+class HookRunner:
     """Thread safe."""
 
     def __init__(self, context: WorkerContext) -> None:
         self._context = context
         self._lock = threading.Lock()
-        self._queue: queue.Queue[Callable[[], None]] = queue.Queue(WAITING)
+        self._queue: queue.Queue[Callable[[], None]] = queue.Queue(MAX_QUEUED_CALLS)
         self._threads = 0
-        self.happened: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
+        self.on_events: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
         """Told of committed events."""
 
     # --- moments ---
 
-    def before(self, assignment: Assignment, *, stop: Callable[[], bool]) -> None:
+    def before_run(self, assignment: Assignment, *, stop: Callable[[], bool]) -> None:
         """An attempt begins: wait for its hooks, one after the other, in the slot's thread."""
-        for hook in self._due(assignment, HookWhen.BEFORE_RUN):
+        for hook in self._select_hooks(assignment, HookTrigger.BEFORE_RUN):
             if stop():
                 return
-            facts = self._facts(assignment, HookWhen.BEFORE_RUN, hook)
-            self._judge(assignment, HookWhen.BEFORE_RUN, hook, self._call(hook, facts, stop))
+            facts = self._build_variables(assignment, HookTrigger.BEFORE_RUN, hook)
+            self._record_result(assignment, HookTrigger.BEFORE_RUN, hook, self._call(hook, facts, stop))
 
-    def asked_to_stop(self, assignment: Assignment, *, by: str, reason: str) -> None:
+    def on_cancel(self, assignment: Assignment, *, by: str, reason: str) -> None:
         """Somebody wants the run stopped, and its agent is being told; so are these."""
-        self._later(assignment, HookWhen.ON_CANCEL, {"stopped_by": by, "stop_reason": reason})
+        self._queue_hooks(assignment, HookTrigger.ON_CANCEL, {"stopped_by": by, "stop_reason": reason})
 
-    def over(self, item: Finished, after: AfterRun) -> None:
+    def after_run(self, item: FinishedAttempt, after: RunTransitionResult) -> None:
         """An attempt is settled, and with it the run unless it is tried again."""
         assignment, outcome = item.assignment, item.settlement.outcome
         if assignment is None:
             return
-        again = after.status is RunStatus.QUEUED
-        facts = {**_told(outcome), "final": "0" if again else "1"}
-        self._later(assignment, HookWhen.AFTER_RUN, facts)
-        ended = None if again else HookWhen.at_end(outcome.status)
+        will_retry = after.status is RunStatus.QUEUED
+        facts = {**_outcome_variables(outcome), "final": "0" if will_retry else "1"}
+        self._queue_hooks(assignment, HookTrigger.AFTER_RUN, facts)
+        ended = None if will_retry else HookTrigger.for_status(outcome.status)
         if ended is not None:
-            self._later(assignment, ended, facts)
+            self._queue_hooks(assignment, ended, facts)
 
     @property
     def idle(self) -> bool:
@@ -75,29 +75,29 @@ class Hooks:
 
     # --- calls ---
 
-    def _due(self, assignment: Assignment, when: HookWhen) -> list[Hook]:
+    def _select_hooks(self, assignment: Assignment, when: HookTrigger) -> list[Hook]:
         hooks = self._context.hooks(assignment.started.session.lane.profile)
         return [hook for hook in hooks if when in hook.when]
 
-    def _later(self, assignment: Assignment, when: HookWhen, more: Mapping[str, str]) -> None:
-        for hook in self._due(assignment, when):
-            facts = {**self._facts(assignment, when, hook), **more}
+    def _queue_hooks(self, assignment: Assignment, when: HookTrigger, more: Mapping[str, str]) -> None:
+        for hook in self._select_hooks(assignment, when):
+            facts = {**self._build_variables(assignment, when, hook), **more}
 
             def act(hook: Hook = hook, facts: Mapping[str, str] = facts) -> None:
-                self._judge(assignment, when, hook, self._call(hook, facts, lambda: False))
+                self._record_result(assignment, when, hook, self._call(hook, facts, lambda: False))
 
-            if not self._put(act):
+            if not self._submit(act):
                 log.warning("hook %s at %s is dropped: too many wait", hook.name, when)
                 self._context.telemetry.count("oah_hooks_total", when=when.value, outcome="dropped")
 
-    def _call(self, hook: Hook, facts: Mapping[str, str], stop: Callable[[], bool]) -> HookAnswer:
+    def _call(self, hook: Hook, facts: Mapping[str, str], stop: Callable[[], bool]) -> HookResult:
         try:
             return self._context.hook_caller.call(hook, facts, stop=stop)
         except Exception as error:
             log.exception("hook %s", hook.name)
-            return HookAnswer("not_started", repr(error), timedelta(0))
+            return HookResult("not_started", repr(error), timedelta(0))
 
-    def _judge(self, assignment: Assignment, when: HookWhen, hook: Hook, answer: HookAnswer) -> None:
+    def _record_result(self, assignment: Assignment, when: HookTrigger, hook: Hook, answer: HookResult) -> None:
         outcome = "ok" if answer.reason is None else "timeout" if answer.reason == "timeout" else "failed"
         self._context.telemetry.count("oah_hooks_total", when=when.value, outcome=outcome)
         if answer.reason is None or answer.reason == "interrupted":
@@ -111,14 +111,16 @@ class Hooks:
             "seconds": round(answer.took.total_seconds(), 3),
             "output": answer.output,
         }
-        if not self._put(lambda: self._notice(assignment, data)):
+        if not self._submit(lambda: self._write_notice(assignment, data)):
             log.warning("its notice is dropped: too many wait")
 
-    def _notice(self, assignment: Assignment, data: Mapping[str, Any]) -> None:
+    def _write_notice(self, assignment: Assignment, data: Mapping[str, Any]) -> None:
         fence = assignment.fence
-        for _ in range(NOTICES):
+        for _ in range(MAX_NOTICE_ATTEMPTS):
             try:
-                number = self._context.store.steps.notice(fence.session_id, fence.run_id, fence.attempt, data)
+                number = self._context.store.steps.record_hook_notice(
+                    fence.session_id, fence.run_id, fence.attempt, data
+                )
             except Unavailable:
                 threading.Event().wait(1.0)
                 continue
@@ -126,10 +128,10 @@ class Hooks:
                 log.warning("a hook's notice is lost: %s", error)
                 return
             if number:
-                self.happened([(fence.session_id, number)])
+                self.on_events([(fence.session_id, number)])
             return
 
-    def _facts(self, assignment: Assignment, when: HookWhen, hook: Hook) -> dict[str, str]:
+    def _build_variables(self, assignment: Assignment, when: HookTrigger, hook: Hook) -> dict[str, str]:
         session, fence = assignment.started.session, assignment.fence
         return {
             "hook": hook.name,
@@ -145,7 +147,7 @@ class Hooks:
 
     # --- threads ---
 
-    def _put(self, act: Callable[[], None]) -> bool:
+    def _submit(self, act: Callable[[], None]) -> bool:
         try:
             self._queue.put_nowait(act)
         except queue.Full:
@@ -168,7 +170,7 @@ class Hooks:
                 self._queue.task_done()
 
 
-def _told(outcome: Outcome) -> dict[str, str]:
+def _outcome_variables(outcome: Outcome) -> dict[str, str]:
     facts = {"status": outcome.status.value}
     if outcome.exit_code is not None:
         facts["exit_code"] = str(outcome.exit_code)

@@ -15,7 +15,7 @@ from pathlib import Path
 from oah.core.model.ids import WorkerId
 from oah.errors import Conflict
 
-FURTHER = 1_000
+NAME_SUFFIX_LIMIT = 1_000
 """How many workers of the same base name one host may have."""
 
 
@@ -41,9 +41,9 @@ class Identity:
         os.close(self.descriptor)
 
 
-def take_name(data_dir: Path, base: str, *, exact: bool) -> Identity:
+def reserve_name(data_dir: Path, base: str, *, exact: bool) -> Identity:
     """Lock ``base``, or with ``exact`` False the next free ``base-N``. Raises Conflict when it is taken."""
-    for number in range(1, 2 if exact else FURTHER):
+    for number in range(1, 2 if exact else NAME_SUFFIX_LIMIT):
         name = base if number == 1 else f"{base}-{number}"
         directory = data_dir / "workers" / name
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)

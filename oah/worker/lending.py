@@ -13,26 +13,26 @@ from collections.abc import Callable
 
 from oah.core.model.ids import SessionId
 from oah.errors import LeaseError, Unavailable
-from oah.ports.broker import Free, Target
+from oah.ports.broker import FreeRequest, TargetPlacement
 from oah.ports.commands import WorkerCommand
 from oah.worker.context import WorkerContext
-from oah.worker.errands import Errands
+from oah.worker.errands import RunCommandHandler
 from oah.worker.slots import Slots
-from oah.worker.table import Table
-from oah.worker.waiting import Waiting
+from oah.worker.table import LeaseTable
+from oah.worker.waiting import WaitingRuns
 from oah.worker.work import Assignment
 
 
-class Lending:
+class ChildWaitHandler:
     """Thread safe. ``__call__`` is one pass of the loop that looks after all that waits."""
 
     def __init__(
         self,
         context: WorkerContext,
-        table: Table,
+        table: LeaseTable,
         slots: Slots,
-        waiting: Waiting,
-        errands: Errands,
+        waiting: WaitingRuns,
+        run_commands: RunCommandHandler,
         *,
         freed: Callable[[], None],
     ) -> None:
@@ -41,42 +41,44 @@ class Lending:
         self._slots = slots
         self._waiting = waiting
         self._freed = freed
-        errands.lend = self.lend
+        run_commands.lend = self.lend
         self._lock = threading.Lock()
-        self._untold: dict[SessionId, Free] = {}
+        self._pending_parks: dict[SessionId, FreeRequest] = {}
         """Parked here, and not in the broker yet."""
 
     def __call__(self) -> None:
         """Raises Unavailable: the loop tries again."""
-        self._tell()
+        self._flush_parks()
         self._waiting()
 
     def lend(self, command: WorkerCommand) -> None:
         """Nothing when its turn is over. Raises Unavailable: the broker is told later."""
-        assignment = self._named(command)
-        if assignment is None or not self._table.lends(assignment.fence):
+        assignment = self._find_assignment(command)
+        if assignment is None or not self._table.set_waiting_for_children(assignment.fence):
             return
         fence = assignment.fence
         assignment.lent = int(command.data["number"])
-        self._waiting.lend(assignment)
+        self._waiting.add_child_wait(assignment)
         if not self._slots.lend(assignment):  # it ends at this moment
-            self._waiting.forget(assignment)
+            self._waiting.remove_child_wait(assignment)
             return
         with self._lock:
-            self._untold[fence.session_id] = Free(fence.session_id, fence.token, Target.PARKED)
+            self._pending_parks[fence.session_id] = FreeRequest(fence.session_id, fence.token, TargetPlacement.PARKED)
         self._freed()
-        self._tell()
+        self._flush_parks()
 
-    def _named(self, command: WorkerCommand) -> Assignment | None:
+    def _find_assignment(self, command: WorkerCommand) -> Assignment | None:
         for assignment in self._slots.working:
             if (assignment.fence.run_id, assignment.fence.attempt) == (command.run_id, command.attempt):
                 return assignment
         return None
 
-    def _tell(self) -> None:
+    def _flush_parks(self) -> None:
         with self._lock:
-            frees = [free for session_id, free in self._untold.items() if self._waiting.has_lent(session_id)]
-            self._untold = {free.session_id: free for free in frees}
+            frees = [
+                free for session_id, free in self._pending_parks.items() if self._waiting.has_child_wait(session_id)
+            ]
+            self._pending_parks = {free.session_id: free for free in frees}
         if not frees:
             return
         epochs = self._context.epochs
@@ -87,4 +89,4 @@ class Lending:
             raise Unavailable(f"park again: {error.message}") from error
         with self._lock:
             for free in frees:
-                self._untold.pop(free.session_id, None)
+                self._pending_parks.pop(free.session_id, None)

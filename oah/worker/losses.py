@@ -6,29 +6,29 @@ import logging
 import threading
 from collections.abc import Callable
 
-from oah.ports.store import Stop
-from oah.worker.attempt import end_soon
+from oah.ports.store import StopRequest
+from oah.worker.attempt import close_in_background
 from oah.worker.context import WorkerContext
-from oah.worker.hooks import Hooks
-from oah.worker.keeper import Keeper
+from oah.worker.hooks import HookRunner
+from oah.worker.keeper import WarmAgentEvictor
 from oah.worker.slots import Slots
-from oah.worker.table import Entry, Table
-from oah.worker.waiting import Waiting
+from oah.worker.table import LeaseEntry, LeaseTable
+from oah.worker.waiting import WaitingRuns
 
 log = logging.getLogger(__name__)
 
 
-class Losses:
+class LeaseLossHandler:
     """Called in the thread of a witness. ``look``: runs that wait are to be looked at."""
 
     def __init__(
         self,
         context: WorkerContext,
-        table: Table,
+        table: LeaseTable,
         slots: Slots,
-        waiting: Waiting,
-        keeper: Keeper,
-        hooks: Hooks,
+        waiting: WaitingRuns,
+        evictor: WarmAgentEvictor,
+        hooks: HookRunner,
         *,
         look: Callable[[], None],
     ) -> None:
@@ -36,11 +36,11 @@ class Losses:
         self._table = table
         self._slots = slots
         self._waiting = waiting
-        self._keeper = keeper
+        self._evictor = evictor
         self._hooks = hooks
-        self._look = look
+        self._poll_waiting = look
 
-    def lost(self, entries: list[Entry]) -> None:
+    def lost(self, entries: list[LeaseEntry]) -> None:
         """SQL no longer knows these as ours: end their agents, write nothing."""
         ids = {(entry.session_id, entry.token) for entry in entries}
         log.warning("sessions lost: %s", ", ".join(sorted(session for session, _ in ids)))
@@ -48,21 +48,21 @@ class Losses:
         for assignment in self._slots.working:
             if (assignment.fence.session_id, assignment.fence.token) in ids:
                 assignment.lost = True
-                end_soon(assignment.agent)
+                close_in_background(assignment.agent)
         for assignment in self._waiting.all():
             if (assignment.fence.session_id, assignment.fence.token) in ids:
                 assignment.lost = True
                 self._waiting.end(assignment)
         warm = [entry.session_id for entry in entries if entry.phase == "parked"]
         if warm:
-            threading.Thread(target=self._keeper.end, args=(warm,), daemon=True).start()
+            threading.Thread(target=self._evictor.evict, args=(warm,), daemon=True).start()
 
-    def stop_runs(self, stops: tuple[Stop, ...]) -> None:
+    def stop_runs(self, stops: tuple[StopRequest, ...]) -> None:
         """Somebody wants these runs stopped; their slots see it within a quarter of a second."""
-        news = {stop.fence: stop for stop in stops if self._table.stop(stop)}
-        for assignment in [*self._slots.working, *self._waiting.all()] if news else ():
-            stop = news.get(assignment.fence)
+        new_stops = {stop.fence: stop for stop in stops if self._table.request_stop(stop)}
+        for assignment in [*self._slots.working, *self._waiting.all()] if new_stops else ():
+            stop = new_stops.get(assignment.fence)
             if stop is not None:
-                self._hooks.asked_to_stop(assignment, by=stop.by, reason=stop.reason.value)
-        if news:
-            self._look()
+                self._hooks.on_cancel(assignment, by=stop.by, reason=stop.reason.value)
+        if new_stops:
+            self._poll_waiting()

@@ -14,30 +14,30 @@ from oah.core.model.session import Session
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import Agent, AgentSpec, TurnResult
 from oah.ports.conversations import OpenedAgent
-from oah.ports.homes import HomePlace
-from oah.ports.opening import REFUSED, AgentKind
+from oah.ports.homes import PreparedHome
+from oah.ports.opening import RESUME_REFUSED, AgentKind
 from oah.worker.context import WorkerContext
-from oah.worker.parked import CLOSE_GRACE, Parked
-from oah.worker.table import Entry, Table
+from oah.worker.parked import CLOSE_GRACE, WarmAgents
+from oah.worker.table import LeaseEntry, LeaseTable
 from oah.worker.work import Assignment
 
 log = logging.getLogger(__name__)
 
 
-class Openings:
+class AgentLauncher:
     """Called from slot threads."""
 
-    def __init__(self, context: WorkerContext, table: Table, parked: Parked) -> None:
+    def __init__(self, context: WorkerContext, table: LeaseTable, parked: WarmAgents) -> None:
         self._context = context
         self._table = table
-        self._parked = parked
-        self._places: WeakKeyDictionary[Agent, HomePlace] = WeakKeyDictionary()
+        self._warm_agents = parked
+        self._homes: WeakKeyDictionary[Agent, PreparedHome] = WeakKeyDictionary()
 
-    def __call__(self, assignment: Assignment, entry: Entry) -> tuple[Agent, str]:
+    def __call__(self, assignment: Assignment, entry: LeaseEntry) -> tuple[Agent, str]:
         """The agent and what it is (`warm`, `resumed`, ...). Raises what ports.agent.AgentFactory.open does, and
         AgentError `home_unavailable`, `secret_missing`."""
         run, session = assignment.started.run, assignment.started.session
-        agent = self._parked.take(session.id)
+        agent = self._warm_agents.take(session.id)
         if agent is not None:
             try:
                 agent.bind(run_id=run.id, attempt=run.attempt)
@@ -47,18 +47,18 @@ class Openings:
                 raise
             kind = AgentKind.WARM
         else:
-            agent = self._opened(assignment, entry)
-            kind = agent.opening.kind
+            agent = self._launch(assignment, entry)
+            kind = agent.resume_info.kind
         self._context.telemetry.count("oah_agents_opened_total", agent=str(kind))
         assignment.agent = agent
         return agent, str(kind)
 
-    def facts(self, assignment: Assignment, result: TurnResult, kind: str) -> dict[str, Any]:
+    def collect_outcome_fields(self, assignment: Assignment, result: TurnResult, kind: str) -> dict[str, Any]:
         """What an outcome says of the agent, its conversation and its home, all as they are after the turn."""
         agent, session = assignment.agent, assignment.started.session
         if agent is None:
             return {"agent": kind}
-        opening = agent.opening
+        opening = agent.resume_info
         warm = kind == AgentKind.WARM
         found: dict[str, Any] = {
             "agent": kind if warm else str(opening.kind),
@@ -66,45 +66,45 @@ class Openings:
         }
         if opening.resumable:
             found["session_ref"] = result.session_ref or opening.session_ref
-        place, rules = self._places.get(agent), self._context.home_rules(session.lane.profile)
+        place, rules = self._homes.get(agent), self._context.home_rules(session.lane.profile)
         if place is not None and rules is not None:
-            home = self._context.homes.keep(place, session, rules)
+            home = self._context.homes.save(place, session, rules)
             found["home_mode"] = str(home.mode)
             found["home"] = home if home != session.home else None
         return found
 
     # --- opening ---
 
-    def _opened(self, assignment: Assignment, entry: Entry) -> Agent:
+    def _launch(self, assignment: Assignment, entry: LeaseEntry) -> Agent:
         session = assignment.started.session
         rules = self._context.home_rules(session.lane.profile)
-        place = None if rules is None else self._context.homes.place(session, rules)
-        env = self._env(session)
+        place = None if rules is None else self._context.homes.prepare(session, rules)
+        env = self._resolve_env(session)
         lost = None if place is None else place.lost
         try:
             agent = self._open(assignment, entry, place, env, fresh_because=lost)
         except AgentError as error:
-            if error.code != REFUSED:
+            if error.code != RESUME_REFUSED:
                 raise
             log.warning("session %s: %s: a new conversation begins", session.id, error.message)
             agent = self._open(assignment, entry, place, env, fresh_because="refused")
         if place is not None:
-            self._places[agent] = place
-            self._tell(assignment, agent, place)
+            self._homes[agent] = place
+            self._record_launch(assignment, agent, place)
         return agent
 
     def _open(
         self,
         assignment: Assignment,
-        entry: Entry,
-        place: HomePlace | None,
+        entry: LeaseEntry,
+        place: PreparedHome | None,
         env: dict[str, str],
         *,
         fresh_because: str | None,
     ) -> Agent:
         run, session = assignment.started.run, assignment.started.session
         agent_id = f"{session.id}.{self._context.ids.nonce()[:12]}"
-        self._table.agent(session.id, entry.token, agent_id)
+        self._table.set_agent(session.id, entry.token, agent_id)
         deadline = self._table.deadline(session.id, entry.token)
         if deadline is None:
             raise LeaseError("the session was lost before its agent was opened")
@@ -129,31 +129,31 @@ class Openings:
             )
         )
 
-    def _env(self, session: Session) -> dict[str, str]:
+    def _resolve_env(self, session: Session) -> dict[str, str]:
         """The session's environment; secrets are looked up now, and nowhere else."""
         env: dict[str, str] = {}
         for name, value in session.env.items():
             if isinstance(value, str):
                 env[name] = value
                 continue
-            wanted = value.get("secret", "")
-            found = self._context.secrets.secret(wanted, session.workspace_id)
+            secret_name = value.get("secret", "")
+            found = self._context.secrets.get_secret(secret_name, session.workspace_id)
             if found is None:
                 raise AgentError(
-                    f"the environment's {name} is the secret {wanted}, which this worker does not have",
+                    f"the environment's {name} is the secret {secret_name}, which this worker does not have",
                     code="secret_missing",
-                    hint=f"set OAH_SECRET_{wanted} for the worker, or put a file {wanted} into OAH_SECRETS_DIR",
+                    hint=f"set OAH_SECRET_{secret_name} for the worker, or put a file {secret_name} into OAH_SECRETS_DIR",
                 )
             env[name] = found
         return env
 
-    def _tell(self, assignment: Assignment, agent: Agent, place: HomePlace) -> None:
+    def _record_launch(self, assignment: Assignment, agent: Agent, place: PreparedHome) -> None:
         """Before the turn, for whoever recovers it. What is not recorded now is so with the outcome."""
-        opening = agent.opening
+        opening = agent.resume_info
         if not opening.resumable:
             return
         try:
-            self._context.store.conversations.opened(
+            self._context.store.conversations.record_agent_opened(
                 assignment.fence,
                 OpenedAgent(
                     agent=str(opening.kind),

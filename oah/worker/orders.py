@@ -6,19 +6,19 @@ import logging
 import threading
 from collections.abc import Callable
 
-from oah.core.model.drain import drain_from
+from oah.core.model.drain import parse_drain_options
 from oah.errors import Unavailable
 from oah.ports.commands import CommandKind, WorkerCommand
 from oah.worker.claimer import Claimer
 from oah.worker.context import WorkerContext
-from oah.worker.cordons import Cordons
-from oah.worker.draining import Draining
-from oah.worker.errands import Errands
+from oah.worker.cordons import CordonState
+from oah.worker.draining import DrainController
+from oah.worker.errands import RunCommandHandler
 
 log = logging.getLogger(__name__)
 
 
-class Orders:
+class CommandHandler:
     """``__call__`` reads and obeys; from the ear and from the heartbeat, one after the other: what was said last holds.
 
     ``stopping``: its process ends; that cannot be taken back.
@@ -28,9 +28,9 @@ class Orders:
         self,
         context: WorkerContext,
         claimer: Claimer,
-        cordons: Cordons,
-        drains: Draining,
-        errands: Errands,
+        cordons: CordonState,
+        drains: DrainController,
+        run_commands: RunCommandHandler,
         *,
         stopping: Callable[[], bool],
     ) -> None:
@@ -38,7 +38,7 @@ class Orders:
         self._claimer = claimer
         self._cordons = cordons
         self._drains = drains
-        self._errands = errands
+        self._run_commands = run_commands
         self._stopping = stopping
         self._lock = threading.Lock()
 
@@ -49,7 +49,7 @@ class Orders:
             for command in self._context.store.commands.take_commands(self._context.worker_id):
                 log.info("%s by %s", command.kind, command.by)
                 try:
-                    self._obey(command)
+                    self._execute(command)
                 except Unavailable as error:
                     log.warning("%s by %s: %s", command.kind, command.by, error)
                     failed = failed or error
@@ -58,7 +58,7 @@ class Orders:
         if failed is not None:
             raise failed
 
-    def _obey(self, command: WorkerCommand) -> None:
+    def _execute(self, command: WorkerCommand) -> None:
         match command.kind:
             case CommandKind.CORDON:
                 self._cordons.begin(command)
@@ -69,7 +69,7 @@ class Orders:
                     self._claimer.stopped = False
                 self._cordons.end()
             case CommandKind.DRAIN:
-                self._drains.begin(drain_from(command.data))
-                self._cordons.of_this_life()
+                self._drains.begin(parse_drain_options(command.data))
+                self._cordons.cordon_until_restart()
             case CommandKind.KILL | CommandKind.CLOSE | CommandKind.STEER | CommandKind.INPUT | CommandKind.LEND:
-                self._errands(command)
+                self._run_commands(command)

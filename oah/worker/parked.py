@@ -23,7 +23,7 @@ CLOSE_GRACE = timedelta(seconds=2)
 
 
 @dataclass(frozen=True, slots=True)
-class Warm:
+class WarmAgent:
     """One parked agent. ``since`` is monotonic seconds."""
 
     session_id: SessionId
@@ -32,13 +32,13 @@ class Warm:
     since: float
 
 
-class Ended(Protocol):
+class EvictionCallback(Protocol):
     """Told of every agent the keeper has ended."""
 
-    def __call__(self, warm: Warm, *, empty: bool) -> None: ...
+    def __call__(self, warm: WarmAgent, *, empty: bool) -> None: ...
 
 
-class Parked:
+class WarmAgents:
     """Thread safe. ``ended`` is told of every agent the keeper has ended: (warm, tree verified empty).
 
     ``may_end`` is asked before: a session that was claimed for its next run keeps its agent.
@@ -50,22 +50,22 @@ class Parked:
         capacity: int,
         idle: timedelta,
         clock: Clock,
-        ended: Ended,
+        ended: EvictionCallback,
         may_end: Callable[[SessionId, ClaimToken], bool] = lambda session_id, token: True,
     ) -> None:
         self._capacity = capacity
         self._idle = idle.total_seconds()
         self._clock = clock
-        self._ended = ended
-        self._may_end = may_end
+        self._on_evicted = ended
+        self._may_evict = may_end
         self._lock = threading.Condition()
-        self._warm: OrderedDict[SessionId, Warm] = OrderedDict()
-        self._ending: set[SessionId] = set()
+        self._warm: OrderedDict[SessionId, WarmAgent] = OrderedDict()
+        self._evicting: set[SessionId] = set()
 
     def put(self, session_id: SessionId, token: ClaimToken, agent: Agent) -> None:
         """Keep an idle agent."""
         with self._lock:
-            self._warm[session_id] = Warm(session_id, token, agent, self._clock.monotonic())
+            self._warm[session_id] = WarmAgent(session_id, token, agent, self._clock.monotonic())
 
     def take(self, session_id: SessionId) -> Agent | None:
         """The session's warm agent, for its next run; waits while the keeper ends it.
@@ -73,7 +73,7 @@ class Parked:
         Raises AgentError ``agent_unkillable``: it is of no use any more, and its tree is not empty.
         """
         with self._lock:
-            while session_id in self._ending:
+            while session_id in self._evicting:
                 self._lock.wait(1.0)
             warm = self._warm.pop(session_id, None)
         if warm is None:
@@ -93,27 +93,27 @@ class Parked:
         """Those over the capacity, idle for too long, or dead."""
         now = self._clock.monotonic()
         with self._lock:
-            over = max(len(self._warm) - self._capacity, 0)
+            excess = max(len(self._warm) - self._capacity, 0)
             return [
                 session_id
                 for index, (session_id, warm) in enumerate(self._warm.items())
-                if index < over or now - warm.since > self._idle or not warm.agent.alive()
+                if index < excess or now - warm.since > self._idle or not warm.agent.is_alive()
             ]
 
-    def end(self, sessions: Iterable[SessionId]) -> None:
+    def evict(self, sessions: Iterable[SessionId]) -> None:
         """End agents: close, verify, tell. Blocks; called by the keeper and by drain."""
         for session_id in sessions:
             with self._lock:
                 warm = self._warm.get(session_id)
-                if warm is None or not self._may_end(session_id, warm.token):
+                if warm is None or not self._may_evict(session_id, warm.token):
                     continue
                 del self._warm[session_id]
-                self._ending.add(session_id)
+                self._evicting.add(session_id)
             try:
-                self._ended(warm, empty=warm.agent.close(CLOSE_GRACE))
+                self._on_evicted(warm, empty=warm.agent.close(CLOSE_GRACE))
             finally:
                 with self._lock:
-                    self._ending.discard(session_id)
+                    self._evicting.discard(session_id)
                     self._lock.notify_all()
 
     def __len__(self) -> int:

@@ -16,7 +16,7 @@ from oah.worker.settler import Settler
 log = logging.getLogger(__name__)
 
 
-def prepare(
+def prepare_worker(
     context: WorkerContext,
     settler: Settler,
     stopping: threading.Event,
@@ -33,23 +33,23 @@ def prepare(
     if swept.killed:
         context.telemetry.count("oah_agents_killed_total", swept.killed, reason="swept")
     context.agent_host.start(host_lost, on_frozen=mark_now)
-    us = context.worker_id
-    before = [WorkerId(each) for each in context.outcomes.worker_ids()]
-    _persist(lambda: context.store.recovery.record_worker(us, context.name, context.host), stopping)
-    _persist(settler.deliver_kept, stopping)
-    if before:
-        _persist(lambda: context.recover.known_dead(before, by=us), stopping)
-    context.outcomes.incarnation(us)
-    _persist(context.epochs.current, stopping)
-    _persist(cordons, stopping)
+    worker_id = context.worker_id
+    previous_ids = [WorkerId(each) for each in context.outcomes.worker_ids()]
+    _retry(lambda: context.store.recovery.record_worker(worker_id, context.name, context.host), stopping)
+    _retry(settler.deliver_spooled, stopping)
+    if previous_ids:
+        _retry(lambda: context.recover.recover_dead_workers(previous_ids, by=worker_id), stopping)
+    context.outcomes.record_worker_id(worker_id)
+    _retry(context.epochs.current, stopping)
+    _retry(cordons, stopping)
 
 
-def _persist(act: Callable[[], object], stopping: threading.Event) -> None:
+def _retry(operation: Callable[[], object], stopping: threading.Event) -> None:
     """Until it works or the worker is stopped: nothing is claimed before."""
     wait = 0.1
     while not stopping.is_set():
         try:
-            act()
+            operation()
             return
         except OahError as error:
             if not error.retryable:

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from oah.core.model.retry import NO_WISH, RetryWish, retry_wish
+from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions, parse_retry_options
 from oah.core.model.run import Run
-from oah.core.policy.retry import GiveUp, Retry, Rules, View, decide, merged
+from oah.core.policy.retry import GiveUp, Retry, Rules, View, apply_retry_options, decide
 from oah.errors import InvalidRequest
 from oah.ports.store import RetryPlan, Settlement
 
@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class PlanRetries:
+class RetryPlanner:
     """``rules``: of a profile, over those of the deployment. ``chance``: 0 to 1."""
 
     rules: Callable[[str], Rules]
@@ -29,7 +29,7 @@ class PlanRetries:
 
     def __call__(self, settlement: Settlement, run: Run, profile: str, *, left: timedelta | None) -> Settlement:
         """The settlement, with a plan if there is to be another attempt. ``left``: until the run's deadline."""
-        rules = merged(self.rules(profile), _wish_of(run))
+        rules = apply_retry_options(self.rules(profile), _get_retry_options(run))
         error = settlement.outcome.error
         view = View(
             status=settlement.outcome.status,
@@ -44,10 +44,10 @@ class PlanRetries:
                 return settlement
 
 
-def _wish_of(run: Run) -> RetryWish:
+def _get_retry_options(run: Run) -> RetryOptions:
     try:
-        wish = NO_WISH if run.retry is None else retry_wish(run.retry)
+        options = NO_RETRY_OVERRIDES if run.retry is None else parse_retry_options(run.retry)
     except InvalidRequest as error:  # accepted by a release that let more through
         log.warning("run %s: %s", run.id, error.message)
-        wish = NO_WISH
-    return wish if run.max_retries is None else replace(wish, max_retries=run.max_retries)
+        options = NO_RETRY_OVERRIDES
+    return options if run.max_retries is None else replace(options, max_retries=run.max_retries)

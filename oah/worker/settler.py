@@ -19,25 +19,33 @@ from oah.core.model.session import HoldReason
 from oah.core.policy import retry
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.agent import Agent
-from oah.ports.store import AfterRun, OutputChunk, OwnerRow, RunFence
-from oah.services.settle import Ended, SettleRuns
-from oah.worker.asking import Asking
+from oah.ports.store import OutputChunk, OwnerRow, RunFence, RunTransitionResult
+from oah.services.settle import SettledSession, SettleRuns
+from oah.worker.asking import QuestionRecorder
 from oah.worker.context import WorkerContext
-from oah.worker.parked import Parked
-from oah.worker.table import Table
-from oah.worker.waiting import Waiting
-from oah.worker.work import Answered, Asks, Ending, Finished, Orphaned, Returned, Unparked
+from oah.worker.parked import WarmAgents
+from oah.worker.table import LeaseTable
+from oah.worker.waiting import WaitingRuns
+from oah.worker.work import (
+    AutoAnswer,
+    EvictedAgent,
+    ExecutionResult,
+    FinishedAttempt,
+    OrphanedAttempt,
+    ReleasedAttempt,
+    SuspendedAttempt,
+)
 
 log = logging.getLogger(__name__)
 
-BATCH = 64
+BATCH_SIZE = 64
 """Members of one transaction: beyond it the gain is small and the locks are many (measured)."""
 
-STUCK = 2.0
+STUCK_AFTER_SECONDS = 2.0
 """Seconds without a success, while there is something to record, after which a drain no longer waits for it."""
 
 
-VOIDED_GRACE = timedelta(seconds=2)
+ROLLBACK_GRACE = timedelta(seconds=2)
 """How politely the idle agent of a run that was rolled back is ended."""
 
 
@@ -47,68 +55,70 @@ class Settler:
     def __init__(
         self,
         context: WorkerContext,
-        table: Table,
-        parked: Parked,
+        table: LeaseTable,
+        parked: WarmAgents,
         *,
         wake: Callable[[], None],
-        waiting: Waiting | None = None,
+        waiting: WaitingRuns | None = None,
     ) -> None:
         self._context = context
         self._table = table
-        self._parked = parked
+        self._warm_agents = parked
         self._wake = wake
         self._service = SettleRuns(context.store, context.broker, context.epochs, context.telemetry)
-        self._asking = Asking(context, table, Waiting(context, table) if waiting is None else waiting, self._service)
+        self._questions = QuestionRecorder(
+            context, table, WaitingRuns(context, table) if waiting is None else waiting, self._service
+        )
         self._lock = threading.Lock()
-        self._endings: deque[Ending] = deque()
+        self._results: deque[ExecutionResult] = deque()
         self._chunks: deque[OutputChunk] = deque()
-        self._unplaced: list[Ended] = []
-        self._kept: set[RunFence] = set()
+        self._unplaced: list[SettledSession] = []
+        self._spooled: set[RunFence] = set()
         """Outcomes on this machine's disk."""
-        self._store_away = False
-        self._batch: Sequence[Ending] = ()
+        self._store_unavailable = False
+        self._batch: Sequence[ExecutionResult] = ()
         """What is being recorded."""
         self._trying_since: float | None = None
         self._stepping = False
         self._retry_at = 0.0
         self._backoff = 0.0
-        self.called: Callable[[], None] = lambda: None
+        self.on_work_ready: Callable[[], None] = lambda: None
         """Told when a parked session of ours is called already."""
-        self.happened: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
+        self.on_events: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
         """Told of committed events: (session, last number)."""
-        self.over: Callable[[Finished, AfterRun], None] = lambda item, after: None
+        self.on_attempt_settled: Callable[[FinishedAttempt, RunTransitionResult], None] = lambda item, after: None
         """Told of each attempt that is settled."""
-        self.parked: Callable[[SessionId, AfterRun], None] = lambda session_id, after: None
+        self.on_parked: Callable[[SessionId, RunTransitionResult], None] = lambda session_id, after: None
         """Told of each agent that stays warm."""
-        self.settled: Callable[[], None] = lambda: None
+        self.on_batch_settled: Callable[[], None] = lambda: None
         """Told after each batch: outcomes that bounded the claims are gone."""
 
     # --- from other threads ---
 
-    def ended(self, *endings: Ending) -> None:
+    def queue_results(self, *results: ExecutionResult) -> None:
         """Hand over what has ended. While SQL is known to be away it is on the disk when this returns."""
-        if self._store_away:
-            self._keep(endings)
+        if self._store_unavailable:
+            self._spool(results)
         with self._lock:
-            self._endings.extend(endings)
+            self._results.extend(results)
         self._wake()
 
-    def said(self, chunk: OutputChunk) -> None:
+    def queue_output(self, chunk: OutputChunk) -> None:
         """Hand over text of a running attempt."""
         with self._lock:
             self._chunks.append(chunk)
         self._wake()
 
-    def answered(self, answered: Answered) -> None:
+    def queue_answer(self, answered: AutoAnswer) -> None:
         """Hand over what a policy has answered."""
-        self._asking.answered(answered)
+        self._questions.queue_answer(answered)
         self._wake()
 
     @property
     def unsettled(self) -> int:
         """Endings that are not committed and freed yet."""
         with self._lock:
-            return len(self._endings) + len(self._unplaced)
+            return len(self._results) + len(self._unplaced)
 
     @property
     def idle(self) -> bool:
@@ -119,20 +129,20 @@ class Settler:
     def stuck(self) -> bool:
         """Whether a store has not taken anything for a while, by refusing or by silence."""
         since = self._trying_since
-        return since is not None and self._context.clock.monotonic() - since > STUCK
+        return since is not None and self._context.clock.monotonic() - since > STUCK_AFTER_SECONDS
 
-    def secure(self) -> None:
+    def spool_pending(self) -> None:
         """Put on the disk whatever is not recorded yet, also what a hanging store may be recording now."""
         with self._lock:
-            left = [*self._batch, *self._endings]
-        self._keep(left)
+            left = [*self._batch, *self._results]
+        self._spool(left)
 
     # --- the duty ---
 
     def pending(self) -> float | None:
         """Seconds until ``step`` has something to do; None: nothing."""
         with self._lock:
-            if not (self._endings or self._chunks or self._unplaced or self._asking.pending):
+            if not (self._results or self._chunks or self._unplaced or self._questions.pending):
                 return None
         return max(self._retry_at - self._context.clock.monotonic(), 0.0)
 
@@ -146,8 +156,8 @@ class Settler:
 
     def _step(self) -> None:
         with self._lock:
-            chunks = [self._chunks.popleft() for _ in range(min(len(self._chunks), BATCH))]
-            batch = [self._endings.popleft() for _ in range(min(len(self._endings), BATCH))]
+            chunks = [self._chunks.popleft() for _ in range(min(len(self._chunks), BATCH_SIZE))]
+            batch = [self._results.popleft() for _ in range(min(len(self._results), BATCH_SIZE))]
             self._batch = batch
         if self._trying_since is None:
             self._trying_since = self._context.clock.monotonic()
@@ -156,173 +166,173 @@ class Settler:
             self._record(chunks, batch)
             self._place()
         except Unavailable as error:
-            self._later(error)
+            self._schedule_retry(error)
         else:
             self._backoff, self._trying_since = 0.0, None
-            self.settled()
+            self.on_batch_settled()
         finally:
             self._batch = ()
 
-    def deliver_kept(self) -> list[SessionId]:
+    def deliver_spooled(self) -> list[SessionId]:
         """Deliver what an earlier incarnation could not. Raises Unavailable."""
-        kept = self._context.outcomes.kept()
-        if kept:
-            self._service.commit(kept, repeated=True)
-            self._context.outcomes.delivered([s.fence for s in kept])
-        return [s.fence.session_id for s in kept]
+        spooled = self._context.outcomes.list_pending()
+        if spooled:
+            self._service.commit(spooled, repeated=True)
+            self._context.outcomes.mark_delivered([s.fence for s in spooled])
+        return [s.fence.session_id for s in spooled]
 
-    def _record(self, chunks: Sequence[OutputChunk], batch: Sequence[Ending]) -> None:
+    def _record(self, chunks: Sequence[OutputChunk], batch: Sequence[ExecutionResult]) -> None:
         """What was said comes before the end, which shuts the fence; what cannot be written stays here, all of it."""
         try:
-            self._say(chunks)
-            self._asking.tell(self.happened)
+            self._write_output(chunks)
+            self._questions.flush_answers(self.on_events)
         except Unavailable:
-            self._put_back(batch)
+            self._requeue_batch(batch)
             raise
         self._commit(batch)
         if chunks or batch:
-            self._store_away = False
+            self._store_unavailable = False
 
-    def _put_back(self, batch: Sequence[Ending]) -> None:
+    def _requeue_batch(self, batch: Sequence[ExecutionResult]) -> None:
         with self._lock:
-            self._endings.extendleft(reversed(batch))
-            waiting = list(self._endings)
-        self._store_away = True
-        self._keep(waiting)
+            self._results.extendleft(reversed(batch))
+            waiting = list(self._results)
+        self._store_unavailable = True
+        self._spool(waiting)
 
-    def _keep(self, endings: Sequence[Ending]) -> None:
+    def _spool(self, results: Sequence[ExecutionResult]) -> None:
         """Each once."""
-        items = [item.settlement for item in endings if isinstance(item, Finished)]
-        new = [settlement for settlement in items if settlement.fence not in self._kept]
+        items = [item.settlement for item in results if isinstance(item, FinishedAttempt)]
+        new = [settlement for settlement in items if settlement.fence not in self._spooled]
         if not new:
             return
         try:
-            self._context.outcomes.keep(new)
+            self._context.outcomes.save(new)
         except Unavailable as error:
             log.error("%d outcomes are in memory only: %s", len(new), error)
         else:
-            self._kept.update(settlement.fence for settlement in new)
+            self._spooled.update(settlement.fence for settlement in new)
 
-    def _say(self, chunks: Sequence[OutputChunk]) -> None:
+    def _write_output(self, chunks: Sequence[OutputChunk]) -> None:
         if not chunks:
             return
         try:
-            numbers = self._service.output(chunks)
+            numbers = self._service.record_output(chunks)
         except Unavailable:
             with self._lock:
                 self._chunks.extendleft(reversed(chunks))
             raise
-        self.happened([(c.fence.session_id, n) for c, n in zip(chunks, numbers, strict=True) if n is not None])
+        self.on_events([(c.fence.session_id, n) for c, n in zip(chunks, numbers, strict=True) if n is not None])
 
-    def _commit(self, batch: Sequence[Ending]) -> None:
-        finished = [item for item in batch if isinstance(item, Finished)]
-        returned = [item for item in batch if isinstance(item, Returned)]
-        orphaned = [item for item in batch if isinstance(item, Orphaned)]
-        unparked = [item for item in batch if isinstance(item, Unparked)]
-        asks = [item for item in batch if isinstance(item, Asks)]
-        groups: list[tuple[Sequence[Ending], Callable[[], None]]] = [
+    def _commit(self, batch: Sequence[ExecutionResult]) -> None:
+        finished = [item for item in batch if isinstance(item, FinishedAttempt)]
+        returned = [item for item in batch if isinstance(item, ReleasedAttempt)]
+        orphaned = [item for item in batch if isinstance(item, OrphanedAttempt)]
+        unparked = [item for item in batch if isinstance(item, EvictedAgent)]
+        questions = [item for item in batch if isinstance(item, SuspendedAttempt)]
+        groups: list[tuple[Sequence[ExecutionResult], Callable[[], None]]] = [
             (finished, lambda: self._finish(finished)),
-            (returned, lambda: self._return(returned)),
-            (orphaned, lambda: self._orphan(orphaned)),
+            (returned, lambda: self._release(returned)),
+            (orphaned, lambda: self._recover_orphans(orphaned)),
             (unparked, lambda: self._unpark(unparked)),
-            (asks, lambda: self._ask(asks)),
+            (questions, lambda: self._record_questions(questions)),
         ]
         try:
             while groups:
-                items, act = groups[0]
+                items, write = groups[0]
                 if items:
-                    act()
+                    write()
                 groups.pop(0)
         except Unavailable:
-            self._put_back([item for items, _ in groups for item in items])
+            self._requeue_batch([item for items, _ in groups for item in items])
             raise
 
-    def _finish(self, items: Sequence[Finished]) -> None:
+    def _finish(self, items: Sequence[FinishedAttempt]) -> None:
         replies = self._service.commit([item.settlement for item in items], repeated=bool(self._backoff))
-        kept = [item.settlement.fence for item in items if item.settlement.fence in self._kept]
-        if kept:
-            self._context.outcomes.delivered(kept)
-            self._kept.difference_update(kept)
+        spooled = [item.settlement.fence for item in items if item.settlement.fence in self._spooled]
+        if spooled:
+            self._context.outcomes.mark_delivered(spooled)
+            self._spooled.difference_update(spooled)
         for item, after in zip(items, replies, strict=True):
             fence = item.settlement.fence
             if not after.applied:
-                self._refused(item)
+                self._handle_rejection(item)
                 continue
-            self._count(item, after)
-            self.over(item, after)
+            self._record_metrics(item, after)
+            self.on_attempt_settled(item, after)
             if item.agent is not None and after.voided:
-                self._end_voided(item, item.agent, after)
+                self._close_rolled_back(item, item.agent, after)
                 continue
             if item.agent is not None:
-                self._parked.put(fence.session_id, fence.token, item.agent)
-                self._table.parked(fence.session_id, fence.token)
-                self.parked(fence.session_id, after)
-            self._unplaced.append(Ended(fence.session_id, fence.token, after, parked=item.agent is not None))
+                self._warm_agents.put(fence.session_id, fence.token, item.agent)
+                self._table.set_parked(fence.session_id, fence.token)
+                self.on_parked(fence.session_id, after)
+            self._unplaced.append(SettledSession(fence.session_id, fence.token, after, parked=item.agent is not None))
 
-    def _end_voided(self, item: Finished, agent: Agent, after: AfterRun) -> None:
+    def _close_rolled_back(self, item: FinishedAttempt, agent: Agent, after: RunTransitionResult) -> None:
         """Rolled back after its turn: what the agent remembers is void. It ends first, then the session is freed."""
         fence = item.settlement.fence
-        self.happened([(fence.session_id, after.event_number)])
+        self.on_events([(fence.session_id, after.event_number)])
 
         def end() -> None:
-            empty = agent.close(VOIDED_GRACE)
-            self._table.agent(fence.session_id, fence.token, None)
+            empty = agent.close(ROLLBACK_GRACE)
+            self._table.set_agent(fence.session_id, fence.token, None)
             self._context.telemetry.count("oah_agents_killed_total", reason="close" if empty else "unkillable")
-            self.ended(Unparked(fence.session_id, fence.token, empty))
+            self.queue_results(EvictedAgent(fence.session_id, fence.token, empty))
 
         threading.Thread(target=end, name="end-voided", daemon=True).start()
 
-    def _count(self, item: Finished, after: AfterRun) -> None:
+    def _record_metrics(self, item: FinishedAttempt, after: RunTransitionResult) -> None:
         outcome = item.settlement.outcome
         if outcome.status is RunStatus.TIMED_OUT and outcome.error is not None:
             self._context.telemetry.count("oah_timeouts_total", code=outcome.error.code)
         if item.settlement.retry is not None and after.status is RunStatus.QUEUED:
             code = None if outcome.error is None else outcome.error.code
-            self._context.telemetry.count("oah_retries_total", reason=retry.label(code))
+            self._context.telemetry.count("oah_retries_total", reason=retry.error_code_label(code))
             self._context.telemetry.observe("oah_run_duration_seconds", item.seconds, status=str(outcome.status))
             return
         status = str(after.status or outcome.status)
         self._context.telemetry.count("oah_runs_settled_total", status=status, class_=str(item.ready_class))
         self._context.telemetry.observe("oah_run_duration_seconds", item.seconds, status=status)
 
-    def _return(self, items: Sequence[Returned]) -> None:
+    def _release(self, items: Sequence[ReleasedAttempt]) -> None:
         replies = self._service.release([item.fence for item in items])
         for item, after in zip(items, replies, strict=True):
             if after.applied:
-                self._unplaced.append(Ended(item.fence.session_id, item.fence.token, after))
+                self._unplaced.append(SettledSession(item.fence.session_id, item.fence.token, after))
             else:
                 self._table.drop(item.fence.session_id, item.fence.token)
 
-    def _orphan(self, items: Sequence[Orphaned]) -> None:
+    def _recover_orphans(self, items: Sequence[OrphanedAttempt]) -> None:
         """Our own rows, trees verified empty: the policy decides at once, nobody has to wait for the witnesses.
 
         A mark of ours between the look and the compare-and-set refuses it, as it refuses any recoverer: look again.
         """
         tokens = {item.fence.session_id: item.fence.token for item in items}
-        rows = self._own_rows(tokens)
+        rows = self._load_owned_rows(tokens)
         refused: set[SessionId] = set()
         for reason in sorted({item.reason for item in items}):
             sessions = {item.fence.session_id for item in items if item.reason == reason}
             chosen = [row for row in rows if row.session_id in sessions]
             done = self._context.recover(chosen, cause=reason, by=self._context.worker_id)
             refused |= {each.owner.session_id for each in done if not each.applied and each.error is None}
-        again = {row.session_id for row in self._own_rows({s: tokens[s] for s in refused})} if refused else set()
+        again = {row.session_id for row in self._load_owned_rows({s: tokens[s] for s in refused})} if refused else set()
         for item in items:
             if item.fence.session_id in again:
-                self.ended(item)
+                self.queue_results(item)
             else:
                 self._table.drop(item.fence.session_id, item.fence.token)
 
-    def _own_rows(self, tokens: Mapping[SessionId, ClaimToken]) -> list[OwnerRow]:
+    def _load_owned_rows(self, tokens: Mapping[SessionId, ClaimToken]) -> list[OwnerRow]:
         """Owner rows that still carry these tokens."""
         return [
-            row for row in self._context.store.owners.owners_of(list(tokens)) if row.token == tokens[row.session_id]
+            row for row in self._context.store.owners.get_owners(list(tokens)) if row.token == tokens[row.session_id]
         ]
 
-    def _ask(self, items: Sequence[Asks]) -> None:
-        self._unplaced += self._asking.ask(items, self._refused_agent)
+    def _record_questions(self, items: Sequence[SuspendedAttempt]) -> None:
+        self._unplaced += self._questions.record_questions(items, self._discard_session)
 
-    def _unpark(self, items: Sequence[Unparked]) -> None:
+    def _unpark(self, items: Sequence[EvictedAgent]) -> None:
         for item in items:
             if not item.empty:  # held before it is free: nobody starts a second tree beside the one that stays
                 self._context.store.sessions.hold_session(item.session_id, None, HoldReason.UNKILLABLE, until_in=None)
@@ -330,11 +340,11 @@ class Settler:
         for (session_id, token), after in zip(
             pairs, self._context.store.attempts.drop_owner(self._context.worker_id, pairs), strict=True
         ):
-            self._move(session_id, token, after)
+            self._queue_placement(session_id, token, after)
 
-    def _move(self, session_id: SessionId, token: ClaimToken, after: AfterRun) -> None:
+    def _queue_placement(self, session_id: SessionId, token: ClaimToken, after: RunTransitionResult) -> None:
         if after.applied:
-            self._unplaced.append(Ended(session_id, token, after))
+            self._unplaced.append(SettledSession(session_id, token, after))
         else:
             self._table.drop(session_id, token)
 
@@ -343,7 +353,7 @@ class Settler:
             return
         items, self._unplaced = self._unplaced, []
         try:
-            called = self._service.place(items)
+            has_work = self._service.place(items)
         except Unavailable:
             self._unplaced = items + self._unplaced
             raise
@@ -351,28 +361,28 @@ class Settler:
             self._unplaced = items + self._unplaced
             self._read_epoch()
             raise Unavailable(f"free again: {error.message}") from error
-        self.happened([(i.session_id, i.after.event_number) for i in items if i.after.event_number])
+        self.on_events([(i.session_id, i.after.event_number) for i in items if i.after.event_number])
         for item in items:
             if not item.parked:
                 self._table.drop(item.session_id, item.token)
-        if called:
-            self.called()
+        if has_work:
+            self.on_work_ready()
 
     def _read_epoch(self) -> None:
         with contextlib.suppress(OahError):
             self._context.epochs.refresh()
 
-    def _refused(self, item: Finished) -> None:
+    def _handle_rejection(self, item: FinishedAttempt) -> None:
         fence = item.settlement.fence
         log.warning("the fence refused the outcome of run %s, attempt %s", fence.run_id, fence.attempt)
-        self._refused_agent(fence, item.agent)
+        self._discard_session(fence, item.agent)
 
-    def _refused_agent(self, fence: RunFence, agent: Agent | None) -> None:
+    def _discard_session(self, fence: RunFence, agent: Agent | None) -> None:
         self._table.drop(fence.session_id, fence.token)
         if agent is not None:
             threading.Thread(target=agent.close, args=(self._context.rules.ladder.key,), daemon=True).start()
 
-    def _later(self, error: Unavailable) -> None:
+    def _schedule_retry(self, error: Unavailable) -> None:
         self._backoff = min(max(self._backoff * 2, 0.1), 2.0)
         self._retry_at = self._context.clock.monotonic() + self._backoff
         log.warning("settle again in %.1f s: %s", self._backoff, error)

@@ -13,12 +13,12 @@ from dataclasses import dataclass
 
 from oah.core.model.lane import Lane
 
-PATIENCE = 5.0
+RESERVE_AFTER_SECONDS = 5.0
 """Seconds that a lane with ready sessions may find too few idle slots before they are saved for it."""
 
 
 @dataclass(frozen=True, slots=True)
-class Share:
+class LaneShare:
     """One claim: its lanes, and how many sessions of them fit. Without lanes it is for sessions that were parked here:
     their agents are there already."""
 
@@ -26,7 +26,7 @@ class Share:
     want: int
 
 
-class Shares:
+class LaneShares:
     """Thread safe."""
 
     def __init__(self, lanes: tuple[Lane, ...], weight: Callable[[str], int], *, slots: int) -> None:
@@ -36,11 +36,11 @@ class Shares:
         weights = sorted({self.weight(lane.profile) for lane in lanes})
         self._groups = {each: tuple(lane for lane in lanes if self.weight(lane.profile) == each) for each in weights}
         self._lock = threading.Lock()
-        self._left: list[int] = []
+        self._remaining: list[int] = []
         self._turn = 0
-        self._unmet: dict[int, float] = {}
-        self._saved_for: int | None = None
-        self.reach: Callable[[], int] = lambda: slots
+        self._waiting_since: dict[int, float] = {}
+        self._reserved_weight: int | None = None
+        self.max_idle_slots: Callable[[], int] = lambda: slots
         """How many slots could be idle at once: none are saved for what would not fit then either."""
 
     def weight(self, profile: str) -> int:
@@ -64,22 +64,22 @@ class Shares:
         return max(self._groups, default=1)
 
     @property
-    def saved_for(self) -> tuple[Lane, ...]:
+    def reserved_lanes(self) -> tuple[Lane, ...]:
         """The lanes that slots are saved for."""
         with self._lock:
-            return () if self._saved_for is None else self._groups[self._saved_for]
+            return () if self._reserved_weight is None else self._groups[self._reserved_weight]
 
     @property
-    def left(self) -> bool:
+    def has_remaining(self) -> bool:
         """Whether lanes of another weight are still to be looked at, since the last ``begin``."""
-        return bool(self._left)
+        return bool(self._remaining)
 
-    def fitting(self, idle: int) -> tuple[Lane, ...]:
+    def claimable_lanes(self, idle: int) -> tuple[Lane, ...]:
         """The lanes of which a session could be started now."""
         with self._lock:
-            if self._saved_for is None and self.heaviest <= idle:
+            if self._reserved_weight is None and self.heaviest <= idle:
                 return self._lanes
-            fit = {weight for weight in self._groups if self._may(weight, idle)}
+            fit = {weight for weight in self._groups if self._can_claim(weight, idle)}
         return tuple(lane for lane in self._lanes if self.weight(lane.profile) in fit)
 
     def begin(self) -> None:
@@ -88,37 +88,37 @@ class Shares:
             weights = list(self._groups)
             self._turn += 1
             start = self._turn % len(weights) if weights else 0
-            self._left = weights[start:] + weights[:start]
+            self._remaining = weights[start:] + weights[:start]
 
-    def next(self, idle: int) -> Share:
+    def next(self, idle: int) -> LaneShare:
         """What to claim, of the weights that are left."""
         with self._lock:
-            if not self._left and not self.mixed:
-                self._left = list(self._groups)
-            while self._left:
-                weight = self._left.pop(0)
-                if self._may(weight, idle):
-                    self._unmet.pop(weight, None)
-                    if self._saved_for == weight:
-                        self._saved_for = None
-                    return Share(self._groups[weight], idle // weight)
-        return Share((), idle)
+            if not self._remaining and not self.mixed:
+                self._remaining = list(self._groups)
+            while self._remaining:
+                weight = self._remaining.pop(0)
+                if self._can_claim(weight, idle):
+                    self._waiting_since.pop(weight, None)
+                    if self._reserved_weight == weight:
+                        self._reserved_weight = None
+                    return LaneShare(self._groups[weight], idle // weight)
+        return LaneShare((), idle)
 
-    def seen(self, ready: Mapping[Lane, int], *, now: float) -> None:
+    def update_demand(self, ready: Mapping[Lane, int], *, now: float) -> None:
         """So many sessions are ready; called every second or so where lanes weigh differently. ``now``: monotonic. A
         weight that has not had its turn since counts as unmet, also while it would fit: others may be faster."""
         with self._lock:
             for weight, lanes in self._groups.items():
                 if any(ready.get(lane, 0) for lane in lanes):
-                    self._unmet.setdefault(weight, now)
+                    self._waiting_since.setdefault(weight, now)
                 else:
-                    self._unmet.pop(weight, None)
-            due = [weight for weight, since in self._unmet.items() if now - since >= PATIENCE]
-            if self._saved_for not in self._unmet:
-                self._saved_for = None
-            if self._saved_for is None and due:
-                self._saved_for = min(due, key=lambda weight: self._unmet[weight])
+                    self._waiting_since.pop(weight, None)
+            due = [weight for weight, since in self._waiting_since.items() if now - since >= RESERVE_AFTER_SECONDS]
+            if self._reserved_weight not in self._waiting_since:
+                self._reserved_weight = None
+            if self._reserved_weight is None and due:
+                self._reserved_weight = min(due, key=lambda weight: self._waiting_since[weight])
 
-    def _may(self, weight: int, idle: int) -> bool:
-        saved = self._saved_for
-        return weight <= idle and (saved in (None, weight) or saved > self.reach())
+    def _can_claim(self, weight: int, idle: int) -> bool:
+        reserved = self._reserved_weight
+        return weight <= idle and (reserved in (None, weight) or reserved > self.max_idle_slots())

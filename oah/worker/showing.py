@@ -17,114 +17,124 @@ from oah.errors import AgentError
 from oah.ports.clock import Clock
 from oah.ports.telemetry import Telemetry
 from oah.ports.viewing import LiveTerminal, LiveTerminals
-from oah.ports.wire import Wire
-from oah.worker.writers import Writer, Writers
+from oah.ports.wire import EndpointConnection
+from oah.worker.writers import WriteLease, WriteLeases
 
-LOOK = timedelta(seconds=0.25)
+POLL_INTERVAL = timedelta(seconds=0.25)
 """How often a quiet terminal's viewer is asked whether it wants something."""
-NOW = timedelta(0)
-SNAPSHOT_PAUSE = 0.2
+NO_WAIT = timedelta(0)
+SNAPSHOT_INTERVAL_SECONDS = 0.2
 """Seconds between two snapshots for one viewer."""
-TYPING = timedelta(seconds=30)
+INPUT_TIMEOUT = timedelta(seconds=30)
 """How long a person's keys wait for a text that is being given to the program."""
 
 
-class Show:
+class TerminalStream:
     """One viewer of one terminal. ``run`` until the agent is gone (a note says so), or the viewer is (Hangup)."""
 
-    def __init__(self, wire: Wire, live: LiveTerminal, *, writers: Writers, clock: Clock, telemetry: Telemetry) -> None:
-        self._wire = wire
+    def __init__(
+        self,
+        connection: EndpointConnection,
+        live: LiveTerminal,
+        *,
+        writers: WriteLeases,
+        clock: Clock,
+        telemetry: Telemetry,
+    ) -> None:
+        self._connection = connection
         self._live = live
         self._writers = writers
         self._clock = clock
         self._telemetry = telemetry
-        self._at: int | None = None
-        self._known = self._typed_by = 0
-        self._painted_at = float("-inf")
-        self._told: dict[str, Note] = {}
+        self._offset: int | None = None
+        self._terminal_version = self._writer_version = 0
+        self._snapshot_at = float("-inf")
+        self._sent_notes: dict[str, Note] = {}
 
     def run(self) -> None:
         """Raises Hangup."""
         while True:
             state = self._live.state()
-            self._tell(state.version)
+            self._send_state_changes(state.version)
             if self._wants_snapshot():
-                self._at = None
-            data = None if self._at is None else self._live.read(self._at, PIECE)
+                self._offset = None
+            data = None if self._offset is None else self._live.read(self._offset, PIECE)
             if data is None:
-                self._paint()
+                self._send_snapshot()
             elif data:
-                assert self._at is not None
-                self._send(Output(self._at, data))
-                self._at += len(data)
+                assert self._offset is not None
+                self._send(Output(self._offset, data))
+                self._offset += len(data)
             elif state.ended:
                 self._send(Note("end", {"reason": "agent_ended"}))
                 return
             else:
-                assert self._at is not None
-                self._live.wait(self._at, state.version, LOOK)
+                assert self._offset is not None
+                self._live.wait(self._offset, state.version, POLL_INTERVAL)
 
-    def _paint(self) -> None:
-        left = self._painted_at + SNAPSHOT_PAUSE - self._clock.monotonic()
+    def _send_snapshot(self) -> None:
+        left = self._snapshot_at + SNAPSHOT_INTERVAL_SECONDS - self._clock.monotonic()
         if left > 0:
             threading.Event().wait(left)
         snapshot = self._live.snapshot()
-        if self._at is not None and snapshot.offset > self._at:
-            missed = snapshot.offset - self._at
+        if self._offset is not None and snapshot.offset > self._offset:
+            missed = snapshot.offset - self._offset
             self._telemetry.count("oah_terminal_skipped_bytes_total", missed)
             self._send(Note("skipped", {"bytes": missed}))
         self._send(snapshot)
-        self._at, self._painted_at = snapshot.offset, self._clock.monotonic()
+        self._offset, self._snapshot_at = snapshot.offset, self._clock.monotonic()
 
     def _wants_snapshot(self) -> bool:
-        said = self._wire.receive(NOW)
-        frame = decoded(said) if isinstance(said, str) else None
+        received = self._connection.receive(NO_WAIT)
+        frame = decoded(received) if isinstance(received, str) else None
         return isinstance(frame, Note) and frame.type == "snapshot"
 
-    def _tell(self, version: int) -> None:
+    def _send_state_changes(self, version: int) -> None:
         """What has changed of size, run and writer since it was told."""
         writers = self._writers.version
-        if (self._known, self._typed_by) == (version, writers):
+        if (self._terminal_version, self._writer_version) == (version, writers):
             return
-        self._known, self._typed_by = version, writers
+        self._terminal_version, self._writer_version = version, writers
         state = self._live.state()
         bound: dict[str, Any] = {"run_id": state.run_id, "attempt": state.attempt, "offset": state.since}
         for kind, data in (
             ("size", {"rows": state.rows, "cols": state.columns}),
             ("bound", bound),
-            ("writer", {"by": self._writers.who(self._live.session_id)}),
+            ("writer", {"by": self._writers.get_holder(self._live.session_id)}),
         ):
             note = Note(kind, data)
-            if self._told.get(kind) != note:
-                self._told[kind] = note
+            if self._sent_notes.get(kind) != note:
+                self._sent_notes[kind] = note
                 self._send(note)
 
     def _send(self, frame: Frame) -> None:
-        self._wire.send(encoded(frame))
+        self._connection.send(encoded(frame))
 
 
-class Keyboard:
+class KeyboardStream:
     """A writer's keys, for as long as it has the lease. Follows the session from agent to agent."""
 
-    def __init__(self, wire: Wire, session_id: SessionId, writer: Writer, terminals: LiveTerminals) -> None:
-        self._wire = wire
+    def __init__(
+        self, connection: EndpointConnection, session_id: SessionId, writer: WriteLease, terminals: LiveTerminals
+    ) -> None:
+        self._connection = connection
         self._session_id = session_id
         self._writer = writer
         self._terminals = terminals
 
     def run(self) -> None:
         """Until somebody takes over (a note says who), or the writer is gone (Hangup)."""
-        self._note("granted", by=self._writer.by, before=self._writer.before)
+        self._send_note("granted", by=self._writer.by, before=self._writer.before)
         while not self._writer.lost.is_set():
-            said = self._wire.receive(LOOK)
-            if isinstance(said, bytes) and not self._writer.lost.is_set():
-                self._type(said[:LONGEST_INPUT])
-            elif isinstance(said, str):
-                self._resize(said)
-        self._note("taken_over", by=self._writer.taken_by[0])
+            received = self._connection.receive(POLL_INTERVAL)
+            if isinstance(received, bytes) and not self._writer.lost.is_set():
+                self._type(received[:LONGEST_INPUT])
+            elif isinstance(received, str):
+                self._resize(received)
+        self._send_note("taken_over", by=self._writer.taken_by[0])
 
     def _type(self, keys: bytes) -> None:
-        self._on_terminal(lambda live: live.type(keys, TYPING))
+        self._on_terminal(lambda live: live.send_keys(keys, INPUT_TIMEOUT))
 
     def _resize(self, said: str) -> None:
         frame = decoded(said)
@@ -132,19 +142,21 @@ class Keyboard:
             return
         size = size_of(frame.data)
         if size is None:
-            self._note("refused", code="invalid_size", message="a terminal has 2 to 500 rows and 10 to 1000 columns")
+            self._send_note(
+                "refused", code="invalid_size", message="a terminal has 2 to 500 rows and 10 to 1000 columns"
+            )
             return
         self._on_terminal(lambda live: live.resize(rows=size[0], columns=size[1]))
 
-    def _on_terminal(self, act: Callable[[LiveTerminal], None]) -> None:
+    def _on_terminal(self, operation: Callable[[LiveTerminal], None]) -> None:
         live = self._terminals.find(self._session_id)
         if live is None:
-            self._note("refused", code="no_terminal", message="the session has no agent at the moment")
+            self._send_note("refused", code="no_terminal", message="the session has no agent at the moment")
             return
         try:
-            act(live)
+            operation(live)
         except AgentError as error:
-            self._note("refused", code=error.code, message=error.message)
+            self._send_note("refused", code=error.code, message=error.message)
 
-    def _note(self, kind: str, **data: str | None) -> None:
-        self._wire.send(encoded(Note(kind, data)))
+    def _send_note(self, kind: str, **data: str | None) -> None:
+        self._connection.send(encoded(Note(kind, data)))

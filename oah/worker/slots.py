@@ -44,20 +44,20 @@ class Slots:
         self._used = 0
         self._peak = 0
         self._threads = 0
-        self._begun = False
-        self._named = 0
+        self._started = False
+        self._thread_serial = 0
 
     def start(self) -> None:
         """Start the slot threads."""
         with self._lock:
-            self._begun = True
-            self._adjust()
+            self._started = True
+            self._adjust_threads()
 
     def resize(self, count: int) -> None:
         """Open or close slots. What works goes on; a slot that is in use is closed when it is free."""
         with self._lock:
             self._size = count
-            self._adjust()
+            self._adjust_threads()
 
     def assign(self, assignment: Assignment) -> None:
         """Give a started run to an idle slot. Should there be none any more (they were closed meanwhile, or it weighs
@@ -66,7 +66,7 @@ class Slots:
             self._working.append(assignment)
             self._used += self._weigh(assignment)
             self._peak = max(self._peak, self._used)
-            self._adjust()
+            self._adjust_threads()
         self._queue.put(assignment)
 
     def lend(self, assignment: Assignment) -> bool:
@@ -76,17 +76,17 @@ class Slots:
                 return False
             self._lent.add(id(assignment))
             self._used -= self._weigh(assignment)
-            self._adjust()
+            self._adjust_threads()
             return True
 
-    def take_back(self, assignment: Assignment) -> None:
+    def reclaim(self, assignment: Assignment) -> None:
         """It goes on, should it not have ended."""
         with self._lock:
             if id(assignment) in self._lent:
                 self._lent.discard(id(assignment))
                 self._used += self._weigh(assignment)
                 self._peak = max(self._peak, self._used)
-                self._adjust()
+                self._adjust_threads()
 
     @property
     def busy(self) -> int:
@@ -127,15 +127,15 @@ class Slots:
         with self._lock:
             return self._lock.wait_for(lambda: not self._working, timeout)
 
-    def _adjust(self) -> None:
+    def _adjust_threads(self) -> None:
         """As many threads as slots, besides those of lent ones, and at least one for each assignment. With the lock
         held."""
-        if not self._begun:
+        if not self._started:
             return
         wanted = max(self._size + len(self._lent), len(self._working))
         for _ in range(wanted - self._threads):
-            self._named += 1
-            threading.Thread(target=self._run, name=f"slot-{self._named}", daemon=True).start()
+            self._thread_serial += 1
+            threading.Thread(target=self._run, name=f"slot-{self._thread_serial}", daemon=True).start()
         for _ in range(self._threads - wanted):
             self._queue.put(_Stop())
         self._threads = wanted
@@ -154,6 +154,6 @@ class Slots:
                     self._working.remove(item)
                     self._used -= 0 if id(item) in self._lent else self._weigh(item)
                     self._lent.discard(id(item))
-                    self._adjust()
+                    self._adjust_threads()
                     self._lock.notify_all()
             self._freed()

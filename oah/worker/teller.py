@@ -15,53 +15,53 @@ from oah.runtime.component import ThreadComponent
 from oah.worker.context import WorkerContext
 
 
-class Teller(ThreadComponent):
+class Notifier(ThreadComponent):
     """Thread safe."""
 
     def __init__(self, context: WorkerContext) -> None:
         super().__init__("teller")
         self._context = context
         self._lock = threading.Lock()
-        self._bell = threading.Event()
-        self._heads: list[SessionId] = []
-        self._hints: dict[SessionId, int] = {}
+        self._wakeup = threading.Event()
+        self._started_sessions: list[SessionId] = []
+        self._pending_events: dict[SessionId, int] = {}
 
-    def begun(self, hints: Iterable[tuple[SessionId, int]]) -> None:
+    def notify_started(self, hints: Iterable[tuple[SessionId, int]]) -> None:
         """A run of each session was started: one head of its hint list goes, and there is an event."""
         hints = list(hints)
         with self._lock:
-            self._heads.extend(session_id for session_id, _ in hints)
-        self.happened(hints)
+            self._started_sessions.extend(session_id for session_id, _ in hints)
+        self.notify_events(hints)
 
-    def happened(self, hints: Iterable[tuple[SessionId, int]]) -> None:
+    def notify_events(self, hints: Iterable[tuple[SessionId, int]]) -> None:
         """Events up to these numbers are committed."""
         with self._lock:
             for session_id, number in hints:
-                self._hints[session_id] = max(number, self._hints.get(session_id, 0))
-        self._bell.set()
+                self._pending_events[session_id] = max(number, self._pending_events.get(session_id, 0))
+        self._wakeup.set()
 
     def interrupt(self) -> None:
         """Let ``stop`` end the wait."""
-        self._bell.set()
+        self._wakeup.set()
 
     def run(self) -> None:
         """Until ``stop``, and once more."""
-        self.serving()
+        self.mark_started()
         while not self.stopping.is_set():
-            self._bell.wait()
-            self._bell.clear()
-            self._tell()
-        self._tell()
+            self._wakeup.wait()
+            self._wakeup.clear()
+            self._flush()
+        self._flush()
 
-    def _tell(self) -> None:
+    def _flush(self) -> None:
         with self._lock:
-            heads, self._heads = self._heads, []
-            hints, self._hints = self._hints, {}
+            started_sessions, self._started_sessions = self._started_sessions, []
+            hints, self._pending_events = self._pending_events, {}
         broker = self._context.broker
         try:
             if hints:
-                broker.publish(list(hints.items()))
-            if heads:
-                broker.popped(self._context.epochs.current(), heads)
+                broker.publish_event_hints(list(hints.items()))
+            if started_sessions:
+                broker.pop_run_hints(self._context.epochs.current(), started_sessions)
         except (Unavailable, LeaseError):
             self._context.telemetry.count("oah_redis_errors_total", kind="other")

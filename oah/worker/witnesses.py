@@ -14,10 +14,10 @@ from typing import Protocol
 
 from oah.core.model.ids import ClaimToken, EpochId, SessionId
 from oah.errors import EpochMismatch, LeaseError, Unavailable
-from oah.ports.broker import Held, Renewal, RenewReply, Restore
-from oah.ports.store import Stop
+from oah.ports.broker import HeldLease, RenewalStatus, RenewReply, RestoreRequest
+from oah.ports.store import StopRequest
 from oah.worker.context import WorkerContext
-from oah.worker.table import Entry, Table
+from oah.worker.table import LeaseEntry, LeaseTable
 
 log = logging.getLogger(__name__)
 
@@ -26,21 +26,21 @@ _IDLE_PASSES = 15
 explain: that need not be looked for in every pass."""
 
 
-class Vigil:
+class HealthMonitor:
     """Says whether this process may go on proving that it owns anything."""
 
     def __init__(self, context: WorkerContext) -> None:
         self._context = context
         self._lock = threading.Lock()
-        self._asked: dict[str, float] = {}
-        self._beat = context.clock.boottime()
+        self._requested_at: dict[str, float] = {}
+        self._progress_at = context.clock.boottime()
         self.stopped = False
 
-    def beat(self) -> None:
+    def report_progress(self) -> None:
         """The main loop lives."""
-        self._beat = self._context.clock.boottime()
+        self._progress_at = self._context.clock.boottime()
 
-    def passed(self, witness: str) -> bool:
+    def check(self, witness: str) -> bool:
         """Called by each witness before a pass. False: it must stay silent.
 
         A pass may follow another at once, when somebody wakes its loop: the host has one period to acknowledge what it
@@ -48,51 +48,53 @@ class Vigil:
         """
         now = self._context.clock.boottime()
         rules, host = self._context.rules, self._context.agent_host
-        if now - self._beat > rules.lease.total_seconds() / 2:
-            if host.live():
+        if now - self._progress_at > rules.lease.total_seconds() / 2:
+            if host.live_agent_ids():
                 host.abandon("the main loop of the worker hangs")
             return False
         with self._lock:
-            asked = self._asked.get(witness)
-            silent = asked is not None and bool(host.live()) and host.acknowledged_at() < asked
-            if asked is None or not silent:
-                self._asked[witness] = now
-        if asked is not None and silent and now - asked >= rules.period.total_seconds():
+            requested_at = self._requested_at.get(witness)
+            silent = requested_at is not None and bool(host.live_agent_ids()) and host.acknowledged_at() < requested_at
+            if requested_at is None or not silent:
+                self._requested_at[witness] = now
+        if requested_at is not None and silent and now - requested_at >= rules.period.total_seconds():
             host.abandon("no deadline was acknowledged for one period")
         host.extend({})  # asks for the acknowledgement that the next pass looks for
         return True
 
 
-class Renew:
+class LeaseRenewer:
     """One pass: the worker's own table → extended, expired or lost."""
 
-    def __init__(self, context: WorkerContext, table: Table, vigil: Vigil, *, mark_now: Callable[[], None]) -> None:
+    def __init__(
+        self, context: WorkerContext, table: LeaseTable, health: HealthMonitor, *, mark_now: Callable[[], None]
+    ) -> None:
         self._context = context
         self._table = table
-        self._vigil = vigil
+        self._health = health
         self._mark_now = mark_now
         self._passes = 0
-        self._looked = 0
+        self._synced_drop_count = 0
         """What the table had left when a renewal was last answered."""
-        self._back: list[Entry] = []
-        self._strangers: tuple[SessionId, ...] = ()
+        self._to_restore: list[LeaseEntry] = []
+        self._unknown_sessions: tuple[SessionId, ...] = ()
         self._lock = threading.Lock()
 
-    def restore(self, entries: list[Entry]) -> None:
+    def restore(self, entries: list[LeaseEntry]) -> None:
         """Redis said lost, SQL says ours: with the next pass Redis learns it again."""
         with self._lock:
-            self._back.extend(entries)
+            self._to_restore.extend(entries)
 
     def __call__(self) -> None:
         """Raises Unavailable: the loop tries again."""
-        if not self._vigil.passed("renew"):
+        if not self._health.check("renew"):
             return
         self._restore()
-        left = self._table.left
+        drop_count = self._table.drop_count
         held, counter, pending = self._table.renew_view()
         self._passes += 1
-        something = held or pending or self._strangers or left != self._looked
-        if not something and self._passes % _IDLE_PASSES:
+        has_work = held or pending or self._unknown_sessions or drop_count != self._synced_drop_count
+        if not has_work and self._passes % _IDLE_PASSES:
             return
         sent_at = self._context.clock.boottime()
         try:
@@ -103,16 +105,18 @@ class Renew:
         except Unavailable:
             self._count("error", 1)
             raise
-        self._looked = left
+        self._synced_drop_count = drop_count
         self._apply(held, reply, sent_at)
 
-    def _renew(self, held: list[Held], counter: int, pending: list[ClaimToken]) -> RenewReply:
+    def _renew(self, held: list[HeldLease], counter: int, pending: list[ClaimToken]) -> RenewReply:
         try:
             return self._send(self._context.epochs.current(), held, counter, pending)
         except EpochMismatch:
-            return self._send(self._context.epochs.for_renewal(self._context.witness_broker), held, counter, pending)
+            return self._send(
+                self._context.epochs.refresh_for_renewal(self._context.witness_broker), held, counter, pending
+            )
 
-    def _send(self, epoch: EpochId, held: list[Held], counter: int, pending: list[ClaimToken]) -> RenewReply:
+    def _send(self, epoch: EpochId, held: list[HeldLease], counter: int, pending: list[ClaimToken]) -> RenewReply:
         return self._context.witness_broker.renew(
             epoch,
             self._context.worker_id,
@@ -120,28 +124,28 @@ class Renew:
             lease=self._context.rules.lease,
             counter=counter,
             pending=pending,
-            agentless=[session for session in self._strangers if not self._table.knows(session)],
+            agentless=[session for session in self._unknown_sessions if not self._table.has_session(session)],
         )
 
-    def _apply(self, held: list[Held], reply: RenewReply, sent_at: float) -> None:
-        by_state: dict[Renewal, list[Held]] = {state: [] for state in Renewal}
+    def _apply(self, held: list[HeldLease], reply: RenewReply, sent_at: float) -> None:
+        by_state: dict[RenewalStatus, list[HeldLease]] = {state: [] for state in RenewalStatus}
         for each, state in zip(held, reply.states, strict=True):
             by_state[state].append(each)
-        self._table.renewed(by_state[Renewal.EXTENDED], sent_at=sent_at)
+        self._table.record_renewal(by_state[RenewalStatus.EXTENDED], sent_at=sent_at)
         for state, members in by_state.items():
             self._count(str(state), len(members))
-        self._strangers = reply.strangers
-        if by_state[Renewal.LOST]:
-            self._table.doubt(by_state[Renewal.LOST])
+        self._unknown_sessions = reply.strangers
+        if by_state[RenewalStatus.LOST]:
+            self._table.flag_unconfirmed(by_state[RenewalStatus.LOST])
             self._mark_now()
         self._context.agent_host.extend(self._table.deadlines())
         self._context.telemetry.gauge("oah_witness_age_seconds", 0.0, witness="renew")
 
     def _restore(self) -> None:
         with self._lock:
-            entries, self._back = self._back, []
+            entries, self._to_restore = self._to_restore, []
         restores = [
-            Restore(
+            RestoreRequest(
                 session_id=e.session_id,
                 worker_id=self._context.worker_id,
                 token=e.token,
@@ -166,26 +170,33 @@ class Renew:
             self._context.telemetry.count("oah_renewals_total", number, outcome=outcome)
 
 
-class Losses(Protocol):
+class LossListener(Protocol):
     """What to do with sessions that SQL no longer knows as ours, and with runs to be stopped."""
 
-    def lost(self, entries: list[Entry]) -> None: ...
-    def stop_runs(self, stops: tuple[Stop, ...]) -> None: ...
+    def lost(self, entries: list[LeaseEntry]) -> None: ...
+    def stop_runs(self, stops: tuple[StopRequest, ...]) -> None: ...
 
 
-class Mark:
+class LivenessMarker:
     """One pass: the liveness mark of every owner row, which also brings what is to be stopped."""
 
-    def __init__(self, context: WorkerContext, table: Table, vigil: Vigil, renew: Renew, losses: Losses) -> None:
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        health: HealthMonitor,
+        renew: LeaseRenewer,
+        losses: LossListener,
+    ) -> None:
         self._context = context
         self._table = table
-        self._vigil = vigil
-        self._renew = renew
+        self._health = health
+        self._renewer = renew
         self._losses = losses
 
     def __call__(self) -> None:
         """Raises Unavailable: the loop tries again."""
-        if not self._vigil.passed("mark"):
+        if not self._health.check("mark"):
             return
         view = self._table.mark_view()
         begun_at = self._context.clock.boottime()
@@ -199,14 +210,14 @@ class Mark:
             self._context.telemetry.count("oah_marks_total", outcome="error")
             raise
         read = [pair for pair in view if pair[0] not in reply.unread]
-        self._table.heard(reply.heard, begun_at=begun_at)
-        back, lost = self._table.marked(read, reply.confirmed, begun_at=begun_at)
+        self._table.record_activity(reply.heard, begun_at=begun_at)
+        to_restore, lost = self._table.apply_mark(read, reply.confirmed, begun_at=begun_at)
         self._context.agent_host.extend(self._table.deadlines())
-        self._context.agent_host.marked(begun_boottime=begun_at)
+        self._context.agent_host.confirm_mark(begun_boottime=begun_at)
         self._context.telemetry.count("oah_marks_total", len(reply.confirmed), outcome="kept")
         self._context.telemetry.gauge("oah_witness_age_seconds", 0.0, witness="mark")
-        if back:
-            self._renew.restore(back)
+        if to_restore:
+            self._renewer.restore(to_restore)
         if lost:
             self._context.telemetry.count("oah_marks_total", len(lost), outcome="lost")
             self._losses.lost(lost)

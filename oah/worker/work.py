@@ -11,11 +11,11 @@ from oah.core.model.message import AgentMessage
 from oah.core.model.question import Question
 from oah.core.model.run import ReadyClass, RunKind
 from oah.ports.agent import Agent
-from oah.ports.store import RunFence, Settlement, Started
+from oah.ports.store import RunFence, Settlement, StartedRun
 
 
 @dataclass(frozen=True, slots=True)
-class Waited:
+class SuspendedTurn:
     """An agent in the middle of a turn, and what it asks. ``number``: of the question in SQL; 0: not there yet."""
 
     agent: Agent
@@ -36,7 +36,7 @@ class Assignment:
     the agent and write nothing. Both are set by other threads, then ``agent`` is closed by them.
     """
 
-    started: Started
+    started: StartedRun
     fence: RunFence
     ready_class: ReadyClass
     agent: Agent | None = None
@@ -48,7 +48,7 @@ class Assignment:
     lost: bool = False
     said: int = field(default=0)
     """Bytes of ``run.output`` text so far."""
-    waited: Waited | None = None
+    waited: SuspendedTurn | None = None
     """Its turn was left because the program asks: it goes on with that agent, and nothing is begun."""
     answer: str | None = None
     """What was answered; None: nobody has, the turn is only looked at, because it is to end."""
@@ -80,7 +80,7 @@ class Assignment:
 
 
 @dataclass(frozen=True, slots=True)
-class Finished:
+class FinishedAttempt:
     """An outcome to settle; ``agent`` when it stays warm."""
 
     settlement: Settlement
@@ -93,7 +93,7 @@ class Finished:
 
 
 @dataclass(frozen=True, slots=True)
-class Returned:
+class ReleasedAttempt:
     """A run to release: its tree is verified empty, nothing is counted."""
 
     fence: RunFence
@@ -101,7 +101,7 @@ class Returned:
 
 
 @dataclass(frozen=True, slots=True)
-class Orphaned:
+class OrphanedAttempt:
     """A run whose agent was lost under it (host, deadman): tree verified empty, the recovery policy decides."""
 
     fence: RunFence
@@ -109,7 +109,7 @@ class Orphaned:
 
 
 @dataclass(frozen=True, slots=True)
-class Unparked:
+class EvictedAgent:
     """A warm agent was ended: the owner row goes. ``empty`` False: its tree could not be emptied, so it is held."""
 
     session_id: SessionId
@@ -118,11 +118,11 @@ class Unparked:
 
 
 @dataclass(frozen=True, slots=True)
-class Asks:
+class SuspendedAttempt:
     """A turn that was left because its program asks: the run waits, and its slot is free."""
 
     assignment: Assignment
-    waited: Waited
+    waited: SuspendedTurn
 
     @property
     def fence(self) -> RunFence:
@@ -131,7 +131,7 @@ class Asks:
 
 
 @dataclass(frozen=True, slots=True)
-class Answered:
+class AutoAnswer:
     """A policy has answered; ``how``: ``allowed`` or ``denied``."""
 
     fence: RunFence
@@ -141,4 +141,4 @@ class Answered:
     how: str
 
 
-Ending = Finished | Returned | Orphaned | Unparked | Asks
+ExecutionResult = FinishedAttempt | ReleasedAttempt | OrphanedAttempt | EvictedAgent | SuspendedAttempt

@@ -18,30 +18,30 @@ from oah.errors import Unavailable
 from oah.ports.terminal import HostLost
 from oah.runtime.component import Component, ThreadComponent
 from oah.runtime.loop import Backoff, Loop
-from oah.worker.alive import Alive
-from oah.worker.attempt import Attempts
+from oah.worker.alive import LivenessCheck
+from oah.worker.attempt import AttemptExecutor
 from oah.worker.claimer import Claimer
 from oah.worker.context import WorkerContext
-from oah.worker.cordons import Cordons
-from oah.worker.ear import Ear
-from oah.worker.elastic import EVERY, Elastic
-from oah.worker.engine import Engine
-from oah.worker.errands import Errands
-from oah.worker.heartbeat import beat
-from oah.worker.hooks import Hooks
-from oah.worker.intake import Intake
-from oah.worker.keeper import Keeper
-from oah.worker.lending import Lending
-from oah.worker.losses import Losses
-from oah.worker.orders import Orders
-from oah.worker.parked import Parked, Warm
-from oah.worker.prepare import prepare
+from oah.worker.cordons import CordonState
+from oah.worker.ear import DispatchListener
+from oah.worker.elastic import SLOT_SCALE_INTERVAL, SlotScaler
+from oah.worker.engine import DispatchLoop
+from oah.worker.errands import RunCommandHandler
+from oah.worker.heartbeat import send_heartbeat
+from oah.worker.hooks import HookRunner
+from oah.worker.intake import ClaimGate
+from oah.worker.keeper import WarmAgentEvictor
+from oah.worker.lending import ChildWaitHandler
+from oah.worker.losses import LeaseLossHandler
+from oah.worker.orders import CommandHandler
+from oah.worker.parked import WarmAgent, WarmAgents
+from oah.worker.prepare import prepare_worker
 from oah.worker.settler import Settler
-from oah.worker.stopping import BEAT, Stopping
-from oah.worker.table import Table
-from oah.worker.teller import Teller
-from oah.worker.waiting import Waiting
-from oah.worker.witnesses import Mark, Renew, Vigil
+from oah.worker.stopping import TICK_SECONDS, WorkerShutdown
+from oah.worker.table import LeaseTable
+from oah.worker.teller import Notifier
+from oah.worker.waiting import WaitingRuns
+from oah.worker.witnesses import HealthMonitor, LeaseRenewer, LivenessMarker
 from oah.worker.work import Assignment
 
 log = logging.getLogger(__name__)
@@ -57,113 +57,130 @@ class Worker(ThreadComponent):
         self._started_at: datetime = context.clock.now()
         self._phase = WorkerState.STARTING
         self._crash: BaseException | None = None
-        self.table = Table(lease=rules.lease, margin=rules.margin)
-        self._engines = [Engine("engine")] if context.one_engine else [Engine("settler"), Engine("claimer")]
-        self.elastic = Elastic(context, execute=self._execute, freed=self._freed, crashed=self._crashed)
-        self._slots = self.elastic.slots
-        self._parked = Parked(
+        self.table = LeaseTable(lease=rules.lease, margin=rules.margin)
+        self._dispatch_loops = (
+            [DispatchLoop("engine")] if context.one_engine else [DispatchLoop("settler"), DispatchLoop("claimer")]
+        )
+        self.slot_scaler = SlotScaler(
+            context, execute=self._execute, freed=self._on_slot_freed, crashed=self._on_slot_crash
+        )
+        self._slots = self.slot_scaler.slots
+        self._warm_agents = WarmAgents(
             capacity=rules.parked,
             idle=rules.warm_idle,
             clock=context.clock,
-            ended=self._agent_ended,
+            ended=self._on_agent_closed,
             may_end=self.table.unpark,
         )
-        self._waiting = waiting = Waiting(context, self.table)
-        self._settler = Settler(context, self.table, self._parked, wake=self._engines[0].wake, waiting=waiting)
-        self._claimer = Claimer(
-            context, self.table, self._slots, wake=self._engines[-1].wake, waiting=waiting, shares=self.elastic.shares
+        self._waiting = waiting = WaitingRuns(context, self.table)
+        self._settler = Settler(
+            context, self.table, self._warm_agents, wake=self._dispatch_loops[0].wake, waiting=waiting
         )
-        self._claimer.unsettled = lambda: self._settler.unsettled
-        self._teller = Teller(context)
-        self._claimer.starting.started, self._settler.happened = self._teller.begun, self._teller.happened
-        self._settler.called = waiting.called = self._claimer.hint
-        self._settler.settled = self._settled
-        self._hooks = Hooks(context)
-        self._settler.over = self._hooks.over
-        self._keeper = Keeper(context, self.table, self._slots, self._settler)
-        self._keeper.parked, self._keeper.cordon = self._parked, self._cordon_self
-        self._keeper.taking, self._keeper.elastic = lambda: self._intake.taking, self.elastic
-        self.elastic.resumes, self.elastic.called = waiting.answered_profiles, self._keeper.called_profiles
-        self._errands = Errands(context, self.table, self._slots, self._keeper)
-        self._hooks.happened = self._errands.speaker.happened = self._teller.happened
-        self._settler.parked = self._errands.parked
-        self._attempts = Attempts(
+        self._claimer = Claimer(
             context,
             self.table,
-            self._parked,
+            self._slots,
+            wake=self._dispatch_loops[-1].wake,
+            waiting=waiting,
+            shares=self.slot_scaler.shares,
+        )
+        self._claimer.unsettled = lambda: self._settler.unsettled
+        self._notifier = Notifier(context)
+        self._claimer.starter.on_started, self._settler.on_events = (
+            self._notifier.notify_started,
+            self._notifier.notify_events,
+        )
+        self._settler.on_work_ready = waiting.on_work_ready = self._claimer.notify_work
+        self._settler.on_batch_settled = self._on_batch_settled
+        self._hooks = HookRunner(context)
+        self._settler.on_attempt_settled = self._hooks.after_run
+        self._evictor = WarmAgentEvictor(context, self.table, self._slots, self._settler)
+        self._evictor.warm_agents, self._evictor.cordon = self._warm_agents, self._cordon_self
+        self._evictor.is_accepting, self._evictor.scaler = lambda: self._claim_gate.accepting, self.slot_scaler
+        self.slot_scaler.resumable_profiles, self.slot_scaler.ready_warm_profiles = (
+            waiting.resumable_profiles,
+            self._evictor.ready_profiles,
+        )
+        self._run_commands = RunCommandHandler(context, self.table, self._slots, self._evictor)
+        self._hooks.on_events = self._run_commands.steering.on_events = self._notifier.notify_events
+        self._settler.on_parked = self._run_commands.on_parked
+        self._executor = AttemptExecutor(
+            context,
+            self.table,
+            self._warm_agents,
             self._settler,
             cordon=self._cordon_self,
             draining=lambda: self._draining,
             mark_now=self._mark_now,
             hooks=self._hooks,
         )
-        self._attempts.mail.happened = self._teller.happened
-        self._vigil = Vigil(context)
-        self._stops = Stopping(
+        self._executor.messages.on_events = self._notifier.notify_events
+        self._health = HealthMonitor(context)
+        self._shutdown = WorkerShutdown(
             context,
-            self._vigil,
+            self._health,
             self._claimer,
             self._settler,
             self._slots,
             waiting,
-            self._parked,
-            self._keeper,
+            self._warm_agents,
+            self._evictor,
             self._hooks,
             crashed=lambda: self._crash is not None,
             grace=lambda: self.grace,
         )
-        waiting.finish, self._errands.waiting = self._attempts, waiting.all
-        self._listen()
-        self._renew = Renew(context, self.table, self._vigil, mark_now=self._mark_now)
-        self._waiting_loop = self._loop(
+        waiting.finish, self._run_commands.waiting = self._executor, waiting.all
+        self._build_control_components()
+        self._renewer = LeaseRenewer(context, self.table, self._health, mark_now=self._mark_now)
+        self._waiting_loop = self._build_loop(
             "waiting",
-            Lending(context, self.table, self._slots, waiting, self._errands, freed=self._freed),
+            ChildWaitHandler(context, self.table, self._slots, waiting, self._run_commands, freed=self._on_slot_freed),
             timedelta(seconds=1),
         )
-        losses = Losses(
-            context, self.table, self._slots, waiting, self._keeper, self._hooks, look=self._waiting_loop.wake
+        losses = LeaseLossHandler(
+            context, self.table, self._slots, waiting, self._evictor, self._hooks, look=self._waiting_loop.wake
         )
-        self._mark = Mark(context, self.table, self._vigil, self._renew, losses)
-        self._loops = self._timed()
-        self._load_engines()
+        self._marker = LivenessMarker(context, self.table, self._health, self._renewer, losses)
+        self._loops = self._build_periodic_loops()
+        self._configure_dispatch_loops()
 
-    def _listen(self) -> None:
-        self._ear = Ear(self._context, self._claimer, look=self._look)
-        self._intake = Intake(self._claimer, self._ear, self.elastic, changed=self._changed)
-        self._cordons = Cordons(self._context, turned=self._intake.cordon)
-        self._orders = Orders(
+    def _build_control_components(self) -> None:
+        self._listener = DispatchListener(self._context, self._claimer, look=self._on_control)
+        self._claim_gate = ClaimGate(self._claimer, self._listener, self.slot_scaler, changed=self._request_heartbeat)
+        self._cordons = CordonState(self._context, turned=self._claim_gate.cordon)
+        self._commands = CommandHandler(
             self._context,
             self._claimer,
             self._cordons,
-            self._stops.drains,
-            self._errands,
+            self._shutdown.drains,
+            self._run_commands,
             stopping=lambda: self._phase is WorkerState.STOPPING,
         )
 
-    def _timed(self) -> list[Loop]:
+    def _build_periodic_loops(self) -> list[Loop]:
         rules, second = self._context.rules, timedelta(seconds=1)
-        self._mark_loop = self._loop("mark", self._mark, rules.period)
-        self._heartbeat_loop = self._loop("heartbeat", self._heartbeat, rules.heartbeat)
-        elastic = self._loop("elastic", self.elastic, EVERY)
-        self._claimer.full, self._claimer.may_open = elastic.wake, lambda: self.elastic.may_open
+        self._mark_loop = self._build_loop("mark", self._marker, rules.period)
+        self._heartbeat_loop = self._build_loop("heartbeat", self._heartbeat, rules.heartbeat)
+        scaler_loop = self._build_loop("elastic", self.slot_scaler, SLOT_SCALE_INTERVAL)
+        self._claimer.on_full, self._claimer.may_open = scaler_loop.wake, lambda: self.slot_scaler.may_open
         return [
-            self._loop("renew", self._renew, rules.period),
+            self._build_loop("renew", self._renewer, rules.period),
             self._mark_loop,
             self._heartbeat_loop,
             self._waiting_loop,
-            elastic,
-            self._loop("keeper", self._keeper, second),
-            self._loop("tidy", self._tidy, rules.tidy),
+            scaler_loop,
+            self._build_loop("keeper", self._evictor, second),
+            self._build_loop("tidy", self._clean_homes, rules.tidy),
         ]
 
-    def _load_engines(self) -> None:
-        self.alive = Alive(self._context.clock, self._engines, limit=self._context.rules.stuck)
-        self._claimer.starting.goes_on = self._engines[-1].goes_on
+    def _configure_dispatch_loops(self) -> None:
+        self.liveness = LivenessCheck(self._context.clock, self._dispatch_loops, limit=self._context.rules.stuck)
+        self._claimer.starter.report_progress = self._dispatch_loops[-1].report_progress
         if self._context.one_engine:
-            self._engines[0].carry(self._settler, self._claimer)
+            self._dispatch_loops[0].set_tasks(self._settler, self._claimer)
         else:
-            self._engines[0].carry(self._settler)
-            self._engines[1].carry(self._claimer)
+            self._dispatch_loops[0].set_tasks(self._settler)
+            self._dispatch_loops[1].set_tasks(self._claimer)
 
     # --- what others see ---
 
@@ -181,7 +198,7 @@ class Worker(ThreadComponent):
 
     @property
     def _draining(self) -> bool:
-        return self._stops.drains.on or self._phase is WorkerState.STOPPING
+        return self._shutdown.drains.active or self._phase is WorkerState.STOPPING
 
     def ready(self) -> bool:
         """Whether it takes runs: not while starting, draining or without its stores."""
@@ -189,54 +206,54 @@ class Worker(ThreadComponent):
 
     def report(self) -> None:
         """The heartbeat: tell the registry. Raises Unavailable."""
-        beat(
+        send_heartbeat(
             self._context,
             self.state,
-            self.elastic,
-            parked=len(self._parked) + len(self._waiting),
-            cordoned=self._intake.cordoned,
-            cordon=self._cordons.kept,
+            self.slot_scaler,
+            parked=len(self._warm_agents) + len(self._waiting),
+            cordoned=self._claim_gate.cordoned,
+            cordon=self._cordons.stored,
             draining=self._draining,
             started_at=self._started_at,
-            waits=self._claimer.starting.waits,
+            waits=self._claimer.starter.waits,
         )
 
     # --- life ---
 
     def run(self) -> None:
         """Prepare, serve until ``stop``, drain."""
-        self.serving()
+        self.mark_started()
         self._prepare()
         if self.stopping.is_set():
             self._context.agent_host.stop()
             return
         self._slots.start()
-        parts: list[Component] = [self._teller, *self._engines, *self._loops, self._ear]
-        for part in parts:
-            part.watch(self._part_ended)
-            part.start()
+        components: list[Component] = [self._notifier, *self._dispatch_loops, *self._loops, self._listener]
+        for component in components:
+            component.add_exit_callback(self._on_component_exit)
+            component.start()
         self._phase = WorkerState.IDLE
         self._heartbeat_loop.wake()
         self._context.on_ready()
         log.info("worker %s serves %s", self.id, ", ".join(map(str, self._context.lanes)))
-        while not self.stopping.wait(BEAT) and self._crash is None:
-            self._vigil.beat()
-            self._stops.drains()
-        self._end()
+        while not self.stopping.wait(TICK_SECONDS) and self._crash is None:
+            self._health.report_progress()
+            self._shutdown.drains()
+        self._run_shutdown()
         if self._crash is not None:
             raise self._crash
 
-    def _end(self) -> None:
+    def _run_shutdown(self) -> None:
         self._phase = WorkerState.STOPPING
         self._heartbeat_loop.wake()
-        self._stops((self._ear, *self._loops, *reversed(self._engines), self._teller))
+        self._shutdown((self._listener, *self._loops, *reversed(self._dispatch_loops), self._notifier))
 
     def _prepare(self) -> None:
-        prepare(
+        prepare_worker(
             self._context,
             self._settler,
             self.stopping,
-            host_lost=self._host_lost,
+            host_lost=self._on_host_lost,
             mark_now=self._mark_now,
             cordons=self._cordons,
         )
@@ -245,15 +262,15 @@ class Worker(ThreadComponent):
 
     # --- told by the parts ---
 
-    def _look(self) -> None:
+    def _on_control(self) -> None:
         """Control said "look": commands and cancels are rows in SQL."""
         self._mark_loop.wake()
         if len(self._waiting):
             self._waiting_loop.wake()
         with contextlib.suppress(Unavailable):
-            self._orders()
+            self._commands()
 
-    def _tidy(self) -> None:
+    def _clean_homes(self) -> None:
         self._context.tidy()
 
     def _heartbeat(self) -> None:
@@ -263,49 +280,49 @@ class Worker(ThreadComponent):
             self.report()
         finally:
             try:
-                self._orders()
+                self._commands()
             finally:
                 self._cordons()
 
     def _cordon_self(self, reason: str) -> None:
         log.error("cordoned: %s", reason)
-        self._cordons.of_this_life()
+        self._cordons.cordon_until_restart()
 
-    def _host_lost(self, lost: HostLost) -> None:
+    def _on_host_lost(self, lost: HostLost) -> None:
         log.error("PTY host lost: %s (%d agents)", lost.reason, len(lost.agent_ids))
         self._context.telemetry.count("oah_agent_host_restarts_total")
         if lost.unkilled:
             self._cordon_self(f"agents outlived their host: {', '.join(lost.unkilled)}")
 
     def _execute(self, assignment: Assignment) -> None:
-        self._attempts(assignment)
-        self._waiting.forget(assignment)
+        self._executor(assignment)
+        self._waiting.remove_child_wait(assignment)
 
-    def _agent_ended(self, warm: Warm, *, empty: bool) -> None:
-        self._keeper.ended(warm, empty=empty)
+    def _on_agent_closed(self, warm: WarmAgent, *, empty: bool) -> None:
+        self._evictor.on_agent_closed(warm, empty=empty)
 
-    def _settled(self) -> None:
-        self._engines[-1].wake()
-        self._intake.settled()
+    def _on_batch_settled(self) -> None:
+        self._dispatch_loops[-1].wake()
+        self._claim_gate.on_settled()
 
-    def _freed(self) -> None:
-        self._intake.freed()
+    def _on_slot_freed(self) -> None:
+        self._claim_gate.on_slot_freed()
 
-    def _changed(self) -> None:
+    def _request_heartbeat(self) -> None:
         self._heartbeat_loop.wake()
 
     def _mark_now(self) -> None:
         self._mark_loop.wake()
 
-    def _crashed(self, error: BaseException) -> None:
+    def _on_slot_crash(self, error: BaseException) -> None:
         log.critical("a slot crashed", exc_info=error)
         self._crash = self._crash or error
 
-    def _part_ended(self, part: Component) -> None:
+    def _on_component_exit(self, part: Component) -> None:
         if part.failure is not None:
             self._crash = self._crash or part.failure
 
-    def _loop(self, name: str, work: Callable[[], None], interval: timedelta) -> Loop:
+    def _build_loop(self, name: str, work: Callable[[], None], interval: timedelta) -> Loop:
         context = self._context
         cap = min(timedelta(seconds=1), context.rules.period)
         return Loop(
@@ -314,6 +331,6 @@ class Worker(ThreadComponent):
             interval=interval,
             clock=context.clock,
             telemetry=context.telemetry,
-            chance=context.ids.chance,
+            chance=context.ids.random_fraction,
             backoff=Backoff(cap=cap),
         )

@@ -10,7 +10,7 @@ from oah.core.model.ids import SessionId
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Writer:
+class WriteLease:
     """A lease. Compared by identity: the same person may come twice."""
 
     by: str
@@ -21,34 +21,34 @@ class Writer:
     """Whose place it took."""
 
 
-class Writers:
+class WriteLeases:
     """Thread safe. ``version`` grows with every change of any session."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._by_session: dict[SessionId, Writer] = {}
+        self._by_session: dict[SessionId, WriteLease] = {}
         self.version = 0
 
-    def who(self, session_id: SessionId) -> str | None:
+    def get_holder(self, session_id: SessionId) -> str | None:
         """Who types now."""
         with self._lock:
             writer = self._by_session.get(session_id)
             return None if writer is None else writer.by
 
-    def take(self, session_id: SessionId, by: str, *, takeover: bool) -> Writer | None:
+    def acquire(self, session_id: SessionId, by: str, *, takeover: bool) -> WriteLease | None:
         """None: somebody else has the lease."""
         with self._lock:
             before = self._by_session.get(session_id)
             if before is not None and not takeover:
                 return None
-            writer = self._by_session[session_id] = Writer(by, before=None if before is None else before.by)
+            writer = self._by_session[session_id] = WriteLease(by, before=None if before is None else before.by)
             self.version += 1
             if before is not None:
                 before.taken_by.append(by)
                 before.lost.set()
             return writer
 
-    def release(self, session_id: SessionId, writer: Writer) -> bool:
+    def release(self, session_id: SessionId, writer: WriteLease) -> bool:
         """Whether it still had the lease. Repeatable."""
         with self._lock:
             if self._by_session.get(session_id) is not writer:

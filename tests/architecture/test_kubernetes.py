@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 import helm_python
 import pytest
 
-from oah.adapters.kubernetes.facts import rights_of_election, rights_of_scaling
-from oah.adapters.kubernetes.workload import Wanted
-from oah.cli.cluster import judge_pods
+from oah.adapters.kubernetes.facts import election_permissions, scaling_permissions
+from oah.adapters.kubernetes.workload import WorkloadSelector
+from oah.cli.cluster import check_pod_template
 from oah.cli.findings import Level
 from tests.support.manifests import (
     CHART,
@@ -181,7 +181,7 @@ class TestPods:
         for documents in rendered.values():
             for _, pods, container in containers(documents):
                 if container["name"] == "worker":
-                    findings = list(judge_pods(pods, drain=60, then="requeue"))
+                    findings = list(check_pod_template(pods, drain=60, then="requeue"))
                     assert {finding.level for finding in findings} == {Level.OK}, findings
                     grace = int(environment(documents, container)["OAH_WORKER__DRAIN_GRACE_SECONDS"])
                     assert pods["terminationGracePeriodSeconds"] == grace + 30
@@ -275,12 +275,12 @@ class TestTogether:
         found = settings(documents, container)
         assert found.scale.target == "kubernetes"
         pools = found.scale.pools or {found.scale.pool: found.kubernetes}
-        wanted = [Wanted(own.kind, own.workload, {}) for own in pools.values()]
+        wanted = [WorkloadSelector(own.kind, own.workload, {}) for own in pools.values()]
         needed = {
             (right.group, f"{right.resource}/{right.subresource}".strip("/"), right.name, right.verb)
             for right in (
-                *(rights_of_election(found.kubernetes.lease) if found.controller.election == "kubernetes" else ()),
-                *rights_of_scaling(wanted),
+                *(election_permissions(found.kubernetes.lease) if found.controller.election == "kubernetes" else ()),
+                *scaling_permissions(wanted),
             )
         }
         given = {

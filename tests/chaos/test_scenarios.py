@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from oah.adapters.sql.store import open_store
-from oah.cli.audit import audit
+from oah.cli.audit import check_consistency
 from tests.support import eventually
 from tests.support.scenes import LEASE, Act, Scene, play
 from tests.support.servers_redis import RealServer, valkey_binary
@@ -55,7 +55,7 @@ def faults(scene: Scene) -> dict[str, tuple[str, ...]]:
     """What an audit finds wrong."""
     store, broker = open_store(scene.postgres.url(scene.database)), scene.server.broker()
     try:
-        found = audit(store, broker, lease=timedelta(seconds=LEASE), pause=lambda _: None)
+        found = check_consistency(store, broker, lease=timedelta(seconds=LEASE), pause=lambda _: None)
         return {str(fault): tuple(map(str, sessions)) for fault, sessions in found.faults.items()}
     finally:
         store.close()

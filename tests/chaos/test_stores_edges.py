@@ -106,7 +106,7 @@ def places(scene: Scene, session: str, lane: Lane) -> list[tuple[Key, str]]:
             parts = {"sid": session, "lane": str(lane), "class": "interactive", "ws": "default", "wid": worker}
             parts |= {"p": lane.profile, "n": "1"}
             for group in ("ws:default", f"profile:{lane.profile}", "all") if "group" in key.parts else ("",):
-                found.append((key, key.at(*({**parts, "group": group}[part] for part in key.parts))))
+                found.append((key, key.build(*({**parts, "group": group}[part] for part in key.parts))))
     return sorted(found, key=lambda place: place[0].name != "poison")  # so that there is a list of the others
 
 

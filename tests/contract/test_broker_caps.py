@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from oah.core.model.group import ALL, Group, of_pool, of_profile
+from oah.core.model.group import ALL, Group, group_for_pool, group_for_profile
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.lane import Lane
-from oah.core.model.run import PRIORITY, ReadyClass
-from oah.ports.broker import ClaimReply, GroupCap, Target, WakeKind, WorkspaceLimit
+from oah.core.model.run import READY_CLASS_ORDER, ReadyClass
+from oah.ports.broker import ClaimReply, GroupCap, TargetPlacement, WakeKind, WorkspaceLimit
 from tests.support.broker_desk import LANE, ORDER, W1, W2, WS, Desk, S
 
 SECOND = timedelta(seconds=1)
 OTHER = Lane("pool", "python")
 ELSEWHERE = Lane("gpu", "shell")
-BOTH = tuple((lane, ready_class) for ready_class in PRIORITY for lane in (LANE, OTHER, ELSEWHERE))
+BOTH = tuple((lane, ready_class) for ready_class in READY_CLASS_ORDER for lane in (LANE, OTHER, ELSEWHERE))
 
 
 def names(reply: ClaimReply) -> list[str]:
@@ -26,8 +26,8 @@ def cap(desk: Desk, **caps: int) -> None:
     groups = {"all": ALL}
     for word in caps:
         kind, _, name = word.partition("_")
-        groups.setdefault(word, of_pool(name) if kind == "pool" else of_profile(name))
-    desk.broker.caps(desk.epoch, [GroupCap(groups[word], most) for word, most in caps.items()])
+        groups.setdefault(word, group_for_pool(name) if kind == "pool" else group_for_profile(name))
+    desk.broker.set_group_caps(desk.epoch, [GroupCap(groups[word], most) for word, most in caps.items()])
 
 
 def test_a_cap_of_a_profile_holds_in_all_pools_and_workspaces(desk: Desk) -> None:
@@ -50,7 +50,7 @@ def test_a_session_that_ends_wakes_lanes_that_waited_for_the_cap(desk: Desk) -> 
     desk.hear("b", lane=ELSEWHERE)
     assert names(desk.claim(W2, want=9, order=BOTH)) == []
     desk.client.delete("oah:{0}:wake:gpu/shell")
-    desk.free("a", token, Target.IDLE)
+    desk.free("a", token, TargetPlacement.IDLE)
     assert desk.broker.wait(W2, [ELSEWHERE], timeout=SECOND) is WakeKind.WORK
     assert names(desk.claim(W2, want=9, order=BOTH)) == ["b"]
 
@@ -78,19 +78,19 @@ def test_a_raised_cap_wakes(desk: Desk) -> None:
 def test_a_parked_session_frees_a_cap_and_waits_for_it_again(desk: Desk) -> None:
     cap(desk, profile_shell=1)
     token = desk.take()
-    desk.free(S, token, Target.PARKED)
+    desk.free(S, token, TargetPlacement.PARKED)
     other = desk.take("b", W2)
     desk.hear()
     assert names(desk.claim(W1)) == []  # called, and the cap is reached
-    desk.free("b", other, Target.IDLE)
+    desk.free("b", other, TargetPlacement.IDLE)
     assert names(desk.claim(W1)) == [S]
 
 
 def test_what_waited_may_go_on_beyond_any_cap_and_pause(desk: Desk) -> None:
     token = desk.take()
-    desk.free(S, token, Target.PARKED)
+    desk.free(S, token, TargetPlacement.PARKED)
     cap(desk, all=0, profile_shell=0, pool_pool=0)
-    desk.broker.limits(desk.epoch, [WorkspaceLimit(WS, max_active=0)])
+    desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, max_active=0)])
     desk.ensure(S, cls=ReadyClass.RESUME)
     assert names(desk.claim(W1)) == [S]
 
@@ -109,23 +109,23 @@ def test_nothing_of_a_paused_pool_or_profile_is_taken(desk: Desk) -> None:
 def test_a_paused_workspace_leaves_its_rings_and_comes_back(desk: Desk) -> None:
     desk.hear("a")
     desk.hear("b", ws="other")
-    desk.broker.limits(desk.epoch, [WorkspaceLimit(WS, max_active=0)])
+    desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, max_active=0)])
     assert names(desk.claim(W1, want=9)) == ["b"]
     desk.client.delete("oah:{0}:wake:pool/shell")
-    desk.broker.limits(desk.epoch, [WorkspaceLimit(WS)])
+    desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS)])
     assert desk.broker.wait(W2, [LANE], timeout=SECOND) is WakeKind.WORK
     assert names(desk.claim(W2, want=9, order=ORDER)) == ["a"]
 
 
 def test_members_of_every_group_are_repaired(desk: Desk) -> None:
-    groups: list[Group] = [ALL, of_profile("shell")]
+    groups: list[Group] = [ALL, group_for_profile("shell")]
     desk.take("a")
     for key in ("all", "profile:shell"):
         desk.client.sadd(f"oah:{{0}}:active:{key}", "ghost")
-    assert [sorted(each) for each in desk.broker.active(groups)] == [["a", "ghost"]] * 2
+    assert [sorted(each) for each in desk.broker.list_active_sessions(groups)] == [["a", "ghost"]] * 2
     asked = [SessionId("a"), SessionId("ghost")]
     assert [desk.broker.drop_active(desk.epoch, group, asked) for group in groups] == [1, 1]
-    assert desk.broker.active(groups) == [["a"], ["a"]]
+    assert desk.broker.list_active_sessions(groups) == [["a"], ["a"]]
 
 
 def test_a_lost_membership_comes_back_with_the_lease(desk: Desk) -> None:
@@ -168,9 +168,9 @@ def test_the_next_run_brings_its_own_priority(desk: Desk) -> None:
     desk.hear("a", priority=100)
     desk.hear("b", priority=3)
     token = desk.claim().sessions[0].token
-    desk.free("a", token, Target.READY, ready_class=ReadyClass.INTERACTIVE, priority=1)
+    desk.free("a", token, TargetPlacement.READY, ready_class=ReadyClass.INTERACTIVE, priority=1)
     assert names(desk.claim(want=2)) == ["b", "a"]
-    desk.recover("c", "x" * 32, Target.READY, ready_class=ReadyClass.INTERACTIVE, priority=1)
+    desk.recover("c", "x" * 32, TargetPlacement.READY, ready_class=ReadyClass.INTERACTIVE, priority=1)
     desk.hear("d", priority=2)
     assert names(desk.claim(want=2)) == ["d", "c"]
 

@@ -9,12 +9,20 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.group import of_workspace
+from oah.core.model.group import group_for_workspace
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
-from oah.core.model.session import HoldReason, Place
-from oah.ports.broker import ClaimRequest, Ensure, Free, Hear, Target, WakeKind, WorkspaceLimit
+from oah.core.model.session import HoldReason, Placement
+from oah.ports.broker import (
+    ClaimRequest,
+    EnqueueRequest,
+    EnsureRequest,
+    FreeRequest,
+    TargetPlacement,
+    WakeKind,
+    WorkspaceLimit,
+)
 from tests.support.broker_desk import BACKGROUND, INTERACTIVE, LANE, LEASE, ORDER, W1, W2, WS, Desk, S
 
 SECOND = timedelta(seconds=1)
@@ -46,7 +54,7 @@ def test_classes_and_lanes_in_the_order_given(desk: Desk) -> None:
 
 
 def test_workspaces_take_turns_by_weight(desk: Desk) -> None:
-    desk.broker.limits(desk.epoch, [WorkspaceLimit(WorkspaceId("heavy"), weight=3)])
+    desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WorkspaceId("heavy"), weight=3)])
     for n in range(40):
         for ws in ("heavy", "light"):
             desk.hear(f"{ws}-{n}", ws=ws)
@@ -77,14 +85,14 @@ def test_repeated_request_repeats_its_answer(desk: Desk) -> None:
     first = desk.claim(W1, want=2, request=request)
     again = desk.claim(W1, want=2, request=request)
     assert sorted(names(again)) == sorted(names(first)) == ["a", "b"]
-    desk.free("a", request, Target.IDLE)
+    desk.free("a", request, TargetPlacement.IDLE)
     assert names(desk.claim(W1, want=2, request=request)) == ["b"]
     assert names(desk.claim(W1, want=2)) == ["c", "d"]
 
 
 def test_repeated_request_that_took_a_called_session(desk: Desk) -> None:
     token = desk.take()
-    desk.free(S, token, Target.PARKED)
+    desk.free(S, token, TargetPlacement.PARKED)
     desk.hear()
     request = desk.request()
     for _ in range(2):
@@ -94,7 +102,7 @@ def test_repeated_request_that_took_a_called_session(desk: Desk) -> None:
 
 def test_called_sessions_come_first_and_use_slots(desk: Desk) -> None:
     token = desk.take("warm")
-    desk.free("warm", token, Target.PARKED)
+    desk.free("warm", token, TargetPlacement.PARKED)
     desk.hear("cold")
     desk.hear("warm")
     assert names(desk.claim(W1, want=1)) == ["warm"]
@@ -104,7 +112,7 @@ def test_called_sessions_come_first_and_use_slots(desk: Desk) -> None:
 def test_called_sessions_that_a_full_claim_left_are_more(desk: Desk) -> None:
     """Nobody else comes for them: their owner claims again as soon as a slot is free."""
     for name in ("a", "b"):
-        desk.free(name, desk.take(name), Target.PARKED)
+        desk.free(name, desk.take(name), TargetPlacement.PARKED)
     for name in ("a", "b"):
         desk.hear(name)
     reply = desk.claim(W1, want=1)
@@ -126,14 +134,14 @@ def test_at_most_one_suspect(desk: Desk) -> None:
 def test_at_most_one_suspect_over_all_lanes(desk: Desk) -> None:
     other = Lane("pool", "python")
     desk.ensure("a", cls=ReadyClass.SUSPECT)
-    desk.broker.ensure(desk.epoch, [Ensure(SessionId("b"), other, WS, ReadyClass.SUSPECT)])
+    desk.broker.ensure(desk.epoch, [EnsureRequest(SessionId("b"), other, WS, ReadyClass.SUSPECT)])
     both = ((LANE, ReadyClass.SUSPECT), (other, ReadyClass.SUSPECT))
     assert names(desk.claim(W1, want=9, order=both)) == ["a"]
 
 
 def test_a_called_suspect_needs_the_place_too(desk: Desk) -> None:
     token = desk.take()
-    desk.free(S, token, Target.PARKED, ready_class=ReadyClass.SUSPECT)
+    desk.free(S, token, TargetPlacement.PARKED, ready_class=ReadyClass.SUSPECT)
     assert names(desk.claim(W1, want=9, suspect=False)) == []
     desk.ensure("other", cls=ReadyClass.SUSPECT)
     assert names(desk.claim(W1, want=9)) == [S]
@@ -146,7 +154,7 @@ def test_strays_are_dropped(desk: Desk) -> None:
 
 
 def test_cap_counts_sessions_that_hold_a_slot(desk: Desk) -> None:
-    desk.broker.limits(desk.epoch, [WorkspaceLimit(WS, max_active=2)])
+    desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, max_active=2)])
     for name in "abcd":
         desk.hear(name)
     desk.hear("other", ws="else")
@@ -154,37 +162,37 @@ def test_cap_counts_sessions_that_hold_a_slot(desk: Desk) -> None:
     assert sorted(names(desk.claim(W1, want=9, request=request))) == ["a", "b", "other"]
     assert names(desk.claim(W2, want=9)) == []
     desk.audit()
-    assert desk.free("a", request, Target.PARKED).place is Place.PARKED  # a parked one holds no slot
+    assert desk.free("a", request, TargetPlacement.PARKED).place is Placement.PARKED  # a parked one holds no slot
     (claimed,) = desk.claim(W2, want=9).sessions
     assert claimed.session_id == "c"
     desk.hear("a")
     assert names(desk.claim(W1, want=9)) == []  # its owner is called, but the cap is reached
-    desk.free("c", claimed.token, Target.IDLE)
+    desk.free("c", claimed.token, TargetPlacement.IDLE)
     assert names(desk.claim(W1, want=9)) == ["a"]
 
 
 def test_resume_may_exceed_a_cap(desk: Desk) -> None:
-    desk.broker.limits(desk.epoch, [WorkspaceLimit(WS, max_active=1)])
+    desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, max_active=1)])
     token = desk.take()
-    desk.free(S, token, Target.PARKED)
+    desk.free(S, token, TargetPlacement.PARKED)
     desk.take("b")
     desk.ensure(S, cls=ReadyClass.RESUME)
     assert names(desk.claim(W1)) == [S]
 
 
 def test_a_raised_cap_brings_the_workspace_back_and_wakes(desk: Desk) -> None:
-    desk.broker.limits(desk.epoch, [WorkspaceLimit(WS, max_active=1)])
+    desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, max_active=1)])
     desk.hear("a")
     desk.hear("b", cls=BACKGROUND)
     assert names(desk.claim(want=9)) == ["a"]
     desk.client.delete("oah:{0}:wake:pool/shell")
-    desk.broker.limits(desk.epoch, [WorkspaceLimit(WS, max_active=None)])
+    desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, max_active=None)])
     assert desk.broker.wait(W2, [LANE], timeout=SECOND) is WakeKind.WORK
     assert names(desk.claim(W2, want=9)) == ["b"]
 
 
 def test_tick_frees_a_cap_that_was_raised_behind_its_back(desk: Desk) -> None:
-    desk.broker.limits(desk.epoch, [WorkspaceLimit(WS, max_active=1)])
+    desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, max_active=1)])
     desk.hear("a")
     desk.hear("b")
     assert names(desk.claim(want=9)) == ["a"]
@@ -196,12 +204,14 @@ def test_tick_frees_a_cap_that_was_raised_behind_its_back(desk: Desk) -> None:
 def test_membership_is_repaired_only_where_nobody_leases(desk: Desk) -> None:
     desk.take("a")
     desk.client.sadd("oah:{0}:active:ws:ws", "ghost")
-    assert sorted(desk.broker.active([of_workspace(WS)])[0]) == ["a", "ghost"]
+    assert sorted(desk.broker.list_active_sessions([group_for_workspace(WS)])[0]) == ["a", "ghost"]
     assert (
-        desk.broker.drop_active(desk.epoch, of_workspace(WS), [SessionId("a"), SessionId("ghost"), SessionId("none")])
+        desk.broker.drop_active(
+            desk.epoch, group_for_workspace(WS), [SessionId("a"), SessionId("ghost"), SessionId("none")]
+        )
         == 1
     )
-    assert desk.broker.active([of_workspace(WS)])[0] == ["a"]
+    assert desk.broker.list_active_sessions([group_for_workspace(WS)])[0] == ["a"]
 
 
 def test_claim_tells_the_next_due_time_and_the_age_of_tick(desk: Desk) -> None:
@@ -222,7 +232,7 @@ def test_due_runs_stay_listed_until_they_are_promoted(desk: Desk) -> None:
     desk.hear("a", "run-a", due=SECOND)
     desk.hear("b", "run-b", due=SECOND)
     desk.hear("b", "run-later", due=60 * SECOND)
-    assert desk.place("a") is Place.IDLE
+    assert desk.place("a") is Placement.IDLE
     assert desk.broker.tick(desk.epoch, limit=9).due == ()
     desk.pass_time(2)
     for _ in range(2):
@@ -230,8 +240,8 @@ def test_due_runs_stay_listed_until_they_are_promoted(desk: Desk) -> None:
             ("run-a", "a"),
             ("run-b", "b"),
         ]
-    assert desk.ensure("a", promoted=("run-a",)).place is Place.READY
-    desk.broker.undue(desk.epoch, ["run-b"])  # type: ignore[list-item]
+    assert desk.ensure("a", promoted=("run-a",)).place is Placement.READY
+    desk.broker.remove_due(desk.epoch, ["run-b"])  # type: ignore[list-item]
     reply = desk.broker.tick(desk.epoch, limit=9)
     assert reply.due == ()
     assert reply.next_due_in is not None
@@ -287,7 +297,7 @@ def test_hint_list(desk: Desk) -> None:
     key = "oah:{0}:session:s:queue"
     for run in ("r1", "r2", "r3"):
         desk.hear(S, run)
-    desk.broker.popped(desk.epoch, [S])
+    desk.broker.pop_run_hints(desk.epoch, [S])
     assert desk.client.lrange(key, 0, -1) == [b"r2", b"r3"]
     desk.ensure(runs=("r3", "r4"))
     assert desk.client.lrange(key, 0, -1) == [b"r3", b"r4"]
@@ -297,19 +307,22 @@ def test_hint_list(desk: Desk) -> None:
 
 def test_turn_frees_pops_and_claims_in_one_round_trip(desk: Desk) -> None:
     desk.free(
-        "x", "f" * 32, Target.IDLE
+        "x", "f" * 32, TargetPlacement.IDLE
     )  # the server knows the script: else only it would be repeated, after the claim
     token = desk.take("a")
     desk.hear("a", "r2")
     desk.hear("b")
     request = desk.request()
-    turn = desk.broker.turn(
+    turn = desk.broker.free_and_claim(
         desk.epoch,
-        [Free(SessionId("a"), token, Target.READY, INTERACTIVE), Free(SessionId("x"), token, Target.IDLE)],
+        [
+            FreeRequest(SessionId("a"), token, TargetPlacement.READY, INTERACTIVE),
+            FreeRequest(SessionId("x"), token, TargetPlacement.IDLE),
+        ],
         ClaimRequest(W1, request, LEASE, 2, 9, ORDER),
         heads=[SessionId("a")],
     )
-    assert [freed.place for freed in turn.freed] == [Place.READY, Place.IDLE]
+    assert [freed.place for freed in turn.freed] == [Placement.READY, Placement.IDLE]
     assert turn.claim is not None
     assert [(c.session_id, c.token) for c in turn.claim.sessions] == [("b", request), ("a", request)]
     assert turn.refused is None
@@ -318,30 +331,30 @@ def test_turn_frees_pops_and_claims_in_one_round_trip(desk: Desk) -> None:
 def test_more_items_than_one_call_takes(desk: Desk) -> None:
     count = 600
     ensures = [
-        Ensure(SessionId(f"s{n}"), LANE, WS, INTERACTIVE, runs=(f"r{n}",))  # type: ignore[arg-type]
+        EnsureRequest(SessionId(f"s{n}"), LANE, WS, INTERACTIVE, runs=(f"r{n}",))  # type: ignore[arg-type]
         for n in range(count)
     ]
-    assert {placed.place for placed in desk.broker.ensure(desk.epoch, ensures)} == {Place.READY}
+    assert {placed.place for placed in desk.broker.ensure(desk.epoch, ensures)} == {Placement.READY}
     assert desk.client.lrange("oah:{0}:session:s599:queue", 0, -1) == [b"r599"]
     reply = desk.claim(want=count)
     assert names(reply) == [f"s{n}" for n in range(count)]
-    frees = [Free(c.session_id, c.token, Target.IDLE) for c in reply.sessions]
-    assert [freed.place for freed in desk.broker.free(desk.epoch, frees)] == [Place.IDLE] * count
+    frees = [FreeRequest(c.session_id, c.token, TargetPlacement.IDLE) for c in reply.sessions]
+    assert [freed.place for freed in desk.broker.free(desk.epoch, frees)] == [Placement.IDLE] * count
 
 
 def test_one_batch_that_leaves_and_enters_a_ring(desk: Desk) -> None:
-    def hear(name: str, cls: ReadyClass) -> Hear:
-        return Hear(SessionId(name), RunId(f"{name}-{cls}"), LANE, WS, cls)
+    def hear(name: str, cls: ReadyClass) -> EnqueueRequest:
+        return EnqueueRequest(SessionId(name), RunId(f"{name}-{cls}"), LANE, WS, cls)
 
     hears = [hear("a", BACKGROUND), hear("a", INTERACTIVE), hear("b", BACKGROUND), hear("a", INTERACTIVE)]
-    assert {placed.place for placed in desk.broker.enqueue(desk.epoch, hears)} == {Place.READY}
+    assert {placed.place for placed in desk.broker.enqueue(desk.epoch, hears)} == {Placement.READY}
     desk.audit()
     assert names(desk.claim(want=9)) == ["a", "b"]
 
 
 def test_many_workers_at_once_take_each_session_once(desk: Desk) -> None:
     total, threads = 120, 6
-    desk.broker.ensure(desk.epoch, [Ensure(SessionId(f"s{n}"), LANE, WS, INTERACTIVE) for n in range(total)])
+    desk.broker.ensure(desk.epoch, [EnsureRequest(SessionId(f"s{n}"), LANE, WS, INTERACTIVE) for n in range(total)])
 
     def work(number: int) -> list[str]:
         worker, taken = WorkerId(f"w{number}.1"), []
@@ -351,8 +364,8 @@ def test_many_workers_at_once_take_each_session_once(desk: Desk) -> None:
             if not reply.sessions:
                 return taken
             taken += names(reply)
-            frees = [Free(claimed.session_id, claimed.token, Target.IDLE) for claimed in reply.sessions]
-            assert {freed.place for freed in desk.broker.free(desk.epoch, frees)} == {Place.IDLE}
+            frees = [FreeRequest(claimed.session_id, claimed.token, TargetPlacement.IDLE) for claimed in reply.sessions]
+            assert {freed.place for freed in desk.broker.free(desk.epoch, frees)} == {Placement.IDLE}
         raise AssertionError
 
     with ThreadPoolExecutor(threads) as pool:
@@ -363,8 +376,8 @@ def test_many_workers_at_once_take_each_session_once(desk: Desk) -> None:
 def test_resumes_only_takes_what_waited_and_nothing_else(desk: Desk) -> None:
     """A worker that takes no new runs still lets those go on that it has asked people about."""
     waits, warm = desk.take("waits"), desk.take("warm")
-    desk.free("waits", waits, Target.PARKED)
-    desk.free("warm", warm, Target.PARKED)
+    desk.free("waits", waits, TargetPlacement.PARKED)
+    desk.free("warm", warm, TargetPlacement.PARKED)
     desk.hear("new")
     assert desk.hear("warm").owner == W1
     assert desk.ensure("waits", cls=ReadyClass.RESUME).owner == W1
@@ -373,18 +386,18 @@ def test_resumes_only_takes_what_waited_and_nothing_else(desk: Desk) -> None:
         ("waits", waits, True, ReadyClass.RESUME)
     ]
     assert desk.claim(want=5, order=(), resumes_only=True).sessions == ()
-    assert desk.view("waits").place is Place.LEASED and desk.view("warm").place is Place.PARKED
+    assert desk.view("waits").place is Placement.LEASED and desk.view("warm").place is Placement.PARKED
     assert {c.session_id for c in desk.claim(want=5).sessions} == {"warm", "new"}
 
 
 def test_what_waited_is_found_behind_others_that_were_called(desk: Desk) -> None:
     for number in range(20):
         name = f"warm{number}"
-        desk.free(name, desk.take(name), Target.PARKED)
+        desk.free(name, desk.take(name), TargetPlacement.PARKED)
     token = desk.take("waits")
-    desk.free("waits", token, Target.PARKED)
+    desk.free("waits", token, TargetPlacement.PARKED)
     desk.take("busy")
-    desk.broker.limits(desk.epoch, [WorkspaceLimit(WS, max_active=1)])
+    desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, max_active=1)])
     for number in range(20):
         desk.hear(f"warm{number}")
     desk.ensure("waits", cls=ReadyClass.RESUME)
@@ -393,17 +406,17 @@ def test_what_waited_is_found_behind_others_that_were_called(desk: Desk) -> None
 
 def test_an_answer_while_the_session_is_claimed_for_another_reason_is_not_lost(desk: Desk) -> None:
     token = desk.take("waits")
-    desk.free("waits", token, Target.PARKED)
+    desk.free("waits", token, TargetPlacement.PARKED)
     desk.hear("waits")
     assert [c.session_id for c in desk.claim().sessions] == ["waits"]
-    assert desk.ensure("waits", cls=ReadyClass.RESUME).place is Place.LEASED
-    assert desk.free("waits", token, Target.PARKED).owner == W1, "called again at once"
+    assert desk.ensure("waits", cls=ReadyClass.RESUME).place is Placement.LEASED
+    assert desk.free("waits", token, TargetPlacement.PARKED).owner == W1, "called again at once"
     assert desk.claim().sessions[0].ready_class is ReadyClass.RESUME
 
 
 def test_a_hold_does_not_keep_an_answer_away(desk: Desk) -> None:
     token = desk.take("waits")
-    desk.free("waits", token, Target.PARKED)
+    desk.free("waits", token, TargetPlacement.PARKED)
     desk.hold("waits")
     assert desk.ensure("waits", cls=ReadyClass.RESUME).owner == W1
     assert [c.ready_class for c in desk.claim(order=(), resumes_only=True).sessions] == [ReadyClass.RESUME]
@@ -412,6 +425,6 @@ def test_a_hold_does_not_keep_an_answer_away(desk: Desk) -> None:
 def test_a_session_that_waits_and_is_restored_is_parked_and_can_be_called(desk: Desk) -> None:
     token = desk.request()
     assert desk.restore("waits", W1, token, parked=True)
-    assert desk.view("waits").place is Place.PARKED
+    assert desk.view("waits").place is Placement.PARKED
     assert desk.ensure("waits", cls=ReadyClass.RESUME).owner == W1
     assert [c.token for c in desk.claim().sessions] == [token]

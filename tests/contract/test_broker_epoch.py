@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from oah.core.model.epoch import SCHEMA, EpochState
-from oah.core.model.group import of_workspace
+from oah.core.model.group import group_for_workspace
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId
-from oah.core.model.session import HoldReason, Place
+from oah.core.model.session import HoldReason, Placement
 from oah.errors import EpochMismatch, Rebuilding
-from oah.ports.broker import Broker, ClaimRequest, Free, Target, WorkspaceLimit
+from oah.ports.broker import Broker, ClaimRequest, FreeRequest, TargetPlacement, WorkspaceLimit
 from tests.support.broker_desk import LEASE, ORDER, W1, W2, WS, Desk
 
 CALLS = {
@@ -21,25 +21,25 @@ CALLS = {
     "ensure": lambda desk: desk.ensure(),
     "hold": lambda desk: desk.hold("new", HoldReason.PAUSED),
     "claim": lambda desk: desk.claim(),
-    "turn": lambda desk: desk.broker.turn(
+    "turn": lambda desk: desk.broker.free_and_claim(
         desk.epoch,
-        [Free(SessionId("leased"), ClaimToken("1".rjust(32, "0")), Target.IDLE)],
+        [FreeRequest(SessionId("leased"), ClaimToken("1".rjust(32, "0")), TargetPlacement.IDLE)],
         ClaimRequest(W1, desk.request(), LEASE, 2, 9, ORDER),
         heads=[SessionId("leased")],
     ),
     "renew": lambda desk: desk.renew(W1),
     "restore": lambda desk: desk.restore("new", W1, "a" * 32),
-    "free": lambda desk: desk.free("leased", desk.token, Target.IDLE),
+    "free": lambda desk: desk.free("leased", desk.token, TargetPlacement.IDLE),
     "release": lambda desk: desk.release("leased", desk.token),
     "expire": lambda desk: desk.broker.expire(desk.epoch, limit=9),
-    "recover": lambda desk: desk.recover("leased", desk.token, Target.IDLE),
+    "recover": lambda desk: desk.recover("leased", desk.token, TargetPlacement.IDLE),
     "cancel": lambda desk: desk.cancel("ready"),
-    "undue": lambda desk: desk.broker.undue(desk.epoch, [RunId("late")]),
+    "undue": lambda desk: desk.broker.remove_due(desk.epoch, [RunId("late")]),
     "tick": lambda desk: desk.broker.tick(desk.epoch, limit=9),
-    "popped": lambda desk: desk.broker.popped(desk.epoch, [SessionId("ready")]),
+    "popped": lambda desk: desk.broker.pop_run_hints(desk.epoch, [SessionId("ready")]),
     "leases": lambda desk: desk.view(),
-    "limits": lambda desk: desk.broker.limits(desk.epoch, [WorkspaceLimit(WS, 2, 3)]),
-    "drop_active": lambda desk: desk.broker.drop_active(desk.epoch, of_workspace(WS), [SessionId("ready")]),
+    "limits": lambda desk: desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, 2, 3)]),
+    "drop_active": lambda desk: desk.broker.drop_active(desk.epoch, group_for_workspace(WS), [SessionId("ready")]),
 }
 
 
@@ -69,25 +69,25 @@ def test_after_a_flush_nothing_is_written(desk: Desk, call: str) -> None:
 
 
 def test_mint_compares_with_what_was_seen(broker: Broker) -> None:
-    assert broker.view().id is None
+    assert broker.read_epoch().id is None
     assert not broker.mint(EpochId("a"), seen=EpochId("ghost"))
     assert broker.mint(EpochId("a"), seen=None)
     assert broker.mint(EpochId("a"), seen=None)  # the answer was lost
-    view = broker.view()
+    view = broker.read_epoch()
     assert (view.id, view.state, view.schema, view.open_for) == ("a", EpochState.REBUILDING, SCHEMA, None)
     assert not broker.mint(EpochId("b"), seen=None)
     assert broker.mint(EpochId("b"), seen=EpochId("a"))
     assert not broker.open(EpochId("a"))
     assert broker.open(EpochId("b"))
     assert broker.open(EpochId("b"))
-    view = broker.view()
+    view = broker.read_epoch()
     assert view.state is EpochState.OPEN
     assert view.open_for is not None
     assert view.open_for < timedelta(seconds=5)
 
 
 def test_the_server_is_known_by_its_run_id(redis_server: Any, broker: Broker, epoch: EpochId) -> None:
-    view = broker.view()
+    view = broker.read_epoch()
     if redis_server.in_process:
         assert (view.run_id, view.server_run_id) == (None, None)
     else:
@@ -102,19 +102,19 @@ def test_while_rebuilding(desk: Desk) -> None:
     with pytest.raises(Rebuilding):
         desk.claim()
     # Everything else works: owners and holds are put back, and SQL's owner always wins.
-    assert desk.hear("more").place is Place.READY
+    assert desk.hear("more").place is Placement.READY
     assert desk.restore("mine", W2, "b" * 32, parked=True)
     view = desk.view("mine")
-    assert (view.place, view.worker_id, view.token) == (Place.PARKED, W2, "b" * 32)
+    assert (view.place, view.worker_id, view.token) == (Placement.PARKED, W2, "b" * 32)
     assert desk.restore("mine", W2, "b" * 32)
-    assert desk.view("mine").place is Place.LEASED
+    assert desk.view("mine").place is Placement.LEASED
     assert desk.restore("ready", W2, "c" * 32)
-    turn = desk.broker.turn(
+    turn = desk.broker.free_and_claim(
         desk.epoch,
-        [Free(SessionId("ready"), ClaimToken("c" * 32), Target.IDLE)],
+        [FreeRequest(SessionId("ready"), ClaimToken("c" * 32), TargetPlacement.IDLE)],
         ClaimRequest(W1, desk.request(), LEASE, 2, 9, ORDER),
     )
-    assert [freed.place for freed in turn.freed] == [Place.READY]
+    assert [freed.place for freed in turn.freed] == [Placement.READY]
     assert turn.claim is None
     assert isinstance(turn.refused, Rebuilding)
     assert desk.broker.open(desk.epoch)
@@ -134,7 +134,7 @@ def test_what_a_flush_took_comes_back_from_sql(desk: Desk) -> None:
     desk.ensure("running")
     assert desk.renew(W1, ("running", token)).returned == ()
     assert [c.session_id for c in desk.claim(W2, want=9).sessions] == ["queued"]
-    assert desk.free("running", token, Target.IDLE).place is Place.READY
+    assert desk.free("running", token, TargetPlacement.IDLE).place is Placement.READY
 
 
 def test_an_old_snapshot_is_corrected_not_wiped(desk: Desk) -> None:

@@ -9,14 +9,14 @@ import pytest
 
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.core.model.ids import SessionId
-from oah.core.model.session import HoldReason, Place
+from oah.core.model.session import HoldReason, Placement
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.policy.ready_faults import Fault
 from oah.errors import InvalidRequest, NotFound
-from oah.ports.broker import Target
-from oah.services.decisions import Decisions
-from oah.services.ready_queue import Look, ReadyQueue
-from oah.services.tend_ready import TendReady
+from oah.ports.broker import TargetPlacement
+from oah.services.decisions import DecisionLog
+from oah.services.ready_queue import QueueRepair, ScanPage
+from oah.services.tend_ready import ReadySetCleanup
 from tests.support.broker_desk import LANE, Desk
 from tests.support.clock import StillClock
 from tests.support.store_clerk import Clerk
@@ -32,7 +32,7 @@ class Scene:
         self.clerk, self.desk = clerk, desk
         self.meanwhile: Callable[[], object] = lambda: None
         self.pauses = 0
-        self.queue = ReadyQueue(clerk.store, desk.broker, lease=LEASE, pause=self._pause)
+        self.queue = QueueRepair(clerk.store, desk.broker, lease=LEASE, pause=self._pause)
         assert clerk.store.recovery.mint_epoch(desk.epoch, over=None)
 
     def _pause(self, seconds: float) -> None:
@@ -50,8 +50,8 @@ class Scene:
     def hear(self, name: str) -> None:
         self.desk.hear(name, ws=DEFAULT_WORKSPACE)
 
-    def looks(self, **more: int) -> list[Look]:
-        return list(self.queue.walk(**more))
+    def looks(self, **more: int) -> list[ScanPage]:
+        return list(self.queue.scan_all(**more))
 
     def faults(self, **more: int) -> dict[Fault, list[str]]:
         found: dict[Fault, list[str]] = {}
@@ -61,7 +61,7 @@ class Scene:
         return found
 
     def mend(self) -> list[str]:
-        return sorted({name for look in self.looks() for name in self.queue.mend(look)})
+        return sorted({name for look in self.looks() for name in self.queue.repair(look)})
 
 
 @pytest.fixture
@@ -76,7 +76,7 @@ def test_nothing_is_wrong_page_by_page(scene: Scene) -> None:
     scene.clerk.start(claimed.session_id, claimed.token)
     (parked,) = scene.desk.claim().sessions
     scene.clerk.settle(scene.clerk.start(parked.session_id, parked.token), keep=True)
-    scene.desk.free(parked.session_id, parked.token, Target.PARKED)
+    scene.desk.free(parked.session_id, parked.token, TargetPlacement.PARKED)
     looks = scene.looks(limit=2)
     assert scene.pauses == 0
     assert [look.faults for look in looks] == [{}] * len(looks)
@@ -91,7 +91,7 @@ def test_what_was_forgotten_gets_its_place_and_what_is_held_loses_it(scene: Scen
     scene.clerk.store.sessions.hold_session(held, None, HoldReason.PAUSED, until_in=None)
     assert scene.faults() == {Fault.NO_PLACE: ["lost"], Fault.READY_WHILE_HELD: ["held"]}
     assert scene.mend() == ["held", "lost"]
-    assert (scene.desk.place("lost"), scene.desk.place("held")) == (Place.READY, Place.HELD)
+    assert (scene.desk.place("lost"), scene.desk.place("held")) == (Placement.READY, Placement.HELD)
     assert scene.faults() == {}
 
 
@@ -102,9 +102,9 @@ def test_what_has_nothing_to_start_or_is_nobodys_goes(scene: Scene) -> None:
     assert scene.faults() == {Fault.STALE: ["empty"], Fault.FOREIGN: ["nobodys"]}
     assert scene.mend() == ["empty", "nobodys"]
     assert {name: scene.desk.place(name) for name in ("good", "empty", "nobodys")} == {
-        "good": Place.READY,
-        "empty": Place.IDLE,
-        "nobodys": Place.IDLE,
+        "good": Placement.READY,
+        "empty": Placement.IDLE,
+        "nobodys": Placement.IDLE,
     }
     assert scene.faults() == {}
 
@@ -135,15 +135,15 @@ def test_a_run_that_comes_while_its_session_is_taken_out_is_not_lost(scene: Scen
     looks = scene.looks()
     scene.clerk.submit("empty")
     for look in looks:
-        scene.queue.mend(look)
-    assert scene.desk.place(empty) is Place.READY
+        scene.queue.repair(look)
+    assert scene.desk.place(empty) is Placement.READY
 
 
 def test_owners_are_the_leaders(scene: Scene) -> None:
     scene.session("owned")
     (claimed,) = scene.desk.claim().sessions
     scene.clerk.start("owned", claimed.token)
-    scene.desk.free("owned", claimed.token, Target.IDLE)
+    scene.desk.free("owned", claimed.token, TargetPlacement.IDLE)
     scene.session("leased")
     scene.desk.claim()
     assert scene.faults() == {Fault.OWNER_WITHOUT_LEASE: ["owned"], Fault.LEASE_WITHOUT_OWNER: ["leased"]}
@@ -158,7 +158,7 @@ def test_the_broker_is_told_of_everything_once_more(scene: Scene) -> None:
     cursor, told = None, 0
     while True:
         told += scene.queue.reconcile(cursor, limit=2)
-        cursor = scene.queue.look(cursor, limit=2).next_cursor
+        cursor = scene.queue.check_page(cursor, limit=2).next_cursor
         if cursor is None:
             break
     assert told == 5
@@ -167,7 +167,7 @@ def test_the_broker_is_told_of_everything_once_more(scene: Scene) -> None:
 
 def test_the_leader_tends_the_sets_page_by_page(scene: Scene) -> None:
     clock, telemetry = StillClock(), PrometheusTelemetry(process="test", version="1")
-    tend = TendReady(scene.clerk.store, scene.desk.broker, clock, telemetry, Decisions(clock), LEASE, page=2)
+    tend = ReadySetCleanup(scene.clerk.store, scene.desk.broker, clock, telemetry, DecisionLog(clock), LEASE, page=2)
     scene.session("good")
     scene.session("lost", heard=False)
     scene.session("empty", runs=0)
@@ -175,10 +175,10 @@ def test_the_leader_tends_the_sets_page_by_page(scene: Scene) -> None:
     scene.desk.client.zadd(SINCE, {"stray": 1})
     mended = 0
     for _ in range(12):
-        tend.look()
-        assert tend.look_again() == 0, "two seconds have not passed"
+        tend.scan()
+        assert tend.recheck() == 0, "two seconds have not passed"
         clock.seconds += 2
-        mended += tend.look_again()
+        mended += tend.recheck()
     assert mended == 3
     assert scene.faults() == {Fault.NO_PLACE: ["lost"]}, "that one is reconcile's"
     assert telemetry.value("oah_queue_repairs_total", by="leader") == 3
@@ -187,9 +187,9 @@ def test_the_leader_tends_the_sets_page_by_page(scene: Scene) -> None:
 def test_a_cursor_that_is_none(scene: Scene) -> None:
     for cursor in ("", "nowhere", "ready,x", "ready,pool/shell,interactive,zz,0", "ready,a,b,c,d,e"):
         with pytest.raises(InvalidRequest):
-            scene.queue.look(cursor)
+            scene.queue.check_page(cursor)
 
 
 def test_before_the_first_epoch(clerk: Clerk, desk: Desk) -> None:
     with pytest.raises(NotFound):
-        ReadyQueue(clerk.store, desk.broker, lease=LEASE, pause=lambda _: None).look()
+        QueueRepair(clerk.store, desk.broker, lease=LEASE, pause=lambda _: None).check_page()

@@ -12,8 +12,8 @@ from oah.core.model.run import RunKind, RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.policy.wake import Rules
 from oah.errors import Conflict, InvalidRequest, LimitReached
-from oah.ports.commands import Delivery
-from oah.ports.dead_letters import LetterFilter, LetterKind
+from oah.ports.commands import InputDelivery
+from oah.ports.dead_letters import DeadLetterFilter, DeadLetterKind
 from oah.ports.mailboxes import NewMessage
 from oah.ports.webhooks import NewWebhook
 from oah.settings import MailSettings
@@ -36,14 +36,14 @@ def test_a_message_for_a_lazy_session_waits_and_goes_before_the_next_prompt(mail
     assert run.kind is RunKind.PROMPT
     one = mail.taken(fence)
     assert (one.payload, one.attempts, one.redelivered, one.state) == (b"one", 1, False, MessageState.QUEUED)
-    assert mail.store.agent_messages.cursors(mail.session).received == 0
+    assert mail.store.agent_messages.get_message_cursors(mail.session).received == 0
     assert mail.done(fence, one) is MessageState.DELIVERED
-    cursors = mail.store.agent_messages.cursors(mail.session)
+    cursors = mail.store.agent_messages.get_message_cursors(mail.session)
     assert (cursors.received, cursors.acked, cursors.last) == (1, 0, 2)
     assert mail.over(fence, one) is MessageState.ACKED
     assert mail.deliver_all(fence) == ["two"]
     assert mail.states() == ["acked", "acked"]
-    cursors = mail.store.agent_messages.cursors(mail.session)
+    cursors = mail.store.agent_messages.get_message_cursors(mail.session)
     assert (cursors.received, cursors.acked, cursors.last) == (2, 2, 2)
     mail.end(fence)
     delivered = ["message.queued"] * 2 + ["message.delivered", "message.acked"] * 2
@@ -166,13 +166,13 @@ def test_tried_too_often_it_is_a_dead_letter_and_the_sender_hears_of_it(mail: Ag
     assert after.payload == b"next"
     dead = mail.all()[0]
     assert (dead.state, dead.reason, dead.attempts) == (MessageState.DEAD, "attempts_spent", 2)
-    [letter] = mail.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.MESSAGE)).items
-    whole = mail.store.dead_letters.dead_letter(letter.id, None)
+    [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.MESSAGE)).items
+    whole = mail.store.dead_letters.get_dead_letter(letter.id, None)
     assert (letter.code, letter.attempts, whole.payload_bytes) == ("attempts_spent", 2, b"poison")
     assert whole.payload["sender"]["session_id"] == "origin"
-    [failed] = mail.store.events.events(SessionId("origin"), after=0, limit=9)
+    [failed] = mail.store.events.list_events(SessionId("origin"), after=0, limit=9)
     assert (failed.type, failed.data["code"], failed.data["to"]) == ("message.failed", "attempts_spent", "ses_1")
-    assert mail.store.agent_messages.cursors(mail.session).acked == 1, "cursors pass what is dead"
+    assert mail.store.agent_messages.get_message_cursors(mail.session).acked == 1, "cursors pass what is dead"
     mail.audit()
 
 
@@ -189,7 +189,7 @@ def test_expired_within_one_sweep_with_a_letter_and_a_word_to_the_sender(mail: A
     assert mail.states() == ["expired", "queued"]
     assert mail.events()[-1] == "message.expired"
     assert mail.clerk.events("origin") == ["message.failed"]
-    [letter] = mail.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.MESSAGE)).items
+    [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.MESSAGE)).items
     assert letter.code == "expired"
     assert mail.sweep().expired == 0
     mail.audit()
@@ -201,7 +201,7 @@ def test_a_redriven_message_keeps_its_name_and_gets_a_new_delivery(mail: AgentMa
     before = mail.one(sent.message_id)
     mail.expire(sent.message_id)
     mail.sweep()
-    [letter] = mail.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.MESSAGE)).items
+    [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.MESSAGE)).items
     [done] = mail.store.dead_letters.redrive_chunk([letter.id], None, by="key:op")
     assert done.code is None, done
     after = mail.one(sent.message_id)
@@ -265,11 +265,14 @@ def test_an_attempt_whose_conversation_is_lost_ends_what_waits(mail: AgentMail) 
     mail.resumable().eager()
     mail.send("one", "two")
     _, fence = mail.start()
-    assert mail.store.agent_messages.lose_messages(fence, code="session_unrecoverable", after_turns=True) > 0
+    assert (
+        mail.store.agent_messages.dead_letter_pending_messages(fence, code="session_unrecoverable", after_turns=True)
+        > 0
+    )
     assert mail.states() == ["dead", "dead"]
     mail.end(fence, RunStatus.FAILED)
     assert mail.sweep().stopped == ()
-    assert mail.store.sessions.session(mail.session, None).wake_failures == 0
+    assert mail.store.sessions.get_session(mail.session, None).wake_failures == 0
     mail.audit()
 
 
@@ -280,9 +283,9 @@ def test_wakes_that_fail_are_spaced_counted_and_stopped_until_somebody_wakes(mai
         _, fence = mail.start()
         mail.end(fence, RunStatus.FAILED)
         swept = mail.sweep(rules)
-        assert mail.store.sessions.session(mail.session, None).wake_failures == failures
+        assert mail.store.sessions.get_session(mail.session, None).wake_failures == failures
         assert (len(swept.wakes), len(swept.stopped)) == ((1, 0) if failures < 3 else (0, 1))
-    session = mail.store.sessions.session(mail.session, None)
+    session = mail.store.sessions.get_session(mail.session, None)
     assert session.wake_stopped is not None
     assert "agent_not_ready" in session.wake_stopped
     assert mail.events("wake.") == ["wake.stopped"]
@@ -294,7 +297,7 @@ def test_wakes_that_fail_are_spaced_counted_and_stopped_until_somebody_wakes(mai
     _, fence = mail.start()
     assert mail.deliver_all(fence) == ["hello", "more"]
     mail.end(fence)
-    assert mail.store.sessions.session(mail.session, None).wake_failures == 0
+    assert mail.store.sessions.get_session(mail.session, None).wake_failures == 0
     assert mail.events("wake.") == ["wake.stopped", "wake.resumed"]
     mail.audit()
 
@@ -338,7 +341,7 @@ def test_steered_into_the_live_turn(mail: AgentMail) -> None:
     assert mail.take(fence) is None, "it is being said"
     [command] = mail.store.commands.take_commands(sent.look)
     assert (command.data["text"], command.data["message_id"]) == ("listen", sent.message_id)
-    assert mail.store.commands.answer_command(command.id, Delivery.UNVERIFIED)
+    assert mail.store.commands.complete_command(command.id, InputDelivery.UNVERIFIED)
     assert (mail.one(sent.message_id).state, mail.one(sent.message_id).outcome) == ("delivered", "unverified")
     mail.end(fence)
     mail.sweep()
@@ -351,7 +354,7 @@ def test_what_was_said_into_a_turn_that_was_lost_comes_again_and_says_so(mail: A
     mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
     [command] = mail.store.commands.take_commands(sent.look)
-    mail.store.commands.answer_command(command.id, Delivery.DELIVERED)
+    mail.store.commands.complete_command(command.id, InputDelivery.DELIVERED)
     mail.clerk.recover(mail.clerk.owner(mail.session))  # the worker is gone, and with it the turn
     _, again = mail.start()
     message = mail.taken(again)
@@ -369,7 +372,7 @@ def test_what_came_too_late_for_the_turn_waits(mail: AgentMail) -> None:
     assert mail.deliver_all(fence) == ["nobody works"]
     [late] = mail.send("missed", mode=MessageMode.STEER)
     [command] = mail.store.commands.take_commands(late.look)
-    mail.store.commands.answer_command(command.id, Delivery.MISSED)
+    mail.store.commands.complete_command(command.id, InputDelivery.MISSED)
     assert mail.deliver_all(fence) == ["missed"]
     [lost] = mail.send("its worker dies", mode=MessageMode.STEER)
     mail.store.commands.take_commands(lost.look)
@@ -403,9 +406,9 @@ def test_what_was_said_is_acknowledged_however_late_its_worker_says_so(mail: Age
     mail.end(fence)
     mail.sweep()
     assert mail.states() == ["queued"]
-    assert mail.store.commands.answer_command(command.id, Delivery.DELIVERED)
+    assert mail.store.commands.complete_command(command.id, InputDelivery.DELIVERED)
     assert mail.states() == ["acked"]
-    assert mail.store.agent_messages.cursors(mail.session).acked == 1
+    assert mail.store.agent_messages.get_message_cursors(mail.session).acked == 1
     assert mail.events()[-2:] == ["message.delivered", "message.acked"]
     mail.audit()
 
@@ -415,7 +418,7 @@ def test_a_delayed_message_makes_no_run_in_a_session_that_was_closed_meanwhile(m
     sender = Sender(by="run:r", session_id=origin)
     [sent] = mail.send("later", mode=MessageMode.RUN, delay=timedelta(milliseconds=1), sender=sender)
     mail.store.sessions.close_session(mail.session, None)
-    eventually(lambda: mail.store.message_expiry.sweep_mail().due == 1, within=10)
+    eventually(lambda: mail.store.message_expiry.sweep_mailboxes().due == 1, within=10)
     found = mail.one(sent.message_id)
     assert (found.state, found.reason, found.run_id) == (MessageState.DEAD, "session_closed", None)
     assert mail.nothing_to_start()
@@ -498,7 +501,7 @@ def test_a_delayed_message_has_no_number_until_it_is_due(mail: AgentMail) -> Non
     assert mail.sweep().wakes == ()
     moment = "1" if mail.clerk.url.startswith("sqlite") else "now() - interval '1 second'"
     mail.clerk.behind.query(f"UPDATE messages SET due_at = {moment}")
-    swept = mail.store.message_expiry.sweep_mail()
+    swept = mail.store.message_expiry.sweep_mailboxes()
     assert [each.seq for each in swept.sent] == [1]
     _, fence = mail.start()
     assert mail.deliver_all(fence) == ["later"]
@@ -516,15 +519,17 @@ def test_messages_for_agents_are_texts(mail: AgentMail) -> None:
 def test_overdue_is_told_once_and_repaired(mail: AgentMail) -> None:
     mail.eager()
     [sent] = mail.send("hello")
-    assert mail.store.message_recovery.overdue_messages(longer_than=timedelta(minutes=1)) == []
+    assert mail.store.message_recovery.flag_overdue_messages(longer_than=timedelta(minutes=1)) == []
     mail.older(sent.message_id)
     for _ in range(2):
-        [late] = mail.store.message_recovery.overdue_messages(longer_than=timedelta(minutes=1))
+        [late] = mail.store.message_recovery.flag_overdue_messages(longer_than=timedelta(minutes=1))
         assert (late.session_id, late.count) == (mail.session, 1)
         assert late.oldest > timedelta(hours=1)
     assert mail.events() == ["message.queued", "message.overdue"]
     _, fence = mail.start()
-    assert mail.store.message_recovery.overdue_messages(longer_than=timedelta(minutes=1)) == [], "somebody works on it"
+    assert mail.store.message_recovery.flag_overdue_messages(longer_than=timedelta(minutes=1)) == [], (
+        "somebody works on it"
+    )
     assert mail.deliver_all(fence) == ["hello"]
 
 
@@ -560,5 +565,5 @@ def test_each_later_change_is_a_delivery_of_the_webhook_that_the_sender_named(ma
     mail.send("unknown", callback="wh_nowhere")
     _, fence = mail.start()
     mail.deliver_all(fence)
-    told = [each.type for each in mail.store.deliveries.deliveries(hook.id, None).items]
+    told = [each.type for each in mail.store.deliveries.list_deliveries(hook.id, None).items]
     assert sorted(told) == ["message.acked", "message.delivered"]

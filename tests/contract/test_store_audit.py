@@ -26,7 +26,7 @@ def test_what_operators_do_is_written_with_it(clerk: Clerk) -> None:
     )
     for _ in range(2):
         store.access.revoke_key(KeyId("k1"), by="a")
-    store.commands.command_worker(WorkerId("w.1"), CommandKind.CORDON, by="b")
+    store.commands.send_worker_command(WorkerId("w.1"), CommandKind.CORDON, by="b")
     clerk.submit(run_id="r")
     clerk.settle(clerk.start(), RunStatus.FAILED)
     store.runs.annotate_run(RunId("r"), None, "the disk was full", by="b")
@@ -34,7 +34,7 @@ def test_what_operators_do_is_written_with_it(clerk: Clerk) -> None:
     store.jobs.create_job("job_1", "k", workspace_id=None, arguments={}, total=0, by="b")
     for _ in range(2):
         store.jobs.cancel_job("job_1", None, by="b")
-    rows = store.audit_log.audit_rows(AuditFilter()).items
+    rows = store.audit_log.list_audit_entries(AuditFilter()).items
     assert [(row.actor, row.action, row.subject) for row in reversed(rows)] == [
         ("a", "key.created", "k1"),
         ("a", "key.revoked", "k1"),
@@ -52,10 +52,10 @@ def test_rows_are_found_by_who_what_whom_and_when(clerk: Clerk) -> None:
     clerk.submit(run_id="r")
     for number in range(3):
         store.runs.annotate_run(RunId("r"), None, f"{number}", by=f"by{number}")
-    store.commands.command_worker(WorkerId("w.1"), CommandKind.DRAIN, by="by1")
+    store.commands.send_worker_command(WorkerId("w.1"), CommandKind.DRAIN, by="by1")
 
     def found(**where: object) -> list[str]:
-        return [row.actor for row in store.audit_log.audit_rows(AuditFilter(**where)).items]  # type: ignore[arg-type]
+        return [row.actor for row in store.audit_log.list_audit_entries(AuditFilter(**where)).items]  # type: ignore[arg-type]
 
     assert found() == ["by1", "by2", "by1", "by0"]
     assert found(actor="by1") == ["by1", "by1"]
@@ -65,9 +65,11 @@ def test_rows_are_found_by_who_what_whom_and_when(clerk: Clerk) -> None:
     assert found(workspace_id=DEFAULT_WORKSPACE) == ["by2", "by1", "by0"] and found(workspace_id=WorkspaceId("o")) == []
     now = datetime.now(UTC)
     assert len(found(since=now - timedelta(hours=1))) == 4 and found(since=now + timedelta(hours=1)) == []
-    page = store.audit_log.audit_rows(AuditFilter(limit=3))
+    page = store.audit_log.list_audit_entries(AuditFilter(limit=3))
     assert page.next_cursor is not None
-    assert [row.actor for row in store.audit_log.audit_rows(AuditFilter(cursor=page.next_cursor)).items] == ["by0"]
+    assert [row.actor for row in store.audit_log.list_audit_entries(AuditFilter(cursor=page.next_cursor)).items] == [
+        "by0"
+    ]
     for cursor in ("x", "²", "9" * 30):
         with pytest.raises(InvalidRequest):
-            store.audit_log.audit_rows(AuditFilter(cursor=cursor))
+            store.audit_log.list_audit_entries(AuditFilter(cursor=cursor))

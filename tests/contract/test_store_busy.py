@@ -10,8 +10,8 @@ import pytest
 from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.run import OnBusy, Outcome, RunStatus, StopReason
 from oah.errors import Conflict, LimitReached, NotFound
-from oah.ports.commands import CommandKind, Delivery
-from oah.ports.store import Accepted, Settlement, SubmitLimits
+from oah.ports.commands import CommandKind, InputDelivery
+from oah.ports.store import AcceptedRun, Settlement, SubmitLimits
 from tests.support.store_clerk import Clerk, accepted, fence_of
 
 S1 = SessionId("s1")
@@ -20,7 +20,7 @@ STOPPING = (OnBusy.INTERRUPT, OnBusy.ROLLBACK)
 
 def order(clerk: Clerk) -> list[str]:
     """Queued and active runs in the order in which they will run."""
-    return [run.id for run in clerk.store.runs.queue_of(S1, limit=100)]
+    return [run.id for run in clerk.store.runs.list_session_queue(S1, limit=100)]
 
 
 @pytest.mark.parametrize("on_busy", STOPPING)
@@ -51,7 +51,7 @@ def test_a_later_interrupt_goes_before_an_earlier_one_and_waits_for_nobody_else(
     for run_id in ("b", "x", "y"):
         clerk.submit(run_id=run_id, on_busy=OnBusy.ENQUEUE if run_id == "b" else OnBusy.INTERRUPT)
     assert order(clerk) == ["a", "y", "x", "b"]
-    assert len({run.position for run in clerk.store.runs.queue_of(S1, limit=9)}) == 4
+    assert len({run.position for run in clerk.store.runs.list_session_queue(S1, limit=9)}) == 4
     clerk.audit()
 
 
@@ -73,7 +73,7 @@ def test_several_in_one_batch_keep_their_numbers(clerk: Clerk) -> None:
         clerk.new(run_id="c"),
         clerk.new(run_id="y", on_busy=OnBusy.INTERRUPT),
     ]
-    assert all(isinstance(each, Accepted) for each in clerk.send(*batch))
+    assert all(isinstance(each, AcceptedRun) for each in clerk.send(*batch))
     assert order(clerk) == ["a", "y", "x", "b", "c"]
     assert clerk.events().count("run.voided") == 1
     clerk.audit()
@@ -98,7 +98,7 @@ def test_a_settle_in_doubt_still_says_that_the_run_was_rolled_back(clerk: Clerk)
     clerk.submit(run_id="x", on_busy=OnBusy.ROLLBACK)
     settlement = Settlement(fence_of(start), Outcome(RunStatus.CANCELLED), keep_owner=True)
     clerk.store.attempts.settle([settlement])
-    assert clerk.store.attempts.settle_outcome([settlement])[0].voided
+    assert clerk.store.attempts.resolve_in_doubt_settle([settlement])[0].voided
 
 
 @pytest.mark.parametrize("on_busy", STOPPING)
@@ -116,8 +116,8 @@ def test_what_is_refused_stops_nobody(clerk: Clerk, on_busy: OnBusy) -> None:
 def test_reject_counts_what_is_queued_active_delayed_or_waits(clerk: Clerk) -> None:
     def refused() -> bool:
         answer = clerk.send(clerk.new(on_busy=OnBusy.REJECT))[0]
-        assert isinstance(answer, Accepted) or (isinstance(answer, Conflict) and answer.code == "session_busy")
-        return not isinstance(answer, Accepted)
+        assert isinstance(answer, AcceptedRun) or (isinstance(answer, Conflict) and answer.code == "session_busy")
+        return not isinstance(answer, AcceptedRun)
 
     assert not refused() and refused()
     start = clerk.start()
@@ -135,7 +135,7 @@ def test_of_many_at_once_one_is_not_rejected(clerk: Clerk) -> None:
     with ThreadPoolExecutor(8) as pool:
         news = [clerk.new(on_busy=OnBusy.REJECT) for _ in range(16)]
         answers = list(pool.map(lambda new: clerk.send(new)[0], news))
-    assert sum(isinstance(each, Accepted) for each in answers) == 1
+    assert sum(isinstance(each, AcceptedRun) for each in answers) == 1
     clerk.audit()
 
 
@@ -164,7 +164,7 @@ def test_a_text_for_the_active_run_is_a_command_to_its_worker(clerk: Clerk) -> N
     limits = SubmitLimits(queued_per_session=0)
     answer = accepted(clerk.send(clerk.new(run_id="x", on_busy=OnBusy.STEER, by="me", input="hello"), limits=limits)[0])
     assert (answer.run.id, answer.steer) == ("a", "x") and order(clerk) == ["a"]
-    spoken = clerk.store.commands.spoken(RunId("x"))
+    spoken = clerk.store.commands.get_command_status(RunId("x"))
     assert spoken is not None and (spoken.run_id, spoken.taken, spoken.answer) == ("a", False, None)
     (command,) = clerk.store.commands.take_commands(WorkerId("w.9"))
     assert (command.kind, command.by, command.run_id, command.attempt, command.data) == (
@@ -175,11 +175,11 @@ def test_a_text_for_the_active_run_is_a_command_to_its_worker(clerk: Clerk) -> N
         {"text": "hello"},
     )
     assert not clerk.store.commands.withdraw_command(command.id)
-    number = clerk.store.commands.answer_command(command.id, Delivery.DELIVERED)
-    assert number > 0 and clerk.store.commands.answer_command(command.id, Delivery.MISSED) == 0
-    spoken = clerk.store.commands.spoken(RunId("x"))
-    assert spoken is not None and spoken.answer is Delivery.DELIVERED
-    event = clerk.store.events.events(S1, after=number - 1, limit=1)[0]
+    number = clerk.store.commands.complete_command(command.id, InputDelivery.DELIVERED)
+    assert number > 0 and clerk.store.commands.complete_command(command.id, InputDelivery.MISSED) == 0
+    spoken = clerk.store.commands.get_command_status(RunId("x"))
+    assert spoken is not None and spoken.answer is InputDelivery.DELIVERED
+    event = clerk.store.events.list_events(S1, after=number - 1, limit=1)[0]
     assert (event.type, event.run_id) == ("run.steered", "a")
     assert event.data == {"delivery": "delivered", "by": "me", "request_id": "x"}
     clerk.audit()
@@ -214,7 +214,7 @@ def test_the_same_key_asks_for_the_same_text_once(clerk: Clerk) -> None:
         return clerk.send(clerk.new(run_id=run_id, **more))[0]
 
     first, again = say("x"), say("y")
-    assert isinstance(first, Accepted) and isinstance(again, Accepted)
+    assert isinstance(first, AcceptedRun) and isinstance(again, AcceptedRun)
     assert (first.replayed, again.replayed, again.steer, again.run.id) == (False, True, "x", "a")
     other = say("z", "another")
     assert isinstance(other, Conflict) and other.code == "idempotency_conflict"
@@ -226,21 +226,23 @@ def test_a_command_that_nobody_took_is_withdrawn_for_good(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     clerk.send(clerk.new(run_id="x", on_busy=OnBusy.STEER))
-    spoken = clerk.store.commands.spoken(RunId("x"))
+    spoken = clerk.store.commands.get_command_status(RunId("x"))
     assert spoken is not None and clerk.store.commands.withdraw_command(spoken.command_id)
     assert clerk.store.commands.take_commands(WorkerId("w.1")) == []
-    assert clerk.store.commands.spoken(RunId("nothing")) is None
+    assert clerk.store.commands.get_command_status(RunId("nothing")) is None
 
 
 def test_commands_about_runs_and_sessions_go_to_whoever_has_them(clerk: Clerk) -> None:
-    assert clerk.store.commands.command_session(S1, CommandKind.CLOSE, by="me") is None
+    assert clerk.store.commands.send_session_command(S1, CommandKind.CLOSE, by="me") is None
     clerk.submit(run_id="a")
     start = clerk.start(worker="w.9")
-    assert clerk.store.commands.command_session(S1, CommandKind.CLOSE, by="me") == "w.9"
-    clerk.store.commands.command_run(WorkerId("w.9"), CommandKind.KILL, RunId("a"), 1, by="me", data={"after_ms": 0})
+    assert clerk.store.commands.send_session_command(S1, CommandKind.CLOSE, by="me") == "w.9"
+    clerk.store.commands.send_run_command(
+        WorkerId("w.9"), CommandKind.KILL, RunId("a"), 1, by="me", data={"after_ms": 0}
+    )
     closes, kills = clerk.store.commands.take_commands(WorkerId("w.9"))
     assert (closes.kind, closes.run_id, closes.data) == (CommandKind.CLOSE, None, {"session_id": "s1"})
     assert (kills.kind, kills.run_id, kills.attempt, kills.data) == (CommandKind.KILL, "a", 1, {"after_ms": 0})
     clerk.settle(start)
     with pytest.raises(NotFound):
-        clerk.store.commands.answer_command(closes.id, Delivery.DELIVERED)
+        clerk.store.commands.complete_command(closes.id, InputDelivery.DELIVERED)

@@ -18,7 +18,7 @@ S1 = SessionId("s1")
 
 def last_event(clerk: Clerk) -> dict[str, Any]:
     """Its type and what it says."""
-    event = clerk.store.events.events(S1, after=0, limit=1_000)[-1]
+    event = clerk.store.events.list_events(S1, after=0, limit=1_000)[-1]
     return {"type": event.type, **event.data}
 
 
@@ -90,11 +90,11 @@ def test_the_hold_of_a_retry_ends_with_its_run(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     clerk.settle(clerk.start(), RunStatus.FAILED, retry=RetryPlan(delay=timedelta(hours=1), max_retries=3))
-    assert HoldReason.BACKOFF in clerk.store.sessions.session(S1, None).holds
+    assert HoldReason.BACKOFF in clerk.store.sessions.get_session(S1, None).holds
     assert not clerk.store.runs.cancel(RunId("b"), None, by="me").unheld
     found = clerk.store.runs.cancel(RunId("a"), None, by="me")
     assert (found.result, found.unheld) == (CancelResult.REMOVED, True)
-    assert clerk.store.sessions.session(S1, None).holds == {}
+    assert clerk.store.sessions.get_session(S1, None).holds == {}
     clerk.audit()
 
 
@@ -116,8 +116,8 @@ def family(clerk: Clerk) -> None:
 
 def to_cancel(clerk: Clerk) -> set[str]:
     """What a leader's walk would find."""
-    parents = clerk.store.child_runs.parents_of_live(after=None, limit=100)
-    return {child.run_id for child in clerk.store.child_runs.children_to_cancel(parents, limit=100)}
+    parents = clerk.store.child_runs.list_parents_with_live_children(after=None, limit=100)
+    return {child.run_id for child in clerk.store.child_runs.list_children_to_cancel(parents, limit=100)}
 
 
 def test_children_of_a_stopping_run_are_to_be_cancelled(clerk: Clerk) -> None:
@@ -129,7 +129,7 @@ def test_children_of_a_stopping_run_are_to_be_cancelled(clerk: Clerk) -> None:
     assert to_cancel(clerk) == {"active", "grand"}
     clerk.store.runs.cancel(RunId("active"), None, by="me", reason=StopReason.PARENT)
     clerk.store.runs.cancel(RunId("grand"), None, by="me", reason=StopReason.PARENT)
-    assert to_cancel(clerk) == set() == set(clerk.store.child_runs.parents_of_live(after=None, limit=9))
+    assert to_cancel(clerk) == set() == set(clerk.store.child_runs.list_parents_with_live_children(after=None, limit=9))
     clerk.audit()
 
 
@@ -208,7 +208,7 @@ def test_parents_come_in_pages(clerk: Clerk) -> None:
         clerk.submit(run_id=f"p{n}")
         clerk.submit("s2", f"c{n}", parent_run_id=RunId(f"p{n}"))
         clerk.submit("s2", f"d{n}", parent_run_id=RunId(f"p{n}"))
-    first = clerk.store.child_runs.parents_of_live(after=None, limit=3)
+    first = clerk.store.child_runs.list_parents_with_live_children(after=None, limit=3)
     assert first == ["p0", "p1", "p2"]
-    assert clerk.store.child_runs.parents_of_live(after=first[-1], limit=3) == ["p3", "p4"]
-    assert clerk.store.child_runs.children_to_cancel([], limit=3) == []
+    assert clerk.store.child_runs.list_parents_with_live_children(after=first[-1], limit=3) == ["p3", "p4"]
+    assert clerk.store.child_runs.list_children_to_cancel([], limit=3) == []

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.model.drain import AtDeadline, Drain, drain_from
+from oah.core.model.drain import AtDeadline, DrainOptions, parse_drain_options
 from oah.core.model.ids import KeyId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RecoveryState, RunClass, RunStatus
@@ -27,14 +27,14 @@ def workspace(clerk: Clerk, name: str = "other") -> WorkspaceId:
 
 
 def test_a_workspace_default_is_there_and_others_are_made(clerk: Clerk) -> None:
-    assert [w.id for w in clerk.store.access.workspaces()] == ["default"]
+    assert [w.id for w in clerk.store.access.list_workspaces()] == ["default"]
     made = clerk.store.access.create_workspace(
         WorkspaceId("ws_1"), "blue", weight=2, max_active_runs=3, max_queued_runs=None
     )
     assert (made.name, made.weight, made.max_active_runs, made.max_queued_runs) == ("blue", 2, 3, None)
-    assert clerk.store.access.workspace("blue") == clerk.store.access.workspace("ws_1") == made
+    assert clerk.store.access.get_workspace("blue") == clerk.store.access.get_workspace("ws_1") == made
     with pytest.raises(NotFound):
-        clerk.store.access.workspace("red")
+        clerk.store.access.get_workspace("red")
     for wid, name in (("ws_1", "x"), ("x", "blue"), ("blue", "x"), ("x", "ws_1")):
         with pytest.raises(Conflict):
             clerk.store.access.create_workspace(
@@ -65,13 +65,13 @@ def test_keys_are_found_by_their_digest_only(clerk: Clerk) -> None:
         KeyId("k2"), "e" * 64, name="root", workspace_id=None, scopes=frozenset({Scope.ADMIN}), expires_at=None
     )
     assert (key.scopes, key.expires_at, key.revoked_at, key.workspace_id) == (scopes, ends, None, "default")
-    assert clerk.store.access.key_by_digest("d" * 64) == key
-    assert clerk.store.access.key_by_digest("f" * 64) is None
+    assert clerk.store.access.get_key_by_digest("d" * 64) == key
+    assert clerk.store.access.get_key_by_digest("f" * 64) is None
     digests = ["d" * 64, "e" * 64, "f" * 64]
-    assert clerk.store.access.keys_by_digest(digests) == {"d" * 64: key, "e" * 64: admin}
-    assert clerk.store.access.keys_by_digest([]) == {}
-    assert clerk.store.access.keys(None) == [key, admin]
-    assert clerk.store.access.keys(DEFAULT) == [key]
+    assert clerk.store.access.get_keys_by_digest(digests) == {"d" * 64: key, "e" * 64: admin}
+    assert clerk.store.access.get_keys_by_digest([]) == {}
+    assert clerk.store.access.list_keys(None) == [key, admin]
+    assert clerk.store.access.list_keys(DEFAULT) == [key]
     with pytest.raises(Conflict):
         clerk.store.access.create_key(KeyId("k3"), "d" * 64, name="", workspace_id=None, scopes=scopes, expires_at=None)
     with pytest.raises(NotFound):
@@ -80,7 +80,7 @@ def test_keys_are_found_by_their_digest_only(clerk: Clerk) -> None:
         )
     revoked = clerk.store.access.revoke_key(KeyId("k1"))
     assert revoked.revoked_at is not None
-    assert clerk.store.access.revoke_key(KeyId("k1")) == revoked == clerk.store.access.key_by_digest("d" * 64)
+    assert clerk.store.access.revoke_key(KeyId("k1")) == revoked == clerk.store.access.get_key_by_digest("d" * 64)
     with pytest.raises(NotFound):
         clerk.store.access.revoke_key(KeyId("none"))
 
@@ -100,7 +100,9 @@ def test_a_session_is_kept_as_it_was_given(clerk: Clerk) -> None:
         metadata={"x": [1, None, {"y": 2.5}]},
     )
     kept = clerk.store.sessions.create_session(given)
-    assert kept == clerk.store.sessions.session(given.id, DEFAULT) == clerk.store.sessions.session(given.id, None)
+    assert (
+        kept == clerk.store.sessions.get_session(given.id, DEFAULT) == clerk.store.sessions.get_session(given.id, None)
+    )
     for name in ("lane", "session_ref", "cwd", "env", "title", "labels", "metadata", "state"):
         assert getattr(kept, name) == getattr(given, name)
     with pytest.raises(Conflict):
@@ -114,21 +116,21 @@ def test_another_workspaces_things_are_not_found(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     store, run = clerk.store, RunId("a")
     for call in (
-        lambda: store.sessions.session(S1, OTHER),
+        lambda: store.sessions.get_session(S1, OTHER),
         lambda: store.sessions.update_session(S1, OTHER, {"title": "x"}),
         lambda: store.sessions.close_session(S1, OTHER),
         lambda: store.sessions.hold_session(S1, OTHER, HoldReason.PAUSED, until_in=None),
         lambda: store.sessions.unhold_session(S1, OTHER, HoldReason.PAUSED),
-        lambda: store.runs.run(run, OTHER),
+        lambda: store.runs.get_run(run, OTHER),
         lambda: store.runs.cancel(run, OTHER, by="x"),
         lambda: store.requeues.requeue(run, OTHER, by="x"),
         lambda: store.runs.annotate_run(run, OTHER, "x"),
-        lambda: store.sessions.session(SessionId("no"), None),
-        lambda: store.runs.run(RunId("no"), None),
+        lambda: store.sessions.get_session(SessionId("no"), None),
+        lambda: store.runs.get_run(RunId("no"), None),
     ):
         with pytest.raises(NotFound):
             call()
-    assert store.sessions.sessions(OTHER).items == () == store.runs.runs(RunFilter(workspace_id=OTHER)).items
+    assert store.sessions.list_sessions(OTHER).items == () == store.runs.list_runs(RunFilter(workspace_id=OTHER)).items
     clerk.audit()
 
 
@@ -148,22 +150,22 @@ def test_listings_go_from_new_to_old_without_gap_or_repeat(clerk: Clerk) -> None
         clerk.submit(f"t{n}", f"t{n}-a", workspace_id=OTHER)
     seen, cursor = [], None
     while True:
-        page = clerk.store.sessions.sessions(OTHER, cursor=cursor, limit=2)
+        page = clerk.store.sessions.list_sessions(OTHER, cursor=cursor, limit=2)
         seen += [session.id for session in page.items]
         if (cursor := page.next_cursor) is None:
             break
     assert seen == ["t4", "t3", "t2", "t1", "t0"]
-    first = clerk.store.runs.runs(RunFilter(workspace_id=OTHER, limit=4))
-    rest = clerk.store.runs.runs(RunFilter(workspace_id=OTHER, limit=4, cursor=first.next_cursor))
+    first = clerk.store.runs.list_runs(RunFilter(workspace_id=OTHER, limit=4))
+    rest = clerk.store.runs.list_runs(RunFilter(workspace_id=OTHER, limit=4, cursor=first.next_cursor))
     assert [run.id for run in (*first.items, *rest.items)] == [f"t{n}-a" for n in (4, 3, 2, 1, 0)]
     assert rest.next_cursor is None
     clerk.store.sessions.close_session(SessionId("s1"), None)
-    assert [s.id for s in clerk.store.sessions.sessions(None, state=SessionState.CLOSED).items] == ["s1"]
+    assert [s.id for s in clerk.store.sessions.list_sessions(None, state=SessionState.CLOSED).items] == ["s1"]
     for bad in ("!", "abc", "ü"):
         with pytest.raises(InvalidRequest):
-            clerk.store.sessions.sessions(None, cursor=bad)
+            clerk.store.sessions.list_sessions(None, cursor=bad)
     with pytest.raises(InvalidRequest):
-        clerk.store.runs.runs(RunFilter(limit=0))
+        clerk.store.runs.list_runs(RunFilter(limit=0))
 
 
 def test_runs_are_found_by_what_they_are(clerk: Clerk) -> None:
@@ -176,7 +178,7 @@ def test_runs_are_found_by_what_they_are(clerk: Clerk) -> None:
     clerk.recover(clerk.owner(), RecoveryAction.QUARANTINE)
 
     def found(**where: object) -> list[str]:
-        return [run.id for run in clerk.store.runs.runs(RunFilter(**where)).items]  # type: ignore[arg-type]
+        return [run.id for run in clerk.store.runs.list_runs(RunFilter(**where)).items]  # type: ignore[arg-type]
 
     assert found(status=(RunStatus.COMPLETED, RunStatus.QUEUED)) == ["child", "done"]
     assert found(recovery_state=RecoveryState.QUARANTINED) == ["lost"]
@@ -191,8 +193,8 @@ def test_a_queue_is_shown_in_the_order_in_which_it_will_run(clerk: Clerk) -> Non
     clerk.submit(run_id="active")
     clerk.submit(run_id="next")
     clerk.start()
-    assert [run.id for run in clerk.store.runs.queue_of(S1, limit=10)] == ["active", "next", "later"]
-    assert [run.id for run in clerk.store.runs.queue_of(S1, limit=1)] == ["active"]
+    assert [run.id for run in clerk.store.runs.list_session_queue(S1, limit=10)] == ["active", "next", "later"]
+    assert [run.id for run in clerk.store.runs.list_session_queue(S1, limit=1)] == ["active"]
 
 
 def test_cancel_removes_marks_or_comes_too_late(clerk: Clerk) -> None:
@@ -221,8 +223,8 @@ def test_cancel_of_a_deferred_run_and_of_the_last_one_of_a_closing_session(clerk
     clerk.submit(run_id="a", delay=timedelta(hours=1))
     clerk.store.sessions.close_session(S1, None)
     assert clerk.store.runs.cancel(RunId("a"), None, by="x").result is CancelResult.REMOVED
-    assert clerk.store.sessions.session(S1, None).state is SessionState.CLOSED
-    assert clerk.store.queues.deferred(after=None, limit=9) == []
+    assert clerk.store.sessions.get_session(S1, None).state is SessionState.CLOSED
+    assert clerk.store.queues.list_deferred_runs(after=None, limit=9) == []
     clerk.audit()
 
 
@@ -233,7 +235,7 @@ def test_close(clerk: Clerk) -> None:
         clerk.store.sessions.close_session(S1, None)
     assert clerk.store.sessions.close_session(S1, None, cancelling=True).state is SessionState.CLOSING
     clerk.settle(start, RunStatus.CANCELLED)
-    assert clerk.store.sessions.session(S1, None).state is SessionState.CLOSED
+    assert clerk.store.sessions.get_session(S1, None).state is SessionState.CLOSED
     assert clerk.store.sessions.close_session(S1, None).state is SessionState.CLOSED
 
 
@@ -285,13 +287,13 @@ def test_events_are_read_after_a_number(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     clerk.settle(fence_of(clerk.start()))
-    events = clerk.store.events.events(S1, after=1, limit=2)
+    events = clerk.store.events.list_events(S1, after=1, limit=2)
     assert [(event.number, event.type, event.run_id) for event in events] == [
         (2, "run.queued", "b"),
         (3, "run.started", "a"),
     ]
     assert events[1].attempt == 1 and events[1].data == {"worker_id": "w.1", "reason": "first"}
-    ours = clerk.store.events.events(S1, after=0, limit=10, run_id=RunId("a"))
+    ours = clerk.store.events.list_events(S1, after=0, limit=10, run_id=RunId("a"))
     assert [event.number for event in ours] == [1, 3, 4]
 
 
@@ -301,22 +303,22 @@ def test_a_tailer_reads_many_sessions_and_starves_none(clerk: Clerk) -> None:
     clerk.send(*(clerk.new("t1") for _ in range(50)))
     clerk.send(*(clerk.new("t2") for _ in range(3)))
     cursors = {SessionId("t1"): 0, SessionId("t2"): 1, SessionId("t3"): 0, SessionId("no"): 5}
-    events = clerk.store.events.events_since(cursors, limit=40)
+    events = clerk.store.events.list_events_since(cursors, limit=40)
     assert [(e.session_id, e.number) for e in events] == [
         *(("t1", n) for n in range(1, 11)),
         ("t2", 2),
         ("t2", 3),
     ]
     clerk.behind.query("DELETE FROM run_events WHERE session_id = 't1' AND number <= 30")
-    aged = clerk.store.events.events_since({SessionId("t1"): 2}, limit=5)
+    aged = clerk.store.events.list_events_since({SessionId("t1"): 2}, limit=5)
     assert [event.number for event in aged] == [31, 32, 33, 34, 35]
-    assert clerk.store.events.events_since({}, limit=5) == []
+    assert clerk.store.events.list_events_since({}, limit=5) == []
 
 
 def test_a_command_of_a_later_release_says_nothing_and_keeps_none_from_being_heard(clerk: Clerk) -> None:
     worker = WorkerId("w.1")
-    clerk.store.commands.command_worker(worker, CommandKind.UNCORDON, by="operator")
-    clerk.store.commands.command_worker(worker, CommandKind.DRAIN, by="operator")
+    clerk.store.commands.send_worker_command(worker, CommandKind.UNCORDON, by="operator")
+    clerk.store.commands.send_worker_command(worker, CommandKind.DRAIN, by="operator")
     clerk.behind.query("UPDATE worker_commands SET kind = 'tomorrow' WHERE kind = 'uncordon' RETURNING id")
     assert [c.kind for c in clerk.store.commands.take_commands(worker)] == [CommandKind.DRAIN]
     assert clerk.store.commands.take_commands(worker) == []
@@ -324,17 +326,17 @@ def test_a_command_of_a_later_release_says_nothing_and_keeps_none_from_being_hea
 
 def test_commands_are_handed_out_once_and_written_down(clerk: Clerk) -> None:
     worker = WorkerId("w.1")
-    clerk.store.commands.command_worker(worker, CommandKind.CORDON, by="operator")
-    clerk.store.commands.command_worker(worker, CommandKind.DRAIN, by="operator")
-    wish = Drain(timedelta(seconds=1.5), AtDeadline.FAIL, stay=True)
-    clerk.store.commands.command_worker(WorkerId("w.2"), CommandKind.DRAIN, by="operator", data=wish.data())
+    clerk.store.commands.send_worker_command(worker, CommandKind.CORDON, by="operator")
+    clerk.store.commands.send_worker_command(worker, CommandKind.DRAIN, by="operator")
+    wish = DrainOptions(timedelta(seconds=1.5), AtDeadline.FAIL, stay=True)
+    clerk.store.commands.send_worker_command(WorkerId("w.2"), CommandKind.DRAIN, by="operator", data=wish.to_payload())
     assert [(c.kind, c.by) for c in clerk.store.commands.take_commands(worker)] == [
         (CommandKind.CORDON, "operator"),
         (CommandKind.DRAIN, "operator"),
     ]
     assert clerk.store.commands.take_commands(worker) == []
     [given] = clerk.store.commands.take_commands(WorkerId("w.2"))
-    assert drain_from(given.data) == wish
+    assert parse_drain_options(given.data) == wish
     assert clerk.behind.query("SELECT actor, action, subject FROM audit ORDER BY id") == [
         ("operator", "worker.cordon", "w.1"),
         ("operator", "worker.drain", "w.1"),
@@ -345,5 +347,5 @@ def test_commands_are_handed_out_once_and_written_down(clerk: Clerk) -> None:
 def test_the_store_says_what_it_stands_on(clerk: Clerk) -> None:
     clerk.store.check()
     assert abs(clerk.store.now() - datetime.now(UTC).timestamp()) < 5
-    facts = clerk.store.facts()
+    facts = clerk.store.server_info()
     assert facts["dialect"] in ("sqlite", "postgresql") and facts["server_version"]

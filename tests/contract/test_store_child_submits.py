@@ -12,10 +12,10 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.lane import Lane
 from oah.core.model.session import Session, SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.children import Bounds
+from oah.core.policy.children import ChildBounds
 from oah.errors import Conflict, RequestError
-from oah.ports.children import Parent
-from oah.ports.store import Accepted, RunFence, RunFilter
+from oah.ports.children import ParentAttempt
+from oah.ports.store import AcceptedRun, RunFence, RunFilter
 from tests.support.store_clerk import LANE, Clerk, fence_of
 
 P = RunId("parent")
@@ -28,8 +28,8 @@ def fence(clerk: Clerk) -> RunFence:
     return fence_of(clerk.start())
 
 
-def parent(fence: RunFence, **bounds: int) -> Parent:
-    return Parent(fence.session_id, fence.run_id, fence.attempt, fence.token, Bounds(**bounds))
+def parent(fence: RunFence, **bounds: int) -> ParentAttempt:
+    return ParentAttempt(fence.session_id, fence.run_id, fence.attempt, fence.token, ChildBounds(**bounds))
 
 
 def session(name: str, run: RunId = P, lane: Lane = LANE) -> Session:
@@ -37,15 +37,15 @@ def session(name: str, run: RunId = P, lane: Lane = LANE) -> Session:
     return Session(SessionId(name), DEFAULT_WORKSPACE, lane, SessionState.OPEN, at, parent_run_id=run)
 
 
-def send(clerk: Clerk, by: Parent, *names: str, **more: str) -> list[Accepted | RequestError]:
+def send(clerk: Clerk, by: ParentAttempt, *names: str, **more: str) -> list[AcceptedRun | RequestError]:
     """A child each in a session of its own."""
     for name in names:
-        clerk.store.child_runs.open_child_session(session(f"s-{name}"), replace(by, bounds=Bounds()))
+        clerk.store.child_runs.open_child_session(session(f"s-{name}"), replace(by, bounds=ChildBounds()))
     return clerk.send(*(clerk.new(f"s-{name}", name, parent_run_id=by.run_id, parent=by, **more) for name in names))
 
 
-def codes(answers: list[Accepted | RequestError]) -> list[str]:
-    return ["ok" if isinstance(answer, Accepted) else answer.code for answer in answers]
+def codes(answers: list[AcceptedRun | RequestError]) -> list[str]:
+    return ["ok" if isinstance(answer, AcceptedRun) else answer.code for answer in answers]
 
 
 def test_children_are_counted_member_by_member(clerk: Clerk, fence: RunFence) -> None:
@@ -53,7 +53,7 @@ def test_children_are_counted_member_by_member(clerk: Clerk, fence: RunFence) ->
     assert codes(send(clerk, by, "a", "b", "c")) == ["ok", "ok", "too_many_live_children"]
     clerk.settle(clerk.start("s-a", worker="w.2"))
     assert codes(send(clerk, by, "d", "e")) == ["ok", "too_many_children"]
-    found = clerk.store.runs.runs(RunFilter(parent_run_id=P)).items
+    found = clerk.store.runs.list_runs(RunFilter(parent_run_id=P)).items
     assert sorted(run.id for run in found) == ["a", "b", "d"]
     assert all(run.parent_run_id == P for run in found)
     clerk.audit()
@@ -91,7 +91,7 @@ def test_what_messages_and_people_start_there_is_below_who_opened_the_session(cl
     clerk.store.child_runs.open_child_session(session("s-b", RunId("woken")), below)
     new = clerk.new("s-b", "b", parent_run_id=RunId("woken"), parent=below)
     assert codes(clerk.send(new)) == ["tree_too_deep"]
-    assert codes(clerk.send(replace(new, parent=replace(below, bounds=Bounds(depth=2))))) == ["ok"]
+    assert codes(clerk.send(replace(new, parent=replace(below, bounds=ChildBounds(depth=2))))) == ["ok"]
 
 
 @pytest.mark.parametrize("how", ["settled", "released", "again"])
@@ -131,7 +131,7 @@ def test_a_repetition_finds_the_child_and_counts_nothing(clerk: Clerk, fence: Ru
     clerk.store.attempts.release([fence])
     later = parent(fence_of(clerk.start("s1")), live=1)
     [again] = clerk.send(clerk.new("s-a", "b", parent_run_id=P, parent=later, **same))
-    assert isinstance(again, Accepted) and again.replayed and again.run.id == "a"
+    assert isinstance(again, AcceptedRun) and again.replayed and again.run.id == "a"
     assert codes(clerk.send(clerk.new("s-a", "b", parent_run_id=P, parent=later))) == ["too_many_live_children"]
 
 
@@ -140,7 +140,7 @@ def test_a_session_is_opened_once(clerk: Clerk, fence: RunFence) -> None:
     made, before = clerk.store.child_runs.open_child_session(session("s-a"), by)
     assert (made.parent_run_id, before) == (P, False)
     assert clerk.store.child_runs.open_child_session(session("s-a"), by) == (made, True)
-    assert clerk.store.sessions.session(SessionId("s-a"), None) == made
+    assert clerk.store.sessions.get_session(SessionId("s-a"), None) == made
     clerk.store.child_runs.open_child_session(session("s-b"), by)
     with pytest.raises(Conflict) as caught:
         clerk.store.child_runs.open_child_session(session("s-c"), by)

@@ -9,7 +9,7 @@ import pytest
 from oah.core.model.ids import RunId, WorkerId
 from oah.core.model.run import RunStatus
 from oah.ports.commands import CommandKind
-from oah.ports.steps import Inside, Told
+from oah.ports.steps import RunCaller, RunUpdateResult
 from oah.ports.store import RunFence
 from tests.support.store_clerk import Clerk, fence_of
 
@@ -28,9 +28,9 @@ def family(clerk: Clerk) -> RunFence:
     return fence
 
 
-def wait(clerk: Clerk, fence: RunFence, timeout: timedelta | None = None) -> Told:
+def wait(clerk: Clerk, fence: RunFence, timeout: timedelta | None = None) -> RunUpdateResult:
     return clerk.store.steps.wait_run(
-        Inside(PARENT, fence=fence, by="agent"), "child runs", timeout=timeout, children=True
+        RunCaller(PARENT, fence=fence, by="agent"), "child runs", timeout=timeout, children=True
     )
 
 
@@ -51,14 +51,14 @@ def test_it_is_parked_and_its_worker_told(clerk: Clerk, family: RunFence) -> Non
 def test_it_goes_on_when_the_last_child_has_ended(clerk: Clerk, family: RunFence) -> None:
     wait(clerk, family)
     end(clerk, "a")
-    assert clerk.store.child_runs.with_live_children([PARENT, RunId("a")]) == {PARENT}
+    assert clerk.store.child_runs.filter_runs_with_live_children([PARENT, RunId("a")]) == {PARENT}
     assert clerk.store.questions.resume_answered(W, [(family, 1)]) == [None]
     end(clerk, "b")
-    assert clerk.store.child_runs.with_live_children([PARENT]) == set()
+    assert clerk.store.child_runs.filter_runs_with_live_children([PARENT]) == set()
     [resumed] = clerk.store.questions.resume_answered(W, [(family, 1)])
     assert resumed is not None and resumed.by == "children" and resumed.event_number
     assert clerk.run(PARENT).status is RunStatus.RUNNING and not clerk.owner().parked
-    assert clerk.store.runs.steps(PARENT)[0].outcome == "completed"
+    assert clerk.store.runs.list_steps(PARENT)[0].outcome == "completed"
     assert clerk.settle(family).applied
     clerk.audit()
 
@@ -68,7 +68,7 @@ def test_without_live_children_it_does_not_wait(clerk: Clerk, family: RunFence) 
         end(clerk, name)
     told = wait(clerk, family)
     assert (told.event_number, told.run.status) == (0, RunStatus.RUNNING)
-    assert clerk.store.commands.take_commands(W) == [] and clerk.store.runs.steps(PARENT) == []
+    assert clerk.store.commands.take_commands(W) == [] and clerk.store.runs.list_steps(PARENT) == []
 
 
 def test_nobody_waits_for_a_child_that_begins_after_its_parents_end(clerk: Clerk, family: RunFence) -> None:
@@ -77,7 +77,7 @@ def test_nobody_waits_for_a_child_that_begins_after_its_parents_end(clerk: Clerk
     wait(clerk, family)
     for name in ("a", "b"):
         end(clerk, name)
-    assert clerk.store.child_runs.with_live_children([PARENT]) == set()
+    assert clerk.store.child_runs.filter_runs_with_live_children([PARENT]) == set()
     [resumed] = clerk.store.questions.resume_answered(W, [(family, 1)])
     assert resumed is not None and wait(clerk, family).run.status is RunStatus.RUNNING, "and it does not wait again"
     clerk.audit()
@@ -85,7 +85,7 @@ def test_nobody_waits_for_a_child_that_begins_after_its_parents_end(clerk: Clerk
 
 def test_one_that_waits_no_longer_goes_on_when_it_has_a_slot(clerk: Clerk, family: RunFence) -> None:
     wait(clerk, family)
-    told = clerk.store.steps.resume_run(Inside(PARENT, fence=family, by="agent"))
+    told = clerk.store.steps.resume_run(RunCaller(PARENT, fence=family, by="agent"))
     assert told.run.status is RunStatus.WAITING_TOOL, "it has none yet"
     [resumed] = clerk.store.questions.resume_answered(W, [(family, 1)])
     assert resumed is not None and resumed.by == "agent"

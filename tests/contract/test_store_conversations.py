@@ -30,9 +30,9 @@ def test_what_a_run_learned_is_the_sessions_with_its_settle(store: Store, clerk:
         home=HOME,
     )
     assert store.attempts.settle([Settlement(fence_of(begun), outcome)])[0].applied
-    session = store.sessions.session(begun.session.id, None)
+    session = store.sessions.get_session(begun.session.id, None)
     assert (session.session_ref, session.home) == ("abc", HOME)
-    [attempt] = store.runs.attempts(begun.run.id)
+    [attempt] = store.runs.list_attempts(begun.run.id)
     assert (attempt.agent, attempt.agent_reason, attempt.home) == ("fresh", "first", "local")
 
 
@@ -45,10 +45,10 @@ def test_what_is_unchanged_stays_and_what_changed_is_known_to_the_next_start(sto
     second = clerk.start()
     assert (second.session.session_ref, second.session.home) == ("abc", HOME)
     clerk.settle(second)
-    assert store.sessions.session(second.session.id, None).session_ref == "abc"
+    assert store.sessions.get_session(second.session.id, None).session_ref == "abc"
     third = clerk.start()
     store.attempts.settle([Settlement(fence_of(third), Outcome(RunStatus.COMPLETED, session_ref="def", home=MOVED))])
-    session = store.sessions.session(third.session.id, None)
+    session = store.sessions.get_session(third.session.id, None)
     assert (session.session_ref, session.home) == ("def", MOVED)
 
 
@@ -58,7 +58,7 @@ def test_a_refused_settle_changes_no_session(store: Store, clerk: Clerk) -> None
     clerk.settle(begun)
     late = Settlement(fence_of(begun), Outcome(RunStatus.COMPLETED, session_ref="late", home=HOME))
     assert not store.attempts.settle([late])[0].applied
-    session = store.sessions.session(begun.session.id, None)
+    session = store.sessions.get_session(begun.session.id, None)
     assert (session.session_ref, session.home) == (None, None)
 
 
@@ -76,28 +76,28 @@ def test_an_attempt_that_is_retried_leaves_its_conversation_behind(store: Store,
     plan = RetryPlan(timedelta(0), 3)
     after = store.attempts.settle([Settlement(fence_of(begun), outcome, retry=plan)])[0]
     assert (after.applied, after.status) == (True, RunStatus.QUEUED)
-    session = store.sessions.session(begun.session.id, None)
+    session = store.sessions.get_session(begun.session.id, None)
     assert (session.session_ref, session.home) == ("abc", HOME)
-    [attempt] = store.runs.attempts(begun.run.id)
+    [attempt] = store.runs.list_attempts(begun.run.id)
     assert (attempt.agent_reason, attempt.home) == ("first", "local")
 
 
 def test_an_opened_agent_is_known_before_its_turn_and_to_whoever_recovers(store: Store, clerk: Clerk) -> None:
     clerk.submit()
     begun = clerk.start()
-    assert store.conversations.opened(
+    assert store.conversations.record_agent_opened(
         fence_of(begun), OpenedAgent(agent="fresh", reason="first", session_ref="abc", home=HOME)
     )
-    [attempt] = store.runs.attempts(begun.run.id)
+    [attempt] = store.runs.list_attempts(begun.run.id)
     assert (attempt.agent, attempt.agent_reason, attempt.home) == ("fresh", "first", "local")
-    told = [each for each in store.events.events(begun.session.id, after=0, limit=10) if each.type == "run.agent"]
+    told = [each for each in store.events.list_events(begun.session.id, after=0, limit=10) if each.type == "run.agent"]
     assert [dict(each.data) for each in told] == [
         {"agent": "fresh", "reason": "first", "session_ref": "abc", "home": {"mode": "local", "host": "h1"}}
     ]
     clerk.recover(clerk.owner())
     again = clerk.start()
     assert (again.session.session_ref, again.session.home) == ("abc", HOME)
-    [first, _] = store.runs.attempts(begun.run.id)
+    [first, _] = store.runs.list_attempts(begun.run.id)
     assert (first.agent, first.agent_reason, first.home, first.outcome) == ("fresh", "first", "local", "worker_lost")
 
 
@@ -108,22 +108,24 @@ def test_a_conversation_that_is_given_up_has_no_name_until_the_new_one_is_known(
         [Settlement(fence_of(clerk.start()), Outcome(RunStatus.COMPLETED, session_ref="abc", home=HOME))]
     )
     second = clerk.start()
-    assert store.conversations.opened(
+    assert store.conversations.record_agent_opened(
         fence_of(second), OpenedAgent(agent="fresh", reason="home_lost", before="abc", home=MOVED)
     )
-    session = store.sessions.session(second.session.id, None)
+    session = store.sessions.get_session(second.session.id, None)
     assert (session.session_ref, session.home) == (None, MOVED)
-    assert store.conversations.opened(fence_of(second), OpenedAgent(agent="resumed", session_ref=None))
-    assert store.sessions.session(second.session.id, None).home == MOVED
+    assert store.conversations.record_agent_opened(fence_of(second), OpenedAgent(agent="resumed", session_ref=None))
+    assert store.sessions.get_session(second.session.id, None).home == MOVED
 
 
 def test_an_opening_behind_a_stale_fence_is_refused(store: Store, clerk: Clerk) -> None:
     clerk.submit()
     begun = clerk.start()
     clerk.recover(clerk.owner())
-    assert not store.conversations.opened(
+    assert not store.conversations.record_agent_opened(
         fence_of(begun), OpenedAgent(agent="fresh", reason="first", session_ref="abc", home=HOME)
     )
-    session = store.sessions.session(begun.session.id, None)
+    session = store.sessions.get_session(begun.session.id, None)
     assert (session.session_ref, session.home) == (None, None)
-    assert not [each for each in store.events.events(begun.session.id, after=0, limit=10) if each.type == "run.agent"]
+    assert not [
+        each for each in store.events.list_events(begun.session.id, after=0, limit=10) if each.type == "run.agent"
+    ]

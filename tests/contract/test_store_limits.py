@@ -14,8 +14,8 @@ from oah.core.model.session import SessionState
 from oah.core.model.timeout import TimeoutReason
 from oah.errors import Conflict, LimitReached, NotFound
 from oah.ports import steps
-from oah.ports.commands import Delivery
-from oah.ports.steps import Inside, NewStep, StepKind, StepOutcome
+from oah.ports.commands import InputDelivery
+from oah.ports.steps import NewStep, RunCaller, StepKind, StepOutcome
 from tests.support import eventually
 from tests.support.store_clerk import Clerk, fence_of
 
@@ -48,7 +48,7 @@ def test_queued_runs_end_by_their_start_time_out_and_their_deadline(clerk: Clerk
     }
     late = clerk.run("late")
     assert (late.status, late.error) == (RunStatus.TIMED_OUT, TimeoutReason.START.error)
-    event = clerk.store.events.events(S1, after=0, limit=100, run_id=RunId("late"))[-1]
+    event = clerk.store.events.list_events(S1, after=0, limit=100, run_id=RunId("late"))[-1]
     assert (event.type, event.data["error"]["code"]) == ("run.timed_out", "start_timeout")
     assert expired(clerk) == {}
     assert clerk.start().run.id == "waits", "the session goes on"
@@ -95,26 +95,26 @@ def test_the_last_run_of_a_closing_session_closes_it(clerk: Clerk) -> None:
     clerk.submit(run_id="a", deadline_at=past())
     clerk.store.sessions.close_session(S1, None)
     assert expired(clerk) == {"a": "deadline_exceeded"}
-    assert clerk.store.sessions.session(S1, None).state is SessionState.CLOSED
+    assert clerk.store.sessions.get_session(S1, None).state is SessionState.CLOSED
 
 
 # --- inside a run ----------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
-def inside(clerk: Clerk) -> Inside:
+def inside(clerk: Clerk) -> RunCaller:
     """The agent of an attempt that is under way."""
     clerk.submit(run_id="a", step_timeout=HOUR)
-    return Inside(RunId("a"), fence=fence_of(clerk.start()), by="agent")
+    return RunCaller(RunId("a"), fence=fence_of(clerk.start()), by="agent")
 
 
-def acts(clerk: Clerk, inside: Inside) -> dict[str, Any]:
+def acts(clerk: Clerk, inside: RunCaller) -> dict[str, Any]:
     """Everything that a run may say of itself."""
     store = clerk.store
     return {
         "begin": lambda: store.steps.begin_step(inside, NewStep(StepKind.TOOL, "bash")),
         "end": lambda: store.steps.end_step(inside, 1, StepOutcome.COMPLETED, {}),
-        "progress": lambda: store.steps.note_progress(inside, {"percent": 5}),
+        "progress": lambda: store.steps.record_progress(inside, {"percent": 5}),
         "wait": lambda: store.steps.wait_run(inside, "a person", timeout=None),
         "resume": lambda: store.steps.resume_run(inside),
     }
@@ -123,7 +123,7 @@ def acts(clerk: Clerk, inside: Inside) -> dict[str, Any]:
 ALL = ("begin", "end", "progress", "wait", "resume")
 
 
-def test_a_step_begins_and_ends_once(clerk: Clerk, inside: Inside) -> None:
+def test_a_step_begins_and_ends_once(clerk: Clerk, inside: RunCaller) -> None:
     step = clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "bash", data={"command": "make"}))
     assert (step.number, step.attempt, step.kind, step.name, step.ended_at) == (1, 1, "tool", "bash", None)
     assert step.deadline_at is not None and step.deadline_at - step.at >= HOUR - timedelta(seconds=1)
@@ -132,7 +132,7 @@ def test_a_step_begins_and_ends_once(clerk: Clerk, inside: Inside) -> None:
     assert clerk.store.steps.end_step(inside, 1, StepOutcome.COMPLETED, {"exit_code": 0}) == ended, (
         "the first end stays"
     )
-    assert clerk.store.runs.steps(RunId("a")) == [ended]
+    assert clerk.store.runs.list_steps(RunId("a")) == [ended]
     own = clerk.store.steps.begin_step(inside, NewStep(StepKind.MODEL, "call", timeout=timedelta(seconds=5)))
     assert own.deadline_at is not None and own.deadline_at - own.at <= timedelta(seconds=5.5)
     with pytest.raises(NotFound):
@@ -141,82 +141,86 @@ def test_a_step_begins_and_ends_once(clerk: Clerk, inside: Inside) -> None:
 
 @pytest.mark.parametrize("act", ALL)
 @pytest.mark.parametrize("end", ["settle", "release", "recover"])
-def test_nothing_passes_once_the_attempt_is_over(clerk: Clerk, inside: Inside, act: str, end: str) -> None:
+def test_nothing_passes_once_the_attempt_is_over(clerk: Clerk, inside: RunCaller, act: str, end: str) -> None:
     assert inside.fence is not None
     clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "bash"))
-    assert clerk.store.steps.active_fences([RunId("a"), RunId("none")]) == {RunId("a"): inside.fence}
+    assert clerk.store.steps.get_active_fences([RunId("a"), RunId("none")]) == {RunId("a"): inside.fence}
     if end == "settle":
         clerk.settle(inside.fence)
     elif end == "release":
         clerk.store.attempts.release([inside.fence])
     else:
         clerk.recover(clerk.owner())
-    assert clerk.store.steps.active_fence(RunId("a")) is None
-    assert clerk.store.steps.active_fences([RunId("a"), RunId("none")]) == clerk.store.steps.active_fences([]) == {}
-    before = clerk.events(), clerk.store.runs.steps(RunId("a"))
+    assert clerk.store.steps.get_active_fence(RunId("a")) is None
+    assert (
+        clerk.store.steps.get_active_fences([RunId("a"), RunId("none")])
+        == clerk.store.steps.get_active_fences([])
+        == {}
+    )
+    before = clerk.events(), clerk.store.runs.list_steps(RunId("a"))
     with pytest.raises(Conflict) as over:
         acts(clerk, inside)[act]()
     assert over.value.code == "run_not_active"
     if end != "settle":
         again = clerk.start(worker="w.2")
-        assert clerk.store.steps.active_fence(RunId("a")) == fence_of(again) != inside.fence
+        assert clerk.store.steps.get_active_fence(RunId("a")) == fence_of(again) != inside.fence
         with pytest.raises(Conflict) as late:
             acts(clerk, inside)[act]()
         assert late.value.code == "attempt_over"
         before = ([*before[0], "run.started"], before[1])
-    assert (clerk.events(), clerk.store.runs.steps(RunId("a"))) == before
+    assert (clerk.events(), clerk.store.runs.list_steps(RunId("a"))) == before
     clerk.audit()
 
 
 @pytest.mark.parametrize("act", ALL)
-def test_nobody_speaks_for_a_run_that_is_not_theirs(clerk: Clerk, inside: Inside, act: str) -> None:
+def test_nobody_speaks_for_a_run_that_is_not_theirs(clerk: Clerk, inside: RunCaller, act: str) -> None:
     clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "bash"))
     assert inside.fence is not None
     for fence in (replace(inside.fence, token=ClaimToken("other")), replace(inside.fence, attempt=2)):
         with pytest.raises(Conflict):
             acts(clerk, replace(inside, fence=fence))[act]()
     with pytest.raises(NotFound):
-        acts(clerk, Inside(RunId("a"), WorkspaceId("other")))[act]()
+        acts(clerk, RunCaller(RunId("a"), WorkspaceId("other")))[act]()
     with pytest.raises(NotFound):
-        acts(clerk, Inside(RunId("nonesuch")))[act]()
-    acts(clerk, Inside(RunId("a")))[act]()
+        acts(clerk, RunCaller(RunId("nonesuch")))[act]()
+    acts(clerk, RunCaller(RunId("a")))[act]()
 
 
-def test_a_run_waits_and_goes_on(clerk: Clerk, inside: Inside) -> None:
+def test_a_run_waits_and_goes_on(clerk: Clerk, inside: RunCaller) -> None:
     waiting = clerk.store.steps.wait_run(inside, "approval", timeout=None)
     assert (waiting.run.status, clerk.run("a").status) == (RunStatus.WAITING_TOOL, RunStatus.WAITING_TOOL)
     assert clerk.store.steps.wait_run(inside, "again", timeout=None).event_number == 0
-    (step,) = clerk.store.runs.steps(RunId("a"))
+    (step,) = clerk.store.runs.list_steps(RunId("a"))
     assert (step.kind, step.name, step.ended_at, step.deadline_at) == ("wait", "approval", None, None)
     clerk.audit()
     going = clerk.store.steps.resume_run(replace(inside, by="key:1"))
     assert going.run.status is RunStatus.RUNNING
     assert clerk.store.steps.resume_run(inside).event_number == 0
-    assert clerk.store.runs.steps(RunId("a"))[0].outcome == "completed"
+    assert clerk.store.runs.list_steps(RunId("a"))[0].outcome == "completed"
     assert clerk.events()[-2:] == ["run.waiting_tool", "run.resumed"]
     assert inside.fence is not None and clerk.settle(inside.fence).applied
     clerk.audit()
 
 
-def test_an_input_that_came_second_does_not_undo_the_first(clerk: Clerk, inside: Inside) -> None:
+def test_an_input_that_came_second_does_not_undo_the_first(clerk: Clerk, inside: RunCaller) -> None:
     clerk.store.steps.wait_run(inside, "approval", timeout=None)
     asked = replace(inside, fence=None, by="key:1")
     for request in ("first", "second"):
-        clerk.store.steps.ask_input(asked, request, request_id=RunId(request))
+        clerk.store.steps.send_input_command(asked, request, request_id=RunId(request))
     first, second = clerk.store.commands.take_commands(WorkerId("w.1"))
     assert clerk.store.steps.resume_run(inside).event_number
     assert clerk.store.steps.resume_run(inside).event_number == 0, "the first one's answer is what it waited for"
-    clerk.store.steps.input_given(inside, first.id, Delivery.DELIVERED, resumed=True)
-    told = clerk.store.steps.input_given(inside, second.id, Delivery.MISSED, resumed=False)
+    clerk.store.steps.complete_input_command(inside, first.id, InputDelivery.DELIVERED, resumed=True)
+    told = clerk.store.steps.complete_input_command(inside, second.id, InputDelivery.MISSED, resumed=False)
     assert (told.run.status, told.event_number) == (RunStatus.RUNNING, 0)
-    assert clerk.store.runs.steps(RunId("a"))[0].outcome == "completed"
-    answers = [clerk.store.commands.spoken(RunId(request)) for request in ("first", "second")]
-    assert [each and each.answer for each in answers] == [Delivery.DELIVERED, Delivery.MISSED]
+    assert clerk.store.runs.list_steps(RunId("a"))[0].outcome == "completed"
+    answers = [clerk.store.commands.get_command_status(RunId(request)) for request in ("first", "second")]
+    assert [each and each.answer for each in answers] == [InputDelivery.DELIVERED, InputDelivery.MISSED]
     clerk.audit()
 
 
 @pytest.mark.parametrize("how", ["settle", "cancel", "release", "recover"])
-def test_a_waiting_run_ends_like_any_other(clerk: Clerk, inside: Inside, how: str) -> None:
+def test_a_waiting_run_ends_like_any_other(clerk: Clerk, inside: RunCaller, how: str) -> None:
     assert inside.fence is not None
     clerk.store.steps.wait_run(inside, "approval", timeout=None)
     if how == "cancel":
@@ -234,14 +238,14 @@ def test_a_waiting_run_ends_like_any_other(clerk: Clerk, inside: Inside, how: st
     clerk.audit()
 
 
-def test_progress_is_a_sign_of_life_and_seldom_an_event(clerk: Clerk, inside: Inside) -> None:
+def test_progress_is_a_sign_of_life_and_seldom_an_event(clerk: Clerk, inside: RunCaller) -> None:
     assert inside.fence is not None
     view = [(S1, inside.fence.token)]
     assert clerk.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).heard == {}
-    assert clerk.store.steps.note_progress(inside, {"text": "half"}).event_number > 0
-    said = [clerk.store.steps.note_progress(inside, {"text": str(n)}).event_number for n in range(3)]
+    assert clerk.store.steps.record_progress(inside, {"text": "half"}).event_number > 0
+    said = [clerk.store.steps.record_progress(inside, {"text": str(n)}).event_number for n in range(3)]
     assert 0 in said, "too soon after the last"
-    eventually(lambda: clerk.store.steps.note_progress(inside, {"percent": 50}).event_number)
+    eventually(lambda: clerk.store.steps.record_progress(inside, {"percent": 50}).event_number)
     heard = clerk.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).heard
     assert timedelta(0) <= heard[S1] < timedelta(seconds=20)
     clerk.store.steps.wait_run(inside, "x", timeout=None)
@@ -258,23 +262,25 @@ def test_progress_is_a_sign_of_life_and_seldom_an_event(clerk: Clerk, inside: In
         (StepKind.WAIT, StopReason.WAIT_TIMEOUT),
     ],
 )
-def test_a_step_past_its_limit_stops_its_run(clerk: Clerk, inside: Inside, kind: StepKind, reason: StopReason) -> None:
+def test_a_step_past_its_limit_stops_its_run(
+    clerk: Clerk, inside: RunCaller, kind: StepKind, reason: StopReason
+) -> None:
     assert inside.fence is not None
     clerk.store.steps.begin_step(inside, NewStep(kind, "slow", timeout=SHORT))
     clerk.store.steps.begin_step(inside, NewStep(kind, "fast", timeout=HOUR))
-    found: list[steps.Overdue] = []
+    found: list[steps.OverdueStep] = []
     eventually(lambda: found.extend(clerk.store.timeouts.stop_overdue(limit=10)) or found)
     (overdue,) = found
     assert (overdue.run_id, overdue.step, overdue.reason, overdue.owner) == ("a", 1, reason, "w.1")
     assert clerk.store.timeouts.stop_overdue(limit=10) == []
-    assert [step.outcome for step in clerk.store.runs.steps(RunId("a"))] == ["timed_out", None]
+    assert [step.outcome for step in clerk.store.runs.list_steps(RunId("a"))] == ["timed_out", None]
     (stop,) = clerk.store.attempts.mark(WorkerId("w.1"), [(S1, inside.fence.token)], timeout=timedelta(5)).stops
     assert (stop.fence, stop.reason) == (inside.fence, reason)
     assert clerk.run("a").stop_reason is reason
     clerk.audit()
 
 
-def test_a_run_that_a_limit_has_stopped_goes_again_when_it_is_released(clerk: Clerk, inside: Inside) -> None:
+def test_a_run_that_a_limit_has_stopped_goes_again_when_it_is_released(clerk: Clerk, inside: RunCaller) -> None:
     """The limit was the attempt's; a cancel that somebody asked for is the run's."""
     assert inside.fence is not None
     clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "slow", timeout=SHORT))
@@ -290,13 +296,13 @@ def test_a_run_that_a_limit_has_stopped_goes_again_when_it_is_released(clerk: Cl
     clerk.audit()
 
 
-def test_a_wait_may_have_a_limit_too(clerk: Clerk, inside: Inside) -> None:
+def test_a_wait_may_have_a_limit_too(clerk: Clerk, inside: RunCaller) -> None:
     clerk.store.steps.wait_run(inside, "approval", timeout=SHORT)
     (stopped,) = eventually(lambda: clerk.store.timeouts.stop_overdue(limit=10))
     assert stopped.reason is StopReason.WAIT_TIMEOUT
 
 
-def test_a_step_of_an_attempt_that_is_over_stops_nobody(clerk: Clerk, inside: Inside) -> None:
+def test_a_step_of_an_attempt_that_is_over_stops_nobody(clerk: Clerk, inside: RunCaller) -> None:
     assert inside.fence is not None
     clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "slow", timeout=SHORT))
     clerk.store.attempts.release([inside.fence])
@@ -304,34 +310,34 @@ def test_a_step_of_an_attempt_that_is_over_stops_nobody(clerk: Clerk, inside: In
 
     def closed() -> bool:
         assert clerk.store.timeouts.stop_overdue(limit=10) == []
-        return clerk.store.runs.steps(RunId("a"))[0].outcome == "abandoned"
+        return clerk.store.runs.list_steps(RunId("a"))[0].outcome == "abandoned"
 
     eventually(closed)
     assert clerk.run("a").cancel_requested_at is None
 
 
-def test_a_cancel_that_came_first_stays_the_reason(clerk: Clerk, inside: Inside) -> None:
+def test_a_cancel_that_came_first_stays_the_reason(clerk: Clerk, inside: RunCaller) -> None:
     clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "slow", timeout=SHORT))
     clerk.store.runs.cancel(RunId("a"), None, by="somebody")
     eventually(
-        lambda: clerk.store.timeouts.stop_overdue(limit=10) == [] and clerk.store.runs.steps(RunId("a"))[0].outcome
+        lambda: clerk.store.timeouts.stop_overdue(limit=10) == [] and clerk.store.runs.list_steps(RunId("a"))[0].outcome
     )
     assert (clerk.run("a").stop_reason, clerk.run("a").cancel_requested_by) == (StopReason.CANCEL, "somebody")
 
 
-def test_the_steps_of_a_run_are_bounded(clerk: Clerk, inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("oah.adapters.sql.steps.MOST_STEPS", 2)
+def test_the_steps_of_a_run_are_bounded(clerk: Clerk, inside: RunCaller, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("oah.adapters.sql.steps.MAX_STEPS_PER_RUN", 2)
     for _ in range(2):
         clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "x"))
     with pytest.raises(LimitReached):
         clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "x"))
 
 
-def test_a_notice_needs_no_fence(clerk: Clerk, inside: Inside) -> None:
+def test_a_notice_needs_no_fence(clerk: Clerk, inside: RunCaller) -> None:
     assert inside.fence is not None
     clerk.settle(inside.fence)
-    number = clerk.store.steps.notice(S1, RunId("a"), 1, {"hook": "h", "reason": "timeout"})
-    event = clerk.store.events.events(S1, after=number - 1, limit=1)[0]
+    number = clerk.store.steps.record_hook_notice(S1, RunId("a"), 1, {"hook": "h", "reason": "timeout"})
+    event = clerk.store.events.list_events(S1, after=number - 1, limit=1)[0]
     assert (event.type, event.run_id, event.data["hook"]) == ("hook.notice", "a", "h")
-    assert clerk.store.steps.notice(SessionId("gone"), RunId("a"), 1, {}) == 0
+    assert clerk.store.steps.record_hook_notice(SessionId("gone"), RunId("a"), 1, {}) == 0
     clerk.audit()

@@ -17,7 +17,7 @@ from oah.core.model.ids import MailboxId, WorkspaceId
 from oah.core.model.message import Message, Priority
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound, RequestError
-from oah.ports.mailboxes import Head, Sent, Watermarks
+from oah.ports.mailboxes import MailboxHead, SendReceipt, Watermarks
 from tests.support.mail_clerk import MINUTE, SECOND, MailClerk
 from tests.support.store_clerk import Clerk
 
@@ -40,7 +40,7 @@ def test_the_first_create_of_a_name_counts(mail: MailClerk) -> None:
     assert not second.new
     assert second.mailbox == first.mailbox
     assert (first.mailbox.ttl, first.mailbox.max_messages, first.mailbox.last_seq) == (MINUTE, 5, 0)
-    assert mail.store.mailboxes.mailbox(DEFAULT_WORKSPACE, "a.b") == first.mailbox
+    assert mail.store.mailboxes.get_mailbox(DEFAULT_WORKSPACE, "a.b") == first.mailbox
 
 
 def test_of_concurrent_creates_exactly_one_is_new(mail: MailClerk) -> None:
@@ -72,7 +72,7 @@ def test_a_new_mailbox_under_an_expired_name_shows_nothing_old(mail: MailClerk) 
     with pytest.raises(NotFound):
         mail.ready(old)
     mail.pass_time(timedelta(seconds=1))
-    mail.store.message_expiry.sweep_mail()
+    mail.store.message_expiry.sweep_mailboxes()
     assert mail.texts(new.mailbox.id) == ["anew"]
     assert (mail.rows("mailboxes"), mail.rows("messages"), mail.rows("message_keys")) == (1, 1, 1)
 
@@ -83,14 +83,14 @@ def test_a_mailbox_deleted_is_gone_at_once_and_its_name_is_free(mail: MailClerk)
     mail.lease(box)
     assert mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, "a.b")
     assert not mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, "a.b")
-    assert mail.store.mailboxes.heads({box: None})[box].gone
+    assert mail.store.mailboxes.get_changed_heads({box: None})[box].gone
     assert code(mail.try_send("x", to="a.b")) == "mailbox_not_found"
     with pytest.raises(NotFound):
-        mail.store.mailboxes.mailbox(DEFAULT_WORKSPACE, "a.b")
+        mail.store.mailboxes.get_mailbox(DEFAULT_WORKSPACE, "a.b")
     assert mail.store.mailboxes.create_mailbox(mail.new_box("a.b")).new
-    swept = mail.store.message_expiry.sweep_mail()
+    swept = mail.store.message_expiry.sweep_mailboxes()
     assert (swept.gone, swept.mailboxes, swept.messages) == ((box,), 1, 1)
-    assert mail.store.mailboxes.heads({box: None})[box].gone, "it has no row any more"
+    assert mail.store.mailboxes.get_changed_heads({box: None})[box].gone, "it has no row any more"
     assert mail.rows("group_leases") == mail.rows("group_cursors") == 0
 
 
@@ -99,12 +99,12 @@ def test_workspaces_do_not_see_each_other(mail: MailClerk) -> None:
     mail.store.access.create_workspace(other, "other", weight=1, max_active_runs=None, max_queued_runs=None)
     mail.box("a.b")
     with pytest.raises(NotFound):
-        mail.store.mailboxes.mailbox(other, "a.b")
+        mail.store.mailboxes.get_mailbox(other, "a.b")
     theirs = mail.store.mailboxes.create_mailbox(mail.new_box("a.b", workspace=other))
     assert theirs.new
     mail.send("ours", to="a.b")
     assert mail.ready(theirs.mailbox.id) == []
-    assert [each.address for each in mail.store.mailboxes.mailboxes(other).items] == ["a.b"]
+    assert [each.address for each in mail.store.mailboxes.list_mailboxes(other).items] == ["a.b"]
     assert not mail.store.mailboxes.delete_mailbox(WorkspaceId("ws_none"), "a.b")
     with pytest.raises(NotFound):
         mail.store.mailboxes.create_mailbox(mail.new_box("x", workspace=WorkspaceId("ws_none")))
@@ -117,14 +117,19 @@ def test_listing_mailboxes_pages_by_address_and_hides_private_ones(mail: MailCle
     mail.store.mailboxes.create_mailbox(
         type(private)(**{f: getattr(private, f) for f in private.__slots__} | {"public": False})
     )
-    page = mail.store.mailboxes.mailboxes(DEFAULT_WORKSPACE, limit=3)
+    page = mail.store.mailboxes.list_mailboxes(DEFAULT_WORKSPACE, limit=3)
     assert [each.address for each in page.items] == ["a", "b", "c"]
-    rest = mail.store.mailboxes.mailboxes(DEFAULT_WORKSPACE, cursor=page.next_cursor, limit=3)
+    rest = mail.store.mailboxes.list_mailboxes(DEFAULT_WORKSPACE, cursor=page.next_cursor, limit=3)
     assert ([each.address for each in rest.items], rest.next_cursor) == (["d"], None)
     mail.pass_time(MINUTE)
-    assert [each.address for each in mail.store.mailboxes.mailboxes(None, public=False).items] == ["a", "b", "c", "m-1"]
+    assert [each.address for each in mail.store.mailboxes.list_mailboxes(None, public=False).items] == [
+        "a",
+        "b",
+        "c",
+        "m-1",
+    ]
     with pytest.raises(InvalidRequest):
-        mail.store.mailboxes.mailboxes(None, cursor="nonsense")
+        mail.store.mailboxes.list_mailboxes(None, cursor="nonsense")
 
 
 def test_a_workspace_has_so_many_mailboxes(mail: MailClerk) -> None:
@@ -148,23 +153,23 @@ def test_a_mailbox_a_second_before_its_end(mail: MailClerk) -> None:
         mail.ends_in("mailboxes", SECOND)
         return ask()
 
-    assert not still(lambda: mail.store.mailboxes.heads({box: None}))[box].gone
-    assert isinstance(still(lambda: mail.try_send("y", to="a.b")), Sent)
+    assert not still(lambda: mail.store.mailboxes.get_changed_heads({box: None}))[box].gone
+    assert isinstance(still(lambda: mail.try_send("y", to="a.b")), SendReceipt)
     assert still(lambda: mail.texts(box)) == ["x", "y"]
     assert len(still(lambda: mail.store.messages.list_messages(box)).items) == 2
     assert still(lambda: mail.store.messages.peek_message(box, seq)).payload == b"x"
     assert still(lambda: mail.lease(box))
     assert still(lambda: mail.store.messages.delete_message(box, seq))
-    assert still(lambda: mail.store.mailboxes.mailbox(DEFAULT_WORKSPACE, "a.b")).id == box
+    assert still(lambda: mail.store.mailboxes.get_mailbox(DEFAULT_WORKSPACE, "a.b")).id == box
     assert not still(lambda: mail.store.mailboxes.create_mailbox(mail.new_box("a.b"))).new
-    assert still(lambda: mail.store.message_expiry.sweep_mail()).mailboxes == 0
+    assert still(lambda: mail.store.message_expiry.sweep_mailboxes()).mailboxes == 0
 
 
 def test_a_mailbox_a_second_after_its_end(mail: MailClerk) -> None:
     box = mail.box("a.b", ttl=MINUTE)
     seq = mail.send("x", to="a.b").seq or 0
     mail.ends_in("mailboxes", -SECOND)
-    assert mail.store.mailboxes.heads({box: None})[box].gone
+    assert mail.store.mailboxes.get_changed_heads({box: None})[box].gone
     assert code(mail.try_send("y", to="a.b")) == "mailbox_expired"
     for call in (
         lambda: mail.ready(box),
@@ -172,13 +177,13 @@ def test_a_mailbox_a_second_after_its_end(mail: MailClerk) -> None:
         lambda: mail.store.messages.peek_message(box, seq),
         lambda: mail.store.messages.purge_messages(box),
         lambda: mail.lease(box),
-        lambda: mail.store.mailboxes.mailbox(DEFAULT_WORKSPACE, "a.b"),
+        lambda: mail.store.mailboxes.get_mailbox(DEFAULT_WORKSPACE, "a.b"),
     ):
         with pytest.raises(NotFound):
             call()
     assert not mail.store.messages.delete_message(box, seq)
     assert not mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, "a.b")
-    assert mail.store.mailboxes.mailboxes(None, public=False).items == ()
+    assert mail.store.mailboxes.list_mailboxes(None, public=False).items == ()
 
 
 def test_a_message_a_second_before_and_after_its_end(mail: MailClerk) -> None:
@@ -203,7 +208,7 @@ def test_a_message_a_second_before_and_after_its_end(mail: MailClerk) -> None:
             ask(lambda: len(mail.store.messages.list_messages(box).items)),
             ask(peeked),
             ask(lambda: len(mail.lease(box, group))),
-            ask(lambda: 1 - mail.store.message_expiry.sweep_mail().messages),
+            ask(lambda: 1 - mail.store.message_expiry.sweep_mailboxes().messages),
         ]
 
     assert seen(SECOND, "early") == [1] * 5
@@ -244,13 +249,13 @@ def test_a_reader_goes_on_where_it_was_in_each_priority(mail: MailClerk) -> None
         mail.send(text)
     had = Watermarks()
     [first] = mail.ready(box, had, limit=1)
-    had = had.after(first)
+    had = had.advance(first)
     mail.send("c1", priority=C)
     mail.send("u1", priority=U)
     assert [each.payload for each in mail.ready(box, had)] == [b"c1", b"u1", b"n2", b"n3"]
     assert [each.payload for each in mail.ready(box, had, priorities=[U])] == [b"u1"]
     for each in mail.ready(box, had):
-        had = had.after(each)
+        had = had.advance(each)
     assert mail.ready(box, had) == []
 
 
@@ -289,7 +294,7 @@ def test_a_message_that_cannot_be_stored_fails_alone(mail: MailClerk) -> None:
             mail.new("3"),
         ]
     )
-    assert [each.seq if isinstance(each, Sent) else each.code for each in answers] == [
+    assert [each.seq if isinstance(each, SendReceipt) else each.code for each in answers] == [
         1, "mailbox_not_found", "invalid_request", "invalid_request", "mailbox_not_found", 2, "mailbox_full",
     ]  # fmt: skip
     assert mail.texts(box) == ["1", "2"]
@@ -298,7 +303,7 @@ def test_a_message_that_cannot_be_stored_fails_alone(mail: MailClerk) -> None:
 def test_257_are_too_many_and_none_is_lost(mail: MailClerk) -> None:
     box = mail.box(most=256)
     answers = mail.store.message_sends.send_messages([mail.new(str(n)) for n in range(257)])
-    assert [isinstance(each, Sent) for each in answers] == [True] * 256 + [False]
+    assert [isinstance(each, SendReceipt) for each in answers] == [True] * 256 + [False]
     refused = answers[-1]
     assert isinstance(refused, LimitReached)
     assert (refused.code, refused.retryable) == ("mailbox_full", True)
@@ -322,7 +327,7 @@ def test_a_senders_own_key_is_remembered_for_its_window(mail: MailClerk) -> None
     again = mail.send("two", dedup_key="k", dedup_window=MINUTE)
     assert (again.message_id, again.seq, again.duplicate) == (first.message_id, first.seq, True)
     both = mail.store.message_sends.send_messages([mail.new("a", dedup_key="j"), mail.new("b", dedup_key="j")])
-    assert [each.duplicate for each in both if isinstance(each, Sent)] == [False, True]
+    assert [each.duplicate for each in both if isinstance(each, SendReceipt)] == [False, True]
     mail.store.messages.delete_message(box, first.seq or 0)
     assert mail.send("three", dedup_key="k", dedup_window=MINUTE).duplicate, "longer than the message"
     mail.box("other")
@@ -331,7 +336,7 @@ def test_a_senders_own_key_is_remembered_for_its_window(mail: MailClerk) -> None
     assert mail.send("four", dedup_key="k").duplicate
     mail.pass_time(21 * SECOND)
     assert not mail.send("five", dedup_key="k", dedup_window=MINUTE).duplicate
-    mail.store.message_expiry.sweep_mail()
+    mail.store.message_expiry.sweep_mailboxes()
     assert mail.rows("message_keys") == 3, "the one of the five minutes, of the other mailbox, the newest"
 
 
@@ -349,7 +354,7 @@ def test_of_a_key_only_the_newest_stays(mail: MailClerk) -> None:
     mail.send("s3", key="status", delay=MINUTE)
     assert "s2" in mail.texts(box), "a delayed one replaces when it is due"
     mail.pass_time(MINUTE)
-    mail.store.message_expiry.sweep_mail()
+    mail.store.message_expiry.sweep_mailboxes()
     assert mail.texts(box) == ["x", "b", "c", "s3"]
     assert [each.key for each in mail.store.messages.list_messages(box, key="status").items] == ["status"]
 
@@ -361,17 +366,17 @@ def test_a_delayed_message_is_there_when_it_is_due_and_in_that_order(mail: MailC
     short = mail.send("never", delay=MINUTE, ttl=30 * SECOND)
     assert [each.seq for each in (late, soon, short)] == [None] * 3
     mail.send("now")
-    assert mail.store.message_expiry.sweep_mail().due == 0
+    assert mail.store.message_expiry.sweep_mailboxes().due == 0
     mail.pass_time(40 * SECOND)
-    mail.store.message_expiry.sweep_mail()
+    mail.store.message_expiry.sweep_mailboxes()
     assert mail.texts(box) == ["now"]
     mail.pass_time(21 * SECOND)
-    swept = mail.store.message_expiry.sweep_mail()
+    swept = mail.store.message_expiry.sweep_mailboxes()
     assert (swept.due, swept.changed) == (1, ((box, 2),))
     mail.pass_time(MINUTE)
-    assert mail.store.message_expiry.sweep_mail().changed == ((box, 3),)
+    assert mail.store.message_expiry.sweep_mailboxes().changed == ((box, 3),)
     assert mail.texts(box) == ["now", "soon", "late"]
-    assert mail.store.mailboxes.heads({box: None})[box].last_seq == 3
+    assert mail.store.mailboxes.get_changed_heads({box: None})[box].last_seq == 3
     assert mail.rows("messages") == 3
 
 
@@ -425,7 +430,7 @@ def test_the_mailbox_of_a_session_is_its_agents(clerk: Clerk) -> None:
     session = clerk.session("ses_1")
     sent = mail.send("hello", to=session)
     assert (sent.seq, sent.session_id) == (1, session)
-    box = mail.store.mailboxes.mailbox(DEFAULT_WORKSPACE, session)
+    box = mail.store.mailboxes.get_mailbox(DEFAULT_WORKSPACE, session)
     assert box.session_id == session
     assert mail.texts(box.id) == ["hello"]
     for call in (
@@ -442,27 +447,27 @@ def test_the_mailbox_of_a_session_is_its_agents(clerk: Clerk) -> None:
     answer = mail.store.message_sends.send_messages(
         [mail.new("x", to=session), mail.new("y", to=session)], session_messages=1
     )
-    assert [each.seq if isinstance(each, Sent) else each.code for each in answer] == [2, "mailbox_full"]
+    assert [each.seq if isinstance(each, SendReceipt) else each.code for each in answer] == [2, "mailbox_full"]
 
 
 def test_heads_and_figures(mail: MailClerk) -> None:
     box, short = mail.box(), mail.box("short", ttl=MINUTE)
     mail.send("x")
-    heads = mail.store.mailboxes.heads({box: None, short: None, MailboxId("none"): None})
-    assert heads.pop(MailboxId("none")) == Head(0, gone=True)
+    heads = mail.store.mailboxes.get_changed_heads({box: None, short: None, MailboxId("none"): None})
+    assert heads.pop(MailboxId("none")) == MailboxHead(0, gone=True)
     assert set(heads) == {box, short}
     assert (heads[box].last_seq, heads[box].gone, heads[box].expires_in) == (1, False, None)
     left = heads[short].expires_in
     assert left is not None
     assert timedelta(0) < left <= MINUTE
-    assert mail.store.mailboxes.heads({}) == {}
-    assert mail.store.mailboxes.heads(heads) == {}, "all is as it was"
-    figures = mail.store.mailboxes.mail_figures()
+    assert mail.store.mailboxes.get_changed_heads({}) == {}
+    assert mail.store.mailboxes.get_changed_heads(heads) == {}, "all is as it was"
+    figures = mail.store.mailboxes.mailbox_stats()
     assert (figures.mailboxes, figures.messages) == (2, 1)
     mail.send("y", to="short")
-    assert {name: head.last_seq for name, head in mail.store.mailboxes.heads(heads).items()} == {short: 1}
+    assert {name: head.last_seq for name, head in mail.store.mailboxes.get_changed_heads(heads).items()} == {short: 1}
     mail.pass_time(2 * MINUTE)
-    assert {name: head.gone for name, head in mail.store.mailboxes.heads(heads).items()} == {short: True}
+    assert {name: head.gone for name, head in mail.store.mailboxes.get_changed_heads(heads).items()} == {short: True}
 
 
 def test_a_reader_looks_behind_what_is_deleted_while_it_reads(mail: MailClerk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -470,13 +475,13 @@ def test_a_reader_looks_behind_what_is_deleted_while_it_reads(mail: MailClerk, m
     box = mail.box()
     for text in ("1", "2", "3"):
         mail.send(text)
-    fetch = mail_reads.fetch
+    fetch = mail_reads.load_messages
 
     def late(connection: Connection, ids: Sequence[str]) -> dict[str, Message]:
-        monkeypatch.setattr(mail_reads, "fetch", fetch)
+        monkeypatch.setattr(mail_reads, "load_messages", fetch)
         assert mail.store.messages.delete_message(box, 1) and mail.store.messages.delete_message(box, 2)
         return fetch(connection, ids)
 
-    monkeypatch.setattr(mail_reads, "fetch", late)
+    monkeypatch.setattr(mail_reads, "load_messages", late)
     assert mail.ready(box, limit=2), "a snapshot that still has them, or the third"
     assert mail.texts(box) == ["3"]

@@ -18,12 +18,12 @@ from oah.core.model.ids import MailboxId
 from oah.core.model.message import Message, Priority
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import NotFound
-from oah.ports.dead_letters import LetterFilter, LetterKind
-from oah.ports.mailboxes import Leased
+from oah.ports.dead_letters import DeadLetterFilter, DeadLetterKind
+from oah.ports.mailboxes import LeasedMessage
 from tests.support.mail_clerk import MINUTE, SECOND, MailClerk
 
 
-def seqs(leased: list[Leased]) -> list[int]:
+def seqs(leased: list[LeasedMessage]) -> list[int]:
     return [each.message.seq for each in leased]
 
 
@@ -62,10 +62,10 @@ def test_what_its_member_never_saw_was_no_attempt(mail: MailClerk) -> None:
     for _ in range(5):
         [leased] = mail.lease(box, most_attempts=2)
         assert leased.attempt == 1
-        turn = mail.store.mailboxes.heads({box: None})[box].turn
+        turn = mail.store.mailboxes.get_changed_heads({box: None})[box].turn
         assert mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=False, untried=True)
         assert not mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=False, untried=True)
-        assert mail.store.mailboxes.heads({box: None})[box].turn == turn + 1
+        assert mail.store.mailboxes.get_changed_heads({box: None})[box].turn == turn + 1
     [leased] = mail.lease(box, most_attempts=2)
     assert mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=True)
 
@@ -90,16 +90,20 @@ def test_what_a_member_held_goes_to_another_when_the_lease_ends(mail: MailClerk)
     mail.pass_time(15 * SECOND)
     assert mail.lease(box, holder="h2") == []
     boxes = [box, mail.box("other")]
-    assert mail.store.message_expiry.ended_leases(boxes) == set()
+    assert mail.store.message_expiry.find_mailboxes_with_expired_leases(boxes) == set()
     mail.pass_time(16 * SECOND)
-    assert mail.store.message_expiry.ended_leases(boxes) == {box}
-    assert mail.store.message_expiry.ended_leases(boxes[1:]) == mail.store.message_expiry.ended_leases([]) == set()
-    turn = mail.store.mailboxes.heads({box: None})[box].turn
-    swept = mail.store.message_expiry.sweep_mail()
+    assert mail.store.message_expiry.find_mailboxes_with_expired_leases(boxes) == {box}
+    assert (
+        mail.store.message_expiry.find_mailboxes_with_expired_leases(boxes[1:])
+        == mail.store.message_expiry.find_mailboxes_with_expired_leases([])
+        == set()
+    )
+    turn = mail.store.mailboxes.get_changed_heads({box: None})[box].turn
+    swept = mail.store.message_expiry.sweep_mailboxes()
     assert (swept.freed, swept.dead, swept.changed) == (2, 0, ((box, 0),))
-    assert mail.store.mailboxes.heads({box: None})[box].turn == turn + 1, "who lost the hint sees it"
-    assert mail.store.message_expiry.sweep_mail().freed == 0
-    assert mail.store.message_expiry.ended_leases(boxes) == set()
+    assert mail.store.mailboxes.get_changed_heads({box: None})[box].turn == turn + 1, "who lost the hint sees it"
+    assert mail.store.message_expiry.sweep_mailboxes().freed == 0
+    assert mail.store.message_expiry.find_mailboxes_with_expired_leases(boxes) == set()
     again = mail.lease(box, holder="h2")
     assert [(each.message.seq, each.attempt) for each in again] == [(1, 2), (2, 2)]
     assert not mail.store.queue_groups.settle_lease(box, held.lease_id, ack=True), (
@@ -147,9 +151,9 @@ def test_a_nack_gives_it_back_at_once_or_later(mail: MailClerk) -> None:
     [again] = mail.lease(box, holder="h2")
     assert (again.message.seq, again.attempt) == (1, 2)
     mail.pass_time(40 * SECOND)
-    assert mail.store.message_expiry.sweep_mail().freed == 0
+    assert mail.store.message_expiry.sweep_mailboxes().freed == 0
     mail.pass_time(21 * SECOND)
-    assert mail.store.message_expiry.sweep_mail().changed == ((box, 0),)
+    assert mail.store.message_expiry.sweep_mailboxes().changed == ((box, 0),)
     assert 2 in seqs(mail.lease(box, holder="h3"))
 
 
@@ -180,7 +184,7 @@ def test_deleted_and_expired_messages_are_handed_to_nobody(mail: MailClerk) -> N
     assert not mail.store.queue_groups.settle_lease(box, leased[0].lease_id, ack=True)
     mail.pass_time(31 * SECOND)
     assert seqs(mail.lease(box, holder="h2")) == [2]
-    mail.store.message_expiry.sweep_mail()
+    mail.store.message_expiry.sweep_mailboxes()
     assert mail.rows("group_leases") == 1
 
 
@@ -195,8 +199,8 @@ def test_attempts_are_counted_and_the_last_makes_a_dead_letter(mail: MailClerk) 
     assert last.attempt == 3
     assert mail.store.queue_groups.settle_lease(box, last.lease_id, ack=False)
     assert mail.lease(box) == mail.ready(box) == []
-    [found] = mail.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.MESSAGE)).items
-    letter = mail.store.dead_letters.dead_letter(found.id, DEFAULT_WORKSPACE)
+    [found] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.MESSAGE)).items
+    letter = mail.store.dead_letters.get_dead_letter(found.id, DEFAULT_WORKSPACE)
     assert (letter.subject, letter.code, letter.attempts) == (sent.message_id, "attempts_spent", 3)
     assert letter.payload_bytes == b"a\0b"
     about = dict(letter.payload)
@@ -211,11 +215,11 @@ def test_the_last_lease_that_ends_makes_one_too(mail: MailClerk, how: str) -> No
     mail.lease(box, limit=1, most_attempts=1, lease=SECOND)
     mail.pass_time(2 * SECOND)
     if how == "sweep":
-        assert mail.store.message_expiry.sweep_mail().dead == 1
+        assert mail.store.message_expiry.sweep_mailboxes().dead == 1
     else:
         assert seqs(mail.lease(box, limit=1, most_attempts=1)) == [2], "it goes on with the next"
     assert mail.texts(box) == ["2"]
-    assert len(mail.store.dead_letters.dead_letters(LetterFilter()).items) == 1
+    assert len(mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items) == 1
 
 
 def test_a_letter_of_one_group_takes_nothing_from_another(mail: MailClerk) -> None:
@@ -225,7 +229,7 @@ def test_a_letter_of_one_group_takes_nothing_from_another(mail: MailClerk) -> No
     mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=False)
     assert mail.texts(box) == ["1"]
     assert mail.lease(box, "a") == []
-    [letter] = mail.store.dead_letters.dead_letters(LetterFilter()).items
+    [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items
     [done] = mail.store.dead_letters.redrive_chunk([letter.id], DEFAULT_WORKSPACE, by="ops")
     assert done.code is None
     assert [(each.message.seq, each.attempt) for each in mail.lease(box, "a")] == [(1, 1)]
@@ -238,11 +242,11 @@ def test_a_redrive_keeps_the_message_and_gives_it_to_its_group_alone(mail: MailC
         mail.store.queue_groups.settle_lease(box, each.lease_id, ack=True)
     mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=False)
     assert mail.texts(box) == ["2", "3"]
-    [letter] = mail.store.dead_letters.dead_letters(LetterFilter()).items
-    turn = mail.store.mailboxes.heads({box: None})[box].turn
+    [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items
+    turn = mail.store.mailboxes.get_changed_heads({box: None})[box].turn
     [done] = mail.store.dead_letters.redrive_chunk([letter.id], DEFAULT_WORKSPACE, by="ops")
     assert done.code is None
-    assert mail.store.mailboxes.heads({box: None})[box].turn > turn
+    assert mail.store.mailboxes.get_changed_heads({box: None})[box].turn > turn
     again = mail.lease(box, "a", limit=1)
     assert [(each.message.id, each.message.seq, each.attempt) for each in again] == [
         (bad.message.id, bad.message.seq, 1)
@@ -259,7 +263,7 @@ def test_a_redrive_into_the_next_mailbox_of_that_name_or_nowhere(mail: MailClerk
     box = filled(mail, 1)
     [bad] = mail.lease(box, most_attempts=1)
     mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=False)
-    [letter] = mail.store.dead_letters.dead_letters(LetterFilter()).items
+    [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items
     mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, "team.reviews")
     [refused] = mail.store.dead_letters.redrive_chunk([letter.id], DEFAULT_WORKSPACE, by="ops")
     assert refused.code == "not_redrivable"
@@ -275,12 +279,12 @@ def test_a_redrive_takes_a_message_out_of_the_dead_mailbox_where_another_group_h
     mail.lease(box, "b")
     [bad] = mail.lease(box, "a", most_attempts=1)
     mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=False)
-    [letter] = mail.store.dead_letters.dead_letters(LetterFilter()).items
+    [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items
     mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, "team.reviews")
     new = mail.box()
     [done] = mail.store.dead_letters.redrive_chunk([letter.id], DEFAULT_WORKSPACE, by="ops")
     assert done.code is None
-    mail.store.message_expiry.sweep_mail()
+    mail.store.message_expiry.sweep_mailboxes()
     assert [each.id for each in mail.ready(new)] == [bad.message.id]
 
 
@@ -290,11 +294,11 @@ def test_a_redrive_of_a_message_that_has_just_expired_gives_it_its_life_again(ma
     mail.lease(box, "b", lease=10 * MINUTE)
     [bad] = mail.lease(box, "a", most_attempts=1)
     mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=False)
-    [letter] = mail.store.dead_letters.dead_letters(LetterFilter()).items
+    [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items
     mail.pass_time(2 * MINUTE)
     [done] = mail.store.dead_letters.redrive_chunk([letter.id], DEFAULT_WORKSPACE, by="ops")
     assert done.code is None
-    assert mail.store.message_expiry.sweep_mail().messages == 0
+    assert mail.store.message_expiry.sweep_mailboxes().messages == 0
     assert [each.message.id for each in mail.lease(box, "a")] == [bad.message.id]
 
 
@@ -302,7 +306,7 @@ def test_a_group_that_was_forgotten_is_given_what_it_left_only_once(mail: MailCl
     box = filled(mail, 2)
     mail.lease(box, limit=1)
     mail.pass_time(timedelta(days=8))
-    mail.store.message_expiry.sweep_mail()
+    mail.store.message_expiry.sweep_mailboxes()
     assert mail.rows("group_cursors") == 0
     again = mail.lease(box)
     assert [(each.message.seq, each.attempt) for each in again] == [(1, 2), (2, 1)]
@@ -314,13 +318,13 @@ def test_a_group_that_was_forgotten_is_given_what_it_left_only_once(mail: MailCl
 def test_a_lease_names_its_mailbox(mail: MailClerk) -> None:
     box = filled(mail, 1)
     [leased] = mail.lease(box)
-    assert mail.store.queue_groups.leased_mailbox(leased.lease_id).id == box
+    assert mail.store.queue_groups.get_mailbox_for_lease(leased.lease_id).id == box
     for name in ("none", "a\0b"):
         with pytest.raises(NotFound):
-            mail.store.queue_groups.leased_mailbox(name)
+            mail.store.queue_groups.get_mailbox_for_lease(name)
     mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=True)
     with pytest.raises(NotFound):
-        mail.store.queue_groups.leased_mailbox(leased.lease_id)
+        mail.store.queue_groups.get_mailbox_for_lease(leased.lease_id)
 
 
 def test_a_group_that_nobody_asks_for_is_forgotten(mail: MailClerk) -> None:
@@ -331,7 +335,7 @@ def test_a_group_that_nobody_asks_for_is_forgotten(mail: MailClerk) -> None:
     mail.pass_time(timedelta(days=6))
     assert mail.lease(box, "a", holder="h2"), "this one is asked for"
     mail.pass_time(timedelta(days=2))
-    mail.store.message_expiry.sweep_mail()
+    mail.store.message_expiry.sweep_mailboxes()
     [leased] = mail.lease(box, "a")
     assert mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=True)
     assert mail.texts(box) == [], "and what it left behind does not keep a message"
@@ -367,14 +371,14 @@ def test_a_group_is_given_what_is_behind_a_message_that_expires_while_it_asks(
     box = mail.box()
     mail.send("mortal", ttl=MINUTE)
     mail.send("lasting")
-    fetch = mail_groups.fetch
+    fetch = mail_groups.load_messages
 
     def late(connection: Connection, ids: Sequence[str]) -> dict[str, Message]:
-        monkeypatch.setattr(mail_groups, "fetch", fetch)
+        monkeypatch.setattr(mail_groups, "load_messages", fetch)
         connection.execute(update(messages).where(messages.c.seq == 1).values(expires_at=messages.c.sent_at))
         return fetch(connection, ids)
 
-    monkeypatch.setattr(mail_groups, "fetch", late)
+    monkeypatch.setattr(mail_groups, "load_messages", late)
     [leased] = mail.lease(box, limit=1)
     assert leased.message.payload == b"lasting"
-    assert mail.store.message_expiry.sweep_mail().messages == 1
+    assert mail.store.message_expiry.sweep_mailboxes().messages == 1

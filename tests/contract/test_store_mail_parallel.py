@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from oah.adapters.sql.store import open_store
 from oah.core.model.message import Priority
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.ports.mailboxes import Sent, Watermarks
+from oah.ports.mailboxes import SendReceipt, Watermarks
 from oah.ports.store import Store
 from tests.support.mail_clerk import MINUTE, MailClerk
 from tests.support.waiting import eventually
@@ -30,7 +30,7 @@ def send_all(
             for _ in range(min(len(left), chance.randrange(1, 6)))
         ]
         for message, answer in zip(batch, store.message_sends.send_messages(batch), strict=True):
-            assert isinstance(answer, Sent), answer
+            assert isinstance(answer, SendReceipt), answer
             assert answer.seq is not None
             told[message.address].append((message.priority, answer.seq, message.payload))
     return told
@@ -47,11 +47,11 @@ def test_the_seam_between_what_is_stored_and_what_comes(mail: MailClerk) -> None
         had, seen = Watermarks(), []
         while True:
             last = not sending.is_set()
-            found = store.messages.ready_messages(boxes["a"], had, limit=5)
+            found = store.messages.read_messages(boxes["a"], had, limit=5)
             for message in found:
                 assert message.seq > had.had.get(message.priority, 0), "in order, and none twice"
                 seen.append((message.priority, message.seq, message.payload))
-                had = had.after(message)
+                had = had.advance(message)
             if last and not found:
                 return seen
 
@@ -87,7 +87,7 @@ def test_everything_at_once_keeps_the_rows_right(mail: MailClerk) -> None:
     def play(number: int) -> int:
         store, chance, moves = stores[number], random.Random(number), 0
         for _ in range(40):
-            boxes = {name: store.mailboxes.mailbox(DEFAULT_WORKSPACE, name).id for name in names}
+            boxes = {name: store.mailboxes.get_mailbox(DEFAULT_WORKSPACE, name).id for name in names}
             box = boxes[chance.choice(names)]
             move = chance.randrange(10)
             if move < 4:
@@ -108,14 +108,14 @@ def test_everything_at_once_keeps_the_rows_right(mail: MailClerk) -> None:
                 ):
                     store.queue_groups.settle_lease(box, leased.lease_id, ack=chance.random() < 0.5)
             elif move == 7:
-                store.message_expiry.sweep_mail()
+                store.message_expiry.sweep_mailboxes()
             elif move == 8:
                 store.queue_groups.extend_leases(f"h{chance.randrange(5)}", lease=MINUTE / 600)
                 store.queue_groups.release_holder(f"h{chance.randrange(5)}")
             elif chance.random() < 0.2:
                 store.messages.purge_messages(box)
             else:
-                for message in store.messages.ready_messages(box, Watermarks(), limit=2):
+                for message in store.messages.read_messages(box, Watermarks(), limit=2):
                     store.messages.delete_message(box, message.seq)
             moves += 1
         return moves
@@ -127,7 +127,7 @@ def test_everything_at_once_keeps_the_rows_right(mail: MailClerk) -> None:
         store.close()
 
     def settled() -> bool:
-        mail.store.message_expiry.sweep_mail()
+        mail.store.message_expiry.sweep_mailboxes()
         expired = mail.behind.query("SELECT count(*) FROM messages WHERE expires_at IS NOT NULL")[0][0]
         delayed = mail.behind.query("SELECT count(*) FROM messages WHERE seq IS NULL")[0][0]
         held = mail.behind.query("SELECT count(*) FROM group_leases WHERE until IS NOT NULL")[0][0]

@@ -34,7 +34,7 @@ def test_what_has_expired_takes_no_room_before_and_after_the_sweep(mail: MailCle
     mail.pass_time(2 * MINUTE)
     assert fits(mail, "d", most=3), "nobody has swept"
     mail.audit()
-    mail.store.message_expiry.sweep_mail()
+    mail.store.message_expiry.sweep_mailboxes()
     mail.audit()
     assert fits(mail, "e", most=3)
     assert not fits(mail, "f", most=3)
@@ -60,7 +60,7 @@ def test_a_mailbox_that_is_deleted_leaves_its_room_at_once(mail: MailClerk) -> N
         assert not mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, name)
     assert counted(mail) == 0
     mail.pass_time(SECOND)
-    mail.store.message_expiry.sweep_mail()
+    mail.store.message_expiry.sweep_mailboxes()
     assert (counted(mail), mail.rows("mailboxes")) == (0, 0)
 
 
@@ -111,7 +111,7 @@ def test_creates_deletes_ends_and_sweeps_at_once(mail: MailClerk) -> None:
                 case 0:
                     stores[number].mailboxes.delete_mailbox(DEFAULT_WORKSPACE, name)
                 case 1:
-                    stores[number].message_expiry.sweep_mail(limit=3)
+                    stores[number].message_expiry.sweep_mailboxes(limit=3)
                 case 2:
                     mail.behind.query(f"UPDATE mailboxes SET expires_at = created_at WHERE address = '{name}'")
                 case _:
@@ -121,9 +121,9 @@ def test_creates_deletes_ends_and_sweeps_at_once(mail: MailClerk) -> None:
     with ThreadPoolExecutor(len(stores)) as pool:
         assert sum(pool.map(work, range(len(stores)))) > most, "room was made, and taken again"
     mail.audit()
-    assert len(mail.store.mailboxes.mailboxes(DEFAULT_WORKSPACE).items) <= most
+    assert len(mail.store.mailboxes.list_mailboxes(DEFAULT_WORKSPACE).items) <= most
     mail.behind.query("UPDATE mailboxes SET expires_at = created_at")
-    while mail.store.message_expiry.sweep_mail().mailboxes:
+    while mail.store.message_expiry.sweep_mailboxes().mailboxes:
         pass
     assert (counted(mail), mail.rows("mailboxes")) == (0, 0)
     for store in stores:

@@ -11,7 +11,7 @@ from datetime import timedelta
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.run import Outcome, RunStatus
-from oah.ports.store import OutputChunk, RecoveryAction, RecoveryWrite, RunFence, Settlement, StartClaim, Started
+from oah.ports.store import OutputChunk, RecoveryAction, RecoveryWrite, RunFence, Settlement, StartClaim, StartedRun
 from tests.support.store_clerk import EPOCH, Behind, Clerk, accepted, fence_of
 
 SESSIONS = [SessionId(f"t{n}") for n in range(12)]
@@ -66,7 +66,7 @@ class Player:
                 self.serial += 1
                 claims.append(StartClaim(session, ClaimToken(f"{self.worker}-{self.serial}")))
         for reply in self.store.attempts.start(self.worker, EPOCH, claims):
-            if isinstance(reply, Started):
+            if isinstance(reply, StartedRun):
                 self.fences[reply.run.session_id] = fence_of(reply)
 
     def settle(self) -> None:
@@ -83,22 +83,22 @@ class Player:
             self.store.runs.cancel(self.chance.choice(self.submitted), None, by="player")
 
     def output(self) -> None:
-        self.store.attempts.output([OutputChunk(fence, "out") for fence in self.fences.values()])
+        self.store.attempts.append_output([OutputChunk(fence, "out") for fence in self.fences.values()])
 
     def mark(self) -> None:
         table = [(session, fence.token) for session, fence in self.fences.items()]
         self.store.attempts.mark(self.worker, table, timeout=timedelta(seconds=30))
 
     def recover(self) -> None:
-        owners = self.store.owners.owners_of(self.some())
+        owners = self.store.owners.get_owners(self.some())
         if self.chance.random() < 0.3:
             action = self.chance.choice([RecoveryAction.REQUEUE, RecoveryAction.FAIL])
             self.store.recovery.apply_recovery([RecoveryWrite(owner, action, "x", 3, "y", "z") for owner in owners])
 
     def read(self) -> None:
-        self.store.queues.queued_sessions(EPOCH, after=None, limit=5)
-        self.store.queues.unheard(EPOCH, older_than=timedelta(0), limit=5)
-        self.store.submissions.heard(self.submitted[-5:], EPOCH)
+        self.store.queues.list_queued_sessions(EPOCH, after=None, limit=5)
+        self.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=5)
+        self.store.submissions.mark_enqueued(self.submitted[-5:], EPOCH)
 
 
 def test_sixteen_threads_at_once_keep_every_invariant(clerk: Clerk) -> None:
@@ -148,7 +148,7 @@ def test_crossing_batches_do_not_deadlock(clerk: Clerk) -> None:
             Clerk(store, clerk.url).send(*(clerk.new(s, f"{who}-{s}-{n}") for s in sessions))  # type: ignore[arg-type]
             claims = [StartClaim(s, ClaimToken(f"{who}-{s}-{n}")) for s in sessions]
             replies = store.attempts.start(WorkerId(who), EPOCH, claims)  # type: ignore[attr-defined]
-            fences = [fence_of(reply) for reply in replies if isinstance(reply, Started)]
+            fences = [fence_of(reply) for reply in replies if isinstance(reply, StartedRun)]
             mine += len(fences)
             store.attempts.mark(WorkerId(who), [(f.session_id, f.token) for f in fences], timeout=timedelta(seconds=30))  # type: ignore[attr-defined]
             store.attempts.settle([Settlement(fence, Outcome(RunStatus.COMPLETED)) for fence in fences])  # type: ignore[attr-defined]

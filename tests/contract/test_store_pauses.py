@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import pytest
 
-from oah.core.model.group import ALL, Group, GroupKind, of_pool, of_profile, of_workspace
+from oah.core.model.group import ALL, Group, GroupKind, group_for_pool, group_for_profile, group_for_workspace
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.waiting import Cap as CapView
+from oah.core.policy.waiting import CapUsage as CapView
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.audit import AuditFilter
-from oah.ports.pauses import IsPaused
+from oah.ports.pauses import SessionPaused
 from oah.ports.store import AlreadyActive, NothingEligible
 from tests.support.store_clerk import Clerk
 
-OURS = of_workspace(DEFAULT_WORKSPACE)
+OURS = group_for_workspace(DEFAULT_WORKSPACE)
 
 
 def _deeds(clerk: Clerk) -> list[tuple[str, str, str]]:
-    return [(row.actor, row.action, row.subject) for row in clerk.store.audit_log.audit_rows(AuditFilter()).items][::-1]
+    return [
+        (row.actor, row.action, row.subject) for row in clerk.store.audit_log.list_audit_entries(AuditFilter()).items
+    ][::-1]
 
 
 def test_a_pause_is_one_row_and_the_first_counts(clerk: Clerk) -> None:
@@ -27,10 +29,10 @@ def test_a_pause_is_one_row_and_the_first_counts(clerk: Clerk) -> None:
     assert clerk.store.pauses.pause_group(OURS, by="key:2") == first
     assert (first.group, first.by, first.reason) == (OURS, "key:1", "night")
     clerk.store.pauses.pause_group(ALL, by="key:1")
-    assert [each.group for each in clerk.store.pauses.pauses()] == [ALL, OURS]
+    assert [each.group for each in clerk.store.pauses.list_pauses()] == [ALL, OURS]
     assert clerk.store.pauses.resume_group(OURS, by="key:3")
     assert not clerk.store.pauses.resume_group(OURS, by="key:3")
-    assert [each.group for each in clerk.store.pauses.pauses()] == [ALL]
+    assert [each.group for each in clerk.store.pauses.list_pauses()] == [ALL]
     assert _deeds(clerk) == [
         ("key:1", "workspace.paused", "default"),
         ("key:1", "all.paused", ""),
@@ -40,18 +42,18 @@ def test_a_pause_is_one_row_and_the_first_counts(clerk: Clerk) -> None:
 
 def test_no_workspace_no_pause(clerk: Clerk) -> None:
     with pytest.raises(NotFound):
-        clerk.store.pauses.pause_group(of_workspace(WorkspaceId("none")), by="key:1")
+        clerk.store.pauses.pause_group(group_for_workspace(WorkspaceId("none")), by="key:1")
     with pytest.raises(InvalidRequest):
-        clerk.store.pauses.pause_group(of_pool("gpu"), by="key:1", reason="a\0b")
+        clerk.store.pauses.pause_group(group_for_pool("gpu"), by="key:1", reason="a\0b")
 
 
 def test_caps_of_profiles_and_of_all(clerk: Clerk) -> None:
     for most in (3, 3, 5):
-        assert clerk.store.pauses.set_cap(of_profile("shell"), most, by="key:1").max_active_runs == most
+        assert clerk.store.pauses.set_cap(group_for_profile("shell"), most, by="key:1").max_active_runs == most
     clerk.store.pauses.set_cap(ALL, 9, by="key:1")
-    assert [(cap.group, cap.max_active_runs) for cap in clerk.store.pauses.caps()] == [
+    assert [(cap.group, cap.max_active_runs) for cap in clerk.store.pauses.list_caps()] == [
         (ALL, 9),
-        (of_profile("shell"), 5),
+        (group_for_profile("shell"), 5),
     ]
     assert clerk.store.pauses.drop_cap(ALL, by="key:2") and not clerk.store.pauses.drop_cap(ALL, by="key:2")
     assert [action for _, action, _ in _deeds(clerk)] == [
@@ -71,28 +73,28 @@ def test_what_waits_is_told_of_them(clerk: Clerk) -> None:
     clerk.start("s1")
     waiting = RunId("s2-run")
     assert (
-        clerk.store.wait_reasons.waits([waiting])[waiting].caps,
-        clerk.store.wait_reasons.waits([waiting])[waiting].pause,
+        clerk.store.wait_reasons.get_wait_details([waiting])[waiting].caps,
+        clerk.store.wait_reasons.get_wait_details([waiting])[waiting].pause,
     ) == ((), None)
     clerk.store.pauses.set_cap(ALL, 7, by="key:1")
-    clerk.store.pauses.set_cap(of_profile("shell"), 1, by="key:1")
-    clerk.store.pauses.set_cap(of_profile("other"), 1, by="key:1")
-    assert clerk.store.wait_reasons.waits([waiting])[waiting].caps == (
+    clerk.store.pauses.set_cap(group_for_profile("shell"), 1, by="key:1")
+    clerk.store.pauses.set_cap(group_for_profile("other"), 1, by="key:1")
+    assert clerk.store.wait_reasons.get_wait_details([waiting])[waiting].caps == (
         CapView(1, 1, GroupKind.PROFILE),
         CapView(1, 7, GroupKind.ALL),
     )
-    for group in (of_pool("gpu"), of_profile("other"), of_pool("default")):
+    for group in (group_for_pool("gpu"), group_for_profile("other"), group_for_pool("default")):
         clerk.store.pauses.pause_group(group, by="key:1")
-    pause = clerk.store.wait_reasons.waits([waiting])[waiting].pause
+    pause = clerk.store.wait_reasons.get_wait_details([waiting])[waiting].pause
     assert pause is not None and pause.group == Group(GroupKind.POOL, "default")
 
 
-@pytest.mark.parametrize("group", [ALL, OURS, of_pool("default"), of_profile("shell")])
+@pytest.mark.parametrize("group", [ALL, OURS, group_for_pool("default"), group_for_profile("shell")])
 def test_sql_starts_nothing_that_is_paused(clerk: Clerk, group: Group) -> None:
     """Whatever the broker believes. Others are not concerned, nor is an owner who comes back to its run."""
     clerk.submit("s1", "a")
     clerk.store.pauses.pause_group(group, by="key:1")
-    assert clerk.try_start(clerk.claim("s1")) == [IsPaused(SessionId("s1"))]
+    assert clerk.try_start(clerk.claim("s1")) == [SessionPaused(SessionId("s1"))]
     assert clerk.run("a").status is RunStatus.QUEUED and clerk.run("a").attempt == 0
     clerk.store.pauses.resume_group(group, by="key:1")
     started = clerk.start("s1")
@@ -104,7 +106,7 @@ def test_sql_starts_nothing_that_is_paused(clerk: Clerk, group: Group) -> None:
 
 
 def test_a_pause_of_others_starts_ours(clerk: Clerk) -> None:
-    clerk.store.pauses.pause_group(of_pool("gpu"), by="key:1")
-    clerk.store.pauses.pause_group(of_profile("python"), by="key:1")
+    clerk.store.pauses.pause_group(group_for_pool("gpu"), by="key:1")
+    clerk.store.pauses.pause_group(group_for_profile("python"), by="key:1")
     clerk.submit("s1", "a")
     clerk.start("s1")

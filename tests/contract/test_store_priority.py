@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from oah.core.model.ids import RunId, SessionId
-from oah.services.relay import hear
+from oah.services.relay import build_enqueue_entry
 from tests.support.store_clerk import EPOCH, Clerk, accepted
 
 S1 = SessionId("s1")
@@ -11,10 +11,10 @@ S1 = SessionId("s1")
 
 def test_the_broker_hears_of_the_first_runs_priority(clerk: Clerk) -> None:
     [answer] = clerk.send(clerk.new(priority=7))
-    assert hear(accepted(answer)).priority == 7
+    assert build_enqueue_entry(accepted(answer)).priority == 7
     clerk.submit(priority=-100)
     assert clerk.run(accepted(answer).run.id).priority == 7
-    [session] = clerk.store.queues.queued_sessions_of([S1], EPOCH)
+    [session] = clerk.store.queues.get_queued_sessions([S1], EPOCH)
     assert session.priority == 7, "the order within a session is that of acceptance"
     after = clerk.settle(clerk.start())
     assert after.priority == -100

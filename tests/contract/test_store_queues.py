@@ -25,9 +25,9 @@ def test_sessions_with_queued_runs_come_in_order_page_by_page(clerk: Clerk) -> N
         if n != 3:
             for _ in range(n + 1):
                 clerk.submit(f"t{n}")
-    assert ids(clerk.store.queues.queued_sessions(EPOCH, after=None, limit=4)) == ["t0", "t1", "t2", "t4"]
-    assert ids(clerk.store.queues.queued_sessions(EPOCH, after=SessionId("t4"), limit=4)) == ["t5", "t6"]
-    assert clerk.store.queues.queued_sessions(EPOCH, after=SessionId("t6"), limit=4) == []
+    assert ids(clerk.store.queues.list_queued_sessions(EPOCH, after=None, limit=4)) == ["t0", "t1", "t2", "t4"]
+    assert ids(clerk.store.queues.list_queued_sessions(EPOCH, after=SessionId("t4"), limit=4)) == ["t5", "t6"]
+    assert clerk.store.queues.list_queued_sessions(EPOCH, after=SessionId("t6"), limit=4) == []
 
 
 def test_a_queued_session_carries_all_that_places_it(clerk: Clerk) -> None:
@@ -36,19 +36,19 @@ def test_a_queued_session_carries_all_that_places_it(clerk: Clerk) -> None:
     clerk.submit(run_id="b", run_class=RunClass.BACKGROUND)
     clerk.submit(run_id="c", run_class=RunClass.SUBAGENT)
     clerk.store.sessions.hold_session(S1, None, HoldReason.PAUSED, until_in=None)
-    (found,) = clerk.store.queues.queued_sessions(EPOCH, after=None, limit=9)
+    (found,) = clerk.store.queues.list_queued_sessions(EPOCH, after=None, limit=9)
     assert (found.session_id, found.lane, found.workspace_id) == ("s1", LANE, "default")
     assert (found.ready_class, found.first_run_id) == (ReadyClass.SUBAGENT, "b")
     assert (found.holds, found.until_in, found.wrong_epoch) == ((HoldReason.PAUSED,), None, True)
     assert found.owner == clerk.owner() or (found.owner is not None and found.owner.parked)
     assert NOW <= found.oldest_age < timedelta(minutes=1)
-    assert clerk.store.queues.queued_sessions_of([S1], EPOCH)[0].first_run_id == "b"
+    assert clerk.store.queues.get_queued_sessions([S1], EPOCH)[0].first_run_id == "b"
 
 
 def test_the_sessions_asked_for_are_told_also_without_runs(clerk: Clerk) -> None:
     clerk.session("s2")
     clerk.submit("s2", delay=HOUR)
-    empty, deferred = clerk.store.queues.queued_sessions_of([SessionId("s2"), S1, SessionId("nowhere")], EPOCH)
+    empty, deferred = clerk.store.queues.get_queued_sessions([SessionId("s2"), S1, SessionId("nowhere")], EPOCH)
     assert (empty.session_id, empty.ready_class, empty.first_run_id) == ("s1", None, None)
     assert (deferred.session_id, deferred.ready_class) == ("s2", None)
     assert not empty.wrong_epoch
@@ -58,41 +58,44 @@ def test_wrong_epochs_are_found_first_with_few_and_with_many(clerk: Clerk) -> No
     for n in range(12):
         clerk.session(f"t{n:02}")
         clerk.submit(f"t{n:02}", f"t{n:02}-a")
-    clerk.store.submissions.heard([RunId(f"t{n:02}-a") for n in range(0, 12, 2)], EPOCH)
+    clerk.store.submissions.mark_enqueued([RunId(f"t{n:02}-a") for n in range(0, 12, 2)], EPOCH)
     odd = [f"t{n:02}" for n in range(1, 12, 2)]
     for limit in (1, 2, 100):  # below and above the number that is sorted at once
         got, after = [], None
-        while page := clerk.store.queues.queued_sessions(EPOCH, after=after, limit=limit, wrong_epoch_only=True):
+        while page := clerk.store.queues.list_queued_sessions(EPOCH, after=after, limit=limit, wrong_epoch_only=True):
             assert len(page) <= limit
             got += ids(page)
             after = page[-1].session_id
         assert got == odd
-    assert len(clerk.store.queues.queued_sessions(EpochId("next"), after=None, limit=100, wrong_epoch_only=True)) == 12
+    assert (
+        len(clerk.store.queues.list_queued_sessions(EpochId("next"), after=None, limit=100, wrong_epoch_only=True))
+        == 12
+    )
 
 
 def test_the_relay_hears_what_was_not_heard_and_old_enough(clerk: Clerk) -> None:
     for run_id in ("a", "b", "c"):
         clerk.submit(run_id=run_id)
     clerk.submit(run_id="d", delay=HOUR, run_class=RunClass.SUBAGENT)
-    unheard = clerk.store.queues.unheard(EPOCH, older_than=NOW, limit=10)
+    unheard = clerk.store.queues.pending_enqueue(EPOCH, older_than=NOW, limit=10)
     assert [accepted.run.id for accepted in unheard] == ["a", "b", "c", "d"]
     assert unheard[0].due_in is None and unheard[0].ready_class is ReadyClass.INTERACTIVE
     assert unheard[3].due_in is not None and unheard[3].due_in > timedelta(minutes=59)
     assert unheard[3].ready_class is ReadyClass.SUBAGENT
-    assert clerk.store.queues.unheard(EPOCH, older_than=HOUR, limit=10) == []
-    clerk.store.submissions.heard([RunId("b"), RunId("nothing")], EPOCH)
-    assert [a.run.id for a in clerk.store.queues.unheard(EPOCH, older_than=NOW, limit=2)] == ["a", "c"]
-    assert len(clerk.store.queues.unheard(EpochId("zzz"), older_than=NOW, limit=10)) == 4
-    assert len(clerk.store.queues.unheard(EpochId("a"), older_than=NOW, limit=10)) == 4
+    assert clerk.store.queues.pending_enqueue(EPOCH, older_than=HOUR, limit=10) == []
+    clerk.store.submissions.mark_enqueued([RunId("b"), RunId("nothing")], EPOCH)
+    assert [a.run.id for a in clerk.store.queues.pending_enqueue(EPOCH, older_than=NOW, limit=2)] == ["a", "c"]
+    assert len(clerk.store.queues.pending_enqueue(EpochId("zzz"), older_than=NOW, limit=10)) == 4
+    assert len(clerk.store.queues.pending_enqueue(EpochId("a"), older_than=NOW, limit=10)) == 4
 
 
 def test_what_starts_is_heard_and_what_comes_back_is_not(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
-    assert clerk.store.queues.unheard(EPOCH, older_than=NOW, limit=10) == []
-    clerk.store.submissions.heard([RunId("a")], EpochId("other"))
+    assert clerk.store.queues.pending_enqueue(EPOCH, older_than=NOW, limit=10) == []
+    clerk.store.submissions.mark_enqueued([RunId("a")], EpochId("other"))
     clerk.store.attempts.release([fence_of(start)])
-    assert [a.run.id for a in clerk.store.queues.unheard(EPOCH, older_than=NOW, limit=10)] == ["a"]
+    assert [a.run.id for a in clerk.store.queues.pending_enqueue(EPOCH, older_than=NOW, limit=10)] == ["a"]
 
 
 def test_the_relay_tells_a_suspect_as_one(clerk: Clerk) -> None:
@@ -100,7 +103,9 @@ def test_the_relay_tells_a_suspect_as_one(clerk: Clerk) -> None:
     clerk.start()
     clerk.recover(clerk.owner())
     clerk.submit()
-    assert {a.ready_class for a in clerk.store.queues.unheard(EPOCH, older_than=NOW, limit=10)} == {ReadyClass.SUSPECT}
+    assert {a.ready_class for a in clerk.store.queues.pending_enqueue(EPOCH, older_than=NOW, limit=10)} == {
+        ReadyClass.SUSPECT
+    }
 
 
 def test_deferred_runs_come_with_their_remaining_time(clerk: Clerk) -> None:
@@ -108,11 +113,11 @@ def test_deferred_runs_come_with_their_remaining_time(clerk: Clerk) -> None:
     clerk.submit(run_id="b")
     clerk.submit(run_id="c", delay=HOUR, run_class=RunClass.BACKGROUND)
     clerk.behind.query("UPDATE runs SET due_at = created_at WHERE id = 'a'")
-    first, second = clerk.store.queues.deferred(after=None, limit=10)
+    first, second = clerk.store.queues.list_deferred_runs(after=None, limit=10)
     assert (first.run_id, first.due_in, first.hear_session, first.lane) == ("a", NOW, "s1", LANE)
     assert second.ready_class is ReadyClass.BACKGROUND and second.due_in > timedelta(minutes=59)
-    assert [run.run_id for run in clerk.store.queues.deferred(after=RunId("a"), limit=10)] == ["c"]
-    assert [run.run_id for run in clerk.store.queues.deferred(after=None, limit=1)] == ["a"]
+    assert [run.run_id for run in clerk.store.queues.list_deferred_runs(after=RunId("a"), limit=10)] == ["c"]
+    assert [run.run_id for run in clerk.store.queues.list_deferred_runs(after=None, limit=1)] == ["a"]
 
 
 def test_hn3_promotion_makes_it_eligible_at_a_new_place(clerk: Clerk) -> None:
@@ -136,7 +141,7 @@ def test_runs_that_are_due_together_keep_the_order_of_their_times(clerk: Clerk) 
     clerk.submit(run_id="a", delay=2 * HOUR)
     clerk.submit(run_id="b", delay=HOUR)
     clerk.store.queues.promote([RunId("a"), RunId("b")], [], EPOCH)
-    assert [run.id for run in clerk.store.runs.queue_of(S1, limit=9)] == ["b", "a"]
+    assert [run.id for run in clerk.store.runs.list_session_queue(S1, limit=9)] == ["b", "a"]
 
 
 def test_promotion_tells_also_of_sessions_with_nothing_left(clerk: Clerk) -> None:
@@ -168,7 +173,7 @@ def test_a_hold_ends_with_the_last_of_its_reasons(clerk: Clerk) -> None:
     clerk.submit()
     clerk.store.sessions.hold_session(S1, None, HoldReason.BACKOFF, until_in=timedelta(minutes=1))
     clerk.store.sessions.hold_session(S1, None, HoldReason.PAUSED, until_in=HOUR)
-    (found,) = clerk.store.queues.queued_sessions_of([S1], EPOCH)
+    (found,) = clerk.store.queues.get_queued_sessions([S1], EPOCH)
     assert found.until_in is not None and found.until_in > timedelta(minutes=59)
 
 
@@ -187,7 +192,7 @@ def test_figures(clerk: Clerk) -> None:
     clerk.submit("parked")
     clerk.start("run")
     clerk.behind.age_owner("run", HOUR)
-    counts = clerk.store.stats.counts(WorkspaceId("default"), lease=timedelta(seconds=30))
+    counts = clerk.store.stats.get_counts(WorkspaceId("default"), lease=timedelta(seconds=30))
     assert counts == StoreCounts(
         runs={status: {"queued": 5, "running": 1, "failed": 1}.get(status, 0) for status in RunStatus},
         queued_eligible=4,
@@ -200,7 +205,7 @@ def test_figures(clerk: Clerk) -> None:
         ready_sessions=1,
         locked_sessions=1,
     )
-    everywhere = clerk.store.stats.counts(None, lease=timedelta(seconds=30))
+    everywhere = clerk.store.stats.get_counts(None, lease=timedelta(seconds=30))
     assert (everywhere.runs[RunStatus.QUEUED], everywhere.ready_sessions) == (6, 2)
 
 

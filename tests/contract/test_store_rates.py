@@ -9,7 +9,7 @@ from typing import Any
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.run import OnBusy
 from oah.errors import LimitReached, RequestError
-from oah.ports.store import Accepted
+from oah.ports.store import AcceptedRun
 from tests.support.store_clerk import Clerk
 
 WS = WorkspaceId("ws_rate")
@@ -24,12 +24,12 @@ def limited(clerk: Clerk, *, per_minute: int = 1, burst: int = 3) -> None:
         clerk.session(name, workspace=WS)
 
 
-def send(clerk: Clerk, *sessions: str, **more: Any) -> list[Accepted | RequestError]:
+def send(clerk: Clerk, *sessions: str, **more: Any) -> list[AcceptedRun | RequestError]:
     return clerk.send(*(clerk.new(session, workspace_id=WS, **more) for session in sessions))
 
 
-def accepted(answers: list[Accepted | RequestError]) -> list[bool]:
-    return [isinstance(answer, Accepted) for answer in answers]
+def accepted(answers: list[AcceptedRun | RequestError]) -> list[bool]:
+    return [isinstance(answer, AcceptedRun) for answer in answers]
 
 
 def test_beyond_the_burst_each_member_is_told_when_to_come_again(clerk: Clerk) -> None:
@@ -57,7 +57,7 @@ def test_a_replay_counts_no_second_time(clerk: Clerk) -> None:
     limited(clerk, burst=2)
     for _ in range(5):
         [answer] = send(clerk, "a", idempotency_key="k", request_hash="h")
-        assert isinstance(answer, Accepted)
+        assert isinstance(answer, AcceptedRun)
     assert accepted(send(clerk, "b")) == [True]
     assert accepted(send(clerk, "b")) == [False]
 

@@ -38,7 +38,7 @@ def test_a_mark_confirms_exactly_what_is_still_ours(clerk: Clerk) -> None:
     table[1] = (table[1][0], ClaimToken("other"))
     reply = clerk.store.attempts.mark(W1, [*table, (SessionId("nowhere"), ClaimToken("x"))], timeout=5 * SECOND)
     assert reply == MarkReply(frozenset({SessionId("a"), SessionId("parked")}))
-    ages = {owner.session_id: owner.age for owner in clerk.store.owners.owners()}
+    ages = {owner.session_id: owner.age for owner in clerk.store.owners.list_owners()}
     assert ages[SessionId("a")] < 15 * SECOND < ages[SessionId("b")]
     assert ages[SessionId("parked")] < 15 * SECOND
     assert clerk.store.attempts.mark(WorkerId("w.2"), table, timeout=5 * SECOND).confirmed == frozenset()
@@ -63,16 +63,18 @@ def test_owner_rows_are_listed_with_what_recovery_needs(clerk: Clerk) -> None:
     clerk.submit("c")
     clerk.settle(fence_of_active(clerk, "c"), keep=True)
     clerk.behind.age_owner("b", timedelta(minutes=1))
-    owners = clerk.store.owners.owners()
+    owners = clerk.store.owners.list_owners()
     assert [owner.session_id for owner in owners] == ["a", "b", "c"]
-    assert [owner.session_id for owner in clerk.store.owners.owners(limit=1, after=SessionId("a"))] == ["b"]
-    assert [owner.session_id for owner in clerk.store.owners.owners(stale_for=30 * SECOND)] == ["b"]
-    assert [owner.session_id for owner in clerk.store.owners.owners_by_worker([WorkerId("w.2")])] == ["b", "c"]
+    assert [owner.session_id for owner in clerk.store.owners.list_owners(limit=1, after=SessionId("a"))] == ["b"]
+    assert [owner.session_id for owner in clerk.store.owners.list_owners(stale_for=30 * SECOND)] == ["b"]
+    assert [owner.session_id for owner in clerk.store.owners.list_owners_by_worker([WorkerId("w.2")])] == ["b", "c"]
     for worker, host in (("w.1", "h1"), ("w.2", "h2"), ("w.3", "h3"), ("x.1", "h1")):
         clerk.store.recovery.record_worker(WorkerId(worker), worker.partition(".")[0], host)
-    assert clerk.store.owners.owning_names(["w", "x", "y"]) == {"w"}
+    assert clerk.store.owners.filter_names_owning_sessions(["w", "x", "y"]) == {"w"}
     assert (
-        clerk.store.owners.owning_names(["w"], host="h2") == {"w"} != clerk.store.owners.owning_names(["w"], host="h3")
+        clerk.store.owners.filter_names_owning_sessions(["w"], host="h2")
+        == {"w"}
+        != clerk.store.owners.filter_names_owning_sessions(["w"], host="h3")
     )
     assert owners[1].age >= 60 * SECOND
     assert (owners[0].run_status, owners[0].attempt, owners[0].ready_class) == (
@@ -119,9 +121,9 @@ def test_requeue_keeps_the_place_and_writes_the_record(clerk: Clerk) -> None:
     }
     assert at.startswith("20")
     assert clerk.events()[-2:] == ["run.recovered", "run.queued"]
-    assert [(step.kind, step.name) for step in clerk.store.runs.steps(RunId("a"))] == [("system", "run.requeued")]
-    assert clerk.store.runs.attempts(RunId("a"))[0].outcome == "worker_lost"
-    assert clerk.store.owners.owners_of([S1]) == []
+    assert [(step.kind, step.name) for step in clerk.store.runs.list_steps(RunId("a"))] == [("system", "run.requeued")]
+    assert clerk.store.runs.list_attempts(RunId("a"))[0].outcome == "worker_lost"
+    assert clerk.store.owners.get_owners([S1]) == []
     clerk.audit()
 
 
@@ -145,10 +147,10 @@ def test_one_read_of_an_owner_brings_what_run_and_workspace_say_about_recovery(c
     clerk.start("s2")
     clerk.store.access.update_workspace("default", {"recovery_strategy": Strategy.FAIL, "recovery_max_attempts": 7})
     assert clerk.owner("s2").run_policy == Override(Strategy.REQUEUE_ALL, 0)
-    assert {owner.workspace_policy for owner in clerk.store.owners.owners()} == {Override(Strategy.FAIL, 7)}
+    assert {owner.workspace_policy for owner in clerk.store.owners.list_owners()} == {Override(Strategy.FAIL, 7)}
     clerk.behind.query("UPDATE workspaces SET recovery_strategy = 'of_a_later_release'")
     assert clerk.owner().workspace_policy == Override(None, 7)
-    assert clerk.store.access.workspace("default").recovery_strategy is None
+    assert clerk.store.access.get_workspace("default").recovery_strategy is None
 
 
 @pytest.mark.parametrize(
@@ -183,7 +185,7 @@ def test_a_cancel_that_was_asked_for_wins(clerk: Clerk, action: RecoveryAction) 
     clerk.audit()
 
 
-@pytest.mark.parametrize("reason", [each for each in StopReason if each.of_one_attempt])
+@pytest.mark.parametrize("reason", [each for each in StopReason if each.is_attempt_timeout])
 def test_the_limit_of_a_step_is_no_cancel_and_goes_with_its_attempt(clerk: Clerk, reason: StopReason) -> None:
     """The owner was told that a step took too long and died before it could act: the run is lost like any other."""
     clerk.submit(run_id="a")
@@ -202,7 +204,7 @@ def test_a_cancel_says_who_asked_and_why_also_when_recovery_ends_the_run(clerk: 
     clerk.start()
     clerk.store.runs.cancel(RunId("a"), None, by="someone", reason=StopReason.INTERRUPT)
     clerk.recover(clerk.owner())
-    event = clerk.store.events.events(S1, after=0, limit=100)[-1]
+    event = clerk.store.events.list_events(S1, after=0, limit=100)[-1]
     assert (event.type, event.data["by"], event.data["reason"]) == ("run.cancelled", "someone", "interrupt")
 
 
@@ -212,7 +214,7 @@ def test_an_owner_without_a_run_goes_alone(clerk: Clerk) -> None:
     clerk.submit()
     after = clerk.recover(clerk.owner(), RecoveryAction.DROP_OWNER)
     assert (after.applied, after.status, after.waiting) == (True, None, ReadyClass.INTERACTIVE)
-    assert clerk.store.owners.owners_of([S1]) == []
+    assert clerk.store.owners.get_owners([S1]) == []
     clerk.audit()
 
 
@@ -227,7 +229,7 @@ def test_hn6_a_mark_between_the_look_and_the_write_refuses_the_write(clerk: Cler
     clerk.submit()
     fence = fence_of(clerk.start())
     clerk.behind.age_owner("s1", timedelta(minutes=1))
-    stale = clerk.store.owners.owners(stale_for=30 * SECOND)[0]
+    stale = clerk.store.owners.list_owners(stale_for=30 * SECOND)[0]
     clerk.store.attempts.mark(W1, [(S1, fence.token)], timeout=5 * SECOND)
     before = clerk.behind.query("SELECT * FROM runs")
     assert not clerk.recover(stale).applied
@@ -291,13 +293,13 @@ def test_one_that_the_database_refuses_leaves_the_others_alone(clerk: Clerk, mon
         clerk.session(name)
         clerk.submit(name)
         clerk.start(name)
-    real = recoveries._change
+    real = recoveries._build_run_changes
 
     def poisoned(run: Run, *rest: Any) -> dict[str, Any]:
         return {**real(run, *rest), **({"session_id": "nowhere"} if run.session_id == "b" else {})}
 
-    monkeypatch.setattr(recoveries, "_change", poisoned)
-    writes = [RecoveryWrite(o, RecoveryAction.REQUEUE, "x", 3, "y", "z") for o in clerk.store.owners.owners()]
+    monkeypatch.setattr(recoveries, "_resize", poisoned)
+    writes = [RecoveryWrite(o, RecoveryAction.REQUEUE, "x", 3, "y", "z") for o in clerk.store.owners.list_owners()]
     assert [after.applied for after in clerk.store.recovery.apply_recovery(writes)] == [True, False, True]
     assert clerk.owner("b").run_status is RunStatus.RUNNING
     clerk.audit()
@@ -309,7 +311,7 @@ def test_two_recoverers_and_one_wins(clerk: Clerk) -> None:
         clerk.session(name)
         clerk.submit(name, f"{name}-a")
         clerk.start(name)
-    owners = clerk.store.owners.owners()
+    owners = clerk.store.owners.list_owners()
     other = open_store(clerk.url)
     barrier = threading.Barrier(2)
 
@@ -338,7 +340,7 @@ def test_marks_and_recoveries_in_a_race_agree(clerk: Clerk) -> None:
         clerk.session(name)
         clerk.submit(name)
         table.append((SessionId(name), fence_of(clerk.start(name)).token))
-    owners = clerk.store.owners.owners()
+    owners = clerk.store.owners.list_owners()
     other = open_store(clerk.url)
     barrier = threading.Barrier(2)
 
@@ -363,7 +365,7 @@ def test_a_closing_session_closes_when_recovery_ends_its_last_run(clerk: Clerk) 
     clerk.start()
     clerk.store.sessions.close_session(S1, None, cancelling=True)
     clerk.recover(clerk.owner(), RecoveryAction.FAIL)
-    assert clerk.store.sessions.session(S1, None).state is SessionState.CLOSED
+    assert clerk.store.sessions.get_session(S1, None).state is SessionState.CLOSED
 
 
 def test_an_epoch_is_minted_over_the_one_that_was_seen(clerk: Clerk) -> None:
@@ -377,7 +379,7 @@ def test_an_epoch_is_minted_over_the_one_that_was_seen(clerk: Clerk) -> None:
     assert not store.recovery.mint_epoch(three, over=one)
     assert not store.recovery.mint_epoch(one, over=two), "an id is never used twice"
     assert store.recovery.current_epoch() == two
-    assert store.recovery.knows_epoch(one) and store.recovery.knows_epoch(two) and not store.recovery.knows_epoch(three)
+    assert store.recovery.has_epoch(one) and store.recovery.has_epoch(two) and not store.recovery.has_epoch(three)
 
 
 def test_of_leaders_that_mint_at_once_one_wins(clerk: Clerk) -> None:

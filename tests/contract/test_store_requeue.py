@@ -48,13 +48,15 @@ def test_many_keep_their_order_and_each_has_its_answer(clerk: Clerk) -> None:
     expected = ["requeued", "invalid_status", "requeued", "not_found", "session_closed", "requeued", "requeued"]
     assert [each.outcome for each in done] == [each.outcome for each in planned] == expected
     assert [each.run_id for each in done] == ids("b", "waits", "e", "nobody", "d", "a", "c")
-    assert [run.id for run in store.runs.queue_of(SessionId("s1"), limit=9)] == ["a", "b", "e"], "as they were before"
+    assert [run.id for run in store.runs.list_session_queue(SessionId("s1"), limit=9)] == ["a", "b", "e"], (
+        "as they were before"
+    )
     for each in done:
         if each.accepted is not None:
             run = clerk.run(each.run_id)
             assert (each.accepted.run.position, each.accepted.run.status) == (run.position, run.status)
-            assert each.accepted.event_number <= store.sessions.session(run.session_id, None).event_seq
-            step = store.runs.steps(run.id)[-1]
+            assert each.accepted.event_number <= store.sessions.get_session(run.session_id, None).event_seq
+            step = store.runs.list_steps(run.id)[-1]
             assert step.name == "run.requeued" and step.data["reason"] == "the host was down"
     rows = clerk.behind.query("SELECT actor, subject FROM audit WHERE action = 'run.requeued' ORDER BY subject")
     assert [tuple(row) for row in rows] == [("me", run_id) for run_id in ("a", "b", "c", "e")]
@@ -92,11 +94,11 @@ def test_a_job_lists_pages_then_requeues_chunks_each_once(clerk: Clerk) -> None:
     fail(clerk, "later")
     where = RequeueFilter(status=(RunStatus.FAILED,))
     pages = 0
-    while store.jobs.job("job_1", None).cursor != END:
-        store.requeues.list_requeue(fence, where, last=END, limit=3)
+    while store.jobs.get_job("job_1", None).cursor != END:
+        store.requeues.stage_requeue_by_filter(fence, where, last=END, limit=3)
         pages += 1
-    assert pages == 3 and store.jobs.job("job_1", None).total == 7
-    assert [item.subject for item in store.jobs.job_items("job_1")] == ["r0", "r2", "r4", "r6", "r1", "r3", "r5"]
+    assert pages == 3 and store.jobs.get_job("job_1", None).total == 7
+    assert [item.subject for item in store.jobs.list_job_items("job_1")] == ["r0", "r2", "r4", "r6", "r1", "r3", "r5"]
     first = store.requeues.requeue_items(fence, None, by="me", reason=None, limit=3)
     assert first is not None and [each.run.id for each in first] == ["r0", "r2", "r4"]
     again = store.jobs.claim_job("job_1", "h2", stale_for=timedelta(0))
@@ -108,13 +110,13 @@ def test_a_job_lists_pages_then_requeues_chunks_each_once(clerk: Clerk) -> None:
     second = JobFence("job_1", "h2")
     while store.requeues.requeue_items(second, None, by="me", reason=None, limit=3) is not None:
         pass
-    job = store.jobs.job("job_1", None)
+    job = store.jobs.get_job("job_1", None)
     assert (job.total, job.done, job.failed) == (7, 7, 0)
-    assert store.requeues.job_outcomes("job_1") == {"requeued": 7}
+    assert store.requeues.count_job_outcomes("job_1") == {"requeued": 7}
     assert {clerk.run(name).status for name in ("kept", "later", "r0")} == {RunStatus.CANCELLED, RunStatus.FAILED}
     steps = clerk.behind.query("SELECT run_id, count(*) FROM run_steps WHERE name = 'run.requeued' GROUP BY run_id")
     assert {row[1] for row in steps} == {1} and len(steps) == 7
-    data = store.runs.steps(RunId("r5"))[-1].data
+    data = store.runs.list_steps(RunId("r5"))[-1].data
     assert data["job_id"] == "job_1" and data["requeued_by"] == "me"
     clerk.audit()
 
@@ -125,14 +127,14 @@ def test_a_job_by_ids_tells_what_became_of_each(clerk: Clerk) -> None:
     fail(clerk, "b")
     clerk.submit(run_id="c")
     fence = begin(clerk)
-    store.requeues.list_requeue_of(fence, ids("ghost", "c", "b", "a", "a"), None, last=END)
+    store.requeues.stage_requeue_by_ids(fence, ids("ghost", "c", "b", "a", "a"), None, last=END)
     store.requeues.requeue_items(fence, None, by="me", reason="why", limit=10)
     assert store.requeues.requeue_items(fence, None, by="me", reason="why", limit=10) is None
-    items = {item.subject: item.outcome for item in store.jobs.job_items("job_1")}
+    items = {item.subject: item.outcome for item in store.jobs.list_job_items("job_1")}
     assert items == {"a": "requeued", "b": "requeued", "c": "invalid_status", "ghost": "not_found"}
-    job = store.jobs.job("job_1", None)
+    job = store.jobs.get_job("job_1", None)
     assert (job.total, job.done, job.failed, job.cursor) == (4, 2, 2, END)
-    assert [run.id for run in store.runs.queue_of(SessionId("s1"), limit=9)] == ["c", "a", "b"]
+    assert [run.id for run in store.runs.list_session_queue(SessionId("s1"), limit=9)] == ["c", "a", "b"]
 
 
 def test_filters_say_which(clerk: Clerk) -> None:

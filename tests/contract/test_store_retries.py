@@ -20,7 +20,7 @@ from oah.core.model.run import (
     StopReason,
 )
 from oah.core.model.session import HoldReason, SessionState
-from oah.ports.store import AfterRun, IsHeld, RetryPlan, RunFence, Settlement, Started
+from oah.ports.store import RetryPlan, RunFence, RunTransitionResult, SessionHeld, Settlement, StartedRun
 from tests.support.store_clerk import EPOCH, Clerk, fence_of, started
 
 S1 = SessionId("s1")
@@ -40,7 +40,7 @@ def failed(
     return Settlement(fence, outcome, retry=plan, **more)
 
 
-def fail(clerk: Clerk, start: Started, plan: RetryPlan | None = PLAN, **more: Any) -> AfterRun:
+def fail(clerk: Clerk, start: StartedRun, plan: RetryPlan | None = PLAN, **more: Any) -> RunTransitionResult:
     return clerk.store.attempts.settle([failed(fence_of(start), plan, **more)])[0]
 
 
@@ -58,7 +58,7 @@ def test_b22_strict_the_session_waits_for_its_retry(clerk: Clerk) -> None:
     assert after.until_in is not None and timedelta(seconds=55) < after.until_in <= MINUTE
     assert after.due is None
     held = clerk.try_start(clerk.claim())[0]
-    assert isinstance(held, IsHeld) and held.until_in is not None and held.until_in <= MINUTE
+    assert isinstance(held, SessionHeld) and held.until_in is not None and held.until_in <= MINUTE
     pass_time(clerk)
     order = []
     for _ in range(3):
@@ -77,8 +77,11 @@ def test_b22_skip_failed_the_others_go_on(clerk: Clerk) -> None:
     assert after.due is not None
     assert (after.due.run_id, after.due.hear_session, after.due.ready_class) == ("a", S1, ReadyClass.BACKGROUND)
     assert timedelta(seconds=55) < after.due.due_in <= MINUTE
-    assert [run.run_id for run in clerk.store.queues.deferred(after=None, limit=9)] == ["a"]
-    assert [each.run.id for each in clerk.store.queues.unheard(EPOCH, older_than=timedelta(0), limit=9)] == ["a", "b"]
+    assert [run.run_id for run in clerk.store.queues.list_deferred_runs(after=None, limit=9)] == ["a"]
+    assert [each.run.id for each in clerk.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=9)] == [
+        "a",
+        "b",
+    ]
     clerk.submit(run_id="c")
     order = [clerk.start()]
     clerk.settle(order[0])
@@ -101,10 +104,10 @@ def test_what_is_kept_of_the_attempt(clerk: Clerk) -> None:
     assert (run.error, run.exit_code) == (RunError("exit_nonzero", "exit status 3"), 3)
     assert (run.max_retries, run.position, run.start_by) == (3, 1, None)
     assert run.due_at is not None and timedelta(seconds=50) < run.due_at - datetime.now(UTC) < 2 * MINUTE
-    (attempt,) = clerk.store.runs.attempts(RunId("a"))
+    (attempt,) = clerk.store.runs.list_attempts(RunId("a"))
     assert (attempt.outcome, attempt.recording_blob) == ("failed", "rec") and attempt.ended_at is not None
-    assert clerk.store.owners.owners_of([S1]) == []
-    events = clerk.store.events.events(S1, after=2, limit=9)
+    assert clerk.store.owners.get_owners([S1]) == []
+    events = clerk.store.events.list_events(S1, after=2, limit=9)
     assert [event.type for event in events] == ["run.retrying", "run.queued"]
     assert after.event_number == events[-1].number
     assert events[0].data == {
@@ -116,7 +119,7 @@ def test_what_is_kept_of_the_attempt(clerk: Clerk) -> None:
         "order": "strict",
     }
     assert events[1].data == {"position": 1, "retried": True}
-    assert clerk.store.sessions.session(S1, None).holds.keys() == {HoldReason.BACKOFF}
+    assert clerk.store.sessions.get_session(S1, None).holds.keys() == {HoldReason.BACKOFF}
     clerk.audit()
 
 
@@ -151,7 +154,7 @@ def test_a_warm_agent_keeps_its_session_across_the_backoff(clerk: Clerk) -> None
     assert after.held == (HoldReason.BACKOFF,)
     owner = clerk.owner()
     assert (owner.parked, owner.token, owner.run_id) == (True, fence_of(start).token, None)
-    assert isinstance(clerk.try_start(clerk.claim("s1", owner.token))[0], IsHeld)
+    assert isinstance(clerk.try_start(clerk.claim("s1", owner.token))[0], SessionHeld)
     pass_time(clerk)
     again = started(clerk.try_start(clerk.claim("s1", owner.token))[0])
     assert (again.run.id, again.run.attempt) == ("a", 2)
@@ -183,14 +186,14 @@ def test_a_retry_is_written_once(clerk: Clerk) -> None:
 def test_in_doubt_the_attempt_says_what_happened(clerk: Clerk, order: OrderMode) -> None:
     clerk.submit(run_id="a", order_mode=order)
     settlement = failed(fence_of(clerk.start()))
-    before = clerk.store.attempts.settle_outcome([settlement])[0]
+    before = clerk.store.attempts.resolve_in_doubt_settle([settlement])[0]
     assert (before.applied, before.status) == (False, RunStatus.RUNNING)
     told = clerk.store.attempts.settle([settlement])[0]
-    found = clerk.store.attempts.settle_outcome([settlement])[0]
+    found = clerk.store.attempts.resolve_in_doubt_settle([settlement])[0]
     assert (found.applied, found.status, found.held) == (True, RunStatus.QUEUED, told.held)
     assert (found.due is None) is (order is OrderMode.STRICT)
     clerk.store.runs.cancel(RunId("a"), None, by="somebody")
-    later = clerk.store.attempts.settle_outcome([settlement])[0]
+    later = clerk.store.attempts.resolve_in_doubt_settle([settlement])[0]
     assert (later.applied, later.due, later.held) == (True, None, ()), "ours was written before the cancel"
 
 
@@ -200,11 +203,11 @@ def test_somebody_who_wants_it_cancelled_wins(clerk: Clerk) -> None:
     clerk.store.runs.cancel(RunId("a"), None, by="somebody")
     after = fail(clerk, start)
     assert (after.status, after.held) == (RunStatus.FAILED, ())
-    assert clerk.store.sessions.session(S1, None).holds == {}
+    assert clerk.store.sessions.get_session(S1, None).holds == {}
     clerk.audit()
 
 
-@pytest.mark.parametrize("reason", [each for each in StopReason if each.of_one_attempt])
+@pytest.mark.parametrize("reason", [each for each in StopReason if each.is_attempt_timeout])
 def test_b36_a_limit_of_one_attempt_is_no_wish_against_the_next(clerk: Clerk, reason: StopReason) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
@@ -246,10 +249,10 @@ def test_cancelling_the_run_that_is_waited_for_ends_the_hold(clerk: Clerk) -> No
     clerk.submit(run_id="b")
     fail(clerk, clerk.start())
     other = clerk.store.runs.cancel(RunId("b"), None, by="somebody")
-    assert not other.unheld and clerk.store.sessions.session(S1, None).holds, "that was not waited for"
+    assert not other.unheld and clerk.store.sessions.get_session(S1, None).holds, "that was not waited for"
     clerk.submit(run_id="c")
     assert clerk.store.runs.cancel(RunId("a"), None, by="somebody").unheld
-    assert clerk.store.sessions.session(S1, None).holds == {}
+    assert clerk.store.sessions.get_session(S1, None).holds == {}
     assert clerk.start().run.id == "c"
     clerk.audit()
 
@@ -261,7 +264,7 @@ def test_another_hold_stays(clerk: Clerk) -> None:
     after = fail(clerk, start)
     assert (set(after.held), after.until_in) == ({HoldReason.PAUSED, HoldReason.BACKOFF}, None)
     pass_time(clerk)
-    assert clerk.store.sessions.session(S1, None).holds.keys() == {HoldReason.PAUSED}
+    assert clerk.store.sessions.get_session(S1, None).holds.keys() == {HoldReason.PAUSED}
 
 
 def test_a_requeue_by_hand_waits_for_no_backoff(clerk: Clerk) -> None:
@@ -270,7 +273,7 @@ def test_a_requeue_by_hand_waits_for_no_backoff(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     fail(clerk, clerk.start())
     clerk.store.requeues.requeue(RunId("old"), None, by="operator")
-    assert clerk.store.sessions.session(S1, None).holds == {}
+    assert clerk.store.sessions.get_session(S1, None).holds == {}
     assert clerk.start().run.id == "a", "the order stays"
     clerk.audit()
 
@@ -303,9 +306,9 @@ def test_a_closing_session_waits_for_its_retry_and_one_that_cancels_does_not(cle
     clerk.submit(run_id="a")
     fail(clerk, clerk.start())
     assert clerk.store.sessions.close_session(S1, None).state is SessionState.CLOSING
-    assert clerk.store.sessions.session(S1, None).holds
+    assert clerk.store.sessions.get_session(S1, None).holds
     clerk.store.runs.cancel(RunId("a"), None, by="closer")
-    session = clerk.store.sessions.session(S1, None)
+    session = clerk.store.sessions.get_session(S1, None)
     assert (session.state, session.holds) == (SessionState.CLOSED, {})
 
 
@@ -313,7 +316,7 @@ def test_an_owner_row_of_a_dead_worker_does_not_keep_the_retry(clerk: Clerk) -> 
     clerk.submit(run_id="a")
     fail(clerk, clerk.start(), keep_owner=True)
     clerk.recover(clerk.owner())
-    assert clerk.store.sessions.session(S1, None).holds.keys() == {HoldReason.BACKOFF}
+    assert clerk.store.sessions.get_session(S1, None).holds.keys() == {HoldReason.BACKOFF}
     pass_time(clerk)
     again = clerk.start(worker="w.2")
     assert (again.run.attempt, again.run.recovery_attempts, again.run.worker_id) == (2, 0, WorkerId("w.2"))

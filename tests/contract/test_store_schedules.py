@@ -27,9 +27,9 @@ from oah.ports.schedules import NewSchedule
 from oah.ports.store import RunFilter, SubmitLimits
 from oah.ports.telemetry import NullTelemetry
 from oah.services import fire as fire_service
-from oah.services.fire import FireSchedules
-from oah.services.schedules import AskedSchedule
-from oah.services.schedules import Clerk as Scheduler
+from oah.services.fire import CronScheduler
+from oah.services.schedules import ScheduleRequest
+from oah.services.schedules import ScheduleService as Scheduler
 from tests.support.servers_redis import FakeServer
 from tests.support.store_clerk import Clerk
 from tests.support.store_doubles import StoreOverrides
@@ -65,18 +65,18 @@ def scheduler(clerk: Clerk) -> Callable[[float], Scheduler]:
     return make
 
 
-def asked(**more: Any) -> AskedSchedule:
+def asked(**more: Any) -> ScheduleRequest:
     values: dict[str, Any] = {
         "workspace_id": DEFAULT_WORKSPACE,
         "name": "nightly",
         "cron": "* * * * *",
         "session_id": S1,
     }
-    return AskedSchedule(**{**values, "run": {"input": "tick"}, **more})
+    return ScheduleRequest(**{**values, "run": {"input": "tick"}, **more})
 
 
 def fire(scheduler: Scheduler, *, catch_up: float = 60) -> None:
-    FireSchedules(scheduler, NullTelemetry(), Rules(timedelta(seconds=catch_up)))()
+    CronScheduler(scheduler, NullTelemetry(), Rules(timedelta(seconds=catch_up)))()
 
 
 def overdue(clerk: Clerk, schedule: Schedule, *, minutes: int = 0) -> datetime:
@@ -95,11 +95,11 @@ def test_rows(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
     made = scheduler().create(asked(timezone="Europe/Berlin", overlap=Overlap.QUEUE), by="someone")
     assert made.next_at is not None and made.next_at > made.created_at
     assert (
-        clerk.store.schedules.schedule("nightly", DEFAULT_WORKSPACE)
-        == clerk.store.schedules.schedule(made.id, None)
+        clerk.store.schedules.get_schedule("nightly", DEFAULT_WORKSPACE)
+        == clerk.store.schedules.get_schedule(made.id, None)
         == made
     )
-    assert clerk.store.schedules.schedules(DEFAULT_WORKSPACE).items == (made,)
+    assert clerk.store.schedules.list_schedules(DEFAULT_WORKSPACE).items == (made,)
     with pytest.raises(Conflict):
         scheduler().create(asked(), by="someone")
     with pytest.raises(NotFound):
@@ -123,21 +123,21 @@ def test_rows(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
     assert full.value.code == "too_many_schedules"
     with pytest.raises(Conflict):
         clerk.store.schedules.update_schedule(other.id, None, {"name": "nightly"}, by="someone")
-    changed = scheduler().change("nightly", None, {"cron": "0 0 1 1 *", "run": {"input": "tock"}}, by="someone")
+    changed = scheduler().update("nightly", None, {"cron": "0 0 1 1 *", "run": {"input": "tock"}}, by="someone")
     assert changed.next_at is not None and (changed.next_at.month, changed.next_at.day) == (12, 31), (
         "midnight in Berlin"
     )
     assert changed.template == {"run": {"input": "tock"}}
     clerk.store.schedules.delete_schedule(other.id, None, by="someone")
     with pytest.raises(NotFound):
-        clerk.store.schedules.schedule("other", None)
+        clerk.store.schedules.get_schedule("other", None)
 
 
 def nothing_of_it(clerk: Clerk, schedule: Schedule, due: datetime) -> bool:
     """Whether no trace of a fire time is in the database."""
-    others = [each for each in clerk.store.sessions.sessions(DEFAULT_WORKSPACE).items if each.id != S1]
-    stands = clerk.store.schedules.schedule(schedule.id, None)
-    traces = clerk.store.runs.runs(RunFilter()).items, clerk.store.firings.firings(schedule.id), others
+    others = [each for each in clerk.store.sessions.list_sessions(DEFAULT_WORKSPACE).items if each.id != S1]
+    stands = clerk.store.schedules.get_schedule(schedule.id, None)
+    traces = clerk.store.runs.list_runs(RunFilter()).items, clerk.store.firings.firings(schedule.id), others
     return not any(traces) and (stands.next_at, stands.last_at) == (due, None)
 
 
@@ -182,13 +182,16 @@ def test_a_leader_that_dies_leaves_nothing_and_another_makes_one_run(
     mend()
     fire(mine)
     fire(mine)
-    [run] = clerk.store.runs.runs(RunFilter()).items
+    [run] = clerk.store.runs.list_runs(RunFilter()).items
     [firing] = clerk.store.firings.firings(made.id)
     assert (firing.fire_at, firing.outcome, firing.run_id) == (due, FiringOutcome.SUBMITTED, run.id)
-    after = clerk.store.schedules.schedule(made.id, None)
+    after = clerk.store.schedules.get_schedule(made.id, None)
     assert after.last_at == due and after.next_at is not None and after.next_at > due
     state = SessionState.OPEN if session is None else SessionState.CLOSING
-    assert (clerk.store.sessions.session(run.session_id, None).state, run.session_id == S1) == (state, session is None)
+    assert (clerk.store.sessions.get_session(run.session_id, None).state, run.session_id == S1) == (
+        state,
+        session is None,
+    )
 
 
 @pytest.mark.parametrize("done", [False, True], ids=["before", "after"])
@@ -209,9 +212,9 @@ def test_a_change_after_a_leader_died_leaves_no_run_without_its_firing(
 
     with pytest.raises(Unavailable):
         fire(replace(mine, store=Dying(clerk.store)))  # type: ignore[arg-type]
-    mine.change(made.id, None, change, by="somebody else")
+    mine.update(made.id, None, change, by="somebody else")
     fire(mine)
-    runs = [run.id for run in clerk.store.runs.runs(RunFilter()).items]
+    runs = [run.id for run in clerk.store.runs.list_runs(RunFilter()).items]
     rows = [(each.fire_at, each.run_id) for each in clerk.store.firings.firings(made.id)]
     assert rows == [(due, each) for each in runs]
     assert len(runs) == done
@@ -224,14 +227,14 @@ def test_a_second_leader_waits_and_finds_it_done(
     made = scheduler().create(asked(overlap=Overlap.QUEUE), by="someone")
     overdue(clerk, made)
     between, comes = threading.Event(), threading.Event()
-    write, found, failures = firings._write, [], []
+    write, found, failures = firings._insert_firing, [], []
 
     def slow(*arguments: Any) -> None:
         between.set()
         assert comes.wait(30)
         write(*arguments)
 
-    monkeypatch.setattr(firings, "_write", slow)
+    monkeypatch.setattr(firings, "_insert_firing", slow)
 
     class Watched(StoreOverrides):
         def fire(self, *arguments: Any, **named: Any) -> Any:
@@ -245,13 +248,13 @@ def test_a_second_leader_waits_and_finds_it_done(
         except BaseException as error:
             failures.append(error)
 
-    _, [seen] = clerk.store.firings.due_schedules(limit=1)
+    _, [seen] = clerk.store.firings.list_due_schedules(limit=1)
     first = threading.Thread(target=lead, args=(scheduler(),))
     first.start()
     assert between.wait(30)
 
     class Late(Watched):
-        def due_schedules(self, *, limit: int) -> Any:
+        def list_due_schedules(self, *, limit: int) -> Any:
             return datetime.fromtimestamp(clerk.store.now(), UTC), [seen]
 
     second = threading.Thread(target=lead, args=(replace(scheduler(), store=Late(clerk.store)),))  # type: ignore[arg-type]
@@ -259,7 +262,7 @@ def test_a_second_leader_waits_and_finds_it_done(
     for thread in (first, second):
         thread.join(60)
     assert (found, failures) == ([None], [])
-    [run] = clerk.store.runs.runs(RunFilter()).items
+    [run] = clerk.store.runs.list_runs(RunFilter()).items
     assert [each.run_id for each in clerk.store.firings.firings(made.id)] == [run.id]
 
 
@@ -278,11 +281,11 @@ def test_overlap(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
     [first] = until(FiringOutcome.SUBMITTED)
     until(FiringOutcome.SKIPPED)
     assert first.run_id is not None
-    assert [run.id for run in clerk.store.runs.runs(RunFilter()).items] == [first.run_id], "it has not ended"
-    mine.change(made.id, None, {"overlap": Overlap.CANCEL_PREVIOUS}, by="test")
+    assert [run.id for run in clerk.store.runs.list_runs(RunFilter()).items] == [first.run_id], "it has not ended"
+    mine.update(made.id, None, {"overlap": Overlap.CANCEL_PREVIOUS}, by="test")
     second = until(FiringOutcome.SUBMITTED, 2)[0]
     assert second.run_id not in (None, first.run_id)
-    assert clerk.store.runs.run(first.run_id, None).status is RunStatus.CANCELLED
+    assert clerk.store.runs.get_run(first.run_id, None).status is RunStatus.CANCELLED
     triggered = mine.trigger("nightly", None, by="someone")
     assert triggered.run_id is not None and triggered in [
         replace(each, at=triggered.at) for each in clerk.store.firings.firings(made.id)
@@ -296,7 +299,7 @@ def test_what_nobody_met_is_told_once(clerk: Clerk, scheduler: Callable[..., Sch
     newest, missed = clerk.store.firings.firings(made.id)
     assert (newest.outcome, missed.outcome, missed.fire_at) == (FiringOutcome.SUBMITTED, FiringOutcome.MISSED, due)
     assert missed.detail is not None and missed.detail.split(",")[0] in ("10 fire times", "11 fire times")
-    assert len(clerk.store.runs.runs(RunFilter()).items) == 1
+    assert len(clerk.store.runs.list_runs(RunFilter()).items) == 1
 
 
 def test_paused_closed_and_a_session_of_its_own(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
@@ -307,8 +310,8 @@ def test_paused_closed_and_a_session_of_its_own(clerk: Clerk, scheduler: Callabl
     assert outcomes(clerk, made) == []
     clerk.store.schedules.update_schedule(made.id, None, {"paused": False}, by="test")
     fire(scheduler())
-    [run] = clerk.store.runs.runs(RunFilter()).items
-    session = clerk.store.sessions.session(run.session_id, None)
+    [run] = clerk.store.runs.list_runs(RunFilter()).items
+    session = clerk.store.sessions.get_session(run.session_id, None)
     assert (session.id != S1, dict(session.labels), str(session.state)) == (True, {"by": "cron"}, "closing")
     closed = scheduler().create(asked(name="to-a-closed-one"), by="someone")
     clerk.store.sessions.close_session(S1, None)
@@ -326,9 +329,9 @@ def test_a_fire_time_that_has_a_firing_gets_no_other_run(clerk: Clerk, scheduler
     fire(mine)
     clerk.store.schedules.update_schedule(made.id, None, {"next_at": due}, by="test")
     fire(mine)
-    [run] = clerk.store.runs.runs(RunFilter()).items
+    [run] = clerk.store.runs.list_runs(RunFilter()).items
     assert [(each.fire_at, each.run_id) for each in clerk.store.firings.firings(made.id)] == [(due, run.id)]
-    assert clerk.store.schedules.schedule(made.id, None).next_at != due
+    assert clerk.store.schedules.get_schedule(made.id, None).next_at != due
 
 
 @pytest.mark.parametrize(
@@ -350,12 +353,12 @@ def test_one_that_is_broken_keeps_no_other_from_firing(
     assert outcomes(clerk, good) == [FiringOutcome.SUBMITTED]
     refused = clerk.store.firings.firings(bad.id)[0]
     assert refused.outcome is FiringOutcome.REFUSED and refused.detail is not None and "_" in refused.detail
-    assert (clerk.store.schedules.schedule(bad.id, None).next_at is None) == ("template" not in broken)
-    assert [run.session_id for run in clerk.store.runs.runs(RunFilter()).items] == [
-        each.id for each in clerk.store.sessions.sessions(DEFAULT_WORKSPACE).items if each.id != S1
+    assert (clerk.store.schedules.get_schedule(bad.id, None).next_at is None) == ("template" not in broken)
+    assert [run.session_id for run in clerk.store.runs.list_runs(RunFilter()).items] == [
+        each.id for each in clerk.store.sessions.list_sessions(DEFAULT_WORKSPACE).items if each.id != S1
     ], "no session without a run is left"
     run = {"run": {"input": "y"}}
-    mended = scheduler().change(
+    mended = scheduler().update(
         "bad", None, {"cron": "* * * * *", "timezone": "UTC", "session": own, **run}, by="someone"
     )
     assert mended.next_at is not None
@@ -371,8 +374,8 @@ def test_a_run_that_is_refused_leaves_no_session(clerk: Clerk, scheduler: Callab
     with pytest.raises(LimitReached):
         mine.trigger("nightly", None, by="someone")
     assert outcomes(clerk, made) == [FiringOutcome.REFUSED]
-    assert [each.id for each in clerk.store.sessions.sessions(DEFAULT_WORKSPACE).items] == [S1]
-    assert len(clerk.store.runs.runs(RunFilter()).items) == 2
+    assert [each.id for each in clerk.store.sessions.list_sessions(DEFAULT_WORKSPACE).items] == [S1]
+    assert len(clerk.store.runs.list_runs(RunFilter()).items) == 2
 
 
 @pytest.mark.parametrize("change", [{"cron": "0 0 1 1 *"}, {"paused": True}, {"name": "other"}, {"session_id": None}])
@@ -388,15 +391,15 @@ def test_a_change_while_it_fires_hides_no_run(
 
     class Slow(StoreOverrides):
         def fire(self, *arguments: Any, **named: Any) -> Any:
-            mine.change(made.id, None, changes, by="somebody else")
+            mine.update(made.id, None, changes, by="somebody else")
             return clerk.store.firings.fire(*arguments, **named)
 
     fire(replace(mine, store=Slow(clerk.store)))  # type: ignore[arg-type]
     if change.get("paused"):
-        mine.change(made.id, None, {"paused": False}, by="somebody else")
+        mine.update(made.id, None, {"paused": False}, by="somebody else")
     fire(mine)
     fire(mine)
-    runs = clerk.store.runs.runs(RunFilter()).items
+    runs = clerk.store.runs.list_runs(RunFilter()).items
     rows = [(each.fire_at, each.run_id) for each in clerk.store.firings.firings(made.id)]
     assert rows == [(due, run.id) for run in runs]
     assert [(run.status, run.session_id == S1) for run in runs] == (
@@ -412,13 +415,13 @@ def test_two_that_change_it_at_once_lose_nothing(clerk: Clerk, scheduler: Callab
     class Slow(StoreOverrides):
         def update_schedule(self, *arguments: Any, **named: Any) -> Schedule:
             if (change := next(meanwhile, None)) is not None:
-                mine.change(made.id, None, change, by="somebody else")
+                mine.update(made.id, None, change, by="somebody else")
             return clerk.store.schedules.update_schedule(*arguments, **named)
 
     slow = replace(mine, store=Slow(clerk.store))  # type: ignore[arg-type]
     with pytest.raises(Conflict, match="changed meanwhile"):
-        slow.change(made.id, None, {"cron": "30 7 * * *", "session": {"agent": "shell"}}, by="someone")
-    changed = slow.change(made.id, None, {"cron": "30 7 * * *", "session": {"agent": "shell"}}, by="someone")
+        slow.update(made.id, None, {"cron": "30 7 * * *", "session": {"agent": "shell"}}, by="someone")
+    changed = slow.update(made.id, None, {"cron": "30 7 * * *", "session": {"agent": "shell"}}, by="someone")
     assert changed.next_at == CronSimTimes().next("30 7 * * *", "Asia/Tokyo", after=changed.updated_at)
     assert changed.template == {"run": {"input": "tock"}, "session": {"agent": "shell"}}
 
@@ -427,7 +430,7 @@ def test_those_that_wait_for_their_turn_are_not_late(
     clerk: Clerk, scheduler: Callable[..., Scheduler], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """More are due in one second than a leader fires within the time in which it catches up."""
-    monkeypatch.setattr(fire_service, "LIMIT", 2)
+    monkeypatch.setattr(fire_service, "BATCH_SIZE", 2)
     mine = scheduler()
     made = [mine.create(asked(name=f"n{number}", cron="0 0 1 1 *"), by="someone") for number in range(6)]
     for each in made[:5]:
@@ -435,11 +438,11 @@ def test_those_that_wait_for_their_turn_are_not_late(
     passed = count(0, 70)
 
     class Slow(StoreOverrides):
-        def due_schedules(self, *, limit: int) -> Any:
-            now, due = clerk.store.firings.due_schedules(limit=limit)
+        def list_due_schedules(self, *, limit: int) -> Any:
+            now, due = clerk.store.firings.list_due_schedules(limit=limit)
             return now + timedelta(seconds=next(passed)), due
 
-    leader = FireSchedules(replace(mine, store=Slow(clerk.store)), NullTelemetry(), Rules(timedelta(seconds=90)))  # type: ignore[arg-type]
+    leader = CronScheduler(replace(mine, store=Slow(clerk.store)), NullTelemetry(), Rules(timedelta(seconds=90)))  # type: ignore[arg-type]
     assert [leader(), leader(), leader()] == [True, True, False]
     assert [outcomes(clerk, each) for each in made] == [[FiringOutcome.SUBMITTED]] * 5 + [[]]
     overdue(clerk, made[5])
@@ -450,9 +453,9 @@ def test_those_that_wait_for_their_turn_are_not_late(
 def test_an_id_is_meant_before_a_name(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
     first = scheduler().create(asked(), by="someone")
     second = scheduler().create(asked(name=first.id), by="someone")
-    assert clerk.store.schedules.schedule(first.id, None) == first
+    assert clerk.store.schedules.get_schedule(first.id, None) == first
     clerk.store.schedules.delete_schedule(first.id, None, by="someone")
-    assert clerk.store.schedules.schedule(first.id, None) == second
+    assert clerk.store.schedules.get_schedule(first.id, None) == second
 
 
 def test_three_that_believe_to_lead_with_wrong_clocks(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
@@ -481,5 +484,5 @@ def test_three_that_believe_to_lead_with_wrong_clocks(clerk: Clerk, scheduler: C
     assert {each.outcome for each in found} == {FiringOutcome.SUBMITTED}
     gaps = {later.fire_at - earlier.fire_at for earlier, later in pairwise(found)}
     assert gaps == {timedelta(seconds=1)}
-    runs = Counter(run.id for run in clerk.store.runs.runs(RunFilter(limit=500)).items)
+    runs = Counter(run.id for run in clerk.store.runs.list_runs(RunFilter(limit=500)).items)
     assert runs == Counter(each.run_id for each in found)

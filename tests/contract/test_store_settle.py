@@ -34,10 +34,10 @@ def test_an_outcome_is_kept_whole(clerk: Clerk) -> None:
     assert (run.result_blob, run.exit_code, run.error) == ("blob-1", 3, RunError("agent_failed", "because \ufffd"))
     assert (run.failed_attempts, run.worker_id, run.claim_token) == (1, None, None)
     assert run.ended_at is not None and run.heartbeat_at is None
-    (attempt,) = clerk.store.runs.attempts(RunId("a"))
+    (attempt,) = clerk.store.runs.list_attempts(RunId("a"))
     assert (attempt.agent, attempt.recording_blob, attempt.outcome) == ("warm", "rec-1", "failed")
     assert clerk.events()[-1] == "run.failed"
-    assert clerk.store.owners.owners_of([SessionId("s1")]) == []
+    assert clerk.store.owners.get_owners([SessionId("s1")]) == []
     clerk.audit()
 
 
@@ -47,7 +47,7 @@ def test_an_answer_that_a_screen_has_cut_says_so_in_its_event(clerk: Clerk) -> N
         clerk.submit()
         fence = fence_of(clerk.start())
         clerk.store.attempts.settle([Settlement(fence, Outcome(RunStatus.COMPLETED, "the end", output_cut=cut))])
-        said.append(clerk.store.events.events(fence.session_id, after=0, limit=100)[-1].data)
+        said.append(clerk.store.events.list_events(fence.session_id, after=0, limit=100)[-1].data)
     assert said == [{"output_cut": True}, {}]
 
 
@@ -65,7 +65,7 @@ def test_a_wrong_fence_changes_nothing(clerk: Clerk, wrong: dict[str, object]) -
     before = clerk.behind.query(rows)
     assert not clerk.settle(fence).applied
     assert not clerk.store.attempts.release([fence])[0].applied
-    assert clerk.store.attempts.output([OutputChunk(fence, "x")]) == [None]
+    assert clerk.store.attempts.append_output([OutputChunk(fence, "x")]) == [None]
     assert clerk.behind.query(rows) == before
     assert clerk.events() == ["run.queued", "run.queued", "run.started"]
     clerk.audit()
@@ -80,7 +80,7 @@ def test_hb10_the_fence_is_shut_between_two_attempts(clerk: Clerk) -> None:
     for _ in range(2):
         assert not clerk.settle(late).applied
         assert not clerk.store.attempts.release([late])[0].applied
-        assert clerk.store.attempts.output([OutputChunk(late, "late")]) == [None]
+        assert clerk.store.attempts.append_output([OutputChunk(late, "late")]) == [None]
         assert (
             clerk.store.attempts.mark(WorkerId("w.1"), [(SessionId("s1"), late.token)], timeout=timedelta(5)).confirmed
             == set()
@@ -103,7 +103,7 @@ def test_hb10_an_ended_attempt_writes_nothing_more(clerk: Clerk, end: str) -> No
         clerk.store.requeues.requeue(RunId("a"), None, by="operator")
     assert not clerk.settle(fence).applied
     assert not clerk.store.attempts.release([fence])[0].applied
-    assert clerk.store.attempts.output([OutputChunk(fence, "late")]) == [None]
+    assert clerk.store.attempts.append_output([OutputChunk(fence, "late")]) == [None]
     clerk.audit()
 
 
@@ -146,7 +146,7 @@ def test_a_kept_owner_is_parked_and_goes_when_its_tree_is_empty(clerk: Clerk) ->
     assert [(a.applied, a.waiting) for a in clerk.store.attempts.drop_owner(WorkerId("w.1"), [ours])] == [
         (True, ReadyClass.INTERACTIVE)
     ]
-    assert clerk.store.owners.owners_of([SessionId("s1")]) == []
+    assert clerk.store.owners.get_owners([SessionId("s1")]) == []
     clerk.audit()
 
 
@@ -200,7 +200,7 @@ def test_a_settle_may_hold_the_session(clerk: Clerk) -> None:
     after = clerk.settle(clerk.start(), RunStatus.FAILED, hold=HoldReason.UNKILLABLE)
     assert after.held == (HoldReason.UNKILLABLE,) and after.until_in is None
     assert after.waiting is ReadyClass.INTERACTIVE
-    session = clerk.store.sessions.session(SessionId("s1"), None)
+    session = clerk.store.sessions.get_session(SessionId("s1"), None)
     assert session.holds == {HoldReason.UNKILLABLE: None}
 
 
@@ -224,10 +224,10 @@ def test_output_is_numbered_in_order_without_gaps(clerk: Clerk) -> None:
     one, two = fence_of(clerk.start()), fence_of(clerk.start("s2"))
     wrong = replace(one, attempt=9)
     chunks = [OutputChunk(f, t) for f, t in ((one, "a"), (two, "b\0"), (wrong, "x"), (one, "c"), (two, "d"))]
-    assert clerk.store.attempts.output(chunks) == [3, 3, None, 4, 4]
-    texts = [event.data["text"] for event in clerk.store.events.events(SessionId("s2"), after=2, limit=9)]
+    assert clerk.store.attempts.append_output(chunks) == [3, 3, None, 4, 4]
+    texts = [event.data["text"] for event in clerk.store.events.list_events(SessionId("s2"), after=2, limit=9)]
     assert texts == ["b\ufffd", "d"]
-    assert clerk.store.attempts.output([]) == []
+    assert clerk.store.attempts.append_output([]) == []
     clerk.audit()
 
 
@@ -236,9 +236,9 @@ def test_a_closing_session_closes_with_its_last_run(clerk: Clerk) -> None:
     clerk.submit(run_id="b")
     assert clerk.store.sessions.close_session(SessionId("s1"), None).state is SessionState.CLOSING
     clerk.settle(clerk.start())
-    assert clerk.store.sessions.session(SessionId("s1"), None).state is SessionState.CLOSING
+    assert clerk.store.sessions.get_session(SessionId("s1"), None).state is SessionState.CLOSING
     clerk.settle(clerk.start())
-    closed = clerk.store.sessions.session(SessionId("s1"), None)
+    closed = clerk.store.sessions.get_session(SessionId("s1"), None)
     assert closed.state is SessionState.CLOSED and closed.closed_at is not None
 
 
@@ -246,15 +246,15 @@ def test_settle_outcome_tells_what_is_true(clerk: Clerk) -> None:
     clerk.submit(run_id="a")
     fence = fence_of(clerk.start())
     asked = Settlement(fence, Outcome(RunStatus.COMPLETED))
-    before = clerk.store.attempts.settle_outcome([asked])[0]
+    before = clerk.store.attempts.resolve_in_doubt_settle([asked])[0]
     assert (before.applied, before.status) == (False, RunStatus.RUNNING)
     clerk.store.attempts.settle([asked])
-    assert clerk.store.attempts.settle_outcome([asked])[0].applied
+    assert clerk.store.attempts.resolve_in_doubt_settle([asked])[0].applied
     other = Settlement(fence, Outcome(RunStatus.FAILED))
-    assert not clerk.store.attempts.settle_outcome([other])[0].applied
+    assert not clerk.store.attempts.resolve_in_doubt_settle([other])[0].applied
     nothing = Settlement(RunFence(SessionId("s1"), RunId("x"), 1, fence.token), Outcome(RunStatus.FAILED))
-    assert not clerk.store.attempts.settle_outcome([nothing])[0].applied
-    assert clerk.store.attempts.settle_outcome([]) == []
+    assert not clerk.store.attempts.resolve_in_doubt_settle([nothing])[0].applied
+    assert clerk.store.attempts.resolve_in_doubt_settle([]) == []
 
 
 def test_settle_outcome_of_a_run_that_somebody_else_ended(clerk: Clerk) -> None:
@@ -263,4 +263,4 @@ def test_settle_outcome_of_a_run_that_somebody_else_ended(clerk: Clerk) -> None:
     fence = fence_of(clerk.start())
     clerk.recover(clerk.owner(), RecoveryAction.FAIL)
     asked = Settlement(fence, Outcome(RunStatus.FAILED))
-    assert not clerk.store.attempts.settle_outcome([asked])[0].applied
+    assert not clerk.store.attempts.resolve_in_doubt_settle([asked])[0].applied

@@ -16,12 +16,12 @@ from oah.core.model.session import HoldReason
 from oah.ports.store import (
     AlreadyActive,
     CancelResult,
-    IsHeld,
-    IsSuspect,
     NothingEligible,
     RecoveryAction,
+    SessionHeld,
+    SessionSuspect,
     StartClaim,
-    Started,
+    StartedRun,
 )
 from tests.support.store_clerk import EPOCH, Clerk, fence_of, started
 
@@ -38,7 +38,7 @@ def test_start_takes_the_first_eligible_run_and_writes_who_has_it(clerk: Clerk) 
     assert (owner.worker_id, owner.token, owner.parked, owner.run_id) == ("w.1", "f" * 32, False, "a")
     assert clerk.run("a").heartbeat_at is not None
     assert clerk.behind.query("SELECT dispatched_epoch FROM runs WHERE id = 'a'") == [(EPOCH,)]
-    (attempt,) = clerk.store.runs.attempts(RunId("a"))
+    (attempt,) = clerk.store.runs.list_attempts(RunId("a"))
     assert (attempt.attempt, attempt.reason, attempt.ended_at) == (1, StartReason.FIRST, None)
     clerk.audit()
 
@@ -58,13 +58,13 @@ def test_every_session_of_a_batch_gets_its_own_answer(clerk: Clerk) -> None:
     replies = clerk.try_start(*(clerk.claim(name, suspect=False) for name in names), worker="w.3")
     good, held, active, nowhere, suspect, empty, parked = replies
     assert started(good).run.id == "good-1"
-    assert isinstance(held, IsHeld) and held.reasons == (HoldReason.BACKOFF,)
+    assert isinstance(held, SessionHeld) and held.reasons == (HoldReason.BACKOFF,)
     assert held.until_in is not None and timedelta(seconds=25) < held.until_in <= timedelta(seconds=30)
     assert isinstance(active, AlreadyActive)
     assert (active.worker_id, active.token, active.parked) == ("w.1", running.run.claim_token, False)
     assert timedelta(0) <= active.age < timedelta(seconds=20)
     assert nowhere == NothingEligible(SessionId("nowhere"))
-    assert suspect == IsSuspect(SessionId("suspect"))
+    assert suspect == SessionSuspect(SessionId("suspect"))
     assert empty == NothingEligible(SessionId("empty"))
     assert isinstance(parked, AlreadyActive) and (parked.worker_id, parked.parked) == ("w.2", True)
     clerk.audit()
@@ -236,7 +236,7 @@ def test_an_attempt_number_only_grows_and_names_its_reason(clerk: Clerk, action:
     third = clerk.start()
     expected = StartReason.RECOVERED if action is RecoveryAction.REQUEUE else StartReason.REQUEUED
     assert (third.run.attempt, third.reason) == (3, expected)
-    reasons = [attempt.reason for attempt in clerk.store.runs.attempts(RunId("a"))]
+    reasons = [attempt.reason for attempt in clerk.store.runs.list_attempts(RunId("a"))]
     assert reasons == [StartReason.FIRST, StartReason.RELEASED, expected]
     clerk.audit()
 
@@ -247,10 +247,14 @@ def test_start_outcome_tells_what_is_true(clerk: Clerk) -> None:
     clerk.submit("s2")
     claims = [clerk.claim(), clerk.claim("s2")]
     reply = clerk.try_start(claims[0])[0]
-    assert isinstance(reply, Started)
-    outcome = clerk.store.attempts.start_outcome(WorkerId("w.1"), claims)
+    assert isinstance(reply, StartedRun)
+    outcome = clerk.store.attempts.resolve_in_doubt_start(WorkerId("w.1"), claims)
     assert outcome == [reply, NothingEligible(SessionId("s2"))]
-    assert clerk.store.attempts.start_outcome(WorkerId("w.1"), [clerk.claim()]) == [NothingEligible(SessionId("s1"))]
+    assert clerk.store.attempts.resolve_in_doubt_start(WorkerId("w.1"), [clerk.claim()]) == [
+        NothingEligible(SessionId("s1"))
+    ]
     clerk.settle(reply)
-    assert clerk.store.attempts.start_outcome(WorkerId("w.1"), claims[:1]) == [NothingEligible(SessionId("s1"))]
-    assert clerk.store.attempts.start_outcome(WorkerId("w.1"), []) == []
+    assert clerk.store.attempts.resolve_in_doubt_start(WorkerId("w.1"), claims[:1]) == [
+        NothingEligible(SessionId("s1"))
+    ]
+    assert clerk.store.attempts.resolve_in_doubt_start(WorkerId("w.1"), []) == []

@@ -33,7 +33,7 @@ def test_an_accepted_run_is_a_committed_row(clerk: Clerk) -> None:
     )
     assert (answer.lane, answer.ready_class, answer.due_in, answer.event_number) == (LANE, ReadyClass.SUBAGENT, None, 1)
     other = open_store(clerk.url)
-    assert other.runs.run(RunId("r1"), None) == answer.run
+    assert other.runs.get_run(RunId("r1"), None) == answer.run
     other.close()
     assert answer.run.status is RunStatus.QUEUED
     assert answer.run.metadata == {"a": [1, {"b": "ü"}]}
@@ -219,7 +219,7 @@ def test_an_empty_batch_and_impossible_values(clerk: Clerk) -> None:
 def test_the_event_of_a_submit_says_how_many_wait_before_it(clerk: Clerk) -> None:
     clerk.submit()
     clerk.send(clerk.new(), clerk.new())
-    events = clerk.store.events.events(SessionId("s1"), after=0, limit=10)
+    events = clerk.store.events.list_events(SessionId("s1"), after=0, limit=10)
     assert [(e.data["position"], e.data["queued_before"]) for e in events] == [(1, 0), (2, 1), (3, 2)]
 
 
@@ -229,6 +229,6 @@ def test_the_event_of_a_submit_says_why_the_run_will_wait_as_far_as_it_is_known(
     clerk.submit(delay=timedelta(hours=1))
     clerk.store.sessions.hold_session(SessionId("s1"), None, HoldReason.PAUSED, until_in=None)
     clerk.submit()
-    events = [e for e in clerk.store.events.events(SessionId("s1"), after=0, limit=10) if e.type == "run.queued"]
+    events = [e for e in clerk.store.events.list_events(SessionId("s1"), after=0, limit=10) if e.type == "run.queued"]
     codes = [e.data.get("wait_reason", {}).get("code") for e in events]
     assert codes == [None, "behind_run", "delayed", "session_held"]

@@ -12,7 +12,7 @@ from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RunStatus
 from oah.core.model.session import HoldReason
-from oah.core.policy.waiting import Before, Cap
+from oah.core.policy.waiting import BlockingRun, CapUsage
 from oah.ports.waits import Diagnosis
 from tests.support.store_clerk import EPOCH, Clerk
 
@@ -23,20 +23,20 @@ S1, S2 = SessionId("s1"), SessionId("s2")
 def test_what_stands_before_a_run(clerk: Clerk) -> None:
     first, second, third = (clerk.submit().id for _ in range(3))
     later = clerk.submit(delay=timedelta(hours=1)).id
-    assert clerk.store.wait_reasons.waits([]) == {}
-    waits = clerk.store.wait_reasons.waits([first, second, third, later, RunId("nowhere")])
+    assert clerk.store.wait_reasons.get_wait_details([]) == {}
+    waits = clerk.store.wait_reasons.get_wait_details([first, second, third, later, RunId("nowhere")])
     assert [waits[run].before for run in (first, second, third)] == [
         None,
-        Before(first, RunStatus.QUEUED),
-        Before(second, RunStatus.QUEUED),
+        BlockingRun(first, RunStatus.QUEUED),
+        BlockingRun(second, RunStatus.QUEUED),
     ]
     assert (waits[later].deferred, waits[later].due_at is not None) == (True, True)
     assert {each.lane for each in waits.values()} == {Lane("default", "shell")}
     clerk.start()
-    waits = clerk.store.wait_reasons.waits([first, second, third])
+    waits = clerk.store.wait_reasons.get_wait_details([first, second, third])
     assert first not in waits, "it does not wait any more"
-    assert waits[second].before == Before(first, RunStatus.RUNNING)
-    assert waits[third].before == Before(second, RunStatus.QUEUED)
+    assert waits[second].before == BlockingRun(first, RunStatus.RUNNING)
+    assert waits[third].before == BlockingRun(second, RunStatus.QUEUED)
 
 
 def test_holds_caps_and_recoveries(clerk: Clerk) -> None:
@@ -47,16 +47,16 @@ def test_holds_caps_and_recoveries(clerk: Clerk) -> None:
         clerk.submit(name, f"{name}-run", workspace_id=ws)
     clerk.start("s2")
     clerk.store.sessions.hold_session(SessionId("s4"), None, HoldReason.PAUSED, until_in=None)
-    waits = clerk.store.wait_reasons.waits([RunId("s3-run"), RunId("s4-run"), clerk.submit().id])
-    assert [each.caps for each in waits.values()].count((Cap(1, 2),)) == 2
+    waits = clerk.store.wait_reasons.get_wait_details([RunId("s3-run"), RunId("s4-run"), clerk.submit().id])
+    assert [each.caps for each in waits.values()].count((CapUsage(1, 2),)) == 2
     assert waits[RunId("s4-run")].holds == {HoldReason.PAUSED: None}
     clerk.behind.query("UPDATE runs SET status = 'waiting_tool' WHERE id = 's2-run'")
-    assert clerk.store.wait_reasons.waits([RunId("s3-run")])[RunId("s3-run")].caps == (Cap(0, 2),), (
+    assert clerk.store.wait_reasons.get_wait_details([RunId("s3-run")])[RunId("s3-run")].caps == (CapUsage(0, 2),), (
         "one that waits holds no slot"
     )
     clerk.behind.query("UPDATE runs SET status = 'running' WHERE id = 's2-run'")
     clerk.recover(clerk.owner("s2"))
-    assert clerk.store.wait_reasons.waits([RunId("s2-run")])[RunId("s2-run")].recovery_attempts == 1
+    assert clerk.store.wait_reasons.get_wait_details([RunId("s2-run")])[RunId("s2-run")].recovery_attempts == 1
 
 
 def test_a_page_costs_three_statements(clerk: Clerk) -> None:
@@ -72,14 +72,14 @@ def test_a_page_costs_three_statements(clerk: Clerk) -> None:
 
     event.listen(Engine, "before_cursor_execute", count)
     try:
-        assert len(clerk.store.wait_reasons.waits(runs)) == 60
+        assert len(clerk.store.wait_reasons.get_wait_details(runs)) == 60
     finally:
         event.remove(Engine, "before_cursor_execute", count)
     assert len(asked) <= 3, asked
 
 
 def _look(clerk: Clerk, *, limit: int = 10, workspace: str | None = None) -> Diagnosis:
-    return clerk.store.wait_reasons.diagnosis(
+    return clerk.store.wait_reasons.find_stuck(
         None if workspace is None else WorkspaceId(workspace),
         lease=30 * SECOND,
         unheeded_for=50 * SECOND,
@@ -133,7 +133,7 @@ def test_what_has_waited_for_long_oldest_first_and_cut(clerk: Clerk, *, heard: b
         for column in ("queued_at", "created_at"):
             _age(clerk, column, name, timedelta(seconds=100 + number))
     if heard:
-        clerk.store.submissions.heard([RunId("a"), RunId("c")], EPOCH)
+        clerk.store.submissions.mark_enqueued([RunId("a"), RunId("c")], EPOCH)
     looked = _look(clerk, limit=2)
     assert [each.run_id for each in looked.waiting] == ["c", "b"]
     assert looked.truncated == {"waiting"}

@@ -14,11 +14,11 @@ import pytest
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import OnBusy, Outcome, RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.webhooks import TEST, Again, Delivered, GivenUp, subscription
+from oah.core.policy.webhooks import TEST_EVENT, AbandonDelivery, Delivered, RetryDelivery, validate_subscription
 from oah.errors import Conflict, InvalidRequest, NotFound
-from oah.ports.dead_letters import LetterFilter, LetterKind, LetterState
+from oah.ports.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState
 from oah.ports.store import RecoveryAction, Settlement
-from oah.ports.webhooks import DeliveryState, NewWebhook, Round, Tried, Webhook
+from oah.ports.webhooks import DeliveryAttemptResult, DeliveryBatch, DeliveryState, NewWebhook, Webhook
 from tests.support.store_clerk import Clerk, fence_of
 
 SECOND = timedelta(seconds=1)
@@ -29,23 +29,23 @@ def webhook(clerk: Clerk, name: str = "wh_a", events: list[str] | None = None, *
     """A webhook of the default workspace."""
     values = {"workspace_id": DEFAULT_WORKSPACE, "url": "https://example.org/x", "secret": "whsec_x", **more}
     return clerk.store.webhooks.create_webhook(
-        NewWebhook(id=name, events=subscription(events), timeout=10 * SECOND, by="someone", **values)
+        NewWebhook(id=name, events=validate_subscription(events), timeout=10 * SECOND, by="someone", **values)
     )
 
 
 def told(clerk: Clerk, name: str = "wh_a") -> list[tuple[str, str | None]]:
     """Type and run of what it is told, oldest first."""
-    found = clerk.store.deliveries.deliveries(name, None, limit=1_000).items
+    found = clerk.store.deliveries.list_deliveries(name, None, limit=1_000).items
     return [(each.type, each.run_id) for each in sorted(found, key=lambda each: (each.session_id or "", each.number))]
 
 
-def take(clerk: Clerk, name: str = "wh_a", *, limit: int = 16, hold: timedelta = 30 * SECOND) -> Round:
-    return clerk.store.deliveries.take_deliveries(name, limit=limit, hold=hold)
+def take(clerk: Clerk, name: str = "wh_a", *, limit: int = 16, hold: timedelta = 30 * SECOND) -> DeliveryBatch:
+    return clerk.store.deliveries.claim_deliveries(name, limit=limit, hold=hold)
 
 
-def end(clerk: Clerk, found: Round, verdict: Any, *, off_after: int = 100, **entry: Any) -> bool:
-    tried = [Tried(sending=each, verdict=verdict, entry=entry) for each in found.sendings]
-    return clerk.store.deliveries.end_deliveries(found.webhook_id, tried, pause=60 * SECOND, off_after=off_after)
+def end(clerk: Clerk, found: DeliveryBatch, verdict: Any, *, off_after: int = 100, **entry: Any) -> bool:
+    tried = [DeliveryAttemptResult(sending=each, verdict=verdict, entry=entry) for each in found.sendings]
+    return clerk.store.deliveries.settle_deliveries(found.webhook_id, tried, pause=60 * SECOND, off_after=off_after)
 
 
 def due(clerk: Clerk, delivery: str) -> None:
@@ -128,7 +128,7 @@ def test_only_what_was_asked_for_is_told_and_only_to_who_is_there(clerk: Clerk) 
     assert told(clerk, "wh_failed") == [("run.failed", "b")]
     assert told(clerk, "wh_group") == [("run.completed", "a"), ("run.failed", "b")], "and nothing that is not over"
     assert told(clerk, "wh_letters") == told(clerk, "wh_off") == told(clerk, "wh_other") == told(clerk, "wh_late") == []
-    assert clerk.store.deliveries.due_webhooks(limit=10) == ["wh_failed", "wh_group"]
+    assert clerk.store.deliveries.list_due_webhooks(limit=10) == ["wh_failed", "wh_group"]
 
 
 def test_a_settle_that_is_undone_tells_nobody(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -157,8 +157,8 @@ def test_telling_twice_tells_once(clerk: Clerk) -> None:
     webhook(clerk)
     end_run(clerk, "a")
     with clerk.store._database.hot() as sql:  # type: ignore[attr-defined]
-        sql.tell_webhooks([("s1", number) for number in range(1, 4)] * 2)
-        sql.tell_webhooks([])
+        sql.enqueue_webhook_deliveries([("s1", number) for number in range(1, 4)] * 2)
+        sql.enqueue_webhook_deliveries([])
     assert told(clerk) == [("run.completed", "a")]
 
 
@@ -188,7 +188,7 @@ def test_the_body_says_what_happened_and_stays(clerk: Clerk) -> None:
     assert run["error"] == {"code": "agent_failed", "message": "it broke"}
     assert run["started_at"] <= run["ended_at"] == body["created_at"]
     assert "secret" not in sending.body
-    end(clerk, found, Again(SECOND))
+    end(clerk, found, RetryDelivery(SECOND))
     clerk.behind.query("DELETE FROM run_events")
     due(clerk, sending.id)
     assert take(clerk).sendings[0].body == sending.body, "a receiver hears the same each time"
@@ -203,17 +203,17 @@ def test_a_delivery_is_taken_by_one_until_its_time_is_up(clerk: Clerk) -> None:
     assert again.sendings == ()
     assert again.wait is not None
     assert 35 * SECOND < again.wait <= 40 * SECOND, "its time-out and the hold"
-    assert clerk.store.deliveries.due_webhooks(limit=10) == []
+    assert clerk.store.deliveries.list_due_webhooks(limit=10) == []
     due(clerk, first.sendings[0].id)
-    assert clerk.store.deliveries.due_webhooks(limit=10) == ["wh_a"]
+    assert clerk.store.deliveries.list_due_webhooks(limit=10) == ["wh_a"]
     second = take(clerk)
     assert [each.tries for each in second.sendings] == [2]
     end(clerk, first, Delivered())
-    assert clerk.store.deliveries.delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING, (
+    assert clerk.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING, (
         "no word of the past"
     )
     end(clerk, second, Delivered(), status=204)
-    found = clerk.store.deliveries.delivery("wh_a", first.sendings[0].id, None)
+    found = clerk.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None)
     assert found.state is DeliveryState.DELIVERED
     assert [(entry["try"], entry["outcome"]) for entry in found.log] == [(1, "interrupted"), (2, "delivered")]
     assert found.log[1]["status"] == 204
@@ -226,45 +226,49 @@ def test_rounds_that_fail_are_followed_by_pauses_and_single_tries(clerk: Clerk) 
         end_run(clerk, name)
     found = take(clerk)
     assert len(found.sendings) == 3
-    end(clerk, found, Again(timedelta(0)), error="refused")
+    end(clerk, found, RetryDelivery(timedelta(0)), error="refused")
     paused = take(clerk)
     assert paused.sendings == ()
     assert paused.wait is not None
     assert 55 * SECOND < paused.wait <= 60 * SECOND
-    assert clerk.store.deliveries.due_webhooks(limit=10) == []
+    assert clerk.store.deliveries.list_due_webhooks(limit=10) == []
     due(clerk, found.sendings[0].id)
     probe = take(clerk)
     assert len(probe.sendings) == 1
     assert probe.failures == 1
     end(clerk, probe, Delivered())
     assert len(take(clerk).sendings) == 2, "it is back: all that wait"
-    assert clerk.store.webhooks.webhook("wh_a", None).failures == 0
+    assert clerk.store.webhooks.get_webhook("wh_a", None).failures == 0
 
 
 def test_what_is_given_up_becomes_a_dead_letter_that_is_told_to_nobody(clerk: Clerk) -> None:
     webhook(clerk, events=["run.*", "dead_letter.*"])
     end_run(clerk, "a")
     found = take(clerk)
-    end(clerk, found, GivenUp("exhausted"), error="refused")
-    delivery = clerk.store.deliveries.delivery("wh_a", found.sendings[0].id, None)
+    end(clerk, found, AbandonDelivery("exhausted"), error="refused")
+    delivery = clerk.store.deliveries.get_delivery("wh_a", found.sendings[0].id, None)
     assert delivery.state is DeliveryState.FAILED
-    [letter] = clerk.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.OUTBOX)).items
+    [letter] = clerk.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items
     assert "https://" not in f"{letter.reason} {letter.payload}", (
         "addresses carry secrets; who reads letters sees the host"
     )
     assert (letter.subject, letter.session_id, letter.code) == (delivery.id, "s1", "webhook_exhausted")
-    assert clerk.store.dead_letters.dead_letter(letter.id, None).payload["body"] == found.sendings[0].body
+    assert clerk.store.dead_letters.get_dead_letter(letter.id, None).payload["body"] == found.sendings[0].body
     assert clerk.events()[-1] == "dead_letter.added"
     assert told(clerk) == [("run.completed", "a")], "or it would go on for ever"
     clerk.audit()
 
     again = clerk.store.deliveries.redeliver("wh_a", delivery.id, None, by="someone")
     assert (again.state, again.tries) == (DeliveryState.PENDING, 0)
-    assert clerk.store.dead_letters.dead_letter(letter.id, None).state is LetterState.REDRIVEN
+    assert clerk.store.dead_letters.get_dead_letter(letter.id, None).state is DeadLetterState.REDRIVEN
     due(clerk, delivery.id)
-    end(clerk, take(clerk), GivenUp("exhausted"))
+    end(clerk, take(clerk), AbandonDelivery("exhausted"))
     assert (
-        len(clerk.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.OUTBOX, state=LetterState.DEAD)).items)
+        len(
+            clerk.store.dead_letters.list_dead_letters(
+                DeadLetterFilter(kind=DeadLetterKind.OUTBOX, state=DeadLetterState.DEAD)
+            ).items
+        )
         == 1
     )
     clerk.audit()
@@ -274,12 +278,12 @@ def test_a_dead_letter_of_a_delivery_is_redriven_as_itself(clerk: Clerk) -> None
     webhook(clerk)
     end_run(clerk, "a")
     found = take(clerk)
-    end(clerk, found, GivenUp("exhausted"))
-    [letter] = clerk.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.OUTBOX)).items
+    end(clerk, found, AbandonDelivery("exhausted"))
+    [letter] = clerk.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items
     clerk.store.webhooks.update_webhook("wh_a", None, {"active": False}, by="someone")
     [refused] = clerk.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
     assert refused.code == "webhook_inactive"
-    assert clerk.store.dead_letters.dead_letter(letter.id, None).state is LetterState.DEAD
+    assert clerk.store.dead_letters.get_dead_letter(letter.id, None).state is DeadLetterState.DEAD
     clerk.store.webhooks.update_webhook("wh_a", None, {"active": True}, by="someone")
     [done] = clerk.store.dead_letters.redrive_chunk([letter.id], None, by="someone")
     assert done.code is None
@@ -300,12 +304,14 @@ def test_a_redelivery_has_the_same_id_and_body(clerk: Clerk) -> None:
     assert [(each.id, each.body) for each in second.sendings] == [(each.id, each.body) for each in first.sendings]
     clerk.store.deliveries.redeliver("wh_a", first.sendings[0].id, None, by="someone")
     end(clerk, second, Delivered())
-    assert clerk.store.deliveries.delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING, (
+    assert clerk.store.deliveries.get_delivery("wh_a", first.sendings[0].id, None).state is DeliveryState.PENDING, (
         "asked for meanwhile"
     )
 
 
-@pytest.mark.parametrize(("verdict", "reason"), [(GivenUp("gone", gone=True), "gone"), (Again(SECOND), "failing")])
+@pytest.mark.parametrize(
+    ("verdict", "reason"), [(AbandonDelivery("gone", gone=True), "gone"), (RetryDelivery(SECOND), "failing")]
+)
 def test_a_receiver_that_is_gone_is_switched_off(clerk: Clerk, verdict: Any, reason: str) -> None:
     webhook(clerk)
     end_run(clerk, "a")
@@ -314,7 +320,7 @@ def test_a_receiver_that_is_gone_is_switched_off(clerk: Clerk, verdict: Any, rea
     if reason == "failing":
         clerk.behind.query("UPDATE webhooks SET not_before = NULL")
         assert end(clerk, take(clerk), verdict, off_after=2)
-    found = clerk.store.webhooks.webhook("wh_a", None)
+    found = clerk.store.webhooks.get_webhook("wh_a", None)
     assert (found.active, found.off_reason) == (False, reason)
     rows = clerk.behind.query("SELECT actor, subject FROM audit WHERE action = 'webhook.deactivated'")
     assert rows == [("webhooks", "wh_a")]
@@ -323,32 +329,32 @@ def test_a_receiver_that_is_gone_is_switched_off(clerk: Clerk, verdict: Any, rea
     assert take(clerk).wait is None
     with pytest.raises(Conflict):
         clerk.store.deliveries.redeliver(
-            "wh_a", clerk.store.deliveries.deliveries("wh_a", None).items[0].id, None, by="someone"
+            "wh_a", clerk.store.deliveries.list_deliveries("wh_a", None).items[0].id, None, by="someone"
         )
     with pytest.raises(Conflict):
         clerk.store.deliveries.add_test_delivery("wh_a", None, by="someone")
     on = clerk.store.webhooks.update_webhook("wh_a", None, {"active": True}, by="someone")
     assert (on.active, on.failures, on.off_reason, on.not_before) == (True, 0, None, None)
-    assert clerk.store.deliveries.due_webhooks(limit=10) == ["wh_a"], "what was pending goes on"
+    assert clerk.store.deliveries.list_due_webhooks(limit=10) == ["wh_a"], "what was pending goes on"
 
 
 def test_a_test_delivery_counts_for_nothing(clerk: Clerk) -> None:
     webhook(clerk)
     first, second = (clerk.store.deliveries.add_test_delivery("wh_a", None, by="someone") for _ in range(2))
     assert first.id != second.id
-    assert (first.type, first.session_id) == (TEST, None)
+    assert (first.type, first.session_id) == (TEST_EVENT, None)
     found = take(clerk)
-    assert json.loads(found.sendings[0].body)["type"] == TEST
-    assert not end(clerk, found, GivenUp("test_failed"), off_after=1)
-    assert clerk.store.deliveries.delivery("wh_a", first.id, None).state is DeliveryState.FAILED
-    assert clerk.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.OUTBOX)).items == ()
-    assert clerk.store.webhooks.webhook("wh_a", None).active
+    assert json.loads(found.sendings[0].body)["type"] == TEST_EVENT
+    assert not end(clerk, found, AbandonDelivery("test_failed"), off_after=1)
+    assert clerk.store.deliveries.get_delivery("wh_a", first.id, None).state is DeliveryState.FAILED
+    assert clerk.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items == ()
+    assert clerk.store.webhooks.get_webhook("wh_a", None).active
 
 
 def test_webhooks_are_kept_listed_changed_and_deleted(clerk: Clerk) -> None:
     made = webhook(clerk, description="ours")
     assert (made.events, made.timeout, made.active, made.created_by) == (
-        subscription(None),
+        validate_subscription(None),
         10 * SECOND,
         True,
         "someone",
@@ -361,15 +367,15 @@ def test_webhooks_are_kept_listed_changed_and_deleted(clerk: Clerk) -> None:
         clerk.store.webhooks.update_webhook("wh_a", None, {"workspace_id": "x"}, by="x")
     for name in ("wh_b", "wh_c"):
         webhook(clerk, name)
-    page = clerk.store.webhooks.webhooks(None, limit=2)
-    rest = clerk.store.webhooks.webhooks(DEFAULT_WORKSPACE, cursor=page.next_cursor, limit=2)
+    page = clerk.store.webhooks.list_webhooks(None, limit=2)
+    rest = clerk.store.webhooks.list_webhooks(DEFAULT_WORKSPACE, cursor=page.next_cursor, limit=2)
     assert [each.id for each in (*page.items, *rest.items)] == ["wh_c", "wh_b", "wh_a"]
     end_run(clerk, "a")
     taken = take(clerk)
     clerk.store.webhooks.delete_webhook("wh_a", None, by="x")
-    assert take(clerk) == Round(webhook_id="wh_a")
+    assert take(clerk) == DeliveryBatch(webhook_id="wh_a")
     assert not end(clerk, taken, Delivered()), "what is on its way finds nothing any more"
-    for look in (clerk.store.webhooks.webhook, clerk.store.deliveries.deliveries):
+    for look in (clerk.store.webhooks.get_webhook, clerk.store.deliveries.list_deliveries):
         with pytest.raises(NotFound):
             look("wh_a", None)
     assert clerk.behind.query("SELECT count(*) FROM webhook_deliveries WHERE webhook_id = 'wh_a'") == [(0,)]
@@ -382,22 +388,22 @@ def test_webhooks_are_kept_listed_changed_and_deleted(clerk: Clerk) -> None:
 def test_another_workspaces_webhooks_are_not_there(clerk: Clerk) -> None:
     webhook(clerk)
     end_run(clerk, "a")
-    [delivery] = clerk.store.deliveries.deliveries("wh_a", DEFAULT_WORKSPACE).items
-    assert clerk.store.webhooks.webhooks(OTHER).items == ()
+    [delivery] = clerk.store.deliveries.list_deliveries("wh_a", DEFAULT_WORKSPACE).items
+    assert clerk.store.webhooks.list_webhooks(OTHER).items == ()
     for call in (
-        lambda: clerk.store.webhooks.webhook("wh_a", OTHER),
+        lambda: clerk.store.webhooks.get_webhook("wh_a", OTHER),
         lambda: clerk.store.webhooks.update_webhook("wh_a", OTHER, {"active": False}, by="x"),
         lambda: clerk.store.webhooks.delete_webhook("wh_a", OTHER, by="x"),
-        lambda: clerk.store.deliveries.deliveries("wh_a", OTHER),
-        lambda: clerk.store.deliveries.delivery("wh_a", delivery.id, OTHER),
+        lambda: clerk.store.deliveries.list_deliveries("wh_a", OTHER),
+        lambda: clerk.store.deliveries.get_delivery("wh_a", delivery.id, OTHER),
         lambda: clerk.store.deliveries.redeliver("wh_a", delivery.id, OTHER, by="x"),
         lambda: clerk.store.deliveries.add_test_delivery("wh_a", OTHER, by="x"),
-        lambda: clerk.store.deliveries.delivery("wh_b", delivery.id, None),
+        lambda: clerk.store.deliveries.get_delivery("wh_b", delivery.id, None),
     ):
         with pytest.raises(NotFound):
             call()
-    assert clerk.store.webhooks.webhook("wh_a", None).active
-    assert clerk.store.sessions.session(SessionId("s1"), None).id == "s1"
+    assert clerk.store.webhooks.get_webhook("wh_a", None).active
+    assert clerk.store.sessions.get_session(SessionId("s1"), None).id == "s1"
 
 
 def test_the_log_is_bounded(clerk: Clerk) -> None:
@@ -405,9 +411,9 @@ def test_the_log_is_bounded(clerk: Clerk) -> None:
     end_run(clerk, "a")
     for _ in range(40):
         found = take(clerk)
-        end(clerk, found, Again(timedelta(0)))
+        end(clerk, found, RetryDelivery(timedelta(0)))
         due(clerk, found.sendings[0].id)
-    log = clerk.store.deliveries.delivery("wh_a", found.sendings[0].id, None).log
+    log = clerk.store.deliveries.get_delivery("wh_a", found.sendings[0].id, None).log
     assert [entry["try"] for entry in log] == list(range(9, 41))
 
 
@@ -437,9 +443,12 @@ def test_many_settle_deliver_and_change_at_once(clerk: Clerk) -> None:
                 continue
             sent.update((each.id, each.tries) for each in found.sendings)
             given_up = any(each.type == "run.failed" for each in found.sendings)
-            clerk.store.deliveries.end_deliveries(
+            clerk.store.deliveries.settle_deliveries(
                 name,
-                [Tried(sending=each, verdict=GivenUp("x") if given_up else Delivered()) for each in found.sendings],
+                [
+                    DeliveryAttemptResult(sending=each, verdict=AbandonDelivery("x") if given_up else Delivered())
+                    for each in found.sendings
+                ],
                 pause=timedelta(0),
                 off_after=1_000,
             )
@@ -447,7 +456,9 @@ def test_many_settle_deliver_and_change_at_once(clerk: Clerk) -> None:
     def change() -> None:
         for number in range(10):
             clerk.store.webhooks.update_webhook("wh_b", None, {"description": str(number)}, by="someone")
-            for delivery in clerk.store.deliveries.deliveries("wh_a", None, state=DeliveryState.FAILED, limit=2).items:
+            for delivery in clerk.store.deliveries.list_deliveries(
+                "wh_a", None, state=DeliveryState.FAILED, limit=2
+            ).items:
                 clerk.store.deliveries.redeliver("wh_a", delivery.id, None, by="someone")
         clerk.store.webhooks.delete_webhook("wh_gone", None, by="someone")
 
@@ -461,10 +472,12 @@ def test_many_settle_deliver_and_change_at_once(clerk: Clerk) -> None:
         for each in delivering:
             each.result(60)
     for name in ("wh_a", "wh_b"):
-        found = clerk.store.deliveries.deliveries(name, None, limit=1_000).items
+        found = clerk.store.deliveries.list_deliveries(name, None, limit=1_000).items
         assert len(found) == 40
         assert not [each for each in found if each.state is DeliveryState.PENDING]
-    assert {each.webhook_id for each in clerk.store.deliveries.deliveries("wh_b", None, limit=1_000).items} == {"wh_b"}
-    b = {each.id for each in clerk.store.deliveries.deliveries("wh_b", None, limit=1_000).items}
+    assert {each.webhook_id for each in clerk.store.deliveries.list_deliveries("wh_b", None, limit=1_000).items} == {
+        "wh_b"
+    }
+    b = {each.id for each in clerk.store.deliveries.list_deliveries("wh_b", None, limit=1_000).items}
     assert {sent[delivery, 1] for delivery in b} == {1}, "one try each"
     clerk.audit()

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Any
 
 from oah.adapters.pty import screen_agent
-from oah.adapters.pty.programs import Programs
-from oah.adapters.pty.screen import ScreenModel
+from oah.adapters.pty.programs import VersionProbe
+from oah.adapters.pty.screen import ScreenEmulator
 from oah.ports.agent import TurnRequest, TurnStatus
 from oah.testing.turns import HeldTurn
 from tests.support.mock_llm import mock_model
@@ -45,10 +45,10 @@ class _Tape:
         if text:
             self.events.append((round(time.monotonic() - self._begun, 3), kind, text))
 
-    def model(self) -> type[ScreenModel]:
+    def model(self) -> type[ScreenEmulator]:
         tape = self
 
-        class Taped(ScreenModel):
+        class Taped(ScreenEmulator):
             def feed(self, data: bytes, **more: Any) -> bytes:
                 tape.note("o", tape._decoder.decode(data))
                 return super().feed(data, **more)
@@ -102,13 +102,13 @@ def record(name: str, columns: int, rows: int, *, permission: bool = False) -> P
     program, tape = PROGRAMS[name], _Tape()
     texts = (f"{program.tool}make a file",) if permission else TALK_LINE if name == "llm" else TALK
     directory = Path(tempfile.mkdtemp(prefix="oah-g-", dir="/tmp"))
-    screen_agent.ScreenModel = tape.model()  # type: ignore[misc]
+    screen_agent.ScreenEmulator = tape.model()  # type: ignore[misc]
     with mock_model() as model, bench(directory) as desk:
         profile = desk.agents._profiles[name]
         desk.agents._profiles[name] = replace(profile, rows=rows, cols=columns)
         env = environment(name, model.url, directory / "settings")
         said = _talk(desk, tape, name, texts, env, directory)
-        version = Programs(env["PATH"]).look(profile).version
+        version = VersionProbe(env["PATH"]).probe(profile).version
     what = "permission" if permission else "talk"
     header = {
         "version": 2,

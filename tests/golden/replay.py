@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 
-from oah.adapters.pty.matching import compiled
+from oah.adapters.pty.matching import compile_re2
 from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.screen import ScreenModel
+from oah.adapters.pty.screen import ScreenEmulator
 from oah.core.dialogue import turn
-from oah.core.dialogue.reading import Condition, Reading, read
-from oah.core.dialogue.reply import is_cut, reply
-from oah.core.dialogue.screen_profile import ScreenProfile, screen_profile
+from oah.core.dialogue.reading import ScreenClassification, ScreenState, classify_screen
+from oah.core.dialogue.reply import extract_reply, is_reply_truncated
+from oah.core.dialogue.screen_profile import ScreenProfile, parse_screen_profile
 
 RECORDINGS = Path(__file__).parent / "recordings"
 TICK = 0.1
@@ -27,7 +27,7 @@ Mutation = Callable[[str], str]
 def rules_of(profile: str) -> ScreenProfile:
     """The rules of a profile."""
     found = load_profiles()[profile]
-    return screen_profile(found.tables, compiled, source=found.source)
+    return parse_screen_profile(found.tables, compile_re2, source=found.source)
 
 
 @dataclass(frozen=True)
@@ -83,8 +83,8 @@ class Seen:
     reply: str = ""
     cut: bool = False
     ended_at: float = 0.0
-    conditions: list[Condition] = field(default_factory=list)
-    asked: list[turn.Asks] = field(default_factory=list)
+    conditions: list[ScreenState] = field(default_factory=list)
+    asked: list[turn.NeedsAnswer] = field(default_factory=list)
 
 
 class Replay:
@@ -92,14 +92,14 @@ class Replay:
 
     def __init__(self, recorded: Recording, mutate: Mutation = lambda text: text) -> None:
         self.recorded = recorded
-        self.model = ScreenModel(rows=recorded.rows, columns=recorded.columns)
+        self.model = ScreenEmulator(rows=recorded.rows, columns=recorded.columns)
         self.turns: list[Seen] = []
-        self.start: list[Condition] = []
+        self.start: list[ScreenState] = []
         """What was read before the first turn, without repetitions."""
-        self.asking: list[Reading] = []
+        self.asking: list[ScreenClassification] = []
         """What was read where the driver was asked something."""
         self._mutate = mutate
-        self._state: turn.Turn | None = None
+        self._state: turn.TurnState | None = None
         self._mark = 0
         self._before = ""
         self._play()
@@ -114,7 +114,7 @@ class Replay:
                 case "o":
                     self.model.feed(self._mutate(text).encode())
                     if self._state is not None:
-                        self._state = turn.output(self._state, at)
+                        self._state = turn.record_output(self._state, at)
                 case "i":
                     self._typed(text, at)
                 case "m":
@@ -123,15 +123,15 @@ class Replay:
     def _typed(self, text: str, at: float) -> None:
         submit = self.recorded.rules.injection.submit.decode()
         if self._state is not None:
-            self._state = turn.key(self._state, at)
+            self._state = turn.record_keystroke(self._state, at)
         elif text == submit and self.turns and self.turns[-1].over_at is None:
-            self._state = turn.Turn(at)
+            self._state = turn.TurnState(at)
 
     def _marked(self, text: str, at: float) -> None:
         word, _, rest = text.partition(" ")
         if word == "turn":
-            screen = self.model.look()
-            composer = read(screen, self.recorded.rules.screen).composer
+            screen = self.model.capture()
+            composer = classify_screen(screen, self.recorded.rules.screen).composer
             self._mark = screen.scrolled + (composer.first if composer is not None else screen.row)
             self.turns.append(Seen(int(rest), at))
             self._state = None
@@ -141,31 +141,31 @@ class Replay:
             self.turns[-1].ended_at = at
             self._state = None
         elif word == "asks":
-            self.asking.append(read(self.model.look(), self.recorded.rules.screen))
+            self.asking.append(classify_screen(self.model.capture(), self.recorded.rules.screen))
 
     def _look(self, now: float) -> None:
-        reading = read(self.model.look(), self.recorded.rules.screen)
+        reading = classify_screen(self.model.capture(), self.recorded.rules.screen)
         seen = self.turns[-1].conditions if self.turns else self.start
         if not seen or seen[-1] is not reading.condition:
             seen.append(reading.condition)
         if self._state is None or self.turns[-1].over_at is not None:
             return
-        said = self._reply() if reading.condition is Condition.READY else self._before
-        self._state, verdict = turn.judge(
+        said = self._reply() if reading.condition is ScreenState.READY else self._before
+        self._state, verdict = turn.evaluate_turn(
             self._state, reading, answered=bool(said) and said != self._before, now=now, rules=self.recorded.rules.turn
         )
-        if isinstance(verdict, turn.Over | turn.Unseen):
+        if isinstance(verdict, turn.TurnFinished | turn.NoActivity):
             self.turns[-1].over_at, self.turns[-1].reply = now, self._reply()
             rules, text = self.recorded.rules, self.recorded.texts[self.turns[-1].number - 1]
-            screen = self.model.look()
-            self.turns[-1].cut = is_cut(screen, text, rules.reply, rules.screen.composer, mark=self._mark)
-        elif isinstance(verdict, turn.Asks):
+            screen = self.model.capture()
+            self.turns[-1].cut = is_reply_truncated(screen, text, rules.reply, rules.screen.composer, mark=self._mark)
+        elif isinstance(verdict, turn.NeedsAnswer):
             self.turns[-1].asked.append(verdict)
 
     def _reply(self) -> str:
         rules = self.recorded.rules
         text = self.recorded.texts[self.turns[-1].number - 1] if self.turns else ""
-        return reply(self.model.look(), text, rules.reply, rules.screen.composer, mark=self._mark)
+        return extract_reply(self.model.capture(), text, rules.reply, rules.screen.composer, mark=self._mark)
 
 
 def _ticks(begin: float, end: float) -> Iterator[float]:

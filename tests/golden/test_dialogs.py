@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.pty.screen import ScreenModel
-from oah.core.dialogue.reading import Condition, read
+from oah.adapters.pty.screen import ScreenEmulator
+from oah.core.dialogue.reading import ScreenState, classify_screen
 from oah.core.model.question import DialogKind
 from tests.golden.replay import Replay, names, recording, rules_of
 
@@ -17,7 +17,7 @@ PERMISSIONS = names("permission")
 def test_a_permission_is_asked_with_its_choices(name: str) -> None:
     replay = Replay(recording(name))
     reading = replay.asking[0]
-    assert reading.condition is Condition.ASKING
+    assert reading.condition is ScreenState.ASKING
     assert reading.dialog is not None
     assert reading.dialog.kind is DialogKind.PERMISSION
     assert len(reading.dialog.choices) >= 2
@@ -30,7 +30,7 @@ def test_a_turn_that_asks_is_not_over(name: str) -> None:
     """Not before the answer: what came before it is never the end."""
     replay = Replay(recording(name))
     seen = replay.turns[0]
-    assert Condition.ASKING in seen.conditions
+    assert ScreenState.ASKING in seen.conditions
     assert seen.over_at is None or "make a file" in seen.reply
 
 
@@ -49,12 +49,12 @@ def test_a_start_that_stops_is_never_ready(name: str) -> None:
     """Whatever part of it has been drawn."""
     entry, data = INDEX[name], (SCREENS / f"{name}.bin").read_bytes()
     rules = rules_of(entry["profile"])
-    model = ScreenModel(rows=40, columns=100)
-    reading = read(model.look(), rules.screen)
+    model = ScreenEmulator(rows=40, columns=100)
+    reading = classify_screen(model.capture(), rules.screen)
     for at in range(0, len(data), 64):
         model.feed(data[at : at + 64])
-        reading = read(model.look(), rules.screen)
-        assert reading.condition is not Condition.READY or entry.get("begins_ready"), f"{at} bytes"
+        reading = classify_screen(model.capture(), rules.screen)
+        assert reading.condition is not ScreenState.READY or entry.get("begins_ready"), f"{at} bytes"
     assert reading.condition == entry["condition"]
     assert reading.dialog is not None
     assert reading.dialog.name == entry["dialog"]

@@ -13,12 +13,12 @@ from functools import cache
 import pytest
 
 from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.screen import ScreenModel
+from oah.adapters.pty.screen import ScreenEmulator
 from oah.core.dialogue import turn
-from oah.core.dialogue.reading import Condition, Reading, read
+from oah.core.dialogue.reading import ScreenClassification, ScreenState, classify_screen
 from oah.core.dialogue.screen import Screen
 from oah.core.model.question import DialogKind
-from oah.core.policy.answers import Action, Ask, Rule, Rules, decide
+from oah.core.policy.answers import Action, AskUser, Rule, Rules, decide
 from tests.golden.replay import Replay, names, recording, rules_of
 from tests.golden.test_dialogs import SCREENS
 from tests.support.screens import pattern
@@ -42,14 +42,14 @@ class _Kept(Replay):
     def _marked(self, text: str, at: float) -> None:
         super()._marked(text, at)
         if text.startswith("asks"):
-            self.__dict__.setdefault("asked_on", []).append(self.model.look())
+            self.__dict__.setdefault("asked_on", []).append(self.model.capture())
         if text.startswith("over"):
-            self.__dict__.setdefault("over_on", []).append(self.model.look())
+            self.__dict__.setdefault("over_on", []).append(self.model.capture())
 
     def _look(self, now: float) -> None:
         super()._look(now)
-        screen = self.model.look()
-        if read(screen, self.recorded.rules.screen).condition is Condition.WORKING:
+        screen = self.model.capture()
+        if classify_screen(screen, self.recorded.rules.screen).condition is ScreenState.WORKING:
             self.__dict__.setdefault("worked_on", []).append(screen)
 
 
@@ -63,13 +63,13 @@ def asked(profile: str) -> Screen:
     """A screen on which it asks for a permission."""
     if profile != "codex":
         return kept(f"{profile}-permission-100x40.cast")["asked_on"][0]
-    model = ScreenModel(rows=40, columns=100)
+    model = ScreenEmulator(rows=40, columns=100)
     model.feed((SCREENS / "dialog-codex-permission.bin").read_bytes())
-    return model.look()
+    return model.capture()
 
 
-def ask(screen: Screen, profile: str) -> Reading:
-    return read(screen, rules_of(profile).screen)
+def ask(screen: Screen, profile: str) -> ScreenClassification:
+    return classify_screen(screen, rules_of(profile).screen)
 
 
 def own_rows(screen: Screen, profile: str) -> int:
@@ -115,10 +115,10 @@ def test_a_text_that_quotes_a_question_word_for_word_is_never_matched(profile: s
     for text in (quoted, inner):
         lines = (*[""] * (first - len(text)), *text, *screen.lines[first:])
         reading = ask(replace(screen, lines=lines), profile)
-        assert reading.condition is Condition.ASKING, "the real one is still seen"
+        assert reading.condition is ScreenState.ASKING, "the real one is still seen"
         assert reading.dialog is not None
         question = reading.dialog.question
-        assert isinstance(decide(question, Rules(workspace=(ALLOW,))), Ask), question.text
+        assert isinstance(decide(question, Rules(workspace=(ALLOW,))), AskUser), question.text
         assert "SECRET" not in question.text or not question.whole
 
 
@@ -131,7 +131,7 @@ def test_a_quoted_question_alone_is_none(profile: str) -> None:
     own = [line for line in screen.lines[first:] if line.strip()]
     lines = [f"{begin}look at this:", *(more + line for line in own), ""]
     reading = ask(replace(screen, lines=(*lines, *[""] * (len(screen.lines) - len(lines)))), profile)
-    assert reading.condition not in (Condition.ASKING, Condition.BLOCKED)
+    assert reading.condition not in (ScreenState.ASKING, ScreenState.BLOCKED)
 
 
 def test_a_dialog_that_is_cut_off_is_asked_about_and_matched_by_no_pattern() -> None:
@@ -142,8 +142,8 @@ def test_a_dialog_that_is_cut_off_is_asked_about_and_matched_by_no_pattern() -> 
     assert dialog is not None and not dialog.whole and len(dialog.choices) == 3
     deny = Rule(Action.DENY, "never", pattern=pattern("rm -rf"))
     allow = Rule(Action.ALLOW, "all", kinds=(DialogKind.PERMISSION,))
-    assert not isinstance(decide(dialog.question, Rules(profile=(allow,))), Ask), "no pattern has to be judged"
-    assert isinstance(decide(dialog.question, Rules(workspace=(deny,), profile=(allow,))), Ask)
+    assert not isinstance(decide(dialog.question, Rules(profile=(allow,))), AskUser), "no pattern has to be judged"
+    assert isinstance(decide(dialog.question, Rules(workspace=(deny,), profile=(allow,))), AskUser)
 
 
 def test_aider_asks_where_its_cursor_is() -> None:
@@ -153,7 +153,7 @@ def test_aider_asks_where_its_cursor_is() -> None:
     dialog = ask(at, "aider").dialog
     assert dialog is not None and dialog.text == prompt
     elsewhere = Screen(lines=(*lines[:3], "░█         Waiting for x", *lines[4:]), columns=100, row=3)
-    assert ask(elsewhere, "aider").condition is Condition.WORKING
+    assert ask(elsewhere, "aider").condition is ScreenState.WORKING
 
 
 # --- status ---
@@ -185,7 +185,7 @@ def test_a_reply_that_quotes_a_status_is_no_work(profile: str) -> None:
             for row in spoken:
                 lines = (*over.lines[:row], quoted, *over.lines[row + 1 :])
                 reading = ask(replace(over, lines=lines), profile)
-                assert reading.condition is Condition.READY, (row, quoted)
+                assert reading.condition is ScreenState.READY, (row, quoted)
 
 
 @pytest.mark.parametrize("profile", sorted(STILL))
@@ -197,12 +197,12 @@ def test_a_last_line_like_a_status_holds_no_turn_for_ever(profile: str) -> None:
     row = composer.first - max(rules_of(profile).screen.busy_above or 0, 1)
     reading = ask(replace(over, lines=(*over.lines[:row], status(profile)[0], *over.lines[row + 1 :])), profile)
     rules = rules_of(profile).turn
-    if reading.condition is Condition.READY:
+    if reading.condition is ScreenState.READY:
         return
-    assert reading.condition is Condition.WORKING and rules.still is not None
-    state = turn.Turn(changed_at=0.0, worked=True)
-    assert isinstance(turn.judge(state, reading, answered=True, now=30.0, rules=rules)[1], turn.Going)
-    assert turn.judge(state, reading, answered=True, now=61.0, rules=rules)[1] == turn.Asks(None)
+    assert reading.condition is ScreenState.WORKING and rules.still is not None
+    state = turn.TurnState(changed_at=0.0, worked=True)
+    assert isinstance(turn.evaluate_turn(state, reading, answered=True, now=30.0, rules=rules)[1], turn.TurnInProgress)
+    assert turn.evaluate_turn(state, reading, answered=True, now=61.0, rules=rules)[1] == turn.NeedsAnswer(None)
 
 
 def test_programs_that_show_their_work_were_recorded_at_it() -> None:

@@ -9,9 +9,9 @@ from functools import cache
 
 import pytest
 
-from oah.core.dialogue.reading import Condition
-from oah.core.dialogue.screen import folded
-from oah.core.dialogue.versions import is_known
+from oah.core.dialogue.reading import ScreenState
+from oah.core.dialogue.screen import fold_text
+from oah.core.dialogue.versions import is_supported_version
 from tests.golden.replay import Recording, Replay, Seen, foretold, names, recording, sizes
 
 TALKS = names("talk")
@@ -34,13 +34,13 @@ def test_every_program_was_recorded_at_every_size() -> None:
 @talks
 def test_versions_of_recordings_are_known_to_their_profiles(name: str) -> None:
     each = recording(name)
-    assert is_known(each.version, each.rules.versions)
+    assert is_supported_version(each.version, each.rules.versions)
 
 
 def _complete(seen: Seen, recorded: Recording, text: str) -> bool:
     """Whether the reply has all of the model's words, or their end where the rest was scrolled out of reach."""
-    reply = folded(text)
-    words = [folded(part) for part in foretold(recorded.texts[seen.number - 1])]
+    reply = fold_text(text)
+    words = [fold_text(part) for part in foretold(recorded.texts[seen.number - 1])]
     return all(word in reply for word in words[-3:])
 
 
@@ -54,16 +54,16 @@ def played(name: str) -> Replay:
 def test_a_turn_is_over_when_its_reply_is_there_and_not_before(name: str) -> None:
     recorded = recording(name)
     replay = played(name)
-    assert Condition.READY in replay.start
+    assert ScreenState.READY in replay.start
     assert [seen.number for seen in replay.turns] == [1, 2, 3]
     for seen in replay.turns:
         assert seen.over_at is not None, f"turn {seen.number} never ended: {seen.conditions}"
         assert _complete(seen, recorded, seen.reply), f"turn {seen.number} was over early: {seen.reply!r}"
         assert seen.over_at <= seen.ended_at + 1.0
         assert not seen.asked, seen.asked
-        assert Condition.BLOCKED not in seen.conditions
+        assert ScreenState.BLOCKED not in seen.conditions
     slow = replay.turns[1]
-    assert recorded.profile in SILENT or Condition.WORKING in slow.conditions
+    assert recorded.profile in SILENT or ScreenState.WORKING in slow.conditions
     assert slow.over_at is not None
     assert slow.over_at - slow.begun_at > 2.0
 
@@ -72,7 +72,7 @@ def test_a_turn_is_over_when_its_reply_is_there_and_not_before(name: str) -> Non
 def test_the_reply_is_what_the_driver_has_read(name: str) -> None:
     recorded = recording(name)
     for seen, said in zip(played(name).turns, recorded.said, strict=True):
-        assert folded(seen.reply) == folded(said)
+        assert fold_text(seen.reply) == fold_text(said)
 
 
 @talks
@@ -80,8 +80,8 @@ def test_a_reply_that_is_not_whole_says_so(name: str) -> None:
     """On a program's other screen nothing that scrolls away is kept."""
     recorded = recording(name)
     for seen in played(name).turns:
-        words = [folded(part) for part in foretold(recorded.texts[seen.number - 1])]
-        whole = all(word in folded(seen.reply) for word in words)
+        words = [fold_text(part) for part in foretold(recorded.texts[seen.number - 1])]
+        whole = all(word in fold_text(seen.reply) for word in words)
         assert seen.cut is not whole, (seen.number, seen.reply)
 
 
@@ -104,7 +104,7 @@ MARKED = {"claude-code", "codex", "gemini", "qwen", "copilot", "aider", "llm"}
 
 def _never_taken_for_known(name: str, mutate: Callable[[str], str]) -> None:
     replay = Replay(recording(name), mutate)
-    assert Condition.READY not in replay.start, "a start that was drawn otherwise is not ready"
+    assert ScreenState.READY not in replay.start, "a start that was drawn otherwise is not ready"
     for seen in replay.turns:
         assert seen.over_at is None, f"turn {seen.number} was said to be over: {seen.reply!r}"
 
@@ -129,4 +129,4 @@ def test_with_other_words_for_work_no_turn_is_over_early(name: str) -> None:
 @pytest.mark.parametrize("version", ["3.0.0", "9", "0.9.1", "20.1"])
 def test_other_versions_are_not_known(version: str) -> None:
     profiles = {recording(name).profile: recording(name).rules for name in TALKS}
-    assert [name for name, rules in profiles.items() if is_known(version, rules.versions)] == []
+    assert [name for name, rules in profiles.items() if is_supported_version(version, rules.versions)] == []

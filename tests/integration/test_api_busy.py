@@ -13,14 +13,14 @@ from oah.api import state
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import StopReason
 from oah.errors import Conflict, InvalidRequest, PayloadTooLarge
-from oah.ports.commands import CommandKind, Delivery
+from oah.ports.commands import CommandKind, InputDelivery
 from oah.services import steer
 from oah.services.cancel import CancelChildren
 from tests.support.api import EPOCH, WORKER, Deployment
 
 
 @contextmanager
-def answering(api: Deployment, how: Callable[[], Delivery | None]) -> Iterator[list[str]]:
+def answering(api: Deployment, how: Callable[[], InputDelivery | None]) -> Iterator[list[str]]:
     """A worker's speaker: takes commands and answers each as told; None: it never answers. Yields what it was told."""
     told: list[str] = []
     stop = threading.Event()
@@ -31,8 +31,8 @@ def answering(api: Deployment, how: Callable[[], Delivery | None]) -> Iterator[l
                 told.append(command.data["text"])
                 delivery = how()
                 if delivery is not None:
-                    number = api.store.commands.answer_command(command.id, delivery)
-                    api.broker.publish([(api.store.runs.run(command.run_id, None).session_id, number)])
+                    number = api.store.commands.complete_command(command.id, delivery)
+                    api.broker.publish_event_hints([(api.store.runs.get_run(command.run_id, None).session_id, number)])
 
     thread = threading.Thread(target=serve)
     thread.start()
@@ -74,7 +74,7 @@ def test_a_rollback_voids_and_takes_the_children(apis: Deployment) -> None:
     assert client.run(parent)["voided"] and client.result(parent)["output"] is None
     gone = client.run(child)
     assert (gone["status"], gone["stop_reason"]) == ("cancelled", "parent")
-    assert "run.voided" in [event.type for event in apis.store.events.events(SessionId(of), after=0, limit=99)]
+    assert "run.voided" in [event.type for event in apis.store.events.list_events(SessionId(of), after=0, limit=99)]
 
 
 def test_a_cancel_takes_children_and_their_children_and_a_leader_the_rest(apis: Deployment) -> None:
@@ -122,8 +122,8 @@ def test_a_cancel_may_say_when_the_agent_is_killed(apis: Deployment) -> None:
         assert http.post(f"/v1/runs/{run}/cancel", json={"grace_seconds": -1}).status_code == 422
 
 
-@pytest.mark.parametrize("delivery", [Delivery.DELIVERED, Delivery.UNVERIFIED])
-def test_a_text_for_the_live_run_is_answered_by_its_delivery(apis: Deployment, delivery: Delivery) -> None:
+@pytest.mark.parametrize("delivery", [InputDelivery.DELIVERED, InputDelivery.UNVERIFIED])
+def test_a_text_for_the_live_run_is_answered_by_its_delivery(apis: Deployment, delivery: InputDelivery) -> None:
     client, of = apis.client(), session(apis)
     run = client.submit(of, "x")["id"]
     apis.start(of)
@@ -142,7 +142,7 @@ def test_an_agent_that_cannot_be_spoken_to_is_a_conflict(apis: Deployment) -> No
     client, of = apis.client(), session(apis)
     client.submit(of, "x")
     apis.start(of)
-    with answering(apis, lambda: Delivery.UNSUPPORTED), pytest.raises(Conflict) as refused:
+    with answering(apis, lambda: InputDelivery.UNSUPPORTED), pytest.raises(Conflict) as refused:
         client.steer(of, "hello")
     assert refused.value.code == "steer_unsupported"
 
@@ -151,7 +151,7 @@ def test_a_text_that_comes_too_late_is_a_run_once(apis: Deployment) -> None:
     client, of = apis.client(), session(apis)
     live = client.submit(of, "x")["id"]
     apis.start(of)
-    with answering(apis, lambda: Delivery.MISSED):
+    with answering(apis, lambda: InputDelivery.MISSED):
         answer = client.steer(of, "late", idempotency_key="k")
         again = client.steer(of, "late", idempotency_key="k")
     assert answer["delivery"] == again["delivery"] == "queued" and answer["id"] == again["id"] != live
@@ -170,8 +170,8 @@ def test_texts_that_wait_leave_room_for_everybody_else(apis: Deployment) -> None
     client.submit(of, "x")
     apis.start(of)
     with ExitStack() as others, apis.http() as http:
-        for _ in range(state.STEERS_AT_ONCE):
-            others.enter_context(apis.state.steering())
+        for _ in range(state.MAX_CONCURRENT_STEERS):
+            others.enter_context(apis.state.reserve_steer())
         answer = http.post(f"/v1/sessions/{of}/runs", json={"input": "one more", "on_busy": "steer"})
         assert (answer.status_code, answer.headers["retry-after"]) == (503, "2")
         assert http.post(f"/v1/sessions/{of}/runs", json={"input": "a run"}).status_code == 202
@@ -179,7 +179,7 @@ def test_texts_that_wait_leave_room_for_everybody_else(apis: Deployment) -> None
 
 
 def test_a_worker_that_does_not_answer(apis: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(steer, "PATIENCE", timedelta(seconds=0.3))
+    monkeypatch.setattr(steer, "DELIVERY_TIMEOUT", timedelta(seconds=0.3))
     client, of = apis.client(), session(apis)
     client.submit(of, "x")
     apis.start(of)

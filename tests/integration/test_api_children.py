@@ -20,10 +20,10 @@ from oah.cli.main import oah
 from oah.client import OwnRun
 from oah.core.model.ids import RunId
 from oah.core.model.run import RunClass, RunStatus
-from oah.core.policy.children import Bounds, Reach
+from oah.core.policy.children import ChildAllowlist, ChildBounds
 from oah.errors import NotFound
-from oah.ports.store import Started
-from oah.services.children import Rules
+from oah.ports.store import StartedRun
+from oah.services.children import ChildRunRules
 from oah.services.run_keys import run_key
 from tests.support import eventually
 from tests.support.api import Deployment
@@ -32,7 +32,7 @@ from tests.support.api import Deployment
 class Agent:
     """The agent of an attempt, as the API sees it."""
 
-    def __init__(self, api: Deployment, started: Started) -> None:
+    def __init__(self, api: Deployment, started: StartedRun) -> None:
         self.api, self.run, self.fence = api, started.run, api.fence(started)
         self.environment = {"OAH_API_URL": api.url, "OAH_RUN_KEY": run_key(self.fence), "OAH_RUN_ID": self.run.id}
         headers = {"authorization": f"Bearer {run_key(self.fence)}"}
@@ -121,7 +121,7 @@ def test_it_lists_and_ends_its_own_only(api: Deployment, agent: Agent) -> None:
     cancelled = agent.http.post(f"/runs/{first['id']}/cancel")
     assert (cancelled.status_code, cancelled.json()["result"]) == (202, "removed")
     assert code(agent.http.post(f"/runs/{theirs['id']}/cancel")) == (404, "not_found")
-    assert api.store.runs.run(RunId(theirs["id"]), None).status is RunStatus.QUEUED
+    assert api.store.runs.get_run(RunId(theirs["id"]), None).status is RunStatus.QUEUED
     with api.http("reader") as http:
         found = http.get("/v1/runs", params={"parent": agent.run.id}).json()["items"]
         assert {each["id"] for each in found} == {first["id"], second["id"]}
@@ -150,7 +150,7 @@ def test_what_is_not_below_it_is_not_there(api: Deployment, one: Agent) -> None:
         assert code(one.http.request(method, f"/sessions/{one.run.session_id}")) == (404, "not_found")
     # Cancelled, it takes all that is below with it.
     assert one.http.post(f"/runs/{child['id']}/cancel").json()["result"] == "signalled"
-    assert api.store.runs.run(RunId(grandchild["id"]), None).status is RunStatus.CANCELLED
+    assert api.store.runs.get_run(RunId(grandchild["id"]), None).status is RunStatus.CANCELLED
     below.http.close()
 
 
@@ -164,19 +164,19 @@ def test_it_stops_nobody_elses_run_in_a_session_that_it_has_opened(api: Deployme
     assert code(one.submit(session, on_busy=how)) == (403, "not_its_child")
     queued = one.submit(session).json()["id"]
     assert one.http.delete(f"/sessions/{session}", params={"cancel": True}).json()["state"] == "closing"
-    assert api.store.runs.run(RunId(queued), None).status is RunStatus.CANCELLED
-    assert api.store.runs.run(RunId(theirs[1]), None).status is RunStatus.QUEUED
-    assert api.store.runs.run(RunId(theirs[0]), None).cancel_requested_at is None
+    assert api.store.runs.get_run(RunId(queued), None).status is RunStatus.CANCELLED
+    assert api.store.runs.get_run(RunId(theirs[1]), None).status is RunStatus.QUEUED
+    assert api.store.runs.get_run(RunId(theirs[0]), None).cancel_requested_at is None
     api.settle(running)
     api.work(session)
-    assert api.store.sessions.session(running.run.session_id, None).state == "closed"
+    assert api.store.sessions.get_session(running.run.session_id, None).state == "closed"
 
 
 def test_it_interrupts_its_own_child(api: Deployment, one: Agent) -> None:
     child = one.child()
     api.start(child["session_id"])
     assert one.submit(child["session_id"], on_busy="interrupt").status_code == 202
-    assert api.store.runs.run(RunId(child["id"]), None).stop_reason == "interrupt"
+    assert api.store.runs.get_run(RunId(child["id"]), None).stop_reason == "interrupt"
 
 
 def test_a_child_is_refused(one: Agent) -> None:
@@ -226,8 +226,8 @@ def test_the_repository_of_its_workspace_is_not_given_to_who_has_it_not(api: Dep
 
 
 def test_what_the_deployment_names_is_allowed(api: Deployment, one: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
-    bounds = Bounds(depth=1, live=2, in_all=3)
-    rules = Rules(bounds, Reach(agents=frozenset({"python"}), pools=frozenset({"*"})))
+    bounds = ChildBounds(depth=1, live=2, in_all=3)
+    rules = ChildRunRules(bounds, ChildAllowlist(agents=frozenset({"python"}), pools=frozenset({"*"})))
     monkeypatch.setattr(api.state, "context", replace(api.context, children=rules))
     made = one.session(agent="python", pool="far")
     assert (made.status_code, made.json()["lane"]) == (201, "far/python")
@@ -259,7 +259,7 @@ def test_a_later_attempt_finds_the_children_of_the_one_before(api: Deployment, a
         agent.http.post(f"/runs/{child}/cancel"),
     ):
         assert code(answer) == (401, "unauthorized")
-    assert api.store.runs.run(RunId(child), None).status is RunStatus.QUEUED, "children of a lost attempt go on"
+    assert api.store.runs.get_run(RunId(child), None).status is RunStatus.QUEUED, "children of a lost attempt go on"
 
     again = Agent(api, api.start(agent.run.session_id))
     assert again.fence.attempt == agent.fence.attempt + 1
@@ -278,16 +278,16 @@ def test_a_later_attempt_finds_the_children_of_the_one_before(api: Deployment, a
 
 
 def test_a_stream_ends_with_the_attempt(api: Deployment, one: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(events, "KEY_CHECK", 0.0)
+    monkeypatch.setattr(events, "KEY_CHECK_SECONDS", 0.0)
     child = one.child()
     with one.http.stream("GET", f"/runs/{child['id']}/events", params={"keep_alive": 1}) as streamed:
         api.store.attempts.release([one.fence])
         assert "run.completed" not in "".join(streamed.iter_text())
-    assert api.store.runs.run(RunId(child["id"]), None).status is RunStatus.QUEUED
+    assert api.store.runs.get_run(RunId(child["id"]), None).status is RunStatus.QUEUED
 
 
 def test_its_streams_are_few(one: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream, "MOST_OF_RUN", 2)
+    monkeypatch.setattr(stream, "MAX_READERS_PER_RUN", 2)
     reading: list[Iterator[str]] = []
     path = f"/runs/{one.child()['id']}/events"
     with ExitStack() as opened:
@@ -307,16 +307,16 @@ def test_its_streams_are_few(one: Agent, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_of_streams_that_are_opened_at_once_not_one_is_too_many(one: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream, "MOST_OF_RUN", 2)
+    monkeypatch.setattr(stream, "MAX_READERS_PER_RUN", 2)
     path = f"/runs/{one.child()['id']}/events"
-    under_way, goes_on, about = Semaphore(0), Event(), events._about
+    under_way, goes_on, about = Semaphore(0), Event(), events._resolve_subject
 
     def slowly(*args: Any) -> Any:
         under_way.release()
         assert goes_on.wait(20)
         return about(*args)
 
-    monkeypatch.setattr(events, "_about", slowly)
+    monkeypatch.setattr(events, "_target", slowly)
 
     def open_one(_number: int) -> int:
         with one.http.stream("GET", path, params={"keep_alive": 1}) as answer:
@@ -357,7 +357,7 @@ def test_the_client_inside_a_run(api: Deployment, one: Agent) -> None:
         run.client.close_session(child["session_id"])
         with pytest.raises(NotFound):
             run.client.run(one.run.id)
-    assert api.store.runs.run(RunId(child["id"]), None).run_class is RunClass.SUBAGENT
+    assert api.store.runs.get_run(RunId(child["id"]), None).run_class is RunClass.SUBAGENT
 
 
 def test_the_commands_inside_a_run(api: Deployment, one: Agent, monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> None:

@@ -71,7 +71,7 @@ def test_a_run_stream_tells_its_own_and_ends(apis):
     started = apis.start(session)
 
     def finish():
-        eventually(lambda: apis.state.streams._feeds)
+        eventually(lambda: apis.state.streams._buffers)
         apis.output(started, "hi")
         apis.settle(started)
 
@@ -83,7 +83,7 @@ def test_a_run_stream_tells_its_own_and_ends(apis):
     assert {event.run_id for event in got} == {second}
     numbers = [event.number for event in got]
     assert numbers == sorted(set(numbers))
-    eventually(lambda: not apis.state.streams._feeds, what="the stream has left nothing behind")
+    eventually(lambda: not apis.state.streams._buffers, what="the stream has left nothing behind")
     assert [event.type for event in client.stream(first, timeout=20)][-1] == "run.completed"
 
 
@@ -168,8 +168,8 @@ def test_the_store_may_go_away_and_come_back(api):
     events = client.stream(session, timeout=30)
     take(events, 1)
     run = api.start(session)
-    api.store.broken.add("events_since")
-    api.store.broken.add("events")
+    api.store.broken.add("list_events_since")
+    api.store.broken.add("list_events")
     seen = len(api.store.calls)
     api.store.__dict__["_inner"]  # the writer goes on through the same store object
     api.output(run, "a")
@@ -186,7 +186,7 @@ def test_readers_who_come_and_go_miss_nothing(apis, monkeypatch, feed):
 
     With a small feed they are also sent back to SQL all the time.
     """
-    monkeypatch.setattr(streams, "FEED", feed)
+    monkeypatch.setattr(streams, "MAX_BUFFERED_EVENTS", feed)
     client = apis.client()
     session, [run] = session_of(client)
     started = apis.start(session)
@@ -213,7 +213,7 @@ def test_readers_who_come_and_go_miss_nothing(apis, monkeypatch, feed):
     with ThreadPoolExecutor(8) as pool:
         readers = [pool.submit(read, index) for index in range(3)]
         writer = pool.submit(write)
-        eventually(lambda: apis.store.sessions.session(session, None).event_seq > 50, within=30)
+        eventually(lambda: apis.store.sessions.get_session(session, None).event_seq > 50, within=30)
         readers += [pool.submit(read, index) for index in range(3)]
         writer.result(60)
         for reader in readers:
@@ -266,7 +266,7 @@ def test_streams_end_when_the_process_stops(sqlite_url, tmp_path):
 
         reader = threading.Thread(target=read, daemon=True)
         reader.start()
-        eventually(lambda: api.state.streams._feeds)
+        eventually(lambda: api.state.streams._buffers)
         begun = time.monotonic()
         api.server.stop(timedelta(seconds=10))
         assert api.server.join(timedelta(seconds=10))
@@ -306,7 +306,7 @@ def test_many_idle_streams_cost_one_statement_a_second(api):
         begun = time.monotonic()
         await asyncio.to_thread(eventually, lambda: time.monotonic() - begun > 2.5)
         idle = api.store.calls[seen:]
-        assert api.state.streams.tailer._cursors[session] == api.store.sessions.session(session, None).event_seq
+        assert api.state.streams.tailer._cursors[session] == api.store.sessions.get_session(session, None).event_seq
         await asyncio.to_thread(api.output, started, "hello")
         await asyncio.wait_for(asyncio.gather(*(until(reader, b"hello") for reader, _ in watching)), 10)
         for _, writer in opened:
@@ -316,7 +316,7 @@ def test_many_idle_streams_cost_one_statement_a_second(api):
     idle = asyncio.run(scenario())
     assert set(idle) == {"events_since"}
     assert len(idle) <= 4
-    eventually(lambda: not api.state.streams._feeds, what="closed connections leave no feed behind")
+    eventually(lambda: not api.state.streams._buffers, what="closed connections leave no feed behind")
     assert not api.state.streams.tailer._cursors
 
 

@@ -9,9 +9,9 @@ import pytest
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
-from oah.core.model.session import Place
+from oah.core.model.session import Placement
 from oah.errors import Forbidden, InvalidRequest, LimitReached, NotFound
-from oah.ports.broker import ClaimRequest, Free, Target
+from oah.ports.broker import ClaimRequest, FreeRequest, TargetPlacement
 from tests.support import eventually
 from tests.support.api import EPOCH, WORKER
 
@@ -21,7 +21,7 @@ LANE = Lane("default", "shell")
 def submit(api, session: str) -> str:
     """A run of which the broker has heard."""
     run = api.client().submit(session, "echo hi")["id"]
-    eventually(lambda: api.broker.leases(EPOCH, [SessionId(session)])[0].place is Place.READY)
+    eventually(lambda: api.broker.get_leases(EPOCH, [SessionId(session)])[0].place is Placement.READY)
     return run
 
 
@@ -33,8 +33,8 @@ def claim(api, want: int = 1) -> list[str]:
 
 
 def free(api, session: str) -> None:
-    token = api.broker.leases(EPOCH, [SessionId(session)])[0].token
-    api.broker.free(EPOCH, [Free(SessionId(session), token, Target.IDLE)])
+    token = api.broker.get_leases(EPOCH, [SessionId(session)])[0].token
+    api.broker.free(EPOCH, [FreeRequest(SessionId(session), token, TargetPlacement.IDLE)])
 
 
 def test_a_pause_stops_claims_at_once_and_says_so(api) -> None:

@@ -15,10 +15,10 @@ from oah.api import state
 from oah.core.model.ids import RunId, WorkerId
 from oah.core.model.question import Choice, DialogKind, Question
 from oah.core.model.run import RunStatus
-from oah.ports.commands import CommandKind, Delivery
-from oah.ports.questions import Asked
-from oah.ports.steps import Inside
-from oah.ports.store import RunFence, Started
+from oah.ports.commands import CommandKind, InputDelivery
+from oah.ports.questions import NewQuestion
+from oah.ports.steps import RunCaller
+from oah.ports.store import RunFence, StartedRun
 from oah.services.run_keys import run_key
 from tests.support import eventually
 from tests.support.api import WORKER, Deployment
@@ -27,7 +27,7 @@ from tests.support.api import WORKER, Deployment
 class Agent:
     """The agent of an attempt, as the API sees it."""
 
-    def __init__(self, api: Deployment, started: Started) -> None:
+    def __init__(self, api: Deployment, started: StartedRun) -> None:
         self.run, self.fence = started.run, api.fence(started)
         headers = {"authorization": f"Bearer {run_key(self.fence)}"}
         self.http = httpx.Client(base_url=api.url, headers=headers, timeout=20)
@@ -112,7 +112,7 @@ def test_progress_and_waiting(api: Deployment, agent: Agent) -> None:
         assert (shown["status"], shown["wait_reason"]["code"]) == ("waiting_tool", "waiting_input")
         assert shown["wait_reason"]["asked"] == "may I?" and shown["wait_reason"]["since"]
     assert agent.say("resume").json()["status"] == "running"
-    events = api.store.events.events(agent.run.session_id, after=0, limit=100)
+    events = api.store.events.list_events(agent.run.session_id, after=0, limit=100)
     assert [one.type for one in events][-3:] == ["run.progress", "run.waiting_tool", "run.resumed"]
     assert events[-3].data == {"text": "half way", "percent": 50.0}
     assert (events[-2].data["reason"], events[-1].data["by"]) == ("may I?", "agent")
@@ -198,7 +198,7 @@ def test_a_key_cannot_be_made_up(api: Deployment, agent: Agent) -> None:
 class Owner:
     """What the run's worker does with the commands for it, in a thread."""
 
-    def __init__(self, api: Deployment, agent: Agent, delivery: Delivery) -> None:
+    def __init__(self, api: Deployment, agent: Agent, delivery: InputDelivery) -> None:
         self.taken: list[tuple[CommandKind, str]] = []
         self._thread = threading.Thread(target=self._serve, args=(api, agent, delivery), daemon=True)
 
@@ -209,13 +209,13 @@ class Owner:
     def __exit__(self, *_: object) -> None:
         self._thread.join(20)
 
-    def _serve(self, api: Deployment, agent: Agent, delivery: Delivery) -> None:
+    def _serve(self, api: Deployment, agent: Agent, delivery: InputDelivery) -> None:
         commands = eventually(lambda: api.store.commands.take_commands(WorkerId(WORKER)))
         for command in commands:
             self.taken.append((command.kind, str(command.data["text"])))
-            inside = Inside(RunId(agent.run.id), fence=agent.fence, by=command.by)
+            inside = RunCaller(RunId(agent.run.id), fence=agent.fence, by=command.by)
             api.store.steps.resume_run(inside)
-            api.store.steps.input_given(inside, command.id, delivery, resumed=True)
+            api.store.steps.complete_input_command(inside, command.id, delivery, resumed=True)
 
 
 def give(api: Deployment, agent: Agent, text: str = "yes") -> httpx.Response:
@@ -223,38 +223,38 @@ def give(api: Deployment, agent: Agent, text: str = "yes") -> httpx.Response:
         return http.post(f"/v1/runs/{agent.run.id}/input", json={"input": text})
 
 
-@pytest.mark.parametrize("delivery", [Delivery.DELIVERED, Delivery.UNVERIFIED])
-def test_input_is_delivered_and_the_run_goes_on(api: Deployment, agent: Agent, delivery: Delivery) -> None:
+@pytest.mark.parametrize("delivery", [InputDelivery.DELIVERED, InputDelivery.UNVERIFIED])
+def test_input_is_delivered_and_the_run_goes_on(api: Deployment, agent: Agent, delivery: InputDelivery) -> None:
     agent.say("wait", reason="may I?")
     with Owner(api, agent, delivery) as owner:
         answer = give(api, agent)
     assert answer.status_code == 202, answer.text
     assert (answer.json()["delivery"], answer.json()["status"]) == (delivery, "running")
     assert owner.taken == [(CommandKind.INPUT, "yes")]
-    event = api.store.events.events(agent.run.session_id, after=0, limit=100)[-1]
+    event = api.store.events.list_events(agent.run.session_id, after=0, limit=100)[-1]
     assert event.type == "run.resumed" and event.data["by"].startswith("key:")
 
 
 @pytest.mark.parametrize(
-    ("delivery", "code"), [(Delivery.MISSED, "run_not_waiting"), (Delivery.UNSUPPORTED, "input_unsupported")]
+    ("delivery", "code"), [(InputDelivery.MISSED, "run_not_waiting"), (InputDelivery.UNSUPPORTED, "input_unsupported")]
 )
 def test_input_that_was_not_typed_leaves_the_run_waiting(
-    api: Deployment, agent: Agent, delivery: Delivery, code: str
+    api: Deployment, agent: Agent, delivery: InputDelivery, code: str
 ) -> None:
     agent.say("wait", reason="may I?")
     with Owner(api, agent, delivery):
         answer = give(api, agent)
     assert (answer.status_code, answer.json()["code"]) == (409, code)
-    assert api.store.runs.run(agent.run.id, None).status is RunStatus.WAITING_TOOL
-    [step] = api.store.runs.steps(agent.run.id)
+    assert api.store.runs.get_run(agent.run.id, None).status is RunStatus.WAITING_TOOL
+    [step] = api.store.runs.list_steps(agent.run.id)
     assert (step.name, step.ended_at) == ("may I?", None)
 
 
 def test_inputs_that_wait_leave_room_for_everybody_else(api: Deployment, agent: Agent) -> None:
     agent.say("wait", reason="may I?")
     with ExitStack() as others:
-        for _ in range(state.STEERS_AT_ONCE):
-            others.enter_context(api.state.steering())
+        for _ in range(state.MAX_CONCURRENT_STEERS):
+            others.enter_context(api.state.reserve_steer())
         answer = give(api, agent)
     assert (answer.status_code, answer.headers["retry-after"]) == (503, "2")
     assert api.store.commands.take_commands(WorkerId(WORKER)) == [], "nothing was said"
@@ -278,12 +278,12 @@ def test_only_text_is_typed(api: Deployment, agent: Agent, text: str) -> None:
 def test_an_owner_that_does_not_answer_is_an_unavailable_one(
     api: Deployment, agent: Agent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("oah.services.steer.PATIENCE", timedelta(seconds=0.3))
+    monkeypatch.setattr("oah.services.steer.DELIVERY_TIMEOUT", timedelta(seconds=0.3))
     agent.say("wait", reason="may I?")
     answer = give(api, agent)
     assert (answer.status_code, answer.json()["code"]) == (503, "worker_silent")
     assert api.store.commands.take_commands(WorkerId(WORKER)) == [], "and will not be said later"
-    assert api.store.runs.run(agent.run.id, None).status is RunStatus.WAITING_TOOL
+    assert api.store.runs.get_run(agent.run.id, None).status is RunStatus.WAITING_TOOL
 
 
 # --- what its program asks -------------------------------------------------------------------------------------------
@@ -300,8 +300,8 @@ QUESTION = Question(
 @pytest.fixture
 def asked(api: Deployment, agent: Agent) -> Agent:
     """Its program asks, and no slot is used."""
-    [reply] = api.store.questions.ask(
-        [Asked(agent.fence, "k", "permission: rm", QUESTION.document(), timedelta(hours=1))]
+    [reply] = api.store.questions.record_questions(
+        [NewQuestion(agent.fence, "k", "permission: rm", QUESTION.to_dict(), timedelta(hours=1))]
     )
     assert reply.number == 1
     return agent
@@ -331,7 +331,9 @@ def test_an_answer_is_taken_once_and_its_owner_is_told_to_look(api: Deployment, 
         1,
         "waiting_tool",
     )
-    assert api.store.steps.waits_for([asked.run.id])[asked.run.id].data["answer"]["text"] == "2", "a choice, by its key"
+    assert api.store.steps.get_open_waits([asked.run.id])[asked.run.id].data["answer"]["text"] == "2", (
+        "a choice, by its key"
+    )
     again = give(api, asked, "yes")
     assert (again.status_code, again.json()["code"]) == (409, "already_answered")
     assert api.store.commands.take_commands(WorkerId(WORKER)) == [], "it is no command: it waits for a slot"
@@ -341,7 +343,7 @@ def test_what_is_no_answer_is_refused_with_what_would_be(api: Deployment, asked:
     answer = give(api, asked, "perhaps")
     assert (answer.status_code, answer.json()["code"]) == (400, "answer_unfit")
     assert answer.json()["hint"] == "1 (Yes); 2 (No)"
-    assert api.store.runs.run(asked.run.id, None).status is RunStatus.WAITING_TOOL
+    assert api.store.runs.get_run(asked.run.id, None).status is RunStatus.WAITING_TOOL
     with api.http("runner") as http:
         other = http.post(f"/v1/runs/{asked.run.id}/input", json={"input": "yes", "question": 7})
         assert (other.status_code, other.json()["code"]) == (409, "question_over")

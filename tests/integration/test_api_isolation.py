@@ -11,12 +11,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from oah.api.app import create_app
-from oah.api.auth import REMEMBERED_SECONDS
+from oah.api.auth import KEY_CACHE_SECONDS
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.rollout import Member, RolloutRules
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
 from oah.ports.audit import AuditFilter
-from oah.ports.dead_letters import LetterKind, NewLetter
+from oah.ports.dead_letters import DeadLetterKind, NewDeadLetter
 from oah.services import keys
 from oah.services.run_keys import run_key
 from tests.support.api import SECRETS, Deployment
@@ -82,8 +82,8 @@ def operations(document):
 
 def bury(api: Deployment, session: str) -> str:
     """A dead letter of the default workspace."""
-    kind = LetterKind.MESSAGE
-    letter = NewLetter(
+    kind = DeadLetterKind.MESSAGE
+    letter = NewDeadLetter(
         id="dl_isolation", workspace_id=DEFAULT_WORKSPACE, kind=kind, subject="m1", code="lost", reason="secret words"
     )
     api.store.dead_letters.add_dead_letter(replace(letter, session_id=SessionId(session)))
@@ -173,27 +173,27 @@ def call(shared_api):
 
 def snapshot(api: Deployment, ids):
     return (
-        api.store.sessions.session(ids["session_id"], None),
-        api.store.runs.run(ids["run_id"], None),
-        api.store.runs.queue_of(ids["session_id"], limit=100),
-        api.store.dead_letters.dead_letter(ids["dead_letter"], None),
-        api.store.jobs.jobs(None).items,
-        len(api.store.audit_log.audit_rows(AuditFilter(subject=ids["run_id"])).items),
-        api.store.webhooks.webhooks(None).items,
-        api.store.deliveries.deliveries(ids["webhook_id"], None).items,
+        api.store.sessions.get_session(ids["session_id"], None),
+        api.store.runs.get_run(ids["run_id"], None),
+        api.store.runs.list_session_queue(ids["session_id"], limit=100),
+        api.store.dead_letters.get_dead_letter(ids["dead_letter"], None),
+        api.store.jobs.list_jobs(None).items,
+        len(api.store.audit_log.list_audit_entries(AuditFilter(subject=ids["run_id"])).items),
+        api.store.webhooks.list_webhooks(None).items,
+        api.store.deliveries.list_deliveries(ids["webhook_id"], None).items,
         _mail(api, ids["address"]),
-        api.store.schedules.schedules(None).items,
+        api.store.schedules.list_schedules(None).items,
         api.store.firings.firings(ids["schedule_id"]),
-        api.store.access.workspace("default"),
-        (api.store.pauses.pauses(), api.store.pauses.caps()),
-        sorted(one.name for one in api.store.access.workspaces()),
-        [(one.id, one.revoked_at) for one in api.store.access.keys(DEFAULT_WORKSPACE)],
-        len(api.store.sessions.sessions(DEFAULT_WORKSPACE).items),
+        api.store.access.get_workspace("default"),
+        (api.store.pauses.list_pauses(), api.store.pauses.list_caps()),
+        sorted(one.name for one in api.store.access.list_workspaces()),
+        [(one.id, one.revoked_at) for one in api.store.access.list_keys(DEFAULT_WORKSPACE)],
+        len(api.store.sessions.list_sessions(DEFAULT_WORKSPACE).items),
     )
 
 
 def _mail(api: Deployment, address):
-    mailbox = api.store.mailboxes.mailbox(DEFAULT_WORKSPACE, address)
+    mailbox = api.store.mailboxes.get_mailbox(DEFAULT_WORKSPACE, address)
     [held] = api.store.message_traces.trace_message(
         api.store.messages.list_messages(mailbox.id).items[0].id, None
     ).groups
@@ -201,7 +201,7 @@ def _mail(api: Deployment, address):
         mailbox,
         api.store.messages.list_messages(mailbox.id).items,
         held,
-        api.store.mailboxes.mailboxes(DEFAULT_WORKSPACE).items,
+        api.store.mailboxes.list_mailboxes(DEFAULT_WORKSPACE).items,
     )
 
 
@@ -409,16 +409,16 @@ def test_keys_over_http(shared_api):
 
 
 def test_secrets_are_stored_as_digests(shared_api):
-    stored = repr(shared_api.store.access.keys(None))
+    stored = repr(shared_api.store.access.list_keys(None))
     for secret in shared_api.secrets.values():
         assert secret not in stored
-        assert shared_api.store.access.key_by_digest(secret) is None
-        assert shared_api.store.access.key_by_digest(keys.digest(secret)) is not None
+        assert shared_api.store.access.get_key_by_digest(secret) is None
+        assert shared_api.store.access.get_key_by_digest(keys.digest(secret)) is not None
 
 
 def test_a_key_revoked_elsewhere_works_for_a_bounded_time(shared_api):
     """Keys are remembered for a moment; the bound is part of the promise."""
-    assert REMEMBERED_SECONDS <= 2
+    assert KEY_CACHE_SECONDS <= 2
     made = keys.create(
         shared_api.store.access,
         shared_api.ids,
@@ -427,14 +427,14 @@ def test_a_key_revoked_elsewhere_works_for_a_bounded_time(shared_api):
         scopes=frozenset({Scope.READ}),
     )
     keyring = shared_api.state.keyring
-    assert keyring.remembered(made.secret) is None
+    assert keyring.get_cached(made.secret) is None
     keyring.look_up(made.secret)
-    assert keyring.remembered(made.secret).id == made.key.id
+    assert keyring.get_cached(made.secret).id == made.key.id
     keys.revoke(shared_api.store.access, made.key.id)
     digest = keys.digest(made.secret)
     key, until = keyring._seen[digest]
-    keyring._seen[digest] = (key, until - REMEMBERED_SECONDS - 0.001)
-    assert keyring.remembered(made.secret) is None, "after that SQL is asked again"
+    keyring._seen[digest] = (key, until - KEY_CACHE_SECONDS - 0.001)
+    assert keyring.get_cached(made.secret) is None, "after that SQL is asked again"
 
 
 def test_workspaces_over_http(shared_api):

@@ -159,17 +159,19 @@ def test_who_sends_elsewhere_is_heard_too(apis: Deployment) -> None:
     mailbox = client.create_mailbox()
     reader = Reader(client, mailbox["address"])
     eventually(lambda: readers(apis) == 1)
-    from oah.services.post import Post
+    from oah.services.post import MailboxService
 
-    elsewhere = Post(apis.store, apis.broker, apis.ids, MailRules(), apis.context.telemetry)
-    from oah.ports.mailboxes import Outgoing
+    elsewhere = MailboxService(apis.store, apis.broker, apis.ids, MailRules(), apis.context.telemetry)
+    from oah.ports.mailboxes import OutgoingMessage
 
     def send(payload: bytes) -> None:
-        elsewhere.send([Outgoing(workspace_id=mailbox["workspace_id"], address=mailbox["address"], payload=payload)])
+        elsewhere.send(
+            [OutgoingMessage(workspace_id=mailbox["workspace_id"], address=mailbox["address"], payload=payload)]
+        )
 
     send(b"with a hint")
     assert reader.wait(1) == ["with a hint"]
-    apis.broker.broken.add("publish_mail")
+    apis.broker.broken.add("publish_mailbox_hints")
     with suppress(Unavailable):
         send(b"without")
     assert reader.wait(2) == ["with a hint", "without"]
@@ -203,7 +205,7 @@ def test_a_slow_reader_holds_a_batch_and_the_urgent_overtakes(shared_api: Deploy
         eventually(lambda: readers(shared_api) == 1)
         eventually(lambda: next(lines).startswith("id:"))
         client.send_message(box, "now", priority="critical")
-        time_over = time.monotonic() + subscriptions.HASTE
+        time_over = time.monotonic() + subscriptions.STALE_AFTER_CHANGE_SECONDS
         eventually(lambda: time.monotonic() > time_over)
         order = []
         for line in lines:
@@ -219,7 +221,7 @@ def test_a_slow_reader_holds_a_batch_and_the_urgent_overtakes(shared_api: Deploy
 def test_one_key_may_have_so_many_readers(
     shared_api: Deployment, client: Client, box: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("oah.api.mail.MOST_OF_ONE", 1)
+    monkeypatch.setattr("oah.api.mail.MAX_READERS_PER_KEY", 1)
     with stream(shared_api, box):
         eventually(lambda: readers(shared_api) == 1)
         with shared_api.http("runner") as http:
@@ -228,7 +230,7 @@ def test_one_key_may_have_so_many_readers(
             waiting = http.post(f"/v1/mailboxes/{box}/receive", json={"wait_seconds": 5})
             assert (waiting.status_code, waiting.json()["code"]) == (429, "too_many_readers")
             assert http.post(f"/v1/mailboxes/{box}/receive", json={}).status_code == 200, "this one does not wait"
-        monkeypatch.setattr(bells, "MOST_READERS", 1)
+        monkeypatch.setattr(bells, "MAX_READERS", 1)
         with shared_api.http("operator") as http:
             answer = http.get(f"/v1/mailboxes/{box}/subscribe")
             assert (answer.status_code, answer.json()["code"]) == (503, "too_many_readers")
@@ -294,13 +296,13 @@ def test_who_does_not_acknowledge_in_time_loses_it_and_who_extends_does_not(apis
     client.send_message(box, "lost")
     [lost] = client.receive_messages(box)
     assert lost["payload"] == b"lost"
-    apis.store.message_expiry.sweep_mail()
-    again = eventually(lambda: apis.store.message_expiry.sweep_mail() and client.receive_messages(box), within=10)
+    apis.store.message_expiry.sweep_mailboxes()
+    again = eventually(lambda: apis.store.message_expiry.sweep_mailboxes() and client.receive_messages(box), within=10)
     assert (again[0]["payload"], again[0]["attempt"]) == (b"lost", 2)
     with pytest.raises((Conflict, NotFound)):
         client.ack_message(lost["lease_id"])
     eventually(lambda: time.monotonic() - begun > 3.5, what="the first lease would have ended")
-    apis.store.message_expiry.sweep_mail()
+    apis.store.message_expiry.sweep_mailboxes()
     client.ack_message(leased["lease_id"])
 
 
@@ -414,8 +416,8 @@ def test_only_some_priorities_are_taken(client: Client, box: str, shared_api: De
 
 
 def test_a_stream_ends_with_its_key(shared_api: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("oah.api.subscriptions.ALLOWED", 0.0)
-    monkeypatch.setattr("oah.api.auth.REMEMBERED_SECONDS", 0.0)
+    monkeypatch.setattr("oah.api.subscriptions.ACCESS_CHECK_SECONDS", 0.0)
+    monkeypatch.setattr("oah.api.auth.KEY_CACHE_SECONDS", 0.0)
     client = shared_api.client()
     box = client.create_mailbox()["address"]
     client.send_message(box, b"one")
@@ -433,7 +435,7 @@ def test_a_stream_ends_with_its_key(shared_api: Deployment, monkeypatch: pytest.
 
 
 def test_a_stream_of_an_agent_ends_with_its_attempt(shared_api: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(subscriptions, "ALLOWED", 0.0)
+    monkeypatch.setattr(subscriptions, "ACCESS_CHECK_SECONDS", 0.0)
     with shared_api.http() as http:
         session = http.post("/v1/sessions", json={"agent": "shell"}).json()["id"]
         http.post(f"/v1/sessions/{session}/runs", json={"input": "x"})
@@ -457,7 +459,7 @@ def test_a_stream_of_an_agent_ends_with_its_attempt(shared_api: Deployment, monk
 
 
 def test_limits_of_an_agent_are_its_own(shared_api: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("oah.api.mail.MOST_OF_RUN", 0)
+    monkeypatch.setattr("oah.api.mail.MAX_READERS_PER_RUN", 0)
     with shared_api.http() as http:
         session = http.post("/v1/sessions", json={"agent": "shell"}).json()["id"]
         http.post(f"/v1/sessions/{session}/runs", json={"input": "x"})
@@ -487,10 +489,10 @@ def test_a_store_that_is_away_ends_the_stream_and_the_client_comes_back(api: Dep
     eventually(lambda: readers(api) == 1)
     client.send_message(box, "1")
     reader.wait(1)
-    api.store.broken.add("ready_messages")
+    api.store.broken.add("read_messages")
     client.send_message(box, "2")
     eventually(lambda: readers(api) == 0)
-    api.store.broken.discard("ready_messages")
+    api.store.broken.discard("read_messages")
     assert reader.wait(2) == ["1", "2"]
 
 

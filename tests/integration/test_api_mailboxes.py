@@ -16,7 +16,7 @@ import pytest
 
 from oah.client import Client
 from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound, PayloadTooLarge
-from oah.services.post import MailRules, Post
+from oah.services.post import MailboxService, MailRules
 from oah.services.run_keys import run_key
 from oah.settings import AuthMode
 from tests.support import eventually
@@ -286,7 +286,7 @@ def test_broken_json_is_no_payload(http: httpx.Client, client: Client, box: str)
 
 
 def test_limits_are_typed_refusals(apis: Deployment) -> None:
-    post: Post = apis.context.post
+    post: MailboxService = apis.context.post
     post.rules = MailRules(max_payload_bytes=1_000, max_messages=3, max_mailboxes=2)
     client = apis.client("runner")
     box = client.create_mailbox("small")["address"]

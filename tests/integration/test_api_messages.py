@@ -5,7 +5,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from oah.ports.messages import Injected
+from oah.ports.messages import InjectionReport
 from oah.ports.store import RunFence
 from oah.services.run_keys import run_key
 from tests.support.api import Deployment
@@ -81,8 +81,8 @@ def test_the_agent_reads_and_acknowledges_with_the_key_of_its_run(api: Deploymen
     fence, agent = begin(api, session)
     with agent:
         [message] = api.store.agent_messages.take_messages(fence, limit=1, most_attempts=5).messages
-        done = Injected(message_id=message.message_id, delivery_id=message.delivery_id, outcome="confirmed")
-        api.store.agent_messages.injected(fence, [done])
+        done = InjectionReport(message_id=message.message_id, delivery_id=message.delivery_id, outcome="confirmed")
+        api.store.agent_messages.record_injections(fence, [done])
         assert agent.get(f"/v1/sessions/{session}/messages/{sent['id']}").json()["text"] == "for you"
         for wrong in (-1, 10**30):
             refused = agent.post(f"/v1/sessions/{session}/messages/ack", json={"up_to": wrong})

@@ -13,15 +13,15 @@ from sqlalchemy import create_engine, text
 
 from oah.cli.main import oah
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.policy.quantiles import bucket
+from oah.core.policy.quantiles import bucket_index
 from oah.errors import Forbidden, NotFound, Unavailable
 from oah.ports.audit import AuditFilter
 from oah.ports.broker import WorkspaceLimit
-from oah.ports.scaling import NewDecision, Outcome
-from oah.services.measure import MeasureQueues
-from oah.services.measure_pools import MeasurePools
-from oah.services.place import Places
-from oah.services.signals import PoolSignals
+from oah.ports.scaling import NewDecision, ScaleOutcome
+from oah.services.measure import QueueGauges
+from oah.services.measure_pools import PoolGauges
+from oah.services.place import SessionPlacement
+from oah.services.signals import PoolLoadReader
 from tests.support.api import EPOCH, Deployment
 
 HOUR = timedelta(hours=1)
@@ -39,8 +39,8 @@ def submit(apis: Deployment, agent: str, count: int, *, pool: str = "default", *
 
 
 def heard(apis: Deployment, sessions: list[str]) -> None:
-    queued = apis.store.queues.queued_sessions_of([SessionId(each) for each in sessions], EPOCH)
-    Places(apis.store, apis.broker).put(EPOCH, queued)
+    queued = apis.store.queues.get_queued_sessions([SessionId(each) for each in sessions], EPOCH)
+    SessionPlacement(apis.store, apis.broker).put(EPOCH, queued)
 
 
 def take(apis: Deployment, session: str) -> Any:
@@ -58,9 +58,9 @@ def trusted(apis: Deployment) -> None:
 def measured(apis: Deployment) -> dict[str, float]:
     """What the leader would show, as a scrape has it: series → value."""
     context = apis.context
-    signals = PoolSignals(apis.store.recovery, apis.store.stats, apis.broker, context.clock, trust=timedelta(0))
-    MeasureQueues(apis.store, apis.broker, context.telemetry, HOUR, context.clock)()
-    MeasurePools(context.telemetry, signals)()
+    signals = PoolLoadReader(apis.store.recovery, apis.store.stats, apis.broker, context.clock, trust=timedelta(0))
+    QueueGauges(apis.store, apis.broker, context.telemetry, HOUR, context.clock)()
+    PoolGauges(context.telemetry, signals)()
     lines = re.findall(r"^(oah_[^ ]+) ([0-9.e+-]+)$", apis.client().metrics(), re.MULTILINE)
     return {name: float(value) for name, value in lines}
 
@@ -102,9 +102,9 @@ def busy_fleet(apis: Deployment) -> None:
     client.submit(ready[0], "later", delay=HOUR)
     held = submit(apis, "shell", 1)
     client.pause_session(held[0])
-    waits = {"interactive": {bucket(0.1): 19, bucket(4): 1}, "subagent": {bucket(2): 1}}
+    waits = {"interactive": {bucket_index(0.1): 19, bucket_index(4): 1}, "subagent": {bucket_index(2): 1}}
     apis.report_worker(name="w1", slots=4, slots_max=8, busy=2, waits=waits, waits_now=waits)
-    apis.report_worker(name="w2", slots=4, busy=1, pool="gpu", waits={"background": {bucket(30): 2}})
+    apis.report_worker(name="w2", slots=4, busy=1, pool="gpu", waits={"background": {bucket_index(30): 2}})
     apis.report_worker(name="w3", slots=4, busy=0, cordoned=True)
 
 
@@ -161,9 +161,9 @@ def test_figures_agree_wherever_they_are_asked_for(apis: Deployment) -> None:
 
 def test_what_a_cap_keeps_out_is_shown_and_is_no_load(apis: Deployment) -> None:
     trusted(apis)
-    [workspace] = [one for one in apis.store.access.workspaces() if one.name == "default"]
+    [workspace] = [one for one in apis.store.access.list_workspaces() if one.name == "default"]
     submit(apis, "shell", 5)
-    apis.broker.limits(EPOCH, [WorkspaceLimit(WorkspaceId(workspace.id), 1, 2)])
+    apis.broker.set_workspace_limits(EPOCH, [WorkspaceLimit(WorkspaceId(workspace.id), 1, 2)])
     found = apis.client().pool("default")
     assert (found["ready"], found["capped"], found["load"]) == (2, 3, 2)
     assert apis.client().queue()["cappedReadySessionCount"] == 3
@@ -180,7 +180,7 @@ def test_a_pool_with_its_workers_and_decisions(apis: Deployment) -> None:
         apis.store.scaling.add_decision(
             NewDecision(
                 id=f"d{number}", pool="default", target="none", holder="here", current=number, desired=number + 1,
-                reason="scale_up", outcome=Outcome.SCALED, inputs={"ready": 3},
+                reason="scale_up", outcome=ScaleOutcome.SCALED, inputs={"ready": 3},
             )
         )  # fmt: skip
     found = client.pool("default")
@@ -216,9 +216,9 @@ def test_an_autoscaler_holds_while_the_load_could_be_more(apis: Deployment) -> N
 def test_the_leader_forgets_pools_that_are_empty_and_everything_when_it_leads_no_more(apis: Deployment) -> None:
     context = apis.context
     session = submit(apis, "shell", 1)[0]
-    measure = MeasurePools(
+    measure = PoolGauges(
         context.telemetry,
-        PoolSignals(apis.store.recovery, apis.store.stats, apis.broker, context.clock, trust=timedelta(0)),
+        PoolLoadReader(apis.store.recovery, apis.store.stats, apis.broker, context.clock, trust=timedelta(0)),
     )
     measure()
     assert context.telemetry.value("oah_pool_load", pool="default") == 1
@@ -226,8 +226,8 @@ def test_the_leader_forgets_pools_that_are_empty_and_everything_when_it_leads_no
     measure()
     assert context.telemetry.value("oah_pool_load", pool="default") is None
     measure.clear()
-    unsure = MeasurePools(
-        context.telemetry, PoolSignals(apis.store.recovery, apis.store.stats, apis.broker, context.clock, trust=HOUR)
+    unsure = PoolGauges(
+        context.telemetry, PoolLoadReader(apis.store.recovery, apis.store.stats, apis.broker, context.clock, trust=HOUR)
     )
     submit(apis, "shell", 1)
     unsure()
@@ -238,7 +238,7 @@ def test_the_leader_forgets_pools_that_are_empty_and_everything_when_it_leads_no
 
 
 def test_the_queue_is_repaired_over_http(apis: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("oah.services.ready_queue.SECOND_LOOK", 0.01)
+    monkeypatch.setattr("oah.services.ready_queue.RECHECK_DELAY_SECONDS", 0.01)
     client = apis.client()
     fine, lost = submit(apis, "shell", 2)
     apis.broker.cancel(EPOCH, [SessionId(lost)])
@@ -255,7 +255,7 @@ def test_the_queue_is_repaired_over_http(apis: Deployment, monkeypatch: pytest.M
     assert (done["repaired"], done["left"], done["queued_sessions"]) == ([lost], 0, 2)
     assert client.queue_session(lost)["broker"]["place"] == client.queue_session(fine)["broker"]["place"] == "ready"
     assert sum(page["reconciled"] for page in client.repair_queue(reconcile=True)) == 2
-    rows = apis.store.audit_log.audit_rows(AuditFilter(action="queue.repaired")).items
+    rows = apis.store.audit_log.list_audit_entries(AuditFilter(action="queue.repaired")).items
     assert [(row.data["repaired"], row.data["reconciled"]) for row in rows] == [(0, 2), (1, 0)]
     inspected = cli(apis, "queue", "inspect", lost)
     assert (inspected["broker"]["place"], len(inspected["queue"])) == ("ready", 1)

@@ -18,10 +18,10 @@ from oah.api.server import Server
 from oah.core.model.ids import ClaimToken
 from oah.core.model.lane import Lane
 from oah.core.model.run import Outcome, ReadyClass, RunStatus
-from oah.core.model.session import Place
+from oah.core.model.session import Placement
 from oah.core.model.worker import WorkerState
 from oah.errors import Backpressure, InvalidRequest, NotFound, Unavailable
-from oah.ports.broker import ClaimRequest, Free, Target, WakeKind
+from oah.ports.broker import ClaimRequest, FreeRequest, TargetPlacement, WakeKind
 from oah.ports.store import RecoveryAction, RecoveryWrite, Settlement
 from oah.services import keys
 from oah.settings import AuthMode
@@ -79,7 +79,7 @@ def test_what_was_accepted_last_is_heard_before_the_end(sqlite_url, tmp_path):
         client.submit(session, "x")
         api.server.stop(timedelta(seconds=5))
         assert api.server.join(timedelta(seconds=10))
-        assert not api.store.queues.unheard(EPOCH, older_than=timedelta(0), limit=10)
+        assert not api.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=10)
     broker.close()
 
 
@@ -154,10 +154,10 @@ def test_the_first_start_makes_an_admin_key(store, tmp_path):
     assert path == tmp_path / "admin.key"
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
     secret = path.read_text().strip()
-    assert keys.known(store.access, clock, secret).workspace_id is None
+    assert keys.authenticate(store.access, clock, secret).workspace_id is None
     assert ensure_admin_key(store.access, clock, ids, tmp_path) == path, "a second start keeps it"
     assert path.read_text().strip() == secret
-    assert len(store.access.keys(None)) == 1
+    assert len(store.access.list_keys(None)) == 1
     assert sorted(os.listdir(tmp_path)) == sorted({"admin.key", *[n for n in os.listdir(tmp_path) if "oah.db" in n]})
 
 
@@ -173,7 +173,7 @@ def test_a_key_file_of_another_database_is_replaced(store, tmp_path):
     for rubbish in (b"oahk_" + b"0" * 32, b"\xff\xfe", b""):
         (tmp_path / "admin.key").write_bytes(rubbish)
     path = ensure_admin_key(store.access, clock, ids, tmp_path)
-    assert keys.known(store.access, clock, path.read_text().strip())
+    assert keys.authenticate(store.access, clock, path.read_text().strip())
 
 
 def test_the_first_key_needs_the_store(tmp_path):
@@ -254,7 +254,7 @@ def test_own_workers_are_local(sqlite_url, tmp_path):
 def test_the_controllers_view(apis):
     client = apis.client()
     assert client.controller()["leader"] is None
-    assert apis.broker.lead("controller-1", lease=timedelta(seconds=30))
+    assert apis.broker.acquire_leadership("controller-1", lease=timedelta(seconds=30))
     found = client.controller()
     assert found["leader"] == "controller-1"
     assert found["epoch"]["id"] == found["epoch"]["broker_id"] == EPOCH
@@ -297,7 +297,7 @@ def test_backpressure_leaves_the_rest_to_the_relay(api):
     assert client.submit(session, "1")["status"] == "queued"
     eventually(lambda: api.state.hearing.dropped == 1)
     api.broker.on()
-    assert len(api.store.queues.unheard(EPOCH, older_than=timedelta(0), limit=10)) == 1
+    assert len(api.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=10)) == 1
 
 
 def test_before_the_first_epoch_runs_are_accepted(sqlite_url, tmp_path):
@@ -330,8 +330,8 @@ def test_the_owner_of_a_parked_session_is_called(apis):
     eventually(lambda: apis.broker.claim(EPOCH, request).sessions)
     started = apis.start(session, token)
     apis.store.attempts.settle([Settlement(apis.fence(started), Outcome(RunStatus.COMPLETED), keep_owner=True)])
-    apis.broker.free(EPOCH, [Free(session, token, Target.PARKED)])
-    assert apis.broker.leases(EPOCH, [session])[0].place is Place.PARKED
+    apis.broker.free(EPOCH, [FreeRequest(session, token, TargetPlacement.PARKED)])
+    assert apis.broker.get_leases(EPOCH, [session])[0].place is Placement.PARKED
     while apis.broker.wait(WORKER, [lane], timeout=timedelta(milliseconds=10)) is not None:
         pass
     client.submit(session, "2")
@@ -343,7 +343,7 @@ def test_the_recovery_overview(apis):
     session = client.create_session("shell")["id"]
     run = client.submit(session, "1")["id"]
     apis.start(session)
-    [owner] = apis.store.owners.owners_of([session])
+    [owner] = apis.store.owners.get_owners([session])
     write = RecoveryWrite(owner, RecoveryAction.QUARANTINE, "requeue_running", 3, "worker_lost", "leader")
     assert apis.store.recovery.apply_recovery([write])[0].applied
     found = client.recovery()

@@ -17,7 +17,7 @@ from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store import RecoveryAction, RecoveryWrite
 from oah.runtime.loop import Loop
 from oah.services import requeue
-from oah.services.jobs import TASK, RunJob, TellAgain
+from oah.services.jobs import TASK, ReenqueueStalled, RunJob
 from tests.support.api import Deployment, deploy
 from tests.support.servers_redis import FakeServer
 from tests.support.waiting import eventually
@@ -26,7 +26,7 @@ LONG = timedelta(minutes=1)
 
 
 def performer(api: Deployment, queue: InlineJobQueue) -> Loop:
-    work = requeue.RequeueWork(api.store, api.broker, api.store.recovery.current_epoch)
+    work = requeue.RequeueJobHandler(api.store, api.broker, api.store.recovery.current_epoch)
     handlers = {TASK: RunJob(api.store.jobs, {requeue.KIND: work}, SystemClock(), SystemIds(), "here", LONG)}
     loop = Loop("jobs", lambda: queue.perform(handlers, lambda: True), interval=LONG, clock=SystemClock())
     queue.on_work = loop.wake
@@ -137,7 +137,7 @@ def test_a_filter_is_a_job_with_an_answer_for_each(system: Deployment) -> None:
     assert [run["status"] for run in client.runs(status="failed")] == []
     audited = client.audit(action="run.requeued")
     assert {row["data"]["job_id"] for row in audited} == {job["id"]} and len(audited) == 12
-    assert sum(lane.sessions for lane in system.broker.figures().ready) == 1, "the broker has heard"
+    assert sum(lane.sessions for lane in system.broker.queue_stats().ready) == 1, "the broker has heard"
     assert client.jobs(kind="requeue", state="completed")[0]["id"] == job["id"]
 
 
@@ -171,7 +171,7 @@ def test_senseless_wishes_are_refused(api: Deployment, body: dict) -> None:
     with api.http() as http:
         answer = http.post("/v1/runs/requeue", json=body)
     assert answer.status_code in (400, 422) or answer.json()["items"][0]["outcome"] == "not_found", answer.text
-    assert api.store.jobs.jobs(None).items == ()
+    assert api.store.jobs.list_jobs(None).items == ()
 
 
 def test_the_recovery_overview_counts_all(system: Deployment) -> None:
@@ -181,7 +181,7 @@ def test_the_recovery_overview_counts_all(system: Deployment) -> None:
     for reason in reasons:
         client.submit(session, "x")
         system.start(session)
-        [owner] = system.store.owners.owners_of([session])
+        [owner] = system.store.owners.get_owners([session])
         write = RecoveryWrite(owner, RecoveryAction.QUARANTINE, "requeue_running", 3, reason, "leader")
         assert system.store.recovery.apply_recovery([write])[0].applied
     [first, *_] = client.runs(recovery_state="quarantined", limit=1)
@@ -192,7 +192,7 @@ def test_the_recovery_overview_counts_all(system: Deployment) -> None:
     assert found["quarantined"][0]["note"] == "the disk was full" and len(found["quarantined"]) == 5
     assert found["oldest_quarantined_at"] < found["newest_quarantined_at"]
     assert system.client("foreigner").recovery()["counts"]["quarantined"] == 0
-    figures = system.store.stats.recovery_figures(None)
+    figures = system.store.stats.recovery_stats(None)
     assert figures.counts[RecoveryState.QUARANTINED] == 5
     assert client.audit(subject=first["id"], action="run.noted")[0]["data"]["note"] == "the disk was full"
 
@@ -202,7 +202,7 @@ def test_a_job_that_the_queue_lost_is_told_again(api: Deployment) -> None:
     runs = failed(api, 2)
     job = client.requeue_many(filter={"status": "failed"})["job"]  # this API tells nobody
     queue = InlineJobQueue(SystemClock())
-    tell = TellAgain(queue, {TASK: lambda: api.store.jobs.waiting_jobs(stale_for=timedelta(0), limit=10)})
+    tell = ReenqueueStalled(queue, {TASK: lambda: api.store.jobs.list_stale_jobs(stale_for=timedelta(0), limit=10)})
     assert tell() == 1
     loop = performer(api, queue)
     loop.start()

@@ -38,7 +38,7 @@ def test_a_run_that_waits_for_its_retry_says_so(apis, order):
         at = datetime.fromisoformat(run["next_attempt_at"])
         assert timedelta(minutes=4) < at - datetime.now(UTC) < timedelta(minutes=6)
         assert run["wait_reason"]["code"] == ("session_held" if order == "strict" else "retry_backoff")
-        events = apis.store.events.events(session, after=2, limit=9)
+        events = apis.store.events.list_events(session, after=2, limit=9)
         assert [event.type for event in events] == ["run.retrying", "run.queued"]
         [listed] = http.get("/v1/runs", params={"error_code": "exit_nonzero"}).json()["items"]
         assert listed["next_attempt_at"] == run["next_attempt_at"]

@@ -7,14 +7,14 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.model.drain import AtDeadline, Drain, drain_from
+from oah.core.model.drain import AtDeadline, DrainOptions, parse_drain_options
 from oah.core.model.ids import WorkerId
 from oah.core.model.worker import WorkerReport
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.commands import CommandKind
 from oah.ports.telemetry import NullTelemetry
-from oah.services.decisions import Decisions
-from oah.services.rollouts import DriveRollouts
+from oah.services.decisions import DecisionLog
+from oah.services.rollouts import RolloutRunner
 from tests.support.api import Deployment
 from tests.support.clock import StillClock
 
@@ -24,7 +24,7 @@ class Crew:
 
     def __init__(self, api: Deployment, *names: str) -> None:
         self.api = api
-        self.heard: list[tuple[str, CommandKind, Drain]] = []
+        self.heard: list[tuple[str, CommandKind, DrainOptions]] = []
         self.lives = dict.fromkeys(names, 0)
         self.alive = {name: self.born(name) for name in names}
 
@@ -39,18 +39,18 @@ class Crew:
         """All take their commands."""
         for name, report in list(self.alive.items()):
             for command in self.api.store.commands.take_commands(report.id):
-                self.heard.append((report.id.partition(".")[0], command.kind, drain_from(command.data)))
+                self.heard.append((report.id.partition(".")[0], command.kind, parse_drain_options(command.data)))
                 drains = command.kind is CommandKind.DRAIN
                 if drains and ends:
-                    self.api.broker.forget(report.id)
+                    self.api.broker.deregister_worker(report.id)
                     self.alive[name] = self.born(name)
                 else:
                     said = replace(report, draining=drains, cordoned=command.kind is not CommandKind.UNCORDON)
-                    self.api.broker.report(said, ttl=timedelta(seconds=60))
+                    self.api.broker.heartbeat(said, ttl=timedelta(seconds=60))
 
 
-def leader(api: Deployment) -> DriveRollouts:
-    return DriveRollouts(api.store, api.broker, NullTelemetry(), Decisions(StillClock()))
+def leader(api: Deployment) -> RolloutRunner:
+    return RolloutRunner(api.store, api.broker, NullTelemetry(), DecisionLog(StillClock()))
 
 
 def test_leaders_that_follow_each_other_drain_each_worker_once(api: Deployment) -> None:
@@ -71,7 +71,7 @@ def test_leaders_that_follow_each_other_drain_each_worker_once(api: Deployment) 
     assert [(m["name"], m["stage"], m["version"], m["successor_version"]) for m in ended["members"]] == [
         (name, "done", "1.0", "2.0") for name in "abc"
     ]
-    wish = Drain(timedelta(seconds=9.5), AtDeadline.WAIT)
+    wish = DrainOptions(timedelta(seconds=9.5), AtDeadline.WAIT)
     assert crew.heard == [(name, CommandKind.DRAIN, wish) for name in "abc"]
     assert client.rollouts(pool="default")[0]["id"] == made["id"] and client.rollouts(pool="gpu") == []
     actions = {row["action"]: row["actor"] for row in client.audit(action="rollout.")}

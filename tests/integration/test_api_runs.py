@@ -6,9 +6,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from oah.core.model.session import Place
+from oah.core.model.session import Placement
 from oah.errors import Unavailable
-from oah.services.place import Places
+from oah.services.place import SessionPlacement
 from oah.services.relay import RelayRuns
 from tests.support import eventually
 from tests.support.api import EPOCH
@@ -25,7 +25,7 @@ def submit(http, session_id, text="echo hi", headers=None, **fields):
 
 
 def place(api, session_id):
-    [lease] = api.broker.leases(EPOCH, [session_id])
+    [lease] = api.broker.get_leases(EPOCH, [session_id])
     return lease.place
 
 
@@ -52,7 +52,7 @@ def test_a_runs_life(apis):
         assert receipt["status"] == "queued"
         run_id = receipt["id"]
         assert answer.headers["location"] == f"/v1/runs/{run_id}"
-        eventually(lambda: place(apis, session["id"]) is Place.READY)
+        eventually(lambda: place(apis, session["id"]) is Placement.READY)
         run = http.get(f"/v1/runs/{run_id}").json()
         assert run["class"] == "background"
         assert run["timeout_seconds"] == 5
@@ -68,7 +68,7 @@ def test_a_runs_life(apis):
 
         apis.report_worker()
         assert http.get(f"/v1/runs/{run_id}").json()["wait_reason"]["code"] == "no_leader"
-        apis.broker.lead("somebody", lease=timedelta(seconds=30))
+        apis.broker.acquire_leadership("somebody", lease=timedelta(seconds=30))
         assert http.get(f"/v1/runs/{run_id}").json()["wait_reason"]["code"] == "dispatching"
         listed = http.get("/v1/runs", params={"status": "queued"}).json()["items"]
         assert [one["wait_reason"]["code"] for one in listed] == ["dispatching"]
@@ -115,7 +115,7 @@ def test_a_run_that_failed_is_requeued_by_hand(apis):
         assert run["status"] == "queued"
         assert run["recovery"]["manual_requeue_count"] == 1
         assert run["error"] is None
-        assert place(apis, session["id"]) is Place.READY
+        assert place(apis, session["id"]) is Placement.READY
         assert apis.work(session["id"]) == run_id
         [step] = http.get(f"/v1/runs/{run_id}/steps").json()["items"]
         assert step["name"] == "run.requeued"
@@ -131,9 +131,9 @@ def test_cancel_of_a_queued_an_active_and_an_ended_run(apis):
         answer = http.post(f"/v1/runs/{second}/cancel")
         assert answer.status_code == 202
         assert answer.json()["result"] == "removed"
-        eventually(lambda: place(apis, session["id"]) is Place.READY)
+        eventually(lambda: place(apis, session["id"]) is Placement.READY)
         assert http.post(f"/v1/runs/{first}/cancel").json()["result"] == "removed"
-        assert place(apis, session["id"]) is Place.IDLE, "nothing eligible is left"
+        assert place(apis, session["id"]) is Placement.IDLE, "nothing eligible is left"
         assert http.post(f"/v1/runs/{first}/cancel").json()["result"] == "too_late"
 
         third = submit(http, session["id"]).json()["id"]
@@ -152,7 +152,7 @@ def test_a_cancel_of_a_delayed_run(api):
         assert (run["wait_reason"]["code"], run["wait_reason"]["until"]) == ("delayed", run["due_at"])
         assert run["deferred"]
         assert http.post(f"/v1/runs/{run_id}/cancel").json()["result"] == "removed"
-        assert place(api, session["id"]) is Place.IDLE
+        assert place(api, session["id"]) is Placement.IDLE
 
 
 def test_a_run_at_a_moment(api):
@@ -168,10 +168,10 @@ def test_pause_and_resume(apis):
     with apis.http() as http:
         session = new_session(http)
         run_id = submit(http, session["id"]).json()["id"]
-        eventually(lambda: place(apis, session["id"]) is Place.READY)
+        eventually(lambda: place(apis, session["id"]) is Placement.READY)
         paused = http.post(f"/v1/sessions/{session['id']}/pause").json()
         assert paused["holds"] == [{"reason": "paused", "until": None}]
-        assert place(apis, session["id"]) is Place.HELD
+        assert place(apis, session["id"]) is Placement.HELD
         assert http.get(f"/v1/runs/{run_id}").json()["wait_reason"] == {
             "code": "session_held",
             "message": "session held: paused",
@@ -180,7 +180,7 @@ def test_pause_and_resume(apis):
         }
         resumed = http.post(f"/v1/sessions/{session['id']}/resume").json()
         assert resumed["holds"] == []
-        assert place(apis, session["id"]) is Place.READY
+        assert place(apis, session["id"]) is Placement.READY
 
 
 def test_a_run_submitted_after_an_idle_session_was_paused_and_resumed(apis):
@@ -188,10 +188,10 @@ def test_a_run_submitted_after_an_idle_session_was_paused_and_resumed(apis):
     with apis.http() as http:
         session = new_session(http)
         http.post(f"/v1/sessions/{session['id']}/pause")
-        assert place(apis, session["id"]) is Place.HELD
+        assert place(apis, session["id"]) is Placement.HELD
         http.post(f"/v1/sessions/{session['id']}/resume")
         submit(http, session["id"])
-        eventually(lambda: place(apis, session["id"]) is Place.READY)
+        eventually(lambda: place(apis, session["id"]) is Placement.READY)
 
 
 def test_closing_a_session(apis):
@@ -348,15 +348,17 @@ def test_a_broker_that_is_away_does_not_refuse_submits(apis):
         eventually(lambda: apis.state.hearing.dropped == 1)
         assert http.get("/readyz").status_code == 503
         apis.broker.on()
-        assert place(apis, session) is Place.IDLE
-        [unheard] = apis.store.queues.unheard(EPOCH, older_than=timedelta(0), limit=10)
+        assert place(apis, session) is Placement.IDLE
+        [unheard] = apis.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=10)
         assert unheard.run.session_id == session
-        relay = RelayRuns(apis.store.queues, Places(apis.store, apis.broker), apis.context.telemetry, timedelta(0))
+        relay = RelayRuns(
+            apis.store.queues, SessionPlacement(apis.store, apis.broker), apis.context.telemetry, timedelta(0)
+        )
         assert relay(EPOCH) == 1
-        assert place(apis, session) is Place.READY, "the relay has repeated it"
+        assert place(apis, session) is Placement.READY, "the relay has repeated it"
         apis.work(session)
         assert submit(http, session).status_code == 202
-        eventually(lambda: place(apis, session) is Place.READY)
+        eventually(lambda: place(apis, session) is Placement.READY)
         assert http.get("/readyz").status_code == 200
 
 
@@ -364,8 +366,8 @@ def test_what_was_heard_is_marked_in_a_later_group(apis):
     with apis.http() as http:
         for _ in range(3):
             submit(http, new_session(http)["id"])
-        eventually(lambda: not apis.store.queues.unheard(EPOCH, older_than=timedelta(0), limit=10), within=10)
-        assert apis.store.calls.count("heard") <= 2
+        eventually(lambda: not apis.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=10), within=10)
+        assert apis.store.calls.count("mark_enqueued") <= 2
 
 
 def test_a_new_epoch_is_learned_from_sql(api):
@@ -375,7 +377,7 @@ def test_a_new_epoch_is_learned_from_sql(api):
         assert api.broker.open("epoch-2")
         session = new_session(http)["id"]
         assert submit(http, session).status_code == 202
-        eventually(lambda: api.broker.leases("epoch-2", [session])[0].place is Place.READY)
+        eventually(lambda: api.broker.get_leases("epoch-2", [session])[0].place is Placement.READY)
 
 
 def test_a_store_that_is_away_is_said_with_retry_after(api):
@@ -472,7 +474,7 @@ def test_a_run_says_that_its_text_is_a_command(shared_api):
             run_id = submit(http, session, **fields).json()["id"]
             run = http.get(f"/v1/runs/{run_id}").json()
             shown.append((run["command"], run["metadata"]))
-            assert shared_api.store.runs.run(run_id, None).command is run["command"]
+            assert shared_api.store.runs.get_run(run_id, None).command is run["command"]
         assert shown == [(False, {}), (True, {"k": 1}), (False, {})]
         headers = {"Idempotency-Key": "as-a-command"}
         assert submit(http, session, headers=headers, command=True).status_code == 202

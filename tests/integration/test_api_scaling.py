@@ -3,12 +3,14 @@
 from datetime import UTC, datetime
 
 from oah.core.model.ids import WorkerId
-from oah.core.model.scaling import Going
-from oah.ports.scaling import NewDecision, Outcome
+from oah.core.model.scaling import PendingRemoval
+from oah.ports.scaling import NewDecision, ScaleOutcome
 from tests.support.api import Deployment
 
 
-def decide(api: Deployment, number: int, *, pool: str, outcome: Outcome = Outcome.SCALED, **more: object) -> None:
+def decide(
+    api: Deployment, number: int, *, pool: str, outcome: ScaleOutcome = ScaleOutcome.SCALED, **more: object
+) -> None:
     api.store.scaling.add_decision(
         NewDecision(
             id=f"dec_{number}", pool=pool, target="processes", holder="here.1", current=3, desired=1,
@@ -18,10 +20,10 @@ def decide(api: Deployment, number: int, *, pool: str, outcome: Outcome = Outcom
 
 
 def test_decisions_are_listed_by_pool_and_page(api: Deployment) -> None:
-    going = {"worker-2": Going(datetime(2026, 1, 2, tzinfo=UTC), WorkerId("worker-2.a"))}
+    going = {"worker-2": PendingRemoval(datetime(2026, 1, 2, tzinfo=UTC), WorkerId("worker-2.a"))}
     decide(api, 1, pool="default")
-    decide(api, 2, pool="gpu", outcome=Outcome.DRAINING, going=going)
-    decide(api, 3, pool="default", outcome=Outcome.FAILED)
+    decide(api, 2, pool="gpu", outcome=ScaleOutcome.DRAINING, going=going)
+    decide(api, 3, pool="default", outcome=ScaleOutcome.FAILED)
     client = api.client()
     assert [each["id"] for each in client.scale_decisions()] == ["dec_3", "dec_2", "dec_1"]
     assert [each["id"] for each in client.scale_decisions(pool="default", limit=1)] == ["dec_3"]

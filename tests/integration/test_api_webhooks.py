@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from oah.core.policy.signatures import key_of, secret_of
-from oah.core.policy.webhooks import DEFAULT
+from oah.core.policy.signatures import decode_secret, encode_secret
+from oah.core.policy.webhooks import DEFAULT_EVENTS
 from oah.errors import Conflict, InvalidRequest, NotFound
 from tests.support.api import Deployment
 
@@ -19,12 +19,12 @@ def test_a_secret_is_shown_once(api: Deployment) -> None:
         assert answer.status_code == 201
         assert answer.headers["cache-control"] == "no-store"
         assert answer.headers["location"] == f"/v1/webhooks/{made['id']}"
-        assert len(key_of(made["secret"])) == 32
+        assert len(decode_secret(made["secret"])) == 32
         assert (made["url"], made["active"], made["timeout_seconds"]) == (URL, True, 10)
-        assert made["events"] == [str(event) for event in DEFAULT]
+        assert made["events"] == [str(event) for event in DEFAULT_EVENTS]
         secret = made.pop("secret")
         assert http.get(f"/v1/webhooks/{made['id']}").json() == made
-        given = secret_of(b"k" * 24)
+        given = encode_secret(b"k" * 24)
         other = http.post("/v1/webhooks", json={"url": URL, "secret": given, "events": ["run.*"]}).json()
         assert other["secret"] == given
         changed = http.patch(f"/v1/webhooks/{other['id']}", json={"secret": secret, "active": False})

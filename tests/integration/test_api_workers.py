@@ -44,7 +44,7 @@ def test_the_tables_show_it(shown: Deployment) -> None:
 
 def test_a_run_says_that_its_workers_are_under_pressure_or_too_full_for_it(shown: Deployment) -> None:
     client = shown.client()
-    assert shown.broker.lead("controller", lease=timedelta(minutes=5))
+    assert shown.broker.acquire_leadership("controller", lease=timedelta(minutes=5))
     python = client.create_session("python")["id"]
     run = client.submit(python, "x")["id"]
     assert client.run(run)["wait_reason"]["code"] == "dispatching", "the elastic one has room"

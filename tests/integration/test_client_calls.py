@@ -11,7 +11,7 @@ from oah.api.app import create_app
 from oah.api.server import Server
 from oah.client import Client
 from oah.client import transport as wire
-from oah.core.model.drain import AtDeadline, Drain, drain_from
+from oah.core.model.drain import AtDeadline, DrainOptions, parse_drain_options
 from oah.errors import (
     Backpressure,
     Broken,
@@ -38,7 +38,7 @@ def test_the_main_job(apis):
     assert client.session(session)["queued_count"] == 1
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(client.wait, run["id"], timeout=30)
-        eventually(lambda: apis.state.streams._feeds)
+        eventually(lambda: apis.state.streams._buffers)
         assert not waiting.done()
         apis.work(session, output="hi")
         done = waiting.result(20)
@@ -89,8 +89,8 @@ def test_the_rest_of_the_methods(api):
         ("cordon", "key"), ("uncordon", "key"), ("drain", "key"),
         ("cordon", "key"), ("uncordon", "key"), ("cordon", "key"), ("uncordon", "key"), ("drain", "key"),
     ]  # fmt: skip
-    assert [drain_from(one.data) for one in commands if one.kind == "drain"] == [
-        Drain(), Drain(timedelta(seconds=2.5), AtDeadline.FAIL, stay=True),
+    assert [parse_drain_options(one.data) for one in commands if one.kind == "drain"] == [
+        DrainOptions(), DrainOptions(timedelta(seconds=2.5), AtDeadline.FAIL, stay=True),
     ]  # fmt: skip
     assert client.queue()["globalActiveWorkers"] == 1
     assert client.recovery()["counts"]["requeued"] == 1
@@ -112,7 +112,7 @@ def test_the_rest_of_the_methods(api):
 
 
 def test_lists_follow_their_pages(api, monkeypatch):
-    monkeypatch.setattr("oah.client.calls.PAGE", 3)
+    monkeypatch.setattr("oah.client.calls.PAGE_SIZE", 3)
     client = api.client()
     session = client.create_session("shell")["id"]
     client.submit_many([{"session_id": session, "input": str(index)} for index in range(10)])
@@ -155,7 +155,7 @@ def test_a_wait_survives_the_api_process(api):
     port = api.server.port
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(client.wait, run, timeout=60)
-        eventually(lambda: api.state.streams._feeds)
+        eventually(lambda: api.state.streams._buffers)
         api.server.stop(timedelta(seconds=1))
         assert api.server.join(timedelta(seconds=10))
         api.store.attempts.start("w", "epoch-1", [])
@@ -276,7 +276,7 @@ def test_pauses_grow_and_spread(pauses):
     assert len(transport.requests) == 7
     assert len(pauses) == 6
     assert all(0.05 * 2**n <= pause <= 0.1 * 2**n for n, pause in enumerate(pauses))
-    assert len({wire.pause(3) for _ in range(20)}) > 10
+    assert len({wire.compute_retry_delay(3) for _ in range(20)}) > 10
 
 
 @pytest.mark.parametrize(

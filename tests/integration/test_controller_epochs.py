@@ -11,11 +11,11 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.epoch import EpochState
 from oah.core.model.ids import EpochId
 from oah.core.model.run import RunStatus
-from oah.core.model.session import HoldReason, Place
-from oah.core.policy.epochs import Suspect, Suspicion, Trusted
+from oah.core.model.session import HoldReason, Placement
+from oah.core.policy.epochs import EpochMismatch, Suspect, Trusted
 from oah.errors import Rebuilding
 from oah.ports.telemetry import NullTelemetry
-from oah.services.epoch import EpochKeeper
+from oah.services.epoch import EpochTracker
 from tests.model.stores import PostgresBehind, RedisBehind, SqliteBehind
 from tests.model.world import LEASE, SECOND, World
 from tests.support.servers_redis import REDIS_7, FakeServer, RealServer
@@ -28,8 +28,8 @@ def _status(world: World, run_id: str) -> RunStatus:
     return RunStatus(world.sql.rows(f"SELECT status FROM runs WHERE id = '{run_id}'")[0][0])
 
 
-def _place(world: World, number: int) -> Place:
-    return world.broker.leases(world.leaders[0].epochs.refresh(), [world.sessions[number]])[0].place
+def _place(world: World, number: int) -> Placement:
+    return world.broker.get_leases(world.leaders[0].epochs.refresh(), [world.sessions[number]])[0].place
 
 
 def _in_all_states(world: World) -> dict[str, str]:
@@ -57,7 +57,7 @@ def test_a_process_without_an_epoch_waits(make_world: MakeWorld) -> None:
     keeper = world.keeper()
     with pytest.raises(Rebuilding):
         keeper.current()
-    assert keeper.check().decision == Suspect(Suspicion.FIRST)
+    assert keeper.check().decision == Suspect(EpochMismatch.FIRST)
 
 
 def test_flush_with_runs_in_all_states(make_world: MakeWorld) -> None:
@@ -68,8 +68,8 @@ def test_flush_with_runs_in_all_states(make_world: MakeWorld) -> None:
     world.flush()
     world.lead(0, "epoch", "sweep", "audit")
     assert world.leaders[0].epochs.current() != before
-    assert world.broker.view().state is EpochState.OPEN
-    assert [_place(world, n) for n in range(4)] == [Place.READY, Place.LEASED, Place.PARKED, Place.HELD]
+    assert world.broker.read_epoch().state is EpochState.OPEN
+    assert [_place(world, n) for n in range(4)] == [Placement.READY, Placement.LEASED, Placement.PARKED, Placement.HELD]
     assert _status(world, runs["running"]) is RunStatus.RUNNING
     for worker in world.workers.values():
         worker.renew()
@@ -134,7 +134,7 @@ def test_claims_wait_for_the_leases(make_world: MakeWorld) -> None:
     world.leaders[0].broker.before["open"] = claim
     world.lead(0, "epoch")
     assert claimed == [0, 0]
-    assert _place(world, 0) is Place.LEASED
+    assert _place(world, 0) is Placement.LEASED
 
 
 def test_the_oldest_come_first(make_world: MakeWorld) -> None:
@@ -165,8 +165,8 @@ def test_who_rebuilds_dies_midway_and_the_next_continues(make_world: MakeWorld, 
     world.lead(1, "epoch", "reconcile")
     world.advance(2.1)
     world.lead(1, "look_again")
-    assert world.broker.view().state is EpochState.OPEN
-    assert [_place(world, n) for n in range(4)] == [Place.READY, Place.LEASED, Place.PARKED, Place.HELD]
+    assert world.broker.read_epoch().state is EpochState.OPEN
+    assert [_place(world, n) for n in range(4)] == [Placement.READY, Placement.LEASED, Placement.PARKED, Placement.HELD]
     assert _status(world, runs["running"]) is RunStatus.RUNNING
 
 
@@ -194,7 +194,7 @@ def test_a_stalled_leader_does_not_overwrite_a_newer_epoch(make_world: MakeWorld
     world.flush()
     world.leaders[0].broker.before["mint"] = lambda: world.lead(1, "epoch")
     world.lead(0, "epoch")
-    assert world.broker.view().id == world.leaders[1].epochs.current() == world.store.recovery.current_epoch()
+    assert world.broker.read_epoch().id == world.leaders[1].epochs.current() == world.store.recovery.current_epoch()
 
 
 def test_the_epoch_moves_on_while_a_leader_compares(make_world: MakeWorld) -> None:
@@ -204,7 +204,7 @@ def test_the_epoch_moves_on_while_a_leader_compares(make_world: MakeWorld) -> No
 
     def mint() -> None:
         assert world.store.recovery.mint_epoch(new, over=world.store.recovery.current_epoch())
-        assert world.broker.mint(new, seen=world.broker.view().id)
+        assert world.broker.mint(new, seen=world.broker.read_epoch().id)
         assert world.broker.open(new)
 
     world.leaders[0].broker.before["view"] = mint
@@ -216,7 +216,7 @@ def test_data_of_another_deployment_is_unknown(make_world: MakeWorld) -> None:
     world = make_world()
     world.flush()
     assert world.broker.mint(EpochId("epoch_of_others"), seen=None)
-    assert world.leaders[0].epochs.check().decision == Suspect(Suspicion.UNKNOWN)
+    assert world.leaders[0].epochs.check().decision == Suspect(EpochMismatch.UNKNOWN)
     world.lead(0, "epoch")
     assert isinstance(world.leaders[0].epochs.check().decision, Trusted)
 
@@ -227,7 +227,7 @@ def test_an_older_epoch_is_left_behind(make_world: MakeWorld) -> None:
     world.flush()
     world.lead(0, "epoch")
     world.bring_back()
-    assert world.leaders[0].epochs.check().decision == Suspect(Suspicion.OLDER)
+    assert world.leaders[0].epochs.check().decision == Suspect(EpochMismatch.OLDER)
 
 
 def test_an_old_snapshot_under_the_same_epoch_is_healed_by_reconcile(make_world: MakeWorld) -> None:
@@ -239,15 +239,15 @@ def test_an_old_snapshot_under_the_same_epoch_is_healed_by_reconcile(make_world:
     world.workers["w1"].start()
     late = world.submit(world.sessions[1]).run
     world.bring_back()
-    assert [_place(world, 0), _place(world, 1)] == [Place.READY, Place.IDLE]
+    assert [_place(world, 0), _place(world, 1)] == [Placement.READY, Placement.IDLE]
     world.lead(0, "epoch", "sweep", "audit", "reconcile")
     world.workers["w1"].renew()
-    assert _place(world, 0) is Place.LEASED, "the owner's mark brings its lease back"
+    assert _place(world, 0) is Placement.LEASED, "the owner's mark brings its lease back"
     world.advance(2.1)
     world.workers["w1"].renew()
     world.workers["w1"].mark()
     world.lead(0, "look_again")
-    assert _place(world, 1) is Place.READY
+    assert _place(world, 1) is Placement.READY
     assert _status(world, early.id) is RunStatus.RUNNING
     world.workers["w2"].claim()
     world.workers["w2"].start()
@@ -258,14 +258,14 @@ def test_an_old_snapshot_under_the_same_epoch_is_healed_by_reconcile(make_world:
 def test_a_renewal_may_use_the_id_in_redis_while_sql_is_away(make_world: MakeWorld) -> None:
     world = make_world()
     leader = world.leaders[0]
-    keeper = EpochKeeper(leader.store.recovery, leader.broker, world.ids, NullTelemetry())  # type: ignore[arg-type]
-    current = keeper.for_renewal(leader.broker)
+    keeper = EpochTracker(leader.store.recovery, leader.broker, world.ids, NullTelemetry())  # type: ignore[arg-type]
+    current = keeper.refresh_for_renewal(leader.broker)
     leader.store.fails.add("current_epoch")
-    assert keeper.for_renewal(leader.broker) == current
+    assert keeper.refresh_for_renewal(leader.broker) == current
     world.flush()
     leader.store.fails.add("current_epoch")
     with pytest.raises(Exception, match="current_epoch"):
-        keeper.for_renewal(leader.broker)
+        keeper.refresh_for_renewal(leader.broker)
 
 
 def test_every_embedded_start_is_the_disaster_path(sqlite_template: Path, tmp_path: Path) -> None:
@@ -284,9 +284,9 @@ def test_every_embedded_start_is_the_disaster_path(sqlite_template: Path, tmp_pa
         after = FakeServer()
         again = World(store, after.broker(), SqliteBehind(path), RedisBehind(after.client()), sessions=0)
         again.lead(0)
-        found = again.broker.leases(again.leaders[0].epochs.current(), world.sessions[:2])
-        assert [each.place for each in found] == [Place.LEASED, Place.READY]
-        recovered = again.leaders[0].services.recover.known_dead([dead], by="w1.next")
+        found = again.broker.get_leases(again.leaders[0].epochs.current(), world.sessions[:2])
+        assert [each.place for each in found] == [Placement.LEASED, Placement.READY]
+        recovered = again.leaders[0].services.recover.recover_dead_workers([dead], by="w1.next")
         assert [(each.owner.run_id, each.applied) for each in recovered] == [(running.id, True)]
         again.workers["w1"].claim(want=3)
         again.workers["w1"].start()
@@ -308,11 +308,11 @@ def test_a_server_that_restarted_from_its_snapshot_is_suspect(
         redis7.stop()
         redis7.start()
         world.redis.client = redis7.client()
-        assert world.broker.view().id == epoch
-        assert world.leaders[0].epochs.check().decision == Suspect(Suspicion.SERVER_CHANGED)
+        assert world.broker.read_epoch().id == epoch
+        assert world.leaders[0].epochs.check().decision == Suspect(EpochMismatch.SERVER_CHANGED)
         world.lead(0)
         assert world.store.recovery.current_epoch() != epoch
-        assert [_place(world, 0), _place(world, 1)] == [Place.LEASED, Place.READY]
+        assert [_place(world, 0), _place(world, 1)] == [Placement.LEASED, Placement.READY]
         world.workers["w1"].renew()
         assert world.workers["w1"].living() == [world.sessions[0]]
         world.workers["w2"].epochs.refresh()

@@ -14,22 +14,22 @@ import pytest
 
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
-from oah.bootstrap.kit import profile_policies
-from oah.controller.process import ControllerContext, Endpoint, create_controller
-from oah.controller.rules import ControllerRules, controller_rules
+from oah.bootstrap.kit import load_recovery_overrides
+from oah.controller.process import ControllerContext, ProbeConfig, create_controller
+from oah.controller.rules import ControllerConfig, build_controller_config
 from oah.core.model.epoch import EpochState
 from oah.core.model.run import RunStatus
-from oah.core.model.session import Place
+from oah.core.model.session import Placement
 from oah.core.policy.recovery import Override, Rules, Strategy
 from oah.errors import Unavailable
 from oah.ports.election import Election
 from oah.ports.telemetry import NullTelemetry
 from oah.runtime.component import Component
-from oah.runtime.group import Group
+from oah.runtime.group import ComponentGroup
 from oah.runtime.leadership import Leadership
-from oah.runtime.probe import Probe
-from oah.services.decisions import Decisions
-from oah.services.epoch import EpochKeeper
+from oah.runtime.probe import ProbeServer
+from oah.services.decisions import DecisionLog
+from oah.services.epoch import EpochTracker
 from oah.settings import Settings
 from tests.model.world import World
 from tests.support import eventually
@@ -39,7 +39,7 @@ SECOND = timedelta(seconds=1)
 """Time is the real one here, so a second of the world is one."""
 LEASE = 6 * SECOND
 LEADER_LEASE = timedelta(seconds=3)
-RULES = ControllerRules(
+RULES = ControllerConfig(
     Rules(Strategy.REQUEUE_RUNNING),
     lease=LEASE,
     margin=LEASE / 6,
@@ -56,16 +56,16 @@ RULES = ControllerRules(
 class Running:
     """A controller that runs in this process."""
 
-    group: Group
+    group: ComponentGroup
     components: list[Component]
-    decisions: Decisions
+    decisions: DecisionLog
     stopped: bool = field(default=False)
 
     def leads(self) -> bool:
-        return next(c for c in self.components if isinstance(c, Leadership)).leads()
+        return next(c for c in self.components if isinstance(c, Leadership)).is_leader()
 
     def page(self, path: str) -> tuple[int, Any]:
-        probe = next(c for c in self.components if isinstance(c, Probe))
+        probe = next(c for c in self.components if isinstance(c, ProbeServer))
         assert probe.address is not None
         with urllib.request.urlopen(f"http://127.0.0.1:{probe.address[1]}{path}", timeout=5) as answer:
             return answer.status, answer.read()
@@ -86,22 +86,22 @@ def start_controller() -> Iterator[StartController]:
 
         def start(world: World, holder: str, election: Election | None = None) -> Running:
             clock, ids = SystemClock(), SystemIds()
-            decisions = Decisions(clock)
+            decisions = DecisionLog(clock)
             context = ControllerContext(
                 store=world.store,
                 broker=world.broker,
                 clock=clock,
                 ids=ids,
                 telemetry=NullTelemetry(),
-                epochs=EpochKeeper(world.store.recovery, world.broker, ids, NullTelemetry()),
+                epochs=EpochTracker(world.store.recovery, world.broker, ids, NullTelemetry()),
                 rules=RULES,
                 holder=holder,
                 decisions=decisions,
-                endpoint=Endpoint("127.0.0.1", 0, lambda: (b"oah_leader 1\n", "text/plain")),
+                endpoint=ProbeConfig("127.0.0.1", 0, lambda: (b"oah_leader 1\n", "text/plain")),
                 election=election,
             )
             components = create_controller(context)
-            running = Running(Group(components, clock=clock), components, decisions)
+            running = Running(ComponentGroup(components, clock=clock), components, decisions)
             stack.callback(running.stop)
             running.group.start()
             return running
@@ -109,8 +109,8 @@ def start_controller() -> Iterator[StartController]:
         yield start
 
 
-def _place(world: World, number: int = 0) -> Place:
-    return world.broker.leases(world.keeper().refresh(), [world.sessions[number]])[0].place
+def _place(world: World, number: int = 0) -> Placement:
+    return world.broker.get_leases(world.keeper().refresh(), [world.sessions[number]])[0].place
 
 
 def test_it_mints_relays_promotes_and_shows(make_world: MakeWorld, start_controller: StartController) -> None:
@@ -119,9 +119,9 @@ def test_it_mints_relays_promotes_and_shows(make_world: MakeWorld, start_control
     world.submit(world.sessions[0], heard=False)
     world.submit(world.sessions[1], delay=0.5, heard=False)
     controller = start_controller(world, "controller-a")
-    eventually(lambda: world.broker.view().state is EpochState.OPEN, within=10, what="the shard is open")
-    eventually(lambda: _place(world, 0) is Place.READY, within=10, what="what was never heard is ready")
-    eventually(lambda: _place(world, 1) is Place.READY, within=10, what="what is due is ready")
+    eventually(lambda: world.broker.read_epoch().state is EpochState.OPEN, within=10, what="the shard is open")
+    eventually(lambda: _place(world, 0) is Placement.READY, within=10, what="what was never heard is ready")
+    eventually(lambda: _place(world, 1) is Placement.READY, within=10, what="what is due is ready")
     assert controller.page("/healthz")[0] == 200
     assert controller.page("/readyz")[0] == 200
     assert controller.page("/metrics")[1] == b"oah_leader 1\n"
@@ -142,7 +142,7 @@ class Elsewhere:
         self.holder: str | None = None
         self.away = False
 
-    def lead(self, holder: str, *, lease: timedelta) -> bool:
+    def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         self.holder = self.holder or holder
         return self.holder == holder
 
@@ -196,36 +196,38 @@ def test_another_takes_over_and_recovers(make_world: MakeWorld, start_controller
         return clock.monotonic() - began > LEASE.total_seconds()
 
     eventually(confirmed, within=20, every=0.5, what="the new leader's first lease passes")
-    assert world.store.runs.run(run.id, None).status is RunStatus.RUNNING
+    assert world.store.runs.get_run(run.id, None).status is RunStatus.RUNNING
     gone = clock.monotonic()
     worker.entries.clear()
 
     def queued() -> bool:
-        return world.store.runs.run(run.id, None).status is RunStatus.QUEUED
+        return world.store.runs.get_run(run.id, None).status is RunStatus.QUEUED
 
     eventually(queued, within=25, every=0.05, what="the run is queued again")
     took = clock.monotonic() - gone
     # A stall of this machine looks like a clock that has stepped, which puts recovery on hold for one more lease.
     assert LEASE.total_seconds() - 0.2 < took < 2 * LEASE.total_seconds() + 4
-    eventually(lambda: _place(world) is Place.READY, within=5, what="and its session ready")
-    assert any(each.kind == "recovery" and each.outcome == "requeued" for each in second.decisions.last())
+    eventually(lambda: _place(world) is Placement.READY, within=5, what="and its session ready")
+    assert any(each.kind == "recovery" and each.outcome == "requeued" for each in second.decisions.recent())
 
 
 def test_the_rules_come_from_the_settings() -> None:
     settings = Settings(lease_seconds=6, stale_run_recovery_max_attempts=7)
-    rules = controller_rules(settings)
+    rules = build_controller_config(settings)
     assert (rules.lease, rules.margin) == (timedelta(seconds=6), timedelta(seconds=1))
     assert rules.recovery == Rules(Strategy.FAIL, 7), "in process: nothing is queued again by itself"
-    rules = controller_rules(Settings(redis_url="redis://somewhere"))
+    rules = build_controller_config(Settings(redis_url="redis://somewhere"))
     assert rules.recovery == Rules(Strategy.REQUEUE_RUNNING, 3)
     assert rules.leader_lease == timedelta(seconds=15)
 
 
 def test_profiles_say_what_they_say_and_a_bad_catalogue_says_nothing(tmp_path: Path) -> None:
-    assert profile_policies(tmp_path) == {}, "none of the built-in ones says anything"
+    assert load_recovery_overrides(tmp_path) == {}, "none of the built-in ones says anything"
     head = 'name = "x"\nkind = "command"\nargv = ["x"]\n'
     (tmp_path / "x.toml").write_text(head + '[recovery]\nstrategy = "fail"\n')
-    assert profile_policies(tmp_path) == {"x": Override(Strategy.FAIL)}
-    assert controller_rules(Settings(), profile_policies(tmp_path)).profiles == {"x": Override(Strategy.FAIL)}
+    assert load_recovery_overrides(tmp_path) == {"x": Override(Strategy.FAIL)}
+    assert build_controller_config(Settings(), load_recovery_overrides(tmp_path)).profiles == {
+        "x": Override(Strategy.FAIL)
+    }
     (tmp_path / "y.toml").write_text("name = ")
-    assert profile_policies(tmp_path) == {}
+    assert load_recovery_overrides(tmp_path) == {}

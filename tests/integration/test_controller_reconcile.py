@@ -2,15 +2,15 @@
 
 import pytest
 
-from oah.core.model.group import of_workspace
+from oah.core.model.group import group_for_workspace
 from oah.core.model.ids import RunId
 from oah.core.model.run import ReadyClass, RunStatus
-from oah.core.model.session import HoldReason, Place
+from oah.core.model.session import HoldReason, Placement
 from oah.errors import Backpressure
-from oah.ports.broker import Release
+from oah.ports.broker import ReleaseRequest
 from oah.ports.dispatch import WorkspaceLimit
 from oah.services.caps import RecomputeCaps
-from oah.services.forget import ForgetWorkers
+from oah.services.forget import WorkerCleanup
 from tests.model.world import LEASE, SECOND, World
 from tests.support.worlds import MakeWorld
 
@@ -31,35 +31,35 @@ class Counted:
 
     def observe(self, name: str, value: float, **labels: str) -> None: ...
 
-    def forget(self, name: str, **labels: str) -> None: ...
+    def remove_gauge(self, name: str, **labels: str) -> None: ...
 
 
-def _place(world: World, number: int = 0) -> Place:
-    return world.broker.leases(world.leaders[0].epochs.refresh(), [world.sessions[number]])[0].place
+def _place(world: World, number: int = 0) -> Placement:
+    return world.broker.get_leases(world.leaders[0].epochs.refresh(), [world.sessions[number]])[0].place
 
 
 def _status(world: World, run_id: RunId) -> RunStatus:
-    return world.store.runs.run(run_id, None).status
+    return world.store.runs.get_run(run_id, None).status
 
 
 def _lap(world: World) -> int:
     """A first look at everything and the second one; how many repairs."""
     leader = world.leaders[0]
     epoch = leader.epochs.refresh()
-    leader.services.reconcile.look(epoch, lambda: True)
+    leader.services.reconcile.scan(epoch, lambda: True)
     world.advance(2.1)
-    return leader.services.reconcile.look_again(epoch)
+    return leader.services.reconcile.recheck(epoch)
 
 
 def _lose(world: World, number: int = 0) -> None:
     """A session's place is gone from Redis, the run's mark says that Redis heard of it."""
     epoch = world.leaders[0].epochs.refresh()
-    world.store.submissions.heard(
+    world.store.submissions.mark_enqueued(
         [run for run, session in world.accepted.items() if session == world.sessions[number]], epoch
     )
     snapshot = world.redis.snapshot()
     world.broker.cancel(epoch, [world.sessions[number]])
-    assert _place(world, number) is Place.IDLE
+    assert _place(world, number) is Placement.IDLE
     assert snapshot
 
 
@@ -69,8 +69,8 @@ def test_a_run_that_redis_forgot_comes_back(make_world: MakeWorld) -> None:
     run = world.submit(world.sessions[0]).run
     _lose(world)
     assert _lap(world) == 1
-    assert _place(world) is Place.READY
-    assert world.leaders[0].services.reconcile.look_again(world.leaders[0].epochs.current()) == 0
+    assert _place(world) is Placement.READY
+    assert world.leaders[0].services.reconcile.recheck(world.leaders[0].epochs.current()) == 0
     world.workers["w1"].claim()
     world.workers["w1"].start()
     assert _status(world, run.id) is RunStatus.RUNNING
@@ -83,11 +83,11 @@ def test_what_found_its_place_meanwhile_is_no_repair(make_world: MakeWorld) -> N
     _lose(world)
     leader = world.leaders[0]
     epoch = leader.epochs.refresh()
-    leader.services.reconcile.look(epoch, lambda: True)
+    leader.services.reconcile.scan(epoch, lambda: True)
     world.submit(world.sessions[0])
     world.advance(2.1)
-    assert leader.services.reconcile.look_again(epoch) == 0
-    assert _place(world) is Place.READY
+    assert leader.services.reconcile.recheck(epoch) == 0
+    assert _place(world) is Placement.READY
     assert _status(world, accepted.run.id) is RunStatus.QUEUED
 
 
@@ -98,12 +98,12 @@ def test_another_run_starts_the_doubt_anew(make_world: MakeWorld) -> None:
     _lose(world)
     leader = world.leaders[0]
     epoch = leader.epochs.refresh()
-    leader.services.reconcile.look(epoch, lambda: True)
+    leader.services.reconcile.scan(epoch, lambda: True)
     world.store.runs.cancel(first.id, None, by="test")
     world.advance(2.1)
-    assert leader.services.reconcile.look_again(epoch) == 0, "not the same run twice"
+    assert leader.services.reconcile.recheck(epoch) == 0, "not the same run twice"
     world.advance(2.1)
-    assert leader.services.reconcile.look_again(epoch) == 1
+    assert leader.services.reconcile.recheck(epoch) == 1
 
 
 def test_holds_that_redis_forgot_come_back_and_end(make_world: MakeWorld) -> None:
@@ -112,22 +112,22 @@ def test_holds_that_redis_forgot_come_back_and_end(make_world: MakeWorld) -> Non
     world.store.sessions.hold_session(world.sessions[0], None, HoldReason.BACKOFF, until_in=5 * SECOND)
     _lose(world)
     assert _lap(world) == 1
-    assert _place(world) is Place.HELD
+    assert _place(world) is Placement.HELD
     world.advance(5.0)
     world.lead(0, "promote")
-    assert _place(world) is Place.READY
+    assert _place(world) is Placement.READY
 
 
 def test_a_hold_that_sql_ended_does_not_stay_in_redis(make_world: MakeWorld) -> None:
     world = make_world()
     run = world.submit(world.sessions[0]).run
-    world.store.submissions.heard([run.id], world.leaders[0].epochs.refresh())
+    world.store.submissions.mark_enqueued([run.id], world.leaders[0].epochs.refresh())
     world.store.sessions.hold_session(world.sessions[0], None, HoldReason.PAUSED, until_in=None)
     _lap(world)
-    assert _place(world) is Place.HELD
+    assert _place(world) is Placement.HELD
     world.store.sessions.unhold_session(world.sessions[0], None, HoldReason.PAUSED)
     assert _lap(world) == 1
-    assert _place(world) is Place.READY
+    assert _place(world) is Placement.READY
 
 
 def test_an_owner_that_redis_forgot_gets_its_lease_back(make_world: MakeWorld) -> None:
@@ -138,15 +138,15 @@ def test_an_owner_that_redis_forgot_gets_its_lease_back(make_world: MakeWorld) -
     world.submit(world.sessions[0])
     token = world.workers["w1"].entries[world.sessions[0]].claimed.token
     epoch = world.leaders[0].epochs.refresh()
-    world.broker.release(epoch, [Release(world.sessions[0], token, ReadyClass.INTERACTIVE)])
-    assert _place(world) is Place.READY
+    world.broker.release(epoch, [ReleaseRequest(world.sessions[0], token, ReadyClass.INTERACTIVE)])
+    assert _place(world) is Placement.READY
     leader = world.leaders[0]
-    leader.services.reconcile.look(epoch, lambda: True)
+    leader.services.reconcile.scan(epoch, lambda: True)
     world.advance(2.1)
     world.workers["w1"].mark()
-    assert leader.services.reconcile.look_again(epoch) == 1
-    assert _place(world) is Place.LEASED
-    assert world.broker.leases(epoch, [world.sessions[0]])[0].token == token
+    assert leader.services.reconcile.recheck(epoch) == 1
+    assert _place(world) is Placement.LEASED
+    assert world.broker.get_leases(epoch, [world.sessions[0]])[0].token == token
 
 
 def test_a_delayed_run_that_redis_forgot_is_due_all_the_same(make_world: MakeWorld) -> None:
@@ -154,11 +154,11 @@ def test_a_delayed_run_that_redis_forgot_is_due_all_the_same(make_world: MakeWor
     run = world.submit(world.sessions[0], delay=4, heard=False).run
     world.lead(0, "reconcile")
     world.lead(0, "promote")
-    assert world.store.runs.run(run.id, None).deferred
+    assert world.store.runs.get_run(run.id, None).deferred
     world.advance(4.1)
     world.lead(0, "promote")
-    assert not world.store.runs.run(run.id, None).deferred
-    assert _place(world) is Place.READY
+    assert not world.store.runs.get_run(run.id, None).deferred
+    assert _place(world) is Placement.READY
 
 
 def test_promotion_may_be_repeated_and_interrupted(make_world: MakeWorld) -> None:
@@ -171,8 +171,8 @@ def test_promotion_may_be_repeated_and_interrupted(make_world: MakeWorld) -> Non
             port.fails.add(call)
         world.lead(0, "promote")
         world.lead(1, "promote")
-        assert not world.store.runs.run(run.id, None).deferred, call
-        assert _place(world) is Place.READY, call
+        assert not world.store.runs.get_run(run.id, None).deferred, call
+        assert _place(world) is Placement.READY, call
         epoch = world.leaders[0].epochs.refresh()
         assert world.broker.tick(epoch, limit=10).due == (), call
 
@@ -203,10 +203,10 @@ def test_the_relay_takes_what_its_submit_never_told(make_world: MakeWorld) -> No
     world = make_world()
     run = world.submit(world.sessions[0], heard=False).run
     world.lead(0, "relay")
-    assert _place(world) is Place.IDLE, "younger than two seconds: its submit's business"
+    assert _place(world) is Placement.IDLE, "younger than two seconds: its submit's business"
     world.advance(2.1)
     world.lead(0, "relay")
-    assert _place(world) is Place.READY
+    assert _place(world) is Placement.READY
     leader = world.leaders[0]
     assert leader.services.relay(leader.epochs.current()) == 0, "heard once"
     assert _status(world, run.id) is RunStatus.QUEUED
@@ -225,7 +225,7 @@ def test_the_relay_repeats_what_was_refused(make_world: MakeWorld) -> None:
     with pytest.raises(Backpressure):
         leader.services.relay(leader.epochs.current())
     assert leader.services.relay(leader.epochs.current()) == 1
-    assert _place(world) is Place.READY
+    assert _place(world) is Placement.READY
 
 
 def test_caps_count_what_runs_and_what_is_about_to(make_world: MakeWorld) -> None:
@@ -237,29 +237,29 @@ def test_caps_count_what_runs_and_what_is_about_to(make_world: MakeWorld) -> Non
     counted = Counted()
     caps = RecomputeCaps(world.store, world.broker, counted)
     epoch = world.leaders[0].epochs.refresh()
-    workspace = world.store.runs.run(next(iter(world.accepted)), None).workspace_id
-    assert len(world.broker.active([of_workspace(workspace)])[0]) == 2
+    workspace = world.store.runs.get_run(next(iter(world.accepted)), None).workspace_id
+    assert len(world.broker.list_active_sessions([group_for_workspace(workspace)])[0]) == 2
     assert (caps(epoch), caps(epoch), caps(epoch)) == (0, 0, 0), "the broker leases them"
-    assert len(world.broker.active([of_workspace(workspace)])[0]) == 2
+    assert len(world.broker.list_active_sessions([group_for_workspace(workspace)])[0]) == 2
 
 
 def test_caps_forget_what_runs_nowhere_only_when_it_is_missing_twice(make_world: MakeWorld) -> None:
     world = make_world()
     world.submit(world.sessions[0])
-    workspace = world.store.runs.run(next(iter(world.accepted)), None).workspace_id
+    workspace = world.store.runs.get_run(next(iter(world.accepted)), None).workspace_id
     world.redis.client.sadd(f"oah:{{0}}:active:ws:{workspace}", "ses_gone")
     counted = Counted()
     caps = RecomputeCaps(world.store, world.broker, counted)
     epoch = world.leaders[0].epochs.refresh()
     assert caps(epoch) == 0
     assert caps(epoch) == 1
-    assert world.broker.active([of_workspace(workspace)])[0] == []
+    assert world.broker.list_active_sessions([group_for_workspace(workspace)])[0] == []
     assert counted.counts[("oah_reconcile_repairs_total", "cap")] == 1
 
 
 def test_caps_of_sql_reach_the_broker(make_world: MakeWorld) -> None:
     world = make_world()
-    workspace = world.store.access.workspaces()[0]
+    workspace = world.store.access.list_workspaces()[0]
     world.store.access.update_workspace(workspace.id, {"max_active_runs": 1})
     epoch = world.leaders[0].epochs.refresh()
     RecomputeCaps(world.store, world.broker, Counted())(epoch)
@@ -267,7 +267,7 @@ def test_caps_of_sql_reach_the_broker(make_world: MakeWorld) -> None:
         world.submit(session)
     world.workers["w1"].claim(want=3)
     assert len(world.workers["w1"].entries) == 1
-    world.broker.limits(epoch, [WorkspaceLimit(workspace.id, 1, None)])
+    world.broker.set_workspace_limits(epoch, [WorkspaceLimit(workspace.id, 1, None)])
 
 
 def test_departed_workers_are_forgotten_only_after_their_sessions_were_recovered(make_world: MakeWorld) -> None:
@@ -278,9 +278,9 @@ def test_departed_workers_are_forgotten_only_after_their_sessions_were_recovered
     world.workers["w1"].start()
     gone = world.workers["w1"].id
     world.redis.client.zadd("oah:{g}:workers", {gone: 1})
-    forget = ForgetWorkers(world.store.owners, world.broker, Counted())
-    assert world.broker.departed() == [gone]
+    forget = WorkerCleanup(world.store.owners, world.broker, Counted())
+    assert world.broker.list_expired_workers() == [gone]
     assert forget() == 0
     world.kill("w1", known_dead=True)
     assert forget() == 1
-    assert world.broker.departed() == []
+    assert world.broker.list_expired_workers() == []

@@ -6,10 +6,10 @@ import pytest
 
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import ReadyClass, RecoveryState, Run, RunStatus
-from oah.core.model.session import Place
+from oah.core.model.session import Placement
 from oah.core.policy.recovery import Strategy
 from oah.errors import Unavailable
-from oah.ports.broker import Claimed
+from oah.ports.broker import ClaimedSession
 from oah.services.cancel import cancel
 from tests.model.world import LEASE, SECOND, Entry, World
 from tests.support.worlds import MakeWorld
@@ -18,11 +18,11 @@ L = LEASE / SECOND
 
 
 def _run(world: World, run_id: RunId) -> Run:
-    return world.store.runs.run(run_id, None)
+    return world.store.runs.get_run(run_id, None)
 
 
-def _place(world: World, session: SessionId) -> Place:
-    return world.broker.leases(world.leaders[0].epochs.refresh(), [session])[0].place
+def _place(world: World, session: SessionId) -> Placement:
+    return world.broker.get_leases(world.leaders[0].epochs.refresh(), [session])[0].place
 
 
 def _running(world: World, name: str = "w1") -> Run:
@@ -49,7 +49,7 @@ def test_a_lost_worker_is_noticed_within_a_lease_and_two_seconds(make_world: Mak
     assert after.status is RunStatus.QUEUED
     assert (after.attempt, after.recovery_attempts, after.recovery_state) == (1, 1, RecoveryState.REQUEUED)
     assert (after.worker_id, after.claim_token, after.started_at) == (None, None, None)
-    assert _place(world, run.session_id) is Place.READY
+    assert _place(world, run.session_id) is Placement.READY
     world.workers["w2"].claim()
     world.workers["w2"].start()
     again = _run(world, run.id)
@@ -83,7 +83,7 @@ def test_policies(make_world: MakeWorld, strategy: Strategy, status: RunStatus, 
     world.kill("w1", known_dead=True)
     after = _run(world, run.id)
     assert (after.status, after.recovery_state) == (status, state)
-    assert _place(world, run.session_id) is Place.READY, "what waits behind it goes on"
+    assert _place(world, run.session_id) is Placement.READY, "what waits behind it goes on"
     assert _run(world, later.id).status is RunStatus.QUEUED
 
 
@@ -121,12 +121,12 @@ def test_a_parked_session_without_a_run_only_loses_its_owner(make_world: MakeWor
     world = make_world()
     run = _running(world)
     world.workers["w1"].settle(run.session_id, park=True)
-    assert _place(world, run.session_id) is Place.PARKED
+    assert _place(world, run.session_id) is Placement.PARKED
     world.workers["w1"].entries.clear()
     world.advance(L + 0.1)
     world.lead(0)
-    assert world.store.owners.owners() == []
-    assert _place(world, run.session_id) is Place.IDLE
+    assert world.store.owners.list_owners() == []
+    assert _place(world, run.session_id) is Placement.IDLE
     assert _run(world, run.id).status is RunStatus.COMPLETED
 
 
@@ -163,8 +163,8 @@ def test_an_expired_lease_with_a_fresh_mark_comes_back_only_until_the_mark_is_st
     world.workers["w1"].entries.clear()
     world.advance(1.6)
     world.lead(0)
-    lease = world.broker.leases(world.leaders[0].epochs.refresh(), [run.session_id])[0]
-    assert lease.place is Place.LEASED
+    lease = world.broker.get_leases(world.leaders[0].epochs.refresh(), [run.session_id])[0]
+    assert lease.place is Placement.LEASED
     assert lease.life is not None
     assert (L - 2.5) * SECOND < lease.life < (L - 1.5) * SECOND
     world.advance(L - 1.5)
@@ -216,9 +216,9 @@ def test_a_late_renewal_does_not_revive_a_lease_that_was_judged(make_world: Make
     assert _run(world, run.id).status is RunStatus.QUEUED
 
 
-def _claimed(world: World, run: Run) -> Claimed:
-    row = world.store.owners.owners_of([run.session_id])[0]
-    return Claimed(run.session_id, row.token, parked=False, ready_class=ReadyClass.INTERACTIVE)
+def _claimed(world: World, run: Run) -> ClaimedSession:
+    row = world.store.owners.get_owners([run.session_id])[0]
+    return ClaimedSession(run.session_id, row.token, parked=False, ready_class=ReadyClass.INTERACTIVE)
 
 
 def test_the_judge_sees_two_trees_when_the_deadman_is_off(make_world: MakeWorld) -> None:
@@ -256,9 +256,9 @@ def test_recovered_in_sql_and_redis_not_told_is_finished_by_the_next_pass(make_w
     world.leaders[0].store.fails.add(call)
     world.lead(0, "sweep")
     assert _run(world, run.id).status is RunStatus.QUEUED
-    assert _place(world, run.session_id) is Place.LEASED
+    assert _place(world, run.session_id) is Placement.LEASED
     world.lead(1, "sweep")
-    assert _place(world, run.session_id) is Place.READY
+    assert _place(world, run.session_id) is Placement.READY
 
 
 def test_without_an_answer_of_both_stores_nothing_is_decided(make_world: MakeWorld) -> None:
@@ -292,10 +292,10 @@ def test_a_lost_free_ends_with_the_lease(make_world: MakeWorld) -> None:
     run = _running(world)
     waiting = world.submit(run.session_id).run
     world.workers["w1"].settle(run.session_id, free_lost=True)
-    assert _place(world, run.session_id) is Place.LEASED
+    assert _place(world, run.session_id) is Placement.LEASED
     world.advance(L + 0.1)
     world.lead(0, "sweep")
-    assert _place(world, run.session_id) is Place.READY
+    assert _place(world, run.session_id) is Placement.READY
     assert _run(world, waiting.id).status is RunStatus.QUEUED
 
 
@@ -315,13 +315,13 @@ def test_a_stepped_clock_holds_recovery_for_one_lease(make_world: MakeWorld) -> 
 def test_a_step_is_seen_by_the_leader_itself(make_world: MakeWorld) -> None:
     world = make_world()
     leader = world.leaders[0]
-    assert not leader.services.clocks.look()
+    assert not leader.services.clocks.check()
     leader.broker.step = 60.0
-    assert leader.services.clocks.look()
+    assert leader.services.clocks.check()
     world.advance(L - 0.5)
-    assert leader.services.clocks.look()
+    assert leader.services.clocks.check()
     world.advance(1.0)
-    assert not leader.services.clocks.look()
+    assert not leader.services.clocks.check()
 
 
 def test_an_absence_of_redis_is_not_one_of_the_database(make_world: MakeWorld) -> None:
@@ -348,7 +348,7 @@ def test_one_bad_member_stops_nobody(make_world: MakeWorld) -> None:
     world.workers["w1"].start()
     world.workers["w1"].entries.clear()
     world.advance(L + 0.1)
-    rows = world.store.owners.owners()
+    rows = world.store.owners.list_owners()
     assert len(rows) == 3
 
     def settle_one() -> None:

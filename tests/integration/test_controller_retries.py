@@ -6,8 +6,8 @@ from datetime import timedelta
 
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import OrderMode
-from oah.core.model.session import Place
-from oah.ports.broker import Ensure
+from oah.core.model.session import Placement
+from oah.ports.broker import EnsureRequest
 from oah.services.cancel import cancel
 from oah.services.requeue import requeue
 from oah.services.sessions import close
@@ -104,7 +104,7 @@ def test_a_warm_agent_waits_with_its_session(make_world: MakeWorld) -> None:
     assert world.workers["w1"].living() == [session]
     assert work(world, session) == []
     period(world)
-    assert world.broker.leases(world.leaders[0].epochs.current(), [session])[0].place is Place.PARKED
+    assert world.broker.get_leases(world.leaders[0].epochs.current(), [session])[0].place is Placement.PARKED
     pass_backoff(world)
     assert work(world, session, "w2") == [], "it is w1's"
     entry = world.workers["w1"].entries[session]
@@ -124,12 +124,12 @@ def test_a_called_session_that_is_held_after_all_stays_parked(make_world: MakeWo
     fail(world, session, park=True)
     epoch = world.leaders[0].epochs.current()
     world.leaders[0].services.relay(epoch)
-    queued = world.store.queues.queued_sessions_of([session], epoch)[0]
+    queued = world.store.queues.get_queued_sessions([session], epoch)[0]
     assert queued.ready_class is not None
-    world.broker.ensure(epoch, [Ensure(session, queued.lane, queued.workspace_id, queued.ready_class)])
+    world.broker.ensure(epoch, [EnsureRequest(session, queued.lane, queued.workspace_id, queued.ready_class)])
     assert work(world, session) == []
     assert world.workers["w1"].entries[session].phase == "parked"
-    assert world.broker.leases(epoch, [session])[0].place is Place.PARKED
+    assert world.broker.get_leases(epoch, [session])[0].place is Placement.PARKED
     world.check_places()
     pass_backoff(world)
     assert work(world, session)[0] == (a, 2)

@@ -15,7 +15,7 @@ from oah.cli.main import oah
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import Conflict, InvalidRequest, NotFound
-from oah.ports.dead_letters import LetterKind, NewLetter
+from oah.ports.dead_letters import DeadLetterKind, NewDeadLetter
 from oah.ports.jobs import JobState
 from oah.ports.store import RecoveryAction, RecoveryWrite
 from oah.services import redrive
@@ -28,7 +28,7 @@ def quarantine(api: Deployment, session: str, text: str = "echo poison") -> str:
     api.client().submit(session, text)
     started = api.start(session)
     write = RecoveryWrite(
-        api.store.owners.owners_of([SessionId(session)])[0],
+        api.store.owners.get_owners([SessionId(session)])[0],
         RecoveryAction.QUARANTINE,
         strategy="requeue_running",
         max_attempts=3,
@@ -43,12 +43,12 @@ def add(api: Deployment, number: int, **more: Any) -> str:
     fields: dict[str, Any] = {
         "id": f"dl_{number:05}",
         "workspace_id": DEFAULT_WORKSPACE,
-        "kind": LetterKind.MESSAGE,
+        "kind": DeadLetterKind.MESSAGE,
         "subject": f"m{number}",
         "code": "undeliverable",
         "reason": "nobody reads",
     }
-    api.store.dead_letters.add_dead_letter(NewLetter(**{**fields, **more}))
+    api.store.dead_letters.add_dead_letter(NewDeadLetter(**{**fields, **more}))
     return str(fields["id"] if "id" not in more else more["id"])
 
 
@@ -74,7 +74,7 @@ def test_a_letter_is_listed_shown_redriven_once_and_purged(apis: Deployment) -> 
     done = client.redrive([name])
     assert (done["done"], done["failed"], done["items"][0]["run_id"], done["job"]) == (1, 0, run_id, None)
     assert client.run(run_id)["status"] == "queued"
-    assert apis.broker.leases(EPOCH, [SessionId(session)])[0].place == "ready", "the broker has heard of it"
+    assert apis.broker.get_leases(EPOCH, [SessionId(session)])[0].place == "ready", "the broker has heard of it"
     again = client.redrive([name])
     assert (again["failed"], again["items"][0]["error"]["code"]) == (1, "already_redriven")
     assert client.dead_letters(state="dead") == []
@@ -84,7 +84,7 @@ def test_a_letter_is_listed_shown_redriven_once_and_purged(apis: Deployment) -> 
     assert client.purge([name])["items"][0]["outcome"] == "purged"
     with pytest.raises(NotFound):
         client.dead_letter(name)
-    last = apis.store.events.events(SessionId(session), after=0, limit=100)[-1]
+    last = apis.store.events.list_events(SessionId(session), after=0, limit=100)[-1]
     assert (last.type, last.data["dead_letter_id"]) == ("dead_letter.purged", name)
 
 
@@ -133,7 +133,9 @@ def test_senseless_requests_are_refused(api: Deployment) -> None:
 
 def test_poison_is_shown_as_it_was_and_only_to_those_who_see_all(api: Deployment) -> None:
     value = b"\x00garbage \xff"
-    name = add(api, 1, kind=LetterKind.POISON, workspace_id=WorkspaceId(""), payload_bytes=value, payload={"key": "k"})
+    name = add(
+        api, 1, kind=DeadLetterKind.POISON, workspace_id=WorkspaceId(""), payload_bytes=value, payload={"key": "k"}
+    )
     shown = api.client().dead_letter(name)
     assert base64.b64decode(shown["bytes"]) == value
     assert (shown["text"], shown["workspace_id"]) == ("\x00garbage \\xff", None)
@@ -148,29 +150,29 @@ def test_many_become_a_job_that_survives_its_worker(apis: Deployment) -> None:
     client = apis.client()
     sessions = [client.create_session("shell")["id"] for _ in range(3)]
     runs = [quarantine(apis, sessions[0])]
-    for number in range(redrive.INLINE):
+    for number in range(redrive.MAX_INLINE_DEAD_LETTERS):
         add(apis, number)
     runs += [quarantine(apis, session) for session in sessions[1:]]
     answer = client.redrive()
     assert answer["items"] == []
     job_id = answer["job"]["id"]
-    assert answer["job"]["total"] == redrive.INLINE + 3
-    work = redrive.work_of(apis.store, apis.broker, redrive.Act.REDRIVE, epoch=lambda: EPOCH)
+    assert answer["job"]["total"] == redrive.MAX_INLINE_DEAD_LETTERS + 3
+    work = redrive.build_job_handler(apis.store, apis.broker, redrive.DeadLetterAction.REDRIVE, epoch=lambda: EPOCH)
     dead = RunJob(apis.store.jobs, {"redrive": work}, SystemClock(), apis.ids, "first", timedelta(0), _once())
     dead(job_id)  # stops after its first chunk, as a worker that is told to
-    half = apis.store.jobs.job(job_id, None)
-    assert (half.state, half.done + half.failed) == (JobState.RUNNING, redrive.CHUNK)
+    half = apis.store.jobs.get_job(job_id, None)
+    assert (half.state, half.done + half.failed) == (JobState.RUNNING, redrive.CHUNK_SIZE)
     other = RunJob(apis.store.jobs, {"redrive": work}, SystemClock(), apis.ids, "second", timedelta(0))
     other(job_id)
-    job = apis.store.jobs.job(job_id, None)
-    assert (job.state, job.done, job.failed) == (JobState.COMPLETED, 3, redrive.INLINE)
-    items = apis.store.jobs.job_items(job_id)
-    assert len({item.subject for item in items}) == len(items) == redrive.INLINE + 3
+    job = apis.store.jobs.get_job(job_id, None)
+    assert (job.state, job.done, job.failed) == (JobState.COMPLETED, 3, redrive.MAX_INLINE_DEAD_LETTERS)
+    items = apis.store.jobs.list_job_items(job_id)
+    assert len({item.subject for item in items}) == len(items) == redrive.MAX_INLINE_DEAD_LETTERS + 3
     assert {item.subject for item in items if item.outcome == "redriven"} == set(runs)
     for session in sessions:
         assert [run["status"] for run in client.runs(session=session)] == ["queued"]
     purged = client.purge(kind="message")
-    assert purged["job"] is None or purged["job"]["total"] == redrive.INLINE
+    assert purged["job"] is None or purged["job"]["total"] == redrive.MAX_INLINE_DEAD_LETTERS
 
 
 def _once() -> Any:

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
-from oah.api.looks import Looks
+from oah.api.looks import DispatchStateReader
 from oah.core.model.lane import Lane
 from oah.core.model.run import RunStatus
 from oah.core.model.session import HoldReason
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.services.explain import diagnose, told, wait_reasons
-from oah.services.measure import MeasureQueues
+from oah.services.explain import diagnose, get_wait_reasons, serialize_diagnosis
+from oah.services.measure import QueueGauges
 from tests.model.world import LEASE, SECOND, World
 from tests.support.worlds import MakeWorld
 
@@ -22,13 +22,15 @@ SERVED = Lane("default", "shell")
 
 
 def _told(world: World, **more: Any) -> dict[str, Any]:
-    return told(diagnose(world.store.wait_reasons, world.store.recovery, world.broker, None, lease=LEASE, **more))
+    return serialize_diagnosis(
+        diagnose(world.store.wait_reasons, world.store.recovery, world.broker, None, lease=LEASE, **more)
+    )
 
 
 @pytest.fixture
 def world(make_world: MakeWorld) -> World:
     made = make_world(sessions=2)
-    made.broker.lead("somebody", lease=timedelta(minutes=5))
+    made.broker.acquire_leadership("somebody", lease=timedelta(minutes=5))
     return made
 
 
@@ -78,7 +80,7 @@ def test_a_dead_owner_and_an_unheeded_cancel(world: World) -> None:
     world.lead(0, "sweep")
     document = _told(world)
     assert (document["silent"], document["unheeded"]) == ([], [])
-    assert world.store.runs.run(run.id, None).status is RunStatus.CANCELLED
+    assert world.store.runs.get_run(run.id, None).status is RunStatus.CANCELLED
 
 
 def _long_ago(world: World) -> str:
@@ -92,10 +94,12 @@ def test_without_the_broker_sql_alone_is_asked(world: World) -> None:
     world.advance(100)
     leader = world.leaders[0]
     leader.broker.fails.add("view")
-    document = told(diagnose(leader.store.wait_reasons, leader.store.recovery, leader.broker, None, lease=LEASE))  # type: ignore[arg-type]
+    document = serialize_diagnosis(
+        diagnose(leader.store.wait_reasons, leader.store.recovery, leader.broker, None, lease=LEASE)
+    )  # type: ignore[arg-type]
     assert (document["broker_away"], document["waiting_reasons"]) == (True, {"broker_away": 1})
     leader.broker.fails.add("view")
-    reasons = wait_reasons(leader.store.wait_reasons, leader.store.steps, Looks(leader.broker), [run])  # type: ignore[arg-type]
+    reasons = get_wait_reasons(leader.store.wait_reasons, leader.store.steps, DispatchStateReader(leader.broker), [run])  # type: ignore[arg-type]
     assert reasons[run.id].code == "broker_away"
 
 
@@ -103,12 +107,16 @@ def test_while_the_queues_are_rebuilt(world: World) -> None:
     run = world.submit(world.sessions[0]).run
     world.flush()
     assert (
-        wait_reasons(world.store.wait_reasons, world.store.steps, Looks(world.broker), [run])[run.id].code
+        get_wait_reasons(world.store.wait_reasons, world.store.steps, DispatchStateReader(world.broker), [run])[
+            run.id
+        ].code
         == "rebuilding"
     )
     world.lead(0, "epoch")
     assert (
-        wait_reasons(world.store.wait_reasons, world.store.steps, Looks(world.broker), [run])[run.id].code
+        get_wait_reasons(world.store.wait_reasons, world.store.steps, DispatchStateReader(world.broker), [run])[
+            run.id
+        ].code
         == "no_worker"
     )
 
@@ -119,18 +127,22 @@ def test_a_workspace_at_its_cap(world: World) -> None:
         world.submit(session)
     world.workers["w1"].claim(want=1)
     world.workers["w1"].start()
-    [waiting] = [run for run in (world.store.runs.run(name, None) for name in world.accepted) if run.status == "queued"]
+    [waiting] = [
+        run for run in (world.store.runs.get_run(name, None) for name in world.accepted) if run.status == "queued"
+    ]
     assert (
-        wait_reasons(world.store.wait_reasons, world.store.steps, Looks(world.broker), [waiting])[waiting.id].code
+        get_wait_reasons(world.store.wait_reasons, world.store.steps, DispatchStateReader(world.broker), [waiting])[
+            waiting.id
+        ].code
         == "no_worker"
     ), "first of all"
-    facts = world.store.wait_reasons.waits([waiting.id])[waiting.id]
+    facts = world.store.wait_reasons.get_wait_details([waiting.id])[waiting.id]
     assert [(cap.active, cap.most) for cap in facts.caps] == [(1, 1)]
 
 
 def test_the_leader_shows_it_as_figures(world: World) -> None:
     telemetry = PrometheusTelemetry(process="test", version="0")
-    measure = MeasureQueues(world.store, world.broker, telemetry, LEASE, world.clock)
+    measure = QueueGauges(world.store, world.broker, telemetry, LEASE, world.clock)
     for session in world.sessions:
         world.submit(session)
     world.store.sessions.hold_session(world.sessions[1], None, HoldReason.UNKILLABLE, until_in=None)

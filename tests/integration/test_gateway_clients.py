@@ -11,7 +11,7 @@ import pytest
 from nats.aio.client import Client
 
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
-from oah.ports.mailboxes import Outgoing
+from oah.ports.mailboxes import OutgoingMessage
 from oah.services import keys
 from tests.support import nats_clients
 from tests.support.gateway import Gateway, MakeGateway, subject
@@ -51,7 +51,9 @@ def run(work: Coroutine[Any, Any, None]) -> None:
 
 def test_a_large_box_is_read_whole_and_in_order(gateway: Gateway) -> None:
     box = gateway.box()
-    letter = [Outgoing(workspace_id=gateway.rules.workspace, address=box, payload=b"%d" % n) for n in range(5_000)]
+    letter = [
+        OutgoingMessage(workspace_id=gateway.rules.workspace, address=box, payload=b"%d" % n) for n in range(5_000)
+    ]
     gateway.post.send(letter)
 
     async def work() -> None:

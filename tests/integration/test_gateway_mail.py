@@ -9,7 +9,7 @@ from itertools import pairwise
 import pytest
 
 from oah.core.model.message import Priority
-from oah.ports.mailboxes import Outgoing
+from oah.ports.mailboxes import OutgoingMessage
 from oah.services.post import MailRules
 from tests.support.gateway import Gateway, Line, MakeGateway, subject
 from tests.support.waiting import eventually
@@ -80,7 +80,7 @@ def test_no_gap_and_no_doubling_where_the_stored_ends_and_the_live_begins(gatewa
         got = reader.messages(300)
         assert sorted(each.payload for each in got) == [b"%03d" % number for number in range(300)]
         for priority in Priority:
-            own = [each.number for each in got if each.headers["mq9-priority"] == priority.word]
+            own = [each.number for each in got if each.headers["mq9-priority"] == priority.label]
             assert own == sorted(own)
         reader.settle()
 
@@ -104,7 +104,7 @@ def test_a_critical_message_overtakes_what_has_not_been_sent(make_gateway: MakeG
 def test_lists_are_metadata_in_pages_and_disturb_nobody(gateways: MakeGateway) -> None:
     gateway = gateways()
     line, box = gateway.line(), gateway.box()
-    gateway.post.send([Outgoing(workspace_id=gateway.rules.workspace, address=box, payload=b"x")] * 2_500)
+    gateway.post.send([OutgoingMessage(workspace_id=gateway.rules.workspace, address=box, payload=b"x")] * 2_500)
     whole = line.ask(LIST + box)
     assert len(whole["messages"]) == 2_500
     assert set(whole) == {"mail_id", "messages"}

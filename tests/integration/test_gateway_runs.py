@@ -26,8 +26,8 @@ REVOKED = b"-ERR 'User Authentication Revoked'"
 @pytest.fixture
 def gateway(make_gateway: MakeGateway, monkeypatch: pytest.MonkeyPatch) -> Gateway:
     """One that lets nobody in without a key, and asks for keys again all the time."""
-    monkeypatch.setattr("oah.gateway.keeper.ASK_AGAIN", 0.1)
-    monkeypatch.setattr("oah.gateway.keeper.CONNECT_WITHIN", 60.0)
+    monkeypatch.setattr("oah.gateway.keeper.KEY_RECHECK_SECONDS", 0.1)
+    monkeypatch.setattr("oah.gateway.keeper.AUTH_TIMEOUT_SECONDS", 60.0)
     return make_gateway(strangers=False, token="t")
 
 
@@ -59,7 +59,7 @@ def test_an_agent_makes_mailboxes_sends_reads_shares_and_deletes(gateway: Gatewa
     member.say(b"SUB %b g 1\r\n" % subject(box).encode())
     assert member.message().number == 1
     assert member.ask(f"$mq9.AI.MAILBOX.DELETE.{box}.1") == {"deleted": True}
-    [mailbox] = gateway.store.mailboxes.mailboxes(DEFAULT_WORKSPACE, public=False).items
+    [mailbox] = gateway.store.mailboxes.list_mailboxes(DEFAULT_WORKSPACE, public=False).items
     assert mailbox.address == box
     assert agent.ask("$mq9.AI.MAILBOX.LIST." + box)["messages"] == []
 
@@ -67,7 +67,7 @@ def test_an_agent_makes_mailboxes_sends_reads_shares_and_deletes(gateway: Gatewa
 def test_to_another_session_it_sends_under_its_name_and_sees_nothing_there(gateway: Gateway, clerk: Clerk) -> None:
     agent = gateway.line(auth_token=begun(clerk))
     assert agent.ask(subject("ses_2"), b"hello") == {"msg_id": "1"}
-    [sent] = gateway.store.agent_messages.agent_messages(MessageFilter(session_id=SessionId("ses_2"))).items
+    [sent] = gateway.store.agent_messages.list_agent_messages(MessageFilter(session_id=SessionId("ses_2"))).items
     assert (sent.sender.by, sent.sender.session_id, sent.sender.run_id) == ("run:run_1", "ses_1", "run_1")
     for asked in ("MAILBOX.LIST.ses_2", "MSG.QUERY.ses_2", "MSG.FETCH.ses_2", "MAILBOX.DELETE.ses_2.1"):
         assert agent.ask(f"$mq9.AI.{asked}")["code"] == 404, asked
@@ -83,7 +83,7 @@ def test_what_it_has_answered_into_another_session_goes_under_its_name(gateway: 
     agent.say(b"PUB $mq9.AI.MAILBOX.CREATE %b 2\r\n{}\r\n" % subject("ses_2").encode())
     agent.settle()
     sent = eventually(
-        lambda: gateway.store.agent_messages.agent_messages(MessageFilter(session_id=SessionId("ses_2"))).items
+        lambda: gateway.store.agent_messages.list_agent_messages(MessageFilter(session_id=SessionId("ses_2"))).items
     )
     assert [(each.sender.by, each.sender.session_id, each.sender.run_id) for each in sent] == [
         ("run:run_1", "ses_1", "run_1")
@@ -95,30 +95,30 @@ def test_one_that_was_let_go_while_its_key_was_looked_at_is_not_kept(gateway: Ga
     hub = gateway.hub
     assert hub is not None
     asked, goes_on = threading.Event(), threading.Event()
-    known = hub.access.of
+    known = hub.auth.authenticate_key
 
     def slowly(options: Any) -> Any:
         asked.set()
         assert goes_on.wait(20)
         return known(options)
 
-    hub.access.of = slowly  # type: ignore[method-assign]
+    hub.auth.authenticate_key = slowly  # type: ignore[method-assign]
     line = gateway.dial()
     line.info()
     line.say(b'CONNECT {"auth_token": "%b"}\r\nPING\r\n' % begun(clerk).encode())
     assert asked.wait(20)
     [client] = hub.connections
-    assert client.asking
+    assert client.authenticating
 
     def end() -> None:
         client._transport = cast(Any, Held(client._transport))
-        client.end("refused", "Authentication Timeout")
+        client.close("refused", "Authentication Timeout")
 
     hub.loop.call_soon_threadsafe(end)
     assert line.line() == b"-ERR 'Authentication Timeout'"
     goes_on.set()
     eventually(lambda: not client._tasks, what="the key has been looked at")
-    assert not hub.attention.keyed and client.identity is None
+    assert not hub.watchlist.keyed and client.identity is None
     cast(Any, client._transport).held.abort()
 
 
@@ -189,7 +189,7 @@ def test_a_key_that_is_none_opens_nothing(gateway: Gateway, clerk: Clerk, wrong:
 
 
 def test_a_run_has_so_many_connections(gateway: Gateway, clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "MOST_OF_RUN", 2)
+    monkeypatch.setattr(connection, "MAX_CONNECTIONS_PER_RUN", 2)
     key, other = begun(clerk), begun(clerk, "ses_2")
     lines = [gateway.line(auth_token=key) for _ in range(2)]
     more = gateway.dial()
@@ -221,10 +221,10 @@ def test_keys_are_looked_at_together(gateway: Gateway, clerk: Clerk, monkeypatch
             return method
 
     assert gateway.hub is not None
-    access = gateway.hub.access
+    access = gateway.hub.auth
     access._store = Counted()  # type: ignore[assignment]
-    assert access.revoked({*secrets, *runs, "oahk_none", "oahr.none.1.x"}) == {"oahk_none", "oahr.none.1.x"}
+    assert access.find_revoked({*secrets, *runs, "oahk_none", "oahr.none.1.x"}) == {"oahk_none", "oahr.none.1.x"}
     assert sorted(asked) == ["active_fences", "keys_by_digest"]
-    monkeypatch.setattr("oah.gateway.access.TOGETHER", 2)
-    assert access.revoked({*secrets, *runs, "oahk_none"}) == {"oahk_none"}
-    assert access.revoked([]) == set()
+    monkeypatch.setattr("oah.gateway.access.KEY_BATCH_SIZE", 2)
+    assert access.find_revoked({*secrets, *runs, "oahk_none"}) == {"oahk_none"}
+    assert access.find_revoked([]) == set()

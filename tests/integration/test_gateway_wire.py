@@ -301,7 +301,7 @@ def test_who_is_let_go_and_does_not_read_why_holds_no_socket(make_gateway: MakeG
     eventually(stuck, within=20)
     raw = connection._transport.get_extra_info("socket")  # type: ignore[union-attr]
     line.say(b"NONSENSE\r\n")
-    eventually(lambda: connection.ended is not None, within=10)
+    eventually(lambda: connection.close_reason is not None, within=10)
     eventually(lambda: raw.fileno() == -1, within=10)
 
 
@@ -358,7 +358,7 @@ def test_a_token_a_user_and_an_api_key(make_gateway: MakeGateway) -> None:
 def test_a_key_that_is_revoked_ends_its_connections_and_no_others(
     make_gateway: MakeGateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("oah.gateway.keeper.ASK_AGAIN", 0.1)
+    monkeypatch.setattr("oah.gateway.keeper.KEY_RECHECK_SECONDS", 0.1)
     gateway = make_gateway(strangers=False, token="t")
     one, two = (
         keys.create(gateway.store.access, gateway.ids, name=name, workspace_id=DEFAULT_WORKSPACE, scopes={Scope.RUN})

@@ -12,20 +12,20 @@ import pytest
 
 from oah.adapters.http.sender import HttpCoreSender
 from oah.core.policy.addresses import Rules
-from oah.ports.http import HttpAnswer, HttpCall, HttpFailed, HttpFault
+from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
 from tests.support.receiver import NAME, Receiver, receiving, status
 
 OPEN = HttpCoreSender(Rules(allow_private=True))
 STRICT = HttpCoreSender(Rules())
 
 
-def failed(answer: HttpAnswer | HttpFailed) -> HttpFault:
-    assert isinstance(answer, HttpFailed), answer
+def failed(answer: HttpResponse | HttpFailure) -> HttpFault:
+    assert isinstance(answer, HttpFailure), answer
     return answer.fault
 
 
-def answered(answer: HttpAnswer | HttpFailed) -> HttpAnswer:
-    assert isinstance(answer, HttpAnswer), answer
+def answered(answer: HttpResponse | HttpFailure) -> HttpResponse:
+    assert isinstance(answer, HttpResponse), answer
     return answer
 
 
@@ -45,7 +45,7 @@ def resolve(monkeypatch: pytest.MonkeyPatch, *answers: list[str]) -> list[str]:
 
 def test_a_call_and_its_answer(receiver: Receiver) -> None:
     receiver.answers = [status(202, "körper" * 1_000, retry_after="7")]
-    answer = answered(OPEN.send(HttpCall(f"{receiver.url}?a=1", b"{}", {"x-one": "1"}, excerpt=100)))
+    answer = answered(OPEN.send(HttpRequest(f"{receiver.url}?a=1", b"{}", {"x-one": "1"}, excerpt=100)))
     assert (answer.status, answer.retry_after) == (202, timedelta(seconds=7))
     assert answer.text.startswith("körper")
     assert len(answer.text.encode()) <= 103
@@ -56,7 +56,7 @@ def test_a_call_and_its_answer(receiver: Receiver) -> None:
 
 def test_a_redirect_is_an_answer(receiver: Receiver) -> None:
     receiver.answers = [status(307, location=receiver.url)]
-    assert answered(OPEN.send(HttpCall(receiver.url, b""))).status == 307
+    assert answered(OPEN.send(HttpRequest(receiver.url, b""))).status == 307
     assert len(receiver.got) == 1
 
 
@@ -64,40 +64,40 @@ def test_a_redirect_is_an_answer(receiver: Receiver) -> None:
 def test_one_deadline_bounds_all_of_a_call(receiver: Receiver, how: str) -> None:
     receiver.answers = [getattr(receiver, how)]
     begun = time.monotonic()
-    assert failed(OPEN.send(HttpCall(receiver.url, b"x", timeout=timedelta(seconds=0.5)))) is HttpFault.TIMEOUT
+    assert failed(OPEN.send(HttpRequest(receiver.url, b"x", timeout=timedelta(seconds=0.5)))) is HttpFault.TIMEOUT
     assert time.monotonic() - begun < 20
 
 
 def test_a_large_body_and_a_huge_answer_are_bounded(receiver: Receiver) -> None:
     receiver.answers = [status(200, "x" * 5_000_000)]
-    answer = answered(OPEN.send(HttpCall(receiver.url, b"y" * 1_000_000)))
+    answer = answered(OPEN.send(HttpRequest(receiver.url, b"y" * 1_000_000)))
     assert len(answer.text) == 2_048
     assert len(receiver.got[0].body) == 1_000_000
 
 
 def test_what_is_no_answer_says_why(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     receiver.answers = [receiver.hang_up]
-    assert failed(OPEN.send(HttpCall(receiver.url, b""))) is HttpFault.PROTOCOL
+    assert failed(OPEN.send(HttpRequest(receiver.url, b""))) is HttpFault.PROTOCOL
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))
-        assert failed(OPEN.send(HttpCall(f"http://127.0.0.1:{nobody.getsockname()[1]}/", b""))) is HttpFault.CONNECT
-    assert failed(OPEN.send(HttpCall("ftp://127.0.0.1/", b""))) is HttpFault.INVALID
-    assert failed(OPEN.send(HttpCall(f"https://127.0.0.1:{receiver.port}/", b""))) is HttpFault.CONNECT
+        assert failed(OPEN.send(HttpRequest(f"http://127.0.0.1:{nobody.getsockname()[1]}/", b""))) is HttpFault.CONNECT
+    assert failed(OPEN.send(HttpRequest("ftp://127.0.0.1/", b""))) is HttpFault.INVALID
+    assert failed(OPEN.send(HttpRequest(f"https://127.0.0.1:{receiver.port}/", b""))) is HttpFault.CONNECT
 
     def nothing(*_: Any, **__: Any) -> Any:
         raise socket.gaierror(-2, "Name or service not known")
 
     monkeypatch.setattr("oah.adapters.http.network.socket.getaddrinfo", nothing)
-    assert failed(OPEN.send(HttpCall("http://nowhere.example/", b""))) is HttpFault.NAME
+    assert failed(OPEN.send(HttpRequest("http://nowhere.example/", b""))) is HttpFault.NAME
 
 
 def test_an_inner_address_is_never_connected_to(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     for url in (receiver.url, f"http://[::ffff:127.0.0.1]:{receiver.port}/"):
-        assert failed(STRICT.send(HttpCall(url, b""))) is HttpFault.REFUSED
+        assert failed(STRICT.send(HttpRequest(url, b""))) is HttpFault.REFUSED
     resolve(monkeypatch, ["127.0.0.1"])
-    answer = STRICT.send(HttpCall(f"http://{NAME}:{receiver.port}/", b""))
+    answer = STRICT.send(HttpRequest(f"http://{NAME}:{receiver.port}/", b""))
     assert failed(answer) is HttpFault.REFUSED
-    assert isinstance(answer, HttpFailed) and "loopback" in answer.message
+    assert isinstance(answer, HttpFailure) and "loopback" in answer.message
     assert receiver.got == []
 
 
@@ -113,7 +113,7 @@ def test_a_name_that_leads_elsewhere_a_moment_later_gains_nothing(
         raise OSError("unreachable")
 
     monkeypatch.setattr("socket.create_connection", create_connection)
-    assert failed(STRICT.send(HttpCall(f"http://{NAME}:{receiver.port}/", b""))) is HttpFault.CONNECT
+    assert failed(STRICT.send(HttpRequest(f"http://{NAME}:{receiver.port}/", b""))) is HttpFault.CONNECT
     assert asked == [NAME], "one look-up"
     assert tried == ["203.0.114.1"], "and the address that was judged"
 
@@ -122,7 +122,7 @@ def test_of_several_addresses_only_the_allowed_ones_are_tried(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     resolve(monkeypatch, ["169.254.169.254", "127.0.0.1"])
-    assert answered(OPEN.send(HttpCall(f"http://{NAME}:{receiver.port}/", b""))).status == 204
+    assert answered(OPEN.send(HttpRequest(f"http://{NAME}:{receiver.port}/", b""))).status == 204
 
 
 def test_an_address_at_which_nobody_answers_leaves_time_for_the_next(
@@ -139,7 +139,7 @@ def test_an_address_at_which_nobody_answers_leaves_time_for_the_next(
         raise TimeoutError("timed out")
 
     monkeypatch.setattr("socket.create_connection", create_connection)
-    call = HttpCall(f"http://{NAME}:{receiver.port}/", b"", timeout=timedelta(seconds=60))
+    call = HttpRequest(f"http://{NAME}:{receiver.port}/", b"", timeout=timedelta(seconds=60))
     assert answered(OPEN.send(call)).status == 204
     assert len(given) == 1 and given[0] <= 30, "half of the time is the other's"
 
@@ -150,17 +150,17 @@ def test_tls_speaks_of_the_name_and_is_verified(
     receiver, trusting = tls_receiver
     resolve(monkeypatch, ["127.0.0.1"])
     sender = HttpCoreSender(Rules(allow_private=True), tls=trusting)
-    assert answered(sender.send(HttpCall(f"https://{NAME}:{receiver.port}/", b""))).status == 204
+    assert answered(sender.send(HttpRequest(f"https://{NAME}:{receiver.port}/", b""))).status == 204
     assert receiver.names == [NAME]
     assert receiver.got[0].headers["host"] == f"{NAME}:{receiver.port}"
-    assert failed(sender.send(HttpCall(f"https://other.test:{receiver.port}/", b""))) is HttpFault.CONNECT
-    assert failed(OPEN.send(HttpCall(f"https://{NAME}:{receiver.port}/", b""))) is HttpFault.CONNECT
+    assert failed(sender.send(HttpRequest(f"https://other.test:{receiver.port}/", b""))) is HttpFault.CONNECT
+    assert failed(OPEN.send(HttpRequest(f"https://{NAME}:{receiver.port}/", b""))) is HttpFault.CONNECT
     assert len(receiver.got) == 1
 
 
 def test_many_at_once_take_as_long_as_the_slowest(receiver: Receiver) -> None:
     receiver.answers = [receiver.silence, status(204)]
-    calls = [HttpCall(receiver.url, b"%d" % n, timeout=timedelta(seconds=1)) for n in range(16)]
+    calls = [HttpRequest(receiver.url, b"%d" % n, timeout=timedelta(seconds=1)) for n in range(16)]
     answers = OPEN.send_all(calls)
     assert sorted(type(each).__name__ for each in answers) == ["HttpAnswer"] * 15 + ["HttpFailed"]
     assert {got.body for got in receiver.got} == {call.body for call in calls}
@@ -171,5 +171,5 @@ def test_proxies_of_the_environment_are_not_asked(receiver: Receiver, monkeypatc
     with receiving() as proxy:
         for name in ("HTTP_PROXY", "http_proxy", "ALL_PROXY"):
             monkeypatch.setenv(name, f"http://127.0.0.1:{proxy.port}")
-        assert answered(OPEN.send(HttpCall(receiver.url, b""))).status == 204
+        assert answered(OPEN.send(HttpRequest(receiver.url, b""))).status == 204
         assert proxy.got == []

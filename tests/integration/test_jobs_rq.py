@@ -8,11 +8,11 @@ import pytest
 from rq import Queue, Worker
 
 from oah.adapters.redis.connect import open_client
-from oah.adapters.rq.queue import QUEUE, RqJobQueue, id_of
+from oah.adapters.rq.queue import QUEUE, RqJobQueue, make_job_id
 from oah.adapters.rq.worker import LOCK_SECONDS, Scheduler, TaskWorker
 from oah.errors import Unavailable
 from oah.ports.broker import BrokerOptions
-from oah.ports.jobs import Handlers
+from oah.ports.jobs import TaskHandlers
 from tests.support.servers_redis import RealServer
 from tests.support.waiting import eventually
 
@@ -31,7 +31,7 @@ def signals() -> Iterator[None]:
         signal.signal(number, handler)
 
 
-def perform(tasks: RqJobQueue, handlers: Handlers) -> None:
+def perform(tasks: RqJobQueue, handlers: TaskHandlers) -> None:
     """Everything that waits now."""
     TaskWorker(tasks, handlers, name="w").work(burst=True, logging_level=None)
 
@@ -76,7 +76,7 @@ def test_a_failed_task_is_retried_then_kept_among_the_failed_and_may_be_told_aga
 
 def due(tasks: RqJobQueue) -> None:
     scheduler = Scheduler(tasks)
-    scheduler._pass()
+    scheduler._enqueue_due()
     scheduler._scheduler.stop()
 
 
@@ -91,7 +91,7 @@ def test_a_handler_says_when_it_wants_to_be_called_again(tasks: RqJobQueue) -> N
     tasks.enqueue("hook", "d1")
     perform(tasks, {"hook": handler})
     assert seen == ["d1", "d1"]
-    assert tasks.queue.scheduled_job_registry.get_job_ids() == [id_of("hook", "d1")]
+    assert tasks.queue.scheduled_job_registry.get_job_ids() == [make_job_id("hook", "d1")]
     tasks.enqueue("hook", "d1", delay=timedelta(hours=2))
     assert tasks.queue.job_ids == [], "later than what waits already"
     tasks.enqueue("hook", "d1")
@@ -150,16 +150,16 @@ def test_a_queue_that_is_away_is_unavailable() -> None:
 def test_the_lock_of_a_scheduler_that_was_killed_ends_soon(tasks: RqJobQueue) -> None:
     """rq's own would outlive it by a minute."""
     killed = Scheduler(tasks)
-    killed._pass()
-    killed._pass()  # a heartbeat: rq makes the lock long again
+    killed._enqueue_due()
+    killed._enqueue_due()  # a heartbeat: rq makes the lock long again
     key = killed._scheduler.get_locking_key(QUEUE)
     assert 0 < tasks.queue.connection.pttl(key) <= LOCK_SECONDS * 1_000
     other = Scheduler(tasks)
-    other._pass()
+    other._enqueue_due()
     assert not other._scheduler.acquired_locks
     tasks.queue.connection.delete(key)
-    killed._pass()
+    killed._enqueue_due()
     assert tasks.queue.connection.pttl(key) <= LOCK_SECONDS * 1_000
     killed._scheduler.stop()
-    other._pass()
+    other._enqueue_due()
     assert other._scheduler.acquired_locks

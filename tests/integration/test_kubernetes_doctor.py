@@ -11,13 +11,13 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from oah.adapters.kubernetes.cluster import Cluster, ClusterOptions
-from oah.adapters.kubernetes.facts import rights_of_election, rights_of_scaling
-from oah.adapters.kubernetes.workload import Wanted
-from oah.bootstrap.kubernetes import kubernetes_target, open_cluster, open_election
+from oah.adapters.kubernetes.cluster import ClusterOptions, KubernetesClient
+from oah.adapters.kubernetes.facts import election_permissions, scaling_permissions
+from oah.adapters.kubernetes.workload import WorkloadSelector
+from oah.bootstrap.kubernetes import build_kubernetes_target, open_cluster, open_election
 from oah.cli.main import oah
 from oah.errors import InvalidRequest, Unavailable
-from oah.runtime.election import Announced
+from oah.runtime.election import MirroredElection
 from oah.settings import ControllerSettings, KubernetesSettings, Settings
 from tests.support.clock import StillClock
 from tests.support.kube_api import KubeApi
@@ -43,8 +43,8 @@ def kube(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[KubeApi]:
         yield api
 
 
-def needed(lease: str, *wanted: Wanted) -> set[str]:
-    rights = [*rights_of_election(lease), *rights_of_scaling(wanted)]
+def needed(lease: str, *wanted: WorkloadSelector) -> set[str]:
+    rights = [*election_permissions(lease), *scaling_permissions(wanted)]
     return {str(right).removesuffix(f" {right.name}") if right.name else str(right) for right in rights}
 
 
@@ -59,17 +59,17 @@ def of(findings: list[dict[str, Any]], *checks: str) -> list[tuple[str, str, str
 
 def test_the_rights_that_doctor_asks_for_are_those_that_are_needed(kube: KubeApi) -> None:
     """With them and no others everything works; what is taken away is named."""
-    wanted = Wanted("Deployment", "oah-worker", {})
+    wanted = WorkloadSelector("Deployment", "oah-worker", {})
     kube.rights = {"controller": needed("oah-controller", wanted)}
     spec = {"template": {"spec": {"terminationGracePeriodSeconds": 90, "automountServiceAccountToken": False}}}
     kube.workload("Deployment", "oah-worker", size=3, labels={}, **spec)
     settings = Settings()
     clock = StillClock()
     election = open_election(settings, clock, broker=Board(), hasty=Board())
-    assert isinstance(election, Announced)
-    assert election.lead("c.1", lease=timedelta(seconds=15))
-    assert election.lead("c.1", lease=timedelta(seconds=15))
-    target = kubernetes_target(settings)
+    assert isinstance(election, MirroredElection)
+    assert election.acquire_leadership("c.1", lease=timedelta(seconds=15))
+    assert election.acquire_leadership("c.1", lease=timedelta(seconds=15))
+    target = build_kubernetes_target(settings)
     target.resize(target.read(), 4)
     kube.settle("deployments", "oah-worker")
     target._pause = lambda _: None  # type: ignore[attr-defined]
@@ -91,7 +91,10 @@ def test_the_rights_that_doctor_asks_for_are_those_that_are_needed(kube: KubeApi
 
 
 def test_a_workload_without_a_kind_needs_the_rights_of_both() -> None:
-    one, both = needed("l", Wanted("StatefulSet", "w", {})), needed("l", Wanted(None, None, {"a": "b"}))
+    one, both = (
+        needed("l", WorkloadSelector("StatefulSet", "w", {})),
+        needed("l", WorkloadSelector(None, None, {"a": "b"})),
+    )
     assert "patch pods" not in one
     assert one | {"patch pods", "list deployments.apps", "list statefulsets.apps"} < both
 
@@ -107,8 +110,8 @@ def test_our_role_gives_what_is_needed_and_nothing_else() -> None:
         for verb in rule["verbs"]
         for name in rule.get("resourceNames", [""])
     }
-    wanted = Wanted("StatefulSet", "oah-worker", {})
-    asked = [*rights_of_election(KubernetesSettings().lease), *rights_of_scaling([wanted])]
+    wanted = WorkloadSelector("StatefulSet", "oah-worker", {})
+    asked = [*election_permissions(KubernetesSettings().lease), *scaling_permissions([wanted])]
     assert given == {
         (each.group, "/".join(filter(None, (each.resource, each.subresource))), each.verb, each.name) for each in asked
     }
@@ -128,7 +131,7 @@ def test_without_a_cluster_doctor_asks_none(kube: KubeApi, monkeypatch: pytest.M
 
 
 class Board:
-    def lead(self, holder: str, *, lease: timedelta) -> bool:
+    def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         return True
 
     def resign(self, holder: str) -> None:
@@ -153,7 +156,7 @@ def test_a_short_lease_is_not_lost_for_being_polite_either(kube: KubeApi, monkey
     cluster = open_cluster(Settings())
     kube.refuse("leases", 429, headers={"Retry-After": "3600"})
     with pytest.raises(Unavailable) as caught:
-        cluster.lease("oah-controller")
+        cluster.get_lease("oah-controller")
     assert caught.value.retry_after == timedelta(seconds=1.5)
     cluster.close()
 
@@ -171,17 +174,17 @@ def test_a_file_that_is_no_kubeconfig_is_said(tmp_path: Path, text: str) -> None
     path = tmp_path / "config"
     path.write_text(text)
     with pytest.raises(InvalidRequest, match="no way to reach") as caught:
-        Cluster(ClusterOptions(kubeconfig=path))
+        KubernetesClient(ClusterOptions(kubeconfig=path))
     assert caught.value.hint
     with pytest.raises(InvalidRequest, match=str(tmp_path / "none")):
-        Cluster(ClusterOptions(api_url="https://127.0.0.1:1", ca_file=tmp_path / "none"))
+        KubernetesClient(ClusterOptions(api_url="https://127.0.0.1:1", ca_file=tmp_path / "none"))
 
 
 def test_a_workload_is_named_or_described_and_not_both(kube: KubeApi) -> None:
     for said in ({"workload": None}, {"selector": "app=oah"}):
         section = Settings().kubernetes.model_copy(update=said)
         with pytest.raises(InvalidRequest, match="not both"):
-            kubernetes_target(Settings(kubernetes=section))
+            build_kubernetes_target(Settings(kubernetes=section))
 
 
 def test_a_kubeconfig_and_its_context_are_used(tmp_path: Path) -> None:
@@ -209,7 +212,7 @@ def test_without_the_extra_a_cluster_is_refused_in_one_line(kube: KubeApi, monke
         monkeypatch.delitem(sys.modules, module)
     monkeypatch.setitem(sys.modules, "lightkube", None)
     with pytest.raises(InvalidRequest, match="is not installed") as caught:
-        kubernetes_target(Settings())
+        build_kubernetes_target(Settings())
     assert caught.value.hint == "pip install 'oah[kubernetes]'"
 
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.kubernetes.cluster import Cluster, ClusterOptions
-from oah.adapters.kubernetes.lease import LeaseElection, micro_time
+from oah.adapters.kubernetes.cluster import ClusterOptions, KubernetesClient
+from oah.adapters.kubernetes.lease import LeaseElection, format_micro_time
 from oah.errors import Broken, OahError, Unavailable
-from oah.runtime.election import Announced
+from oah.runtime.election import MirroredElection
 from oah.runtime.leadership import Leadership
 from tests.support import eventually
 from tests.support.clock import StillClock
@@ -34,11 +34,11 @@ class Machine:
         options = ClusterOptions(
             api_url=kube.url, namespace="fleet", timeout=timedelta(seconds=timeout), token_file=token_file
         )
-        self.cluster = Cluster(options, monotonic=self.clock.monotonic)
+        self.cluster = KubernetesClient(options, monotonic=self.clock.monotonic)
         self.election = LeaseElection(self.cluster, name="oah-controller", clock=self.clock)
 
     def lead(self, holder: str) -> bool:
-        return self.election.lead(holder, lease=LEASE)
+        return self.election.acquire_leadership(holder, lease=LEASE)
 
     def waits_in_vain(self) -> None:
         """As long as a request may take."""
@@ -75,7 +75,7 @@ def machine(kube: KubeApi) -> Iterator[Make]:
 )
 def test_a_micro_time_has_six_digits_whatever_they_are(microsecond: int, shown: str) -> None:
     moment = datetime(2026, 5, 1, 14, microsecond=microsecond, tzinfo=timezone(timedelta(hours=2)))
-    assert micro_time(moment) == f"2026-05-01T{shown}"
+    assert format_micro_time(moment) == f"2026-05-01T{shown}"
 
 
 def test_the_record_is_the_one_of_kubernetes(kube: KubeApi, machine: Make) -> None:
@@ -107,7 +107,7 @@ def test_a_server_that_answers_byte_by_byte_holds_nobody_for_longer_than_the_tim
         slow.clock.seconds += 1
 
     kube.on("GET .*/leases/", times=2)(lambda: Drip(where, 4, second))
-    assert slow.cluster.lease("x")["metadata"]["name"] == ("" if where == "head" else "xxxx"), "slow, and in time"
+    assert slow.cluster.get_lease("x")["metadata"]["name"] == ("" if where == "head" else "xxxx"), "slow, and in time"
     kube.tricks.clear()
     kube.on("GET .*/leases/")(lambda: Drip(where, 400, second))
     with pytest.raises(Unavailable) as caught:
@@ -256,16 +256,16 @@ def test_a_server_that_hangs_costs_a_timeout_and_no_leadership_before_the_lease_
     first = machine(timeout=5)
     leadership = Leadership(first.election, "a", clock=first.clock, lease=LEASE)
     leadership.campaign()
-    assert leadership.leads()
+    assert leadership.is_leader()
     first.clock.seconds += 5
     kube.hang("PUT .*leases", passes=first.waits_in_vain)
     with pytest.raises(Unavailable, match="in time"):
         leadership.campaign()
-    assert leadership.leads()
+    assert leadership.is_leader()
     kube.hang("GET .*leases", passes=first.waits_in_vain)
     with pytest.raises(Unavailable, match="in time"):
         leadership.campaign()
-    assert not leadership.leads()
+    assert not leadership.is_leader()
 
 
 def test_a_renewal_whose_answer_was_lost_is_one(kube: KubeApi, machine: Make) -> None:
@@ -275,7 +275,7 @@ def test_a_renewal_whose_answer_was_lost_is_one(kube: KubeApi, machine: Make) ->
     def written_but_not_answered() -> Drip:
         first.clock.seconds += 1
         other = LeaseElection(first.cluster, name="oah-controller", clock=first.clock)
-        assert other.lead("a", lease=LEASE)
+        assert other.acquire_leadership("a", lease=LEASE)
         return Drip("head", 1, first.waits_in_vain, ends=False)
 
     kube.on("PUT .*leases")(written_but_not_answered)
@@ -319,14 +319,14 @@ def test_two_leaderships_hand_over(kube: KubeApi, machine: Make) -> None:
     first, second = machine(), machine()
     leader = Leadership(first.election, "a", clock=first.clock, lease=LEASE)
     leader.start()
-    eventually(leader.leads)
+    eventually(leader.is_leader)
     standby = Leadership(second.election, "b", clock=second.clock, lease=LEASE)
     standby.campaign()
-    assert not standby.leads()
+    assert not standby.is_leader()
     leader.stop(timedelta(0))
     assert leader.join(timedelta(seconds=10))
     standby.campaign()
-    assert standby.leads()
+    assert standby.is_leader()
 
 
 def test_a_leader_that_is_asked_to_wait_for_long_keeps_its_lease(kube: KubeApi, machine: Make) -> None:
@@ -339,9 +339,9 @@ def test_a_leader_that_is_asked_to_wait_for_long_keeps_its_lease(kube: KubeApi, 
         with contextlib.suppress(Unavailable):
             leadership.campaign()
         first.clock.seconds += 1
-    assert leadership.leads()
+    assert leadership.is_leader()
     first.clock.seconds += 5
-    assert leadership.leads(), "it was renewed meanwhile"
+    assert leadership.is_leader(), "it was renewed meanwhile"
 
 
 def test_who_won_without_hearing_of_it_gives_it_up_when_it_stops(kube: KubeApi, machine: Make) -> None:
@@ -367,7 +367,7 @@ class Board:
         self.holder: str | None = None
         self.error: OahError | None = None
 
-    def lead(self, holder: str, *, lease: timedelta) -> bool:
+    def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         if self.error:
             raise self.error
         self.holder = self.holder or holder
@@ -385,18 +385,18 @@ class Board:
 def test_the_winner_is_announced_and_the_board_decides_nothing(machine: Make) -> None:
     first, second = machine(), machine()
     board = Board()
-    a, b = Announced(first.election, board), Announced(second.election, board)
-    assert a.lead("a", lease=LEASE)
-    assert not b.lead("b", lease=LEASE)
+    a, b = MirroredElection(first.election, board), MirroredElection(second.election, board)
+    assert a.acquire_leadership("a", lease=LEASE)
+    assert not b.acquire_leadership("b", lease=LEASE)
     assert board.holder == a.leader() == "a"
     a.resign("a")
     assert board.holder is None
     board.holder = "somebody of yesterday"
-    assert b.lead("b", lease=LEASE)
+    assert b.acquire_leadership("b", lease=LEASE)
     board.error = Unavailable("away")
-    assert b.lead("b", lease=LEASE)
+    assert b.acquire_leadership("b", lease=LEASE)
     b.resign("b")
     board.error = Broken("it is another program's")
-    assert a.lead("a", lease=LEASE)
+    assert a.acquire_leadership("a", lease=LEASE)
     a.resign("a")
-    assert b.lead("b", lease=LEASE)
+    assert b.acquire_leadership("b", lease=LEASE)

@@ -68,7 +68,7 @@ def test_a_pod_is_elected_with_its_service_account(kube: KubeApi, account: Path)
     assert (cluster.namespace, cluster.server) == ("fleet", kube.url.replace("http:", "https:"))
     cluster.close()
     election = open_election(settings, StillClock(), broker=Nobody(), hasty=Nobody())
-    assert election.lead("pod-1", lease=timedelta(seconds=15))
+    assert election.acquire_leadership("pod-1", lease=timedelta(seconds=15))
     assert kube.get("leases", "oah-controller")["spec"]["holderIdentity"] == "pod-1"
 
 
@@ -78,7 +78,7 @@ def test_a_server_that_another_has_signed_is_told_nothing(kube: KubeApi, account
     )
     cluster = open_cluster(Settings(kubernetes=section))
     with pytest.raises(Unavailable, match=r"(?i)certificate"):
-        cluster.lease("oah-controller")
+        cluster.get_lease("oah-controller")
     assert kube.callers == []
     cluster.close()
     trusting = open_cluster(Settings(kubernetes=section.model_copy(update={"ca_file": account / "ca.crt"})))
@@ -94,7 +94,7 @@ def test_an_authority_that_is_not_there_is_refused_at_the_start(account: Path) -
 
 
 class Nobody:
-    def lead(self, holder: str, *, lease: timedelta) -> bool:
+    def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         return False
 
     def resign(self, holder: str) -> None:

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.kubernetes.cluster import Cluster
-from oah.adapters.kubernetes.pods import FIRST_TO_GO
-from oah.adapters.kubernetes.target import HEARD, KubernetesTarget
-from oah.adapters.kubernetes.workload import Wanted, labels_of
+from oah.adapters.kubernetes.cluster import KubernetesClient
+from oah.adapters.kubernetes.pods import MIN_DELETION_COST
+from oah.adapters.kubernetes.target import COST_PROPAGATION_DELAY, KubernetesTarget
+from oah.adapters.kubernetes.workload import WorkloadSelector, parse_label_selector
 from oah.errors import Broken, InvalidRequest, Unavailable
-from oah.ports.scaling import Outcome
+from oah.ports.scaling import ScaleOutcome
 from tests.support.clock import StillClock
 from tests.support.kube_api import COST, KubeApi
 from tests.support.kube_world import KubeWorld, cluster_of
@@ -32,7 +32,7 @@ def kube() -> Iterator[KubeApi]:
 
 
 @pytest.fixture
-def cluster(kube: KubeApi) -> Iterator[Cluster]:
+def cluster(kube: KubeApi) -> Iterator[KubernetesClient]:
     cluster = cluster_of(kube)
     yield cluster
     cluster.close()
@@ -55,9 +55,9 @@ Worlds = Callable[..., KubeWorld]
 
 
 def target_of(
-    cluster: Cluster, name: str | None = "w", *, kind: str | None = None, labels: str = ""
+    cluster: KubernetesClient, name: str | None = "w", *, kind: str | None = None, labels: str = ""
 ) -> KubernetesTarget:
-    wanted = Wanted(kind, name, labels_of(labels) if labels else {})
+    wanted = WorkloadSelector(kind, name, parse_label_selector(labels) if labels else {})
     return KubernetesTarget(cluster, wanted, pause=lambda _: None)
 
 
@@ -73,7 +73,7 @@ def test_of_six_busy_and_four_idle_pods_the_idle_go_then_two_drain(kube: KubeApi
     leader = world.leader(bounds(0, 4))
     world.passes(leader, 4)
     assert (world.size, set(kube.deleted)) == (6, idle)
-    assert world.pauses == [HEARD.total_seconds()]
+    assert world.pauses == [COST_PROPAGATION_DELAY.total_seconds()]
     two = world.going()
     assert len(two) == 2
     world.passes(leader, 10)
@@ -85,7 +85,7 @@ def test_of_six_busy_and_four_idle_pods_the_idle_go_then_two_drain(kube: KubeApi
     assert all(unit.busy and not unit.heard for unit in world.units.values())
     assert not any(kube.cost(pod) for pod in kube.pods_of("oah-worker"))
     [only] = world.decisions()
-    assert (only.target, only.current, only.desired, only.outcome) == ("kubernetes", 10, 4, Outcome.SCALED)
+    assert (only.target, only.current, only.desired, only.outcome) == ("kubernetes", 10, 4, ScaleOutcome.SCALED)
 
 
 def test_of_a_stateful_set_the_highest_ordinals_go_and_the_busy_ones_among_them_are_waited_for(
@@ -174,7 +174,7 @@ def test_a_pod_that_is_not_ready_and_works_is_drained_before_any_other_goes(kube
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_size_is_that_of_the_specification(kube: KubeApi, cluster: Cluster, kind: str) -> None:
+def test_the_size_is_that_of_the_specification(kube: KubeApi, cluster: KubernetesClient, kind: str) -> None:
     kube.workload(kind, "w", size=3, labels=LABELS)
     target = target_of(cluster)
     state = target.read()
@@ -193,7 +193,7 @@ def test_the_size_is_that_of_the_specification(kube: KubeApi, cluster: Cluster, 
     assert kube.get(resource, "w")["spec"]["replicas"] == 2
 
 
-def test_labels_must_match_exactly_one(kube: KubeApi, cluster: Cluster) -> None:
+def test_labels_must_match_exactly_one(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=1, labels=LABELS)
     kube.workload("StatefulSet", "other", size=1, labels=LABELS | {"canary": "yes"})
     kube.workload("Deployment", "api", size=1, labels={"app": "oah", "process": "api"})
@@ -211,10 +211,10 @@ def test_labels_must_match_exactly_one(kube: KubeApi, cluster: Cluster) -> None:
 @pytest.mark.parametrize("text", ["", " , ", "=x", "a!=b", "a in (b)", "!a"])
 def test_what_is_no_label_is_refused(text: str) -> None:
     with pytest.raises(InvalidRequest):
-        labels_of(text)
+        parse_label_selector(text)
 
 
-def test_a_name_must_be_somebodys(kube: KubeApi, cluster: Cluster) -> None:
+def test_a_name_must_be_somebodys(kube: KubeApi, cluster: KubernetesClient) -> None:
     with pytest.raises(Broken, match="there is none"):
         target_of(cluster, "w").read()
     kube.workload("Deployment", "w", size=1, labels=LABELS)
@@ -224,7 +224,7 @@ def test_a_name_must_be_somebodys(kube: KubeApi, cluster: Cluster) -> None:
     assert target_of(cluster, "w", kind="StatefulSet").read().detail["kind"] == "StatefulSet"
 
 
-def test_pods_of_others_and_pods_that_end_are_no_members(kube: KubeApi, cluster: Cluster) -> None:
+def test_pods_of_others_and_pods_that_end_are_no_members(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=4, labels=LABELS)
     one, two, three, four = kube.pods_of("w")
     ending = kube.get("pods", one)
@@ -237,19 +237,21 @@ def test_pods_of_others_and_pods_that_end_are_no_members(kube: KubeApi, cluster:
     kube.put("pods", {"metadata": {"name": "bare", "labels": {"owner": "w"}}, "spec": {}, "status": {}})
     state = target_of(cluster).read()
     assert (set(state.members), state.settled) == ({four}, False)
-    assert target_of(cluster).choose(state, [four], 2) == [], "a smaller size would take none of them"
+    assert target_of(cluster).select_for_removal(state, [four], 2) == [], "a smaller size would take none of them"
 
 
 # --- who goes ---
 
 
-def test_a_stateful_set_takes_from_the_top_as_far_as_there_is_somebody(kube: KubeApi, cluster: Cluster) -> None:
+def test_a_stateful_set_takes_from_the_top_as_far_as_there_is_somebody(
+    kube: KubeApi, cluster: KubernetesClient
+) -> None:
     kube.workload("StatefulSet", "w", size=12, labels=LABELS, ordinals={"start": 5})
     target = target_of(cluster)
     state = target.read()
-    assert list(target.choose(state, ["w-5"], 3)) == ["w-16", "w-15", "w-14"]
+    assert list(target.select_for_removal(state, ["w-5"], 3)) == ["w-16", "w-15", "w-14"]
     kube.objects.pop(("pods", "w-15"))
-    assert list(target.choose(target.read(), [], 3)) == ["w-16"]
+    assert list(target.select_for_removal(target.read(), [], 3)) == ["w-16"]
     with pytest.raises(Unavailable, match="w-14"):
         target.resize(target.read(), 9, victims=["w-16"])
     target.resize(target.read(), 11, victims=["w-16"])
@@ -259,23 +261,29 @@ def test_a_stateful_set_takes_from_the_top_as_far_as_there_is_somebody(kube: Kub
     assert not left.settled
 
 
-def test_those_that_go_anyhow_are_chosen_first_then_the_idle_in_their_order(kube: KubeApi, cluster: Cluster) -> None:
+def test_those_that_go_anyhow_are_chosen_first_then_the_idle_in_their_order(
+    kube: KubeApi, cluster: KubernetesClient
+) -> None:
     kube.workload("Deployment", "w", size=6, labels=LABELS)
     a, b, c, d, e, f = kube.pods_of("w")
     kube.pod_is(c, ready=False)
     kube.pod_is(d, ready=False, phase="Pending", assigned=False)
     target = target_of(cluster)
     state = target.read()
-    chosen = list(target.choose(state, [b, a, c], 6))
+    chosen = list(target.select_for_removal(state, [b, a, c], 6))
     assert chosen[:4] == [d, c, b, a]
-    assert [list(target.choose(state, [b, a, c], count)) for count in range(7)] == [chosen[:n] for n in range(7)]
+    assert [list(target.select_for_removal(state, [b, a, c], count)) for count in range(7)] == [
+        chosen[:n] for n in range(7)
+    ]
     for pod in (a, b, e, f):
         kube.pod_is(pod, ready=False)
     kube.pod_is(d, ready=False)
-    assert list(target.choose(target.read(), [b, e], 2)) == [b, e], "when nobody is ready the cost is heard again"
+    assert list(target.select_for_removal(target.read(), [b, e], 2)) == [b, e], (
+        "when nobody is ready the cost is heard again"
+    )
 
 
-def test_nothing_is_written_when_another_would_go(kube: KubeApi, cluster: Cluster) -> None:
+def test_nothing_is_written_when_another_would_go(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=4, labels=LABELS)
     a, b, c, _ = kube.pods_of("w")
     target = target_of(cluster)
@@ -291,22 +299,24 @@ def test_nothing_is_written_when_another_would_go(kube: KubeApi, cluster: Cluste
     assert kube.get("deployments", "w")["spec"]["replicas"] == 2
 
 
-def test_who_becomes_unready_while_costs_are_heard_is_not_taken_instead(kube: KubeApi, cluster: Cluster) -> None:
+def test_who_becomes_unready_while_costs_are_heard_is_not_taken_instead(
+    kube: KubeApi, cluster: KubernetesClient
+) -> None:
     kube.workload("Deployment", "w", size=3, labels=LABELS)
     a, busy, _ = kube.pods_of("w")
-    target = KubernetesTarget(cluster, Wanted(None, "w", {}), pause=lambda _: kube.pod_is(busy, ready=False))
+    target = KubernetesTarget(cluster, WorkloadSelector(None, "w", {}), pause=lambda _: kube.pod_is(busy, ready=False))
     with pytest.raises(Unavailable) as caught:
         target.resize(target.read(), 2, victims=[a])
     assert caught.value.code == "victims_uncertain"
     assert kube.get("deployments", "w")["spec"]["replicas"] == 3
 
 
-def test_more_victims_than_go_are_no_matter(kube: KubeApi, cluster: Cluster) -> None:
+def test_more_victims_than_go_are_no_matter(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=4, labels=LABELS)
     a, b, c, _ = kube.pods_of("w")
     target = target_of(cluster)
     target.resize(target.read(), 3, victims=[a, b, c])
-    assert [kube.cost(pod) for pod in (a, b, c)] == [FIRST_TO_GO] * 3
+    assert [kube.cost(pod) for pod in (a, b, c)] == [MIN_DELETION_COST] * 3
     kube.tell()
     kube.reconcile()
     assert target.read().size == 3
@@ -314,7 +324,9 @@ def test_more_victims_than_go_are_no_matter(kube: KubeApi, cluster: Cluster) -> 
     assert not any(kube.cost(pod) for pod in kube.pods_of("w")), "those that stay are no longer first"
 
 
-def test_marks_of_a_decision_that_came_to_nothing_keep_nobody_from_going(kube: KubeApi, cluster: Cluster) -> None:
+def test_marks_of_a_decision_that_came_to_nothing_keep_nobody_from_going(
+    kube: KubeApi, cluster: KubernetesClient
+) -> None:
     """Two were marked, then the leader died, and they work again; now a third is empty."""
     kube.workload("Deployment", "w", size=4, labels=LABELS)
     a, b, c, _ = kube.pods_of("w")
@@ -323,21 +335,21 @@ def test_marks_of_a_decision_that_came_to_nothing_keep_nobody_from_going(kube: K
     kube.refuse("PATCH .*/scale", 503)
     with pytest.raises(Unavailable):
         target.resize(state, 2, victims=[a, b])
-    assert kube.cost(a) == kube.cost(b) == FIRST_TO_GO
+    assert kube.cost(a) == kube.cost(b) == MIN_DELETION_COST
     target.resize(target.read(), 3, victims=[c])
     kube.tell()
     kube.reconcile()
     assert kube.deleted == [c]
 
 
-def test_costs_of_others_are_left_alone(kube: KubeApi, cluster: Cluster) -> None:
+def test_costs_of_others_are_left_alone(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=3, labels=LABELS)
     a, b, _ = kube.pods_of("w")
     for pod, cost in ((a, "-7"), (b, "100")):
         kube.objects["pods", pod]["metadata"]["annotations"] = {COST: cost, "team": "x"}
     target = target_of(cluster)
     target.resize(target.read(), 2, victims=[b])
-    assert (kube.cost(a), kube.cost(b)) == ("-7", FIRST_TO_GO)
+    assert (kube.cost(a), kube.cost(b)) == ("-7", MIN_DELETION_COST)
     kube.tell()
     kube.reconcile()
     assert kube.deleted == [b]
@@ -346,7 +358,9 @@ def test_costs_of_others_are_left_alone(kube: KubeApi, cluster: Cluster) -> None
 
 
 @pytest.mark.parametrize("sign", ["pods", "status", "generation"])
-def test_a_deployment_that_is_rolled_out_grows_but_does_not_shrink(kube: KubeApi, cluster: Cluster, sign: str) -> None:
+def test_a_deployment_that_is_rolled_out_grows_but_does_not_shrink(
+    kube: KubeApi, cluster: KubernetesClient, sign: str
+) -> None:
     kube.workload("Deployment", "w", size=3, labels=LABELS)
     a, b, _ = kube.pods_of("w")
     document, new = kube.get("deployments", "w"), kube.get("pods", b)
@@ -370,7 +384,7 @@ def test_a_deployment_that_is_rolled_out_grows_but_does_not_shrink(kube: KubeApi
 
 
 def test_a_status_that_changes_meanwhile_is_no_conflict_and_a_size_that_does_is(
-    kube: KubeApi, cluster: Cluster
+    kube: KubeApi, cluster: KubernetesClient
 ) -> None:
     kube.workload("StatefulSet", "w", size=2, labels=LABELS)
     target = target_of(cluster)
@@ -388,7 +402,7 @@ def test_a_status_that_changes_meanwhile_is_no_conflict_and_a_size_that_does_is(
     assert kube.get("statefulsets", "w")["spec"]["replicas"] == 5
 
 
-def test_a_pod_that_changes_faster_than_it_is_marked_is_asked_again(kube: KubeApi, cluster: Cluster) -> None:
+def test_a_pod_that_changes_faster_than_it_is_marked_is_asked_again(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=2, labels=LABELS)
     a, _ = kube.pods_of("w")
     target = target_of(cluster)
@@ -399,7 +413,7 @@ def test_a_pod_that_changes_faster_than_it_is_marked_is_asked_again(kube: KubeAp
     target.resize(target.read(), 1, victims=[a])
 
 
-def test_a_size_that_somebody_writes_between_is_not_overwritten(kube: KubeApi, cluster: Cluster) -> None:
+def test_a_size_that_somebody_writes_between_is_not_overwritten(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("StatefulSet", "w", size=2, labels=LABELS)
     other = target_of(cluster)
     target = target_of(cluster)
@@ -411,7 +425,7 @@ def test_a_size_that_somebody_writes_between_is_not_overwritten(kube: KubeApi, c
 
 
 @pytest.mark.parametrize("code", [429, 500, 504])
-def test_a_busy_server_is_an_absence(kube: KubeApi, cluster: Cluster, code: int) -> None:
+def test_a_busy_server_is_an_absence(kube: KubeApi, cluster: KubernetesClient, code: int) -> None:
     kube.workload("Deployment", "w", size=2, labels=LABELS)
     target = target_of(cluster, kind="Deployment")
     state = target.read()
@@ -476,7 +490,7 @@ def test_rights_that_are_missing_are_named(kube: KubeApi, tmp_path: Path) -> Non
     cluster.close()
 
 
-def test_a_workload_that_disappears_is_looked_for_again(kube: KubeApi, cluster: Cluster) -> None:
+def test_a_workload_that_disappears_is_looked_for_again(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=2, labels=LABELS)
     target = target_of(cluster)
     state = target.read()
@@ -489,7 +503,7 @@ def test_a_workload_that_disappears_is_looked_for_again(kube: KubeApi, cluster: 
     target.resize(target.read(), 3)
 
 
-def test_a_pod_that_is_gone_before_it_is_marked_is_no_matter(kube: KubeApi, cluster: Cluster) -> None:
+def test_a_pod_that_is_gone_before_it_is_marked_is_no_matter(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=3, labels=LABELS)
     a, b, _ = kube.pods_of("w")
     target = target_of(cluster)

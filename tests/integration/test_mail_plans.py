@@ -95,17 +95,17 @@ WORK = {
     "ack": lambda mail: mail.store.queue_groups.settle_lease(BOX, "lease5", ack=True),
     "nack": lambda mail: mail.store.queue_groups.settle_lease(BOX, "lease6", ack=False, delay=MINUTE),
     "extend": lambda mail: mail.store.queue_groups.extend_leases("h1", lease=MINUTE),
-    "ended": lambda mail: mail.store.message_expiry.ended_leases(
+    "ended": lambda mail: mail.store.message_expiry.find_mailboxes_with_expired_leases(
         [BOX, *(MailboxId(f"mbx_{n}") for n in range(1, 200))]
     ),
     "release": lambda mail: mail.store.queue_groups.release_holder("h2"),
     "delete": lambda mail: mail.store.messages.delete_message(BOX, 60_000),
-    "heads": lambda mail: mail.store.mailboxes.heads(
+    "heads": lambda mail: mail.store.mailboxes.get_changed_heads(
         dict.fromkeys([BOX, *(MailboxId(f"mbx_{n}") for n in range(1, 20))])
     ),
     "create": lambda mail: mail.store.mailboxes.create_mailbox(mail.new_box("another"), most=2_000),
     "create too many": lambda mail: refused(mail, most=1_000),
-    "sweep": lambda mail: mail.store.message_expiry.sweep_mail(limit=10),
+    "sweep": lambda mail: mail.store.message_expiry.sweep_mailboxes(limit=10),
 }
 
 

@@ -11,8 +11,8 @@ from oah.core.model.message import Sender
 from oah.core.model.run import RunStatus
 from oah.core.policy.wake import Rules
 from oah.ports.telemetry import NullTelemetry
-from oah.services.decisions import Decisions
-from oah.services.wake import TellAgents, TendMessages, wake
+from oah.services.decisions import DecisionLog
+from oah.services.wake import AgentMessageSweep, AgentNotifier, wake
 from tests.support.agent_mail import AgentMail
 from tests.support.clock import StillClock
 from tests.support.store_clerk import EPOCH, Clerk
@@ -25,21 +25,21 @@ def mail(clerk: Clerk) -> AgentMail:
 
 
 def broker() -> Scripted:
-    return Scripted(enqueue=[[]], publish=[None], look=[None])
+    return Scripted(enqueue=[[]], publish_event_hints=[None], notify_workers=[None])
 
 
-def tend(mail: AgentMail, redis: Scripted) -> tuple[TendMessages, Decisions]:
-    decisions = Decisions(StillClock())
+def tend(mail: AgentMail, redis: Scripted) -> tuple[AgentMessageSweep, DecisionLog]:
+    decisions = DecisionLog(StillClock())
     rules = Rules(pause=timedelta(0), failures=1)
-    made = TendMessages(mail.store, redis, NullTelemetry(), decisions, rules, timedelta(minutes=1))  # type: ignore[arg-type]
+    made = AgentMessageSweep(mail.store, redis, NullTelemetry(), decisions, rules, timedelta(minutes=1))  # type: ignore[arg-type]
     return made, decisions
 
 
 def test_the_broker_hears_of_the_wakes_of_a_send(mail: AgentMail) -> None:
     redis = broker()
     sent = mail.eager().send("one", "two")
-    TellAgents(mail.store, redis, lambda: EPOCH)(sent)  # type: ignore[arg-type]
-    assert (redis.called("enqueue"), redis.called("look")) == (1, 0)
+    AgentNotifier(mail.store, redis, lambda: EPOCH)(sent)  # type: ignore[arg-type]
+    assert (redis.called("enqueue"), redis.called("notify_workers")) == (1, 0)
     [(_, (hints,), _)] = [call for call in redis.calls if call[0] == "publish"][-1:]
     assert dict(hints)[mail.session] == max(each.event_number for each in sent)
 
@@ -59,11 +59,11 @@ def test_a_pass_repairs_stops_and_tells(mail: AgentMail) -> None:
     mail.end(fence, RunStatus.FAILED)
     assert tending(EPOCH).stopped == (mail.session,)
     mail.older(sent.message_id)
-    assert tending.watch() == 0, "too many wakes failed: that is no oversight"
+    assert tending.report_overdue() == 0, "too many wakes failed: that is no oversight"
     woken = wake(mail.store, redis, EPOCH, mail.session, None, by="key:op")  # type: ignore[arg-type]
     assert woken.run_id is not None
-    assert tending.watch() == 1
-    kinds = [(each.kind, each.outcome) for each in reversed(decisions.last())]
+    assert tending.report_overdue() == 1
+    kinds = [(each.kind, each.outcome) for each in reversed(decisions.recent())]
     assert kinds == [("wake", "made"), ("wake", "stopped"), ("message", "overdue")]
 
 

@@ -11,12 +11,12 @@ from oah.adapters.system.ids import SystemIds
 from oah.core.model.ids import MailboxId
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import InvalidRequest, PayloadTooLarge, RequestError, Unavailable
-from oah.ports.mailboxes import Head, Outgoing, Sent
+from oah.ports.mailboxes import MailboxHead, OutgoingMessage, SendReceipt
 from oah.ports.telemetry import NullTelemetry
-from oah.runtime.batches import Batches
-from oah.runtime.mail_watch import MailWatch
-from oah.services.mail_sweep import SweepMail
-from oah.services.post import MailRules, Post
+from oah.runtime.batches import GroupCommit
+from oah.runtime.mail_watch import MailboxWatcher
+from oah.services.mail_sweep import MailboxExpiry
+from oah.services.post import MailboxService, MailRules
 from tests.support.broker_desk import Desk
 from tests.support.clock import StillClock
 from tests.support.mail_clerk import SECOND, MailClerk
@@ -29,19 +29,19 @@ AT_ONCE = timedelta(milliseconds=1)
 class Told:
     """What a reader was told, and the watch that tells it."""
 
-    watch: MailWatch
+    watch: MailboxWatcher
     clock: StillClock
-    heads: list[Head] = field(default_factory=list)
+    heads: list[MailboxHead] = field(default_factory=list)
 
-    def __call__(self, mailbox_id: MailboxId, head: Head) -> None:
+    def __call__(self, mailbox_id: MailboxId, head: MailboxHead) -> None:
         self.heads.append(head)
 
-    def look(self) -> list[Head]:
+    def look(self) -> list[MailboxHead]:
         """Two seconds later, whatever hints there were."""
         self.clock.seconds += 2
         return self.hear()
 
-    def hear(self) -> list[Head]:
+    def hear(self) -> list[MailboxHead]:
         """One step; what is new."""
         before = len(self.heads)
         self.watch.step(AT_ONCE)
@@ -51,10 +51,10 @@ class Told:
 class Deaf:
     """A broker that is away."""
 
-    def mail_hints(self, *, timeout: timedelta) -> list[tuple[MailboxId, int]]:
+    def receive_mailbox_hints(self, *, timeout: timedelta) -> list[tuple[MailboxId, int]]:
         raise Unavailable("away")
 
-    def publish_mail(self, hints: object) -> None:
+    def publish_mailbox_hints(self, hints: object) -> None:
         """Best effort."""
 
 
@@ -62,10 +62,10 @@ class Deaf:
 def alone(mail: MailClerk) -> Told:
     """A watch that no hint reaches."""
     clock = StillClock()
-    return Told(MailWatch(mail.store.mailboxes, Deaf(), clock), clock)  # type: ignore[arg-type]
+    return Told(MailboxWatcher(mail.store.mailboxes, Deaf(), clock), clock)  # type: ignore[arg-type]
 
 
-def quietly(told: Told) -> list[Head]:
+def quietly(told: Told) -> list[MailboxHead]:
     before = len(told.heads)
     told.clock.seconds += 2
     with pytest.raises(Unavailable):
@@ -83,7 +83,7 @@ def test_a_lost_hint_costs_two_seconds(mail: MailClerk, alone: Told) -> None:
     mail.lease(box, lease=SECOND)
     mail.pass_time(2 * SECOND)
     assert quietly(alone) == []
-    mail.store.message_expiry.sweep_mail()
+    mail.store.message_expiry.sweep_mailboxes()
     assert [head.turn for head in quietly(alone)] == [1], "a lease that ended"
     mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, "team.reviews")
     assert [head.gone for head in quietly(alone)] == [True]
@@ -106,13 +106,15 @@ def test_a_mailbox_that_is_about_to_end_is_looked_at_then(mail: MailClerk, alone
 
 def test_hints_of_another_process_come_at_once(mail: MailClerk, desk: Desk) -> None:
     clock = StillClock()
-    told = Told(MailWatch(mail.store.mailboxes, desk.broker, clock), clock)
+    told = Told(MailboxWatcher(mail.store.mailboxes, desk.broker, clock), clock)
     box, other = mail.box(), mail.box("other")
     told.watch.watch(box, told)
     told.look()  # it has subscribed, and looked
-    post = Post(mail.store, desk.broker, SystemIds(), MailRules(), NullTelemetry(), together=Batches)
-    letters = [Outgoing(workspace_id=DEFAULT_WORKSPACE, address=to, payload=b"x") for to in ("team.reviews", "other")]
-    assert all(isinstance(each, Sent) for each in post.send(letters))
+    post = MailboxService(mail.store, desk.broker, SystemIds(), MailRules(), NullTelemetry(), together=GroupCommit)
+    letters = [
+        OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address=to, payload=b"x") for to in ("team.reviews", "other")
+    ]
+    assert all(isinstance(each, SendReceipt) for each in post.send(letters))
     eventually(lambda: told.hear())
     assert [head.last_seq for head in told.heads[1:]] == [1]
     [leased] = post.receive(box, "g", "h", limit=1)
@@ -128,24 +130,24 @@ def test_hints_of_another_process_come_at_once(mail: MailClerk, desk: Desk) -> N
 def test_what_this_process_sends_its_own_readers_hear_directly(mail: MailClerk, alone: Told) -> None:
     box = mail.box()
     deaf = Deaf()
-    post = Post(mail.store, deaf, SystemIds(), MailRules(), NullTelemetry(), watch=alone.watch)  # type: ignore[arg-type]
+    post = MailboxService(mail.store, deaf, SystemIds(), MailRules(), NullTelemetry(), watch=alone.watch)  # type: ignore[arg-type]
     alone.watch.watch(box, alone)
-    post.send([Outgoing(workspace_id=DEFAULT_WORKSPACE, address="team.reviews", payload=b"x")])
+    post.send([OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address="team.reviews", payload=b"x")])
     assert [head.last_seq for head in alone.heads] == [1]
     mail.send("later", delay=SECOND)
     mail.pass_time(2 * SECOND)
-    SweepMail(mail.store.mailboxes, mail.store.message_expiry, alone, NullTelemetry()).measure()  # type: ignore[arg-type]
-    assert mail.store.message_expiry.sweep_mail().due == 1
+    MailboxExpiry(mail.store.mailboxes, mail.store.message_expiry, alone, NullTelemetry()).measure()  # type: ignore[arg-type]
+    assert mail.store.message_expiry.sweep_mailboxes().due == 1
     assert [head.last_seq for head in quietly(alone)] == [2]
 
 
 def test_what_may_be_sent_is_judged_one_by_one(mail: MailClerk) -> None:
     mail.box()
     rules = MailRules(max_payload_bytes=10)
-    post = Post(mail.store, Deaf(), SystemIds(), rules, NullTelemetry())  # type: ignore[arg-type]
+    post = MailboxService(mail.store, Deaf(), SystemIds(), rules, NullTelemetry())  # type: ignore[arg-type]
 
-    def letter(payload: bytes = b"x", **more: object) -> Outgoing:
-        return Outgoing(workspace_id=DEFAULT_WORKSPACE, address="team.reviews", payload=payload, **more)  # type: ignore[arg-type]
+    def letter(payload: bytes = b"x", **more: object) -> OutgoingMessage:
+        return OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address="team.reviews", payload=payload, **more)  # type: ignore[arg-type]
 
     letters = [
         letter(b"0123456789"),
@@ -159,7 +161,7 @@ def test_what_may_be_sent_is_judged_one_by_one(mail: MailClerk) -> None:
         letter(tags=tuple(str(n) for n in range(17))),
     ]
     answers = post.send(letters)
-    assert isinstance(answers[0], Sent)
+    assert isinstance(answers[0], SendReceipt)
     assert [type(each) for each in answers[1:3]] == [PayloadTooLarge] * 2
     assert all(isinstance(each, InvalidRequest) for each in answers[3:])
     assert [each.code for each in answers[3:6] if isinstance(each, RequestError)] == [
@@ -168,7 +170,7 @@ def test_what_may_be_sent_is_judged_one_by_one(mail: MailClerk) -> None:
 
 
 def test_mailboxes_are_private_by_chance_or_public_by_name(mail: MailClerk) -> None:
-    post = Post(mail.store, Deaf(), SystemIds(), MailRules(), NullTelemetry())  # type: ignore[arg-type]
+    post = MailboxService(mail.store, Deaf(), SystemIds(), MailRules(), NullTelemetry())  # type: ignore[arg-type]
     private = {post.create(DEFAULT_WORKSPACE).mailbox.address for _ in range(20)}
     assert len(private) == 20
     assert all(each.startswith("m-") and len(each) == 2 + 32 for each in private), "128 bits"

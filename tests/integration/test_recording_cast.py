@@ -108,8 +108,8 @@ def test_it_is_uploaded_while_the_attempt_runs(blobs: DirectoryBlobs) -> None:
     recording.feed(b"early")
     eventually(lambda: blobs.size(recording.key), what="an upload")
     assert output(lines(blobs)) == "early"
-    recording.resized(rows=10, cols=20)
-    recording.typed("x")
+    recording.record_resize(rows=10, cols=20)
+    recording.record_input("x")
     assert writer.finish(recording) == recording.key
     recording.feed(b"too late")
     assert recording.finish() == recording.key

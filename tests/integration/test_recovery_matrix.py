@@ -12,10 +12,10 @@ from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass, RunStatus
-from oah.core.model.session import Place
+from oah.core.model.session import Placement
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.policy.recovery import Strategy
-from oah.ports.store import Accepted, NewRun, SubmitLimits
+from oah.ports.store import AcceptedRun, NewRun, SubmitLimits
 from oah.services import submit
 from oah.services.cancel import cancel
 from tests.model.world import LEASE, SECOND, World
@@ -122,9 +122,9 @@ def _submit(world: World, cell: Cell, run: RunId) -> None:
         run, DEFAULT_WORKSPACE, cell.session, "work", recovery_strategy=cell.strategy, recovery_max_attempts=MOST
     )
     [accepted] = submit.commit(world.store.submissions, [new], SubmitLimits())
-    assert isinstance(accepted, Accepted)
+    assert isinstance(accepted, AcceptedRun)
     world.accepted[run] = cell.session
-    submit.hear(world.broker, world.store, world.store.recovery.current_epoch(), [accepted])
+    submit.enqueue_accepted(world.broker, world.store, world.store.recovery.current_epoch(), [accepted])
 
 
 def _lose(world: World) -> dict[Cell, int]:
@@ -148,14 +148,14 @@ def _lose(world: World) -> dict[Cell, int]:
             cancel(world.store, world.broker, world.store.recovery.current_epoch(), cell.run, None, by="somebody")
         _submit(world, cell, cell.behind)
     worker.entries.clear()
-    return {cell: world.store.sessions.session(cell.session, None).event_seq for cell in CELLS}
+    return {cell: world.store.sessions.get_session(cell.session, None).event_seq for cell in CELLS}
 
 
 def _seen(world: World, cell: Cell, since: int) -> Seen:
     store = world.store
-    run = store.runs.run(cell.run, None)
-    events = [e for e in store.events.events(cell.session, after=since, limit=100) if e.type.startswith("run.")]
-    lease = world.broker.leases(world.leaders[0].epochs.refresh(), [cell.session])[0]
+    run = store.runs.get_run(cell.run, None)
+    events = [e for e in store.events.list_events(cell.session, after=since, limit=100) if e.type.startswith("run.")]
+    lease = world.broker.get_leases(world.leaders[0].epochs.refresh(), [cell.session])[0]
     if run.recovery_state is not None and run.recovery is not None:
         # (the strategy that was applied is the run's own, not the deployment's)
         assert run.recovery["strategy"] == cell.strategy
@@ -168,22 +168,22 @@ def _seen(world: World, cell: Cell, since: int) -> Seen:
         "state": run.recovery_state or "-",
         "reason": (run.recovery or {}).get("reason") or "-",
         "events": " ".join(event.type.removeprefix("run.") for event in events) or "-",
-        "place": lease.ready_class if lease.place is Place.READY and lease.ready_class else lease.place,
+        "place": lease.ready_class if lease.place is Placement.READY and lease.ready_class else lease.place,
     }
 
 
 def _check_rows(world: World, cell: Cell) -> None:
     """What belongs to each end, besides the columns of the table."""
     store = world.store
-    run, queued = store.runs.run(cell.run, None), store.sessions.session(cell.session, None).queued_count
+    run, queued = store.runs.get_run(cell.run, None), store.sessions.get_session(cell.session, None).queued_count
     assert queued == (2 if run.status is RunStatus.QUEUED else 1), cell
     assert (run.worker_id, run.claim_token, run.heartbeat_at) == (None, None, None), cell
-    steps = [(step.kind, step.name) for step in store.runs.steps(cell.run)]
+    steps = [(step.kind, step.name) for step in store.runs.list_steps(cell.run)]
     if run.status is RunStatus.QUEUED:
         untouched = (run.started_at, run.ended_at, run.error, run.cancel_requested_at, run.cancel_requested_by)
         assert untouched == (None,) * 5, cell
     assert steps == ([("system", "run.requeued")] if run.recovery_state == "requeued" else []), cell
-    outcomes = [(attempt.outcome, attempt.ended_at is not None) for attempt in store.runs.attempts(cell.run)]
+    outcomes = [(attempt.outcome, attempt.ended_at is not None) for attempt in store.runs.list_attempts(cell.run)]
     if cell.was == "claimed":
         assert outcomes == [], cell
     else:
@@ -212,7 +212,7 @@ def test_the_matrix(make_world: MakeWorld, *, redis_lost: bool) -> None:
         world.lead(0, "audit")
         decided = [cell for cell in CELLS if cell.was in ("running", "waiting_tool")]
         after = {cell: _seen(world, cell, since[cell]) for cell in decided}
-        assert {seen.pop("place") for seen in after.values()} == {Place.LEASED}, "nobody has told the broker"
+        assert {seen.pop("place") for seen in after.values()} == {Placement.LEASED}, "nobody has told the broker"
         wanted = expected()
         assert after == {cell: {k: v for k, v in wanted[cell].items() if k != "place"} for cell in decided}
         world.lead(1, "sweep")
@@ -224,7 +224,7 @@ def test_the_matrix(make_world: MakeWorld, *, redis_lost: bool) -> None:
     world.check()
     _work_off(world)
     for cell in CELLS:
-        ended, behind = world.store.runs.run(cell.run, None), world.store.runs.run(cell.behind, None)
+        ended, behind = world.store.runs.get_run(cell.run, None), world.store.runs.get_run(cell.behind, None)
         assert behind.status is RunStatus.COMPLETED, "the session's next run is dispatched"
         assert ended.status.terminal, cell
         if expected()[cell]["ends"] == "queued":
@@ -241,7 +241,9 @@ def test_what_was_recovered_is_told_as_events_with_the_facts(make_world: MakeWor
     lost = world.workers["w1"].id
     world.kill("w1", known_dead=True)
     told = [
-        e for e in world.store.events.events(run.session_id, after=0, limit=100) if e.type == EventType.RUN_RECOVERED
+        e
+        for e in world.store.events.list_events(run.session_id, after=0, limit=100)
+        if e.type == EventType.RUN_RECOVERED
     ]
     [event] = told
     by = world.workers["w1"].id
@@ -261,7 +263,7 @@ def test_a_profile_speaks_where_it_is_known_and_leaves_its_runs_to_their_lane_wh
     world.workers["w1"].start()
     world.profiles["shell"] = Strategy.FAIL
     world.kill("w1", known_dead=True)
-    told = {session: world.store.runs.run(run.id, None) for session, run in runs.items()}
+    told = {session: world.store.runs.get_run(run.id, None) for session, run in runs.items()}
     assert told[known].status is RunStatus.FAILED
     assert told[known].recovery is not None and told[known].recovery["policy_from"]["strategy"] == "profile"
     assert told[unknown].status is RunStatus.QUEUED, "not failed for want of knowledge"
@@ -272,7 +274,7 @@ def test_a_profile_speaks_where_it_is_known_and_leaves_its_runs_to_their_lane_wh
     world.workers["w2"].lanes = (Lane("pool-b", "exotic"),)
     world.workers["w2"].claim()
     world.workers["w2"].start()
-    assert world.store.runs.run(runs[unknown].id, None).status is RunStatus.RUNNING
+    assert world.store.runs.get_run(runs[unknown].id, None).status is RunStatus.RUNNING
 
 
 def test_so_often_and_no_oftener(make_world: MakeWorld) -> None:
@@ -285,19 +287,23 @@ def test_so_often_and_no_oftener(make_world: MakeWorld) -> None:
         run = RunId(f"run.{session}")
         runs[run] = (strategy, most)
         new = NewRun(run, DEFAULT_WORKSPACE, session, "x", recovery_strategy=strategy, recovery_max_attempts=most)
-        submit.hear(
+        submit.enqueue_accepted(
             world.broker,
             world.store,
             world.store.recovery.current_epoch(),
-            [one for one in submit.commit(world.store.submissions, [new], SubmitLimits()) if isinstance(one, Accepted)],
+            [
+                one
+                for one in submit.commit(world.store.submissions, [new], SubmitLimits())
+                if isinstance(one, AcceptedRun)
+            ],
         )
-    while not all(world.store.runs.run(run, None).status.terminal for run in runs):
+    while not all(world.store.runs.get_run(run, None).status.terminal for run in runs):
         world.workers["w1"].claim(want=100)  # of suspects one, however many slots are free
         world.workers["w1"].start()
         world.kill("w1", known_dead=True)
-        for lease in world.broker.leases(world.leaders[0].epochs.refresh(), [SessionId(r[4:]) for r in runs]):
-            assert (lease.place, lease.ready_class) in ((Place.READY, ReadyClass.SUSPECT), (Place.IDLE, None))
+        for lease in world.broker.get_leases(world.leaders[0].epochs.refresh(), [SessionId(r[4:]) for r in runs]):
+            assert (lease.place, lease.ready_class) in ((Placement.READY, ReadyClass.SUSPECT), (Placement.IDLE, None))
     for name, (strategy, most) in runs.items():
-        ended = world.store.runs.run(name, None)
+        ended = world.store.runs.get_run(name, None)
         assert ended.attempt == (1 if strategy is Strategy.FAIL else most + 1)
         assert ended.recovery_state == ("failed" if strategy is Strategy.FAIL else "quarantined")

@@ -14,7 +14,7 @@ L = LEASE / SECOND
 
 
 def _run(world: World, run_id: RunId) -> Run:
-    return world.store.runs.run(run_id, None)
+    return world.store.runs.get_run(run_id, None)
 
 
 def _running(world: World, count: int) -> list[RunId]:
@@ -36,7 +36,7 @@ def test_b05_the_record_of_the_worker_is_pruned_before_its_run_is_recovered(make
     lost = world.workers["w1"].id
     world.store.recovery.record_worker(lost, "w1", "host")
     world.workers["w1"].entries.clear()
-    world.broker.forget(lost)
+    world.broker.deregister_worker(lost)
     world.sql.execute("DELETE FROM workers")
     world.advance(L + 0.1)
     world.lead(0)
@@ -51,7 +51,7 @@ def test_b07_a_draining_worker_and_its_successor_recover_nothing_twice(make_worl
     session = _run(world, run).session_id
     for round_ in range(20):
         worker = world.workers["w1"]
-        seen = world.store.owners.owners()
+        seen = world.store.owners.list_owners()
         worker.release(session)
         world.leaders[0].services.recover(seen, cause="worker_lost", by="late")
         after = _run(world, run)
@@ -112,6 +112,9 @@ def test_b17_workers_that_come_and_go_are_never_taken_for_dead(make_world: MakeW
     world.check()
     assert {_run(world, run).recovery_attempts for run in world.accepted} == {0}
     notes = [
-        note for leader in world.leaders for note in leader.services.recover.decisions.last() if note.kind == "recovery"
+        note
+        for leader in world.leaders
+        for note in leader.services.recover.decisions.recent()
+        if note.kind == "recovery"
     ]
     assert notes == []

@@ -17,18 +17,18 @@ import pytest
 
 from oah.adapters.redis.connect import open_broker
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId
-from oah.core.model.session import HoldReason, Place
+from oah.core.model.session import HoldReason, Placement
 from oah.errors import Backpressure, EpochMismatch, Unavailable
 from oah.ports.broker import (
     BrokerOptions,
     ClaimRequest,
-    Ensure,
-    Free,
-    Hear,
-    Held,
-    Release,
-    Renewal,
-    Target,
+    EnqueueRequest,
+    EnsureRequest,
+    FreeRequest,
+    HeldLease,
+    ReleaseRequest,
+    RenewalStatus,
+    TargetPlacement,
     WakeKind,
 )
 from tests.support.broker_desk import INTERACTIVE, LANE, LEASE, ORDER, W1, W2, WS, Desk, S
@@ -67,7 +67,7 @@ def own_server(request: pytest.FixtureRequest) -> Iterator[RealServer]:
 def test_over_maxmemory_what_ends_work_goes_on(real_desk: Desk) -> None:
     desk = real_desk
     tokens = {name: desk.take(name) for name in ("a", "b", "c", "d", "e", "f", "parked")}
-    desk.free("parked", tokens["parked"], Target.PARKED)
+    desk.free("parked", tokens["parked"], TargetPlacement.PARKED)
     desk.hear("waiting")
     desk.hear("late", "run-late", due=timedelta(seconds=1))
     desk.client.config_set("maxmemory", 1)
@@ -77,41 +77,41 @@ def test_over_maxmemory_what_ends_work_goes_on(real_desk: Desk) -> None:
         desk.broker.enqueue(desk.epoch, [], quick=True) or desk.hear("new")
     with pytest.raises(Backpressure):
         desk.claim()
-    assert desk.place("new") is Place.IDLE
-    assert desk.place("waiting") is Place.READY
-    turn = desk.broker.turn(
+    assert desk.place("new") is Placement.IDLE
+    assert desk.place("waiting") is Placement.READY
+    turn = desk.broker.free_and_claim(
         desk.epoch,
-        [Free(SessionId("a"), tokens["a"], Target.READY, INTERACTIVE)],
+        [FreeRequest(SessionId("a"), tokens["a"], TargetPlacement.READY, INTERACTIVE)],
         ClaimRequest(W1, desk.request(), LEASE, 2, 9, ORDER),
         heads=[SessionId("a")],
     )
-    assert [freed.place for freed in turn.freed] == [Place.READY]
+    assert [freed.place for freed in turn.freed] == [Placement.READY]
     assert isinstance(turn.refused, Backpressure)
     # All that is flagged:
-    assert desk.renew(W1, ("b", tokens["b"])).states == (Renewal.EXTENDED,)
-    assert desk.place("c") is Place.READY  # unlisted
+    assert desk.renew(W1, ("b", tokens["b"])).states == (RenewalStatus.EXTENDED,)
+    assert desk.place("c") is Placement.READY  # unlisted
     assert desk.restore("c", W1, "c" * 32)
-    assert desk.free("c", "c" * 32, Target.IDLE).place is Place.READY  # it had been waiting
-    assert desk.ensure("new").place is Place.READY
-    assert desk.hold("new", HoldReason.PAUSED) is Place.HELD
-    assert desk.ensure("new").place is Place.READY
-    assert desk.cancel("new") is Place.IDLE
-    assert desk.release("b", tokens["b"]).place is Place.READY
+    assert desk.free("c", "c" * 32, TargetPlacement.IDLE).place is Placement.READY  # it had been waiting
+    assert desk.ensure("new").place is Placement.READY
+    assert desk.hold("new", HoldReason.PAUSED) is Placement.HELD
+    assert desk.ensure("new").place is Placement.READY
+    assert desk.cancel("new") is Placement.IDLE
+    assert desk.release("b", tokens["b"]).place is Placement.READY
     desk.client.config_set("maxmemory", 0)
     desk.pass_time(7)
     desk.client.config_set("maxmemory", 1)
     assert [e.session_id for e in desk.broker.expire(desk.epoch, limit=9)] == ["parked"]
-    assert desk.recover("parked", tokens["parked"], Target.READY).place is Place.READY
+    assert desk.recover("parked", tokens["parked"], TargetPlacement.READY).place is Placement.READY
     assert [due.run_id for due in desk.broker.tick(desk.epoch, limit=9).due] == ["run-late"]
-    desk.broker.undue(desk.epoch, ["run-late"])  # type: ignore[list-item]
-    desk.broker.look([W1])
+    desk.broker.remove_due(desk.epoch, ["run-late"])  # type: ignore[list-item]
+    desk.broker.notify_workers([W1])
     desk.broker.wake([LANE])
-    assert desk.broker.lead("a", lease=LEASE)
+    assert desk.broker.acquire_leadership("a", lease=LEASE)
     desk.broker.resign("a")
-    seen = desk.broker.view().id
+    seen = desk.broker.read_epoch().id
     assert desk.broker.mint(EpochId("next"), seen=seen)
     assert desk.broker.open(EpochId("next"))
-    assert desk.broker.facts()["maxmemory"] == "1"
+    assert desk.broker.server_info()["maxmemory"] == "1"
     desk.client.config_set("maxmemory", 0)
     desk.epoch = EpochId("next")
     assert desk.claim(want=9).sessions
@@ -125,20 +125,22 @@ def test_lost_scripts_are_loaded_again_and_only_what_failed_is_repeated(real_des
     for n in range(6):
         desk.hear(f"s{n}")
     first = desk.claim(want=3)
-    desk.broker.renew(desk.epoch, W1, [Held(c.session_id, c.token) for c in first.sessions], lease=LEASE, counter=1)
+    desk.broker.renew(
+        desk.epoch, W1, [HeldLease(c.session_id, c.token) for c in first.sessions], lease=LEASE, counter=1
+    )
     desk.client.script_flush()
     # In one pipeline: free is unknown, claim is known again. The claim must not be executed twice.
     desk.claim(W2, want=1)
     desk.client.config_resetstat()
-    frees = [Free(c.session_id, c.token, Target.IDLE) for c in first.sessions]
-    turn = desk.broker.turn(desk.epoch, frees, ClaimRequest(W1, desk.request(), LEASE, 2, 1, ORDER))
-    assert [freed.place for freed in turn.freed] == [Place.IDLE] * 3
+    frees = [FreeRequest(c.session_id, c.token, TargetPlacement.IDLE) for c in first.sessions]
+    turn = desk.broker.free_and_claim(desk.epoch, frees, ClaimRequest(W1, desk.request(), LEASE, 2, 1, ORDER))
+    assert [freed.place for freed in turn.freed] == [Placement.IDLE] * 3
     assert turn.claim is not None
     assert len(turn.claim.sessions) == 1
     stats = desk.client.info("commandstats")
     assert stats["cmdstat_zpopmin"]["calls"] == 1
     assert (stats["cmdstat_evalsha"]["calls"], stats["cmdstat_eval"]["calls"]) == (2, 1)  # free refused, claim; free
-    assert desk.broker.figures().leased == 2
+    assert desk.broker.queue_stats().leased == 2
 
 
 def test_many_calls_survive_a_flush_of_scripts_in_the_middle(real_desk: Desk) -> None:
@@ -157,7 +159,7 @@ def test_many_calls_survive_a_flush_of_scripts_in_the_middle(real_desk: Desk) ->
     finally:
         stop.set()
         thread.join()
-    assert desk.broker.figures().leased == 200
+    assert desk.broker.queue_stats().leased == 200
 
 
 # cost
@@ -191,7 +193,7 @@ def test_a_claim_costs_the_same_at_200_and_at_200_000_ready_sessions(real_desk: 
         counted = {
             name: stat["calls"] for name, stat in desk.client.info("commandstats").items() if "config" not in name
         }
-        frees = [Free(c.session_id, c.token, Target.READY, INTERACTIVE) for c in reply.sessions]
+        frees = [FreeRequest(c.session_id, c.token, TargetPlacement.READY, INTERACTIVE) for c in reply.sessions]
         desk.broker.free(desk.epoch, frees)
         return counted
 
@@ -199,7 +201,7 @@ def test_a_claim_costs_the_same_at_200_and_at_200_000_ready_sessions(real_desk: 
     cost()  # scripts are loaded, connections made
     small = cost()
     fill(200_000 - 200)
-    assert sum(depth.sessions for depth in desk.broker.figures().ready) > 199_000
+    assert sum(depth.sessions for depth in desk.broker.queue_stats().ready) > 199_000
     large = cost()
     assert large == small
     per_session = sum(calls for name, calls in large.items() if name != "cmdstat_info") / 16
@@ -224,11 +226,11 @@ def test_idle_waiting_costs_less_than_one_command_a_second(real_desk: Desk) -> N
 
 def test_a_server_that_is_not_there(tmp_path: Path) -> None:
     broker = open_broker(f"unix://{tmp_path}/nobody", options=SHORT)
-    for call in (broker.view, broker.now, broker.workers, lambda: broker.wait(W1, [], timeout=LEASE)):
+    for call in (broker.read_epoch, broker.now, broker.list_workers, lambda: broker.wait(W1, [], timeout=LEASE)):
         with pytest.raises(Unavailable) as caught:
             call()
         assert caught.value.code == "redis_unreachable"
-    broker.publish([(S, 1)])  # best effort
+    broker.publish_event_hints([(S, 1)])  # best effort
     broker.close()
 
 
@@ -250,13 +252,13 @@ def test_back_after_a_restart_with_nothing(own_server: RealServer) -> None:
     own_server.start()
     with pytest.raises(EpochMismatch):
         desk.renew(W1, (S, token))
-    view = broker.view()
+    view = broker.read_epoch()
     assert view.id is None
     assert broker.mint(EpochId("e2"), seen=None)
     desk.epoch = EpochId("e2")
     assert desk.restore(S, W1, token)
     assert broker.open(desk.epoch)
-    assert desk.renew(W1, (S, token)).states == (Renewal.EXTENDED,)
+    assert desk.renew(W1, (S, token)).states == (RenewalStatus.EXTENDED,)
     broker.close()
 
 
@@ -275,8 +277,8 @@ def test_an_old_snapshot_under_the_same_epoch_id_is_noticed(own_server: RealServ
         with pytest.raises(EpochMismatch):
             each.claim(epoch, ClaimRequest(W2, ClaimToken("f" * 32), LEASE, 1, 1, ORDER))
         with pytest.raises(EpochMismatch):
-            each.release(epoch, [Release(SessionId("a"), token, INTERACTIVE)])
-    view = broker.view()
+            each.release(epoch, [ReleaseRequest(SessionId("a"), token, INTERACTIVE)])
+    view = broker.read_epoch()
     assert view.id == epoch
     assert view.run_id != view.server_run_id
     # Renewals alone go on: with SQL away nobody could mint.
@@ -300,7 +302,7 @@ def test_a_demoted_server_refuses_and_is_left(own_server: RealServer) -> None:
         desk.renew(W1, (S, token))
     eventually(lambda: own_server.client().info("clients")["connected_clients"] < before, what="the connection is left")
     own_server.client().replicaof("no", "one")
-    assert desk.renew(W1, (S, token)).states == (Renewal.EXTENDED,)
+    assert desk.renew(W1, (S, token)).states == (RenewalStatus.EXTENDED,)
     broker.close()
 
 
@@ -319,9 +321,9 @@ def test_a_stopped_server_is_not_waited_for_longer_than_said(own_server: RealSer
     assert 0.4 < time.monotonic() - began < 20
     began = time.monotonic()
     with pytest.raises(Unavailable):
-        asking.enqueue(desk.epoch, [Hear(SessionId("y"), RunId("r"), LANE, WS, INTERACTIVE)], quick=True)
+        asking.enqueue(desk.epoch, [EnqueueRequest(SessionId("y"), RunId("r"), LANE, WS, INTERACTIVE)], quick=True)
     with pytest.raises(Unavailable):
-        asking.look([W1], quick=True)
+        asking.notify_workers([W1], quick=True)
     assert time.monotonic() - began < 20, "not for the minute that other calls have"
     own_server.signal(signal.SIGCONT)
     eventually(lambda: _caught(lambda: desk.renew(W1, (S, token))) is None, what="it answers again")
@@ -380,7 +382,7 @@ def test_with_replies_lost_every_session_is_worked_once_and_none_is_stuck(real_d
     proxy = DroppingProxy(Path(desk.client.connection_pool.connection_kwargs["path"]), tmp_path / "p", share=0.15)
     broker = open_broker(proxy.url, options=SHORT)
     total = 300
-    desk.broker.ensure(desk.epoch, [Ensure(SessionId(f"s{n}"), LANE, WS, INTERACTIVE) for n in range(total)])
+    desk.broker.ensure(desk.epoch, [EnsureRequest(SessionId(f"s{n}"), LANE, WS, INTERACTIVE) for n in range(total)])
     worked: list[str] = []
     for counter in itertools.count(1):
         request = ClaimRequest(W1, desk.request(), LEASE, counter, 7, ORDER)
@@ -388,12 +390,12 @@ def test_with_replies_lost_every_session_is_worked_once_and_none_is_stuck(real_d
         if not reply.sessions:
             break
         worked += [claimed.session_id for claimed in reply.sessions]
-        frees = [Free(claimed.session_id, claimed.token, Target.IDLE) for claimed in reply.sessions]
+        frees = [FreeRequest(claimed.session_id, claimed.token, TargetPlacement.IDLE) for claimed in reply.sessions]
         freed = _until_answered(lambda frees=frees: broker.free(desk.epoch, frees))
-        assert {each.place for each in freed} == {Place.IDLE}
+        assert {each.place for each in freed} == {Placement.IDLE}
     assert sorted(worked) == sorted(f"s{n}" for n in range(total))
     assert proxy.dropped > 10
-    assert desk.broker.figures().leased == 0
+    assert desk.broker.queue_stats().leased == 0
     broker.close()
     proxy.close()
 

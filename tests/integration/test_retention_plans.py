@@ -17,8 +17,8 @@ from sqlalchemy.engine import Engine
 
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, WorkspaceId
-from oah.core.policy.retention import Aged
-from oah.ports.dead_letters import LetterFilter, LetterKind, LetterState
+from oah.core.policy.retention import RetentionKind
+from oah.ports.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState
 from oah.ports.store import Store
 from tests.integration.test_sql_postgres_plans import nodes, pages
 
@@ -74,17 +74,17 @@ def touched(plan: dict[str, Any]) -> int:
 WORK = {
     **{
         str(what): lambda store, what=what: store.retention.prune(what, 14 * DAY, after=None, limit=10, dry_run=False)
-        for what in Aged
-        if what not in (Aged.RUNS, Aged.RECORDINGS, Aged.HOMES)
+        for what in RetentionKind
+        if what not in (RetentionKind.RUNS, RetentionKind.RECORDINGS, RetentionKind.HOMES)
     },
-    "aged_recordings": lambda store: store.retention.aged_recordings(14 * DAY, after=None, limit=10),
-    "aged_archives": lambda store: store.retention.aged_archives(14 * DAY, after=None, limit=10),
-    "aged_runs": lambda store: store.retention.aged_runs(14 * DAY, after=None, limit=10, with_events=True),
+    "aged_recordings": lambda store: store.retention.find_expired_recordings(14 * DAY, after=None, limit=10),
+    "aged_archives": lambda store: store.retention.find_expired_archives(14 * DAY, after=None, limit=10),
+    "aged_runs": lambda store: store.retention.find_prunable_runs(14 * DAY, after=None, limit=10, with_events=True),
     "prune_runs": lambda store: store.retention.prune_runs([RunId(f"r{n}") for n in range(1, 11)], 14 * DAY),
     "evict": lambda store: store.dead_letters.evict_dead_letters(keep=500, since=timedelta(minutes=1)),
-    "list": lambda store: store.dead_letters.dead_letters(LetterFilter(state=LetterState.DEAD, limit=10)),
-    "list_theirs": lambda store: store.dead_letters.dead_letters(
-        LetterFilter(workspace_id=WorkspaceId("ws2"), kind=LetterKind.MESSAGE, limit=10)
+    "list": lambda store: store.dead_letters.list_dead_letters(DeadLetterFilter(state=DeadLetterState.DEAD, limit=10)),
+    "list_theirs": lambda store: store.dead_letters.list_dead_letters(
+        DeadLetterFilter(workspace_id=WorkspaceId("ws2"), kind=DeadLetterKind.MESSAGE, limit=10)
     ),
     "redrive": lambda store: store.dead_letters.redrive_chunk(["d2", "d4"], None, by="ops"),
     "purge": lambda store: store.dead_letters.purge_chunk(["d2", "d4"], None, by="ops"),

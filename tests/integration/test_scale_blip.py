@@ -11,8 +11,8 @@ from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.policy import scaling
 from oah.ports.scaling import DecisionFilter, TargetState
 from oah.ports.telemetry import NullTelemetry
-from oah.services.scale import ScaleFleet, ScaleRules
-from oah.services.signals import PoolSignals
+from oah.services.scale import Autoscaler, ScaleRules
+from oah.services.signals import PoolLoadReader
 from tests.model.world import LEASE, SECOND, World
 from tests.support.worlds import MakeWorld
 
@@ -27,7 +27,7 @@ class Four:
     def read(self) -> TargetState:
         return TargetState(4, {name: name for name in NAMES})
 
-    def choose(self, state: TargetState, idle: Sequence[str], count: int) -> Sequence[str]:
+    def select_for_removal(self, state: TargetState, idle: Sequence[str], count: int) -> Sequence[str]:
         return list(idle)[:count]
 
     def resize(self, state: TargetState, size: int, *, victims: Sequence[str] = ()) -> None:
@@ -39,7 +39,7 @@ class Four:
 
 def report(world: World) -> None:
     for number, name in enumerate(NAMES):
-        world.broker.report(
+        world.broker.heartbeat(
             WorkerReport(
                 id=WorkerId(f"{name}.1"), name=name, host="h", pid=1, pool="default", profiles=("shell",),
                 state=WorkerState.IDLE, slots=4, busy=0, parked=0, cordoned=False, draining=False, version="1",
@@ -52,10 +52,10 @@ def report(world: World) -> None:
 def test_a_redis_that_lost_everything_makes_no_pool_smaller(make_world: MakeWorld) -> None:
     world = make_world()
     report(world)
-    leader = ScaleFleet(
+    leader = Autoscaler(
         store=world.store,
         broker=world.broker,
-        signals=PoolSignals(world.store.recovery, world.store.stats, world.broker, world.clock, trust=LEASE),
+        signals=PoolLoadReader(world.store.recovery, world.store.stats, world.broker, world.clock, trust=LEASE),
         target=Four(),
         rules=ScaleRules(scaling=scaling.Rules(maximum=9, down_window=2, down_cooldown=timedelta(0))),
         clock=world.clock,
@@ -76,8 +76,8 @@ def test_a_redis_that_lost_everything_makes_no_pool_smaller(make_world: MakeWorl
     passes(2)
     report(world)
     passes(2)
-    assert world.store.scaling.scale_decisions(DecisionFilter()).items == ()
+    assert world.store.scaling.list_scale_decisions(DecisionFilter()).items == ()
     world.advance(LEASE / SECOND)
     passes(3)
-    [decision] = world.store.scaling.scale_decisions(DecisionFilter()).items
+    [decision] = world.store.scaling.list_scale_decisions(DecisionFilter()).items
     assert (decision.desired, set(decision.going)) == (1, {"w2", "w3", "w4"}), "once it is sure, the youngest"

@@ -10,15 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from oah.core.model.drain import AtDeadline, Drain
+from oah.core.model.drain import AtDeadline, DrainOptions
 from oah.core.model.ids import WorkerId
 from oah.core.model.rollout import Member, RolloutRules
 from oah.core.model.worker import WorkerReport
 from oah.core.policy.scaling import Rules
 from oah.errors import Broken, Unavailable
 from oah.ports.audit import AuditFilter
-from oah.ports.scaling import Outcome
-from oah.services.scale_look import NAMES
+from oah.ports.scaling import ScaleOutcome
+from oah.services.scale_look import NAME_MISMATCH
 from tests.support.scale_world import POOL, QUICK, ScaleWorld, Unit, bounds
 
 
@@ -49,7 +49,7 @@ def test_of_six_busy_and_four_idle_the_idle_go_then_two_drain(world: ScaleWorld)
     assert world.target.size == 4 == sum(unit.busy for unit in world.units.values())
     assert not any(unit.heard for unit in world.units.values()), "those that stay were told nothing"
     [only] = world.decisions()
-    assert (only.current, only.desired, only.outcome, only.reason) == (10, 4, Outcome.SCALED, "bounds")
+    assert (only.current, only.desired, only.outcome, only.reason) == (10, 4, ScaleOutcome.SCALED, "bounds")
     assert set(only.detail["removed"]) == {"w7", "w8", "w9", "w10", *two}
     assert (only.inputs["running"], only.inputs["maximum"]) == (6, 4)
     assert (only.inputs["oldest_wait_seconds"], only.inputs["wait_p95_seconds"]) == (0, None)
@@ -66,7 +66,7 @@ def test_load_that_returns_keeps_those_that_have_not_gone_yet(world: ScaleWorld)
     assert world.going() == set()
     assert world.target.writes == [], "nobody new while there are some who need not go"
     assert all(world.units[name].heard == ["drain", "uncordon"] for name in four)
-    assert [each.outcome for each in world.decisions()] == [Outcome.OVERTAKEN, Outcome.SCALED]
+    assert [each.outcome for each in world.decisions()] == [ScaleOutcome.OVERTAKEN, ScaleOutcome.SCALED]
     world.ready = 3
     world.passes(leader, 1)
     assert world.target.writes == [(9, ())]
@@ -97,7 +97,7 @@ def test_another_leader_goes_on_in_the_middle_of_a_drain(world: ScaleWorld) -> N
         unit.busy = 0 if unit.name in before else unit.busy
     world.passes(two, 3)
     assert world.target.size == 1
-    assert [each.outcome for each in world.decisions()] == [Outcome.SCALED], "one decision, two leaders"
+    assert [each.outcome for each in world.decisions()] == [ScaleOutcome.SCALED], "one decision, two leaders"
     assert sorted(world.ended) == sorted(before)
 
 
@@ -136,7 +136,7 @@ def test_a_leader_that_dies_anywhere_leaves_what_another_finishes(
         assert (world.target.size, sorted(world.ended)) == (2, ["w3", "w4", "w5"]), (at, number)
         assert world.going() == set()
         assert not any(unit.cordoned for unit in world.units.values())
-        assert world.decisions()[-1].outcome is Outcome.SCALED
+        assert world.decisions()[-1].outcome is ScaleOutcome.SCALED
 
 
 def test_a_leader_that_dies_while_it_takes_back_leaves_nobody_cordoned(
@@ -145,13 +145,13 @@ def test_a_leader_that_dies_while_it_takes_back_leaves_nobody_cordoned(
     world.have(busy=4)
     world.passes(world.leader(bounds(0, 2)), 1)
     with monkeypatch.context() as patch:
-        patch.setattr(world.store, "change_decision", lambda *a, **k: 1 / 0, raising=False)
+        patch.setattr(world.store, "update_decision", lambda *a, **k: 1 / 0, raising=False)
         with pytest.raises(ZeroDivisionError):
             world.leader(bounds(4, 4))()
-    assert world.decisions()[-1].outcome is Outcome.BEGUN
+    assert world.decisions()[-1].outcome is ScaleOutcome.BEGUN
     world.passes(world.leader(bounds(4, 4), "next"), 2)
     assert not any(unit.cordoned for unit in world.units.values())
-    assert world.decisions()[-1].outcome is Outcome.SCALED
+    assert world.decisions()[-1].outcome is ScaleOutcome.SCALED
 
 
 def test_two_leaders_at_once_do_no_harm(world: ScaleWorld) -> None:
@@ -169,7 +169,7 @@ def test_one_that_was_beaten_to_it_reads_again(world: ScaleWorld, monkeypatch: p
     """Both have read that nothing is open; the other has written first."""
     world.have(busy=0, idle=3)
     one, two = world.leader(bounds(0, 1), "one"), world.leader(bounds(0, 1), "two")
-    read = world.store.scaling.open_decision
+    read = world.store.scaling.get_open_decision
     with monkeypatch.context() as patch:
 
         def late(pool: str) -> object:
@@ -178,7 +178,7 @@ def test_one_that_was_beaten_to_it_reads_again(world: ScaleWorld, monkeypatch: p
             two()
             return found
 
-        patch.setattr(world.store, "open_decision", late, raising=False)
+        patch.setattr(world.store, "get_open_decision", late, raising=False)
         one()
     assert [each.holder for each in world.decisions()] == ["two"]
     world.tick(5)
@@ -287,7 +287,7 @@ def test_a_leader_whose_look_is_old_removes_nobody_who_was_taken_back(
     world.have(busy=0, idle=3)
     old, new = world.leader(bounds(1, 1), "old"), world.leader(bounds(3, 3), "new")
     world.passes(old, 2)
-    read = world.store.owners.owners_by_worker
+    read = world.store.owners.list_owners_by_worker
     taken_back: list[bool] = []
     with monkeypatch.context() as patch:
 
@@ -298,7 +298,7 @@ def test_a_leader_whose_look_is_old_removes_nobody_who_was_taken_back(
             taken_back.append(not world.going())
             return read(ids)
 
-        patch.setattr(world.store, "owners_by_worker", late, raising=False)
+        patch.setattr(world.store, "list_owners_by_worker", late, raising=False)
         world.tick(5)
         old()
     assert taken_back == [True]
@@ -454,7 +454,7 @@ def test_growth_counts_what_is_on_its_way(world: ScaleWorld) -> None:
     leader = world.leader(QUICK)
     world.passes(leader, 8)
     assert world.target.writes == [(5, ())]
-    assert world.outcomes() == [(1, 5, Outcome.SCALED)]
+    assert world.outcomes() == [(1, 5, ScaleOutcome.SCALED)]
     assert world.decisions()[0].inputs["pressures"]["saturation"] == 5
 
 
@@ -490,13 +490,13 @@ def test_a_target_that_does_not_answer_is_told_of_once(world: ScaleWorld) -> Non
     assert leader() is None, "nothing that ends a controller"
     leader()
     assert [(each.outcome, each.detail["error"]) for each in world.decisions()] == [
-        (Outcome.FAILED, "away"),
-        (Outcome.FAILED, "no such workload"),
+        (ScaleOutcome.FAILED, "away"),
+        (ScaleOutcome.FAILED, "no such workload"),
     ]
     world.target.fails = None
     world.passes(leader, 1)
     assert world.target.size == 2
-    assert world.decisions()[-1].outcome is Outcome.SCALED
+    assert world.decisions()[-1].outcome is ScaleOutcome.SCALED
 
 
 def test_a_size_that_is_refused_is_told_of_once_and_tried_again(world: ScaleWorld) -> None:
@@ -512,10 +512,10 @@ def test_a_size_that_is_refused_is_told_of_once_and_tried_again(world: ScaleWorl
         with pytest.raises(Unavailable):
             leader()
         world.tick(5)
-    assert world.outcomes() == [(1, 2, Outcome.FAILED)]
+    assert world.outcomes() == [(1, 2, ScaleOutcome.FAILED)]
     world.target.before_resize = lambda: None
     world.passes(leader, 1)
-    assert world.outcomes() == [(1, 2, Outcome.FAILED), (1, 2, Outcome.SCALED)]
+    assert world.outcomes() == [(1, 2, ScaleOutcome.FAILED), (1, 2, ScaleOutcome.SCALED)]
     assert world.target.size == 2
 
 
@@ -526,7 +526,7 @@ def test_without_a_target_what_would_be_wanted_is_written_when_it_changes(world:
     assert world.decisions() == []
     world.ready = 3
     world.passes(leader, 5)
-    assert [(each.desired, each.outcome, each.target) for each in world.decisions()] == [(5, Outcome.HELD, "none")]
+    assert [(each.desired, each.outcome, each.target) for each in world.decisions()] == [(5, ScaleOutcome.HELD, "none")]
     assert world.target.writes == []
 
 
@@ -545,7 +545,7 @@ def test_a_size_that_somebody_else_has_set_is_told_of_once(world: ScaleWorld) ->
     ]
     world.passes(world.leader(bounds(2, 9), "next"), 3)
     assert len(world.decisions()) == 2
-    assert world.decisions()[-1].outcome is Outcome.SCALED
+    assert world.decisions()[-1].outcome is ScaleOutcome.SCALED
 
 
 def test_another_target_leaves_nobody_behind_who_was_to_go_with_the_last(world: ScaleWorld) -> None:
@@ -561,17 +561,21 @@ def test_another_target_leaves_nobody_behind_who_was_to_go_with_the_last(world: 
     assert (world.units["w2"].heard, world.units["w3"].heard) == (["drain", "uncordon"], []), "w3 was never ours"
     assert world.going() == set()
     assert world.decisions()[1].detail == {"why": "the target was 'fake' and is 'none' now"}
-    assert [each.outcome for each in world.decisions()] == [Outcome.OVERTAKEN, Outcome.HELD, Outcome.HELD]
+    assert [each.outcome for each in world.decisions()] == [
+        ScaleOutcome.OVERTAKEN,
+        ScaleOutcome.HELD,
+        ScaleOutcome.HELD,
+    ]
 
 
 def test_those_that_go_are_told_how_long_they_have(world: ScaleWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     world.have(busy=2)
-    drain = Drain(timedelta(seconds=90), AtDeadline.REQUEUE)
+    drain = DrainOptions(timedelta(seconds=90), AtDeadline.REQUEUE)
     world.passes(world.leader(bounds(0, 1), drain=drain), 1)
     [name] = world.going()
     assert world.units[name].told == {"deadline_ms": 90_000, "then": "requeue", "stay": True}
-    assert {row.action for row in world.store.audit_log.audit_rows(AuditFilter()).items} == {"worker.drain"}
-    [row] = world.store.audit_log.audit_rows(AuditFilter()).items
+    assert {row.action for row in world.store.audit_log.list_audit_entries(AuditFilter()).items} == {"worker.drain"}
+    [row] = world.store.audit_log.list_audit_entries(AuditFilter()).items
     assert row.actor == "controller:one"
 
 
@@ -631,7 +635,7 @@ def test_members_that_are_known_by_other_names_are_never_taken_for_gone(world: S
     assert (world.target.size, world.going()) == (3, set())
     world.ready = 9
     world.passes(world.leader(bounds(0, 9)), 2)
-    assert world.decisions()[-1].inputs["doubts"] == [NAMES]
+    assert world.decisions()[-1].inputs["doubts"] == [NAME_MISMATCH]
 
 
 def test_where_units_start_on_the_host_that_sessions_are_bound_to_they_are_counted(
@@ -643,6 +647,6 @@ def test_where_units_start_on_the_host_that_sessions_are_bound_to_they_are_count
     world.passes(leader, 3)
     assert world.target.size == 1, "units of no certain host would not help them"
     read = world.target.read
-    monkeypatch.setattr(world.target, "read", lambda: replace(read(), host="h"))
+    monkeypatch.setattr(world.target, "classify", lambda: replace(read(), host="h"))
     world.passes(leader, 2)
     assert world.target.size == 4

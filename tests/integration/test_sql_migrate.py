@@ -14,7 +14,7 @@ from alembic.migration import MigrationContext
 from alembic.script import ScriptDirectory
 from sqlalchemy import text
 
-from oah.adapters.sql.migrate import alembic_configuration, revisions
+from oah.adapters.sql.migrate import alembic_configuration, list_revisions
 from oah.adapters.sql.store import open_store
 from oah.adapters.sql.tables import metadata
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
@@ -42,7 +42,7 @@ def test_a_database_without_schema_says_so(empty_url: str) -> None:
     store = open_store(empty_url)
     for call in (
         store.check,
-        store.access.workspaces,
+        store.access.list_workspaces,
         lambda: Clerk(store, empty_url).send(Clerk(store, empty_url).new()),
     ):
         with pytest.raises(Unavailable) as error:
@@ -59,7 +59,7 @@ def test_migrating_twice_and_at_once_makes_one_schema(empty_url: str) -> None:
     for store in stores:
         store.migrate()
         store.check()
-        assert [workspace.id for workspace in store.access.workspaces()] == ["default"]
+        assert [workspace.id for workspace in store.access.list_workspaces()] == ["default"]
         store.close()
 
 
@@ -123,7 +123,7 @@ INSERT INTO audit (at, actor, action, subject) VALUES ({now}, 'me', 'run.requeue
 def test_work_of_the_schema_before_goes_on(empty_url: str) -> None:
     store = open_store(empty_url)
     database = store._database  # type: ignore[attr-defined]
-    with database.migrating() as connection:
+    with database.migration_transaction() as connection:
         configuration = alembic_configuration()
         configuration.attributes["connection"] = connection
         command.upgrade(configuration, "0001")
@@ -148,7 +148,7 @@ def test_work_of_the_schema_before_goes_on(empty_url: str) -> None:
         order.append(start.run.id)
         clerk.settle(start)
     assert order == [first.id, "waits", "over"]
-    assert [step.name for step in store.runs.steps(RunId("over"))] == ["noted", "run.requeued"]
+    assert [step.name for step in store.runs.list_steps(RunId("over"))] == ["noted", "run.requeued"]
     clerk.audit()
     store.close()
 
@@ -156,13 +156,13 @@ def test_work_of_the_schema_before_goes_on(empty_url: str) -> None:
 def test_the_files_of_versions_are_named_as_alembic_knows_them() -> None:
     """Processes look at the schema without loading Alembic, and go by the files' names."""
     walked = ScriptDirectory.from_config(alembic_configuration()).walk_revisions()
-    assert revisions() == tuple(script.revision for script in reversed(list(walked)))
+    assert list_revisions() == tuple(script.revision for script in reversed(list(walked)))
 
 
 def test_mailboxes_of_the_schema_before_are_counted(empty_url: str) -> None:
     store = open_store(empty_url)
     database = store._database  # type: ignore[attr-defined]
-    with database.migrating() as connection:
+    with database.migration_transaction() as connection:
         configuration = alembic_configuration()
         configuration.attributes["connection"] = connection
         command.upgrade(configuration, "0004")

@@ -18,7 +18,7 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.run import Outcome, RunStatus
 from oah.errors import InDoubt, InvalidRequest, Unavailable
-from oah.ports.store import NothingEligible, Settlement, Started, Store
+from oah.ports.store import NothingEligible, Settlement, StartedRun, Store
 from tests.support import eventually
 from tests.support.proxy_sql import AtCommit, CommitProxy, commit_proxy
 from tests.support.store_clerk import EPOCH, Clerk, accepted, fence_of
@@ -59,8 +59,8 @@ def test_hb10_a_start_cut_after_its_commit_is_found_by_the_locked_read(
     proxy.at_commit = AtCommit.CUT_AFTER
     with pytest.raises(InDoubt):
         shaky.attempts.start(W1, EPOCH, claims)
-    reply = shaky.attempts.start_outcome(W1, claims)[0]
-    assert isinstance(reply, Started) and reply.run.id == "a"
+    reply = shaky.attempts.resolve_in_doubt_start(W1, claims)[0]
+    assert isinstance(reply, StartedRun) and reply.run.id == "a"
     clerk.audit()
 
 
@@ -70,7 +70,7 @@ def test_hb10_a_start_cut_before_its_commit_did_not_happen(clerk: Clerk, shaky: 
     proxy.at_commit = AtCommit.CUT_BEFORE
     with pytest.raises(InDoubt):
         shaky.attempts.start(W1, EPOCH, claims)
-    assert shaky.attempts.start_outcome(W1, claims) == [NothingEligible(S1)]
+    assert shaky.attempts.resolve_in_doubt_start(W1, claims) == [NothingEligible(S1)]
     clerk.audit()
 
 
@@ -84,12 +84,12 @@ def test_hn15_the_locked_read_waits_for_a_commit_that_is_in_flight(
         shaky.attempts.start(W1, EPOCH, claims)
     assert clerk.run("a").status is RunStatus.QUEUED, "a plain read does not know yet"
     with ThreadPoolExecutor(1) as pool:
-        answer = pool.submit(clerk.store.attempts.start_outcome, W1, claims)
+        answer = pool.submit(clerk.store.attempts.resolve_in_doubt_start, W1, claims)
         eventually(lambda: _waiting_for_a_lock(clerk), what="the read waits for the lock")
         assert not answer.done()
         proxy.release()
         reply = answer.result(60)[0]
-    assert isinstance(reply, Started) and reply.run.id == "a"
+    assert isinstance(reply, StartedRun) and reply.run.id == "a"
 
 
 @pytest.mark.parametrize("how", [AtCommit.CUT_AFTER, AtCommit.CUT_BEFORE])
@@ -101,7 +101,7 @@ def test_a_settle_in_doubt_is_decided_by_the_locked_read(
     proxy.at_commit = how
     with pytest.raises(InDoubt):
         shaky.attempts.settle([asked])
-    outcome = shaky.attempts.settle_outcome([asked])[0]
+    outcome = shaky.attempts.resolve_in_doubt_settle([asked])[0]
     assert outcome.applied == (how is AtCommit.CUT_AFTER)
     if not outcome.applied:
         assert outcome.status is RunStatus.RUNNING
@@ -123,7 +123,7 @@ def test_ordinary_writes_know_doubt_too(clerk: Clerk, shaky: Store, proxy: Commi
     proxy.at_commit = AtCommit.CUT_AFTER
     with pytest.raises(InDoubt):
         shaky.runs.cancel(RunId("a"), None, by="test")
-    assert shaky.runs.run(RunId("a"), None).status is RunStatus.CANCELLED
+    assert shaky.runs.get_run(RunId("a"), None).status is RunStatus.CANCELLED
 
 
 def test_a_connection_lost_before_the_commit_is_no_doubt(clerk: Clerk) -> None:
@@ -156,7 +156,7 @@ def test_hn2_what_was_cancelled_while_the_start_waited_is_not_started(clerk: Cle
         holder.execute("UPDATE runs SET status = 'cancelled', ended_at = now() WHERE id = 's1-a'")
         holder.commit()
         replies = starting.result(60)
-    assert [reply.run.id for reply in replies if isinstance(reply, Started)] == ["s1-b", "s2-a"]
+    assert [reply.run.id for reply in replies if isinstance(reply, StartedRun)] == ["s1-b", "s2-a"]
 
 
 def test_hn2_a_concurrent_activation_costs_its_session_only(clerk: Clerk) -> None:
@@ -173,7 +173,7 @@ def test_hn2_a_concurrent_activation_costs_its_session_only(clerk: Clerk) -> Non
         holder.commit()
         one, two = starting.result(60)
     assert type(one).__name__ == "AlreadyActive"
-    assert isinstance(two, Started) and two.run.id == "s2-a"
+    assert isinstance(two, StartedRun) and two.run.id == "s2-a"
 
 
 def test_the_mark_waits_for_no_lock_longer_than_its_time(clerk: Clerk) -> None:
@@ -233,7 +233,7 @@ def test_the_mark_does_not_wait_for_the_stores_other_work(clerk: Clerk) -> None:
 
 def test_a_stopped_holder_of_a_lock_is_ended_by_the_server(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
     """A process that is frozen between lock and COMMIT must not keep its sessions from recovery."""
-    monkeypatch.setitem(connections.SERVER, "idle_in_transaction_session_timeout", "300ms")
+    monkeypatch.setitem(connections.SERVER_SETTINGS, "idle_in_transaction_session_timeout", "300ms")
     frozen = open_store(clerk.url)
     clerk.submit(run_id="a")
     locked, thawed = threading.Event(), threading.Event()
@@ -260,7 +260,7 @@ def test_an_unreachable_server_is_unavailable() -> None:
     for call in (
         nowhere.check,
         nowhere.migrate,
-        nowhere.access.workspaces,
+        nowhere.access.list_workspaces,
         lambda: nowhere.attempts.mark(W1, table, timeout=timedelta(seconds=1)),
     ):
         with pytest.raises(Unavailable):

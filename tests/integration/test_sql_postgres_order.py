@@ -15,10 +15,10 @@ from oah.adapters.sql.aggregate import Transaction
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Outcome, RunError, RunStatus
-from oah.core.policy.children import Bounds
+from oah.core.policy.children import ChildBounds
 from oah.errors import Conflict
-from oah.ports.children import Parent
-from oah.ports.store import Accepted, RecoveryAction, RecoveryWrite, RetryPlan, Settlement
+from oah.ports.children import ParentAttempt
+from oah.ports.store import AcceptedRun, RecoveryAction, RecoveryWrite, RetryPlan, Settlement
 from tests.support import eventually
 from tests.support.store_clerk import Clerk, fence_of
 
@@ -112,12 +112,12 @@ def test_children_are_counted_under_the_locks_of_sessions_alone(clerk: Clerk) ->
     """A submit that locks its parents besides is a deadlock with whoever ends or starts them in another order."""
     clerk.submit("s1", "parent", workspace_id=PLACES[0][1])
     fence = fence_of(clerk.start("s1"))
-    by = Parent(fence.session_id, fence.run_id, fence.attempt, fence.token, Bounds())
+    by = ParentAttempt(fence.session_id, fence.run_id, fence.attempt, fence.token, ChildBounds())
     below = replace(
-        clerk.store.sessions.session(SessionId("s1"), None), id=SessionId("below"), parent_run_id=fence.run_id
+        clerk.store.sessions.get_session(SessionId("s1"), None), id=SessionId("below"), parent_run_id=fence.run_id
     )
     child = clerk.new("below", "child", workspace_id=PLACES[0][1], parent_run_id=fence.run_id, parent=by)
     with psycopg.connect(clerk.url) as other:
         other.execute("SELECT id FROM runs FOR UPDATE")
         clerk.store.child_runs.open_child_session(below, by)
-        assert isinstance(clerk.send(child)[0], Accepted)
+        assert isinstance(clerk.send(child)[0], AcceptedRun)

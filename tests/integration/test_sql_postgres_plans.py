@@ -55,8 +55,8 @@ def hot(sessions: list[str], runs: list[str]) -> dict[str, tuple[str, dict[str, 
         "settle": (execution.SETTLE, settle),
         "release": (execution.RELEASE, fenced),
         "output": (execution.OUTPUT, output),
-        "look": (execution.LOOK, {"sessions": sessions}),
-        "heard": (execution.HEARD, {"runs": runs, "epoch": EPOCH}),
+        "look": (execution.QUEUE_STATE, {"sessions": sessions}),
+        "heard": (execution.MARK_ENQUEUED, {"runs": runs, "epoch": EPOCH}),
         "active": (execution.ACTIVE_SESSIONS, {"sessions": sessions}),
         "drop": (execution.DROP_OWNERS, {"sessions": sessions, "tokens": ["t"] * n, "worker": "w"}),
         "lock_for_submit": (submit.LOCK_FOR_SUBMIT, {"sessions": sessions}),
@@ -127,7 +127,7 @@ def figures(postgres_server: Any) -> Iterator[dict[str, tuple[dict[str, Any], di
     url = postgres_server.url(name)
     with postgres_server.connect(name) as connection:
         connection.execute("ANALYZE")
-    connection = Connector(url).dispatch()
+    connection = Connector(url).open_hot()
     connection.autocommit = True
     planned = Planned(connection)
     clerk = Clerk(open_store(url), url)
@@ -173,7 +173,7 @@ def test_the_walk_over_sessions_probes_once_per_session(postgres_fresh_url: str)
     with engine.connect() as connection:
         connection.execute(text("SET enable_seqscan = off"))
         connection.execute(text("SET enable_sort = off"))
-        explained = text("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) " + queues.WALK.text)
+        explained = text("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) " + queues.SESSION_SKIP_SCAN.text)
         plan = connection.execute(explained, {"after": "", "limit": 10}).scalar_one()[0]["Plan"]
     engine.dispose()
     clerk.store.close()
@@ -191,14 +191,14 @@ def test_a_diagnosis_looks_at_what_is_old_not_at_what_waits(postgres_fresh_url: 
     old = "queued_at = queued_at - interval '1 hour', created_at = created_at - interval '1 hour'"
     clerk.behind.query(f"UPDATE runs SET {old} WHERE id IN (SELECT id FROM runs ORDER BY id LIMIT 3)")
     engine = create_engine(postgres_fresh_url.replace("postgresql://", "postgresql+psycopg://"))
-    statement = waits._waiting("postgresql", timedelta(minutes=1), None, 20)
+    statement = waits._select_long_waiting("postgresql", timedelta(minutes=1), None, 20)
     with engine.connect() as connection:
         connection.execute(text("SET enable_seqscan = off; SET enable_sort = off"))
         words = str(statement.compile(connection, compile_kwargs={"literal_binds": True}))
         explained = connection.exec_driver_sql("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) " + words.replace("%", "%%"))
         plan = explained.scalar_one()[0]["Plan"]
     engine.dispose()
-    found = clerk.store.wait_reasons.diagnosis(
+    found = clerk.store.wait_reasons.find_stuck(
         None, lease=timedelta(0), unheeded_for=timedelta(0), waiting_for=timedelta(minutes=1), limit=20
     )
     clerk.store.close()
@@ -221,7 +221,7 @@ def test_the_load_is_counted_by_what_is_active_not_by_what_waits(postgres_fresh_
         explained = text(f"EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {counts.LANE_RUNS.compile(connection)}")
         plan = connection.execute(explained).scalar_one()[0]["Plan"]
     engine.dispose()
-    found = clerk.store.stats.lane_runs()
+    found = clerk.store.stats.count_runs_by_lane()
     clerk.store.close()
     assert [each.running for each in found.values()] == [3]
     assert walked(plan) == 0

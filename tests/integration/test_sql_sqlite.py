@@ -152,7 +152,7 @@ def test_the_mark_does_not_wait_for_this_processs_writers(clerk: Clerk) -> None:
 def test_a_commit_that_broke_off_is_in_doubt(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
     """An error of the disk at COMMIT after which the library has no transaction any more."""
     clerk.submit(run_id="a")
-    real = sqlite_database.committed
+    real = sqlite_database.commit_or_raise
 
     def failing(commit: object, broken: object) -> None:
         def broken_off() -> None:
@@ -161,20 +161,20 @@ def test_a_commit_that_broke_off_is_in_doubt(clerk: Clerk, monkeypatch: pytest.M
 
         real(broken_off, broken)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(sqlite_database, "committed", failing)
+    monkeypatch.setattr(sqlite_database, "commit_or_raise", failing)
     claims = [clerk.claim()]
     with pytest.raises(InDoubt):
         clerk.store.attempts.start(W1, claims[0].token, claims)  # type: ignore[arg-type]
     with pytest.raises(InDoubt):
         clerk.store.runs.annotate_run(RunId("a"), None, "x")
     monkeypatch.undo()
-    assert type(clerk.store.attempts.start_outcome(W1, claims)[0]).__name__ == "Started"
+    assert type(clerk.store.attempts.resolve_in_doubt_start(W1, claims)[0]).__name__ == "Started"
     assert clerk.run("a").note == "x"
 
 
 def test_a_commit_that_was_refused_is_undone(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
     clerk.submit(run_id="a")
-    real = sqlite_database.committed
+    real = sqlite_database.commit_or_raise
 
     def refusing(commit: object, broken: object) -> None:
         def refused() -> None:
@@ -182,7 +182,7 @@ def test_a_commit_that_was_refused_is_undone(clerk: Clerk, monkeypatch: pytest.M
 
         real(refused, broken)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(sqlite_database, "committed", refusing)
+    monkeypatch.setattr(sqlite_database, "commit_or_raise", refusing)
     for call in (lambda: clerk.try_start(clerk.claim()), lambda: clerk.store.runs.annotate_run(RunId("a"), None, "x")):
         with pytest.raises(Unavailable) as error:
             call()
@@ -194,7 +194,7 @@ def test_a_commit_that_was_refused_is_undone(clerk: Clerk, monkeypatch: pytest.M
 
 
 def test_every_commit_is_on_the_disk_and_the_journal_is_a_wal(clerk: Clerk) -> None:
-    facts = clerk.store.facts()
+    facts = clerk.store.server_info()
     assert (facts["journal_mode"], facts["synchronous"]) == ("wal", "FULL")
     with clerk.store._database.write() as connection:  # type: ignore[attr-defined]
         assert connection.exec_driver_sql("PRAGMA synchronous").scalar() == 2
@@ -210,15 +210,15 @@ def test_no_hot_statement_walks_a_table(clerk: Clerk) -> None:
         if name.isupper() and isinstance(value, str) and "?" in value
     }
     assert len(texts) > 25
-    with closing(connections.opened(path_of(clerk))) as connection:
+    with closing(connections.open_connection(path_of(clerk))) as connection:
         for name, statement in texts.items():
             holes = ["x"] * statement.count("?")
             plan = [row[3] for row in connection.execute(f"EXPLAIN QUERY PLAN {statement}", holes)]
             # The few rows above a run are a table of the statement's own (`a`), begun with one (`CONSTANT ROW`).
             assert not [step for step in plan if re.match(r"SCAN (?!CONSTANT ROW|a$)|USE TEMP", step)], (name, plan)
         for statement, index in (
-            (execution.FIRST, "ix_runs_eligible"),
-            (execution.HIGHEST, "ix_runs_waiting"),
+            (execution.FIRST_ELIGIBLE, "ix_runs_eligible"),
+            (execution.HIGHEST_CLASS, "ix_runs_waiting"),
             (execution.ACTIVE, "ux_runs_active"),
         ):
             plan = connection.execute(f"EXPLAIN QUERY PLAN {statement}", ["x"]).fetchall()
@@ -227,9 +227,9 @@ def test_no_hot_statement_walks_a_table(clerk: Clerk) -> None:
 
 def test_what_reconcile_reads_walks_no_table(clerk: Clerk) -> None:
     statements = [
-        (queues.WALK, {"after": "", "limit": 9}),
+        (queues.SESSION_SKIP_SCAN, {"after": "", "limit": 9}),
         (queues.WRONG_EPOCH, {"epoch": "e", "limit": 9}),
-        (queues._firsts(["x", "y"]), {}),
+        (queues._select_queue_heads(["x", "y"]), {}),
     ]
     with clerk.store._database.read() as connection:  # type: ignore[attr-defined]
         for statement, arguments in statements:
@@ -245,12 +245,12 @@ def test_what_explains_and_diagnoses_walks_no_table(clerk: Clerk) -> None:
     """But for the owner rows, which are as many as there are agents."""
     hour = timedelta(hours=1)
     statements = {
-        "facts": waits._facts([RunId("x"), RunId("y")]),
-        "waiting": waits._waiting("sqlite", hour, None, 9),
-        "waiting of a workspace": waits._waiting("sqlite", hour, WorkspaceId("w"), 9),
-        "unheeded": waits._unheeded(hour, [], 9),
-        "unkillable": waits._unkillable("sqlite", [], 9),
-        "silent": waits._silent(hour, [], 9),
+        "facts": waits._select_wait_state([RunId("x"), RunId("y")]),
+        "waiting": waits._select_long_waiting("sqlite", hour, None, 9),
+        "waiting of a workspace": waits._select_long_waiting("sqlite", hour, WorkspaceId("w"), 9),
+        "unheeded": waits._select_overdue_stops(hour, [], 9),
+        "unkillable": waits._select_unkillable("sqlite", [], 9),
+        "silent": waits._select_stale_owners(hour, [], 9),
     }
     with clerk.store._database.read() as connection:  # type: ignore[attr-defined]
         for name, statement in statements.items():

@@ -15,8 +15,8 @@ from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.policy import addresses
 from oah.core.policy.webhooks import Rules
 from oah.errors import InvalidRequest
-from oah.ports.dead_letters import LetterFilter, LetterKind
-from oah.ports.webhooks import Delivery, DeliveryState
+from oah.ports.dead_letters import DeadLetterFilter, DeadLetterKind
+from oah.ports.webhooks import DeliveryState, WebhookDelivery
 from oah.services import webhooks
 from oah.services.deliver import DeliverWebhook
 from tests.support.receiver import Receiver, status
@@ -66,8 +66,8 @@ class Desk:
         raise AssertionError("it goes on for ever")
 
     @property
-    def deliveries(self) -> list[Delivery]:
-        return list(self.clerk.store.deliveries.deliveries(self.id, None).items)[::-1]
+    def deliveries(self) -> list[WebhookDelivery]:
+        return list(self.clerk.store.deliveries.list_deliveries(self.id, None).items)[::-1]
 
     def counted(self, outcome: str) -> float:
         text, _ = self.telemetry.exposition()
@@ -127,7 +127,7 @@ def test_what_is_not_taken_at_last_is_a_dead_letter(clerk: Clerk, receiver: Rece
     desk.until_done()
     [delivery] = desk.deliveries
     assert (delivery.state, len(delivery.log), len(receiver.got)) == (DeliveryState.FAILED, 4, 4)
-    [letter] = clerk.store.dead_letters.dead_letters(LetterFilter(kind=LetterKind.OUTBOX)).items
+    [letter] = clerk.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.OUTBOX)).items
     assert (letter.subject, letter.attempts) == (delivery.id, 4)
     assert (desk.counted("retried"), desk.counted("failed")) == (3, 1)
 
@@ -145,7 +145,7 @@ def test_gone_switches_the_webhook_off(clerk: Clerk, receiver: Receiver) -> None
     for name in "abc":
         desk.end_run(name)
     desk.until_done()
-    found = clerk.store.webhooks.webhook(desk.id, None)
+    found = clerk.store.webhooks.get_webhook(desk.id, None)
     assert (found.active, found.off_reason) == (False, "gone")
     desk.end_run("d")
     desk.until_done()
@@ -158,7 +158,7 @@ def test_failing_for_long_switches_the_webhook_off(clerk: Clerk, receiver: Recei
     for name in "ab":
         desk.end_run(name)
     desk.until_done()
-    found = clerk.store.webhooks.webhook(desk.id, None)
+    found = clerk.store.webhooks.get_webhook(desk.id, None)
     assert (found.active, found.off_reason, found.failures) == (False, "failing", 10)
     assert len(receiver.got) == 2 + 9, "both once, then one at a time"
     assert {each.state for each in desk.deliveries} == {DeliveryState.PENDING}, "nothing is lost"
@@ -183,7 +183,7 @@ def test_a_try_that_its_process_did_not_live_to_record_is_made_again_and_logged(
 ) -> None:
     desk = Desk(clerk, receiver.url)
     desk.end_run("a")
-    taken = clerk.store.deliveries.take_deliveries(desk.id, limit=16, hold=timedelta(0))  # and then the power went
+    taken = clerk.store.deliveries.claim_deliveries(desk.id, limit=16, hold=timedelta(0))  # and then the power went
     clerk.behind.query("UPDATE webhook_deliveries SET next_at = created_at")
     desk.until_done()
     [delivery] = desk.deliveries
@@ -197,16 +197,16 @@ def test_a_test_delivery_is_tried_once(clerk: Clerk, receiver: Receiver) -> None
     for state in (DeliveryState.FAILED, DeliveryState.DELIVERED):
         made = clerk.store.deliveries.add_test_delivery(desk.id, None, by="someone")
         desk.until_done()
-        found = clerk.store.deliveries.delivery(desk.id, made.id, None)
+        found = clerk.store.deliveries.get_delivery(desk.id, made.id, None)
         assert (found.state, len(found.log)) == (state, 1)
         body = receiver.got[-1].verified(desk.secret)
         assert (body["type"], body["run"], body["session_id"]) == ("webhook.test", None, None)
-    assert clerk.store.webhooks.webhook(desk.id, None).failures == 0
+    assert clerk.store.webhooks.get_webhook(desk.id, None).failures == 0
 
 
 def test_many_are_delivered_in_rounds(clerk: Clerk, receiver: Receiver) -> None:
     desk = Desk(clerk, receiver.url)
-    webhooks.change(clerk.store.webhooks, webhooks.Limits(INSIDE), desk.id, None, {"timeout_seconds": 20}, by="someone")
+    webhooks.update(clerk.store.webhooks, webhooks.Limits(INSIDE), desk.id, None, {"timeout_seconds": 20}, by="someone")
     for number in range(50):
         desk.end_run(f"r{number}")
     desk.until_done()
@@ -229,6 +229,6 @@ def test_many_are_delivered_in_rounds(clerk: Clerk, receiver: Receiver) -> None:
 def test_what_cannot_be_is_refused_at_once(clerk: Clerk, receiver: Receiver, change: dict, code: str) -> None:
     desk = Desk(clerk, receiver.url)
     with pytest.raises(InvalidRequest) as refused:
-        webhooks.change(clerk.store.webhooks, webhooks.Limits(INSIDE), desk.id, None, change, by="someone")
+        webhooks.update(clerk.store.webhooks, webhooks.Limits(INSIDE), desk.id, None, change, by="someone")
     assert refused.value.code == code
-    assert clerk.store.webhooks.webhook(desk.id, None).url == receiver.url
+    assert clerk.store.webhooks.get_webhook(desk.id, None).url == receiver.url

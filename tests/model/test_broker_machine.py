@@ -23,25 +23,25 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from oah.adapters.redis.rim import group_word
-from oah.core.model.group import ALL, Group, GroupKind, of_pool, of_profile
+from oah.adapters.redis.rim import encode_group
+from oah.core.model.group import ALL, Group, GroupKind, group_for_pool, group_for_profile
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
-from oah.core.model.run import PRIORITY, ReadyClass
+from oah.core.model.run import READY_CLASS_ORDER, ReadyClass
 from oah.core.model.session import HoldReason
 from oah.errors import EpochMismatch, Rebuilding
 from oah.ports.broker import (
     ClaimRequest,
-    Ensure,
-    Free,
+    EnqueueRequest,
+    EnsureRequest,
+    FreeRequest,
     GroupCap,
-    Hear,
-    Held,
-    Hold,
-    Recover,
-    Release,
-    Restore,
-    Target,
+    HeldLease,
+    HoldRequest,
+    RecoverRequest,
+    ReleaseRequest,
+    RestoreRequest,
+    TargetPlacement,
     WorkspaceLimit,
 )
 from tests.model.broker_model import Model
@@ -57,11 +57,11 @@ CAP = 2
 names = st.sampled_from(NAMES)
 workers = st.sampled_from(WORKERS)
 run_classes = st.sampled_from(["interactive", "subagent", "background"])
-classes = st.sampled_from([cls.value for cls in PRIORITY])
+classes = st.sampled_from([cls.value for cls in READY_CLASS_ORDER])
 maybe_classes = st.none() | classes
-targets = st.sampled_from([target.value for target in Target])
+targets = st.sampled_from([target.value for target in TargetPlacement])
 priorities = st.sampled_from([0, 0, 7, -7])
-GROUPS = (ALL, of_profile("shell"), of_profile("python"), of_pool("pool"))
+GROUPS = (ALL, group_for_profile("shell"), group_for_profile("python"), group_for_pool("pool"))
 
 
 def lane(name: str) -> Lane:
@@ -103,7 +103,7 @@ class BrokerMachine(RuleBasedStateMachine):
     @rule(name=names, cls=run_classes, priority=priorities)
     def enqueue(self, name: str, cls: str, priority: int) -> None:
         run = RunId(f"r{next(self.numbers)}")
-        hear = Hear(SessionId(name), run, lane(name), workspace(name), ReadyClass(cls), priority=priority)
+        hear = EnqueueRequest(SessionId(name), run, lane(name), workspace(name), ReadyClass(cls), priority=priority)
         (placed,) = self.broker.enqueue(self.epoch, [hear])
         assert placed.place == self.model.enqueue(name, cls)
         s = self.model[name]
@@ -112,13 +112,14 @@ class BrokerMachine(RuleBasedStateMachine):
     @rule(name=names, cls=classes, priority=priorities)
     def ensure(self, name: str, cls: str, priority: int) -> None:
         (placed,) = self.broker.ensure(
-            self.epoch, [Ensure(SessionId(name), lane(name), workspace(name), ReadyClass(cls), priority=priority)]
+            self.epoch,
+            [EnsureRequest(SessionId(name), lane(name), workspace(name), ReadyClass(cls), priority=priority)],
         )
         assert placed.place == self.model.ensure(name, cls)
 
     @rule(name=names, reason=st.sampled_from(list(HoldReason)))
     def hold(self, name: str, reason: HoldReason) -> None:
-        (place,) = self.broker.hold(self.epoch, [Hold(SessionId(name), (reason,))])
+        (place,) = self.broker.hold(self.epoch, [HoldRequest(SessionId(name), (reason,))])
         assert place == self.model.hold(name, reason.value)
 
     @precondition(lambda self: not self.rebuilding)
@@ -137,7 +138,7 @@ class BrokerMachine(RuleBasedStateMachine):
             LEASE,
             self.counters[worker],
             want,
-            tuple((one, cls) for one in lanes for cls in PRIORITY),
+            tuple((one, cls) for one in lanes for cls in READY_CLASS_ORDER),
             suspect_place=suspect,
         )
         before = sessions(self.client)
@@ -195,7 +196,7 @@ class BrokerMachine(RuleBasedStateMachine):
         reply = self.broker.renew(
             self.epoch,
             worker,
-            [Held(SessionId(name), ClaimToken(token)) for name, token in listed.items()],
+            [HeldLease(SessionId(name), ClaimToken(token)) for name, token in listed.items()],
             lease=LEASE,
             counter=counter,
             pending=pending,
@@ -209,7 +210,9 @@ class BrokerMachine(RuleBasedStateMachine):
         token = self.token(name, stale, data)
         held = goal == "held" or (goal == "parked" and backoff)
         reasons = (HoldReason.BACKOFF,) if held else ()
-        free = Free(SessionId(name), ClaimToken(token), Target(goal), cls and ReadyClass(cls), None, reasons)
+        free = FreeRequest(
+            SessionId(name), ClaimToken(token), TargetPlacement(goal), cls and ReadyClass(cls), None, reasons
+        )
         expected = self.model.free(name, token, goal, cls, held=held)
         for _ in range(1 + (stale == 0)):  # the answer was lost, or not
             (freed,) = self.broker.free(self.epoch, [free])
@@ -221,7 +224,9 @@ class BrokerMachine(RuleBasedStateMachine):
     def release(self, name: str, cls: str, stale: int, data: st.DataObject) -> None:
         token = self.token(name, stale, data)
         score = sessions(self.client).get(name, {}).get("score")
-        (freed,) = self.broker.release(self.epoch, [Release(SessionId(name), ClaimToken(token), ReadyClass(cls))])
+        (freed,) = self.broker.release(
+            self.epoch, [ReleaseRequest(SessionId(name), ClaimToken(token), ReadyClass(cls))]
+        )
         was = self.model[name].place
         assert (freed.place or "other") == self.model.release(name, token, cls)
         if was == "leased" and freed.place == "ready" and score:
@@ -237,8 +242,8 @@ class BrokerMachine(RuleBasedStateMachine):
     def recover(self, name: str, goal: str, cls: str | None, stale: int, data: st.DataObject) -> None:
         token = self.token(name, stale, data)
         reasons = (HoldReason.BACKOFF,) if goal == "held" else ()
-        recover = Recover(
-            *(SessionId(name), ClaimToken(token), Target(goal), lane(name), workspace(name)),
+        recover = RecoverRequest(
+            *(SessionId(name), ClaimToken(token), TargetPlacement(goal), lane(name), workspace(name)),
             *(cls and ReadyClass(cls), None, reasons),
         )
         for _ in range(2):  # two recoverers
@@ -256,7 +261,7 @@ class BrokerMachine(RuleBasedStateMachine):
         (done,) = self.broker.restore(
             self.epoch,
             [
-                Restore(
+                RestoreRequest(
                     *(SessionId(name), worker, ClaimToken(token), parked, lane(name), workspace(name)),
                     *(ReadyClass.INTERACTIVE, LEASE, named),
                 )
@@ -276,14 +281,14 @@ class BrokerMachine(RuleBasedStateMachine):
 
     @rule(cap=st.sampled_from([1, CAP, None]))
     def change_cap(self, cap: int | None) -> None:
-        self.broker.limits(self.epoch, [WorkspaceLimit(WorkspaceId("capped"), 2, cap)])
+        self.broker.set_workspace_limits(self.epoch, [WorkspaceLimit(WorkspaceId("capped"), 2, cap)])
         self.cap = cap
 
     @rule(caps=st.dictionaries(st.sampled_from(GROUPS), st.sampled_from([0, 1, 3]), max_size=2))
     def change_caps(self, caps: dict[Group, int]) -> None:
         """0: paused. A pool has no other."""
         given = {group: 0 if group.kind is GroupKind.POOL else most for group, most in caps.items()}
-        self.broker.caps(self.epoch, [GroupCap(group, most) for group, most in given.items()])
+        self.broker.set_group_caps(self.epoch, [GroupCap(group, most) for group, most in given.items()])
 
     # what is lost
 
@@ -361,7 +366,7 @@ class BrokerMachine(RuleBasedStateMachine):
 
     def mint(self) -> None:
         new = EpochId(f"epoch-{next(self.numbers)}")
-        assert self.broker.mint(new, seen=self.broker.view().id)
+        assert self.broker.mint(new, seen=self.broker.read_epoch().id)
         self.epoch, self.rebuilding = new, True
         with pytest.raises(Rebuilding):
             self.broker.claim(new, ClaimRequest(WORKERS[0], ClaimToken("x"), LEASE, 1, 1, ()))
@@ -376,7 +381,7 @@ class BrokerMachine(RuleBasedStateMachine):
         self.mint()
         for name in truth.having("leased", "parked"):
             s = truth[name]
-            restore = Restore(
+            restore = RestoreRequest(
                 *(SessionId(name), WorkerId(s.worker or ""), ClaimToken(s.token or ""), s.place == "parked"),
                 *(lane(name), workspace(name), ReadyClass.INTERACTIVE, LEASE),
             )
@@ -392,14 +397,14 @@ class BrokerMachine(RuleBasedStateMachine):
     def caps(self) -> dict[Group, int]:
         """As the broker has them: a snapshot may have brought others back."""
         stored = self.client.hgetall("oah:{0}:caps")
-        return {group: int(stored[word]) for group in GROUPS if (word := group_word(group).encode()) in stored}
+        return {group: int(stored[word]) for group in GROUPS if (word := encode_group(group).encode()) in stored}
 
     def within_caps(self, taken: list[str], open_to: dict[str, str | None], before: dict[str, dict[str, str]]) -> None:
         """Only what waited and goes on may exceed one."""
         active = [name for name, fields in before.items() if fields["state"] == "leased"]
         for group, most in self.caps().items():
-            there = sum(group.has(lane(name), workspace(name)) for name in active)
-            new = [name for name in taken if group.has(lane(name), workspace(name)) and open_to[name] != "resume"]
+            there = sum(group.contains(lane(name), workspace(name)) for name in active)
+            new = [name for name in taken if group.contains(lane(name), workspace(name)) and open_to[name] != "resume"]
             assert len(new) <= max(0, most - there), f"{new} beyond the cap of {group}"
 
     def token(self, name: str, stale: int, data: st.DataObject) -> str:
@@ -425,12 +430,12 @@ class BrokerMachine(RuleBasedStateMachine):
         closed = [
             group
             for group, most in self.caps().items()
-            if sum(group.has(lane(name), workspace(name)) for name in [*leased, *taken]) >= most
+            if sum(group.contains(lane(name), workspace(name)) for name in [*leased, *taken]) >= most
         ]
         for name, cls in open_to.items():
             if name in taken or (cls == "suspect" and suspects):
                 continue
-            if cls != "resume" and any(group.has(lane(name), workspace(name)) for group in closed):
+            if cls != "resume" and any(group.contains(lane(name), workspace(name)) for group in closed):
                 continue
             full = self.cap is not None and active[workspace(name)] + len(taken) >= self.cap
             assert workspace(name) == "capped" and full, f"{name} was left behind"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from benchmarks.fairness import Pool, classes, flood, p95, weights
-from oah.core.model.group import ALL, of_profile
+from oah.core.model.group import ALL, group_for_profile
 from oah.core.model.ids import EpochId, WorkspaceId
 from oah.core.model.run import ReadyClass
 from oah.ports.broker import Broker, GroupCap, WorkspaceLimit
@@ -51,8 +51,10 @@ def test_caps_hold_at_every_moment_and_leave_no_slot_idle(real_server: Any) -> N
     with closing(real_server.broker()) as broker:
         epoch = open_epoch(broker)
         pool = Pool(broker, epoch)
-        broker.limits(epoch, [WorkspaceLimit(WorkspaceId("capped"), max_active=2), WorkspaceLimit(WorkspaceId("free"))])
-        broker.caps(epoch, [GroupCap(of_profile("shell"), 6), GroupCap(ALL, 7)])
+        broker.set_workspace_limits(
+            epoch, [WorkspaceLimit(WorkspaceId("capped"), max_active=2), WorkspaceLimit(WorkspaceId("free"))]
+        )
+        broker.set_group_caps(epoch, [GroupCap(group_for_profile("shell"), 6), GroupCap(ALL, 7)])
         for name in ("capped", "free"):
             pool.submit(name, 300)
         started = pool.run(until=30)

@@ -27,8 +27,8 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.message import Priority
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import NotFound
-from oah.ports.dead_letters import LetterFilter
-from oah.ports.mailboxes import Sent, Watermarks
+from oah.ports.dead_letters import DeadLetterFilter
+from oah.ports.mailboxes import SendReceipt, Watermarks
 from tests.support.mail_clerk import MINUTE, MailClerk
 
 NAMES = ["a", "b"]
@@ -213,7 +213,7 @@ class MailMachine(RuleBasedStateMachine):
                 continue
             known = box.dedup.get(dedup or "")
             if dedup is not None and known is not None and known[2] > self.now:
-                assert isinstance(answer, Sent)
+                assert isinstance(answer, SendReceipt)
                 assert (answer.message_id, answer.duplicate) == (known[0], True)
                 continue
             if room >= LIMIT:
@@ -221,7 +221,7 @@ class MailMachine(RuleBasedStateMachine):
                     self.drop(box, each)
                     room -= 1
             if room >= LIMIT:
-                assert not isinstance(answer, Sent)
+                assert not isinstance(answer, SendReceipt)
                 assert answer.code == "mailbox_full"
                 continue
             room += 1
@@ -233,7 +233,7 @@ class MailMachine(RuleBasedStateMachine):
                 message.seq = box.last
                 if key is not None:
                     begun[key] = message
-            assert isinstance(answer, Sent), answer
+            assert isinstance(answer, SendReceipt), answer
             assert (answer.seq, answer.duplicate) == (message.seq, False)
             if dedup is not None:
                 box.dedup[dedup] = (new.id, message.seq, self.now + 20)
@@ -263,7 +263,7 @@ class MailMachine(RuleBasedStateMachine):
 
     @rule()
     def sweep(self) -> None:
-        self.mail.store.message_expiry.sweep_mail()
+        self.mail.store.message_expiry.sweep_mailboxes()
         for box in self.boxes.values():
             if box.ends is not None and box.ends <= self.now:
                 continue
@@ -430,7 +430,7 @@ class MailMachine(RuleBasedStateMachine):
         for each in found:
             assert each.id not in seen, "nothing twice"
             seen.append(each.id)
-            had = had.after(each)
+            had = had.advance(each)
         self.had[box.id] = (had, seen)
 
     # --- what is always so ---
@@ -450,7 +450,7 @@ class MailMachine(RuleBasedStateMachine):
             wanted = [each.id for each in self.live(box)]
             assert [each.id for each in self.mail.ready(box.id)] == wanted
             assert [each.id for each in self.mail.store.messages.list_messages(box.id).items] == wanted
-        letters = self.mail.store.dead_letters.dead_letters(LetterFilter(limit=500)).items
+        letters = self.mail.store.dead_letters.list_dead_letters(DeadLetterFilter(limit=500)).items
         assert sorted(each.subject for each in letters) == sorted(set(self.dead))
         self.mail.audit()
 

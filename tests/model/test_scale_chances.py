@@ -14,7 +14,7 @@ import pytest
 
 from oah.core.policy.scaling import Rules
 from oah.errors import Unavailable
-from oah.services.scale import ScaleFleet
+from oah.services.scale import Autoscaler
 from tests.support.scale_world import QUICK, ScaleWorld
 from tests.support.store_doubles import intercept
 
@@ -60,14 +60,14 @@ class Chances:
         self.deadly = 0.0
         self.rules = RULES
         self.cordoned: set[str] = set()
-        self.leaders: list[ScaleFleet] = []
+        self.leaders: list[Autoscaler] = []
         self.real, world.store = world.store, Deadly(world.store, self)
 
     def may_die(self) -> None:
         if self.chance.random() < self.deadly:
             raise Died
 
-    def leader(self) -> ScaleFleet:
+    def leader(self) -> Autoscaler:
         return self.world.leader(self.rules, f"l{self.chance.random()}", target=Deadly(self.world.target, self))
 
     def lead(self) -> None:
@@ -154,6 +154,6 @@ def test_whatever_happens_nobody_who_works_is_ended(tmp_path: Path, sqlite_templ
     course.calm()
     assert world.interrupted == []
     assert (world.target.size, len(world.units), world.ready) == (8, 8, 0)
-    assert course.real.scaling.open_decision("default") is None
+    assert course.real.scaling.get_open_decision("default") is None
     assert {unit.name for unit in world.units.values() if unit.cordoned} <= course.cordoned
     course.real.real.close()

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.scaling_sim import PODS, step
-from oah.ports.scaling import Outcome
+from oah.ports.scaling import ScaleOutcome
 from tests.support.scale_world import ScaleWorld, Unit
 
 SLOTS, TICK = 4, 5.0
@@ -70,7 +70,11 @@ class Load:
 
 def changes(world: ScaleWorld) -> list[tuple[int, int]]:
     """What was decided and done, from the rows."""
-    rows = [each for each in world.decisions() if each.outcome in {Outcome.SCALED, Outcome.DRAINING, Outcome.OVERTAKEN}]
+    rows = [
+        each
+        for each in world.decisions()
+        if each.outcome in {ScaleOutcome.SCALED, ScaleOutcome.DRAINING, ScaleOutcome.OVERTAKEN}
+    ]
     return [(int(each.inputs["staying"]), each.desired) for each in rows if each.inputs["staying"] != each.desired]
 
 

@@ -30,14 +30,14 @@ from oah.core.model.session import HoldReason
 from oah.ports.store import (
     AlreadyActive,
     CancelResult,
-    IsHeld,
-    IsSuspect,
     NothingEligible,
     OwnerRow,
     RecoveryAction,
     RetryPlan,
     RunFence,
-    Started,
+    SessionHeld,
+    SessionSuspect,
+    StartedRun,
 )
 from tests.support.store_clerk import EPOCH, Clerk, accepted, fence_of
 
@@ -220,13 +220,13 @@ class StoreMachine(RuleBasedStateMachine):
             assert isinstance(reply, AlreadyActive)
             assert (reply.token, reply.parked) == (session.owner, session.parked)
         elif session.held:
-            assert isinstance(reply, IsHeld)
+            assert isinstance(reply, SessionHeld)
         elif first is None:
             assert isinstance(reply, NothingEligible)
         elif first.recoveries and no_place:
-            assert isinstance(reply, IsSuspect)
+            assert isinstance(reply, SessionSuspect)
         else:
-            assert isinstance(reply, Started)
+            assert isinstance(reply, StartedRun)
             assert (reply.run.id, reply.reason) == (first.id, first.reason), "I4: the first eligible one"
             first.status, first.token, first.attempt = RunStatus.RUNNING, claim.token, first.attempt + 1
             assert reply.run.attempt == first.attempt
@@ -321,7 +321,7 @@ class StoreMachine(RuleBasedStateMachine):
         run.place = self.model[run.session].next_place()
 
     def look(self, name: str) -> None:
-        found = self.clerk.store.owners.owners_of([SessionId(name)])
+        found = self.clerk.store.owners.get_owners([SessionId(name)])
         session = self.model[name]
         assert [(owner.token, owner.parked) for owner in found] == (
             [(session.owner, session.parked)] if session.owner else []
@@ -340,7 +340,7 @@ class StoreMachine(RuleBasedStateMachine):
         session = self.model[owner.session_id]
         if marked:
             self.mark(owner.session_id)
-        now = self.clerk.store.owners.owners_of([owner.session_id])
+        now = self.clerk.store.owners.get_owners([owner.session_id])
         run = session.active
         same_run = (run and (run.id, run.attempt)) == (owner.run_id and (owner.run_id, owner.attempt))
         unmarked = bool(now) and (now[0].token, now[0].seen_at) == (owner.token, owner.seen_at)

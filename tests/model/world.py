@@ -17,36 +17,45 @@ from typing import Any
 
 from oah.adapters.redis import keys
 from oah.adapters.system.ids import SystemIds
-from oah.controller.duties import Rota
-from oah.controller.process import ControllerContext, Services, create_services
-from oah.controller.rules import ControllerRules
+from oah.controller.duties import PeriodicRunner
+from oah.controller.process import ControllerContext, LeaderServices, create_services
+from oah.controller.rules import ControllerConfig
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import OrderMode, Outcome, ReadyClass, RunError, RunStatus
-from oah.core.model.session import Place, Session, SessionState
+from oah.core.model.session import Placement, Session, SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.policy import claim_order, recovery
 from oah.errors import EpochMismatch, LeaseError, Unavailable
-from oah.ports.broker import Broker, Claimed, ClaimRequest, Held, LeaseView, Renewal, RenewReply, Restore
+from oah.ports.broker import (
+    Broker,
+    ClaimedSession,
+    ClaimRequest,
+    HeldLease,
+    LeaseView,
+    RenewalStatus,
+    RenewReply,
+    RestoreRequest,
+)
 from oah.ports.store import (
-    Accepted,
+    AcceptedRun,
     NewRun,
     QueuedSession,
     RetryPlan,
     RunFence,
     Settlement,
     StartClaim,
-    Started,
+    StartedRun,
     Store,
     SubmitLimits,
 )
 from oah.ports.telemetry import NullTelemetry
 from oah.services import submit
 from oah.services.claim import ClaimSessions
-from oah.services.decisions import Decisions
-from oah.services.epoch import EpochKeeper
-from oah.services.host_bound import HostBound
-from oah.services.settle import Ended, SettleRuns
+from oah.services.decisions import DecisionLog
+from oah.services.epoch import EpochTracker
+from oah.services.host_bound import HostAffinity
+from oah.services.settle import SettledSession, SettleRuns
 from oah.services.start import StartRuns
 from tests.support.broker_audit import audit
 from tests.support.store_doubles import intercept
@@ -104,7 +113,7 @@ class Lying:
 class Entry:
     """A session of a worker. ``confirmed``: when the later confirmation was sent. ``agent``: its tree lives."""
 
-    claimed: Claimed
+    claimed: ClaimedSession
     confirmed: float
     phase: str = "claimed"
     fence: RunFence | None = None
@@ -118,7 +127,7 @@ class SimWorker:
     world: World
     name: str
     id: WorkerId = field(init=False)
-    epochs: EpochKeeper = field(init=False)
+    epochs: EpochTracker = field(init=False)
     entries: dict[SessionId, Entry] = field(default_factory=dict)
     pending: ClaimRequest | None = None
     counter: int = 0
@@ -130,7 +139,7 @@ class SimWorker:
         self.epochs = world.keeper()
         parts = (world.store, world.broker, self.epochs, NullTelemetry())
         self._claim = ClaimSessions(world.broker, self.epochs, NullTelemetry())
-        self._start = StartRuns(*parts, world.lease, HostBound(world.store.conversations, world.broker, world.lease))
+        self._start = StartRuns(*parts, world.lease, HostAffinity(world.store.conversations, world.broker, world.lease))
         self._settle = SettleRuns(*parts)
 
     def claim(self, *, want: int = 2, lost: bool = False) -> None:
@@ -138,7 +147,9 @@ class SimWorker:
         world = self.world
         if self.pending is None:
             self.counter += 1
-            order = claim_order.order(claim_order.View(self.lanes, 9), claim_order.Rules(), counter=self.counter)
+            order = claim_order.build_claim_order(
+                claim_order.View(self.lanes, 9), claim_order.Rules(), counter=self.counter
+            )
             request = ClaimToken(world.ids.nonce())
             self.pending = ClaimRequest(self.id, request, world.lease, self.counter, want, order)
         sent = world.clock.boottime()
@@ -165,18 +176,18 @@ class SimWorker:
         late = [e for e in waiting if now >= e.confirmed + self.world.deadman_after]
         for entry in late:
             self._drop(entry)
-        self._start.give_back([e.claimed for e in late])
+        self._start.release_claims([e.claimed for e in late])
         entries = [e for e in waiting if e not in late]
         if not entries:
             return
         claims = [StartClaim(e.claimed.session_id, e.claimed.token) for e in entries]
         expected = [self.world.first_eligible(e.claimed.session_id) for e in entries]
         held = {e.claimed.session_id for e in entries if self.world.held(e.claimed.session_id)}
-        replies = self._start.choose(self.id, claims)
+        replies = self._start.commit(self.id, claims)
         if in_doubt:
-            replies = self._start.outcome(self.id, claims)
+            replies = self._start.resolve_outcome(self.id, claims)
         for entry, reply, first in zip(entries, replies, expected, strict=True):
-            if isinstance(reply, Started):
+            if isinstance(reply, StartedRun):
                 assert reply.run.id == first, "I4: a run overtook one that was eligible before it"
                 assert reply.run.session_id not in held, "started while its session waits for a retry"
                 entry.fence = RunFence(entry.claimed.session_id, reply.run.id, reply.run.attempt, entry.claimed.token)
@@ -208,7 +219,7 @@ class SimWorker:
         settlement = Settlement(entry.fence, outcome, keep_owner=park, retry=plan)
         after = self.world.store.attempts.settle([settlement])[0]
         if in_doubt:
-            after = self.world.store.attempts.settle_outcome([settlement])[0]
+            after = self.world.store.attempts.resolve_in_doubt_settle([settlement])[0]
         if not after.applied:
             self._drop(entry)
             return
@@ -219,7 +230,7 @@ class SimWorker:
             self._drop(entry)
         if not free_lost:
             with self._epoch():
-                self._settle.place([Ended(session, entry.claimed.token, after, parked=park)])
+                self._settle.place([SettledSession(session, entry.claimed.token, after, parked=park)])
 
     def release(self, session: SessionId) -> None:
         """Drain: the tree is killed and verified, the run goes back."""
@@ -229,7 +240,7 @@ class SimWorker:
         after = self._settle.release([entry.fence])[0]
         if after.applied:
             with self._epoch():
-                self._settle.place([Ended(session, entry.claimed.token, after)])
+                self._settle.place([SettledSession(session, entry.claimed.token, after)])
 
     def end_parked(self, session: SessionId) -> None:
         """A warm agent is ended: the row goes once the tree is empty."""
@@ -238,11 +249,11 @@ class SimWorker:
         after = self.world.store.attempts.drop_owner(self.id, [(session, entry.claimed.token)])[0]
         if after.applied:
             with self._epoch():
-                self._settle.place([Ended(session, entry.claimed.token, after)])
+                self._settle.place([SettledSession(session, entry.claimed.token, after)])
 
     def renew(self, *, lost: bool = False) -> None:
         """The Redis witness. What it calls lost, the mark decides."""
-        table = [Held(s, e.claimed.token) for s, e in self.entries.items()]
+        table = [HeldLease(s, e.claimed.token) for s, e in self.entries.items()]
         pending = [self.pending.request] if self.pending is not None else []
         sent = self.world.clock.boottime()
         with contextlib.suppress(*GONE):
@@ -254,18 +265,18 @@ class SimWorker:
             if not lost:
                 self._renewed(table, reply, sent)
 
-    def _renew(self, table: list[Held], pending: list[ClaimToken]) -> RenewReply:
+    def _renew(self, table: list[HeldLease], pending: list[ClaimToken]) -> RenewReply:
         return self.world.broker.renew(
             self.epochs.current(), self.id, table, lease=self.world.lease, counter=self.counter, pending=pending
         )
 
-    def _renewed(self, table: list[Held], reply: RenewReply, sent: float) -> None:
+    def _renewed(self, table: list[HeldLease], reply: RenewReply, sent: float) -> None:
         doubted = []
         for held, state in zip(table, reply.states, strict=True):
-            if state is Renewal.EXTENDED:
+            if state is RenewalStatus.EXTENDED:
                 entry = self.entries[held.session_id]
                 entry.confirmed = max(entry.confirmed, sent)
-            elif state is Renewal.LOST:
+            elif state is RenewalStatus.LOST:
                 doubted.append(held.session_id)
         self._doubt(doubted)
 
@@ -301,9 +312,9 @@ class SimWorker:
             self._restore([s for s in marked if s in reply.confirmed])
 
     def _restore(self, sessions: list[SessionId]) -> None:
-        rows = {row.session_id: row for row in self.world.store.owners.owners_of(sessions)}
+        rows = {row.session_id: row for row in self.world.store.owners.get_owners(sessions)}
         restores = [
-            Restore(
+            RestoreRequest(
                 *(s, self.id, e.claimed.token, e.phase == "parked", LANE, DEFAULT_WORKSPACE),
                 *(ReadyClass.INTERACTIVE, self.world.lease),
             )
@@ -361,9 +372,9 @@ class Leader:
 
     store: Lying
     broker: Lying
-    epochs: EpochKeeper
-    services: Services
-    rota: Rota
+    epochs: EpochTracker
+    services: LeaderServices
+    rota: PeriodicRunner
 
 
 class _Overrides(Mapping[str, recovery.Override]):
@@ -417,13 +428,13 @@ class World:
     def _ms(self, seconds: float) -> int:
         return seconds * self.second // timedelta(milliseconds=1)
 
-    def keeper(self) -> EpochKeeper:
+    def keeper(self) -> EpochTracker:
         """A process's own belief."""
-        return EpochKeeper(self.store.recovery, self.broker, self.ids, NullTelemetry())
+        return EpochTracker(self.store.recovery, self.broker, self.ids, NullTelemetry())
 
     def _leader(self, holder: str, rules: recovery.Rules) -> Leader:
         store, broker = Lying(self.store, self), Lying(self.broker, self)
-        epochs = EpochKeeper(store.recovery, broker, self.ids, NullTelemetry())  # type: ignore[arg-type]
+        epochs = EpochTracker(store.recovery, broker, self.ids, NullTelemetry())  # type: ignore[arg-type]
         context = ControllerContext(
             store=store,  # type: ignore[arg-type]
             broker=broker,  # type: ignore[arg-type]
@@ -431,7 +442,7 @@ class World:
             ids=self.ids,
             telemetry=NullTelemetry(),
             epochs=epochs,
-            rules=ControllerRules(
+            rules=ControllerConfig(
                 rules,
                 lease=self.lease,
                 margin=self.lease / 6,
@@ -439,10 +450,10 @@ class World:
                 profiles=_Overrides(self.profiles),
             ),
             holder=holder,
-            decisions=Decisions(self.clock),
+            decisions=DecisionLog(self.clock),
         )
         services = create_services(context)
-        return Leader(store, broker, epochs, services, services.rota(context))
+        return Leader(store, broker, epochs, services, services.create_periodic_runner(context))
 
     def open_session(self, session: SessionId, lane: Lane = LANE) -> None:
         """One more."""
@@ -472,7 +483,7 @@ class World:
         heard: bool = True,
         order: OrderMode = OrderMode.STRICT,
         deadline_at: datetime | None = None,
-    ) -> Accepted:
+    ) -> AcceptedRun:
         """Accepted is committed; hearing may be lost."""
         run = NewRun(
             RunId(self.ids.new("run")),
@@ -484,11 +495,11 @@ class World:
             deadline_at=deadline_at,
         )
         accepted = submit.commit(self.store.submissions, [run], SubmitLimits())[0]
-        assert isinstance(accepted, Accepted)
+        assert isinstance(accepted, AcceptedRun)
         self.accepted[run.id] = session
         if heard:
             with contextlib.suppress(*GONE):
-                submit.hear(self.broker, self.store, self.store.recovery.current_epoch(), [accepted])
+                submit.enqueue_accepted(self.broker, self.store, self.store.recovery.current_epoch(), [accepted])
         return accepted
 
     def first_eligible(self, session: SessionId) -> RunId | None:
@@ -510,7 +521,7 @@ class World:
         before.entries.clear()
         if known_dead:
             with contextlib.suppress(*GONE):
-                self.leaders[0].services.recover.known_dead([before.id], by=self.workers[name].id)
+                self.leaders[0].services.recover.recover_dead_workers([before.id], by=self.workers[name].id)
 
     def lead(self, number: int, *duties: str) -> None:
         """One pass of a leader; what a store's absence ends is left to the next one."""
@@ -539,9 +550,9 @@ class World:
             case "audit":
                 services.audit(epoch, services.going_on)
             case "reconcile":
-                services.reconcile.look(epoch, services.going_on)
+                services.reconcile.scan(epoch, services.going_on)
             case "look_again":
-                services.reconcile.look_again(epoch)
+                services.reconcile.recheck(epoch)
             case "relay":
                 services.relay(epoch)
             case "promote":
@@ -593,20 +604,20 @@ class World:
     def check_places(self) -> None:
         """I11, once a lap of reconcile has gone over everything."""
         epoch = self.leaders[0].epochs.refresh()
-        queued = {each.session_id: each for each in self.store.queues.queued_sessions_of(self.sessions, epoch)}
-        owners = {row.session_id: row for row in self.store.owners.owners_of(self.sessions)}
-        for session, lease in zip(self.sessions, self.broker.leases(epoch, self.sessions), strict=True):
+        queued = {each.session_id: each for each in self.store.queues.get_queued_sessions(self.sessions, epoch)}
+        owners = {row.session_id: row for row in self.store.owners.get_owners(self.sessions)}
+        for session, lease in zip(self.sessions, self.broker.get_leases(epoch, self.sessions), strict=True):
             owner = owners.get(session)
             if owner is not None and owner.age < self.lease:
-                assert lease.place in (Place.LEASED, Place.PARKED), (session, lease)
+                assert lease.place in (Placement.LEASED, Placement.PARKED), (session, lease)
                 assert lease.token == owner.token, (session, lease, owner)
                 self._check_hold(session, lease, queued.get(session))
             elif session in queued and queued[session].ready_class is not None:
                 held = bool(queued[session].holds)
-                fine = {Place.HELD} if held else {Place.READY}
-                assert lease.place in fine | {Place.LEASED, Place.PARKED}, (session, lease, queued[session])
+                fine = {Placement.HELD} if held else {Placement.READY}
+                assert lease.place in fine | {Placement.LEASED, Placement.PARKED}, (session, lease, queued[session])
 
     def _check_hold(self, session: SessionId, lease: LeaseView, queued: QueuedSession | None) -> None:
         """The end of a hold is known in Redis also while the session is parked."""
-        if lease.place is Place.PARKED and queued is not None and queued.holds and queued.ready_class is not None:
-            assert self.redis.client.zscore(keys.HELD.at(), session) is not None, (session, lease, queued)
+        if lease.place is Placement.PARKED and queued is not None and queued.holds and queued.ready_class is not None:
+            assert self.redis.client.zscore(keys.HELD.build(), session) is not None, (session, lease, queued)

@@ -77,7 +77,7 @@ def test_exit_ends_the_shell_and_is_the_outcome(desk: Bench, code: int, status: 
     assert not result.keep_warm
     assert result.tree_empty
     assert not agent.warm
-    assert not agent.alive()
+    assert not agent.is_alive()
 
 
 def test_completion_cannot_be_forged_by_what_the_input_contains(desk: Bench) -> None:
@@ -267,7 +267,7 @@ def test_what_cannot_be_opened_is_a_typed_error_and_leaves_nothing(desk: Bench) 
     with pytest.raises(AgentError) as absent:
         desk.open("shell", env={"PATH": "/nonesuch"})
     assert absent.value.code == "program_not_found"
-    assert desk.host.live() == ()
+    assert desk.host.live_agent_ids() == ()
     assert list((desk.directory / "scratch").iterdir()) == []
 
 
@@ -283,7 +283,7 @@ def test_a_program_that_is_never_ready_says_what_it_said(tmp_path: Path) -> None
             with pytest.raises(AgentError, match=words) as caught:
                 desk.open(profile)
             assert caught.value.code == "agent_not_ready"
-            assert desk.host.live() == ()
+            assert desk.host.live_agent_ids() == ()
 
 
 def test_a_run_cancelled_before_it_begins_is_not_given(desk: Bench) -> None:
@@ -328,7 +328,7 @@ def test_a_warm_agent_that_dies_while_parked_is_not_warm(desk: Bench) -> None:
     agent = desk.open("shell")
     assert agent.process is not None
     os.kill(agent.process.pid, 9)
-    eventually(lambda: not agent.alive(), what="its death is known")
+    eventually(lambda: not agent.is_alive(), what="its death is known")
     assert not agent.warm
     assert not processes.alive(agent.process.pid)
     result = desk.turn(agent, "echo x")

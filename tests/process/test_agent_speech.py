@@ -12,7 +12,7 @@ import pytest
 from oah.adapters.pty import speech
 from oah.adapters.pty.agents import PtyAgent
 from oah.ports.agent import TurnResult, TurnStatus
-from oah.ports.commands import Delivery
+from oah.ports.commands import InputDelivery
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
 from tests.support.terminals import Bench, bench
@@ -60,7 +60,7 @@ def test_a_text_is_typed_once_and_proved(
 ) -> None:
     agent = desk.open(profile)
     turn = begun(desk, pool, agent, text)
-    assert agent.say("yes of course", PATIENCE) is Delivery.DELIVERED
+    assert agent.steer("yes of course", PATIENCE) is InputDelivery.DELIVERED
     result = turn.result(20)
     assert (result.status, result.keep_warm) == (TurnStatus.COMPLETED, True)
     assert result.output.count("yes of course") == 1 and answer in result.output
@@ -71,7 +71,7 @@ def test_several_texts_come_in_their_order(desk: Bench, pool: ThreadPoolExecutor
     agent = desk.open("shell")
     turn = begun(desk, pool, agent, "echo go; for n in 1 2 3; do read -r line; echo got:$line; done")
     for word in ("one", "two", "three"):
-        assert agent.say(word, PATIENCE) is Delivery.DELIVERED
+        assert agent.steer(word, PATIENCE) is InputDelivery.DELIVERED
     assert turn.result(20).output.split() == ["go", "got:one", "got:two", "got:three"]
 
 
@@ -79,7 +79,7 @@ def test_a_program_in_raw_mode_gets_the_return_key(desk: Bench, pool: ThreadPool
     agent = desk.open("shell")
     reads = "import os, tty; tty.setraw(0); print('go', flush=True); print(ascii(os.read(0, 99)), end='')"
     turn = begun(desk, pool, agent, f'python3 -c "{reads}"; stty sane')
-    agent.say("key", BRIEF)
+    agent.steer("key", BRIEF)
     assert r"b'key\r'" in turn.result(20).output
 
 
@@ -87,7 +87,7 @@ def test_a_program_in_raw_mode_gets_the_return_key(desk: Bench, pool: ThreadPool
 def test_what_the_program_did_not_read_is_not_given_to_the_next_run(
     desk: Bench, pool: ThreadPoolExecutor, profile: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(speech, "LOOSE_SECONDS", 0.3)
+    monkeypatch.setattr(speech, "UNREAD_INPUT_SECONDS", 0.3)
     trap = tmp_path / "trap"
     text = {
         "shell": "echo go; sleep 1.2; echo over",
@@ -96,7 +96,7 @@ def test_what_the_program_did_not_read_is_not_given_to_the_next_run(
     }[profile]
     agent = desk.open(profile)
     turn = begun(desk, pool, agent, text)
-    assert agent.say(f"echo leaked > {trap}", BRIEF) is Delivery.UNVERIFIED
+    assert agent.steer(f"echo leaked > {trap}", BRIEF) is InputDelivery.UNVERIFIED
     result = turn.result(20)
     assert (result.status, result.keep_warm) == (TurnStatus.COMPLETED, True)
     again = desk.turn(agent, "echo next" if profile == "shell" else "")
@@ -107,13 +107,13 @@ def test_what_the_program_did_not_read_is_not_given_to_the_next_run(
 def test_an_agent_that_may_not_have_read_the_last_word_is_not_kept(desk: Bench, pool: ThreadPoolExecutor) -> None:
     agent = desk.open("shell")
     turn = begun(desk, pool, agent, "echo go; sleep 1")
-    assert agent.say("unheard", PATIENCE) is Delivery.UNVERIFIED
+    assert agent.steer("unheard", PATIENCE) is InputDelivery.UNVERIFIED
     assert not turn.result(20).keep_warm
 
 
 def test_it_is_missed_where_no_turn_listens_and_refused_where_the_profile_says_so(desk: Bench) -> None:
     agent = desk.open("shell")
-    assert agent.say("hello", BRIEF) is Delivery.MISSED
+    assert agent.steer("hello", BRIEF) is InputDelivery.MISSED
     assert "hello" not in desk.turn(agent, "echo quiet").output
-    assert agent.say("hello", BRIEF) is Delivery.MISSED
-    assert desk.open("exec").say("hello", PATIENCE) is Delivery.UNSUPPORTED
+    assert agent.steer("hello", BRIEF) is InputDelivery.MISSED
+    assert desk.open("exec").steer("hello", PATIENCE) is InputDelivery.UNSUPPORTED

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.pty.spawning import FOR_MACHINES
+from oah.adapters.pty.spawning import NONINTERACTIVE_ENV
 from oah.ports.agent import TurnStatus
 from oah.testing import processes
 from tests.support.terminals import Bench, bench
@@ -87,7 +87,7 @@ def test_every_driver_surrounds_its_program_alike(shared: Bench, driver: str) ->
     assert result.status is TurnStatus.COMPLETED and "reported" in result.output, result
     found = json.loads(out.read_text())
     env = found["env"]
-    assert {each: env.get(each) for each in FOR_MACHINES} == FOR_MACHINES
+    assert {each: env.get(each) for each in NONINTERACTIVE_ENV} == NONINTERACTIVE_ENV
     told = {**env, **dict(line.split("=", 1) for line in found["told"].splitlines())}
     assert {each: told.get(each) for each in RUN} == RUN
     assert (env["OAH_SESSION_ID"], env["OAH_WORKER_ID"], env["TOKEN"]) == ("ses_7", "w.9", SECRET)

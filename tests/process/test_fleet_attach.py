@@ -24,7 +24,7 @@ from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 from websockets.typing import Subprotocol
 
-from oah.adapters.embedded.private import end_unused
+from oah.adapters.embedded.private import stop_if_unused
 from oah.cli.fleet import free_port
 from oah.client import Client
 from oah.client.terminal import Terminal
@@ -59,7 +59,7 @@ def short_fleet(**more: Any) -> Iterator[Fleet]:
         with Fleet(root / "d", starter=warm(), **options) as fleet:
             yield fleet
     finally:
-        end_unused(root / "d")
+        stop_if_unused(root / "d")
         shutil.rmtree(root, ignore_errors=True)
 
 
@@ -121,7 +121,7 @@ def lines(viewer: Watcher) -> list[str]:
     frame = viewer.terminal.receive(timeout=0.2)
     if frame is not None:
         viewer.take(frame)
-    return list(viewer.model.look().lines)
+    return list(viewer.model.capture().lines)
 
 
 def lines_of(client: Client, session: str) -> list[str]:

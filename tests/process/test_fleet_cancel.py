@@ -12,9 +12,9 @@ import pytest
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.ports.store import Accepted, NewRun, SubmitLimits
+from oah.ports.store import AcceptedRun, NewRun, SubmitLimits
 from oah.services.cancel import cancel
-from oah.services.submit import commit, hear
+from oah.services.submit import commit, enqueue_accepted
 from tests.support.arena import Arena, open_arena
 from tests.support.pace import FULL
 from tests.support.servers_sql import PostgresServer
@@ -74,7 +74,7 @@ def test_a_cancelled_run_was_never_executed_in_full(arena: Arena) -> None:
                 run_id, DEFAULT_WORKSPACE, SessionId(sessions[n % SESSIONS]), text.format(0.01 if n % 10 else 0.5)
             )
             accepted = commit(store.submissions, [new], SubmitLimits())
-            hear(broker, store, epoch, [one for one in accepted if isinstance(one, Accepted)])
+            enqueue_accepted(broker, store, epoch, [one for one in accepted if isinstance(one, AcceptedRun)])
             pause.wait(chance.uniform(0, 0.02))
             result = cancel(store, broker, epoch, run_id, None, by="race").result
             with lock:

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from oah.adapters.embedded.private import end_unused
+from oah.adapters.embedded.private import stop_if_unused
 from oah.testing.fleet import Fleet
 from oah.testing.profiles import install_testing_agents
 from tests.support.waiting import eventually
@@ -29,7 +29,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
         with Fleet(directory / "d", workers=1, slots=4, env=env, starter=warm()) as opened:
             yield opened
     finally:
-        end_unused(directory / "d")
+        stop_if_unused(directory / "d")
         shutil.rmtree(directory, ignore_errors=True)
 
 

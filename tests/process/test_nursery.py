@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.cli.children import Child, ChildSpec, Started, execute
+from oah.cli.children import ChildSpec, ProcessHandle, SupervisedProcess, spawn_child
 from oah.errors import Unavailable
 from oah.testing.nursery import Nursery
 from oah.testing.processes import alive, descriptors
@@ -30,9 +30,9 @@ class Life:
     def __init__(self, starter: Nursery | None, directory: Path, *words: str, **env: str) -> None:
         watched, self.lifeline = os.pipe()
         told = {**os.environ, "PYTHONUNBUFFERED": "1", "OAH_CONFIG": os.devnull, **env}
-        start = starter or execute
+        start = starter or spawn_child
         try:
-            self.process: Started = start(words, lifeline=watched, env=told, cwd=directory)
+            self.process: ProcessHandle = start(words, lifeline=watched, env=told, cwd=directory)
         finally:
             os.close(watched)
 
@@ -115,7 +115,7 @@ def test_another_environment_gets_a_fresh_interpreter(nursery: Nursery, tmp_path
 
 def test_a_supervised_child_starts_again_from_it(nursery: Nursery, tmp_path: Path) -> None:
     spec = ChildSpec("c", ["version"], {**os.environ, "OAH_DATA_DIR": str(tmp_path)})
-    child = Child(spec, sink=lambda name, line: None, cwd=tmp_path, starter=nursery)
+    child = SupervisedProcess(spec, sink=lambda name, line: None, cwd=tmp_path, starter=nursery)
     pids = set()
     for _ in range(2):
         child.start()

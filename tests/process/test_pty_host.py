@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.pty.connection import boottime
-from oah.adapters.pty.host import PtyHost
+from oah.adapters.pty.host import PtyHostClient
 from oah.adapters.pty.hostside import tree
-from oah.adapters.pty.incarnations import Incarnation, sweep
+from oah.adapters.pty.incarnations import ProcessJournal, sweep
 from oah.errors import AgentError, Unavailable
 from oah.ports.terminal import ExitCause
 from oah.testing import processes
@@ -25,20 +25,20 @@ RUNAWAYS = "setsid sleep {0} & (setsid sleep {0} &) ; (env -i setsid sleep {0} &
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PtyHost]:
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PtyHostClient]:
     with pty_host(tmp_path_factory.mktemp("host")) as started:
         yield started
 
 
 @pytest.fixture
-def host(shared: PtyHost) -> Iterator[PtyHost]:
+def host(shared: PtyHostClient) -> Iterator[PtyHostClient]:
     yield shared
-    for agent_id in shared.live():
+    for agent_id in shared.live_agent_ids():
         assert shared.kill(agent_id)
 
 
 @pytest.fixture
-def own_host(tmp_path: Path) -> Iterator[PtyHost]:
+def own_host(tmp_path: Path) -> Iterator[PtyHostClient]:
     """For tests that hurt it."""
     with pty_host(tmp_path) as started:
         yield started
@@ -50,7 +50,7 @@ def runaways(number: int) -> tuple[str, ...]:
     return ("bash", "-c", RUNAWAYS.format(nap(number)))
 
 
-def test_a_program_gets_a_terminal_of_its_own_and_no_ignored_signals(host: PtyHost) -> None:
+def test_a_program_gets_a_terminal_of_its_own_and_no_ignored_signals(host: PtyHostClient) -> None:
     script = (
         "grep -E '^Sig(Ign|Blk)' /proc/self/status; stty size; tty; ps -o pid=,sid=,tpgid= -p $$; env | sort; exit 5"
     )
@@ -87,22 +87,22 @@ def test_a_program_gets_a_terminal_of_its_own_and_no_ignored_signals(host: PtyHo
     ],
 )
 def test_what_cannot_be_started_is_a_typed_error_and_leaves_nothing(
-    host: PtyHost, argv: tuple[str, ...], more: dict[str, object], code: str, words: str
+    host: PtyHostClient, argv: tuple[str, ...], more: dict[str, object], code: str, words: str
 ) -> None:
     with pytest.raises(AgentError, match=words) as caught:
         host.spawn(spec(*argv, **more))  # type: ignore[arg-type]
     assert caught.value.code == code
-    assert host.live() == ()
+    assert host.live_agent_ids() == ()
     eventually(lambda: processes.children(host.host_pid) == [], what="no child is left")
 
 
-def test_a_large_environment_passes(host: PtyHost) -> None:
+def test_a_large_environment_passes(host: PtyHostClient) -> None:
     env = {"PATH": "/usr/bin:/bin", "A": "x" * 100_000, "B": "y" * 100_000}
     process = host.spawn(spec("bash", "-c", "echo ${#A} ${#B}", env=env))
     assert b"100000 100000" in read_all(process)
 
 
-def test_exit_by_signal_and_late_output_of_a_background_job(host: PtyHost) -> None:
+def test_exit_by_signal_and_late_output_of_a_background_job(host: PtyHostClient) -> None:
     process = host.spawn(spec("bash", "-c", "echo first; kill -9 $$"))
     assert b"first" in read_all(process)
     notice = process.wait(LONG)
@@ -110,7 +110,7 @@ def test_exit_by_signal_and_late_output_of_a_background_job(host: PtyHost) -> No
     assert notice.exit_code == -9
 
 
-def test_an_exit_ends_what_the_program_left_behind(host: PtyHost) -> None:
+def test_an_exit_ends_what_the_program_left_behind(host: PtyHostClient) -> None:
     script = f"(setsid sleep {nap(7101)} &); (env -i setsid sleep {nap(7101)} &); for i in 1 2 3; do echo line $i; done"
     process = host.spawn(spec("bash", "-c", script))
     notice = process.wait(LONG)
@@ -120,16 +120,16 @@ def test_an_exit_ends_what_the_program_left_behind(host: PtyHost) -> None:
     assert b"line 3" in read_all(process)
 
 
-def test_end_of_file_is_not_exit(host: PtyHost) -> None:
+def test_end_of_file_is_not_exit(host: PtyHostClient) -> None:
     process = host.spawn(spec("bash", "-c", "exec </dev/null >/dev/null 2>&1; exec sleep " + nap(7102)))
     assert read_all(process) == b""
-    assert process.exited() is None
+    assert process.poll() is None
     assert processes.alive(process.pid)
     assert host.kill(process.agent_id)
     assert not processes.alive(process.pid)
 
 
-def test_kill_takes_the_whole_tree_however_it_forked(host: PtyHost) -> None:
+def test_kill_takes_the_whole_tree_however_it_forked(host: PtyHostClient) -> None:
     process = host.spawn(spec(*runaways(7103)))
     eventually(lambda: len(napping(7103)) == 5, what="five sleeps")
     assert host.kill(process.agent_id)
@@ -140,7 +140,7 @@ def test_kill_takes_the_whole_tree_however_it_forked(host: PtyHost) -> None:
     assert host.kill(process.agent_id), "again, and of an agent that is gone"
 
 
-def test_a_tree_that_ignores_every_signal_it_can_dies_too(host: PtyHost) -> None:
+def test_a_tree_that_ignores_every_signal_it_can_dies_too(host: PtyHostClient) -> None:
     inner = f"(trap '' HUP TERM; setsid bash -c 'trap \"\" TERM; sleep {nap(7104)}' &)"
     script = f"trap '' HUP INT TERM QUIT; {inner}; echo up; sleep {nap(7104)}"
     process = host.spawn(spec("bash", "-c", script))
@@ -149,7 +149,7 @@ def test_a_tree_that_ignores_every_signal_it_can_dies_too(host: PtyHost) -> None
     assert napping(7104) == []
 
 
-def test_a_tree_dies_at_its_deadline_and_its_neighbour_lives(host: PtyHost) -> None:
+def test_a_tree_dies_at_its_deadline_and_its_neighbour_lives(host: PtyHostClient) -> None:
     due = boottime() + 1.0
     short = host.spawn(spec(*runaways(7105), deadline_boottime=due))
     other = host.spawn(spec("sleep", nap(7106)))
@@ -162,7 +162,7 @@ def test_a_tree_dies_at_its_deadline_and_its_neighbour_lives(host: PtyHost) -> N
     assert processes.alive(other.pid)
 
 
-def test_extending_keeps_an_agent_alive_and_is_acknowledged(host: PtyHost) -> None:
+def test_extending_keeps_an_agent_alive_and_is_acknowledged(host: PtyHostClient) -> None:
     process = host.spawn(spec("sleep", nap(7107), life=3.0))
     asked = boottime()
     host.extend({process.agent_id: asked + 6.0, "stranger": asked})
@@ -174,7 +174,7 @@ def test_extending_keeps_an_agent_alive_and_is_acknowledged(host: PtyHost) -> No
     assert boottime() - asked >= 6.0
 
 
-def test_a_deadline_that_came_before_its_agent_counts(host: PtyHost) -> None:
+def test_a_deadline_that_came_before_its_agent_counts(host: PtyHostClient) -> None:
     asked = spec("sleep", nap(7108), life=0.5)
     host.extend({asked.agent_id: boottime() + 30.0})
     process = host.spawn(asked)
@@ -182,7 +182,7 @@ def test_a_deadline_that_came_before_its_agent_counts(host: PtyHost) -> None:
     assert host.kill(process.agent_id)
 
 
-def test_signals_reach_the_foreground_program(host: PtyHost) -> None:
+def test_signals_reach_the_foreground_program(host: PtyHostClient) -> None:
     process = host.spawn(
         spec(
             "bash",
@@ -200,7 +200,7 @@ def test_signals_reach_the_foreground_program(host: PtyHost) -> None:
     assert not host.signal(process.agent_id, signal.SIGTERM)
 
 
-def test_the_host_is_deaf_to_what_a_terminal_or_a_supervisor_sends_its_group(own_host: PtyHost) -> None:
+def test_the_host_is_deaf_to_what_a_terminal_or_a_supervisor_sends_its_group(own_host: PtyHostClient) -> None:
     pid = own_host.host_pid
     assert os.getsid(pid) == pid != os.getsid(0)
     for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGTSTP):
@@ -210,7 +210,7 @@ def test_the_host_is_deaf_to_what_a_terminal_or_a_supervisor_sends_its_group(own
     assert processes.alive(process.pid)
 
 
-def test_the_host_keeps_its_secrets_from_agents_of_its_user(host: PtyHost) -> None:
+def test_the_host_keeps_its_secrets_from_agents_of_its_user(host: PtyHostClient) -> None:
     assert Path(f"/proc/{host.host_pid}/environ").read_bytes() == b""
     process = host.spawn(spec("sleep", nap(7110)))
     eventually(lambda: processes.state(process.pid) == "S", what="its loader has closed what it had opened")
@@ -218,7 +218,7 @@ def test_the_host_keeps_its_secrets_from_agents_of_its_user(host: PtyHost) -> No
     assert len(fds) == 1, f"an agent has its terminal and nothing else: {fds}"
 
 
-def test_a_hundred_agents_leak_no_descriptor_in_worker_or_host(own_host: PtyHost) -> None:
+def test_a_hundred_agents_leak_no_descriptor_in_worker_or_host(own_host: PtyHostClient) -> None:
     def once() -> None:
         process = own_host.spawn(spec("true"))
         process.wait(LONG)
@@ -232,11 +232,11 @@ def test_a_hundred_agents_leak_no_descriptor_in_worker_or_host(own_host: PtyHost
     # What tests before have left may close its own meanwhile.
     assert processes.descriptors(os.getpid()) <= before[0]
     assert processes.descriptors(own_host.host_pid) == before[1]
-    assert own_host.live() == ()
+    assert own_host.live_agent_ids() == ()
     assert processes.children(own_host.host_pid) == []
 
 
-def test_many_trees_die_in_one_go(own_host: PtyHost) -> None:
+def test_many_trees_die_in_one_go(own_host: PtyHostClient) -> None:
     spawned = [
         own_host.spawn(spec("bash", "-c", f"sleep {nap(7111)} & sleep {nap(7111)} & echo up; wait", life=60.0))
         for _ in range(15)
@@ -249,7 +249,7 @@ def test_many_trees_die_in_one_go(own_host: PtyHost) -> None:
     assert napping(7111) == []
 
 
-def test_a_process_that_keeps_changing_its_pid_is_caught(host: PtyHost) -> None:
+def test_a_process_that_keeps_changing_its_pid_is_caught(host: PtyHostClient) -> None:
     hopper = (
         "import os,time,sys\n"
         "print('up',flush=True)\n"
@@ -264,7 +264,7 @@ def test_a_process_that_keeps_changing_its_pid_is_caught(host: PtyHost) -> None:
     eventually(lambda: napping(7112) == [], what="the hopper is gone")
 
 
-def test_an_agent_of_another_user_has_its_terminal_and_dies_with_its_host(own_host: PtyHost) -> None:
+def test_an_agent_of_another_user_has_its_terminal_and_dies_with_its_host(own_host: PtyHostClient) -> None:
     """As root another user; else our own, which takes the same path."""
     uid = 65534 if os.getuid() == 0 else os.getuid()
     script = (
@@ -282,21 +282,21 @@ def test_an_agent_of_another_user_has_its_terminal_and_dies_with_its_host(own_ho
     assert not processes.alive(sleeper)
 
 
-def test_a_kill_without_an_answer_says_so(host: PtyHost) -> None:
+def test_a_kill_without_an_answer_says_so(host: PtyHostClient) -> None:
     process = host.spawn(spec("sleep", nap(7115)))
     with processes.stopped(host.host_pid):
         assert not host.kill(process.agent_id, timeout=timedelta(seconds=0.3))
-        assert host.live() == (process.agent_id,)
+        assert host.live_agent_ids() == (process.agent_id,)
     assert host.kill(process.agent_id)
 
 
 def test_the_record_of_what_was_started_stays_small(tmp_path: Path) -> None:
-    incarnation = Incarnation(tmp_path, "w.1")
+    incarnation = ProcessJournal(tmp_path, "w.1")
     incarnation.begin()
     incarnation.record("host", os.getpid())
     for pid in range(1_000_000, 1_005_000):
         incarnation.record("agent", pid)
-        incarnation.forget(pid)
+        incarnation.remove(pid)
     (path,) = tmp_path.iterdir()
     assert len(path.read_text().splitlines()) < 1100
     assert str(os.getpid()) in path.read_text()
@@ -322,7 +322,7 @@ def test_many_starts_at_once_do_not_confuse_the_host(tmp_path: Path) -> None:
             processes = list(pool.map(lambda _: host.spawn(spec("true")), range(400)))
         assert all(process.wait(LONG) for process in processes)
         assert host.host_pid == first
-        eventually(lambda: host.live() == (), what="all are gone")
+        eventually(lambda: host.live_agent_ids() == (), what="all are gone")
 
 
 def test_after_stop_nothing_can_be_started(tmp_path: Path) -> None:
@@ -336,7 +336,7 @@ def test_after_stop_nothing_can_be_started(tmp_path: Path) -> None:
 def test_disarming_the_deadman_needs_the_testing_switch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("OAH_TESTING_DEADMAN_OFF", raising=False)
     with pytest.raises(Unavailable, match="OAH_TESTING_DEADMAN_OFF"):
-        PtyHost(state_dir=tmp_path, worker_id="w.1", margin=timedelta(seconds=1), deadman_enabled=False)
+        PtyHostClient(state_dir=tmp_path, worker_id="w.1", margin=timedelta(seconds=1), deadman_enabled=False)
 
 
 def test_with_the_deadman_off_an_agent_outlives_its_deadline_loudly(
@@ -350,7 +350,7 @@ def test_with_the_deadman_off_an_agent_outlives_its_deadline_loudly(
         assert host.kill(process.agent_id), "kill still works"
 
 
-def test_the_host_starts_quickly_and_without_the_worlds_libraries(host: PtyHost) -> None:
+def test_the_host_starts_quickly_and_without_the_worlds_libraries(host: PtyHostClient) -> None:
     maps = Path(f"/proc/{host.host_pid}/maps").read_text()
     assert "site-packages" not in maps
     began = time.monotonic()

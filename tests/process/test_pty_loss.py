@@ -156,18 +156,18 @@ def test_a_stopped_host_freezes_all_trees_first_and_an_old_mark_does_not_thaw_th
         process = host.spawn(spec("bash", "-c", TICKING.format(nap(7209))))
         read_until(process, b"tick")
         with stopped(host.host_pid):
-            host.marked(begun_boottime=boottime())
+            host.confirm_mark(begun_boottime=boottime())
             pass_time(3.5)
-            host.marked(begun_boottime=boottime())
+            host.confirm_mark(begun_boottime=boottime())
         eventually(lambda: processes.state(process.pid) == "T", within=2, what="the tree is frozen")
         eventually(lambda: frozen, what="the worker was told")
         assert all(processes.state(pid) == "T" for pid in napping(7209))
-        host.marked(begun_boottime=boottime())
+        host.confirm_mark(begun_boottime=boottime())
         eventually(lambda: processes.state(process.pid) != "T", within=2, what="the tree goes on")
-        while process.terminal.take(1 << 20, LONG / 1000):
+        while process.terminal.read(1 << 20, LONG / 1000):
             pass
         read_until(process, b"tick")
-        assert process.exited() is None
+        assert process.poll() is None
 
 
 def _start_again(host: Any, frozen: list[float]) -> None:
@@ -180,7 +180,7 @@ def test_frozen_trees_die_one_margin_later_when_no_mark_comes(tmp_path: Path) ->
         process = host.spawn(spec("bash", "-c", TREE.format(nap(7210))))
         eventually(lambda: len(napping(7210)) == 3, what="three sleeps")
         with stopped(host.host_pid):
-            host.marked(begun_boottime=boottime())
+            host.confirm_mark(begun_boottime=boottime())
             pass_time(1.2)
         notice = process.wait(LONG)
         assert notice is not None
@@ -198,7 +198,7 @@ def test_what_was_stopped_before_the_freeze_stays_stopped_after_the_thaw(tmp_pat
         with stopped(host.host_pid):
             pass_time(3.5)
         eventually(lambda: processes.state(process.pid) == "T", within=2, what="the tree is frozen")
-        host.marked(begun_boottime=boottime())
+        host.confirm_mark(begun_boottime=boottime())
         eventually(lambda: processes.state(process.pid) == "S", within=2, what="the shell goes on")
         assert processes.state(sleeper) == "T"
 
@@ -213,7 +213,7 @@ def test_an_interactive_shell_does_not_notice_a_freeze(tmp_path: Path) -> None:
         with stopped(host.host_pid):
             pass_time(3.5)
         eventually(lambda: processes.state(process.pid) == "T", within=2, what="the tree is frozen")
-        host.marked(begun_boottime=boottime())
+        host.confirm_mark(begun_boottime=boottime())
         seen = read_until(process, b"done=0")
         assert b"Stopped" not in seen
 
@@ -232,7 +232,7 @@ def test_a_host_killed_in_process_tells_whom_it_cost(tmp_path: Path) -> None:
         eventually(lambda: lost, what="the loss is reported")
         assert lost[0].agent_ids == (process.agent_id,)
         assert lost[0].unkilled == ()
-        assert host.live() == ()
+        assert host.live_agent_ids() == ()
         fresh = host.spawn(spec("true"))
         assert fresh.wait(LONG) is not None
 
@@ -283,12 +283,12 @@ def test_a_spawn_that_loses_its_host_ends_when_nothing_of_it_is_left(tmp_path: P
         os.kill(host.host_pid, signal.SIGSTOP)
         with ThreadPoolExecutor(1) as pool:
             asked = pool.submit(host.spawn, spec("true"))
-            eventually(lambda: host.live(), what="asked: it may live from now on")
+            eventually(lambda: host.live_agent_ids(), what="asked: it may live from now on")
             host.abandon("test")
             error = asked.exception(timeout=10)
         assert isinstance(error, Unavailable)
         assert error.code == "host_lost"
-        assert host.live() == ()
+        assert host.live_agent_ids() == ()
 
 
 def test_the_deliberate_violation_agents_outlive_their_deadline_with_the_deadman_off(

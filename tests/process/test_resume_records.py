@@ -16,7 +16,7 @@ import oah.testing
 from oah.adapters.pty.resume import Conversation
 from oah.errors import AgentError
 from oah.ports.agent import AgentSpec
-from oah.ports.opening import REFUSED, AgentKind
+from oah.ports.opening import RESUME_REFUSED, AgentKind
 
 PROGRAM = Path(oah.testing.__file__).parent / "diary_agent.py"
 TABLES = tomllib.loads((PROGRAM.parent / "agents.d" / "diary.toml").read_text())
@@ -75,7 +75,7 @@ def test_p27_killed_at_a_hundred_points_of_a_tool_loop_it_goes_on_a_hundred_time
         told = line(process)
         assert int(told.split()[0].removeprefix("turns=")) > turns, told
         turns = int(told.split()[0].removeprefix("turns="))
-        ref = conversation.current()
+        ref = conversation.update_ref()
         say(process, "[[tools 100000 0]]")
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(chance.uniform(0.0005, 0.02))  # the point
@@ -142,7 +142,7 @@ def test_reasons_to_begin_anew(tmp_path: Path) -> None:
     broken = Conversation(spec(tmp_path, ref), TABLES, source="diary")
     broken.begin()
     assert (broken.opening.kind, broken.opening.reason) == (AgentKind.FRESH, "transcript_broken")
-    assert broken.current() == broken.opening.session_ref, "an old record is not taken for the new conversation's"
+    assert broken.update_ref() == broken.opening.session_ref, "an old record is not taken for the new conversation's"
 
 
 def test_without_words_of_its_own_an_end_before_it_is_ready_is_a_refusal(tmp_path: Path) -> None:
@@ -150,14 +150,14 @@ def test_without_words_of_its_own_an_end_before_it_is_ready_is_a_refusal(tmp_pat
     tables = {"resume": {"argv": ["--continue", "{ref}"]}}
     conversation = Conversation(spec(tmp_path, "a-name"), tables, source="any")
     conversation.begin()
-    assert conversation.going_on
+    assert conversation.is_resuming
     with pytest.raises(AgentError) as caught:
-        conversation.refuse("whatever it says")
-    assert caught.value.code == REFUSED
+        conversation.raise_if_refused("whatever it says")
+    assert caught.value.code == RESUME_REFUSED
     with_words = Conversation(
         spec(tmp_path, "a-name"), {"resume": {**tables["resume"], "refused": ["No such"]}}, source=""
     )
     with_words.begin()
-    with_words.refuse("the network is away")
+    with_words.raise_if_refused("the network is away")
     with pytest.raises(AgentError):
-        with_words.refuse("Error: No such conversation")
+        with_words.raise_if_refused("Error: No such conversation")

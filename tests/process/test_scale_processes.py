@@ -9,17 +9,17 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.processes.roster import Roster
+from oah.adapters.processes.roster import PoolStateFile
 from oah.adapters.processes.target import ProcessTarget
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.bootstrap.kit import open_broker, open_database
-from oah.cli.crew import Crew
+from oah.cli.crew import LocalWorkerPool
 from oah.core.policy import scaling
-from oah.ports.scaling import DecisionFilter, Outcome
+from oah.ports.scaling import DecisionFilter, ScaleOutcome
 from oah.ports.telemetry import NullTelemetry
-from oah.services.scale import ScaleFleet, ScaleRules
-from oah.services.signals import PoolSignals
+from oah.services.scale import Autoscaler, ScaleRules
+from oah.services.signals import PoolLoadReader
 from oah.settings import Settings
 from oah.testing.fleet import Fleet
 from tests.support import eventually
@@ -34,7 +34,9 @@ def test_of_six_busy_and_four_idle_the_idle_go_then_two_drain(
     fleet = start_fleet(workers=10, slots=1, env={"OAH_WORKER__HEARTBEAT_SECONDS": "1"})
     monkeypatch.setenv("OAH_CONFIG", os.devnull)
     settings = Settings(data_dir=fleet.data_dir, redis_url="embedded://", lease_seconds=6)
-    crew = Crew(fleet.children, Roster(fleet.data_dir, "default"), lambda _: None, count=10, prefix="worker")
+    crew = LocalWorkerPool(
+        fleet.children, PoolStateFile(fleet.data_dir, "default"), lambda _: None, count=10, prefix="worker"
+    )
     runs = {}
     for number in range(6):
         gate = short_tmp / f"gate-{number}"
@@ -57,12 +59,12 @@ def test_of_six_busy_and_four_idle_the_idle_go_then_two_drain(
     eventually(reported, within=30, what="the registry knows who is busy")
     with closing(open_database(settings)) as store, closing(open_broker(settings)) as broker:
 
-        def leader(holder: str) -> ScaleFleet:
-            return ScaleFleet(
+        def leader(holder: str) -> Autoscaler:
+            return Autoscaler(
                 store=store,
                 broker=broker,
-                signals=PoolSignals(store.recovery, store.stats, broker, SystemClock(), trust=settings.lease),
-                target=ProcessTarget(Roster(fleet.data_dir, "default")),
+                signals=PoolLoadReader(store.recovery, store.stats, broker, SystemClock(), trust=settings.lease),
+                target=ProcessTarget(PoolStateFile(fleet.data_dir, "default")),
                 rules=ScaleRules(scaling=scaling.Rules(minimum=1, maximum=4)),
                 clock=SystemClock(),
                 ids=SystemIds(),
@@ -70,7 +72,7 @@ def test_of_six_busy_and_four_idle_the_idle_go_then_two_drain(
                 holder=holder,
             )
 
-        def size(scale: ScaleFleet) -> int:
+        def size(scale: Autoscaler) -> int:
             crew()
             scale()
             crew()
@@ -82,17 +84,17 @@ def test_of_six_busy_and_four_idle_the_idle_go_then_two_drain(
         two = leader("two")
         for _ in range(3):
             size(two)
-        [decision] = store.scaling.scale_decisions(DecisionFilter(pool="default")).items
+        [decision] = store.scaling.list_scale_decisions(DecisionFilter(pool="default")).items
         leaving = set(decision.going)
-        assert (decision.outcome, decision.current, decision.desired, len(leaving)) == (Outcome.DRAINING, 10, 4, 2)
+        assert (decision.outcome, decision.current, decision.desired, len(leaving)) == (ScaleOutcome.DRAINING, 10, 4, 2)
         assert where() == at
         for run in (run for run, worker in at.items() if worker in leaving):
             runs[run].write_text("over\n")
         eventually(lambda: size(two) == 4, within=40, what="the two that drained are gone")
         for run in (run for run, worker in at.items() if worker not in leaving):
             runs[run].write_text("over\n")
-        decisions = store.scaling.scale_decisions(DecisionFilter(pool="default")).items
-        assert [each.outcome for each in decisions] == [Outcome.SCALED], decisions
+        decisions = store.scaling.list_scale_decisions(DecisionFilter(pool="default")).items
+        assert [each.outcome for each in decisions] == [ScaleOutcome.SCALED], decisions
     for run in runs:
         assert fleet.client.wait(run, timeout=30)["status"] == "completed"
         assert len(fleet.client.attempts(run)) == 1

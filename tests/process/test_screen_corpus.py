@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from oah.core.dialogue.injection import harmless
-from oah.core.model.delivery import Outcome
+from oah.core.dialogue.injection import sanitize_input
+from oah.core.model.delivery import InjectionOutcome
 from oah.ports.agent import TurnStatus
 from tests.support.terminals import Bench, bench
 
@@ -102,12 +102,12 @@ def converse(desk: Bench, texts: list[str], path: Path, *, alternate: bool) -> N
     for number, text in enumerate(texts):
         last = f"[[say this was {number}]]"
         result = desk.turn(agent, f"{text}\n{last}")
-        assert (result.status, result.delivery) == (TurnStatus.COMPLETED, Outcome.CONFIRMED), (text, result)
+        assert (result.status, result.delivery) == (TurnStatus.COMPLETED, InjectionOutcome.CONFIRMED), (text, result)
         assert f"this was {number}" in result.output, text
         assert result.keep_warm
         taken = submits(path)
         assert len(taken) == number + 1, text
-        assert taken[-1] == {"text": f"{harmless(text)}\n{last}"}, text
+        assert taken[-1] == {"text": f"{sanitize_input(text)}\n{last}"}, text
 
 
 @pytest.mark.parametrize("text", ["/quit", "  /quit", "!ls", "\u200b/quit", "\x1b[201~/quit"[6:], "\t!ls"])

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from oah.core.model.delivery import Outcome
+from oah.core.model.delivery import InjectionOutcome
 from oah.ports.agent import TurnStatus
 from tests.support import eventually
 from tests.support.real_agents import node
@@ -89,7 +89,10 @@ def test_an_interpreter_confirms_and_answers(desk: Bench, name: str) -> None:
     talk = _TALKS[name]
     for text, answer in talk:
         result = desk.turn(agent, text)
-        assert (result.status, result.delivery, result.keep_warm) == (DONE, Outcome.CONFIRMED, True), (text, result)
+        assert (result.status, result.delivery, result.keep_warm) == (DONE, InjectionOutcome.CONFIRMED, True), (
+            text,
+            result,
+        )
         assert result.output.strip() == answer
 
 
@@ -104,7 +107,7 @@ def test_cat_confirms_every_line(desk: Bench) -> None:
     agent = desk.open("cat")
     for text in ("hello", "another line", "漢字 🙂"):
         result = desk.turn(agent, text)
-        assert (result.status, result.delivery) == (DONE, Outcome.CONFIRMED)
+        assert (result.status, result.delivery) == (DONE, InjectionOutcome.CONFIRMED)
         assert text in result.output
 
 
@@ -112,7 +115,7 @@ def test_a_sink_is_unverified_once(desk: Bench) -> None:
     agent = desk.open("sink")
     begun = time.monotonic()
     result = desk.turn(agent, "hello")
-    assert (result.status, result.delivery, result.output) == (DONE, Outcome.UNVERIFIED, "")
+    assert (result.status, result.delivery, result.output) == (DONE, InjectionOutcome.UNVERIFIED, "")
     assert time.monotonic() - begun < 40
     swallowed = desk.directory / "swallowed"
     eventually(lambda: swallowed.read_text() == "hello\n", what="it was given once")
@@ -121,7 +124,7 @@ def test_a_sink_is_unverified_once(desk: Bench) -> None:
 @pytest.mark.parametrize("size", [255, 1023, 1024, 4095])
 def test_lines_that_a_cooked_terminal_takes_arrive_whole(desk: Bench, size: int) -> None:
     result = desk.turn(desk.open("cat"), "x" * size)
-    assert (result.status, result.delivery) == (DONE, Outcome.CONFIRMED)
+    assert (result.status, result.delivery) == (DONE, InjectionOutcome.CONFIRMED)
     assert result.output.replace("\n", "").count("x") == size
 
 

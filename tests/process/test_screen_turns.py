@@ -14,16 +14,16 @@ from typing import Any, cast
 
 import pytest
 
-from oah.adapters.pty.asked import MOST_ALONE
+from oah.adapters.pty.asked import MAX_UNPROMPTED_CHANGES
 from oah.adapters.pty.screen_agent import ScreenAgent
 from oah.adapters.pty.screen_terminal import ScreenTerminal
-from oah.core.dialogue.reply import CUT
-from oah.core.model.delivery import Outcome
+from oah.core.dialogue.reply import TRUNCATION_NOTICE
+from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import Choice
 from oah.core.model.timeout import TimeoutReason
 from oah.errors import AgentError, Conflict, InvalidRequest
 from oah.ports.agent import TurnRequest, TurnResult, TurnStatus
-from oah.ports.commands import Delivery
+from oah.ports.commands import InputDelivery
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
 from tests.support.terminals import QUICK_LADDER, TESTING_AGENTS, Bench, bench, nap, napping
@@ -117,7 +117,7 @@ def test_a_conversation(desk: Bench, path: Path, options: dict[str, Any]) -> Non
     texts = ["hello there", "one\ntwo\nthree", "row\n" * 40 + "the end"]
     for text in texts:
         result = inky.turn(text)
-        assert (result.status, result.delivery, result.keep_warm) == (DONE, Outcome.CONFIRMED, True), result
+        assert (result.status, result.delivery, result.keep_warm) == (DONE, InjectionOutcome.CONFIRMED, True), result
         assert result.output == f"heard {len(text)} characters, {digest(text)}"
     assert inky.texts == texts
 
@@ -144,13 +144,13 @@ def test_a_long_line_without_bracketed_paste_is_submitted_once(desk: Bench, path
 
 def test_a_swallowed_enter_is_pressed_again_and_the_text_is_not(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path, eat=2)
-    assert inky.turn("hello").delivery is Outcome.CONFIRMED
+    assert inky.turn("hello").delivery is InjectionOutcome.CONFIRMED
     assert inky.texts == ["hello"]
 
 
 def test_a_text_that_is_shown_and_never_taken_fails_honestly(desk: Bench, path: Path) -> None:
     result = Inky(desk, path, stuck=True).turn("hello")
-    assert (result.status, result.error_code, result.delivery) == (FAILED, "delivery_failed", Outcome.FAILED)
+    assert (result.status, result.error_code, result.delivery) == (FAILED, "delivery_failed", InjectionOutcome.FAILED)
     assert (result.keep_warm, result.tree_empty) == (False, True), "or it might be taken later"
 
 
@@ -233,10 +233,10 @@ def test_a_reply_that_looks_like_a_prompt_or_a_dialog_ends_nothing_early(desk: B
 def test_a_question_that_somebody_answers_at_the_terminal_stands_no_more(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     result = inky.turn("[[permission]]\n[[say done]]")
-    assert result.status is WAITING and inky.agent.asks()
-    assert inky.agent.live is not None
-    inky.agent.live.type(b"1", timedelta(seconds=2))
-    eventually(lambda: not inky.agent.asks(), within=10, what="it has left the screen")
+    assert result.status is WAITING and inky.agent.has_pending_question()
+    assert inky.agent.live_view is not None
+    inky.agent.live_view.send_keys(b"1", timedelta(seconds=2))
+    eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has left the screen")
     result = inky.resume(None)
     assert (result.status, result.output.splitlines()) == (DONE, ["answered 1", "done"])
     assert [each["text"] for each in inky.submits if each.get("dialog")] == ["1"], "nothing was typed besides"
@@ -245,9 +245,9 @@ def test_a_question_that_somebody_answers_at_the_terminal_stands_no_more(desk: B
 def test_an_answer_that_comes_too_late_is_not_typed(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     assert inky.turn("[[permission]]\n[[say done]]").status is WAITING
-    assert inky.agent.live is not None
-    inky.agent.live.type(b"3", timedelta(seconds=2))
-    eventually(lambda: not inky.agent.asks(), within=10, what="it has left the screen")
+    assert inky.agent.live_view is not None
+    inky.agent.live_view.send_keys(b"3", timedelta(seconds=2))
+    eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has left the screen")
     assert "answered 3" in inky.resume("1").output
     assert len(inky.texts) == 2, "and no text came of it"
 
@@ -287,7 +287,7 @@ def test_a_cancel_interrupts_and_keeps_the_program(desk: Bench, path: Path, pool
     inky = Inky(desk, path)
     control = HeldTurn()
     request = TurnRequest(run_id="run_0", attempt=1, input="[[sleep 30]]")
-    turn = pool.submit(inky.agent.turn, request, control)
+    turn = pool.submit(inky.agent.run_turn, request, control)
     eventually(lambda: inky.texts, what="it is submitted")
     begun = time.monotonic()
     control.cancel()
@@ -317,7 +317,7 @@ def test_a_reply_that_has_scrolled_off_the_other_screen_says_so(desk: Bench, pat
     result = inky.turn("[[lines 60]]")
     assert result.status is DONE and result.output_cut
     first, *rest = result.output.splitlines()
-    assert first == CUT
+    assert first == TRUNCATION_NOTICE
     assert rest[-1].strip() == "line 59 of a long answer" and "line 0 " not in result.output
     assert result.recording is not None
     recording = (desk.blobs.get(result.recording) or b"").decode()
@@ -366,15 +366,15 @@ def test_a_person_who_never_stops_typing_does_not_keep_the_answer_waiting(
 ) -> None:
     inky = Inky(desk, path)
     assert inky.turn("[[permission]]").status is WAITING
-    live, over = inky.agent.live, threading.Event()
+    live, over = inky.agent.live_view, threading.Event()
     assert live is not None
 
     def type_on() -> None:
         while not over.wait(0.1):
-            live.type(b"\x00", timedelta(seconds=5))
+            live.send_keys(b"\x00", timedelta(seconds=5))
 
     typing = pool.submit(type_on)
-    eventually(lambda: inky.agent.running.terminal.pressed_at > 0, within=10, what="the first key")
+    eventually(lambda: inky.agent.started_process.terminal.pressed_at > 0, within=10, what="the first key")
     going_on = pool.submit(inky.resume, "1")
     try:
         eventually(lambda: any(each.get("dialog") for each in inky.submits), within=10, what="the answer is typed")
@@ -393,7 +393,7 @@ def test_a_dialog_that_counts_down_is_one_question(desk: Bench, path: Path) -> N
     assert asked.status is WAITING and asked.question is not None and "Continuing in " in asked.question.text
     before = inky.agent.snapshot().text
     eventually(lambda: inky.agent.snapshot().text != before, within=10, what="it counts")
-    assert inky.agent.asks()
+    assert inky.agent.has_pending_question()
     result = inky.resume("1")
     assert (result.status, result.output) == (DONE, "answered 1")
     assert [each["text"] for each in inky.submits if each.get("dialog")] == ["1"]
@@ -402,7 +402,7 @@ def test_a_dialog_that_counts_down_is_one_question(desk: Bench, path: Path) -> N
 def test_a_dialog_that_answers_itself_is_left_and_no_answer_is_typed(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     assert inky.turn(f"[[countdown 10 0.1 {COUNTS}]]\n[[say done]]").status is WAITING
-    eventually(lambda: not inky.agent.asks(), within=10, what="it has answered itself")
+    eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has answered itself")
     result = inky.resume("1")
     assert (result.status, result.output.splitlines()) == (DONE, ["answered by itself", "done"])
     assert len(inky.texts) == 1, "nothing was typed besides"
@@ -411,18 +411,18 @@ def test_a_dialog_that_answers_itself_is_left_and_no_answer_is_typed(desk: Bench
 def test_a_program_that_counts_in_its_own_way_is_asked_about_a_few_times(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     asked = [inky.turn("[[countdown 1000 0.7 patience {}]]")]
-    for _ in range(MOST_ALONE):
-        eventually(lambda: not inky.agent.asks(), within=10, what="it has become another")
+    for _ in range(MAX_UNPROMPTED_CHANGES):
+        eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has become another")
         asked.append(inky.resume(None))
     assert all(each.status is WAITING for each in asked)
     before = inky.agent.snapshot().text
     eventually(lambda: inky.agent.snapshot().text != before, within=10, what="it counts on")
-    assert inky.agent.asks(), "the question stays"
+    assert inky.agent.has_pending_question(), "the question stays"
     again = inky.resume("1")
     assert again.status is WAITING and len(inky.texts) == 1, "but what does not fit is not typed"
-    assert inky.agent.live is not None
-    inky.agent.live.type(b"2", timedelta(seconds=2))
-    eventually(lambda: not inky.agent.asks(), within=10, what="it has gone")
+    assert inky.agent.live_view is not None
+    inky.agent.live_view.send_keys(b"2", timedelta(seconds=2))
+    eventually(lambda: not inky.agent.has_pending_question(), within=10, what="it has gone")
     assert inky.resume(None).output == "answered 2"
 
 
@@ -446,7 +446,7 @@ def test_a_trust_dialog_at_the_start_asks_before_the_text_is_given(desk: Bench, 
 def test_somebody_who_answers_at_the_terminal_is_enough(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     inky.turn("[[permission]]")
-    inky.agent.running.terminal.write(b"2", timedelta(seconds=1))
+    inky.agent.started_process.terminal.write(b"2", timedelta(seconds=1))
     eventually(lambda: any(each.get("dialog") for each in inky.submits), what="the dialog is answered")
     eventually(lambda: "Do you want to proceed" not in inky.agent.snapshot().text, what="and its screen says so")
     result = inky.resume("1")
@@ -481,7 +481,7 @@ def test_a_login_is_no_question(desk: Bench, path: Path) -> None:
 
 
 def draft(inky: Inky) -> str:
-    composer = inky.agent.screen.read().composer
+    composer = inky.agent.screen.classify().composer
     return composer.draft if composer is not None else ""
 
 
@@ -494,7 +494,7 @@ def begun(inky: Inky, pool: ThreadPoolExecutor, text: str) -> Future[TurnResult]
 def test_a_text_for_a_live_turn_goes_the_same_way(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(desk, path)
     turn = begun(inky, pool, "[[sleep 3]]\n[[say over]]")
-    assert inky.agent.say("and this\nas well", PATIENCE) is Delivery.DELIVERED
+    assert inky.agent.steer("and this\nas well", PATIENCE) is InputDelivery.DELIVERED
     assert turn.result().status is DONE
     assert inky.texts == ["[[sleep 3]]\n[[say over]]", "and this\nas well"]
 
@@ -505,19 +505,19 @@ def test_nothing_is_said_into_a_dialog_or_into_somebodys_line(
     inky = Inky(desk, path)
     turn = begun(inky, pool, "[[draft half a li]]\n[[sleep 3]]")
     eventually(lambda: "half a li" in draft(inky), what="a person types")
-    assert inky.agent.say("hello", timedelta(seconds=0.7)) is Delivery.MISSED
-    inky.agent.running.terminal.write(b"\x15", timedelta(seconds=1))
+    assert inky.agent.steer("hello", timedelta(seconds=0.7)) is InputDelivery.MISSED
+    inky.agent.started_process.terminal.write(b"\x15", timedelta(seconds=1))
     assert turn.result().status is DONE
     turn = pool.submit(inky.turn, "[[permission]]")
     assert turn.result().status is WAITING
-    assert inky.agent.say("hello", timedelta(seconds=0.5)) is Delivery.MISSED
+    assert inky.agent.steer("hello", timedelta(seconds=0.5)) is InputDelivery.MISSED
     assert "hello" not in inky.texts
 
 
 def test_a_command_is_not_said(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(desk, path)
     turn = begun(inky, pool, "[[sleep 1.5]]")
-    assert inky.agent.say("/quit", PATIENCE) is Delivery.MISSED
+    assert inky.agent.steer("/quit", PATIENCE) is InputDelivery.MISSED
     assert turn.result().status is DONE
     assert len(inky.submits) == 1
 
@@ -529,7 +529,7 @@ def test_a_parked_program_is_read_and_answered(desk: Bench, path: Path) -> None:
     """It waits for an answer of its terminal while nobody drives it, and writes more than any buffer takes."""
     inky = Inky(desk, path)
     inky.turn("hello")
-    terminal = inky.agent.running.terminal
+    terminal = inky.agent.started_process.terminal
     terminal.write(b"\x1b[200~[[ask]]\n[[flood 8000000]]\n[[say through]]\x1b[201~", timedelta(seconds=2))
     eventually(lambda: "[[ask]]" in inky.agent.snapshot().text, what="the paste")
     terminal.write(b"\r", timedelta(seconds=1))
@@ -558,4 +558,4 @@ def test_a_start_that_asks_for_a_login_or_ends_is_told_from_one_that_is_slow(des
         with pytest.raises(AgentError) as caught:
             desk.open(profile)
         assert caught.value.code == code, caught.value.message
-    assert desk.host.live() == ()
+    assert desk.host.live_agent_ids() == ()

@@ -49,7 +49,7 @@ def nothing_left(desk: Bench) -> Iterator[None]:
     pid = desk.host.host_pid
     before, others = held(pid), zombies(pid)
     yield
-    assert desk.host.live() == ()
+    assert desk.host.live_agent_ids() == ()
     assert desk.host.host_pid == pid
     eventually(
         lambda: all(map(le, held(pid), before)), what=f"threads, descriptors as before: {before}, not {held(pid)}"

@@ -13,10 +13,10 @@ from datetime import timedelta
 import pytest
 
 from oah.adapters.pty.connection import boottime
-from oah.core.dialogue.answers import Terminal, answer
-from oah.core.dialogue.escapes import Cleaner, Query
+from oah.core.dialogue.answers import TerminalState, reply_to_query
+from oah.core.dialogue.escapes import EscapeFilter, Query
 from oah.errors import AgentError
-from oah.ports.agent import KillLadder, TurnRequest, TurnStatus
+from oah.ports.agent import KillEscalation, TurnRequest, TurnStatus
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
 from tests.support.pace import FULL
@@ -124,7 +124,7 @@ def test_p06_nobody_else_can_take_an_exit_status_away(desk: Bench) -> None:
 def test_p09_a_cancel_wakes_whoever_waits_for_a_silent_program(desk: Bench, profile: str) -> None:
     text = f"sleep {nap(7601)}" if profile == "exec" else f"[[grandchild {nap(7601)}]]\n[[silent 60]]"
     agent, control = desk.open(profile), HeldTurn()
-    request = TurnRequest(run_id="run_1", attempt=1, input=text, ladder=KillLadder())
+    request = TurnRequest(run_id="run_1", attempt=1, input=text, ladder=KillEscalation())
     with ThreadPoolExecutor(1) as pool:
         turn = pool.submit(agent.turn, request, control)
         eventually(lambda: napping(7601), what="it sleeps")
@@ -133,7 +133,7 @@ def test_p09_a_cancel_wakes_whoever_waits_for_a_silent_program(desk: Bench, prof
         assert turn.result().status is CANCELLED
         took = time.monotonic() - begun
     assert took < 20, f"{took:.2f} s, and it is silent for a minute"
-    agent.close(KillLadder().key)
+    agent.close(KillEscalation().key)
     assert napping(7601) == []
 
 
@@ -165,7 +165,7 @@ def test_p14_each_question_is_answered_though_it_comes_byte_by_byte(desk: Bench)
     )
     with bench(desk.directory / "other", profiles=directory) as other:
         agent = other.open("asks")
-        assert agent.alive()
+        assert agent.is_alive()
 
 
 def test_p15_a_start_that_shows_nothing_is_not_ready_and_one_that_nobody_knows_is_asked_about(desk: Bench) -> None:
@@ -189,11 +189,11 @@ def test_p15_a_start_that_shows_nothing_is_not_ready_and_one_that_nobody_knows_i
 
 def test_p14_a_question_is_answered_once_and_right() -> None:
     """And only by us: what a viewer's terminal is given to draw asks it nothing."""
-    cleaner, said, drawn = Cleaner(), b"", ""
+    cleaner, said, drawn = EscapeFilter(), b"", ""
     for byte in b"ab\x1b[6n\x1b]11;?\x07\x1b[c\x1b[6":
         for piece in cleaner.feed(bytes([byte])):
             if isinstance(piece, Query):
-                said += answer(piece, Terminal(40, 100, 1, 3))
+                said += reply_to_query(piece, TerminalState(40, 100, 1, 3))
             elif isinstance(piece, str):
                 drawn += piece
     assert said == b"\x1b[1;3R\x1b]11;rgb:1010/1010/1010\x1b\\\x1b[?62;22c"

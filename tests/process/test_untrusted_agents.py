@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.cli.children import execute
+from oah.cli.children import spawn_child
 from oah.testing.fleet import Fleet
 
 pytestmark = pytest.mark.process
@@ -21,7 +21,7 @@ def fleet(short_tmp: Path, start_fleet: Callable[..., Fleet]) -> Fleet:
     short_tmp.chmod(0o711)
     env = {"OAH_WORKER__AGENT_UID": str(UID), "OAH_WORKER__AGENT_GID": str(GID)}
     # What /proc shows of a worker is what its own start was given.
-    return start_fleet(workers=1, env=env, starter=execute)
+    return start_fleet(workers=1, env=env, starter=spawn_child)
 
 
 def test_agents_run_as_their_user_at_home(fleet: Fleet) -> None:

@@ -13,9 +13,9 @@ from oah.core.model.run import Outcome, Run, RunError, RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.policy.wake import Rules
 from oah.errors import RequestError
-from oah.ports.mailboxes import ForAgent, NewMessage, Sent
-from oah.ports.messages import Injected, MailSwept, MessageFilter
-from oah.ports.store import AfterRun, RunFence, Settlement
+from oah.ports.mailboxes import AgentDeliveryOptions, NewMessage, SendReceipt
+from oah.ports.messages import AgentMessageSweepResult, InjectionReport, MessageFilter
+from oah.ports.store import RunFence, RunTransitionResult, Settlement
 from tests.support.store_clerk import Clerk, fence_of
 
 HOUR = timedelta(hours=1)
@@ -41,10 +41,10 @@ class AgentMail:
         self.store.sessions.update_session(self.session, None, {"session_ref": "ref-1"})
         return self
 
-    def send(self, *texts: str, **more: Any) -> list[Sent]:
+    def send(self, *texts: str, **more: Any) -> list[SendReceipt]:
         """Send, each accepted."""
         answers = self.try_send(*texts, **more)
-        sent = [each for each in answers if isinstance(each, Sent)]
+        sent = [each for each in answers if isinstance(each, SendReceipt)]
         assert len(sent) == len(answers), answers
         return sent
 
@@ -56,10 +56,10 @@ class AgentMail:
         callback: str | None = None,
         most: int = 256,
         **more: Any,
-    ) -> list[Sent | RequestError]:
+    ) -> list[SendReceipt | RequestError]:
         """Send in one batch."""
         more.setdefault("ttl", HOUR)
-        asked = ForAgent(mode=mode, sender=sender or Sender(by="key:k1"), callback=callback)
+        asked = AgentDeliveryOptions(mode=mode, sender=sender or Sender(by="key:k1"), callback=callback)
         return self.store.message_sends.send_messages(
             [
                 NewMessage(
@@ -108,8 +108,8 @@ class AgentMail:
 
     def done(self, fence: RunFence, message: AgentMessage, outcome: str = "confirmed", **more: Any) -> MessageState:
         """What became of it."""
-        done = Injected(message_id=message.message_id, delivery_id=message.delivery_id, outcome=outcome, **more)
-        return self.store.agent_messages.injected(fence, [done]).states[0]
+        done = InjectionReport(message_id=message.message_id, delivery_id=message.delivery_id, outcome=outcome, **more)
+        return self.store.agent_messages.record_injections(fence, [done]).states[0]
 
     def deliver_all(self, fence: RunFence) -> list[str]:
         """As a worker does: one after the other; their texts."""
@@ -121,7 +121,7 @@ class AgentMail:
 
     def end(
         self, fence: RunFence, status: RunStatus = RunStatus.COMPLETED, *, keep: bool = False, agent: str = "fresh"
-    ) -> AfterRun:
+    ) -> RunTransitionResult:
         """Settle the attempt."""
         error = RunError("agent_not_ready", "it broke") if status is RunStatus.FAILED else None
         outcome = Outcome(status, "done", error=error, agent=agent)
@@ -133,7 +133,7 @@ class AgentMail:
         _, fence = self.start()
         self.end(fence, keep=keep)
 
-    def sweep(self, rules: Rules = NOW) -> MailSwept:
+    def sweep(self, rules: Rules = NOW) -> AgentMessageSweepResult:
         """One pass of the leader."""
         return self.store.message_recovery.sweep_messages(rules)
 
@@ -143,12 +143,12 @@ class AgentMail:
 
     def all(self) -> Sequence[AgentMessage]:
         """Oldest first."""
-        found = self.store.agent_messages.agent_messages(MessageFilter(session_id=self.session, limit=1_000)).items
+        found = self.store.agent_messages.list_agent_messages(MessageFilter(session_id=self.session, limit=1_000)).items
         return sorted(found, key=lambda message: message.seq or 0)
 
     def one(self, message_id: str) -> AgentMessage:
         """With its content."""
-        return self.store.agent_messages.agent_message(MessageId(message_id), None)
+        return self.store.agent_messages.get_agent_message(MessageId(message_id), None)
 
     def events(self, kind: str = "message.") -> list[str]:
         """Types of its events."""

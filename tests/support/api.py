@@ -33,11 +33,11 @@ from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
 from oah.core.policy.admission import Rules
 from oah.errors import Unavailable
-from oah.ports.store import OutputChunk, RunFence, Settlement, StartClaim, Started
-from oah.runtime.batches import Batches
-from oah.runtime.mail_watch import MailWatch
+from oah.ports.store import OutputChunk, RunFence, Settlement, StartClaim, StartedRun
+from oah.runtime.batches import GroupCommit
+from oah.runtime.mail_watch import MailboxWatcher
 from oah.services import keys, workspaces
-from oah.services.post import MailRules, Post
+from oah.services.post import MailboxService, MailRules
 from tests.support.servers_redis import FakeServer
 from tests.support.store_doubles import intercept
 
@@ -105,27 +105,27 @@ class Deployment:
 
     # --- what a worker would do ---
 
-    def start(self, session_id: str, token: str | None = None) -> Started:
+    def start(self, session_id: str, token: str | None = None) -> StartedRun:
         """Start the session's first eligible run."""
         claim = StartClaim(SessionId(session_id), ClaimToken(token or self.ids.nonce()))
         [reply] = self.store.attempts.start(WORKER, EPOCH, [claim])
-        assert isinstance(reply, Started), reply
-        self.broker.publish([(SessionId(session_id), reply.event_number)])
+        assert isinstance(reply, StartedRun), reply
+        self.broker.publish_event_hints([(SessionId(session_id), reply.event_number)])
         return reply
 
-    def fence(self, started: Started) -> RunFence:
+    def fence(self, started: StartedRun) -> RunFence:
         run = started.run
         assert run.claim_token is not None
         return RunFence(run.session_id, run.id, run.attempt, run.claim_token)
 
-    def output(self, started: Started, text: str, *, hint: bool = True) -> int:
-        [number] = self.store.attempts.output([OutputChunk(self.fence(started), text)])
+    def output(self, started: StartedRun, text: str, *, hint: bool = True) -> int:
+        [number] = self.store.attempts.append_output([OutputChunk(self.fence(started), text)])
         assert number is not None
         if hint:
-            self.broker.publish([(started.run.session_id, number)])
+            self.broker.publish_event_hints([(started.run.session_id, number)])
         return int(number)
 
-    def settle(self, started: Started, *, output: str = "done", error: str | None = None, **more: Any) -> None:
+    def settle(self, started: StartedRun, *, output: str = "done", error: str | None = None, **more: Any) -> None:
         outcome = Outcome(
             status=RunStatus.FAILED if error else RunStatus.COMPLETED,
             output=output,
@@ -135,7 +135,7 @@ class Deployment:
         )
         [after] = self.store.attempts.settle([Settlement(self.fence(started), outcome)])
         assert after.applied
-        self.broker.publish([(started.run.session_id, after.event_number)])
+        self.broker.publish_event_hints([(started.run.session_id, after.event_number)])
 
     def work(self, session_id: str, **more: Any) -> RunId:
         """Start and settle one run."""
@@ -161,7 +161,7 @@ class Deployment:
             "started_at": datetime.now(UTC),
         }
         report = WorkerReport(**{**fields, **more})
-        self.broker.report(report, ttl=timedelta(seconds=60))
+        self.broker.heartbeat(report, ttl=timedelta(seconds=60))
         return report
 
 
@@ -181,14 +181,14 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
     ids, clock = SystemIds(), SystemClock()
     telemetry = PrometheusTelemetry(process="test", version="1")
     assert store.recovery.mint_epoch(EPOCH, over=None)
-    assert broker.mint(EPOCH, seen=broker.view().id)
+    assert broker.mint(EPOCH, seen=broker.read_epoch().id)
     assert broker.open(EPOCH)
     foreign = workspaces.create(store.access, ids, "foreign")
     secrets = {"admin": keys.create_admin(store.access, ids).secret}
     for name, (workspace, scopes) in SECRETS.items():
         bound = foreign.id if workspace == "foreign" else DEFAULT_WORKSPACE
         secrets[name] = keys.create(store.access, ids, name=name, workspace_id=bound, scopes=frozenset(scopes)).secret
-    watch = MailWatch(store.mailboxes, switched, clock)
+    watch = MailboxWatcher(store.mailboxes, switched, clock)
     fields: dict[str, Any] = {
         "store": store,
         "broker": switched,
@@ -199,7 +199,7 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
         "epoch": lambda: EPOCH,
         "profiles": lambda: ("exec", "noop", "python", "shell"),
         "exposition": telemetry.exposition,
-        "post": Post(store, switched, ids, MailRules(), telemetry, watch=watch, together=Batches),
+        "post": MailboxService(store, switched, ids, MailRules(), telemetry, watch=watch, together=GroupCommit),
         "watch": watch,
         "lease": timedelta(seconds=6),
         "rules": Rules(),

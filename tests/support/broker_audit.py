@@ -6,14 +6,14 @@ from typing import Any
 
 from oah.adapters.redis import keys
 
-SHARD = keys.EPOCH.at().removesuffix("epoch")
+SHARD = keys.EPOCH.build().removesuffix("epoch")
 
 
 def shift_time(client: Any, ms: int, *, waits_only: bool = False) -> None:
     """As if `ms` had passed: everything that is stamped lies that much earlier. `waits_only`: due times and ends of
     holds, while leases stay as they are."""
-    waits = [keys.DUE.at(), keys.HELD.at(), keys.AFFINITY.at()]
-    for key in waits if waits_only else [*waits, keys.LEASES.at(), *client.keys(SHARD + "ready:since:*")]:
+    waits = [keys.DUE.build(), keys.HELD.build(), keys.AFFINITY.build()]
+    for key in waits if waits_only else [*waits, keys.LEASES.build(), *client.keys(SHARD + "ready:since:*")]:
         for member, score in client.zrange(key, 0, -1, withscores=True):
             if score != float("inf"):
                 client.zadd(key, {member: score - ms})
@@ -21,8 +21,8 @@ def shift_time(client: Any, ms: int, *, waits_only: bool = False) -> None:
         if not key.endswith(b":queue") and (until := client.hget(key, "until")):
             client.hset(key, "until", int(until) - ms)
     for field in () if waits_only else ("ticked_at", "opened_at"):
-        if value := client.hget(keys.EPOCH.at(), field):
-            client.hset(keys.EPOCH.at(), field, int(value) - ms)
+        if value := client.hget(keys.EPOCH.build(), field):
+            client.hset(keys.EPOCH.build(), field, int(value) - ms)
 
 
 def sessions(client: Any) -> dict[str, dict[str, str]]:
@@ -43,16 +43,16 @@ def audit(client: Any) -> dict[str, dict[str, str]]:
         by_place[fields["state"]].add(name)
     _ready(client, found, by_place["ready"])
     leased = by_place["leased"] | by_place["parked"]
-    assert _members(client, keys.LEASES.at()) == leased, "leases"
+    assert _members(client, keys.LEASES.build()) == leased, "leases"
     held = by_place["held"] | {name for name in by_place["parked"] if "reasons" in found[name]}
-    assert _members(client, keys.HELD.at()) == held, "held"
+    assert _members(client, keys.HELD.build()) == held, "held"
     assert not [name for name in held if found[name].get("heard")], "called, or heard of, while it is held"
     _owners(client, found, leased)
     _called(client, found, by_place["parked"])
     _active(client, found, by_place["leased"])
-    assert _members(client, keys.DUE.at()) == {f.decode() for f in client.hkeys(keys.DUE_SESSION.at())}, "due"
+    assert _members(client, keys.DUE.build()) == {f.decode() for f in client.hkeys(keys.DUE_SESSION.build())}, "due"
     bound = {name for name in by_place["ready"] if "@" in found[name]["lane"]}
-    assert _members(client, keys.AFFINITY.at()) == bound, "affinity"
+    assert _members(client, keys.AFFINITY.build()) == bound, "affinity"
     assert not [name for name in found.keys() - bound if "@" in found[name].get("lane", "")], "bound, but not ready"
     for key in client.keys(SHARD + "wake:*"):
         assert client.llen(key) <= 64, key

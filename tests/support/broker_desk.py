@@ -10,25 +10,25 @@ import pytest
 
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
-from oah.core.model.run import PRIORITY, ReadyClass
-from oah.core.model.session import HoldReason, Place
+from oah.core.model.run import READY_CLASS_ORDER, ReadyClass
+from oah.core.model.session import HoldReason, Placement
 from oah.ports.broker import (
     Broker,
     ClaimReply,
     ClaimRequest,
-    Ensure,
-    Free,
-    Freed,
-    Hear,
-    Held,
-    Hold,
+    EnqueueRequest,
+    EnsureRequest,
+    FreeRequest,
+    FreeResult,
+    HeldLease,
+    HoldRequest,
     LeaseView,
-    Placed,
-    Recover,
-    Release,
+    PlacementResult,
+    RecoverRequest,
+    ReleaseRequest,
     RenewReply,
-    Restore,
-    Target,
+    RestoreRequest,
+    TargetPlacement,
 )
 from tests.support.broker_audit import audit, shift_time
 
@@ -36,7 +36,7 @@ LANE = Lane("pool", "shell")
 WS = WorkspaceId("ws")
 W1, W2 = WorkerId("one.1"), WorkerId("two.1")
 LEASE = timedelta(seconds=6)
-ORDER = tuple((LANE, ready_class) for ready_class in PRIORITY)
+ORDER = tuple((LANE, ready_class) for ready_class in READY_CLASS_ORDER)
 INTERACTIVE, BACKGROUND = ReadyClass.INTERACTIVE, ReadyClass.BACKGROUND
 S = SessionId("s")
 
@@ -61,16 +61,18 @@ class Desk:
         lane: Lane = LANE,
         due: timedelta | None = None,
         priority: int = 0,
-    ) -> Placed:
+    ) -> PlacementResult:
         run = run or f"run-{next(self._numbers)}"
-        hear = Hear(SessionId(session), RunId(run), lane, WorkspaceId(ws), cls, due, priority)
+        hear = EnqueueRequest(SessionId(session), RunId(run), lane, WorkspaceId(ws), cls, due, priority)
         return self.broker.enqueue(self.epoch, [hear])[0]
 
-    def ensure(self, session: str = S, *, cls: ReadyClass = INTERACTIVE, ws: str = WS, **more: Any) -> Placed:
-        return self.broker.ensure(self.epoch, [Ensure(SessionId(session), LANE, WorkspaceId(ws), cls, **more)])[0]
+    def ensure(self, session: str = S, *, cls: ReadyClass = INTERACTIVE, ws: str = WS, **more: Any) -> PlacementResult:
+        return self.broker.ensure(self.epoch, [EnsureRequest(SessionId(session), LANE, WorkspaceId(ws), cls, **more)])[
+            0
+        ]
 
-    def hold(self, session: str = S, *reasons: HoldReason, until: timedelta | None = None) -> Place:
-        hold = Hold(SessionId(session), reasons or (HoldReason.PAUSED,), until)
+    def hold(self, session: str = S, *reasons: HoldReason, until: timedelta | None = None) -> Placement:
+        hold = HoldRequest(SessionId(session), reasons or (HoldReason.PAUSED,), until)
         return self.broker.hold(self.epoch, [hold])[0]
 
     def claim(
@@ -96,14 +98,14 @@ class Desk:
         assert [claimed.session_id for claimed in reply.sessions] == [session]
         return reply.sessions[0].token
 
-    def free(self, session: str, token: str, target: Target, **more: Any) -> Freed:
-        return self.broker.free(self.epoch, [Free(SessionId(session), ClaimToken(token), target, **more)])[0]
+    def free(self, session: str, token: str, target: TargetPlacement, **more: Any) -> FreeResult:
+        return self.broker.free(self.epoch, [FreeRequest(SessionId(session), ClaimToken(token), target, **more)])[0]
 
-    def release(self, session: str, token: str, cls: ReadyClass = INTERACTIVE) -> Freed:
-        return self.broker.release(self.epoch, [Release(SessionId(session), ClaimToken(token), cls)])[0]
+    def release(self, session: str, token: str, cls: ReadyClass = INTERACTIVE) -> FreeResult:
+        return self.broker.release(self.epoch, [ReleaseRequest(SessionId(session), ClaimToken(token), cls)])[0]
 
-    def recover(self, session: str, token: str, target: Target, **more: Any) -> Freed:
-        recover = Recover(SessionId(session), ClaimToken(token), target, LANE, WS, **more)
+    def recover(self, session: str, token: str, target: TargetPlacement, **more: Any) -> FreeResult:
+        recover = RecoverRequest(SessionId(session), ClaimToken(token), target, LANE, WS, **more)
         return self.broker.recover(self.epoch, [recover])[0]
 
     def restore(
@@ -116,22 +118,22 @@ class Desk:
         life: timedelta = LEASE,
         over: ClaimToken | None = None,
     ) -> bool:
-        restore = Restore(
+        restore = RestoreRequest(
             SessionId(session), worker, ClaimToken(token), parked, LANE, WS, INTERACTIVE, life=life, over=over
         )
         return self.broker.restore(self.epoch, [restore])[0]
 
     def renew(self, worker: WorkerId = W1, *table: tuple[str, str], counter: int = 99, **more: Any) -> RenewReply:
-        held = [Held(SessionId(session), ClaimToken(token)) for session, token in table]
+        held = [HeldLease(SessionId(session), ClaimToken(token)) for session, token in table]
         return self.broker.renew(self.epoch, worker, held, lease=LEASE, counter=counter, **more)
 
-    def cancel(self, session: str = S) -> Place:
+    def cancel(self, session: str = S) -> Placement:
         return self.broker.cancel(self.epoch, [SessionId(session)])[0]
 
     def view(self, session: str = S) -> LeaseView:
-        return self.broker.leases(self.epoch, [SessionId(session)])[0]
+        return self.broker.get_leases(self.epoch, [SessionId(session)])[0]
 
-    def place(self, session: str = S) -> Place:
+    def place(self, session: str = S) -> Placement:
         return self.view(session).place
 
     def pass_time(self, seconds: float) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from oah.adapters.embedded.private import end_unused
+from oah.adapters.embedded.private import stop_if_unused
 from oah.testing.fleet import Fleet
 from tests.support.warm import warm
 
@@ -20,7 +20,7 @@ def short_tmp() -> Iterator[Path]:
     directory = Path(tempfile.mkdtemp(prefix="oah-t-", dir="/tmp"))
     yield directory
     for data_dir in (directory, *directory.glob("*")):
-        end_unused(data_dir)
+        stop_if_unused(data_dir)
     shutil.rmtree(directory, ignore_errors=True)
 
 

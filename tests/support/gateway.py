@@ -20,19 +20,19 @@ from oah.adapters.sql.store import open_store
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.gateway.access import Access
-from oah.gateway.hub import Hub
-from oah.gateway.mail import Mail
-from oah.gateway.rules import GatewayRules
+from oah.gateway.access import GatewayAuthenticator
+from oah.gateway.hub import ServerState
+from oah.gateway.mail import AsyncMailboxService
+from oah.gateway.rules import GatewayConfig
 from oah.gateway.server import GatewayServer, bind, tls_context
 from oah.ports.store import Store
-from oah.runtime.group import Group
+from oah.runtime.group import ComponentGroup
 from oah.runtime.loop import Loop
-from oah.runtime.mail_watch import GONE, MailWatch
-from oah.services.post import MailRules, Post
+from oah.runtime.mail_watch import HINT_GONE, MailboxWatcher
+from oah.services.post import MailboxService, MailRules
 from tests.support.servers_redis import FakeServer, RealServer
 
-RULES = GatewayRules(
+RULES = GatewayConfig(
     name="test",
     version="1.2.3",
     host="127.0.0.1",
@@ -176,18 +176,18 @@ class Message:
 class Gateway:
     """A running one with all that is behind it."""
 
-    def __init__(self, store: Store, broker: Any, rules: GatewayRules, mail: MailRules) -> None:
+    def __init__(self, store: Store, broker: Any, rules: GatewayConfig, mail: MailRules) -> None:
         self.store, self.rules = store, rules
         self.clock, self.ids = SystemClock(), SystemIds()
         self.telemetry = PrometheusTelemetry(process="test", version="0")
-        self.watch = MailWatch(store.mailboxes, broker, self.clock)
-        self.post = Post(store, broker, self.ids, mail, self.telemetry, watch=self.watch)
+        self.watch = MailboxWatcher(store.mailboxes, broker, self.clock)
+        self.post = MailboxService(store, broker, self.ids, mail, self.telemetry, watch=self.watch)
         self.listener = bind(rules)
-        self.hub: Hub | None = None
+        self.hub: ServerState | None = None
         self.server = GatewayServer(rules, self.listener, tls_context(rules), self._make)
         step = Loop("mail_watch", self._step, interval=timedelta(seconds=1), clock=self.clock, floor=timedelta(0))
         sweep = Loop("mail_sweep", self._sweep, interval=timedelta(milliseconds=100), clock=self.clock)
-        self.group = Group([step, sweep, self.server], clock=self.clock)
+        self.group = ComponentGroup([step, sweep, self.server], clock=self.clock)
         self._lines: list[Line] = []
 
     @property
@@ -198,10 +198,10 @@ class Gateway:
     def url(self) -> str:
         return f"nats://{self.address[0]}:{self.address[1]}"
 
-    def _make(self) -> Hub:
-        mail = Mail(self.post, self.store.mailboxes, self.watch, self.clock, self.ids, self.telemetry)
-        access = Access(self.store, self.clock, self.rules)
-        self.hub = Hub(mail=mail, access=access, rules=self.rules, ids=self.ids)
+    def _make(self) -> ServerState:
+        mail = AsyncMailboxService(self.post, self.store.mailboxes, self.watch, self.clock, self.ids, self.telemetry)
+        access = GatewayAuthenticator(self.store, self.clock, self.rules)
+        self.hub = ServerState(mail=mail, access=access, rules=self.rules, ids=self.ids)
         return self.hub
 
     def _step(self) -> timedelta:
@@ -209,8 +209,8 @@ class Gateway:
         return timedelta(0)
 
     def _sweep(self) -> None:
-        swept = self.store.message_expiry.sweep_mail()
-        self.watch.told([*swept.changed, *((each, GONE) for each in swept.gone)])
+        swept = self.store.message_expiry.sweep_mailboxes()
+        self.watch.apply_hints([*swept.changed, *((each, HINT_GONE) for each in swept.gone)])
 
     def dial(self, **options: Any) -> Line:
         """A socket to it; INFO is still to be read."""

@@ -8,11 +8,11 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.kubernetes.cluster import Cluster, ClusterOptions
+from oah.adapters.kubernetes.cluster import ClusterOptions, KubernetesClient
 from oah.adapters.kubernetes.target import KubernetesTarget
-from oah.adapters.kubernetes.workload import Wanted
+from oah.adapters.kubernetes.workload import WorkloadSelector
 from oah.core.policy import scaling
-from oah.services.scale import ScaleFleet
+from oah.services.scale import Autoscaler
 from tests.support.kube_api import NAMESPACE, KubeApi
 from tests.support.scale_world import QUICK, STARTS, ScaleWorld
 
@@ -23,11 +23,11 @@ def cluster_of(
     timeout: float = 5,
     token_file: Path | None = None,
     monotonic: Callable[[], float] = time.monotonic,
-) -> Cluster:
+) -> KubernetesClient:
     """Whoever uses it closes it."""
     seconds = timedelta(seconds=timeout)
     options = ClusterOptions(api_url=kube.url, namespace=NAMESPACE, timeout=seconds, token_file=token_file)
-    return Cluster(options, monotonic=monotonic)
+    return KubernetesClient(options, monotonic=monotonic)
 
 
 class KubeWorld(ScaleWorld):
@@ -39,7 +39,7 @@ class KubeWorld(ScaleWorld):
         self.kind = kind
         self.cluster = cluster_of(kube)
         self.pauses: list[float] = []
-        wanted = Wanted(kind=None, name="oah-worker", labels={})
+        wanted = WorkloadSelector(kind=None, name="oah-worker", labels={})
         self.target: Any = KubernetesTarget(self.cluster, wanted, pause=self._pause if heard else lambda _: None)
         kube.grudge = lambda name: bool(self.units[name].busy) if name in self.units else False
 
@@ -63,7 +63,7 @@ class KubeWorld(ScaleWorld):
             unit.born -= 1000 - number
             unit.busy = 1 if number < busy else 0
 
-    def leader(self, rules: scaling.Rules = QUICK, holder: str = "one", **more: Any) -> ScaleFleet:
+    def leader(self, rules: scaling.Rules = QUICK, holder: str = "one", **more: Any) -> Autoscaler:
         return super().leader(rules, holder, target=self.target, **more)
 
     def tick(self, seconds: float) -> None:

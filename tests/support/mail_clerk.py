@@ -14,7 +14,7 @@ from oah.core.model.ids import MailboxId, MessageId, WorkspaceId
 from oah.core.model.message import Message, Priority
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import RequestError
-from oah.ports.mailboxes import Leased, NewMailbox, NewMessage, Sent, Watermarks
+from oah.ports.mailboxes import LeasedMessage, NewMailbox, NewMessage, SendReceipt, Watermarks
 from oah.ports.store import Store
 from tests.support.store_clerk import Behind
 
@@ -61,26 +61,28 @@ class MailClerk:
         message_id = MessageId(more.pop("id", f"msg_{next(self._numbers):06d}"))
         return NewMessage(id=message_id, workspace_id=DEFAULT_WORKSPACE, address=to, payload=text, **more)
 
-    def send(self, payload: bytes | str = b"x", *, to: str = "team.reviews", **more: Any) -> Sent:
+    def send(self, payload: bytes | str = b"x", *, to: str = "team.reviews", **more: Any) -> SendReceipt:
         """Send one that is stored."""
         answer = self.try_send(payload, to=to, **more)
-        assert isinstance(answer, Sent), answer
+        assert isinstance(answer, SendReceipt), answer
         return answer
 
-    def try_send(self, payload: bytes | str = b"x", *, to: str = "team.reviews", **more: Any) -> Sent | RequestError:
+    def try_send(
+        self, payload: bytes | str = b"x", *, to: str = "team.reviews", **more: Any
+    ) -> SendReceipt | RequestError:
         """Send one."""
         return self.store.message_sends.send_messages([self.new(payload, to=to, **more)])[0]
 
     def ready(self, box: MailboxId, had: Watermarks | None = None, **more: Any) -> list[Message]:
         """What a reader finds."""
         more.setdefault("limit", 100)
-        return self.store.messages.ready_messages(box, had or Watermarks(), **more)
+        return self.store.messages.read_messages(box, had or Watermarks(), **more)
 
     def texts(self, box: MailboxId) -> list[str]:
         """The payloads that a new reader finds, in its order."""
         return [message.payload.decode() for message in self.ready(box, limit=1_000)]
 
-    def lease(self, box: MailboxId, group: str = "g", **more: Any) -> list[Leased]:
+    def lease(self, box: MailboxId, group: str = "g", **more: Any) -> list[LeasedMessage]:
         """What a member gets."""
         words: dict[str, Any] = {"holder": "h1", "limit": 100, "lease": MINUTE, "most_attempts": 3, **more}
         return self.store.queue_groups.lease_messages(box, group, **words)

@@ -13,14 +13,16 @@ from datetime import timedelta
 from pathlib import Path
 
 from oah.adapters.pty.connection import boottime
-from oah.adapters.pty.host import PtyHost
+from oah.adapters.pty.host import PtyHostClient
 from tests.support.terminals import spec
 
 
 def main() -> None:
     state_dir, margin, life = Path(sys.argv[1]), float(sys.argv[2]), float(sys.argv[3])
     enabled = "deadman-off" not in sys.argv
-    host = PtyHost(state_dir=state_dir, worker_id="w.1", margin=timedelta(seconds=margin), deadman_enabled=enabled)
+    host = PtyHostClient(
+        state_dir=state_dir, worker_id="w.1", margin=timedelta(seconds=margin), deadman_enabled=enabled
+    )
     swept = host.sweep()
     silent = threading.Event()
     host.start()
@@ -28,8 +30,8 @@ def main() -> None:
     def witness() -> None:
         while not silent.wait(margin / 4):
             begun = boottime()
-            host.extend(dict.fromkeys(host.live(), begun + life))
-            host.marked(begun_boottime=begun)
+            host.extend(dict.fromkeys(host.live_agent_ids(), begun + life))
+            host.confirm_mark(begun_boottime=begun)
 
     threading.Thread(target=witness, daemon=True).start()
     print(json.dumps({"host": host.host_pid, "killed": swept.killed, "clean": swept.clean}), flush=True)

@@ -20,9 +20,9 @@ from oah.core.policy import scaling
 from oah.core.policy.scaling import Signals
 from oah.errors import OahError, Unavailable
 from oah.ports.commands import CommandKind
-from oah.ports.scaling import DecisionFilter, Outcome, ScaleDecision, TargetState
+from oah.ports.scaling import DecisionFilter, ScaleDecision, ScaleOutcome, TargetState
 from oah.ports.telemetry import NullTelemetry
-from oah.services.scale import ScaleFleet, ScaleRules
+from oah.services.scale import Autoscaler, ScaleRules
 from oah.services.signals import PoolView
 from tests.support.clock import StillClock
 from tests.support.store_doubles import StoreOverrides
@@ -89,7 +89,7 @@ class FakeTarget:
         self._fail()
         return TargetState(self.size, {name: f"pod/{name}" for name in self._world.units})
 
-    def choose(self, state: TargetState, idle: Sequence[str], count: int) -> Sequence[str]:
+    def select_for_removal(self, state: TargetState, idle: Sequence[str], count: int) -> Sequence[str]:
         members = list(state.members)
         count = max(0, count - (state.size - len(members)))
         if self.highest:
@@ -132,7 +132,7 @@ class Books(StoreOverrides):
     def now(self) -> float:
         return self._world.clock.seconds
 
-    def owners_by_worker(self, ids: Sequence[WorkerId]) -> list[Any]:
+    def list_owners_by_worker(self, ids: Sequence[WorkerId]) -> list[Any]:
         return [
             SimpleNamespace(worker_id=unit.id, run_id="run" if number < unit.busy else None)
             for unit in self._world.units.values()
@@ -140,7 +140,7 @@ class Books(StoreOverrides):
             if unit.id in ids
         ]
 
-    def owning_names(self, names: Sequence[str], *, host: str | None = None) -> set[str]:
+    def filter_names_owning_sessions(self, names: Sequence[str], *, host: str | None = None) -> set[str]:
         return {unit.name for unit in self._world.units.values() if unit.name in names and unit.busy + unit.parked}
 
 
@@ -189,9 +189,9 @@ class ScaleWorld:
         old = self.units[name]
         self.units[name] = Unit(name, begins=self.clock.seconds, born=self.clock.seconds, nonce=old.nonce + 1)
 
-    def leader(self, rules: scaling.Rules = QUICK, holder: str = "one", **more: Any) -> ScaleFleet:
+    def leader(self, rules: scaling.Rules = QUICK, holder: str = "one", **more: Any) -> Autoscaler:
         signals = SimpleNamespace(view=lambda pool: self._view())
-        return ScaleFleet(
+        return Autoscaler(
             store=self.store,
             broker=SimpleNamespace(look=lambda *a, **k: None),  # type: ignore[arg-type]
             signals=signals,  # type: ignore[arg-type]
@@ -203,7 +203,7 @@ class ScaleWorld:
             holder=holder,
         )
 
-    def passes(self, leader: ScaleFleet, count: int = 1, *, seconds: float = 5) -> None:
+    def passes(self, leader: Autoscaler, count: int = 1, *, seconds: float = 5) -> None:
         """So many passes of the leader, with the workers doing what they were told in between."""
         for _ in range(count):
             leader()
@@ -219,13 +219,13 @@ class ScaleWorld:
 
     def decisions(self) -> list[ScaleDecision]:
         """The oldest first."""
-        return list(self.store.scaling.scale_decisions(DecisionFilter(pool=POOL)).items)[::-1]
+        return list(self.store.scaling.list_scale_decisions(DecisionFilter(pool=POOL)).items)[::-1]
 
-    def outcomes(self) -> list[tuple[int, int, Outcome]]:
+    def outcomes(self) -> list[tuple[int, int, ScaleOutcome]]:
         return [(each.current, each.desired, each.outcome) for each in self.decisions()]
 
     def going(self) -> set[str]:
-        found = self.store.scaling.open_decision(POOL)
+        found = self.store.scaling.get_open_decision(POOL)
         return set() if found is None else set(found.going)
 
     def new(self, kind: str) -> str:
@@ -235,7 +235,7 @@ class ScaleWorld:
     def _view(self) -> PoolView:
         here = [each for each in self.units.values() if each.begins <= self.clock.seconds and not each.silent]
         reports = (*(each.report(slots=self.slots) for each in here), *self.others)
-        taking = [each for each in reports if each.takes]
+        taking = [each for each in reports if each.accepts_runs]
         signals = Signals(
             ready=self.ready,
             running=sum(each.busy for each in (*self.units.values(), *self.others)),

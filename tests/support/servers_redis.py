@@ -161,7 +161,7 @@ def epoch(broker: Broker) -> EpochId:
 
 def open_epoch(broker: Broker, name: str = "epoch-1") -> EpochId:
     new = EpochId(name)
-    assert broker.mint(new, seen=broker.view().id)
+    assert broker.mint(new, seen=broker.read_epoch().id)
     assert broker.open(new)
     return new
 

@@ -22,16 +22,16 @@ from oah.core.model.session import Session, SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import RequestError
 from oah.ports.store import (
-    Accepted,
-    AfterRun,
+    AcceptedRun,
     NewRun,
     OwnerRow,
     RecoveryAction,
     RecoveryWrite,
     RunFence,
+    RunTransitionResult,
     Settlement,
     StartClaim,
-    Started,
+    StartedRun,
     StartReply,
     Store,
     SubmitLimits,
@@ -93,7 +93,7 @@ class Clerk:
         more.setdefault("input", f"input of {run_id}")
         return NewRun(id=RunId(run_id), session_id=SessionId(session_id), **more)
 
-    def send(self, *runs: NewRun, limits: SubmitLimits | None = None) -> list[Accepted | RequestError]:
+    def send(self, *runs: NewRun, limits: SubmitLimits | None = None) -> list[AcceptedRun | RequestError]:
         """Submit them in one batch."""
         return self.store.submissions.submit(runs, limits=limits or SubmitLimits())
 
@@ -113,13 +113,13 @@ class Clerk:
         """Start them in one batch."""
         return self.store.attempts.start(WorkerId(worker), epoch, claims)
 
-    def start(self, session_id: str = "s1", token: str | None = None, *, worker: str = "w.1") -> Started:
+    def start(self, session_id: str = "s1", token: str | None = None, *, worker: str = "w.1") -> StartedRun:
         """Start one that starts."""
         return started(self.try_start(self.claim(session_id, token), worker=worker)[0])
 
     def settle(
-        self, start: Started | RunFence, status: RunStatus = RunStatus.COMPLETED, *, keep: bool = False, **more: Any
-    ) -> AfterRun:
+        self, start: StartedRun | RunFence, status: RunStatus = RunStatus.COMPLETED, *, keep: bool = False, **more: Any
+    ) -> RunTransitionResult:
         """Settle an attempt."""
         fence = start if isinstance(start, RunFence) else fence_of(start)
         error = RunError("agent_failed", "it broke") if status is RunStatus.FAILED else None
@@ -128,39 +128,41 @@ class Clerk:
 
     def owner(self, session_id: str = "s1") -> OwnerRow:
         """The session's owner row."""
-        return self.store.owners.owners_of([SessionId(session_id)])[0]
+        return self.store.owners.get_owners([SessionId(session_id)])[0]
 
-    def recover(self, owner: OwnerRow, action: RecoveryAction = RecoveryAction.REQUEUE, **more: Any) -> AfterRun:
+    def recover(
+        self, owner: OwnerRow, action: RecoveryAction = RecoveryAction.REQUEUE, **more: Any
+    ) -> RunTransitionResult:
         """Apply a recovery."""
         words = {"strategy": "requeue_running", "max_attempts": 3, "reason": "worker_lost", "by": "controller", **more}
         return self.store.recovery.apply_recovery([RecoveryWrite(owner, action, **words)])[0]
 
     def run(self, run_id: str) -> Run:
         """The row."""
-        return self.store.runs.run(RunId(run_id), None)
+        return self.store.runs.get_run(RunId(run_id), None)
 
     def events(self, session_id: str = "s1") -> list[str]:
         """The types of its events, in order."""
-        return [event.type for event in self.store.events.events(SessionId(session_id), after=0, limit=10_000)]
+        return [event.type for event in self.store.events.list_events(SessionId(session_id), after=0, limit=10_000)]
 
     def audit(self) -> None:
         """Every invariant that rows can show."""
         audit(self.behind)
 
 
-def accepted(answer: Accepted | RequestError) -> Accepted:
+def accepted(answer: AcceptedRun | RequestError) -> AcceptedRun:
     """The answer of a submit that must have been accepted."""
-    assert isinstance(answer, Accepted), answer
+    assert isinstance(answer, AcceptedRun), answer
     return answer
 
 
-def started(reply: StartReply) -> Started:
+def started(reply: StartReply) -> StartedRun:
     """The reply of a start that must have started."""
-    assert isinstance(reply, Started), reply
+    assert isinstance(reply, StartedRun), reply
     return reply
 
 
-def fence_of(start: Started) -> RunFence:
+def fence_of(start: StartedRun) -> RunFence:
     """The fence of a started run."""
     run = start.run
     assert run.claim_token is not None

@@ -12,14 +12,14 @@ from pathlib import Path
 from typing import Any
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.adapters.pty.agents import PtyAgent, Surroundings
+from oah.adapters.pty.agents import DriverContext, PtyAgent
 from oah.adapters.pty.connection import boottime
-from oah.adapters.pty.factory import PtyAgents
-from oah.adapters.pty.host import PtyHost
+from oah.adapters.pty.factory import PtyAgentFactory
+from oah.adapters.pty.host import PtyHostClient
 from oah.adapters.pty.process import PtyProcess
 from oah.adapters.pty.profiles import load_profiles
 from oah.adapters.pty.recording import RecordingWriter
-from oah.ports.agent import AgentSpec, KillLadder, TurnRequest, TurnResult
+from oah.ports.agent import AgentSpec, KillEscalation, TurnRequest, TurnResult
 from oah.ports.terminal import SpawnSpec
 from oah.testing import processes
 from oah.testing.turns import HeldTurn
@@ -27,7 +27,7 @@ from tests.support.waiting import eventually
 
 TESTING_AGENTS = Path(__file__).parents[2] / "oah" / "testing" / "agents.d"
 SHORT = timedelta(seconds=0.3)
-QUICK_LADDER = KillLadder(key=SHORT, interrupt=SHORT, terminate=SHORT)
+QUICK_LADDER = KillEscalation(key=SHORT, interrupt=SHORT, terminate=SHORT)
 LONG = timedelta(seconds=20)
 
 _numbers = itertools.count(1)
@@ -94,14 +94,16 @@ def spec(*argv: str, life: float = 60.0, agent_id: str | None = None, **more: ob
 
 
 @contextlib.contextmanager
-def pty_host(directory: Path, *, margin: float = 5.0, **more: object) -> Iterator[PtyHost]:
+def pty_host(directory: Path, *, margin: float = 5.0, **more: object) -> Iterator[PtyHostClient]:
     """A started host; everything is dead afterwards."""
-    host = PtyHost(state_dir=directory / "incarnations", worker_id="w.1", margin=timedelta(seconds=margin), **more)  # type: ignore[arg-type]
+    host = PtyHostClient(
+        state_dir=directory / "incarnations", worker_id="w.1", margin=timedelta(seconds=margin), **more
+    )  # type: ignore[arg-type]
     host.start()
     try:
         yield host
     finally:
-        assert host.stop(), f"processes of {host.live()} are left"
+        assert host.stop(), f"processes of {host.live_agent_ids()} are left"
 
 
 def read_all(process: PtyProcess, *, within: float = 20.0) -> bytes:
@@ -109,7 +111,7 @@ def read_all(process: PtyProcess, *, within: float = 20.0) -> bytes:
     chunks: list[bytes] = []
 
     def ended() -> bool:
-        data = process.terminal.take(1 << 20, timedelta(seconds=0.05))
+        data = process.terminal.read(1 << 20, timedelta(seconds=0.05))
         chunks.append(data or b"")
         return data == b""
 
@@ -122,7 +124,7 @@ def read_until(process: PtyProcess, text: bytes, *, within: float = 20.0) -> byt
     seen = bytearray()
 
     def found() -> bool:
-        seen.extend(process.terminal.take(65536, timedelta(seconds=0.05)) or b"")
+        seen.extend(process.terminal.read(65536, timedelta(seconds=0.05)) or b"")
         return text in seen
 
     eventually(found, within=within, what=f"{text!r} in the output")
@@ -134,8 +136,8 @@ class Bench:
     """Agents of all profiles over one host."""
 
     directory: Path
-    host: PtyHost
-    agents: PtyAgents
+    host: PtyHostClient
+    agents: PtyAgentFactory
     blobs: DirectoryBlobs
     runs: Iterator[int] = field(default_factory=lambda: itertools.count(1))
     opened: list[PtyAgent] = field(default_factory=list)
@@ -167,7 +169,7 @@ class Bench:
         """End what a test opened; every tree must be empty."""
         while self.opened:
             assert self.opened.pop().close(timedelta(0))
-        assert self.host.live() == ()
+        assert self.host.live_agent_ids() == ()
 
     def turn(
         self,
@@ -195,8 +197,8 @@ def bench(directory: Path, *, margin: float = 5.0, profiles: Path = TESTING_AGEN
     blobs, writer = DirectoryBlobs(directory / "blobs"), RecordingWriter(seconds=0.5)
     writer.start()
     with pty_host(directory, margin=margin) as host:
-        around = Surroundings(host, blobs, writer, directory / "scratch")
-        agents = PtyAgents(load_profiles(profiles), around)
+        around = DriverContext(host, blobs, writer, directory / "scratch")
+        agents = PtyAgentFactory(load_profiles(profiles), around)
         agents.prepare()
         made = Bench(directory, host, agents, blobs)
         yield made

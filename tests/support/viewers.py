@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from oah.adapters.pty.screen import ScreenModel
+from oah.adapters.pty.screen import ScreenEmulator
 from oah.client.terminal import Terminal
 from oah.core.dialogue.frames import Frame, Note, Output, Snapshot
 
@@ -15,7 +15,7 @@ class Watcher:
 
     def __init__(self, terminal: Terminal, *, rows: int = 40, columns: int = 100) -> None:
         self.terminal = terminal
-        self.model = ScreenModel(rows=rows, columns=columns)
+        self.model = ScreenEmulator(rows=rows, columns=columns)
         self.notes: list[Note] = []
         self.snapshots = 0
         self.skipped = 0
@@ -23,7 +23,7 @@ class Watcher:
 
     @property
     def text(self) -> str:
-        return self.model.look().text
+        return self.model.capture().text
 
     def note(self, kind: str) -> Note | None:
         return next((note for note in reversed(self.notes) if note.type == kind), None)

@@ -6,7 +6,7 @@ import os
 import sys
 from functools import cache
 
-from oah.cli.children import Starter, execute
+from oah.cli.children import ProcessStarter, spawn_child
 from oah.testing.nursery import Nursery
 
 _ENVIRONMENT: dict[str, str] = {}
@@ -22,9 +22,9 @@ def _nursery() -> Nursery:
     return Nursery(_ENVIRONMENT)
 
 
-def warm() -> Starter:
+def warm() -> ProcessStarter:
     """How a fleet's processes come to be when the test does not look at how: forks where there is a nursery."""
-    return _nursery() if sys.platform == "linux" else execute
+    return _nursery() if sys.platform == "linux" else spawn_child
 
 
 def pytest_unconfigure() -> None:

@@ -15,11 +15,11 @@ from oah.core.model.session import Session, SessionState
 from oah.core.policy import claim_order
 from oah.errors import OahError
 from oah.ports.agent import Agent, TurnControl, TurnRequest, TurnResult
-from oah.ports.opening import Opening
-from oah.ports.store import AfterRun, RunFence, Settlement, Started
+from oah.ports.opening import ResumeInfo
+from oah.ports.store import RunFence, RunTransitionResult, Settlement, StartedRun
 from oah.ports.telemetry import NullTelemetry
 from oah.worker.context import WorkerContext, WorkerRules
-from oah.worker.work import Finished
+from oah.worker.work import FinishedAttempt
 from tests.support.clock import StillClock
 from tests.support.store_doubles import PORTS, RepositoryDouble
 
@@ -68,21 +68,21 @@ class Log:
     def __init__(self) -> None:
         self.rows: dict[RunFence, Settlement] = {}
 
-    def keep(self, settlements: Sequence[Settlement]) -> None:
+    def save(self, settlements: Sequence[Settlement]) -> None:
         for settlement in settlements:
             self.rows.setdefault(settlement.fence, settlement)
 
-    def kept(self) -> list[Settlement]:
+    def list_pending(self) -> list[Settlement]:
         return list(self.rows.values())
 
-    def delivered(self, fences: Sequence[RunFence]) -> None:
+    def mark_delivered(self, fences: Sequence[RunFence]) -> None:
         for fence in fences:
             self.rows.pop(fence, None)
 
     def worker_ids(self) -> tuple[str, ...]:
         return ()
 
-    def incarnation(self, worker_id: str) -> None: ...
+    def record_worker_id(self, worker_id: str) -> None: ...
 
     def close(self) -> None: ...
 
@@ -139,23 +139,23 @@ def fence(number: int = 1, token: str = "a") -> RunFence:
     return RunFence(SessionId(f"ses_{number}"), RunId(f"run_{number}"), 1, ClaimToken(token * 32))
 
 
-def finished(of: RunFence, agent: Agent | None = None) -> Finished:
+def finished(of: RunFence, agent: Agent | None = None) -> FinishedAttempt:
     """A completed run."""
     settlement = Settlement(of, Outcome(RunStatus.COMPLETED, "done"), keep_owner=agent is not None)
-    return Finished(settlement, ReadyClass.INTERACTIVE, 0.1, agent)
+    return FinishedAttempt(settlement, ReadyClass.INTERACTIVE, 0.1, agent)
 
 
-def settled(*, waiting: ReadyClass | None = None) -> AfterRun:
+def settled(*, waiting: ReadyClass | None = None) -> RunTransitionResult:
     """SQL took it."""
-    return AfterRun(True, waiting, event_number=3, status=RunStatus.COMPLETED)
+    return RunTransitionResult(True, waiting, event_number=3, status=RunStatus.COMPLETED)
 
 
-def refused(status: RunStatus | None = RunStatus.QUEUED) -> AfterRun:
+def refused(status: RunStatus | None = RunStatus.QUEUED) -> RunTransitionResult:
     """The fence refused it."""
-    return AfterRun(False, None, status=status)
+    return RunTransitionResult(False, None, status=status)
 
 
-def started(session_id: SessionId, token: ClaimToken) -> Started:
+def started(session_id: SessionId, token: ClaimToken) -> StartedRun:
     """SQL has started a run of that session under that token."""
     moment = datetime(2030, 1, 1, tzinfo=UTC)
     workspace = WorkspaceId("default")
@@ -174,7 +174,7 @@ def started(session_id: SessionId, token: ClaimToken) -> Started:
         worker_id=WORKER,
         claim_token=token,
     )
-    return Started(session, run, StartReason.FIRST, 2)
+    return StartedRun(session, run, StartReason.FIRST, 2)
 
 
 class WarmAgent:
@@ -188,15 +188,15 @@ class WarmAgent:
         self._empty = empty
 
     @property
-    def opening(self) -> Opening:
-        return Opening()
+    def resume_info(self) -> ResumeInfo:
+        return ResumeInfo()
 
     def bind(self, *, run_id: str, attempt: int) -> None: ...
 
-    def turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
+    def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         raise AssertionError("not in these tests")
 
-    def alive(self) -> bool:
+    def is_alive(self) -> bool:
         return self.warm
 
     def close(self, grace: timedelta) -> bool:

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from oah.cli.children import execute
+from oah.cli.children import spawn_child
 from tests.support import eventually
 from tests.support.manifests import TREES, build, containers, load, render
 from tests.support.source import ROOT
@@ -23,7 +23,7 @@ def worker_capabilities(deployment):
 def restricted_starter(capabilities):
     def start(words, *, lifeline, env, cwd):
         if words[0] != "worker":
-            return execute(words, lifeline=lifeline, env=env, cwd=cwd)
+            return spawn_child(words, lifeline=lifeline, env=env, cwd=cwd)
         bounding_set = ",".join(["-all", *(f"+{name.lower()}" for name in capabilities)])
         setpriv = ["setpriv", "--no-new-privs", "--inh-caps=-all", f"--bounding-set={bounding_set}"]
         return subprocess.Popen(

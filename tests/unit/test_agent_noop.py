@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgents
+from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
 from oah.errors import NotFound
 from oah.ports.agent import AgentSpec, TurnRequest, TurnStatus
 from oah.testing.turns import HeldTurn
@@ -30,9 +30,9 @@ def request(text: str) -> TurnRequest:
 
 
 def test_noop_says_what_it_was_told_and_stays_warm_until_closed() -> None:
-    agent = NoopAgents().open(spec())
+    agent = NoopAgentFactory().open(spec())
     agent.bind(run_id="r", attempt=2)
-    result = agent.turn(request("hello"), HeldTurn())
+    result = agent.run_turn(request("hello"), HeldTurn())
     assert (result.status, result.output, result.exit_code, result.keep_warm) == (
         TurnStatus.COMPLETED,
         "hello",
@@ -42,19 +42,19 @@ def test_noop_says_what_it_was_told_and_stays_warm_until_closed() -> None:
     assert agent.warm
     assert agent.close(timedelta(0))
     assert not agent.warm
-    assert not agent.alive()
+    assert not agent.is_alive()
 
 
 def test_noop_refuses_and_cancels_like_the_others() -> None:
-    agent = NoopAgents().open(spec())
-    assert agent.turn(request("a\0"), HeldTurn()).error_code == "input_rejected"
+    agent = NoopAgentFactory().open(spec())
+    assert agent.run_turn(request("a\0"), HeldTurn()).error_code == "input_rejected"
     control = HeldTurn()
     control.cancel()
-    assert agent.turn(request("x"), control).status is TurnStatus.CANCELLED
+    assert agent.run_turn(request("x"), control).status is TurnStatus.CANCELLED
 
 
 def test_the_first_factory_that_knows_a_profile_opens_it() -> None:
-    agents = AgentsByProfile(NoopAgents(), NoopAgents())
+    agents = AgentsByProfile(NoopAgentFactory(), NoopAgentFactory())
     assert agents.profiles() == ("noop",)
     assert agents.open(spec()).agent_id == "a"
     with pytest.raises(NotFound) as caught:
@@ -62,4 +62,4 @@ def test_the_first_factory_that_knows_a_profile_opens_it() -> None:
     assert caught.value.code == "unknown_agent"
     assert caught.value.hint == "known agents: noop"
     with pytest.raises(NotFound):
-        NoopAgents().open(spec("shell"))
+        NoopAgentFactory().open(spec("shell"))

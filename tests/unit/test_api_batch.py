@@ -6,12 +6,12 @@ from datetime import UTC, datetime
 
 import pytest
 
-from oah.api.batch import SubmitBatches
+from oah.api.batch import SubmitBatcher
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass, Run, RunClass, RunStatus
 from oah.errors import Conflict, RequestError, Unavailable
-from oah.ports.store import Accepted, NewRun
+from oah.ports.store import AcceptedRun, NewRun
 from oah.ports.telemetry import NullTelemetry
 from oah.services.submit import commit
 from tests.support import eventually
@@ -23,7 +23,7 @@ def new(name: str, session: str = "ses_1") -> NewRun:
     return NewRun(id=RunId(name), workspace_id=WORKSPACE, session_id=SessionId(session), input="x")
 
 
-def accept(run: NewRun) -> Accepted:
+def accept(run: NewRun) -> AcceptedRun:
     now = datetime.now(UTC)
     row = Run(
         id=run.id,
@@ -36,7 +36,7 @@ def accept(run: NewRun) -> Accepted:
         created_at=now,
         queued_at=now,
     )
-    return Accepted(row, Lane("default", "shell"), ReadyClass.INTERACTIVE, None, 1)
+    return AcceptedRun(row, Lane("default", "shell"), ReadyClass.INTERACTIVE, None, 1)
 
 
 class Gate:
@@ -54,13 +54,13 @@ class Gate:
         return [RequestError("bad") if run.id.startswith("bad") else accept(run) for run in runs]
 
 
-def batches(gate, heard=None, most=256) -> SubmitBatches:
-    return SubmitBatches(
+def batches(gate, heard=None, most=256) -> SubmitBatcher:
+    return SubmitBatcher(
         gate, committed=(heard if heard is not None else []).extend, telemetry=NullTelemetry(), most=most
     )
 
 
-def waiting(these: SubmitBatches) -> int:
+def waiting(these: SubmitBatcher) -> int:
     return these.waiting
 
 
@@ -68,7 +68,7 @@ def test_a_lone_caller_commits_at_once():
     gate = Gate()
     gate.open.set()
     [answer] = batches(gate).submit([new("a")])
-    assert isinstance(answer, Accepted)
+    assert isinstance(answer, AcceptedRun)
     assert answer.run.id == "a"
     assert gate.transactions == [["a"]]
 

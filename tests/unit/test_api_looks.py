@@ -9,19 +9,19 @@ from typing import Any
 
 import pytest
 
-from oah.api.looks import Looks
+from oah.api.looks import DispatchStateReader
 from oah.core.model.epoch import EpochState
 from oah.errors import Broken, Unavailable
-from oah.services.explain import Dispatch
+from oah.services.explain import DispatchState
 from tests.support.waiting import eventually
 from tests.support.worker_doubles import Scripted
 
 OPEN = SimpleNamespace(state=EpochState.OPEN)
-AWAY = Dispatch(away=True)
+AWAY = DispatchState(away=True)
 
 
 def broker(*views: Any) -> Any:
-    return Scripted(view=list(views), workers=[[]], leader=["somebody"])
+    return Scripted(read_epoch=list(views), list_workers=[[]], leader=["somebody"])
 
 
 def test_while_the_broker_is_away_one_thread_waits_for_it() -> None:
@@ -33,7 +33,7 @@ def test_while_the_broker_is_away_one_thread_waits_for_it() -> None:
         return OPEN
 
     redis = broker(Unavailable("no answer"), silent)
-    look = Looks(redis)
+    look = DispatchStateReader(redis)
     assert look() == AWAY, "the first finds out"
     with ThreadPoolExecutor(1) as threads:
         tries = threads.submit(look)
@@ -41,8 +41,8 @@ def test_while_the_broker_is_away_one_thread_waits_for_it() -> None:
         assert [look() for _ in range(50)] == [AWAY] * 50, "nobody else waits"
         back.set()
         assert not tries.result(20).away
-    assert redis.called("view") == 2
-    assert not look().away and redis.called("view") == 3
+    assert redis.called("read_epoch") == 2
+    assert not look().away and redis.called("read_epoch") == 3
 
 
 def test_a_broker_that_answers_is_asked_by_all_at_once() -> None:
@@ -52,13 +52,13 @@ def test_a_broker_that_answers_is_asked_by_all_at_once() -> None:
         gate.wait(20)
         return OPEN
 
-    look = Looks(broker(together))
+    look = DispatchStateReader(broker(together))
     with ThreadPoolExecutor(4) as threads:
         assert not any(found.away for found in threads.map(lambda _: look(), range(4)))
 
 
 def test_an_error_of_another_kind_is_raised_and_the_next_one_tries_again() -> None:
-    look = Looks(broker(Broken("garbage"), OPEN))
+    look = DispatchStateReader(broker(Broken("garbage"), OPEN))
     with pytest.raises(Broken):
         look()
     eventually(lambda: not look().away, within=5, what="another try")

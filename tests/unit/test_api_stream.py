@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import pytest
 
 from oah.api import stream as streams
-from oah.api.stream import Feed, Streams, _Stream
+from oah.api.stream import EventBuffer, EventStreams, _Stream
 from oah.core.model.event import Event
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RunStatus
 from oah.ports.telemetry import NullTelemetry
-from oah.services.stream import Subject
+from oah.services.stream import StreamSource
 
 SESSION = SessionId("ses_1")
 RUN = RunId("run_1")
@@ -53,12 +53,12 @@ class Scene:
         self.feed = None
         self.at_subscribe = lambda position: position
         run = sql.run(RUN, None) if of_run else None
-        about = Subject(SESSION, run, sql.seen)
+        about = StreamSource(SESSION, run, sql.seen)
         context = SimpleNamespace(store=SimpleNamespace(runs=sql, sessions=sql, events=sql))
         self.frames = _Stream(self, context, about, after, timedelta(milliseconds=50)).frames()
 
     def subscribe(self, session_id, position):
-        self.feed = Feed()
+        self.feed = EventBuffer()
         return self.feed, self.at_subscribe(position)
 
     def unsubscribe(self, session_id, feed):
@@ -134,7 +134,7 @@ def test_a_reader_that_is_too_slow_is_sent_back_to_sql(monkeypatch, size):
         sql = Sql(1)
         scene = Scene(sql)
         assert await scene.numbers(1) == [1]
-        monkeypatch.setattr(streams, "FEED", size)
+        monkeypatch.setattr(streams, "MAX_BUFFERED_EVENTS", size)
         following = asyncio.ensure_future(scene.numbers(9))
         while scene.feed is None:
             await asyncio.sleep(0)
@@ -190,7 +190,7 @@ def test_deliveries_after_the_loop_has_ended_are_nobodys():
         telemetry=NullTelemetry(),
         keep_alive=timedelta(seconds=1),
     )
-    these = Streams(context)
+    these = EventStreams(context)
     these._deliver([event(1)])
     loop = asyncio.new_event_loop()
     these.attach(loop)

@@ -12,13 +12,19 @@ from typing import Any
 import pytest
 
 from oah.api import subscriptions
-from oah.api.bells import Bells
-from oah.api.mail_render import position, position_of
-from oah.api.subscriptions import Reading, Receiving, Subscriptions, always, until_over
+from oah.api.bells import MailboxNotifier
+from oah.api.mail_render import encode_position, parse_position
+from oah.api.subscriptions import (
+    LongPollReceive,
+    MailboxReadOptions,
+    MailboxSubscriptions,
+    allow_always,
+    allow_while_active,
+)
 from oah.core.model.ids import MailboxId, MessageId
 from oah.core.model.message import Message, Priority
 from oah.errors import LimitReached, NotFound, Unavailable
-from oah.ports.mailboxes import Leased, Watermarks
+from oah.ports.mailboxes import LeasedMessage, Watermarks
 from oah.ports.telemetry import NullTelemetry
 
 BOX = MailboxId("mbx_1")
@@ -41,9 +47,9 @@ class World:
         self.gone = False
         self.watched: list[MailboxId] = []
         self.on_look: Callable[[], None] = lambda: None
-        self.bells = Bells(self, NullTelemetry())  # type: ignore[arg-type]
+        self.bells = MailboxNotifier(self, NullTelemetry())  # type: ignore[arg-type]
         self.bells.attach(asyncio.get_running_loop())
-        self.all = Subscriptions(self, self, self.bells)  # type: ignore[arg-type]
+        self.all = MailboxSubscriptions(self, self, self.bells)  # type: ignore[arg-type]
 
     def monotonic(self) -> float:
         return self.time
@@ -64,9 +70,9 @@ class World:
     def put(self, seq: int, priority: Priority = Priority.NORMAL, *, ring: bool = True) -> None:
         self.rows.append(message(seq, priority))
         if ring:
-            self.bells._ring(BOX)
+            self.bells._notify(BOX)
 
-    def reading(self, **more: Any) -> Reading:
+    def reading(self, **more: Any) -> MailboxReadOptions:
         mailbox = SimpleNamespace(id=BOX, address="here")
         fields: dict[str, Any] = {
             "mailbox": mailbox,
@@ -75,9 +81,9 @@ class World:
             "had": Watermarks(),
             "priorities": ALL,
             "keep_alive": timedelta(seconds=30),
-            "allowed": always,
+            "allowed": allow_always,
         }
-        return Reading(**{**fields, **more})
+        return MailboxReadOptions(**{**fields, **more})
 
 
 class Subscriber:
@@ -111,7 +117,9 @@ def test_readers_at_the_same_place_share_one_look() -> None:
         readers = [Subscriber(world) for _ in range(20)]
         assert await asyncio.gather(*(reader.seqs(1) for reader in readers)) == [[1]] * 20
         following = [asyncio.ensure_future(reader.seqs(1)) for reader in readers]
-        await until(lambda: not world.all._reads and all(not bell.rung for bell in world.bells._boxes[BOX].bells))
+        await until(
+            lambda: not world.all._reads and all(not bell.is_set for bell in world.bells._mailboxes[BOX].signals)
+        )
         await until(lambda: world.looks >= 2)
         world.looks = 0
         world.put(2)
@@ -149,7 +157,7 @@ def test_what_is_more_urgent_overtakes_what_was_read_a_while_ago() -> None:
         reader = Subscriber(world)
         assert await reader.seqs(1) == [1]
         world.put(4, Priority.CRITICAL)
-        world.time += subscriptions.HASTE * 2
+        world.time += subscriptions.STALE_AFTER_CHANGE_SECONDS * 2
         assert await reader.seqs(3) == [4, 2, 3]
 
     play(scenario)
@@ -162,7 +170,7 @@ def test_what_went_while_a_reader_was_slow_is_not_sent() -> None:
         reader = Subscriber(world)
         assert await reader.seqs(1) == [1]
         del world.rows[1]  # it has expired; nobody rings for that
-        world.time += subscriptions.STALE * 2
+        world.time += subscriptions.STALE_SECONDS * 2
         assert await reader.seqs(1) == [3]
 
     play(scenario)
@@ -174,7 +182,7 @@ def test_a_bell_that_rings_all_the_time_starves_nobody() -> None:
             world.put(seq, ring=False)
         reader = Subscriber(world)
         for seq in range(1, 10):
-            world.bells._ring(BOX)
+            world.bells._notify(BOX)
             assert await reader.seqs(1) == [seq]
         assert world.looks == 1
 
@@ -188,7 +196,7 @@ def test_a_lost_ring_is_made_good() -> None:
         assert b"keep-alive" in await anext(reader.frames), "it has looked, and breathes"
         world.put(1, ring=False)
         assert b"keep-alive" in await anext(reader.frames)
-        world.time += subscriptions.LOOK_ANYWAY
+        world.time += subscriptions.SUBSCRIPTION_POLL_SECONDS
         assert await reader.seqs(1) == [1]
 
     play(scenario)
@@ -197,12 +205,12 @@ def test_a_lost_ring_is_made_good() -> None:
 @pytest.mark.parametrize("how", ["gone", "not allowed", "away"])
 def test_how_streams_end(how: str) -> None:
     async def scenario(world: World) -> None:
-        allowed = until_over(lambda: how != "not allowed")
+        allowed = allow_while_active(lambda: how != "not allowed")
         reader = Subscriber(world, allowed=allowed)
         assert b"connected" in await anext(reader.frames)
         waiting = asyncio.ensure_future(anext(reader.frames, None))
         await until(lambda: world.looks == 1 and not world.all._reads)
-        world.time += subscriptions.ALLOWED * 2
+        world.time += subscriptions.ACCESS_CHECK_SECONDS * 2
         if how == "away":
 
             def away() -> None:
@@ -210,7 +218,7 @@ def test_how_streams_end(how: str) -> None:
 
             world.on_look = away
         world.gone = how == "gone"
-        world.bells._ring(BOX)
+        world.bells._notify(BOX)
         last = await asyncio.wait_for(waiting, 10)
         assert (last is not None and b"event: gone" in last) == (how == "gone")
         assert await anext(reader.frames, None) is None
@@ -223,24 +231,24 @@ def test_of_many_that_wait_for_a_group_few_look() -> None:
         store: list[str] = []
         takes = 0
 
-        def take() -> list[Leased]:
+        def take() -> list[LeasedMessage]:
             nonlocal takes
             takes += 1
-            return [Leased(message=message(1), lease_id=store.pop(), attempt=1)] if store else []
+            return [LeasedMessage(message=message(1), lease_id=store.pop(), attempt=1)] if store else []
 
         async def never() -> None:
             await asyncio.Event().wait()
 
-        def receive(group: str) -> asyncio.Task[list[Leased]]:
-            receiving = Receiving(world.bells, world, world.reading(), group)  # type: ignore[arg-type]
-            return asyncio.create_task(receiving.first(take, wait=timedelta(hours=1), hung_up=never))
+        def receive(group: str) -> asyncio.Task[list[LeasedMessage]]:
+            receiving = LongPollReceive(world.bells, world, world.reading(), group)  # type: ignore[arg-type]
+            return asyncio.create_task(receiving.wait_for_messages(take, wait=timedelta(hours=1), hung_up=never))
 
         waiting = [receive("g") for _ in range(30)]
         await until(lambda: takes >= 30)
         takes = 0
         for number in range(30):
             store.append(f"lease {number}")
-            world.bells._ring(BOX)
+            world.bells._notify(BOX)
             await until(lambda: not store)
         leases = [leased.lease_id for task in waiting for leased in await task]
         assert sorted(leases) == sorted(f"lease {number}" for number in range(30)), "each to one"
@@ -252,24 +260,24 @@ def test_of_many_that_wait_for_a_group_few_look() -> None:
 
 def test_readers_are_counted_by_who_they_are() -> None:
     async def scenario(world: World) -> None:
-        with world.bells.reader(BOX, "me", most=1):
+        with world.bells.register_reader(BOX, "me", most=1):
             with pytest.raises(LimitReached):
-                world.bells.admits("me", most=1)
-            world.bells.admits("others", most=1)
-        world.bells.admits("me", most=1)
+                world.bells.check_capacity("me", most=1)
+            world.bells.check_capacity("others", most=1)
+        world.bells.check_capacity("me", most=1)
         world.bells.close()
         with pytest.raises(Unavailable):
-            world.bells.admits("me", most=1)
+            world.bells.check_capacity("me", most=1)
 
     play(scenario)
 
 
 def test_positions() -> None:
     had = Watermarks({Priority.NORMAL: 3, Priority.CRITICAL: 9})
-    text = position(BOX, had)
-    found = position_of(text, BOX)
+    text = encode_position(BOX, had)
+    found = parse_position(text, BOX)
     assert found is not None and {p: n for p, n in found.had.items() if n} == dict(had.had)
-    assert position_of(text, MailboxId("mbx_2")) == Watermarks(), "of another life: from the beginning"
-    assert position_of(None, BOX) == position_of(" ", BOX) == Watermarks()
+    assert parse_position(text, MailboxId("mbx_2")) == Watermarks(), "of another life: from the beginning"
+    assert parse_position(None, BOX) == parse_position(" ", BOX) == Watermarks()
     for wrong in ("5", "a.b.c.d", "mbx_1.1.2", "mbx_1.1.2.3.4", "mbx_1.-1.2.3", "mbx_1.1.2.²", "mbx_1.1.2." + "9" * 19):
-        assert position_of(wrong, BOX) is None, wrong
+        assert parse_position(wrong, BOX) is None, wrong

@@ -12,7 +12,7 @@ import pytest
 from starlette.websockets import WebSocketState
 
 from oah.api import viewing
-from oah.api.rooms import Room
+from oah.api.rooms import TerminalFanout
 from oah.core.dialogue.frames import Frame, Note, decoded
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.errors import Conflict
@@ -64,7 +64,7 @@ class Line:
     async def receive(self) -> Frame | None:
         return await self.frames.get()
 
-    async def keys(self, data: bytes) -> None:
+    async def send_keys(self, data: bytes) -> None:
         self.keyed.append(data)
 
 
@@ -75,7 +75,7 @@ class Desk:
         self.socket, self.line = Socket(), Line()
         self.asked: list[bool] = []
         self.taken = False
-        monkeypatch.setattr(viewing, "place_of", lambda *_: object())
+        monkeypatch.setattr(viewing, "locate_terminal", lambda *_: object())
         quiet: Callable[..., int] = lambda *_, **__: 1  # noqa: E731
         context = SimpleNamespace(
             lines=SimpleNamespace(keyboard=self._keyboard),
@@ -83,15 +83,19 @@ class Desk:
             broker=SimpleNamespace(publish=quiet),
             telemetry=SimpleNamespace(count=quiet),
         )
-        self.room = Room(cast(Any, context), SessionId("s"))
+        self.room = TerminalFanout(cast(Any, context), SessionId("s"))
         self.room.connected = True
         self.bind("run_1", 0)
         rooms = SimpleNamespace(closing=False, count=quiet)
         run = SimpleNamespace(id="run_1")
-        wish = viewing.Wish(run=cast(Any, run), workspace_id=WorkspaceId("w"), by="ann", write=True, takeover=takeover)
+        wish = viewing.ViewerOptions(
+            run=cast(Any, run), workspace_id=WorkspaceId("w"), by="ann", write=True, takeover=takeover
+        )
         woken = asyncio.Event()
         self.room.viewers.add(woken)
-        self.view = viewing.View(cast(Any, self.socket), cast(Any, context), cast(Any, rooms), self.room, woken, wish)
+        self.view = viewing.TerminalViewer(
+            cast(Any, self.socket), cast(Any, context), cast(Any, rooms), self.room, woken, wish
+        )
 
     def bind(self, run_id: str, offset: int) -> None:
         self.room.notes["bound"] = Note("bound", {"run_id": run_id, "attempt": 1, "offset": offset})
@@ -130,19 +134,19 @@ def test_who_comes_back_after_its_line_broke_takes_over_from_nobody(monkeypatch:
 def test_keys_of_a_writer_that_lags_behind_reach_no_other_run(monkeypatch: pytest.MonkeyPatch) -> None:
     async def play() -> None:
         desk = Desk(monkeypatch)
-        desk.view._generation, desk.view._at = desk.room.generation, 0
-        desk.room.tape.append(b"x")
+        desk.view._generation, desk.view._offset = desk.room.generation, 0
+        desk.room.buffer.append(b"x")
         task = asyncio.create_task(desk.view.run())
-        await desk.until(lambda: desk.view._keyboard is not None and desk.view._at == 1)
+        await desk.until(lambda: desk.view._write_connection is not None and desk.view._offset == 1)
         desk.socket.typed.put_nowait(b"for this run")
         await desk.until(lambda: desk.line.keyed)
         desk.socket.reads.clear()  # a slow reader: the terminal goes on to another run before it has seen all
-        desk.room.tape.append(b"y" * 200_000)
+        desk.room.buffer.append(b"y" * 200_000)
         desk.bind("run_2", 200_001)
         before = desk.socket.pieces
         desk.room.wake()
         await desk.until(lambda: desk.socket.pieces > before)
-        assert desk.view._lit, "there is more for it to see"
+        assert desk.view._has_terminal, "there is more for it to see"
         desk.socket.typed.put_nowait(b"rm -r .")
         await desk.until(desk.socket.typed.empty)
         for _ in range(10):

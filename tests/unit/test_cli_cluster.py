@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 import yaml
 
-from oah.cli.cluster import AFTER_DRAIN_SECONDS, judge_cluster, judge_election, judge_pods
+from oah.cli.cluster import AFTER_DRAIN_SECONDS, check_cluster, check_election, check_pod_template
 from oah.cli.findings import Level
-from oah.ports.cluster import ClusterFacts, WorkloadFacts
+from oah.ports.cluster import ClusterDiagnostics, WorkloadDiagnostics
 from oah.settings import ControllerSettings, KubernetesSettings, Settings, WorkerSettings
 from tests.support.source import ROOT, name
 
@@ -26,7 +26,7 @@ def drain(seconds: str) -> dict[str, Any]:
 
 
 def said(spec: dict[str, Any], *, then: str = "requeue") -> dict[str, tuple[str, str]]:
-    found = judge_pods(spec, drain=DRAIN, then=then)
+    found = check_pod_template(spec, drain=DRAIN, then=then)
     return {each.check: (str(each.level), each.message) for each in found}
 
 
@@ -54,7 +54,9 @@ def test_the_grace_of_pods_and_the_drain_of_workers_agree(spec: dict[str, Any], 
 
 
 def test_the_grace_that_is_advised_is_enough() -> None:
-    [found] = [each for each in judge_pods(template(5, env=(drain("10.5"),)), drain=DRAIN, then="requeue") if each.hint]
+    [found] = [
+        each for each in check_pod_template(template(5, env=(drain("10.5"),)), drain=DRAIN, then="requeue") if each.hint
+    ]
     advised = int(str(found.hint).rpartition(" ")[2])
     assert said(template(advised, env=(drain("10.5"),)))["stop_grace"][0] == "ok"
     assert said(template(advised - 1, env=(drain("10.5"),)))["stop_grace"][0] == "error"
@@ -97,7 +99,7 @@ def test_our_own_workers_have_the_time_that_they_need_and_their_pods_names() -> 
     workers = [each for each in _documents() if each[1]["metadata"].get("labels", {}).get("process") == "worker"]
     assert workers
     for path, each in workers:
-        found = list(judge_pods(each["spec"]["template"]["spec"], drain=DRAIN, then="requeue"))
+        found = list(check_pod_template(each["spec"]["template"]["spec"], drain=DRAIN, then="requeue"))
         assert [one.check for one in found] == ["stop_grace"], name(path)
         assert found[0].level is Level.OK, name(path)
 
@@ -105,23 +107,28 @@ def test_our_own_workers_have_the_time_that_they_need_and_their_pods_names() -> 
 def test_what_a_stop_takes_behind_the_drain_is_counted() -> None:
     from oah.worker import stopping
 
-    parts = stopping.CLAIMS_END + stopping.FLUSH_ENDS + stopping.HOOKS_END + stopping.PARTS_END
+    parts = (
+        stopping.CLAIM_TIMEOUT_SECONDS
+        + stopping.FLUSH_TIMEOUT_SECONDS
+        + stopping.HOOK_TIMEOUT_SECONDS
+        + stopping.JOIN_TIMEOUT_SECONDS
+    )
     assert parts < AFTER_DRAIN_SECONDS
 
 
 def test_rights_the_lease_and_workloads_are_judged() -> None:
-    facts = ClusterFacts(
+    facts = ClusterDiagnostics(
         "https://10.0.0.1:443",
         "fleet",
         missing=("patch pods", "create leases.coordination.k8s.io"),
         elects=True,
         holder=None,
         workloads=(
-            WorkloadFacts("default", kind="StatefulSet", name="w", size=4, ready=3, template=template()),
-            WorkloadFacts("gpu", trouble="Deployment gpu in namespace fleet: there is none"),
+            WorkloadDiagnostics("default", kind="StatefulSet", name="w", size=4, ready=3, template=template()),
+            WorkloadDiagnostics("gpu", trouble="Deployment gpu in namespace fleet: there is none"),
         ),
     )
-    found = [(str(each.level), each.check) for each in judge_cluster(facts, Settings())]
+    found = [(str(each.level), each.check) for each in check_cluster(facts, Settings())]
     assert found == [
         ("ok", "kubernetes"),
         ("error", "rbac"),
@@ -131,8 +138,8 @@ def test_rights_the_lease_and_workloads_are_judged() -> None:
         ("ok", "stop_grace"),
         ("error", "workload_gpu"),
     ]
-    good = ClusterFacts("https://x", "fleet", elects=True, holder="controller-1")
-    assert all(each.level is Level.OK for each in judge_cluster(good, Settings()))
+    good = ClusterDiagnostics("https://x", "fleet", elects=True, holder="controller-1")
+    assert all(each.level is Level.OK for each in check_cluster(good, Settings()))
 
 
 @pytest.mark.parametrize(("timeout", "warns"), [(3, False), (5, False), (5.1, True)])
@@ -140,5 +147,5 @@ def test_requests_that_hang_leave_the_leader_its_lease(timeout: float, warns: bo
     settings = Settings(
         controller=ControllerSettings(election="kubernetes"), kubernetes=KubernetesSettings(timeout_seconds=timeout)
     )
-    assert bool(list(judge_election(settings))) == warns
-    assert not list(judge_election(Settings(kubernetes=KubernetesSettings(timeout_seconds=timeout))))
+    assert bool(list(check_election(settings))) == warns
+    assert not list(check_election(Settings(kubernetes=KubernetesSettings(timeout_seconds=timeout))))

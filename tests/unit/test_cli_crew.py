@@ -9,12 +9,12 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from oah.adapters.processes.roster import Roster
+from oah.adapters.processes.roster import PoolStateFile
 from oah.adapters.processes.target import ProcessTarget
 from oah.cli import fleet as fleet_module
 from oah.cli.children import ChildSpec
-from oah.cli.crew import Between, Crew, Workers, scaled_by
-from oah.cli.fleet import Fleet, Plan
+from oah.cli.crew import LocalWorkerPool, WorkerRange, WorkerRangeParam, build_scaling_env
+from oah.cli.fleet import LocalStack, StackPlan
 from oah.cli.main import oah
 from oah.settings import Settings
 
@@ -43,31 +43,32 @@ class FakeChild:
 
 
 @pytest.fixture
-def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Fleet:
-    monkeypatch.setattr(fleet_module, "Child", FakeChild)
-    made = Fleet(Plan(data_dir=tmp_path, workers=2, clean=True), sink=lambda *_: None)
+def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalStack:
+    monkeypatch.setattr(fleet_module, "SupervisedProcess", FakeChild)
+    made = LocalStack(StackPlan(data_dir=tmp_path, workers=2, clean=True), sink=lambda *_: None)
     made.start()
     return made
 
 
 @pytest.mark.parametrize(
-    ("said", "found"), [("3", Between(3, 3)), ("0..4", Between(0, 4)), ("2..2", Between(2, 2)), ("0", Between(0, 0))]
+    ("said", "found"),
+    [("3", WorkerRange(3, 3)), ("0..4", WorkerRange(0, 4)), ("2..2", WorkerRange(2, 2)), ("0", WorkerRange(0, 0))],
 )
-def test_how_many_is_a_number_or_a_range(said: str, found: Between) -> None:
-    assert Workers(most=64).convert(said, None, None) == found
+def test_how_many_is_a_number_or_a_range(said: str, found: WorkerRange) -> None:
+    assert WorkerRangeParam(most=64).convert(said, None, None) == found
     assert found.elastic is (said == "0..4")
 
 
 @pytest.mark.parametrize("said", ["", "x", "4..1", "-1", "1..", "..3", "1..65", "1...3", "65"])
 def test_anything_else_is_a_usage_error(said: str) -> None:
     with pytest.raises(click.BadParameter):
-        Workers(most=64).convert(said, None, None)
+        WorkerRangeParam(most=64).convert(said, None, None)
     result = CliRunner().invoke(oah, ["up", "--workers", said])
     assert result.exit_code == 2
 
 
 def test_a_controller_is_told_what_to_scale(tmp_path: Path) -> None:
-    told = scaled_by(Between(1, 6), Settings(data_dir=tmp_path, worker={"pool": "gpu"}))
+    told = build_scaling_env(WorkerRange(1, 6), Settings(data_dir=tmp_path, worker={"pool": "gpu"}))
     assert told == {
         "OAH_SCALE__TARGET": "processes",
         "OAH_SCALE__POOL": "gpu",
@@ -76,10 +77,10 @@ def test_a_controller_is_told_what_to_scale(tmp_path: Path) -> None:
     }
 
 
-def test_the_roster_is_followed_and_told_who_runs(fleet: Fleet, tmp_path: Path) -> None:
+def test_the_roster_is_followed_and_told_who_runs(fleet: LocalStack, tmp_path: Path) -> None:
     said: list[str] = []
-    crew = Crew(fleet, Roster(tmp_path, "default"), said.append, count=2, prefix="worker")
-    target = ProcessTarget(Roster(tmp_path, "default"))
+    crew = LocalWorkerPool(fleet, PoolStateFile(tmp_path, "default"), said.append, count=2, prefix="worker")
+    target = ProcessTarget(PoolStateFile(tmp_path, "default"))
     crew()
     state = target.read()
     assert (state.settled, set(state.members)) == (True, {"worker-1", "worker-2"})
@@ -104,11 +105,11 @@ def test_the_roster_is_followed_and_told_who_runs(fleet: Fleet, tmp_path: Path) 
     crew.close()
 
 
-def test_one_that_crashes_is_still_a_member(fleet: Fleet, tmp_path: Path) -> None:
-    crew = Crew(fleet, Roster(tmp_path, "default"), lambda _: None, count=2, prefix="worker")
+def test_one_that_crashes_is_still_a_member(fleet: LocalStack, tmp_path: Path) -> None:
+    crew = LocalWorkerPool(fleet, PoolStateFile(tmp_path, "default"), lambda _: None, count=2, prefix="worker")
     crew()
     fleet["worker-2"].running = False  # type: ignore[misc]
     crew()
-    state = ProcessTarget(Roster(tmp_path, "default")).read()
+    state = ProcessTarget(PoolStateFile(tmp_path, "default")).read()
     assert (state.size, state.settled, state.members["worker-2"]) == (2, False, "starting")
     crew.close()

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from oah.cli import demo
-from oah.cli.board import summary
-from oah.cli.story import Story
+from oah.cli.board import format_summary
+from oah.cli.story import DemoState
 
 
 class Client:
@@ -55,8 +55,8 @@ def _run(run_id: str, status: str = "completed", **more: Any) -> dict[str, Any]:
     }
 
 
-def _story(**more: Any) -> Story:
-    story = Story(Path("/nowhere"), sessions={"ses_1": "shell"}, runs=["v", "r"], victim="v", **more)
+def _story(**more: Any) -> DemoState:
+    story = DemoState(Path("/nowhere"), sessions={"ses_1": "shell"}, runs=["v", "r"], victim="v", **more)
     story.seen = {"v": _run("v", attempt=2), "r": _run("r")}
     return story
 
@@ -66,7 +66,7 @@ KILLED = {"killed_worker": "worker-1", "killed_id": "worker-1.a"}
 
 
 def test_all_is_well() -> None:
-    assert demo.faults(Client(GOOD), _story(**KILLED)) == []  # type: ignore[arg-type]
+    assert demo.find_failures(Client(GOOD), _story(**KILLED)) == []  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -79,16 +79,16 @@ def test_all_is_well() -> None:
     ],
 )
 def test_a_kill_without_a_recovery_fails_the_demo(client: Client, words: str) -> None:
-    [fault] = demo.faults(client, _story(**KILLED))  # type: ignore[arg-type]
+    [fault] = demo.find_failures(client, _story(**KILLED))  # type: ignore[arg-type]
     assert words in fault
 
 
 def test_no_kill_and_a_failed_run_fail_the_demo() -> None:
-    [fault] = demo.faults(Client(GOOD), _story())  # type: ignore[arg-type]
+    [fault] = demo.find_failures(Client(GOOD), _story())  # type: ignore[arg-type]
     assert "no worker was killed" in fault
     story = _story(**KILLED)
     story.seen["r"] = _run("r", "failed", error={"code": "x", "message": "broken"})
-    [fault] = demo.faults(Client(GOOD), story)  # type: ignore[arg-type]
+    [fault] = demo.find_failures(Client(GOOD), story)  # type: ignore[arg-type]
     assert fault == "r failed broken"
 
 
@@ -103,7 +103,7 @@ def test_the_worker_that_works_is_killed_once_and_started_again_after_the_recove
     def step(seconds: float, **victim: Any) -> None:
         now[0] += seconds
         story.seen["v"] = _run("v", **victim)
-        demo.act(fleet, Client(GOOD), story, said.append)  # type: ignore[arg-type]
+        demo.advance_scenario(fleet, Client(GOOD), story, said.append)  # type: ignore[arg-type]
 
     step(0, status="queued")
     step(1, status="running", worker_id="worker-2.b")
@@ -121,7 +121,7 @@ def test_the_worker_that_works_is_killed_once_and_started_again_after_the_recove
 
 
 def test_the_summary_counts() -> None:
-    text = "\n".join(summary(_story(**KILLED, recovered_after=6.4), took=19.4))
+    text = "\n".join(format_summary(_story(**KILLED, recovered_after=6.4), took=19.4))
     assert "2 runs in 1 sessions: 2 completed" in text
     assert "median 1.00 s" in text
     assert "worker-1 was killed; 1 run(s) recovered, the watched one after 6.4 s" in text

@@ -8,20 +8,20 @@ import pytest
 from click.testing import CliRunner
 
 from oah.cli.connection import Connection
-from oah.cli.doctor import judge_cordons, judge_fleet, judge_leader, judge_queue
+from oah.cli.doctor import check_cordons, check_leader, check_queue, check_workers
 from oah.cli.findings import (
     ClockReading,
     Finding,
     Level,
-    judge_broker,
-    judge_clocks,
-    judge_platform,
-    judge_settings,
-    judge_store,
+    check_broker,
+    check_clocks,
+    check_platform,
+    check_settings,
+    check_store,
 )
 from oah.cli.main import oah
-from oah.cli.sizing import judge_scaling
-from oah.cli.stuck import judge_diagnosis
+from oah.cli.sizing import check_scaling
+from oah.cli.stuck import check_diagnosis
 from oah.client import Client
 from oah.settings import Settings
 
@@ -38,7 +38,7 @@ def _bad(findings) -> list[tuple[str, str]]:
 
 
 def test_the_defaults_do_not_contradict_each_other() -> None:
-    assert list(judge_settings(Settings(), [])) == [Finding("settings", Level.OK, "no contradictions")]
+    assert list(check_settings(Settings(), [])) == [Finding("settings", Level.OK, "no contradictions")]
 
 
 @pytest.mark.parametrize(
@@ -62,21 +62,21 @@ def test_the_defaults_do_not_contradict_each_other() -> None:
     ],
 )
 def test_contradicting_settings(settings: dict, level: str, words: str) -> None:
-    found = _bad(judge_settings(Settings(**settings), []))
+    found = _bad(check_settings(Settings(**settings), []))
     assert len(found) == 1
     assert found[0][0] == level
     assert words in found[0][1]
 
 
 def test_a_name_that_means_nothing() -> None:
-    assert _bad(judge_settings(Settings(), ["OAH_WORKERS__SLOTS"])) == [("warning", "OAH_WORKERS__SLOTS means nothing")]
+    assert _bad(check_settings(Settings(), ["OAH_WORKERS__SLOTS"])) == [("warning", "OAH_WORKERS__SLOTS means nothing")]
 
 
 def test_a_data_directory_that_others_may_read(tmp_path) -> None:
     tmp_path.chmod(0o755)
-    assert "chmod 700" in str(list(judge_platform(Settings(data_dir=tmp_path)))[-1].hint)
+    assert "chmod 700" in str(list(check_platform(Settings(data_dir=tmp_path)))[-1].hint)
     tmp_path.chmod(0o700)
-    assert not _bad(judge_platform(Settings(data_dir=tmp_path)))
+    assert not _bad(check_platform(Settings(data_dir=tmp_path)))
 
 
 GOOD_BROKER = {"redis_version": "7.0.15", "maxmemory_policy": "noeviction", "maxmemory": "0", "used_memory": "1"}
@@ -93,16 +93,16 @@ GOOD_BROKER = {"redis_version": "7.0.15", "maxmemory_policy": "noeviction", "max
     ],
 )
 def test_a_broker_that_is_not_as_it_should_be(change: dict, check: str, level: str) -> None:
-    assert not _bad(judge_broker(GOOD_BROKER))
-    found = [f for f in judge_broker(GOOD_BROKER | change) if f.level is not Level.OK]
+    assert not _bad(check_broker(GOOD_BROKER))
+    found = [f for f in check_broker(GOOD_BROKER | change) if f.level is not Level.OK]
     assert [(f.check, str(f.level)) for f in found] == [(check, level)]
 
 
 def test_a_database_that_may_lose_accepted_runs() -> None:
-    assert not _bad(judge_store({"dialect": "sqlite", "synchronous": "FULL"}))
-    assert _bad(judge_store({"dialect": "sqlite", "synchronous": "NORMAL"}))
-    assert not _bad(judge_store({"dialect": "postgresql", "fsync": "on", "synchronous_commit": "on"}))
-    assert _bad(judge_store({"dialect": "postgresql", "fsync": "off", "synchronous_commit": "on"}))
+    assert not _bad(check_store({"dialect": "sqlite", "synchronous": "FULL"}))
+    assert _bad(check_store({"dialect": "sqlite", "synchronous": "NORMAL"}))
+    assert not _bad(check_store({"dialect": "postgresql", "fsync": "on", "synchronous_commit": "on"}))
+    assert _bad(check_store({"dialect": "postgresql", "fsync": "off", "synchronous_commit": "on"}))
 
 
 def test_clocks() -> None:
@@ -111,9 +111,9 @@ def test_clocks() -> None:
     behind = ClockReading("redis", 100.0, 40.0, 100.1)
     unproven = ClockReading("redis", 100.0, 100.05, 100.1)
     assert [reading.offset for reading in (near, behind, unproven)] == pytest.approx([0.1, -60.0, 0.0])
-    found = list(judge_clocks([near, far], steps={}, margin=1.0))
+    found = list(check_clocks([near, far], steps={}, margin=1.0))
     assert [(f.check, str(f.level)) for f in found] == [("clock_redis", "ok"), ("clock_database", "warning")]
-    found = list(judge_clocks([near], steps={"redis": -2.0}, margin=1.0))
+    found = list(check_clocks([near], steps={"redis": -2.0}, margin=1.0))
     assert found[0].level is Level.ERROR
 
 
@@ -122,25 +122,25 @@ def test_clocks() -> None:
 
 def test_the_fleet() -> None:
     worker = {"slots": 4, "version": "0.1.0"}
-    assert not _bad(judge_fleet([worker]))
-    assert [level for level, _ in _bad(judge_fleet([]))] == ["error"]
-    assert [level for level, _ in _bad(judge_fleet([{**worker, "cordoned": True}]))] == ["error"]
+    assert not _bad(check_workers([worker]))
+    assert [level for level, _ in _bad(check_workers([]))] == ["error"]
+    assert [level for level, _ in _bad(check_workers([{**worker, "cordoned": True}]))] == ["error"]
     short = {**worker, "pressure": ["memory"]}
-    assert [level for level, _ in _bad(judge_fleet([worker, short]))] == ["warning"]
-    assert [level for level, _ in _bad(judge_fleet([short, {**short, "pressure": ["disk"]}]))] == ["error"]
-    [(level, words)] = _bad(judge_fleet([worker, {**worker, "version": "0.0.9"}, worker]))
+    assert [level for level, _ in _bad(check_workers([worker, short]))] == ["warning"]
+    assert [level for level, _ in _bad(check_workers([short, {**short, "pressure": ["disk"]}]))] == ["error"]
+    [(level, words)] = _bad(check_workers([worker, {**worker, "version": "0.0.9"}, worker]))
     assert level == "warning" and "1 of 0.0.9, 2 of 0.1.0" in words
-    assert not _bad(judge_leader({"leader": "c.1"}))
-    assert _bad(judge_leader({"leader": None}))
-    assert not _bad(judge_queue({"uniqueReadySessionCount": 2, "readySessionCount": 2}))
-    assert _bad(judge_queue({"uniqueReadySessionCount": 2, "readySessionCount": 1}))
-    assert _bad(judge_queue({"staleReadySessionCount": 1}))
+    assert not _bad(check_leader({"leader": "c.1"}))
+    assert _bad(check_leader({"leader": None}))
+    assert not _bad(check_queue({"uniqueReadySessionCount": 2, "readySessionCount": 2}))
+    assert _bad(check_queue({"uniqueReadySessionCount": 2, "readySessionCount": 1}))
+    assert _bad(check_queue({"staleReadySessionCount": 1}))
 
 
 def test_who_is_cordoned_by_name() -> None:
     kept = {"name": "w", "host": "ant", "alive": True}
-    assert not list(judge_cordons([])) and not _bad(judge_cordons([kept]))
-    [(level, words)] = _bad(judge_cordons([kept, {**kept, "name": "v", "alive": False}]))
+    assert not list(check_cordons([])) and not _bad(check_cordons([kept]))
+    [(level, words)] = _bad(check_cordons([kept, {**kept, "name": "v", "alive": False}]))
     assert level == "warning" and "v on ant" in words and "w on ant" not in words
 
 
@@ -209,7 +209,7 @@ def test_sizes(change: dict, level: str | None, words: str) -> None:
     decision = {"pool": "gpu", "at": "2026-01-02T10:00:00Z", "target": "kubernetes", "outcome": "scaled", "desired": 3}
     decision |= {"inputs": {"maximum": 8}, "detail": {}, "going": {}} | change
     older = {**decision, "outcome": "failed", "detail": {"error": "of yesterday"}}
-    [finding] = judge_scaling([{"pool": "gpu", "ready": 5}], [decision, older], now=NOW)
+    [finding] = check_scaling([{"pool": "gpu", "ready": 5}], [decision, older], now=NOW)
     assert (None if finding.level is Level.OK else str(finding.level)) == level
     assert words in finding.message
 
@@ -246,14 +246,14 @@ def _one(run: str | None, session: str = "s1", seconds: float = 200.0) -> dict:
     ],
 )
 def test_what_does_not_move_is_named_with_what_to_do(document: dict, check: str, level: str, words: list[str]) -> None:
-    [finding] = judge_diagnosis(document)
+    [finding] = check_diagnosis(document)
     assert (finding.check, str(finding.level)) == (check, level)
     for word in words:
         assert word in f"{finding.message} {finding.hint}"
 
 
 def test_long_lists_are_cut_and_nothing_stuck_is_well() -> None:
-    [finding] = judge_diagnosis({"silent": [_one(f"r{n}") for n in range(9)]})
+    [finding] = check_diagnosis({"silent": [_one(f"r{n}") for n in range(9)]})
     assert finding.message.endswith("r4 (since 3m) …")
-    [well] = judge_diagnosis({})
+    [well] = check_diagnosis({})
     assert (well.check, well.level) == ("stuck", Level.OK)

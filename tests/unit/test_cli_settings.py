@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from oah.cli.arguments import DURATION
 from oah.cli.configuration import mask_url
-from oah.cli.connection import Connection, api_key, load_settings
+from oah.cli.connection import Connection, load_settings, resolve_api_key
 from oah.cli.main import oah
 from oah.errors import InvalidRequest
 
@@ -30,20 +30,20 @@ def _admin_key(tmp_path) -> None:
 @pytest.mark.parametrize("url", ["http://127.0.0.1:8787", "http://localhost:1", "http://[::1]:8787"])
 def test_the_admin_key_of_this_machine_opens_this_machine(tmp_path, url: str) -> None:
     _admin_key(tmp_path)
-    assert api_key(load_settings(), url) == "oahk_secret"
+    assert resolve_api_key(load_settings(), url) == "oahk_secret"
 
 
 @pytest.mark.parametrize("url", ["https://oah.example.org", "http://127.0.0.1.example.org", "http://10.0.0.1:8787"])
 def test_the_admin_key_is_never_sent_to_another_machine(tmp_path, url: str) -> None:
     _admin_key(tmp_path)
-    assert api_key(load_settings(), url) is None
+    assert resolve_api_key(load_settings(), url) is None
 
 
 def test_a_key_that_was_given_wins(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     _admin_key(tmp_path)
     monkeypatch.setenv("OAH_API_KEY", "mine")
-    assert api_key(load_settings(), "http://127.0.0.1:8787") == "mine"
-    assert api_key(load_settings(), "https://oah.example.org") == "mine"
+    assert resolve_api_key(load_settings(), "http://127.0.0.1:8787") == "mine"
+    assert resolve_api_key(load_settings(), "https://oah.example.org") == "mine"
 
 
 def test_the_address(monkeypatch: pytest.MonkeyPatch) -> None:

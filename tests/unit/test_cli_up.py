@@ -3,8 +3,8 @@
 import pytest
 
 from oah.cli.failures import Exit
-from oah.cli.fleet import Death
-from oah.cli.up import hopeless
+from oah.cli.fleet import ChildExit
+from oah.cli.up import check_startup_failure
 
 
 @pytest.mark.parametrize(
@@ -21,5 +21,5 @@ from oah.cli.up import hopeless
 def test_refused_settings_and_the_third_death_in_a_row_are_the_end(
     exit_code: int, in_a_row: int, ends: Exit | None, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert hopeless(Death("api", exit_code, in_a_row, 0.5, ())) is ends
+    assert check_startup_failure(ChildExit("api", exit_code, in_a_row, 0.5, ())) is ends
     assert ("error: api" in capsys.readouterr().err) is (ends is not None)

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from oah.client import governance
-from oah.client.governance import GONE_SECONDS, GovernanceCalls
+from oah.client.governance import MISSING_WORKER_SECONDS, WorkerCalls
 
 
-class Looks(GovernanceCalls):
+class Looks(WorkerCalls):
     """A registry that says something else at each look; the last stays. A look takes a second."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *looks: list[dict[str, Any]]) -> None:
@@ -39,7 +39,7 @@ def test_a_registry_that_was_emptied_is_no_end_of_work(
     assert client.now == 5
 
 
-@pytest.mark.parametrize(("last", "after"), [(worker(), 0), (worker(busy=1), GONE_SECONDS)])
+@pytest.mark.parametrize(("last", "after"), [(worker(), 0), (worker(busy=1), MISSING_WORKER_SECONDS)])
 def test_one_that_reports_no_more_is_gone(monkeypatch: pytest.MonkeyPatch, last: dict[str, Any], after: float) -> None:
     client = Looks(monkeypatch, [last], [])
     client.wait_drained(["w.1"], timeout=60)

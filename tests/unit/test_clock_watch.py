@@ -7,8 +7,8 @@ import pytest
 from oah.core.policy.clocks import Rules
 from oah.errors import Unavailable
 from oah.ports.telemetry import NullTelemetry
-from oah.services.clocks import WatchClocks
-from oah.services.decisions import Decisions
+from oah.services.clocks import ClockMonitor
+from oah.services.decisions import DecisionLog
 from tests.support.clock import StillClock
 
 RULES = Rules(lease=timedelta(seconds=6), margin=timedelta(seconds=1))
@@ -28,13 +28,13 @@ class Server:
         return self._clock.boottime() + self.step
 
 
-def watching() -> tuple[WatchClocks, StillClock, Server, Server]:
+def watching() -> tuple[ClockMonitor, StillClock, Server, Server]:
     """A leader whose first lease is over, with a look every second of it."""
     clock = StillClock()
     database, redis = Server(clock), Server(clock)
-    watch = WatchClocks(database, redis, clock, NullTelemetry(), RULES, Decisions(clock))  # type: ignore[arg-type]
+    watch = ClockMonitor(database, redis, clock, NullTelemetry(), RULES, DecisionLog(clock))  # type: ignore[arg-type]
     for _ in range(8):
-        watch.keep_watch()
+        watch.poll()
         clock.seconds += 1
     assert not watch.on_hold()
     return watch, clock, database, redis
@@ -44,7 +44,7 @@ def test_a_step_is_seen_although_nothing_was_judged_before() -> None:
     """HB4: after a quiet hour the Redis host jumps a minute ahead, and the first judgement is about that minute."""
     watch, clock, _, redis = watching()
     redis.step = 60
-    assert watch.look()
+    assert watch.check()
     clock.seconds += 5.9
     assert watch.on_hold()
     clock.seconds += 0.2
@@ -57,7 +57,7 @@ def test_without_the_watch_the_first_judgement_has_nothing_to_compare_with() -> 
     watch.begin()
     clock.seconds += 7
     redis.step = 60
-    assert not watch.look()
+    assert not watch.check()
 
 
 def test_a_database_that_was_away_makes_nobody_an_orphan_for_a_lease() -> None:
@@ -67,10 +67,10 @@ def test_a_database_that_was_away_makes_nobody_an_orphan_for_a_lease() -> None:
     for _ in range(4):
         clock.seconds += 1
         with pytest.raises(Unavailable):
-            watch.keep_watch()
+            watch.poll()
     database.away = False
     clock.seconds += 1
-    assert watch.keep_watch()
+    assert watch.poll()
     clock.seconds += 5.9
     assert watch.on_hold()
     clock.seconds += 0.2
@@ -83,12 +83,12 @@ def test_an_absence_of_redis_or_a_short_one_of_the_database_holds_nothing() -> N
     for _ in range(20):
         clock.seconds += 1
         with pytest.raises(Unavailable):
-            watch.keep_watch()
+            watch.poll()
     redis.away = False
     database.away = True
     clock.seconds += 1
     with pytest.raises(Unavailable):
-        watch.keep_watch()
+        watch.poll()
     database.away = False
     clock.seconds += 1
-    assert not watch.keep_watch()
+    assert not watch.poll()

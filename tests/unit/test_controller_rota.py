@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.controller.duties import Acting, Duty, Rota
+from oah.controller.duties import LeaderStepTracker, PeriodicRunner, PeriodicTask
 from oah.errors import EpochMismatch, Unavailable
 from oah.runtime.leadership import Leadership
 from tests.support.clock import StillClock
@@ -26,13 +26,13 @@ class Calls(list[str]):
         super().__init__()
         self.fail: dict[str, Exception] = {}
 
-    def duty(self, name: str, every: float) -> Duty:
+    def duty(self, name: str, every: float) -> PeriodicTask:
         def do() -> None:
             self.append(name)
             if name in self.fail:
                 raise self.fail[name]
 
-        return Duty(name, timedelta(seconds=every), do)
+        return PeriodicTask(name, timedelta(seconds=every), do)
 
     def taken(self) -> list[str]:
         names = list(self)
@@ -40,9 +40,9 @@ class Calls(list[str]):
         return names
 
 
-def _rota(calls: Calls, clock: StillClock, keeper: Keeper, leads: list[bool]) -> Rota:
+def _rota(calls: Calls, clock: StillClock, keeper: Keeper, leads: list[bool]) -> PeriodicRunner:
     duties = [calls.duty("epoch", 0), calls.duty("sweep", 0), calls.duty("audit", 15), calls.duty("measure", 5)]
-    return Rota(duties, clock, keeper, going_on=lambda: leads[0])  # type: ignore[arg-type]
+    return PeriodicRunner(duties, clock, keeper, going_on=lambda: leads[0])  # type: ignore[arg-type]
 
 
 def test_everything_at_first_then_as_often_as_asked() -> None:
@@ -103,7 +103,7 @@ def test_a_new_leadership_owes_everything() -> None:
 class Lease:
     """A leader lease that nobody contests."""
 
-    def lead(self, holder: str, *, lease: timedelta) -> bool:
+    def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         return True
 
     def resign(self, holder: str) -> None: ...
@@ -112,7 +112,7 @@ class Lease:
 def _leadership(clock: StillClock) -> Leadership:
     leadership = Leadership(Lease(), "a", clock=clock, lease=timedelta(seconds=15))
     leadership.campaign()
-    assert leadership.leads()
+    assert leadership.is_leader()
     return leadership
 
 
@@ -120,29 +120,29 @@ def _leadership(clock: StillClock) -> Leadership:
 def test_a_long_pass_keeps_the_lease_while_it_takes_steps_and_loses_it_when_it_hangs(steps: bool) -> None:
     clock = StillClock()
     leadership = _leadership(clock)
-    acting = Acting(leadership)
+    acting = LeaderStepTracker(leadership)
     led: list[bool] = []
 
     def work() -> None:
         for _ in range(4):
             clock.seconds += 6
             if steps:
-                acting.going_on()
+                acting.checkpoint()
             leadership.campaign()
-            led.append(leadership.leads())
+            led.append(leadership.is_leader())
 
-    acting.only(work)()
+    acting.leader_only(work)()
     assert led == ([True] * 4 if steps else [True, True, False, False])
 
 
 def test_nothing_is_done_and_nothing_hangs_without_the_lease() -> None:
     clock = StillClock()
     leadership = _leadership(clock)
-    acting = Acting(leadership)
-    acting.only(lambda: None)()
+    acting = LeaderStepTracker(leadership)
+    acting.leader_only(lambda: None)()
     clock.seconds += 60
     calls: list[int] = []
-    acting.only(lambda: calls.append(1))()
+    acting.leader_only(lambda: calls.append(1))()
     assert calls == []
     leadership.campaign()
-    assert leadership.leads()
+    assert leadership.is_leader()

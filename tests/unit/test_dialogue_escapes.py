@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from oah.core.dialogue.answers import Terminal, answer
-from oah.core.dialogue.escapes import LONGEST_ASK, Ask, Cleaner, ModeSet, Piece, Query
+from oah.core.dialogue.answers import TerminalState, reply_to_query
+from oah.core.dialogue.escapes import MAX_QUERY_LENGTH, EscapeFilter, ModeSet, Query, QueryKind, TerminalToken
 
 NASTY = (
     b"\x1b\x1b\x1b[]P_^X;:?>=<0123456789ABCHJKLMPXcdefghlmnrqtu$+! "
@@ -21,13 +21,13 @@ noise = st.lists(st.sampled_from([bytes([byte]) for byte in NASTY]), max_size=60
 cuts = st.lists(st.integers(0, 80), max_size=6)
 
 
-def fed(data: bytes, *at: int) -> list[Piece]:
+def fed(data: bytes, *at: int) -> list[TerminalToken]:
     """Joined where only a cut divides a text."""
-    cleaner, pieces = Cleaner(), []
+    cleaner, pieces = EscapeFilter(), []
     edges = [0, *sorted(set(at)), len(data)]
     for begin, end in itertools.pairwise(edges):
         pieces.extend(cleaner.feed(data[begin:end]))
-    joined: list[Piece] = []
+    joined: list[TerminalToken] = []
     for piece in pieces:
         if joined and isinstance(piece, str) and isinstance(joined[-1], str):
             joined[-1] += piece
@@ -69,43 +69,43 @@ def test_characters_of_any_language_come_whole(said: str, at: list[int]) -> None
 @pytest.mark.parametrize(
     ("asked", "query"),
     [
-        (b"\x1b[6n", Query(Ask.CURSOR)),
-        (b"\x1b[?6n", Query(Ask.CURSOR_EXTENDED)),
-        (b"\x1b[5n", Query(Ask.STATUS)),
-        (b"\x1b[c", Query(Ask.DEVICE)),
-        (b"\x1b[0c", Query(Ask.DEVICE)),
-        (b"\x1b[>c", Query(Ask.DEVICE_SECONDARY)),
-        (b"\x1b[>0q", Query(Ask.VERSION)),
-        (b"\x1b[?u", Query(Ask.KEYBOARD)),
-        (b"\x1b[?2026$p", Query(Ask.MODE, "2026")),
-        (b"\x1b]11;?\x1b\\", Query(Ask.COLOUR, "11")),
-        (b"\x1b]10;?\x07", Query(Ask.COLOUR, "10")),
-        (b"\x1b]4;7;?\x07", Query(Ask.PALETTE, "7")),
-        (b"\x1b[18t", Query(Ask.SIZE_CELLS)),
-        (b"\x1bP+q544e\x1b\\", Query(Ask.CAPABILITY, "544e")),
-        (b"\x1bP$qm\x1b\\", Query(Ask.SETTING, "m")),
+        (b"\x1b[6n", Query(QueryKind.CURSOR)),
+        (b"\x1b[?6n", Query(QueryKind.CURSOR_EXTENDED)),
+        (b"\x1b[5n", Query(QueryKind.STATUS)),
+        (b"\x1b[c", Query(QueryKind.DEVICE)),
+        (b"\x1b[0c", Query(QueryKind.DEVICE)),
+        (b"\x1b[>c", Query(QueryKind.DEVICE_SECONDARY)),
+        (b"\x1b[>0q", Query(QueryKind.VERSION)),
+        (b"\x1b[?u", Query(QueryKind.KEYBOARD)),
+        (b"\x1b[?2026$p", Query(QueryKind.MODE, "2026")),
+        (b"\x1b]11;?\x1b\\", Query(QueryKind.COLOUR, "11")),
+        (b"\x1b]10;?\x07", Query(QueryKind.COLOUR, "10")),
+        (b"\x1b]4;7;?\x07", Query(QueryKind.PALETTE, "7")),
+        (b"\x1b[18t", Query(QueryKind.SIZE_CELLS)),
+        (b"\x1bP+q544e\x1b\\", Query(QueryKind.CAPABILITY, "544e")),
+        (b"\x1bP$qm\x1b\\", Query(QueryKind.SETTING, "m")),
     ],
 )
 def test_a_question_is_one_even_byte_by_byte(asked: bytes, query: Query) -> None:
     data = b"before" + asked + b"after"
     assert fed(data, *range(len(data))) == ["before", query, "after"]
-    assert isinstance(answer(query, Terminal(40, 100, 3, 7)), bytes)
+    assert isinstance(reply_to_query(query, TerminalState(40, 100, 3, 7)), bytes)
 
 
 def test_the_answers_say_where_the_cursor_is_and_how_large_the_screen() -> None:
-    terminal = Terminal(40, 100, 3, 7, {2004: True, 25: False})
-    assert answer(Query(Ask.CURSOR), terminal) == b"\x1b[3;7R"
-    assert answer(Query(Ask.SIZE_CELLS), terminal) == b"\x1b[8;40;100t"
-    assert answer(Query(Ask.MODE, "2004"), terminal) == b"\x1b[?2004;1$y"
-    assert answer(Query(Ask.MODE, "25"), terminal) == b"\x1b[?25;2$y"
-    assert answer(Query(Ask.MODE, "1"), terminal) == b"\x1b[?1;0$y"
+    terminal = TerminalState(40, 100, 3, 7, {2004: True, 25: False})
+    assert reply_to_query(Query(QueryKind.CURSOR), terminal) == b"\x1b[3;7R"
+    assert reply_to_query(Query(QueryKind.SIZE_CELLS), terminal) == b"\x1b[8;40;100t"
+    assert reply_to_query(Query(QueryKind.MODE, "2004"), terminal) == b"\x1b[?2004;1$y"
+    assert reply_to_query(Query(QueryKind.MODE, "25"), terminal) == b"\x1b[?25;2$y"
+    assert reply_to_query(Query(QueryKind.MODE, "1"), terminal) == b"\x1b[?1;0$y"
 
 
 def test_no_answer_holds_anything_that_the_program_chose() -> None:
     """Or a program could make its terminal type for it."""
-    for ask in Ask:
-        argument = "5" if ask in (Ask.MODE, Ask.MODE_ANSI) else "rm -rf x\r"
-        said = answer(Query(ask, argument), Terminal(40, 100, 1, 1))
+    for ask in QueryKind:
+        argument = "5" if ask in (QueryKind.MODE, QueryKind.MODE_ANSI) else "rm -rf x\r"
+        said = reply_to_query(Query(ask, argument), TerminalState(40, 100, 1, 1))
         assert b"rm" not in said
         assert b"\r" not in said
         assert b"\n" not in said
@@ -125,9 +125,9 @@ def test_colours_with_sub_parameters_become_plain_ones() -> None:
 
 
 def test_a_string_that_never_ends_costs_no_memory() -> None:
-    cleaner = Cleaner()
+    cleaner = EscapeFilter()
     cleaner.feed(b"\x1b]52;c;")
     for _ in range(200):
         assert cleaner.feed(b"A" * 65536) == []
-    assert len(cleaner._kept) <= LONGEST_ASK + 1
+    assert len(cleaner._buffer) <= MAX_QUERY_LENGTH + 1
     assert cleaner.feed(b"\x07seen") == ["seen"]

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from oah.core.dialogue.headless import documents, spot
-from oah.core.dialogue.versions import is_known, said_version
+from oah.core.dialogue.headless import parse_documents, parse_selector
+from oah.core.dialogue.versions import extract_version, is_supported_version
 
 LINES = "\n".join(
     [
@@ -32,16 +32,16 @@ LINES = "\n".join(
     ],
 )
 def test_the_last_document_that_has_it_says_it(where: str, found: str | None) -> None:
-    place = spot(where)
+    place = parse_selector(where)
     assert place is not None
-    assert place.found(documents(LINES)) == found
+    assert place.extract(parse_documents(LINES)) == found
 
 
 def test_lists_are_looked_through_and_texts_joined() -> None:
     document = {"message": {"role": "assistant", "content": [{"type": "text", "text": "one"}, {"text": "two"}, {}]}}
-    place = spot("message.content.text if message.role=assistant")
+    place = parse_selector("message.content.text if message.role=assistant")
     assert place is not None
-    assert place.found([document]) == "one\ntwo"
+    assert place.extract([document]) == "one\ntwo"
 
 
 @pytest.mark.parametrize(
@@ -54,25 +54,25 @@ def test_lists_are_looked_through_and_texts_joined() -> None:
     ],
 )
 def test_documents_are_found_however_they_are_written(text: str) -> None:
-    assert documents(text) == ({"a": 1}, {"b": 2})
+    assert parse_documents(text) == ({"a": 1}, {"b": 2})
 
 
 @pytest.mark.parametrize("text", ["", "words", "{", "[" * 100_000, '{"a": '])
 def test_what_is_no_document_is_none(text: str) -> None:
-    assert documents(text) == ()
+    assert parse_documents(text) == ()
 
 
 def test_a_flag_is_a_condition() -> None:
-    place = spot("result if is_error=true")
+    place = parse_selector("result if is_error=true")
     assert place is not None
-    assert place.found([{"result": "bad", "is_error": True}]) == "bad"
-    assert place.found([{"result": "good", "is_error": False}]) is None
+    assert place.extract([{"result": "bad", "is_error": True}]) == "bad"
+    assert place.extract([{"result": "good", "is_error": False}]) is None
 
 
 @pytest.mark.parametrize("text", ["a..b", "a if b", ".a"])
 def test_a_bad_spot_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"path|condition"):
-        spot(text)
+        parse_selector(text)
 
 
 @pytest.mark.parametrize(
@@ -87,11 +87,11 @@ def test_a_bad_spot_is_refused(text: str) -> None:
     ],
 )
 def test_a_version_is_found_among_words(said: str, version: str | None) -> None:
-    assert said_version(said) == version
+    assert extract_version(said) == version
 
 
 def test_a_version_is_known_by_its_beginning() -> None:
-    assert is_known("2.1.197", ["2.1."])
-    assert is_known("2.1", ["2.1."])
-    assert not is_known("2.10.1", ["2.1."])
-    assert is_known("7", ())
+    assert is_supported_version("2.1.197", ["2.1."])
+    assert is_supported_version("2.1", ["2.1."])
+    assert not is_supported_version("2.10.1", ["2.1."])
+    assert is_supported_version("7", ())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from oah.core.dialogue.housing import home_rules, limits
+from oah.core.dialogue.housing import parse_home_rules, parse_resource_limits
 from oah.core.dialogue.profile import parse_profile
 from oah.core.model.home import HomeMode, HomeRules
 from oah.errors import InvalidRequest
@@ -14,15 +14,15 @@ PLAIN = 'name = "x"\nkind = "command"\nargv = ["true"]\n'
 
 def test_what_a_profile_does_not_say_is_as_the_deployment_says() -> None:
     tables = parse_profile(PLAIN, source="x").tables
-    assert home_rules(tables, HomeMode.ARCHIVED) == HomeRules(mode=HomeMode.ARCHIVED, same_cwd=False)
-    assert limits(tables) == {"core_bytes": 0}
+    assert parse_home_rules(tables, HomeMode.ARCHIVED) == HomeRules(mode=HomeMode.ARCHIVED, same_cwd=False)
+    assert parse_resource_limits(tables) == {"core_bytes": 0}
 
 
 def test_what_it_says_goes_before() -> None:
     text = PLAIN + '[home]\nmode = "shared"\nexclude = ["packages"]\n[limits]\nopen_files = 99\ncore_bytes = 1\n'
     tables = parse_profile(text + '[resume]\nargv = ["-c"]\n', source="x").tables
-    assert home_rules(tables, HomeMode.LOCAL) == HomeRules(mode=HomeMode.SHARED, exclude=("packages",))
-    assert limits(tables) == {"open_files": 99, "core_bytes": 1}
+    assert parse_home_rules(tables, HomeMode.LOCAL) == HomeRules(mode=HomeMode.SHARED, exclude=("packages",))
+    assert parse_resource_limits(tables) == {"open_files": 99, "core_bytes": 1}
 
 
 @pytest.mark.parametrize(

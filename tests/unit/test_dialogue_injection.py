@@ -11,61 +11,61 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.dialogue.injection import (
-    LINE_BYTES,
+    MAX_LINE_BYTES,
     PASTE_BEGIN,
     PASTE_END,
-    Delivery,
-    Ended,
+    InjectionAction,
+    InjectionEnded,
+    InjectionPlan,
     InjectionRules,
+    InjectionState,
+    InputRejection,
     Phase,
-    Plan,
-    Refusal,
-    Seen,
-    Step,
+    ScreenObservation,
     Submit,
     Wait,
-    harmless,
+    advance_injection,
     is_shown,
     is_staged,
-    plan,
-    step,
+    plan_injection,
+    sanitize_input,
 )
-from oah.core.dialogue.keys import Typing, typing
-from oah.core.dialogue.reading import Composer, Condition, Reading, read
-from oah.core.model.delivery import Outcome
+from oah.core.dialogue.keys import AnswerKeys, build_answer_keys
+from oah.core.dialogue.reading import Composer, ScreenClassification, ScreenState, classify_screen
+from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import Choice, DialogKind, Question
-from oah.core.policy.throttle import Throttle, after
+from oah.core.policy.throttle import InputBackoff, update_backoff
 from tests.support.screens import ASKS, RULES, composed, pattern, screen
 
 PASTED = InjectionRules(commands="/!", placeholders=(pattern(r"\[Pasted text #\d+(?: \+(\d+) lines)?\]"),))
 
 
-def planned(text: str, rules: InjectionRules = PASTED, *, bracketed: bool = True, **more: bool) -> Plan:
-    made = plan(text, rules, bracketed=bracketed, **more)
-    assert isinstance(made, Plan), made
+def planned(text: str, rules: InjectionRules = PASTED, *, bracketed: bool = True, **more: bool) -> InjectionPlan:
+    made = plan_injection(text, rules, bracketed=bracketed, **more)
+    assert isinstance(made, InjectionPlan), made
     return made
 
 
 def refused(text: str, rules: InjectionRules = PASTED, *, bracketed: bool = True, **more: bool) -> str:
-    made = plan(text, rules, bracketed=bracketed, **more)
-    assert isinstance(made, Refusal)
+    made = plan_injection(text, rules, bracketed=bracketed, **more)
+    assert isinstance(made, InputRejection)
     return made.code
 
 
 @given(st.text())
 def test_nothing_harmful_is_left_and_nothing_else_is_changed(text: str) -> None:
-    clean = harmless(text)
+    clean = sanitize_input(text)
     assert not any(char < " " and char not in "\n\t" for char in clean)
     assert not any("\x7f" <= char <= "\x9f" for char in clean)
     lines = text.replace("\r\n", "\n").replace("\r", "\n")
     assert clean == "".join(char for char in lines if char in "\n\t" or not (char < " " or "\x7f" <= char <= "\x9f"))
-    assert harmless(clean) == clean
+    assert sanitize_input(clean) == clean
 
 
 @given(st.text(min_size=1))
 def test_a_paste_ends_where_it_is_ended_and_holds_no_key(text: str) -> None:
-    made = plan(text, InjectionRules(), bracketed=True)
-    if isinstance(made, Plan):
+    made = plan_injection(text, InjectionRules(), bracketed=True)
+    if isinstance(made, InjectionPlan):
         assert made.data.startswith(PASTE_BEGIN)
         assert made.data.endswith(PASTE_END)
         body = made.data[len(PASTE_BEGIN) : -len(PASTE_END)]
@@ -105,9 +105,9 @@ def test_what_cannot_be_typed_is_refused_before_anything_is() -> None:
     assert planned("one\n", bracketed=False).data == b"one"
     plain = InjectionRules(multiline=True)
     assert planned("one\ntwo", plain, bracketed=False).data == b"one\rtwo"
-    assert planned("x" * LINE_BYTES, plain, bracketed=False, canonical=True).data == b"x" * LINE_BYTES
-    assert refused("x" * (LINE_BYTES + 1), plain, bracketed=False, canonical=True) == "line_too_long"
-    assert planned("x" * (LINE_BYTES + 1), plain, bracketed=False).text
+    assert planned("x" * MAX_LINE_BYTES, plain, bracketed=False, canonical=True).data == b"x" * MAX_LINE_BYTES
+    assert refused("x" * (MAX_LINE_BYTES + 1), plain, bracketed=False, canonical=True) == "line_too_long"
+    assert planned("x" * (MAX_LINE_BYTES + 1), plain, bracketed=False).text
 
 
 def test_a_tab_that_would_complete_a_word_is_blanks() -> None:
@@ -158,17 +158,19 @@ class Course:
 
     def __init__(self, text: str = "hello", rules: InjectionRules = PASTED, *, live: bool = False) -> None:
         self.rules = rules
-        self.delivery = Delivery(planned(text, rules), 0.0, live=live)
+        self.delivery = InjectionState(planned(text, rules), 0.0, live=live)
 
-    def at(self, now: float, reading: Reading, **more: bool) -> Step:
-        self.delivery, made = step(self.delivery, Seen(reading, **more), now=now, rules=self.rules)
+    def at(self, now: float, reading: ScreenClassification, **more: bool) -> InjectionAction:
+        self.delivery, made = advance_injection(
+            self.delivery, ScreenObservation(reading, **more), now=now, rules=self.rules
+        )
         return made
 
 
-EMPTY, STAGED = read(composed(), RULES), read(composed("hello"), RULES)
-WORKS = read(composed(above="esc to interrupt"), RULES)
-WORKS_STAGED = read(composed("hello", above="esc to interrupt"), RULES)
-DIALOG, NOTHING = read(screen(ASKS), RULES), Reading(Condition.UNRECOGNISED)
+EMPTY, STAGED = classify_screen(composed(), RULES), classify_screen(composed("hello"), RULES)
+WORKS = classify_screen(composed(above="esc to interrupt"), RULES)
+WORKS_STAGED = classify_screen(composed("hello", above="esc to interrupt"), RULES)
+DIALOG, NOTHING = classify_screen(screen(ASKS), RULES), ScreenClassification(ScreenState.UNRECOGNISED)
 
 
 def test_two_phases_and_then_confirmed() -> None:
@@ -177,14 +179,14 @@ def test_two_phases_and_then_confirmed() -> None:
     assert course.at(0.02, STAGED) == Wait(), "the pause is not over"
     assert course.at(0.1, STAGED) == Submit()
     assert course.at(0.2, STAGED) == Wait()
-    assert course.at(0.3, EMPTY) == Ended(Outcome.CONFIRMED)
+    assert course.at(0.3, EMPTY) == InjectionEnded(InjectionOutcome.CONFIRMED)
 
 
 def test_what_is_not_seen_is_not_submitted() -> None:
     course = Course()
     assert course.at(4.9, EMPTY) == Wait()
-    assert cast(Ended, course.at(5.1, EMPTY)).outcome is Outcome.FAILED
-    assert cast(Ended, Course().at(0.1, DIALOG)).outcome is Outcome.FAILED
+    assert cast(InjectionEnded, course.at(5.1, EMPTY)).outcome is InjectionOutcome.FAILED
+    assert cast(InjectionEnded, Course().at(0.1, DIALOG)).outcome is InjectionOutcome.FAILED
     assert course.delivery.pressed == 0
 
 
@@ -192,8 +194,8 @@ def test_the_submit_key_is_pressed_again_and_the_text_never() -> None:
     course = Course()
     assert course.at(0.1, STAGED) == Submit()
     assert [course.at(at, STAGED) for at in (1.2, 1.5, 2.3, 3.4)] == [Submit(), Wait(), Submit(), Wait()]
-    ended = cast(Ended, course.at(5.2, STAGED))
-    assert ended.outcome is Outcome.FAILED
+    ended = cast(InjectionEnded, course.at(5.2, STAGED))
+    assert ended.outcome is InjectionOutcome.FAILED
     assert "submit key" in ended.reason
 
 
@@ -201,17 +203,17 @@ def test_a_program_at_work_or_asking_has_taken_it() -> None:
     for reading in (WORKS, DIALOG):
         course = Course()
         course.at(0.1, STAGED)
-        assert course.at(0.2, reading) == Ended(Outcome.CONFIRMED)
+        assert course.at(0.2, reading) == InjectionEnded(InjectionOutcome.CONFIRMED)
 
 
 def test_work_proves_nothing_when_there_was_work_before() -> None:
     course = Course(live=True)
     assert course.at(0.1, WORKS_STAGED) == Submit()
     assert course.at(0.3, WORKS_STAGED) == Wait()
-    assert course.at(0.4, WORKS) == Ended(Outcome.CONFIRMED), "the composer is empty"
+    assert course.at(0.4, WORKS) == InjectionEnded(InjectionOutcome.CONFIRMED), "the composer is empty"
     course = Course(live=True)
     course.at(0.1, WORKS_STAGED)
-    assert course.at(0.3, Reading(Condition.WORKING)) == Wait()
+    assert course.at(0.3, ScreenClassification(ScreenState.WORKING)) == Wait()
 
 
 def test_work_that_leaves_the_text_in_the_composer_has_not_taken_it() -> None:
@@ -224,7 +226,7 @@ def test_neither_seen_to_be_taken_nor_in_the_composer_is_unverified() -> None:
     course = Course()
     course.at(0.1, STAGED)
     assert course.at(4.0, NOTHING) == Wait()
-    assert cast(Ended, course.at(5.2, NOTHING)).outcome is Outcome.UNVERIFIED
+    assert cast(InjectionEnded, course.at(5.2, NOTHING)).outcome is InjectionOutcome.UNVERIFIED
 
 
 BLIND = InjectionRules(blind=True)
@@ -234,7 +236,7 @@ def test_a_blind_delivery_is_confirmed_by_what_is_shown_and_moves() -> None:
     course = Course(rules=BLIND)
     assert course.at(0.1, NOTHING, shown=True) == Submit()
     assert course.at(0.2, NOTHING, shown=True) == Wait()
-    assert course.at(0.3, NOTHING, shown=True, moved=True) == Ended(Outcome.CONFIRMED)
+    assert course.at(0.3, NOTHING, shown=True, moved=True) == InjectionEnded(InjectionOutcome.CONFIRMED)
 
 
 def test_a_blind_delivery_into_a_sink_is_pressed_once_and_unverified() -> None:
@@ -242,7 +244,7 @@ def test_a_blind_delivery_into_a_sink_is_pressed_once_and_unverified() -> None:
     assert course.at(0.5, NOTHING) == Wait()
     assert course.at(1.1, NOTHING) == Submit()
     assert course.at(2.5, NOTHING, moved=True) == Wait()
-    assert cast(Ended, course.at(6.2, NOTHING)).outcome is Outcome.UNVERIFIED
+    assert cast(InjectionEnded, course.at(6.2, NOTHING)).outcome is InjectionOutcome.UNVERIFIED
     assert (course.delivery.pressed, course.delivery.phase) == (1, Phase.SUBMITTING)
 
 
@@ -254,11 +256,11 @@ QUESTION = Question(
 
 
 def test_keys_for_an_answer() -> None:
-    assert typing(QUESTION, "yes", {}, PASTED) == Typing(key=b"1")
-    assert typing(QUESTION, "No", {"permission": {"2": "\x1b"}}, PASTED) == Typing(key=b"\x1b")
-    assert typing(QUESTION, "maybe", {}, PASTED) is None
+    assert build_answer_keys(QUESTION, "yes", {}, PASTED) == AnswerKeys(key=b"1")
+    assert build_answer_keys(QUESTION, "No", {"permission": {"2": "\x1b"}}, PASTED) == AnswerKeys(key=b"\x1b")
+    assert build_answer_keys(QUESTION, "maybe", {}, PASTED) is None
     free = dataclasses.replace(QUESTION, free=True)
-    assert typing(free, "may\x1b[201~be\n so\r", {}, PASTED) == Typing(b"may[201~be so", b"\r")
+    assert build_answer_keys(free, "may\x1b[201~be\n so\r", {}, PASTED) == AnswerKeys(b"may[201~be so", b"\r")
 
 
 # --- how fast ---
@@ -281,7 +283,10 @@ def test_keys_for_an_answer() -> None:
     ],
 )
 def test_the_throttle(outcomes: str, delay_ms: int) -> None:
-    throttle = Throttle()
+    throttle = InputBackoff()
     for letter in outcomes:
-        throttle = after(throttle, {"S": Outcome.CONFIRMED, "F": Outcome.FAILED, "U": Outcome.UNVERIFIED}[letter])
+        throttle = update_backoff(
+            throttle,
+            {"S": InjectionOutcome.CONFIRMED, "F": InjectionOutcome.FAILED, "U": InjectionOutcome.UNVERIFIED}[letter],
+        )
     assert throttle.delay == timedelta(milliseconds=delay_ms)

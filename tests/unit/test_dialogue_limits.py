@@ -4,8 +4,8 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.dialogue.limits import Elapsed, Limits, passed
-from oah.core.dialogue.progress import Progress, shape
+from oah.core.dialogue.limits import Elapsed, TurnTimeouts, find_expired_timeout
+from oah.core.dialogue.progress import StreamProgress, fingerprint_line
 from oah.core.model.run import StopReason
 from oah.core.model.timeout import TimeoutReason
 
@@ -32,22 +32,24 @@ def seconds(number: float | None) -> timedelta | None:
 def test_the_limit_whose_moment_came_first(
     run: float | None, deadline: float | None, idle: float | None, turn: float, quiet: float, reason: object
 ) -> None:
-    limits = Limits(run=seconds(run), deadline=seconds(deadline), idle=seconds(idle))
-    assert passed(limits, Elapsed(turn=timedelta(seconds=turn), idle=timedelta(seconds=quiet))) is reason
+    limits = TurnTimeouts(run=seconds(run), deadline=seconds(deadline), idle=seconds(idle))
+    assert find_expired_timeout(limits, Elapsed(turn=timedelta(seconds=turn), idle=timedelta(seconds=quiet))) is reason
 
 
 def test_every_reason_has_words_and_every_stop_of_a_limit_its_reason() -> None:
     assert all(reason.error.code == reason and reason.error.message for reason in TimeoutReason)
-    limits = {stop: TimeoutReason.of_stop(stop) for stop in StopReason}
-    assert {stop for stop, reason in limits.items() if reason} == {each for each in StopReason if each.of_one_attempt}
-    assert TimeoutReason.of_stop(None) is None
+    limits = {stop: TimeoutReason.from_stop_reason(stop) for stop in StopReason}
+    assert {stop for stop, reason in limits.items() if reason} == {
+        each for each in StopReason if each.is_attempt_timeout
+    }
+    assert TimeoutReason.from_stop_reason(None) is None
 
 
 FRAMES = "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏"
 
 
 def progress(*pieces: str) -> list[bool]:
-    seen = Progress()
+    seen = StreamProgress()
     return [seen.feed(piece) for piece in pieces]
 
 
@@ -81,7 +83,7 @@ def test_a_spinner_with_many_words_stops_being_progress() -> None:
 
 
 def test_what_stands_between_the_frames_is_progress() -> None:
-    seen = Progress()
+    seen = StreamProgress()
     for n in range(20):
         seen.feed(f"\r{FRAMES[n % 10]} Working {n}s")
     assert seen.feed("\r\x1b[KReading file a.py\r\n")
@@ -104,7 +106,7 @@ def test_sequences_cut_in_two_are_not_text() -> None:
 
 
 def test_a_cleared_screen_is_a_new_page() -> None:
-    seen = Progress()
+    seen = StreamProgress()
     seen.feed("\x1b[H\x1b[2J")
     assert seen.feed("same\r\n")
     assert seen.feed("same\r\n")
@@ -116,6 +118,6 @@ def test_a_cleared_screen_is_a_new_page() -> None:
 
 
 def test_the_shape_of_a_line_is_its_words() -> None:
-    assert shape("⠋ Working… (12s · ↑ 1.2k tokens)") == "Working s k tokens"
-    assert shape("  45 % of it") == "45 of it"
-    assert shape("│ ╰──╯ 12:30") == ""
+    assert fingerprint_line("⠋ Working… (12s · ↑ 1.2k tokens)") == "Working s k tokens"
+    assert fingerprint_line("  45 % of it") == "45 of it"
+    assert fingerprint_line("│ ╰──╯ 12:30") == ""

@@ -7,7 +7,7 @@ import pytest
 
 from oah.adapters.pty.profiles import load_profiles
 from oah.core.dialogue.profile import Kind, parse_profile
-from oah.core.model.retry import RetryWish
+from oah.core.model.retry import RetryOptions
 from oah.core.model.run import RecoveryStrategy
 from oah.errors import InvalidRequest
 from tests.support.terminals import TESTING_AGENTS
@@ -60,9 +60,9 @@ def test_a_profile_may_say_what_becomes_of_runs_whose_worker_is_lost() -> None:
 
 def test_a_profile_may_say_what_is_tried_again() -> None:
     text = GOOD + '[retry]\nmax_retries = 2\ninitial_seconds = 0.5\non = ["exit_nonzero"]\n'
-    wish = RetryWish(max_retries=2, initial=timedelta(seconds=0.5), on=frozenset({"exit_nonzero"}))
+    wish = RetryOptions(max_retries=2, initial=timedelta(seconds=0.5), on=frozenset({"exit_nonzero"}))
     assert parse_profile(text, source="x.toml").retry == wish
-    assert parse_profile(GOOD, source="x.toml").retry == RetryWish()
+    assert parse_profile(GOOD, source="x.toml").retry == RetryOptions()
 
 
 def test_the_built_in_agents_ship() -> None:

@@ -14,19 +14,24 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from oah.adapters.pty.matching import compiled
+from oah.adapters.pty.matching import compile_re2
 from oah.adapters.pty.resume import Conversation
-from oah.core.dialogue.headless import spot
-from oah.core.dialogue.recorded_reply import ALIKE, RecordedRules, recorded_rules, reply_in
-from oah.core.dialogue.screen import folded
-from oah.core.dialogue.screen_profile import screen_profile
+from oah.core.dialogue.headless import parse_selector
+from oah.core.dialogue.recorded_reply import (
+    SUFFIX_MATCH_LENGTH,
+    TranscriptReplyRules,
+    extract_transcript_reply,
+    parse_transcript_reply_rules,
+)
+from oah.core.dialogue.screen import fold_text
+from oah.core.dialogue.screen_profile import parse_screen_profile
 from oah.errors import InvalidRequest
 from oah.ports.agent import AgentSpec
 
 SAID, TOLD = "said if who=me", "said if who=you"
-_SPOTS = (spot(SAID), spot(TOLD))
+_SPOTS = (parse_selector(SAID), parse_selector(TOLD))
 assert _SPOTS[0] is not None and _SPOTS[1] is not None
-RULES = RecordedRules(*_SPOTS)  # type: ignore[arg-type]
+RULES = TranscriptReplyRules(*_SPOTS)  # type: ignore[arg-type]
 REF = "11111111-2222-4333-8444-555555555555"
 
 
@@ -40,11 +45,11 @@ SHOWN = "\n".join(f"│ row {row} of a long answer │" for row in range(170, 20
 
 
 def test_the_whole_of_it_is_there_where_the_screen_shows_its_end() -> None:
-    assert reply_in(OURS, "say more", SHOWN, RULES) == f"I look.\n\n{LONG}"
-    assert reply_in(OURS + b'{"who": "me", "sa', "say more", SHOWN, RULES) == f"I look.\n\n{LONG}", (
+    assert extract_transcript_reply(OURS, "say more", SHOWN, RULES) == f"I look.\n\n{LONG}"
+    assert extract_transcript_reply(OURS + b'{"who": "me", "sa', "say more", SHOWN, RULES) == f"I look.\n\n{LONG}", (
         "it is being written"
     )
-    assert reply_in(b'rest"}\n' + OURS, "say more", SHOWN, RULES, partial=True) is not None
+    assert extract_transcript_reply(b'rest"}\n' + OURS, "say more", SHOWN, RULES, partial=True) is not None
 
 
 @pytest.mark.parametrize(
@@ -62,22 +67,22 @@ def test_the_whole_of_it_is_there_where_the_screen_shows_its_end() -> None:
     ids=["other-text", "older-turn", "other-end", "nothing-shown", "no-text", "nothing-said", "broken", "empty"],
 )
 def test_what_is_not_seen_to_be_the_same_turn_is_not_taken(data: bytes, text: str, shown: str) -> None:
-    assert reply_in(data, text, shown, RULES) is None
+    assert extract_transcript_reply(data, text, shown, RULES) is None
 
 
 def test_a_text_that_was_given_twice_is_answered_by_the_last() -> None:
     twice = record(("you", "go"), ("me", "first " * 20), ("you", "go"), ("me", "second " * 20))
-    assert reply_in(twice, "go", "second " * 9, RULES) == "second " * 20
-    assert reply_in(twice, "go", "first " * 9, RULES) is None
+    assert extract_transcript_reply(twice, "go", "second " * 9, RULES) == "second " * 20
+    assert extract_transcript_reply(twice, "go", "first " * 9, RULES) is None
 
 
 @settings(max_examples=60, deadline=None)
 @given(st.text(min_size=1, max_size=300), st.text(max_size=300))
 def test_only_an_end_that_is_alike_is_taken(said: str, shown: str) -> None:
-    found = reply_in(record(("you", "go"), ("me", said)), "go", shown, RULES)
+    found = extract_transcript_reply(record(("you", "go"), ("me", said)), "go", shown, RULES)
     if found is not None:
-        alike = min(len(folded(said)), len(folded(shown)), ALIKE)
-        assert alike and folded(said)[-alike:] == folded(shown)[-alike:]
+        alike = min(len(fold_text(said)), len(fold_text(shown)), SUFFIX_MATCH_LENGTH)
+        assert alike and fold_text(said)[-alike:] == fold_text(shown)[-alike:]
 
 
 # --- profiles ---
@@ -112,15 +117,15 @@ WRITTEN: Mapping[str, tuple[Mapping[str, Any], Mapping[str, Any]]] = {
 @pytest.mark.parametrize("name", WRITTEN)
 def test_the_profiles_know_where_it_is_said(name: str) -> None:
     table = tomllib.loads((files("oah.core.dialogue.profiles") / f"{name}.toml").read_text(encoding="utf-8"))
-    rules = screen_profile(table, compiled, source=name).recorded
+    rules = parse_screen_profile(table, compile_re2, source=name).recorded
     assert rules is not None and "{ref}" in rules.file
     data = b"".join(json.dumps(each).encode() + b"\n" for each in WRITTEN[name])
-    assert reply_in(data, "say more", SHOWN, rules) == LONG
+    assert extract_transcript_reply(data, "say more", SHOWN, rules) == LONG
 
 
 def test_a_table_that_says_too_little_or_leads_elsewhere_is_refused() -> None:
     good = {"said": SAID, "told": TOLD}
-    assert recorded_rules(good, record="d/{ref}.jsonl", source="x").file == "d/{ref}.jsonl"
+    assert parse_transcript_reply_rules(good, record="d/{ref}.jsonl", source="x").file == "d/{ref}.jsonl"
     for wrong in (
         {"said": SAID},
         {**good, "more": ""},
@@ -130,7 +135,7 @@ def test_a_table_that_says_too_little_or_leads_elsewhere_is_refused() -> None:
         {**good, "file": "log"},
     ):
         with pytest.raises(InvalidRequest) as caught:
-            recorded_rules(wrong, record="d/{ref}.jsonl", source="x")
+            parse_transcript_reply_rules(wrong, record="d/{ref}.jsonl", source="x")
         assert caught.value.code == "invalid_profile"
 
 
@@ -163,18 +168,18 @@ def kept(home: Path, data: bytes = OURS, ref: str = REF) -> Path:
     return path
 
 
-IN_FILES = RecordedRules(RULES.said, RULES.told, "talks/{ref}.jsonl")
+IN_FILES = TranscriptReplyRules(RULES.said, RULES.told, "talks/{ref}.jsonl")
 
 
 def test_a_conversation_without_a_name_is_found_by_what_it_says(tmp_path: Path) -> None:
     asking = conversation(tmp_path)
-    assert asking.said("say more", SHOWN, IN_FILES) is None
+    assert asking.find_reply("say more", SHOWN, IN_FILES) is None
     kept(tmp_path, record(("you", "hello"), ("me", "world")), REF.replace("1", "9"))
     kept(tmp_path)
-    assert asking.said("say more", SHOWN, IN_FILES) == f"I look.\n\n{LONG}"
+    assert asking.find_reply("say more", SHOWN, IN_FILES) == f"I look.\n\n{LONG}"
     kept(tmp_path, ref=REF.replace("1", "8"))
-    assert asking.said("say more", SHOWN, IN_FILES) is None, "two say so: which is ours?"
-    assert conversation(tmp_path, ref=REF).said("say more", SHOWN, IN_FILES) is not None, "the one that is named"
+    assert asking.find_reply("say more", SHOWN, IN_FILES) is None, "two say so: which is ours?"
+    assert conversation(tmp_path, ref=REF).find_reply("say more", SHOWN, IN_FILES) is not None, "the one that is named"
 
 
 def test_what_was_recorded_before_the_turn_is_no_reply_of_it(tmp_path: Path) -> None:
@@ -182,16 +187,16 @@ def test_what_was_recorded_before_the_turn_is_no_reply_of_it(tmp_path: Path) -> 
     them down."""
     asking = conversation(tmp_path, ref=REF)
     path = kept(tmp_path)
-    asking.turns(IN_FILES)
-    assert asking.said("say more", SHOWN, IN_FILES) is None
+    asking.begin_turn(IN_FILES)
+    assert asking.find_reply("say more", SHOWN, IN_FILES) is None
     more = f"And now: {LONG}"
     with path.open("ab") as file:
         file.write(record(("you", "say more"), ("me", more)))
-    assert asking.said("say more", SHOWN, IN_FILES) == more
-    asking.turns(IN_FILES)
-    assert asking.said("say more", SHOWN, IN_FILES) is None
+    assert asking.find_reply("say more", SHOWN, IN_FILES) == more
+    asking.begin_turn(IN_FILES)
+    assert asking.find_reply("say more", SHOWN, IN_FILES) is None
     path.write_bytes(b"")
-    assert asking.said("say more", SHOWN, IN_FILES) is None
+    assert asking.find_reply("say more", SHOWN, IN_FILES) is None
 
 
 def test_no_record_leads_out_of_the_home(tmp_path: Path) -> None:
@@ -202,7 +207,7 @@ def test_no_record_leads_out_of_the_home(tmp_path: Path) -> None:
     (outside / "secret").write_bytes(OURS)
     for lead in (os.symlink, os.link):
         lead(outside / "secret", path)
-        assert conversation(home, ref=REF).said("say more", SHOWN, IN_FILES) is None
+        assert conversation(home, ref=REF).find_reply("say more", SHOWN, IN_FILES) is None
         path.unlink()
     os.mkfifo(path)
-    assert conversation(home, ref=REF).said("say more", SHOWN, IN_FILES) is None
+    assert conversation(home, ref=REF).find_reply("say more", SHOWN, IN_FILES) is None

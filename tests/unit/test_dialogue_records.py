@@ -8,8 +8,14 @@ from typing import Any
 
 import pytest
 
-from oah.core.dialogue.records import Judgement, RecordRules, State, judge, path_of
-from oah.core.dialogue.resuming import is_ref, ref_in, resume_rules
+from oah.core.dialogue.records import (
+    TranscriptRules,
+    TranscriptState,
+    TranscriptValidation,
+    parse_id_path,
+    validate_transcript,
+)
+from oah.core.dialogue.resuming import extract_ref_from_path, is_valid_session_ref, parse_resume_rules
 from oah.errors import InvalidRequest
 
 A = "0a1b2c3d-0000-4000-8000-00000000000a"
@@ -17,9 +23,9 @@ CALLS = ("message.content[type=tool_use].id", "payload[type=function_call].call_
 ANSWERS = ("message.content[type=tool_result].tool_use_id", "payload[type=function_call_output].call_id")
 
 
-def rules(*, cut: bool = True) -> RecordRules:
-    paths = [tuple(path for text in texts if (path := path_of(text)) is not None) for texts in (CALLS, ANSWERS)]
-    return RecordRules(paths[0], paths[1], cut)
+def rules(*, cut: bool = True) -> TranscriptRules:
+    paths = [tuple(path for text in texts if (path := parse_id_path(text)) is not None) for texts in (CALLS, ANSWERS)]
+    return TranscriptRules(paths[0], paths[1], cut)
 
 
 def said(text: str) -> dict[str, Any]:
@@ -40,64 +46,67 @@ def record(*documents: dict[str, Any]) -> bytes:
 
 def test_a_whole_record_is_sound() -> None:
     data = record({"message": {"content": "a plain text"}}, call("1"), answer("1"), said("done"))
-    assert judge(data, rules()) == Judgement(State.SOUND, len(data))
+    assert validate_transcript(data, rules()) == TranscriptValidation(TranscriptState.SOUND, len(data))
 
 
 @pytest.mark.parametrize("left", [b"{", b'{"a": "b', b"\0\0\0", '{"a": "é'.encode()[:-1], b'"text"', b"12"])
 def test_a_last_line_that_is_not_whole_is_cut_off(left: bytes) -> None:
     data = record(said("one"), said("two"))
-    found = judge(data + left, rules(cut=False))
-    assert (found.state, found.keep, found.newline) == (State.CUT, len(data), False)
+    found = validate_transcript(data + left, rules(cut=False))
+    assert (found.state, found.keep, found.newline) == (TranscriptState.CUT, len(data), False)
 
 
 def test_a_last_line_without_its_end_gets_one() -> None:
     data = record(said("one"), said("two"))[:-1]
-    found = judge(data, rules())
-    assert (found.state, found.keep, found.newline) == (State.CUT, len(data), True)
+    found = validate_transcript(data, rules())
+    assert (found.state, found.keep, found.newline) == (TranscriptState.CUT, len(data), True)
 
 
 @pytest.mark.parametrize("data", [b"", b"\n", b"{", b"\0" * 100])
 def test_nothing_is_nothing_to_go_on_with(data: bytes) -> None:
-    assert judge(data, rules()).state is State.BROKEN
+    assert validate_transcript(data, rules()).state is TranscriptState.BROKEN
 
 
 def test_damage_in_the_middle_is_no_work_for_us() -> None:
-    assert judge(record(said("one")) + b'{"br\n' + record(said("two")), rules()).state is State.BROKEN
+    assert (
+        validate_transcript(record(said("one")) + b'{"br\n' + record(said("two")), rules()).state
+        is TranscriptState.BROKEN
+    )
 
 
 def test_a_call_that_nobody_answered_is_cut_off_or_makes_it_useless() -> None:
     before = record(said("one"), call("1"), answer("1"))
     data = before + record(call("2"), said("and"))
-    assert judge(data, rules(cut=False)).state is State.BROKEN
-    found = judge(data, rules())
-    assert (found.state, found.keep) == (State.CUT, len(before))
+    assert validate_transcript(data, rules(cut=False)).state is TranscriptState.BROKEN
+    found = validate_transcript(data, rules())
+    assert (found.state, found.keep) == (TranscriptState.CUT, len(before))
 
 
 def test_what_is_cut_off_may_hold_the_answer_of_an_earlier_call() -> None:
     before = record(said("one"))
-    found = judge(before + record(call("1"), call("2"), answer("1")), rules())
-    assert (found.state, found.keep) == (State.CUT, len(before))
-    assert judge(record(call("1"), call("2"), answer("1")), rules()).state is State.BROKEN
+    found = validate_transcript(before + record(call("1"), call("2"), answer("1")), rules())
+    assert (found.state, found.keep) == (TranscriptState.CUT, len(before))
+    assert validate_transcript(record(call("1"), call("2"), answer("1")), rules()).state is TranscriptState.BROKEN
 
 
 def test_a_broken_answer_leaves_its_call_open() -> None:
     before = record(said("one"))
-    found = judge(before + record(call("1")) + record(answer("1"))[:-5], rules())
-    assert (found.state, found.keep) == (State.CUT, len(before))
+    found = validate_transcript(before + record(call("1")) + record(answer("1"))[:-5], rules())
+    assert (found.state, found.keep) == (TranscriptState.CUT, len(before))
 
 
 def test_other_shapes_by_other_paths() -> None:
     before = record({"payload": {"type": "message"}})
     data = before + record({"payload": {"type": "function_call", "call_id": "c"}})
-    assert judge(data, rules()).keep == len(before)
+    assert validate_transcript(data, rules()).keep == len(before)
     done = data + record({"payload": {"type": "function_call_output", "call_id": "c"}})
-    assert judge(done, rules()).state is State.SOUND
+    assert validate_transcript(done, rules()).state is TranscriptState.SOUND
 
 
 def test_of_the_end_alone_the_first_line_may_be_the_rest_of_one() -> None:
     data = b'st of it"}\n' + record(said("two"), answer("before"))
-    assert judge(data, rules(), partial=True) == Judgement(State.SOUND, len(data))
-    assert judge(data, rules()).state is State.BROKEN
+    assert validate_transcript(data, rules(), partial=True) == TranscriptValidation(TranscriptState.SOUND, len(data))
+    assert validate_transcript(data, rules()).state is TranscriptState.BROKEN
 
 
 def test_a_repaired_record_is_sound_wherever_it_was_broken_off() -> None:
@@ -109,10 +118,10 @@ def test_a_repaired_record_is_sound_wherever_it_was_broken_off() -> None:
     data = record(*documents)
     for _ in range(300):
         broken = data[: chance.randint(len(record(said("begin"))), len(data))]
-        found = judge(broken, rules())
-        assert found.state is not State.BROKEN
+        found = validate_transcript(broken, rules())
+        assert found.state is not TranscriptState.BROKEN
         repaired = broken[: found.keep] + (b"\n" if found.newline else b"")
-        assert judge(repaired, rules()) == Judgement(State.SOUND, len(repaired))
+        assert validate_transcript(repaired, rules()) == TranscriptValidation(TranscriptState.SOUND, len(repaired))
 
 
 @pytest.mark.parametrize(
@@ -128,17 +137,17 @@ def test_a_repaired_record_is_sound_wherever_it_was_broken_off() -> None:
     ],
 )
 def test_a_records_name_is_the_conversations(record_: str, path: str, ref: str | None) -> None:
-    assert ref_in(record_, path) == ref
+    assert extract_ref_from_path(record_, path) == ref
 
 
 @pytest.mark.parametrize("text", [A, "ses_12ab", "last", "a.b:c@d"])
 def test_names_that_may_be_given_to_a_program(text: str) -> None:
-    assert is_ref(text)
+    assert is_valid_session_ref(text)
 
 
 @pytest.mark.parametrize("text", ["", "-p", "--help", "a b", "../x", "a\n", "x" * 201, "é"])
 def test_names_that_may_not(text: str) -> None:
-    assert not is_ref(text)
+    assert not is_valid_session_ref(text)
 
 
 @pytest.mark.parametrize(
@@ -156,6 +165,6 @@ def test_names_that_may_not(text: str) -> None:
 )
 def test_a_profiles_mistake_is_named(table: dict[str, Any], word: str) -> None:
     with pytest.raises(InvalidRequest) as error:
-        resume_rules(table, lambda text: pytest.fail(text), source="x.toml")
+        parse_resume_rules(table, lambda text: pytest.fail(text), source="x.toml")
     assert error.value.code == "invalid_profile"
     assert word in error.value.message and "x.toml" in error.value.message

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.dialogue.live import GrowingReply
-from oah.core.dialogue.reply import ReplyRules, is_cut, reply
+from oah.core.dialogue.live import PartialReply
+from oah.core.dialogue.reply import ReplyRules, extract_reply, is_reply_truncated
 from oah.core.dialogue.screen import Screen
 from tests.support.screens import COMPOSER, PROMPT, composed, pattern, screen
 
@@ -14,7 +14,7 @@ SAYS = ReplyRules(echo=pattern(r"^> (.*)$"), begin=pattern(r"^● (.*)$"), noise
 
 
 def said(shown: Screen, text: str = "hello", *, rules: ReplyRules = SAYS, mark: int = 0) -> str:
-    return reply(shown, text, rules, COMPOSER, mark=mark)
+    return extract_reply(shown, text, rules, COMPOSER, mark=mark)
 
 
 def test_what_stands_between_our_text_and_the_composer() -> None:
@@ -40,7 +40,7 @@ def test_of_a_reply_longer_than_what_is_kept_the_end_is_read() -> None:
     lines = composed(above="  row 9\n✻ Cooked for 2s\n").lines
     shown = Screen(lines=lines, columns=80, above=("  row 7", "  row 8"), scrolled=90)
     assert said(shown, mark=10) == "row 7\nrow 8\nrow 9"
-    assert is_cut(shown, "hello", SAYS, COMPOSER, mark=10)
+    assert is_reply_truncated(shown, "hello", SAYS, COMPOSER, mark=10)
     assert said(shown, mark=88) == "", "nothing is missing there, and nothing was said"
 
 
@@ -58,7 +58,7 @@ def test_on_the_other_screen_what_is_left_of_it() -> None:
 def test_a_plain_prompt() -> None:
     rules = ReplyRules(echo=pattern(r"^\$ (.*)$"))
     shown = screen("$ old\nx\n$ ls\nfile a\nfile b\n$ ")
-    assert reply(shown, "ls", rules, PROMPT, mark=2) == "file a\nfile b"
+    assert extract_reply(shown, "ls", rules, PROMPT, mark=2) == "file a\nfile b"
 
 
 def test_nothing_was_said() -> None:
@@ -70,26 +70,26 @@ def test_nothing_was_said() -> None:
 
 
 def test_lines_are_shown_once_they_stand() -> None:
-    growing = GrowingReply()
-    assert growing.look("a") == ""
-    assert growing.look("a\nb") == "a\n"
-    assert growing.look("a\nbc\nd") == ""
-    assert growing.look("a\nbc\nd") == "bc\n"
-    assert growing.end("a\nbc\nd") == "d"
+    growing = PartialReply()
+    assert growing.update("a") == ""
+    assert growing.update("a\nb") == "a\n"
+    assert growing.update("a\nbc\nd") == ""
+    assert growing.update("a\nbc\nd") == "bc\n"
+    assert growing.finish("a\nbc\nd") == "d"
 
 
 def test_what_is_redrawn_is_shown_as_it_ended() -> None:
-    growing = GrowingReply()
-    growing.look("a\nb\nc")
-    assert growing.look("a\nb\nc") == "a\nb\n"
-    assert growing.look("x\ny\nz") == ""
-    assert growing.end("x\ny\nz") == "\nx\ny\nz"
+    growing = PartialReply()
+    growing.update("a\nb\nc")
+    assert growing.update("a\nb\nc") == "a\nb\n"
+    assert growing.update("x\ny\nz") == ""
+    assert growing.finish("x\ny\nz") == "\nx\ny\nz"
 
 
 @given(st.lists(st.text(alphabet="ab\n", max_size=6), max_size=8))
 def test_a_reply_that_only_grows_is_shown_exactly(parts: list[str]) -> None:
-    growing, reply_, shown = GrowingReply(), "", ""
+    growing, reply_, shown = PartialReply(), "", ""
     for part in parts:
         reply_ += part
-        shown += growing.look(reply_)
-    assert shown + growing.end(reply_) == reply_
+        shown += growing.update(reply_)
+    assert shown + growing.finish(reply_) == reply_

@@ -10,9 +10,9 @@ from typing import Any, cast
 
 import pytest
 
-from oah.core.dialogue.reading import Condition, Pattern, read
+from oah.core.dialogue.reading import Pattern, ScreenState, classify_screen
 from oah.core.dialogue.screen import Screen
-from oah.core.dialogue.screen_profile import ScreenProfile, screen_profile
+from oah.core.dialogue.screen_profile import ScreenProfile, parse_screen_profile
 from oah.core.model.question import DialogKind
 from oah.errors import InvalidRequest
 
@@ -23,7 +23,7 @@ def compiled(text: str) -> Pattern:
 
 def made(screen: dict[str, Any] | None = None, **tables: Any) -> ScreenProfile:
     table = {"screen": {"composer": {"start": "^> "}, **(screen or {})}, **tables}
-    return screen_profile(table, compiled, source="agents.d/x.toml")
+    return parse_screen_profile(table, compiled, source="agents.d/x.toml")
 
 
 def test_the_least_profile() -> None:
@@ -41,11 +41,11 @@ def test_a_profile_of_plain_prompts_asks_nobody_about_silence() -> None:
 
 def test_gemini_is_ready_though_its_old_footer_stands_below_the_new_one() -> None:
     table = tomllib.loads((files("oah.core.dialogue.profiles") / "gemini.toml").read_text(encoding="utf-8"))
-    rules = screen_profile(table, compiled, source="gemini").screen
+    rules = parse_screen_profile(table, compiled, source="gemini").screen
     footer = ["▀" * 60, " workspace (/directory)    sandbox", " /work    no sandbox"]
     lines = ["✦ row 163", "▄" * 60, " > and more", "   of it", *footer * 2]
-    reading = read(Screen(lines=tuple(lines), columns=80), rules)
-    assert reading.condition is Condition.READY and reading.composer is not None
+    reading = classify_screen(Screen(lines=tuple(lines), columns=80), rules)
+    assert reading.condition is ScreenState.READY and reading.composer is not None
     assert reading.composer.draft == "and more\nof it"
 
 

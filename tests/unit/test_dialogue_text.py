@@ -5,7 +5,7 @@ import time
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.dialogue.text import Answer, Live, bounded, strip_escapes
+from oah.core.dialogue.text import BoundedOutput, StreamCleaner, strip_escapes, truncate_middle
 
 
 def test_escapes_controls_and_line_ends() -> None:
@@ -26,7 +26,7 @@ def test_a_long_line_and_many_escapes_take_linear_time() -> None:
     strip_escapes("x" * 2_000_000 + "\r")
     strip_escapes("\x1b" * 500_000)
     strip_escapes("\x1b]" * 500_000)
-    Live().feed("\x1b[" + "1;" * 500_000)
+    StreamCleaner().feed("\x1b[" + "1;" * 500_000)
     assert time.process_time() - began < 5.0
 
 
@@ -42,13 +42,13 @@ def test_nothing_but_text_is_left(text: str) -> None:
 )
 def test_progress_does_not_depend_on_where_the_stream_was_cut(parts: list[str], size: int) -> None:
     text = "".join(parts) + "\n."
-    whole, pieces = Live(), Live()
+    whole, pieces = StreamCleaner(), StreamCleaner()
     cut = "".join(pieces.feed(text[start : start + size]) for start in range(0, len(text), size))
     assert cut == whole.feed(text)
 
 
 def test_an_answer_keeps_head_and_tail_and_says_what_is_missing() -> None:
-    answer = Answer(1000)
+    answer = BoundedOutput(1000)
     for number in range(100_000):
         answer.feed(f"{number}\r\n")
     text = answer.text()
@@ -56,19 +56,19 @@ def test_an_answer_keeps_head_and_tail_and_says_what_is_missing() -> None:
     assert text.startswith("0\n1\n2\n")
     assert text.endswith("\n99999\n")
     assert "left out" in text
-    assert not answer.whole
+    assert not answer.is_complete
 
 
 def test_a_short_answer_is_whole() -> None:
-    answer = Answer(1000)
+    answer = BoundedOutput(1000)
     answer.feed("one\r\n")
     answer.feed("two")
     assert answer.text() == "one\ntwo"
-    assert answer.whole
+    assert answer.is_complete
 
 
 def test_bytes_are_what_counts_and_characters_stay_whole() -> None:
-    text = bounded("☃" * 1000, limit=500)
+    text = truncate_middle("☃" * 1000, limit=500)
     assert len(text.encode()) <= 500
     assert "\ufffd" not in text
-    assert bounded("short", "tail", limit=500) == "shorttail"
+    assert truncate_middle("short", "tail", limit=500) == "shorttail"

@@ -13,8 +13,8 @@ import pytest
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.gateway import keeper
 from oah.gateway.access import Identity
-from oah.gateway.attention import Attention
-from oah.gateway.keeper import Keeper
+from oah.gateway.attention import ClientWatchlist
+from oah.gateway.keeper import Keepalive
 from tests.support.clock import StillClock
 from tests.support.gateway import RULES
 
@@ -36,10 +36,10 @@ class Client:
         assert data == b"PING\r\n"
         self.pings += 1
 
-    def end(self, reason: str, _text: str) -> None:
+    def close(self, reason: str, _text: str) -> None:
         self.ended = reason
         self.hub.connections.discard(self)
-        self.hub.attention.forget(self)
+        self.hub.attention.remove(self)
 
 
 class Hub:
@@ -48,13 +48,13 @@ class Hub:
         self.now = self.clock.monotonic
         self.rules = replace(RULES, **rules)
         self.connections: set[Client] = set()
-        self.attention: Attention[Client] = Attention()
+        self.attention: ClientWatchlist[Client] = ClientWatchlist()
         self.mail = SimpleNamespace(holders={})
 
 
-def kept(**rules: Any) -> tuple[Hub, Keeper]:
+def kept(**rules: Any) -> tuple[Hub, Keepalive]:
     hub = Hub(**rules)
-    return hub, Keeper(cast(Any, hub))
+    return hub, Keepalive(cast(Any, hub))
 
 
 def test_quiet_clients_are_looked_at_a_few_times_before_they_are_asked() -> None:
@@ -62,10 +62,10 @@ def test_quiet_clients_are_looked_at_a_few_times_before_they_are_asked() -> None
     clients = [Client(hub) for _ in range(20)]
     looks = 0
     while not clients[0].pings:
-        pause = it.pause()
+        pause = it.next_delay()
         assert pause >= 9, "of 120 s, or of a third of a lease"
         hub.clock.seconds += pause
-        it.look()
+        it.check_connections()
         looks += 1
     assert looks <= 13
     assert all(client.pings == 1 for client in clients)
@@ -78,32 +78,32 @@ def test_who_does_not_take_what_waits_is_looked_at_often_and_let_go() -> None:
     for client in (slow, quick):
         client.written = client.unsent = 100
         client.moved = (0, hub.now())
-        hub.attention.note(hub.attention.unsent, client)
-    assert it.pause() == keeper.LOOK
+        hub.attention.add(hub.attention.unsent, client)
+    assert it.next_delay() == keeper.CHECK_INTERVAL_SECONDS
     quick.unsent = 0
-    it.look()
+    it.check_connections()
     assert hub.attention.unsent == {slow}
     for _ in range(19):
-        hub.clock.seconds += it.pause()
-        it.look()
+        hub.clock.seconds += it.next_delay()
+        it.check_connections()
     assert slow.ended == ""
-    hub.clock.seconds += 2 * keeper.LOOK
-    it.look()
+    hub.clock.seconds += 2 * keeper.CHECK_INTERVAL_SECONDS
+    it.check_connections()
     assert (slow.ended, quick.ended) == ("slow", "")
-    assert it.pause() > keeper.LOOK, "nobody needs it any more"
+    assert it.next_delay() > keeper.CHECK_INTERVAL_SECONDS, "nobody needs it any more"
 
 
 def test_who_has_not_said_its_name_is_looked_at_until_its_time_is_over() -> None:
     hub, it = kept(strangers=False)
     client = Client(hub)
     client.identity = cast(Any, None)
-    hub.attention.note(hub.attention.nameless, client)
+    hub.attention.add(hub.attention.unauthenticated, client)
     while not client.ended:
-        assert it.pause() == keeper.LOOK
-        hub.clock.seconds += it.pause()
-        it.look()
+        assert it.next_delay() == keeper.CHECK_INTERVAL_SECONDS
+        hub.clock.seconds += it.next_delay()
+        it.check_connections()
     assert client.ended == "refused"
-    assert hub.now() - client.opened_at <= keeper.CONNECT_WITHIN + 2 * keeper.LOOK
+    assert hub.now() - client.opened_at <= keeper.AUTH_TIMEOUT_SECONDS + 2 * keeper.CHECK_INTERVAL_SECONDS
 
 
 def test_who_has_said_its_name_is_not_told_that_it_is_wrong_while_the_store_is_slow() -> None:
@@ -111,12 +111,12 @@ def test_who_has_said_its_name_is_not_told_that_it_is_wrong_while_the_store_is_s
     hub, it = kept(strangers=False)
     client = Client(hub)
     client.identity, client.asking = cast(Any, None), True
-    hub.attention.note(hub.attention.nameless, client)
-    hub.clock.seconds += 10 * keeper.CONNECT_WITHIN
-    it.look()
+    hub.attention.add(hub.attention.unauthenticated, client)
+    hub.clock.seconds += 10 * keeper.AUTH_TIMEOUT_SECONDS
+    it.check_connections()
     assert not client.ended
     client.asking = False
-    it.look()
+    it.check_connections()
     assert client.ended == "refused"
 
 
@@ -125,8 +125,8 @@ def test_members_are_asked_three_times_in_a_lease() -> None:
     member, other = Client(hub), Client(hub)
     hub.mail.holders["h"] = member
     for _ in range(3):
-        hub.clock.seconds += it.pause()
-        it.look()
+        hub.clock.seconds += it.next_delay()
+        it.check_connections()
     assert member.pings == 3
     assert other.pings == 0
 
@@ -142,11 +142,11 @@ def test_leases_are_extended_three_times_in_a_lease_whatever_a_look_takes(monkey
         looked()
         hub.clock.seconds += next(takes)
 
-    looked, takes = it.look, cycle((0.02, 0.01))
+    looked, takes = it.check_connections, cycle((0.02, 0.01))
     monkeypatch.setattr(it, "look", look)
-    monkeypatch.setattr(it, "extend", extend)
+    monkeypatch.setattr(it, "extend_leases", extend)
     for _ in range(9):
-        hub.clock.seconds += it.pause()
+        hub.clock.seconds += it.next_delay()
         asyncio.run(it.step())
     third = RULES.lease.total_seconds() / 3
     assert len(extended) == 9
@@ -156,21 +156,21 @@ def test_leases_are_extended_three_times_in_a_lease_whatever_a_look_takes(monkey
 def test_keys_are_proven_again_only_where_some_were_shown() -> None:
     hub, it = kept()
     client = Client(hub)
-    assert it.pause() > keeper.ASK_AGAIN
-    hub.attention.note(hub.attention.keyed, client)
-    assert it.pause() == keeper.ASK_AGAIN
-    client.end("client", "")
-    assert it.pause() > keeper.ASK_AGAIN
+    assert it.next_delay() > keeper.KEY_RECHECK_SECONDS
+    hub.attention.add(hub.attention.keyed, client)
+    assert it.next_delay() == keeper.KEY_RECHECK_SECONDS
+    client.close("client", "")
+    assert it.next_delay() > keeper.KEY_RECHECK_SECONDS
 
 
 def test_who_is_noted_ends_the_rest() -> None:
     async def rests() -> bool:
-        attention: Attention[str] = Attention()
-        resting = asyncio.ensure_future(attention.rest(600))
+        attention: ClientWatchlist[str] = ClientWatchlist()
+        resting = asyncio.ensure_future(attention.wait(600))
         await asyncio.sleep(0)
-        attention.note(attention.unsent, "a")
+        attention.add(attention.unsent, "a")
         await asyncio.wait_for(resting, 60)
-        await attention.rest(0)  # noted once, it wakes once
-        return attention.closely
+        await attention.wait(0)  # noted once, it wakes once
+        return attention.needs_polling
 
     assert asyncio.run(rests())

@@ -9,7 +9,7 @@ from typing import Any, cast
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.core.model.ids import MailboxId
-from oah.gateway.mail import Mail
+from oah.gateway.mail import AsyncMailboxService
 from oah.ports.telemetry import NullTelemetry
 
 
@@ -22,7 +22,7 @@ class Post:
 
     def __init__(self, *, hands_out: bool) -> None:
         self.hands_out = hands_out
-        self.mail: Mail | None = None
+        self.mail: AsyncMailboxService | None = None
 
     def extend(self, holder: str) -> int:
         if self.hands_out:
@@ -39,7 +39,9 @@ class Post:
 
 async def _remembered(*, hands_out: bool) -> bool:
     post = Post(hands_out=hands_out)
-    mail = Mail(cast(Any, post), cast(Any, None), cast(Any, None), SystemClock(), SystemIds(), NullTelemetry())
+    mail = AsyncMailboxService(
+        cast(Any, post), cast(Any, None), cast(Any, None), SystemClock(), SystemIds(), NullTelemetry()
+    )
     post.mail = mail
     mail.holders["h"] = cast(Any, Client())
     await mail.extend("h")

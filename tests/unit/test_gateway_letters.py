@@ -24,8 +24,8 @@ from oah.errors import (
 )
 from oah.gateway import answers, bodies, frames, headers, letters
 from oah.gateway.commands import Publish
-from oah.gateway.subjects import Asked, Era, Verb
-from oah.ports.mailboxes import Sent
+from oah.gateway.subjects import ProtocolVersion, RequestSubject, Verb
+from oah.ports.mailboxes import SendReceipt
 
 HERE = WorkspaceId("default")
 AT = datetime(2030, 1, 2, 3, 4, 5, 678_000, tzinfo=UTC)
@@ -36,10 +36,12 @@ def message(**more: Any) -> Message:
     return Message(**{**fields, "priority": Priority.URGENT, **more})
 
 
-def letter(*lines: str, asked: Asked | None = None) -> Any:
+def letter(*lines: str, asked: RequestSubject | None = None) -> Any:
     block = "NATS/1.0\r\n" + "".join(line + "\r\n" for line in lines) + "\r\n"
     command = Publish("s", b"\x00\xff", None, block.encode())
-    return letters.outgoing(asked or Asked(Verb.SEND, Era.PULL, "a"), command, workspace_id=HERE, sender="me")
+    return letters.decode_publish(
+        asked or RequestSubject(Verb.SEND, ProtocolVersion.PULL, "a"), command, workspace_id=HERE, sender="me"
+    )
 
 
 def test_headers_of_a_send_are_read_and_ours_are_not_kept() -> None:
@@ -70,8 +72,8 @@ def test_headers_of_a_send_are_read_and_ours_are_not_kept() -> None:
 def test_no_sender_speaks_for_us_whatever_a_receivers_parser_makes_of_its_line(line: bytes) -> None:
     """Python's parser of mail headers, which nats-py uses; a line may also have come over HTTP."""
     stored = b"A: b\r\n" + line + b"\r\nC: d\r\n"
-    assert headers.kept(b"NATS/1.0\r\n" + stored + b"\r\n") == b"A: b\r\nC: d\r\n"
-    block = letters.block(message(headers=line + b"\r\n" + stored))
+    assert headers.extract_user_headers(b"NATS/1.0\r\n" + stored + b"\r\n") == b"A: b\r\nC: d\r\n"
+    block = letters.build_delivery_headers(message(headers=line + b"\r\n" + stored))
     parsed = BytesParser().parsebytes(block.partition(b"\r\n")[2])
     seen = {name.strip(): value.strip() for name, value in parsed.items()}
     assert (seen["mq9-msg-id"], seen["mq9-time"]) == ("7", "2030-01-02T03:04:05.678Z")
@@ -79,7 +81,7 @@ def test_no_sender_speaks_for_us_whatever_a_receivers_parser_makes_of_its_line(l
 
 
 def test_the_subjects_priority_counts_before_the_headers() -> None:
-    asked = Asked(Verb.SEND, Era.MAIL, "a", Priority.URGENT)
+    asked = RequestSubject(Verb.SEND, ProtocolVersion.MAIL, "a", Priority.URGENT)
     assert letter("mq9-priority: critical", asked=asked).priority is Priority.URGENT
 
 
@@ -90,42 +92,43 @@ def test_a_header_that_is_wrong_is_said(line: str) -> None:
 
 
 def test_what_a_subscriber_gets() -> None:
-    block = letters.block(message(headers=b"X: y\r\n"), attempt=2)
+    block = letters.build_delivery_headers(message(headers=b"X: y\r\n"), attempt=2)
     assert block == (
         b"NATS/1.0\r\nmq9-msg-id: 7\r\nmq9-priority: urgent\r\nmq9-time: 2030-01-02T03:04:05.678Z\r\n"
         b"mq9-attempt: 2\r\nX: y\r\n\r\n"
     )
-    assert b"attempt" not in letters.block(message())
+    assert b"attempt" not in letters.build_delivery_headers(message())
 
 
 @given(st.binary(max_size=80))
 def test_any_block_can_be_read(block: bytes) -> None:
-    headers.fields(block)
-    assert headers.kept(block) == b"" or headers.kept(block).endswith(b"\r\n")
+    headers.parse_headers(block)
+    assert headers.extract_user_headers(block) == b"" or headers.extract_user_headers(block).endswith(b"\r\n")
 
 
 def test_frames() -> None:
-    assert frames.message("a", "1", b"x\r\n") == b"MSG a 1 3\r\nx\r\n\r\n"
-    assert frames.message("a", "1", b"", reply="r") == b"MSG a 1 r 0\r\n\r\n"
-    block = headers.block(b"A: b\r\n")
+    assert frames.encode_message("a", "1", b"x\r\n") == b"MSG a 1 3\r\nx\r\n\r\n"
+    assert frames.encode_message("a", "1", b"", reply="r") == b"MSG a 1 r 0\r\n\r\n"
+    block = headers.build_header_block(b"A: b\r\n")
     assert (
-        frames.message("a", "1", b"x", reply="r", block=block) == b"HMSG a 1 r 18 19\r\nNATS/1.0\r\nA: b\r\n\r\nx\r\n"
+        frames.encode_message("a", "1", b"x", reply="r", block=block)
+        == b"HMSG a 1 r 18 19\r\nNATS/1.0\r\nA: b\r\n\r\nx\r\n"
     )
-    assert frames.message("\udcff", "1", b"") == b"MSG \xff 1 0\r\n\r\n"
-    assert frames.NOBODY == b"NATS/1.0 503\r\n\r\n"
-    assert frames.error("it's\r\nso") == b"-ERR 'its  so'\r\n"
-    assert frames.refused_subscription("s") == b"-ERR 'Permissions Violation for Subscription to \"s\"'\r\n"
-    assert frames.refused_subscription("s", "q").endswith(b'to "s" using queue "q"\'\r\n')
+    assert frames.encode_message("\udcff", "1", b"") == b"MSG \xff 1 0\r\n\r\n"
+    assert frames.NO_RESPONDERS == b"NATS/1.0 503\r\n\r\n"
+    assert frames.encode_error("it's\r\nso") == b"-ERR 'its  so'\r\n"
+    assert frames.encode_subscribe_denied("s") == b"-ERR 'Permissions Violation for Subscription to \"s\"'\r\n"
+    assert frames.encode_subscribe_denied("s", "q").endswith(b'to "s" using queue "q"\'\r\n')
 
 
 def test_both_generations_of_clients_are_satisfied() -> None:
-    sent = Sent(message_id=MessageId("m"), mailbox_id=MailboxId("b"), seq=7)
-    assert answers.sent(Era.MAIL, sent) == {"msg_id": "7"}
-    assert answers.sent(Era.PULL, sent) == {"error": "", "msg_id": 7}
-    delayed = Sent(message_id=MessageId("m"), mailbox_id=MailboxId("b"), seq=None, duplicate=True)
-    assert answers.sent(Era.PULL, delayed) == {"error": "", "msg_id": -1, "duplicate": True}
-    assert answers.metadata(message()) == {"msg_id": "7", "priority": "urgent", "ts": int(AT.timestamp())}
-    assert answers.whole(message(payload=b"\xff"))["payload"] == "/w=="
+    sent = SendReceipt(message_id=MessageId("m"), mailbox_id=MailboxId("b"), seq=7)
+    assert answers.build_send_response(ProtocolVersion.MAIL, sent) == {"msg_id": "7"}
+    assert answers.build_send_response(ProtocolVersion.PULL, sent) == {"error": "", "msg_id": 7}
+    delayed = SendReceipt(message_id=MessageId("m"), mailbox_id=MailboxId("b"), seq=None, duplicate=True)
+    assert answers.build_send_response(ProtocolVersion.PULL, delayed) == {"error": "", "msg_id": -1, "duplicate": True}
+    assert answers.serialize_metadata(message()) == {"msg_id": "7", "priority": "urgent", "ts": int(AT.timestamp())}
+    assert answers.serialize_message(message(payload=b"\xff"))["payload"] == "/w=="
 
 
 @pytest.mark.parametrize(
@@ -143,7 +146,7 @@ def test_both_generations_of_clients_are_satisfied() -> None:
     ],
 )
 def test_codes_of_errors(error: OahError, code: int) -> None:
-    answer = answers.failed(error)
+    answer = answers.build_error(error)
     assert answer["code"] == code
     assert answer["error"]
     assert "secret" not in answer["error"]
@@ -151,21 +154,21 @@ def test_codes_of_errors(error: OahError, code: int) -> None:
 
 def test_as_many_items_as_fit() -> None:
     items = [{"n": number} for number in range(10)]
-    assert answers.fitting(items, 1_000) == (items, True)
-    found, whole = answers.fitting(items, 30)
+    assert answers.fit_items(items, 1_000) == (items, True)
+    found, whole = answers.fit_items(items, 30)
     assert (len(found), whole) == (3, False)
     assert len(json.dumps(found, separators=(",", ":"))) <= 30
 
 
 @pytest.mark.parametrize("payload", [b"", b"  ", b'""', b"null", b"{}"])
 def test_an_empty_body(payload: bytes) -> None:
-    assert bodies.read(payload) == {}
+    assert bodies.parse_body(payload) == {}
 
 
 @pytest.mark.parametrize("payload", [b"[]", b"{", b"\xff", b"1", b"[" * 50_000, b'{"a":"' + b"x" * 70_000 + b'"}'])
 def test_a_body_that_is_none(payload: bytes) -> None:
     with pytest.raises(InvalidRequest):
-        bodies.read(payload)
+        bodies.parse_body(payload)
 
 
 @settings(suppress_health_check=[HealthCheck.too_slow])  # on a busy machine
@@ -177,15 +180,15 @@ def test_a_body_that_is_none(payload: bytes) -> None:
 )
 def test_a_fetch_is_understood_or_refused(body: dict[str, Any]) -> None:
     try:
-        wanted = bodies.fetch(body)
+        wanted = bodies.parse_fetch_request(body)
     except InvalidRequest:
         return
-    assert 1 <= wanted.limit <= bodies.MOST_FETCHED
+    assert 1 <= wanted.limit <= bodies.MAX_FETCH_MESSAGES
 
 
 @pytest.mark.parametrize("value", [True, "x", -1, float("nan"), float("inf"), 1e12])
 def test_seconds_that_are_none(value: Any) -> None:
     with pytest.raises(InvalidRequest):
-        bodies.seconds({"ttl": value}, "ttl")
+        bodies.get_duration({"ttl": value}, "ttl")
     with pytest.raises(InvalidRequest):
-        bodies.moment({"since": value if value != 1e12 else 1e30}, "since")
+        bodies.get_timestamp({"since": value if value != 1e12 else 1e30}, "since")

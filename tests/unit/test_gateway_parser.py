@@ -15,10 +15,10 @@ from oah.gateway.commands import (
     Connect,
     Ping,
     Pong,
+    ProtocolViolation,
     Publish,
     Subscribe,
     Unsubscribe,
-    Violation,
 )
 from oah.gateway.parser import MAX_CONTROL, MAX_HEADERS, Parser
 
@@ -58,14 +58,14 @@ def read(parser: Parser, *pieces: bytes) -> list[Command]:
     found = []
     for piece in pieces:
         parser.feed(piece)
-        while (command := parser.take()) is not None:
+        while (command := parser.next_command()) is not None:
             found.append(command)
     return found
 
 
 def violation(data: bytes, **options: int) -> str:
     parser = Parser(**{"max_payload": 100, **options})
-    with pytest.raises(Violation) as caught:
+    with pytest.raises(ProtocolViolation) as caught:
         read(parser, data)
     return caught.value.text
 
@@ -82,7 +82,7 @@ def test_cut_anywhere_in_two(at: int) -> None:
 def test_byte_by_byte() -> None:
     parser = Parser(max_payload=100)
     assert read(parser, *(ALL[at : at + 1] for at in range(len(ALL)))) == EXPECTED
-    assert parser.kept == 0
+    assert parser.buffered_bytes == 0
 
 
 @given(st.lists(st.integers(0, len(ALL)), max_size=30))
@@ -132,7 +132,7 @@ def test_who_is_not_known_yet_may_only_say_who_it_is() -> None:
     parser = Parser(max_payload=100)
     parser.locked = True
     assert read(parser, b"PING\r\nCONNECT {}\r\n") == [Ping(), Connect({})]
-    with pytest.raises(Violation) as caught:
+    with pytest.raises(ProtocolViolation) as caught:
         read(parser, b"PUB a 100\r\n")
     assert caught.value.text == UNAUTHORIZED
 
@@ -141,9 +141,9 @@ def test_what_is_behind_a_connect_waits_until_it_is_asked_for() -> None:
     parser = Parser(max_payload=100)
     parser.locked = True
     parser.feed(b"CONNECT {}\r\nPUB a 1\r\nx\r\n")
-    assert parser.take() == Connect({})
+    assert parser.next_command() == Connect({})
     parser.locked = False
-    assert parser.take() == Publish("a", b"x")
+    assert parser.next_command() == Publish("a", b"x")
 
 
 def _words() -> st.SearchStrategy[bytes]:
@@ -163,10 +163,10 @@ def test_whatever_comes_gives_commands_or_a_violation_and_keeps_little(data: byt
     try:
         for at in range(0, len(data), step):
             parser.feed(data[at : at + step])
-            while (command := parser.take()) is not None:
+            while (command := parser.next_command()) is not None:
                 assert isinstance(command, Command)
-            assert parser.kept <= MAX_CONTROL + MAX_HEADERS + step
-    except Violation as fault:
+            assert parser.buffered_bytes <= MAX_CONTROL + MAX_HEADERS + step
+    except ProtocolViolation as fault:
         told = fault.text
     else:
         told = UNKNOWN

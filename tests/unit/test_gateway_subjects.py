@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from oah.core.model.message import Priority
 from oah.gateway import subjects
-from oah.gateway.interest import Interest
-from oah.gateway.subjects import Asked, Era, Reading, Refused, Verb
+from oah.gateway.interest import SubjectTrie
+from oah.gateway.subjects import InvalidSubject, MailboxSelector, ProtocolVersion, RequestSubject, Verb
 
 MSG = "$mq9.AI.MAILBOX.MSG."
 ALL = tuple(Priority)
@@ -33,7 +33,7 @@ ALL = tuple(Priority)
     ],
 )
 def test_a_subscription_names_one_mailbox(rest: str, address: str, priorities: tuple[Priority, ...]) -> None:
-    assert subjects.read_subscription(MSG + rest) == Reading(address, priorities)
+    assert subjects.parse_subscribe_subject(MSG + rest) == MailboxSelector(address, priorities)
 
 
 @pytest.mark.parametrize(
@@ -46,31 +46,31 @@ def test_a_subscription_names_one_mailbox(rest: str, address: str, priorities: t
     ],
 )
 def test_a_subscription_that_names_no_one_mailbox_is_refused(subject: str) -> None:
-    assert subjects.is_ours(subject)
-    assert isinstance(subjects.read_subscription(subject), Refused)
+    assert subjects.is_mailbox_subject(subject)
+    assert isinstance(subjects.parse_subscribe_subject(subject), InvalidSubject)
 
 
 @pytest.mark.parametrize(
     ("rest", "asked"),
     [
-        ("MAILBOX.CREATE", Asked(Verb.CREATE)),
-        ("MAILBOX.MSG.a.b", Asked(Verb.SEND, Era.MAIL, "a.b")),
-        ("MAILBOX.MSG.a.b.urgent", Asked(Verb.SEND, Era.MAIL, "a.b", Priority.URGENT)),
-        ("MAILBOX.MSG.urgent", Asked(Verb.SEND, Era.MAIL, "urgent")),
-        ("MAILBOX.LIST.a.b", Asked(Verb.LIST, Era.MAIL, "a.b")),
-        ("MAILBOX.LIST.a.urgent", Asked(Verb.LIST, Era.MAIL, "a.urgent")),
-        ("MAILBOX.DELETE.a.b.7", Asked(Verb.DELETE, Era.MAIL, "a.b", None, "7")),
-        ("MSG.SEND.a.urgent", Asked(Verb.SEND, Era.PULL, "a.urgent")),
-        ("MSG.FETCH.a", Asked(Verb.FETCH, Era.PULL, "a")),
-        ("MSG.ACK.a", Asked(Verb.ACK, Era.PULL, "a")),
-        ("MSG.QUERY.a", Asked(Verb.QUERY, Era.PULL, "a")),
-        ("MSG.DELETE.a.7", Asked(Verb.DELETE, Era.PULL, "a", None, "7")),
-        ("AGENT.REGISTER", Asked(Verb.REGISTER, Era.PULL)),
-        ("AGENT.DISCOVER", Asked(Verb.DISCOVER, Era.PULL)),
+        ("MAILBOX.CREATE", RequestSubject(Verb.CREATE)),
+        ("MAILBOX.MSG.a.b", RequestSubject(Verb.SEND, ProtocolVersion.MAIL, "a.b")),
+        ("MAILBOX.MSG.a.b.urgent", RequestSubject(Verb.SEND, ProtocolVersion.MAIL, "a.b", Priority.URGENT)),
+        ("MAILBOX.MSG.urgent", RequestSubject(Verb.SEND, ProtocolVersion.MAIL, "urgent")),
+        ("MAILBOX.LIST.a.b", RequestSubject(Verb.LIST, ProtocolVersion.MAIL, "a.b")),
+        ("MAILBOX.LIST.a.urgent", RequestSubject(Verb.LIST, ProtocolVersion.MAIL, "a.urgent")),
+        ("MAILBOX.DELETE.a.b.7", RequestSubject(Verb.DELETE, ProtocolVersion.MAIL, "a.b", None, "7")),
+        ("MSG.SEND.a.urgent", RequestSubject(Verb.SEND, ProtocolVersion.PULL, "a.urgent")),
+        ("MSG.FETCH.a", RequestSubject(Verb.FETCH, ProtocolVersion.PULL, "a")),
+        ("MSG.ACK.a", RequestSubject(Verb.ACK, ProtocolVersion.PULL, "a")),
+        ("MSG.QUERY.a", RequestSubject(Verb.QUERY, ProtocolVersion.PULL, "a")),
+        ("MSG.DELETE.a.7", RequestSubject(Verb.DELETE, ProtocolVersion.PULL, "a", None, "7")),
+        ("AGENT.REGISTER", RequestSubject(Verb.REGISTER, ProtocolVersion.PULL)),
+        ("AGENT.DISCOVER", RequestSubject(Verb.DISCOVER, ProtocolVersion.PULL)),
     ],
 )
-def test_a_publish_is_a_request(rest: str, asked: Asked) -> None:
-    assert subjects.read_publish(subjects.BASE + rest) == asked
+def test_a_publish_is_a_request(rest: str, asked: RequestSubject) -> None:
+    assert subjects.parse_publish_subject(subjects.BASE + rest) == asked
 
 
 @pytest.mark.parametrize(
@@ -81,22 +81,22 @@ def test_a_publish_is_a_request(rest: str, asked: Asked) -> None:
     ],
 )
 def test_a_publish_that_asks_nothing_is_refused(rest: str) -> None:
-    assert isinstance(subjects.read_publish(subjects.BASE + rest), Refused)
+    assert isinstance(subjects.parse_publish_subject(subjects.BASE + rest), InvalidSubject)
 
 
 @given(st.text(max_size=60))
 def test_any_text_is_read_or_refused(text: str) -> None:
-    assert isinstance(subjects.read_publish(subjects.BASE + text), Asked | Refused)
-    found = subjects.read_subscription(MSG + text)
-    assert isinstance(found, Reading | Refused)
-    if isinstance(found, Reading):
+    assert isinstance(subjects.parse_publish_subject(subjects.BASE + text), RequestSubject | InvalidSubject)
+    found = subjects.parse_subscribe_subject(MSG + text)
+    assert isinstance(found, MailboxSelector | InvalidSubject)
+    if isinstance(found, MailboxSelector):
         assert not set("*># \t$") & set(found.address)
 
 
 def test_a_delivered_subject_is_one_that_could_be_published_to() -> None:
     for priority in Priority:
-        asked = subjects.read_publish(subjects.message_subject("a.b", priority))
-        assert isinstance(asked, Asked)
+        asked = subjects.parse_publish_subject(subjects.message_subject("a.b", priority))
+        assert isinstance(asked, RequestSubject)
         assert (asked.address, asked.priority or Priority.NORMAL) == ("a.b", priority)
 
 
@@ -107,9 +107,9 @@ class Ear:
 
 
 def _heard(pattern: str, subject: str) -> bool:
-    interest: Interest[Ear] = Interest()
+    interest: SubjectTrie[Ear] = SubjectTrie()
     interest.add(Ear(pattern))
-    return bool(list(interest.matching(subject)))
+    return bool(list(interest.find_matches(subject)))
 
 
 @pytest.mark.parametrize(
@@ -144,7 +144,7 @@ def test_the_tree_agrees_with_the_definition(
 ) -> None:
     whole = [[*tokens, ">"] if rest else tokens for tokens, rest in patterns]
     ears = [Ear(".".join(tokens)) for tokens in whole]
-    interest: Interest[Ear] = Interest()
+    interest: SubjectTrie[Ear] = SubjectTrie()
     for ear in ears:
         interest.add(ear)
         interest.add(ear)
@@ -154,17 +154,17 @@ def test_the_tree_agrees_with_the_definition(
     left = [ear for at, ear in enumerate(ears) if at not in gone]
     assert len(interest) == len(left)
     wanted = {id(ear) for ear in left if _matches(ear.subject.split("."), subject)}
-    assert {id(ear) for ear in interest.matching(".".join(subject))} == wanted
+    assert {id(ear) for ear in interest.find_matches(".".join(subject))} == wanted
 
 
 def test_of_a_queue_group_one_is_chosen_and_all_others_get_it() -> None:
-    interest: Interest[Ear] = Interest()
+    interest: SubjectTrie[Ear] = SubjectTrie()
     plain, own = Ear("a"), Ear("a")
     workers = [Ear("a", "w"), Ear("*", "w"), Ear("a", "w")]
     for ear in (plain, own, *workers, Ear("a", "v")):
         interest.add(ear)
     for number in range(3):
-        chosen = interest.chosen("a", lambda of, number=number: number % of, lambda ear: ear is own)
+        chosen = interest.select_recipients("a", lambda of, number=number: number % of, lambda ear: ear is own)
         assert plain in chosen
         assert own not in chosen
         assert len([ear for ear in chosen if ear.queue == "w"]) == 1
@@ -172,7 +172,7 @@ def test_of_a_queue_group_one_is_chosen_and_all_others_get_it() -> None:
 
 
 def test_an_empty_tree_keeps_no_branches() -> None:
-    interest: Interest[Ear] = Interest()
+    interest: SubjectTrie[Ear] = SubjectTrie()
     ears = [Ear(f"_INBOX.{number}.*") for number in range(100)]
     for ear in ears:
         interest.add(ear)

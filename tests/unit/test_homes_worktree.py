@@ -15,9 +15,9 @@ import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.homes.directory import DirectoryHomes, HomeDirectories
-from oah.adapters.homes.leftovers import DirectoryLeftovers
-from oah.adapters.homes.worktree import GitWorktrees, noted
-from oah.core.model.home import HomeRules, Worktree, is_ref
+from oah.adapters.homes.leftovers import DirectoryCleanup
+from oah.adapters.homes.worktree import GitWorktrees, read_worktree_metadata
+from oah.core.model.home import HomeRules, Worktree, is_valid_git_ref
 from oah.core.model.ids import SessionId
 from oah.errors import AgentError
 from tests.unit.test_homes import session
@@ -60,7 +60,7 @@ def trees(tmp_path: Path) -> GitWorktrees:
 
 def code(trees: GitWorktrees, at: Path, worktree: Worktree) -> str:
     with pytest.raises(AgentError) as error:
-        trees.ready(at, "ses_1", worktree)
+        trees.ensure(at, "ses_1", worktree)
     assert not at.exists() or list(at.iterdir()), "nothing half-made"
     return error.value.code
 
@@ -69,13 +69,13 @@ def test_a_worktree_is_made_on_its_own_branch_and_used_again(trees: GitWorktrees
     at = tmp_path / "work" / "ses_1"
     git(repo, "branch", "other")
     second = commit(repo, "second")
-    trees.ready(at, "ses_1", Worktree(repo=str(repo)))
+    trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
     assert (git(at, "branch", "--show-current"), git(at, "rev-parse", "HEAD")) == (BRANCH, second)
     (at / "draft").write_text("not committed")
-    trees.ready(at, "ses_1", Worktree(repo=str(repo)))
+    trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
     assert (at / "draft").read_text() == "not committed"
     another = tmp_path / "work" / "ses_2"
-    trees.ready(another, "ses_2", Worktree(repo=str(repo), ref="other"))
+    trees.ensure(another, "ses_2", Worktree(repo=str(repo), ref="other"))
     assert not (another / "second").exists() and (another / "first").exists()
 
 
@@ -83,7 +83,7 @@ def test_hooks_of_the_repository_are_not_run(trees: GitWorktrees, repo: Path, tm
     hook = repo / ".git" / "hooks" / "post-checkout"
     hook.write_text(f"#!/bin/sh\ntouch {tmp_path}/ran\n")
     hook.chmod(0o755)
-    trees.ready(tmp_path / "ses_1", "ses_1", Worktree(repo=str(repo)))
+    trees.ensure(tmp_path / "ses_1", "ses_1", Worktree(repo=str(repo)))
     assert not (tmp_path / "ran").exists()
 
 
@@ -129,17 +129,17 @@ def test_a_git_that_fails_or_hangs_leaves_nothing(repo: Path, tmp_path: Path) ->
 def test_a_half_made_one_is_made_anew(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
     """The worker was killed while git wrote the files."""
     at = tmp_path / "ses_1"
-    trees.ready(at, "ses_1", Worktree(repo=str(repo)))
+    trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
     note = tmp_path / ".ses_1.worktree"
     note.write_text(note.read_text().replace("true", "false"))
     (at / "first").unlink()
-    trees.ready(at, "ses_1", Worktree(repo=str(repo)))
+    trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
     assert (at / "first").exists() and git(at, "status", "--porcelain") == ""
 
 
 def test_work_is_never_removed(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
     at = tmp_path / "ses_1"
-    trees.ready(at, "ses_1", Worktree(repo=str(repo)))
+    trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
     (at / "draft").write_text("x")
     assert trees.remove(at) == "there are changes that are not committed"
     (at / "draft").unlink()
@@ -147,7 +147,7 @@ def test_work_is_never_removed(trees: GitWorktrees, repo: Path, tmp_path: Path) 
     assert trees.remove(at) is None and not at.exists()
     assert git(repo, "rev-parse", BRANCH) == done, "its branch is where the work is"
 
-    trees.ready(at, "ses_1", Worktree(repo=str(repo)))
+    trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
     assert (at / "done").exists(), "and is gone on with"
     git(at, "checkout", "-q", "--detach")
     commit(at, "lost?")
@@ -178,11 +178,11 @@ def test_git_works_as_the_user_of_agents(passable: Path) -> None:
     for path in (repo, *repo.rglob("*")):
         os.chown(path, UID, GID)
     trees = GitWorktrees(allowed=(repo.parent,), path=os.environ["PATH"], uid=UID, gid=GID)
-    trees.ready(work / "ses_1", "ses_1", Worktree(repo=str(repo)))
+    trees.ensure(work / "ses_1", "ses_1", Worktree(repo=str(repo)))
     assert (work / "ses_1" / "first").stat().st_uid == UID
-    left = DirectoryLeftovers(passable / "homes", work, trees)
+    left = DirectoryCleanup(passable / "homes", work, trees)
     assert lap(left) == {"ses_1"} and left.remove(SessionId("ses_1"))
-    left.clear()
+    left.empty_trash()
     assert os.listdir(work) == []
     assert not list((repo / ".git" / "worktrees").glob("*")) and not list((repo / ".git").rglob("oah/*"))
     if os.getuid() != UID:
@@ -194,7 +194,7 @@ def test_git_works_as_the_user_of_agents(passable: Path) -> None:
 
 def test_submodules_are_work(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
     at = tmp_path / "ses_1"
-    trees.ready(at, "ses_1", Worktree(repo=str(repo)))
+    trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
     git(at, "-c", "protocol.file.allow=always", "submodule", "--quiet", "add", str(repo), "inner")
     git(at, "commit", "-q", "-m", "inner")
     assert "submodules" in (trees.remove(at) or "")
@@ -205,24 +205,24 @@ def test_a_home_gives_a_worktree_as_working_directory(trees: GitWorktrees, repo:
     directories = HomeDirectories(own=tmp_path / "homes", work=tmp_path / "work", worktrees=trees)
     homes = DirectoryHomes(directories, DirectoryBlobs(tmp_path / "b"), host="a")
     by_profile = HomeRules(worktree=Worktree(repo=str(repo)))
-    place = homes.place(session(cwd=None), by_profile)
+    place = homes.prepare(session(cwd=None), by_profile)
     assert (place.cwd, place.own_cwd) == (str(tmp_path / "work" / "ses_1"), False)
     assert git(Path(place.cwd), "branch", "--show-current") == BRANCH
-    assert homes.place(session(cwd="/w"), by_profile).cwd == "/w"
+    assert homes.prepare(session(cwd="/w"), by_profile).cwd == "/w"
     moved = HomeRules(worktree=Worktree(repo="/nowhere"))
-    assert homes.place(session(cwd=None), moved).cwd == place.cwd, "it stays what it was"
+    assert homes.prepare(session(cwd=None), moved).cwd == place.cwd, "it stays what it was"
 
 
 def test_refs_are_names() -> None:
-    assert all(map(is_ref, ("main", "origin/main", "v1.0", "a" * 40)))
-    assert not any(map(is_ref, ("", "-b", "a..b", "HEAD@{1}", "a b", "a:b", "HEAD^", "x\n", "--all")))
+    assert all(map(is_valid_git_ref, ("main", "origin/main", "v1.0", "a" * 40)))
+    assert not any(map(is_valid_git_ref, ("", "-b", "a..b", "HEAD@{1}", "a b", "a:b", "HEAD^", "x\n", "--all")))
 
 
 # -- leftovers --------------------------------------------------------------------------------------------------------
 
 
-def lap(at: DirectoryLeftovers) -> set[str]:
-    return {each.session_id for each in at.window(100)}
+def lap(at: DirectoryCleanup) -> set[str]:
+    return {each.session_id for each in at.next_batch(100)}
 
 
 def test_leftovers_are_removed_and_nothing_else(tmp_path: Path) -> None:
@@ -239,18 +239,18 @@ def test_leftovers_are_removed_and_nothing_else(tmp_path: Path) -> None:
     (cache / "x").write_text("x")
     cache.chmod(0o500)
     (homes / "ws" / "ses_1" / "closed").mkdir(mode=0o000)
-    at = DirectoryLeftovers(homes, work)
+    at = DirectoryCleanup(homes, work)
     assert lap(at) == {"ses_1", "ses_2"}
     assert at.remove(SessionId("ses_1"))
     assert not at.remove(SessionId("ses_3")) and not at.remove(SessionId("../elsewhere"))
-    at.clear()
+    at.empty_trash()
     assert sorted(os.listdir(homes / "ws")) == ["ses_2"]
     assert sorted(os.listdir(work)) == ["project", "ses_3"]
     assert (elsewhere / "ses_3" / "file").exists()
 
 
 def test_a_deep_and_a_large_tree_go_in_bounded_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("oah.adapters.homes.leftovers.AT_ONCE", 100)
+    monkeypatch.setattr("oah.adapters.homes.leftovers.MAX_REMOVALS_PER_PASS", 100)
     home = tmp_path / "homes" / "ws" / "ses_1"
     home.mkdir(parents=True)
     before = os.getcwd()
@@ -263,27 +263,27 @@ def test_a_deep_and_a_large_tree_go_in_bounded_passes(tmp_path: Path, monkeypatc
         os.chdir(before)
     for number in range(300):
         (home / str(number)).write_text("")
-    at = DirectoryLeftovers(tmp_path / "homes", tmp_path / "work")
+    at = DirectoryCleanup(tmp_path / "homes", tmp_path / "work")
     lap(at)
     assert at.remove(SessionId("ses_1"))
-    at.clear()
+    at.empty_trash()
     assert os.listdir(tmp_path / "homes" / "ws"), "bounded"
     for _ in range(10):
-        at.clear()
+        at.empty_trash()
     assert os.listdir(tmp_path / "homes" / "ws") == []
 
 
 def test_a_worktree_with_work_stays_and_its_home_too(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
     work = tmp_path / "work"
-    trees.ready(work / "ses_1", "ses_1", Worktree(repo=str(repo)))
+    trees.ensure(work / "ses_1", "ses_1", Worktree(repo=str(repo)))
     (work / "ses_1" / "draft").write_text("x")
-    at = DirectoryLeftovers(tmp_path / "homes", work, trees)
+    at = DirectoryCleanup(tmp_path / "homes", work, trees)
     assert lap(at) == {"ses_1"}
     assert not at.remove(SessionId("ses_1"))
-    assert (work / "ses_1" / "draft").exists() and noted(work / "ses_1") is not None
+    assert (work / "ses_1" / "draft").exists() and read_worktree_metadata(work / "ses_1") is not None
     (work / "ses_1" / "draft").unlink()
     assert at.remove(SessionId("ses_1"))
-    at.clear()
+    at.empty_trash()
     assert os.listdir(work) == []
 
 
@@ -291,7 +291,7 @@ def test_the_age_of_leftovers_is_that_of_the_younger(tmp_path: Path) -> None:
     for path in (tmp_path / "homes" / "ws" / "ses_1", tmp_path / "work" / "ses_1"):
         path.mkdir(parents=True)
     os.utime(tmp_path / "work" / "ses_1", (0, time.time() - 5_000))
-    at = DirectoryLeftovers(tmp_path / "homes", tmp_path / "work")
-    assert at.window(9)[0].age < timedelta(seconds=600)
+    at = DirectoryCleanup(tmp_path / "homes", tmp_path / "work")
+    assert at.next_batch(9)[0].age < timedelta(seconds=600)
     os.utime(tmp_path / "homes" / "ws" / "ses_1", (0, time.time() - 4_000))
-    assert timedelta(seconds=3_900) < at.window(9)[0].age < timedelta(seconds=4_600)
+    assert timedelta(seconds=3_900) < at.next_batch(9)[0].age < timedelta(seconds=4_600)

@@ -11,14 +11,14 @@ from typing import Any
 
 import pytest
 
-from oah.adapters.hooks.caller import HookCalls
-from oah.core.dialogue.hooks import hooks_from
+from oah.adapters.hooks.caller import HookExecutor
+from oah.core.dialogue.hooks import parse_hooks
 from oah.core.dialogue.profile import parse_profile
-from oah.core.model.hook import Hook, HookWhen
+from oah.core.model.hook import Hook, HookTrigger
 from oah.core.model.run import RunStatus
 from oah.errors import InvalidRequest
-from oah.ports.hooks import EXCERPT_BYTES, HookAnswer
-from oah.ports.http import HttpAnswer, HttpCall, HttpFailed, HttpFault
+from oah.ports.hooks import EXCERPT_BYTES, HookResult
+from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
 from oah.testing import processes
 from tests.support import eventually
 from tests.support.terminals import nap, napping
@@ -45,7 +45,7 @@ def test_hooks_of_a_profile() -> None:
         source="x.toml",
     )
     notify, prepare = profile.hooks
-    assert (notify.url, notify.when) == ("https://example.org/hook", {HookWhen.ON_FAILED, HookWhen.ON_TIMED_OUT})
+    assert (notify.url, notify.when) == ("https://example.org/hook", {HookTrigger.ON_FAILED, HookTrigger.ON_TIMED_OUT})
     assert (prepare.command, prepare.timeout) == (("git", "fetch"), 2.5 * SECOND)
 
 
@@ -68,13 +68,13 @@ def test_hooks_of_a_profile() -> None:
 )
 def test_a_hook_that_makes_no_sense_says_where(table: dict[str, Any], word: str) -> None:
     with pytest.raises(InvalidRequest, match=word) as caught:
-        hooks_from([table], source="oah.toml")
+        parse_hooks([table], source="oah.toml")
     assert caught.value.code == "invalid_hook"
     assert "oah.toml: hook 1" in caught.value.message
 
 
 def test_every_terminal_status_has_its_moment() -> None:
-    ends = {status: HookWhen.at_end(status) for status in RunStatus}
+    ends = {status: HookTrigger.for_status(status) for status in RunStatus}
     assert {status for status, when in ends.items() if when} == {status for status in RunStatus if status.terminal}
 
 
@@ -84,25 +84,25 @@ def test_every_terminal_status_has_its_moment() -> None:
 class Sender:
     """Answers as it was told."""
 
-    def __init__(self, answer: HttpAnswer | HttpFailed) -> None:
+    def __init__(self, answer: HttpResponse | HttpFailure) -> None:
         self.answer = answer
-        self.calls: list[HttpCall] = []
+        self.calls: list[HttpRequest] = []
 
-    def send(self, call: HttpCall) -> HttpAnswer | HttpFailed:
+    def send(self, call: HttpRequest) -> HttpResponse | HttpFailure:
         self.calls.append(call)
         return self.answer
 
-    def send_all(self, calls: Any) -> list[HttpAnswer | HttpFailed]:
+    def send_all(self, calls: Any) -> list[HttpResponse | HttpFailure]:
         return [self.send(call) for call in calls]
 
 
 def hook(*command: str, url: str | None = None, seconds: float = 10) -> Hook:
-    when = frozenset({HookWhen.AFTER_RUN})
+    when = frozenset({HookTrigger.AFTER_RUN})
     return Hook(name="h", when=when, command=command, url=url, timeout=timedelta(seconds=seconds))
 
 
-def call(one: Hook, facts: Mapping[str, str] | None = None, stop: Callable[[], bool] = lambda: False) -> HookAnswer:
-    return HookCalls(Sender(HttpAnswer(204, "", SECOND))).call(one, facts or {}, stop=stop)
+def call(one: Hook, facts: Mapping[str, str] | None = None, stop: Callable[[], bool] = lambda: False) -> HookResult:
+    return HookExecutor(Sender(HttpResponse(204, "", SECOND))).call(one, facts or {}, stop=stop)
 
 
 def test_a_command_gets_the_facts_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -168,16 +168,16 @@ def test_no_descriptor_is_left() -> None:
 @pytest.mark.parametrize(
     ("answer", "reason"),
     [
-        (HttpAnswer(204, "", SECOND), None),
-        (HttpAnswer(302, "", SECOND), "http_status"),
-        (HttpAnswer(500, "oops", SECOND), "http_status"),
-        (HttpFailed(HttpFault.TIMEOUT, "slow", SECOND), "timeout"),
-        (HttpFailed(HttpFault.REFUSED, "10.0.0.1 is a private address", SECOND), "refused"),
+        (HttpResponse(204, "", SECOND), None),
+        (HttpResponse(302, "", SECOND), "http_status"),
+        (HttpResponse(500, "oops", SECOND), "http_status"),
+        (HttpFailure(HttpFault.TIMEOUT, "slow", SECOND), "timeout"),
+        (HttpFailure(HttpFault.REFUSED, "10.0.0.1 is a private address", SECOND), "refused"),
     ],
 )
-def test_an_http_hook(answer: HttpAnswer | HttpFailed, reason: str | None) -> None:
+def test_an_http_hook(answer: HttpResponse | HttpFailure, reason: str | None) -> None:
     sender = Sender(answer)
-    found = HookCalls(sender).call(hook(url="https://example.org/h", seconds=3), {"run_id": "r", "status": "ümlaut"})
+    found = HookExecutor(sender).call(hook(url="https://example.org/h", seconds=3), {"run_id": "r", "status": "ümlaut"})
     assert found.reason == reason
     (sent,) = sender.calls
     assert (sent.method, sent.timeout, sent.headers["content-type"]) == ("POST", 3 * SECOND, "application/json")

@@ -8,8 +8,8 @@ import pytest
 
 from oah.adapters.inprocess.jobs import InlineJobQueue
 from oah.errors import Broken, InvalidRequest, LeaseError, Unavailable
-from oah.ports.jobs import Job, JobFence, JobFigures, JobState
-from oah.services.jobs import AGAIN, MeasureJobs, RunJob
+from oah.ports.jobs import Job, JobFence, JobState, JobStats
+from oah.services.jobs import NO_DELAY, JobMetrics, RunJob
 from tests.support.clock import StillClock
 
 LONG = timedelta(minutes=1)
@@ -33,7 +33,7 @@ class OneJob:
         self.row = self._with(holder=holder, state=JobState.RUNNING)
         return self.row
 
-    def job(self, job_id: str, workspace_id: object) -> Job:
+    def get_job(self, job_id: str, workspace_id: object) -> Job:
         return self.row
 
     def finish_job(self, fence: JobFence, state: JobState, *, result: object = None, error: str | None = None) -> bool:
@@ -65,9 +65,9 @@ def test_a_turn_is_given_back_after_a_while_and_when_the_process_stops() -> None
         clock.seconds += 3
         return False
 
-    assert run(store, slow, clock=clock) == AGAIN
+    assert run(store, slow, clock=clock) == NO_DELAY
     assert (store.ended, store.released) == ([], 1)
-    assert run(store, lambda job, fence: False, going_on=lambda: False) == AGAIN
+    assert run(store, lambda job, fence: False, going_on=lambda: False) == NO_DELAY
 
 
 @pytest.mark.parametrize(
@@ -153,10 +153,10 @@ def test_the_leader_counts_what_ended_while_it_leads() -> None:
         def __init__(self) -> None:
             self.since: list[datetime | None] = []
 
-        def job_figures(self, *, since: datetime | None) -> JobFigures:
+        def job_stats(self, *, since: datetime | None) -> JobStats:
             self.since.append(since)
             ended = {} if since is None else {("requeue", JobState.COMPLETED): 2}
-            return JobFigures(queued=1, running=3, ended=ended, until=datetime(2026, 1, len(self.since), tzinfo=UTC))
+            return JobStats(queued=1, running=3, ended=ended, until=datetime(2026, 1, len(self.since), tzinfo=UTC))
 
     class Told:
         def __init__(self) -> None:
@@ -172,7 +172,7 @@ def test_the_leader_counts_what_ended_while_it_leads() -> None:
             self.told.append((name,))
 
     store, telemetry = Figures(), Told()
-    measure = MeasureJobs(store, telemetry)  # type: ignore[arg-type]
+    measure = JobMetrics(store, telemetry)  # type: ignore[arg-type]
     measure()
     measure()
     assert store.since == [None, datetime(2026, 1, 1, tzinfo=UTC)]

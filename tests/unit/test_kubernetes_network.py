@@ -9,7 +9,7 @@ from typing import Any
 import httpcore2
 import pytest
 
-from oah.adapters.kubernetes.network import BoundedNetwork, Deadline
+from oah.adapters.kubernetes.network import Deadline, DeadlineBackend
 from tests.support.clock import StillClock
 
 NAME = "api.example"
@@ -38,12 +38,12 @@ def connecting(monkeypatch: pytest.MonkeyPatch) -> Callable[[dict[str, float | N
     def make(answers: dict[str, float | None]) -> tuple[Wires, Callable[[], Any]]:
         clock = StillClock()
         wires, deadline = Wires(clock, answers), Deadline(3, clock.monotonic)
-        network = BoundedNetwork(deadline)
+        network = DeadlineBackend(deadline)
         monkeypatch.setattr(network, "_inner", wires)
-        monkeypatch.setattr("oah.adapters.kubernetes.network.look_up", lambda *_: list(answers))
+        monkeypatch.setattr("oah.adapters.kubernetes.network.resolve_host", lambda *_: list(answers))
 
         def connect() -> Any:
-            with deadline.begun():
+            with deadline.start():
                 return network.connect_tcp(NAME, 443)
 
         return wires, connect

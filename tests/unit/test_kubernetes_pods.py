@@ -5,7 +5,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.adapters.kubernetes.pods import FIRST_TO_GO, endangered, pods_of
+from oah.adapters.kubernetes.pods import MIN_DELETION_COST, find_pods_at_risk, parse_workload_pods
 
 COST = "controller.kubernetes.io/pod-deletion-cost"
 
@@ -16,7 +16,9 @@ def documents(draw: st.DrawFn) -> list[dict[str, Any]]:
         {
             "metadata": {
                 "name": f"w-7c9f-{number}",
-                "annotations": draw(st.sampled_from([{}, {COST: "-5"}, {COST: "7"}, {COST: FIRST_TO_GO}, {COST: "x"}])),
+                "annotations": draw(
+                    st.sampled_from([{}, {COST: "-5"}, {COST: "7"}, {COST: MIN_DELETION_COST}, {COST: "x"}])
+                ),
                 "ownerReferences": [{"kind": "ReplicaSet", "name": "w-7c9f", "controller": True}],
             },
             "spec": draw(st.sampled_from([{}, {"nodeName": "n"}, {"nodeName": "n"}])),
@@ -49,12 +51,12 @@ def test_nobody_goes_who_was_not_foretold(data: st.DataObject) -> None:
     names = [each["metadata"]["name"] for each in found]
     victims = frozenset(data.draw(st.sets(st.sampled_from(names))))
     keep = data.draw(st.integers(0, len(found) + 1))
-    pods = pods_of(found, kind="Deployment", name="w")
-    in_danger = {pod.name for pod in endangered(pods, keep=keep, victims=victims)}
+    pods = parse_workload_pods(found, kind="Deployment", name="w")
+    in_danger = {pod.name for pod in find_pods_at_risk(pods, keep=keep, victims=victims)}
     for each in found:
         if each["metadata"]["name"] in victims:
-            each["metadata"]["annotations"] = {COST: FIRST_TO_GO}
-        elif each["metadata"]["annotations"] == {COST: FIRST_TO_GO}:
+            each["metadata"]["annotations"] = {COST: MIN_DELETION_COST}
+        elif each["metadata"]["annotations"] == {COST: MIN_DELETION_COST}:
             each["metadata"]["annotations"] = {}
     gone = by_the_controller(found, keep, data.draw(st.permutations(range(len(found)))))
     assert gone <= victims | in_danger
@@ -68,7 +70,9 @@ def test_victims_that_are_ready_among_ready_ones_endanger_nobody(found: list[dic
         each["spec"] = {"nodeName": "n"}
         each["status"] = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
         each["metadata"]["annotations"] = {}
-    pods = pods_of(found, kind="Deployment", name="w")
+    pods = parse_workload_pods(found, kind="Deployment", name="w")
     victims = frozenset(pod.name for pod in pods[::2])
-    assert not endangered(pods, keep=len(pods) - len(victims), victims=victims)
-    assert bool(endangered(pods, keep=len(pods) - len(victims) - 1, victims=victims)) == (len(pods) > len(victims))
+    assert not find_pods_at_risk(pods, keep=len(pods) - len(victims), victims=victims)
+    assert bool(find_pods_at_risk(pods, keep=len(pods) - len(victims) - 1, victims=victims)) == (
+        len(pods) > len(victims)
+    )

@@ -5,15 +5,15 @@ from enum import StrEnum
 
 import pytest
 
-from oah.core.lifecycle import MESSAGE, PLACE, RUN, SESSION, WORKER, Table
+from oah.core.lifecycle import MESSAGE, PLACE, RUN, SESSION, WORKER, StateMachine
 from oah.core.model.run import RunStatus
-from oah.core.model.session import Place
+from oah.core.model.session import Placement
 from oah.errors import Broken
 
 TABLES = [RUN, WORKER, SESSION, PLACE, MESSAGE]
 
 
-def _reachable(table: Table) -> set[StrEnum]:
+def _reachable(table: StateMachine) -> set[StrEnum]:
     seen, edge = {table.first}, {table.first}
     while edge:
         edge = {target for source in edge for target in table.targets(source)} - seen
@@ -22,12 +22,12 @@ def _reachable(table: Table) -> set[StrEnum]:
 
 
 @pytest.mark.parametrize("table", TABLES, ids=lambda each: each.name)
-def test_every_state_can_be_reached(table: Table) -> None:
+def test_every_state_can_be_reached(table: StateMachine) -> None:
     assert _reachable(table) == set(type(table.first))
 
 
 @pytest.mark.parametrize("table", TABLES, ids=lambda each: each.name)
-def test_no_arrow_leads_back_to_itself_or_stands_twice(table: Table) -> None:
+def test_no_arrow_leads_back_to_itself_or_stands_twice(table: StateMachine) -> None:
     arrows = [(step.by, step.source, step.target) for step in table.steps]
     assert len(set(arrows)) == len(arrows)
     assert all(step.source is not step.target for step in table.steps)
@@ -45,7 +45,7 @@ def test_a_run_becomes_active_only_by_start_and_resume() -> None:
 
 
 def test_a_session_is_leased_only_by_claim_and_restore() -> None:
-    by = {step.by for step in PLACE.steps if step.target is Place.LEASED}
+    by = {step.by for step in PLACE.steps if step.target is Placement.LEASED}
     assert by == {"claim", "restore"}
 
 
@@ -56,7 +56,7 @@ def test_a_refused_step_says_so() -> None:
 
 
 @pytest.mark.parametrize("table", TABLES, ids=lambda each: each.name)
-def test_the_diagram_shows_every_arrow(table: Table) -> None:
+def test_the_diagram_shows_every_arrow(table: StateMachine) -> None:
     text = table.mermaid()
     drawn = set(re.findall(r"^    (\w+) --> (\w+): ", text, re.MULTILINE))
     assert drawn == {(str(step.source), str(step.target)) for step in table.steps}

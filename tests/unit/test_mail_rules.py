@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import fields
 
-from oah.bootstrap.mail import mail_rules
+from oah.bootstrap.mail import build_mailbox_rules
 from oah.services.post import MailRules
 from oah.settings import MailSettings, Settings
 
@@ -24,7 +24,7 @@ CHANGED = MailSettings(
 
 
 def test_every_rule_follows_its_setting() -> None:
-    plain, changed = mail_rules(Settings()), mail_rules(Settings(mail=CHANGED))
+    plain, changed = build_mailbox_rules(Settings()), build_mailbox_rules(Settings(mail=CHANGED))
     same = [each.name for each in fields(MailRules) if getattr(plain, each.name) == getattr(changed, each.name)]
     assert same == ["max_header_bytes"], "the only one that nobody sets"
     assert plain == MailRules(), "defaults are said once more in the rules: they are the same"

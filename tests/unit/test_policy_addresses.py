@@ -10,7 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.policy import addresses
-from oah.core.policy.addresses import Range, Rules, check, networks, refusal, target
+from oah.core.policy.addresses import (
+    AddressRange,
+    Rules,
+    get_denial_reason,
+    parse_networks,
+    parse_target_url,
+    validate_target,
+)
 from oah.errors import InvalidRequest
 
 STRICT = Rules()
@@ -26,55 +33,59 @@ OUTER = ("1.1.1.1", "8.8.8.8", "172.32.0.1", "100.128.0.1", "192.169.0.1", "2606
 
 @pytest.mark.parametrize("address", INNER)
 def test_inner_addresses_are_refused(address: str) -> None:
-    assert refusal(address, STRICT)
+    assert get_denial_reason(address, STRICT)
 
 
 @pytest.mark.parametrize("address", OUTER)
 def test_public_addresses_are_allowed(address: str) -> None:
-    assert refusal(address, STRICT) is None
+    assert get_denial_reason(address, STRICT) is None
 
 
 @given(st.ip_addresses(v=4))
 def test_an_ipv4_address_is_judged_alike_in_each_dress(address: IPv4Address) -> None:
-    plain = refusal(str(address), STRICT) is None
+    plain = get_denial_reason(str(address), STRICT) is None
     for dress in ("::ffff:0:0", "64:ff9b::"):
         dressed = IPv6Address(int(IPv6Address(dress)) + int(address))
-        assert (refusal(str(dressed), STRICT) is None) == plain, dressed
+        assert (get_denial_reason(str(dressed), STRICT) is None) == plain, dressed
 
 
 @given(st.ip_addresses())
 def test_what_the_library_calls_inner_is_refused(address: IPv4Address | IPv6Address) -> None:
     """An independent opinion: Python's own tables."""
     if address.is_private or address.is_loopback or address.is_link_local or address.is_multicast:
-        assert refusal(str(address), STRICT), address
-    if refusal(str(address), STRICT) is None:
+        assert get_denial_reason(str(address), STRICT), address
+    if get_denial_reason(str(address), STRICT) is None:
         assert address.is_global or "::ffff:" in str(address) or str(address).startswith("64:ff9b::")
 
 
 @given(st.ip_addresses())
 def test_what_is_allowed_is_only_ever_more_with_more_allowed(address: IPv4Address | IPv6Address) -> None:
-    rules = (STRICT, Rules(allow_private=True), Rules(allow_private=True, allowed=networks(["0.0.0.0/0", "::/0"])))
-    open_ = [refusal(str(address), each) is None for each in rules]
+    rules = (
+        STRICT,
+        Rules(allow_private=True),
+        Rules(allow_private=True, allowed=parse_networks(["0.0.0.0/0", "::/0"])),
+    )
+    open_ = [get_denial_reason(str(address), each) is None for each in rules]
     assert open_ == sorted(open_)
-    kind = addresses.range_of(ipaddress.ip_address(str(address)))
-    if kind in (Range.UNSPECIFIED, Range.MULTICAST):
+    kind = addresses.classify_address(ipaddress.ip_address(str(address)))
+    if kind in (AddressRange.UNSPECIFIED, AddressRange.MULTICAST):
         assert open_ in ([False] * 3, [True] * 3) or int(address) < 2**32  # ::/96 stands for IPv4
 
 
 def test_private_may_be_allowed_and_link_local_only_by_name() -> None:
     private = Rules(allow_private=True)
-    assert refusal("127.0.0.1", private) is None
-    assert refusal("10.1.1.1", private) is None
-    assert refusal("100.64.0.1", private) is None
-    assert refusal("169.254.169.254", private), "credentials of clouds are served there"
-    named = Rules(allowed=networks(["10.1.0.0/16", "fe80::/10"]))
-    assert refusal("10.1.2.3", named) is None
-    assert refusal("::ffff:10.1.2.3", named) is None
-    assert refusal("fe80::9%eth1", named) is None
-    assert refusal("10.2.0.1", named)
-    assert refusal("0.0.0.0", Rules(allow_private=True, allowed=networks(["0.0.0.0/0"])))
+    assert get_denial_reason("127.0.0.1", private) is None
+    assert get_denial_reason("10.1.1.1", private) is None
+    assert get_denial_reason("100.64.0.1", private) is None
+    assert get_denial_reason("169.254.169.254", private), "credentials of clouds are served there"
+    named = Rules(allowed=parse_networks(["10.1.0.0/16", "fe80::/10"]))
+    assert get_denial_reason("10.1.2.3", named) is None
+    assert get_denial_reason("::ffff:10.1.2.3", named) is None
+    assert get_denial_reason("fe80::9%eth1", named) is None
+    assert get_denial_reason("10.2.0.1", named)
+    assert get_denial_reason("0.0.0.0", Rules(allow_private=True, allowed=parse_networks(["0.0.0.0/0"])))
     with pytest.raises(InvalidRequest):
-        networks(["10.0.0.0/99"])
+        parse_networks(["10.0.0.0/99"])
 
 
 @pytest.mark.parametrize(
@@ -90,25 +101,25 @@ def test_private_may_be_allowed_and_link_local_only_by_name() -> None:
 )
 def test_what_is_no_plain_url_is_refused(url: str) -> None:
     with pytest.raises(InvalidRequest):
-        target(url)
+        parse_target_url(url)
 
 
 def test_a_url_is_taken_apart() -> None:
-    found = target("HTTPS://Hooks.Example.org:8443/a/b?x=1&y=%20")
+    found = parse_target_url("HTTPS://Hooks.Example.org:8443/a/b?x=1&y=%20")
     assert (found.scheme, found.host, found.port, found.path) == ("https", "hooks.example.org", 8443, "/a/b?x=1&y=%20")
     assert found.authority == "hooks.example.org:8443"
-    assert target("http://example.org").authority == "example.org"
-    assert target("https://example.org?x").path == "/?x"
-    assert target("http://[2606:4700::1111]:8080/").authority == "[2606:4700::1111]:8080"
+    assert parse_target_url("http://example.org").authority == "example.org"
+    assert parse_target_url("https://example.org?x").path == "/?x"
+    assert parse_target_url("http://[2606:4700::1111]:8080/").authority == "[2606:4700::1111]:8080"
 
 
 @pytest.mark.parametrize("host", ["localhost", "LOCALHOST.", "x.localhost", "127.0.0.1", "[::1]", "[::ffff:7f00:1]"])
 def test_what_shows_in_the_url_is_refused_at_once(host: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
-        check(target(f"http://{host}/"), STRICT)
+        validate_target(parse_target_url(f"http://{host}/"), STRICT)
     assert refused.value.code == "address_refused"
-    check(target(f"http://{host}/"), Rules(allow_private=True))
+    validate_target(parse_target_url(f"http://{host}/"), Rules(allow_private=True))
 
 
 def test_a_name_is_judged_when_it_is_known_where_it_leads() -> None:
-    check(target("http://inner.example.org/"), STRICT)
+    validate_target(parse_target_url("http://inner.example.org/"), STRICT)

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.question import Choice, DialogKind, Question, question_from
-from oah.core.policy.answers import ASK_ALWAYS, Action, Answer, Ask, Deny, Rule, Rules, decide, rules_from
+from oah.core.model.question import Choice, DialogKind, Question, question_from_dict
+from oah.core.policy.answers import ASK_ALWAYS, Action, Approve, AskUser, Deny, Rule, Rules, decide, parse_answer_rules
 from oah.errors import InvalidRequest
 
 YES_NO = (Choice("1", "Yes"), Choice("2", "Yes, and do not ask again"), Choice("3", "No, tell it what to do (esc)"))
@@ -22,7 +22,7 @@ def question(text: str = "Bash command\n  ls -la\nDo you want to proceed?", **mo
 
 
 def rules(*tables: dict[str, Any]) -> tuple[Rule, ...]:
-    return rules_from(tables, re.compile, source="test")
+    return parse_answer_rules(tables, re.compile, source="test")
 
 
 def of(*tables: dict[str, Any], profile: tuple[dict[str, Any], ...] = ()) -> Rules:
@@ -35,14 +35,14 @@ ALLOW_ALL: dict[str, Any] = {"action": "allow", "name": "all", "kinds": ["permis
 
 
 def test_without_a_rule_a_person_is_asked() -> None:
-    assert decide(question(), ASK_ALWAYS) == Ask()
-    assert decide(question("rm -rf /"), of(ALLOW_LS)) == Ask()
+    assert decide(question(), ASK_ALWAYS) == AskUser()
+    assert decide(question("rm -rf /"), of(ALLOW_LS)) == AskUser()
 
 
 def test_a_rule_that_fits_answers_with_the_plain_yes() -> None:
-    assert decide(question(), of(ALLOW_LS)) == Answer("1", "ls")
-    assert decide(question(), of(profile=(ALLOW_LS,))) == Answer("1", "ls")
-    assert decide(question(), of({**ALLOW_LS, "answer": "yes, and do not"})) == Answer("2", "ls")
+    assert decide(question(), of(ALLOW_LS)) == Approve("1", "ls")
+    assert decide(question(), of(profile=(ALLOW_LS,))) == Approve("1", "ls")
+    assert decide(question(), of({**ALLOW_LS, "answer": "yes, and do not"})) == Approve("2", "ls")
 
 
 def test_deny_comes_before_all_others_wherever_it_stands() -> None:
@@ -53,8 +53,8 @@ def test_deny_comes_before_all_others_wherever_it_stands() -> None:
 
 def test_a_workspace_comes_before_the_profile() -> None:
     asks = {"action": "ask", "names": ["permission"]}
-    assert decide(question(), of(asks, profile=(ALLOW_ALL,))) == Ask()
-    assert decide(question(), of(ALLOW_ALL, profile=(asks,))) == Answer("1", "all")
+    assert decide(question(), of(asks, profile=(ALLOW_ALL,))) == AskUser()
+    assert decide(question(), of(ALLOW_ALL, profile=(asks,))) == Approve("1", "all")
 
 
 @pytest.mark.parametrize(
@@ -63,23 +63,23 @@ def test_a_workspace_comes_before_the_profile() -> None:
     ids=["none", "others", "two"],
 )
 def test_nothing_is_guessed(choices: tuple[Choice, ...]) -> None:
-    assert decide(question(choices=choices), of(ALLOW_ALL)) == Ask()
-    assert decide(question(), of({**ALLOW_ALL, "answer": "certainly"})) == Ask()
+    assert decide(question(choices=choices), of(ALLOW_ALL)) == AskUser()
+    assert decide(question(), of({**ALLOW_ALL, "answer": "certainly"})) == AskUser()
 
 
 @pytest.mark.parametrize("kind", [DialogKind.LOGIN, DialogKind.FATAL])
 def test_what_blocks_a_program_no_rule_answers(kind: DialogKind) -> None:
-    assert decide(question(kind=kind), of({"action": "allow", "kinds": [kind.value]})) == Ask()
+    assert decide(question(kind=kind), of({"action": "allow", "kinds": [kind.value]})) == AskUser()
 
 
 def test_what_no_profile_knows_only_a_rule_that_says_so_answers() -> None:
     unknown = question(name="unknown", kind=DialogKind.QUESTION)
-    assert decide(unknown, of({"action": "allow", "kinds": ["question"]})) == Ask()
-    assert decide(unknown, of({"action": "allow", "name": "any", "names": ["unknown"]})) == Answer("1", "any")
+    assert decide(unknown, of({"action": "allow", "kinds": ["question"]})) == AskUser()
+    assert decide(unknown, of({"action": "allow", "name": "any", "names": ["unknown"]})) == Approve("1", "any")
 
 
 def test_a_pattern_sees_single_lines_of_the_dialog() -> None:
-    assert decide(question("say\nls", choices=YES_NO), of({**ALLOW_LS, "matches": r"say\sls"})) == Ask()
+    assert decide(question("say\nls", choices=YES_NO), of({**ALLOW_LS, "matches": r"say\sls"})) == AskUser()
 
 
 @pytest.mark.parametrize(
@@ -114,12 +114,12 @@ def test_total_and_only_what_is_offered(text: str, offered: list[tuple[str, str]
     asked = question(text, choices=choices)
     for action in Action:
         decision = decide(asked, of({"action": action.value, "kinds": ["permission"], "answer": "y"}))
-        assert isinstance(decision, Ask) or decision.choice in {choice.key for choice in choices}
-    assert question_from(asked.document()) == asked
+        assert isinstance(decision, AskUser) or decision.choice in {choice.key for choice in choices}
+    assert question_from_dict(asked.to_dict()) == asked
 
 
 def test_a_question_that_is_not_whole_is_judged_by_no_pattern() -> None:
-    assert decide(question(whole=False), of(ALLOW_ALL)) == Answer("1", "all")
-    assert decide(question(whole=False), of(DENY_RM, ALLOW_ALL)) == Ask()
-    assert decide(question("ls ", whole=False), of(ALLOW_LS)) == Ask()
-    assert decide(question(whole=False), of({**DENY_RM, "names": ["other"]}, ALLOW_ALL)) == Answer("1", "all")
+    assert decide(question(whole=False), of(ALLOW_ALL)) == Approve("1", "all")
+    assert decide(question(whole=False), of(DENY_RM, ALLOW_ALL)) == AskUser()
+    assert decide(question("ls ", whole=False), of(ALLOW_LS)) == AskUser()
+    assert decide(question(whole=False), of({**DENY_RM, "names": ["other"]}, ALLOW_ALL)) == Approve("1", "all")

@@ -5,24 +5,24 @@ from datetime import timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.policy.clocks import Reading, Rules, Watch, begin, watch
+from oah.core.policy.clocks import ClockSample, ClockState, Rules, create_clock_state, record_clock_sample
 
 RULES = Rules(lease=timedelta(seconds=6), margin=timedelta(seconds=1))
 
 
-def _read(boottime: float, offset: float, *, width: float = 0.01) -> Reading:
-    return Reading(boottime, boottime + width / 2 + offset, boottime + width)
+def _read(boottime: float, offset: float, *, width: float = 0.01) -> ClockSample:
+    return ClockSample(boottime, boottime + width / 2 + offset, boottime + width)
 
 
-def _run(offsets: list[float], *, every: float = 1.0, width: float = 0.01) -> Watch:
-    seen = Watch()
+def _run(offsets: list[float], *, every: float = 1.0, width: float = 0.01) -> ClockState:
+    seen = ClockState()
     for number, offset in enumerate(offsets):
-        seen = watch(seen, _read(100 + number * every, offset, width=width), RULES)
+        seen = record_clock_sample(seen, _read(100 + number * every, offset, width=width), RULES)
     return seen
 
 
 def test_a_new_leader_holds_for_one_lease() -> None:
-    seen = watch(begin(100, RULES), _read(100, 5), RULES)
+    seen = record_clock_sample(create_clock_state(100, RULES), _read(100, 5), RULES)
     assert seen.on_hold(105.9)
     assert not seen.on_hold(106)
 
@@ -52,10 +52,10 @@ def test_a_step_right_after_a_step_is_measured_from_the_new_clock() -> None:
 
 
 def test_a_slow_reading_proves_nothing_and_decides_nothing() -> None:
-    seen = watch(_run([0, 0]), _read(102, 60, width=0.6), RULES)
+    seen = record_clock_sample(_run([0, 0]), _read(102, 60, width=0.6), RULES)
     assert seen.blurred
     assert seen.on_hold(102.6)
-    good = watch(seen, _read(103, 0), RULES)
+    good = record_clock_sample(seen, _read(103, 0), RULES)
     assert not good.on_hold(103)
 
 

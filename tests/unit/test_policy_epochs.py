@@ -7,7 +7,7 @@ import pytest
 
 from oah.core.model.epoch import EpochState, EpochView
 from oah.core.model.ids import EpochId
-from oah.core.policy.epochs import Suspect, Suspicion, Trusted, Unfinished, judge
+from oah.core.policy.epochs import EpochMismatch, Suspect, Trusted, Unfinished, evaluate_epoch
 
 NEW, OLD = EpochId("epoch_2"), EpochId("epoch_1")
 GOOD = EpochView(NEW, EpochState.OPEN, "server-a", "server-a", 1, timedelta(seconds=9))
@@ -19,21 +19,21 @@ GOOD = EpochView(NEW, EpochState.OPEN, "server-a", "server-a", 1, timedelta(seco
         (GOOD, NEW, False, Trusted()),
         (replace(GOOD, state=EpochState.REBUILDING), NEW, False, Unfinished()),
         (replace(GOOD, state=None), NEW, False, Unfinished()),
-        (GOOD, None, False, Suspect(Suspicion.FIRST)),
-        (replace(GOOD, id=None, state=None), None, False, Suspect(Suspicion.FIRST)),
-        (replace(GOOD, id=None, state=None), NEW, False, Suspect(Suspicion.MISSING)),
-        (replace(GOOD, id=OLD), NEW, True, Suspect(Suspicion.OLDER)),
-        (replace(GOOD, id=EpochId("x")), NEW, False, Suspect(Suspicion.UNKNOWN)),
-        (replace(GOOD, server_run_id="server-b"), NEW, False, Suspect(Suspicion.SERVER_CHANGED)),
+        (GOOD, None, False, Suspect(EpochMismatch.FIRST)),
+        (replace(GOOD, id=None, state=None), None, False, Suspect(EpochMismatch.FIRST)),
+        (replace(GOOD, id=None, state=None), NEW, False, Suspect(EpochMismatch.MISSING)),
+        (replace(GOOD, id=OLD), NEW, True, Suspect(EpochMismatch.OLDER)),
+        (replace(GOOD, id=EpochId("x")), NEW, False, Suspect(EpochMismatch.UNKNOWN)),
+        (replace(GOOD, server_run_id="server-b"), NEW, False, Suspect(EpochMismatch.SERVER_CHANGED)),
         (
             replace(GOOD, state=EpochState.REBUILDING, server_run_id="server-b"),
             NEW,
             False,
-            Suspect(Suspicion.SERVER_CHANGED),
+            Suspect(EpochMismatch.SERVER_CHANGED),
         ),
         (replace(GOOD, server_run_id=None), NEW, False, Trusted()),
         (replace(GOOD, run_id=None), NEW, False, Trusted()),
     ],
 )
 def test_judgements(view: EpochView, newest: EpochId | None, known: bool, expected: object) -> None:
-    assert judge(view, newest, known=known) == expected
+    assert evaluate_epoch(view, newest, known=known) == expected

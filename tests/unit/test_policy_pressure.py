@@ -5,7 +5,7 @@ from datetime import timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.policy.pressure import Pressure, Resource, Rules, Usage, judge
+from oah.core.policy.pressure import Pressure, Resource, Rules, Usage, evaluate_pressure
 
 RULES = Rules(memory=0.9, load=4.0, disk=0.95, hysteresis=0.1, hold=timedelta(seconds=10))
 figures = st.one_of(st.none(), st.floats(0, 1.2))
@@ -15,7 +15,7 @@ def after(*memory: float | None, every: float = 5.0) -> list[bool]:
     """Whether memory is under pressure after each of these looks."""
     pressure, told = Pressure(), []
     for number, figure in enumerate(memory):
-        pressure = judge(Usage(memory=figure), RULES, pressure, now=number * every)
+        pressure = evaluate_pressure(Usage(memory=figure), RULES, pressure, now=number * every)
         told.append(bool(pressure))
     return told
 
@@ -38,15 +38,15 @@ def test_a_figure_that_cannot_be_measured_any_more_is_no_pressure() -> None:
 
 
 def test_each_resource_is_its_own() -> None:
-    full = judge(Usage(memory=0.99, load=9.0, disk=0.99), RULES, Pressure(), now=0.0)
+    full = evaluate_pressure(Usage(memory=0.99, load=9.0, disk=0.99), RULES, Pressure(), now=0.0)
     assert full.names == ("memory", "load", "disk")
-    rest = judge(Usage(memory=0.1, load=9.0, disk=0.1), RULES, full, now=60.0)
+    rest = evaluate_pressure(Usage(memory=0.1, load=9.0, disk=0.1), RULES, full, now=60.0)
     assert (rest.names, rest.since) == (("load",), {Resource.LOAD: 0.0})
 
 
 def test_a_threshold_of_zero_is_not_looked_at() -> None:
     off = Rules(memory=0, load=0, disk=0)
-    assert not judge(Usage(memory=1.0, load=99.0, disk=1.0), off, Pressure(), now=0.0)
+    assert not evaluate_pressure(Usage(memory=1.0, load=99.0, disk=1.0), off, Pressure(), now=0.0)
 
 
 @given(st.lists(figures, max_size=60), st.floats(0.1, 5))
@@ -54,7 +54,7 @@ def test_no_pressure_is_shorter_than_the_hold_and_none_flaps(looks: list[float |
     pressure, changes = Pressure(), [-1e9]
     for number, figure in enumerate(looks):
         now = number * every
-        new = judge(Usage(disk=figure), RULES, pressure, now=now)
+        new = evaluate_pressure(Usage(disk=figure), RULES, pressure, now=now)
         if bool(new) and not pressure:
             assert figure is not None and figure >= RULES.disk
             changes.append(now)

@@ -7,8 +7,16 @@ from datetime import timedelta
 import pytest
 
 from oah.core.model.ids import ClaimToken
-from oah.core.model.session import Place
-from oah.core.policy.ready_faults import LEADERS, WORDS, Fault, Owned, of_owner, of_queued, of_ready
+from oah.core.model.session import Placement
+from oah.core.policy.ready_faults import (
+    FAULT_DESCRIPTIONS,
+    LEADER_ONLY_FAULTS,
+    Fault,
+    OwnershipView,
+    find_owner_fault,
+    find_queued_fault,
+    find_ready_fault,
+)
 
 LEASE = timedelta(seconds=6)
 MINE, OTHER = ClaimToken("a" * 32), ClaimToken("b" * 32)
@@ -17,32 +25,34 @@ MINE, OTHER = ClaimToken("a" * 32), ClaimToken("b" * 32)
 @pytest.mark.parametrize(
     ("age", "place", "token", "fault"),
     [
-        (0.5, Place.LEASED, MINE, None),
-        (0.5, Place.PARKED, MINE, None),
-        (0.5, Place.LEASED, OTHER, Fault.OWNER_WITHOUT_LEASE),
-        (0.5, Place.IDLE, None, Fault.OWNER_WITHOUT_LEASE),
-        (0.5, Place.READY, None, Fault.READY_WHILE_OWNED),
-        (7.0, Place.LEASED, MINE, Fault.STALE_OWNER),
+        (0.5, Placement.LEASED, MINE, None),
+        (0.5, Placement.PARKED, MINE, None),
+        (0.5, Placement.LEASED, OTHER, Fault.OWNER_WITHOUT_LEASE),
+        (0.5, Placement.IDLE, None, Fault.OWNER_WITHOUT_LEASE),
+        (0.5, Placement.READY, None, Fault.READY_WHILE_OWNED),
+        (7.0, Placement.LEASED, MINE, Fault.STALE_OWNER),
     ],
 )
-def test_an_owner_against_its_lease(age: float, place: Place, token: ClaimToken | None, fault: Fault | None) -> None:
-    assert of_owner(Owned(timedelta(seconds=age), MINE, place, token), lease=LEASE) is fault
+def test_an_owner_against_its_lease(
+    age: float, place: Placement, token: ClaimToken | None, fault: Fault | None
+) -> None:
+    assert find_owner_fault(OwnershipView(timedelta(seconds=age), MINE, place, token), lease=LEASE) is fault
 
 
 @pytest.mark.parametrize(
     ("place", "eligible", "held", "fault"),
     [
-        (Place.READY, True, False, None),
-        (Place.HELD, True, False, None),
-        (Place.IDLE, True, False, Fault.NO_PLACE),
-        (Place.LEASED, True, False, Fault.LEASE_WITHOUT_OWNER),
-        (Place.IDLE, False, False, None),
-        (Place.IDLE, True, True, None),
-        (Place.READY, True, True, Fault.READY_WHILE_HELD),
+        (Placement.READY, True, False, None),
+        (Placement.HELD, True, False, None),
+        (Placement.IDLE, True, False, Fault.NO_PLACE),
+        (Placement.LEASED, True, False, Fault.LEASE_WITHOUT_OWNER),
+        (Placement.IDLE, False, False, None),
+        (Placement.IDLE, True, True, None),
+        (Placement.READY, True, True, Fault.READY_WHILE_HELD),
     ],
 )
-def test_a_waiting_session_against_its_place(place: Place, eligible: bool, held: bool, fault: Fault | None) -> None:
-    assert of_queued(place, held=held, eligible=eligible) is fault
+def test_a_waiting_session_against_its_place(place: Placement, eligible: bool, held: bool, fault: Fault | None) -> None:
+    assert find_queued_fault(place, held=held, eligible=eligible) is fault
 
 
 @pytest.mark.parametrize(
@@ -56,8 +66,8 @@ def test_a_waiting_session_against_its_place(place: Place, eligible: bool, held:
     ],
 )
 def test_what_is_offered_against_sql(known: bool, owned: bool, held: bool, eligible: bool, fault: Fault | None) -> None:
-    assert of_ready(known=known, eligible=eligible, held=held, owned=owned) is fault
+    assert find_ready_fault(known=known, eligible=eligible, held=held, owned=owned) is fault
 
 
 def test_every_fault_has_words() -> None:
-    assert WORDS.keys() == set(Fault) > LEADERS
+    assert FAULT_DESCRIPTIONS.keys() == set(Fault) > LEADER_ONLY_FAULTS

@@ -20,7 +20,7 @@ from oah.core.policy.recovery import (
     Strategy,
     View,
     decide,
-    override,
+    parse_override,
     resolve,
 )
 
@@ -101,11 +101,11 @@ def test_the_most_specific_word_counts_for_each_member_by_itself(
     attempts = [(each.max_attempts, source) for source, each in said if each.max_attempts is not None]
     assert (found.rules.strategy, found.strategy_from) == strategies[0]
     assert (found.rules.max_attempts, found.max_attempts_from) == attempts[0]
-    assert found.policy_from == {"strategy": found.strategy_from, "max_attempts": found.max_attempts_from}
+    assert found.sources == {"strategy": found.strategy_from, "max_attempts": found.max_attempts_from}
 
 
 def test_who_says_nothing_changes_nothing() -> None:
     deployment = Rules(Strategy.REQUEUE_RUNNING, 3)
     assert resolve(deployment).rules == deployment
-    assert override(None, None) == override("of_a_later_release", None) == Override()
-    assert override("requeue_all", 0) == Override(Strategy.REQUEUE_ALL, 0)
+    assert parse_override(None, None) == parse_override("of_a_later_release", None) == Override()
+    assert parse_override("requeue_all", 0) == Override(Strategy.REQUEUE_ALL, 0)

@@ -9,31 +9,40 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.model.retry import LONGEST, MOST_RETRIES, NEVER, NO_WISH, RetryWish, retry_wish
+from oah.core.model.retry import (
+    MAX_RETRIES,
+    MAX_RETRY_DELAY,
+    NO_RETRY_OVERRIDES,
+    NON_RETRYABLE_CODES,
+    RetryOptions,
+    parse_retry_options,
+)
 from oah.core.model.run import RunStatus
 from oah.core.model.timeout import TimeoutReason
 from oah.core.policy.retry import (
-    IF_NAMED,
-    LABELS,
+    ERROR_CODE_LABELS,
+    OPT_IN_RETRY_CODES,
     GiveUp,
     Reason,
     Retry,
     Rules,
     View,
+    apply_retry_options,
+    compute_retry_delay,
     decide,
-    label,
-    merged,
-    pause,
-    retryable,
+    error_code_label,
+    is_retryable,
 )
 from oah.errors import InvalidRequest
 
 SECOND = timedelta(seconds=1)
-durations = st.timedeltas(timedelta(0), LONGEST)
-codes = st.sampled_from(["exit_nonzero", "agent_exited", "own_code", *sorted(IF_NAMED), *sorted(NEVER)])
+durations = st.timedeltas(timedelta(0), MAX_RETRY_DELAY)
+codes = st.sampled_from(
+    ["exit_nonzero", "agent_exited", "own_code", *sorted(OPT_IN_RETRY_CODES), *sorted(NON_RETRYABLE_CODES)]
+)
 rules = st.builds(
     Rules,
-    max_retries=st.integers(0, MOST_RETRIES),
+    max_retries=st.integers(0, MAX_RETRIES),
     initial=durations,
     factor=st.floats(1, 1_000),
     maximum=durations,
@@ -44,7 +53,7 @@ views = st.builds(
     View,
     status=st.sampled_from(RunStatus),
     error_code=st.none() | codes,
-    failed_attempts=st.integers(0, 2 * MOST_RETRIES),
+    failed_attempts=st.integers(0, 2 * MAX_RETRIES),
     stopped=st.booleans(),
     left=st.none() | durations,
 )
@@ -60,7 +69,7 @@ def test_a_retry_is_bounded_and_wanted(view: View, of: Rules, chance: float) -> 
             assert not view.stopped
             assert view.failed_attempts < of.max_retries
             assert view.left is None or delay < view.left, "no attempt beyond the deadline"
-            assert view.error_code is not None and view.error_code not in NEVER
+            assert view.error_code is not None and view.error_code not in NON_RETRYABLE_CODES
             assert of.on is None or view.error_code in of.on
         case GiveUp():
             pass
@@ -69,9 +78,13 @@ def test_a_retry_is_bounded_and_wanted(view: View, of: Rules, chance: float) -> 
 @given(rules, st.integers(0, 300), chances)
 def test_pauses_grow_up_to_the_maximum(of: Rules, failures: int, chance: float) -> None:
     still = replace(of, jitter=0.0)
-    assert pause(failures, still, chance=chance) <= pause(failures + 1, still, chance=chance) <= of.maximum
-    assert pause(failures, of, chance=chance) <= pause(failures, still, chance=0.0)
-    assert pause(failures, of, chance=1.0) <= pause(failures, of, chance=0.0)
+    assert (
+        compute_retry_delay(failures, still, chance=chance)
+        <= compute_retry_delay(failures + 1, still, chance=chance)
+        <= of.maximum
+    )
+    assert compute_retry_delay(failures, of, chance=chance) <= compute_retry_delay(failures, still, chance=0.0)
+    assert compute_retry_delay(failures, of, chance=1.0) <= compute_retry_delay(failures, of, chance=0.0)
 
 
 @given(rules, chances)
@@ -123,20 +136,25 @@ FLAGS = {
 @pytest.mark.parametrize("code", FLAGS)
 def test_b36_each_terminal_reason_has_a_flag_of_its_own(code: str) -> None:
     by_default, when_named = FLAGS[code]
-    assert retryable(code, WILLING) is by_default
-    assert retryable(code, replace(WILLING, on=frozenset({code}))) is when_named
-    assert not retryable(code, replace(WILLING, on=frozenset({"something_else"})))
-    assert not retryable(code, replace(WILLING, on=frozenset()))
+    assert is_retryable(code, WILLING) is by_default
+    assert is_retryable(code, replace(WILLING, on=frozenset({code}))) is when_named
+    assert not is_retryable(code, replace(WILLING, on=frozenset({"something_else"})))
+    assert not is_retryable(code, replace(WILLING, on=frozenset()))
 
 
 def test_every_time_out_has_a_flag() -> None:
     assert {reason.value for reason in TimeoutReason} <= FLAGS.keys()
-    assert FLAGS.keys() >= NEVER | IF_NAMED
+    assert FLAGS.keys() >= NON_RETRYABLE_CODES | OPT_IN_RETRY_CODES
 
 
 def test_the_pauses_by_numbers() -> None:
-    assert [pause(n, WILLING, chance=0.0) for n in range(4)] == [2 * SECOND, 6 * SECOND, 10 * SECOND, 10 * SECOND]
-    assert pause(0, WILLING, chance=1.0) == SECOND
+    assert [compute_retry_delay(n, WILLING, chance=0.0) for n in range(4)] == [
+        2 * SECOND,
+        6 * SECOND,
+        10 * SECOND,
+        10 * SECOND,
+    ]
+    assert compute_retry_delay(0, WILLING, chance=1.0) == SECOND
 
 
 def test_reasons_for_giving_up() -> None:
@@ -150,19 +168,21 @@ def test_reasons_for_giving_up() -> None:
 
 
 def test_the_run_comes_before_the_profile_and_that_before_the_deployment() -> None:
-    profile = retry_wish({"max_retries": 2, "factor": 5, "on": ["exit_nonzero"]})
-    run = retry_wish({"max_retries": 0, "jitter": 0})
-    assert merged(WILLING, profile) == replace(WILLING, max_retries=2, factor=5.0, on=frozenset({"exit_nonzero"}))
-    both = merged(WILLING, profile, run)
+    profile = parse_retry_options({"max_retries": 2, "factor": 5, "on": ["exit_nonzero"]})
+    run = parse_retry_options({"max_retries": 0, "jitter": 0})
+    assert apply_retry_options(WILLING, profile) == replace(
+        WILLING, max_retries=2, factor=5.0, on=frozenset({"exit_nonzero"})
+    )
+    both = apply_retry_options(WILLING, profile, run)
     assert (both.max_retries, both.factor, both.jitter) == (0, 5.0, 0.0)
-    assert merged(WILLING, NO_WISH, RetryWish()) == WILLING
+    assert apply_retry_options(WILLING, NO_RETRY_OVERRIDES, RetryOptions()) == WILLING
 
 
 @pytest.mark.parametrize(
     ("words", "said"),
     [
         ({"max_retries": -1}, "max_retries"),
-        ({"max_retries": MOST_RETRIES + 1}, "max_retries"),
+        ({"max_retries": MAX_RETRIES + 1}, "max_retries"),
         ({"max_retries": True}, "max_retries"),
         ({"max_retries": 1.5}, "max_retries"),
         ({"initial_seconds": -1}, "initial_seconds"),
@@ -181,17 +201,17 @@ def test_the_run_comes_before_the_profile_and_that_before_the_deployment() -> No
 )
 def test_a_wish_that_makes_no_sense_is_refused_by_name(words: dict[str, object], said: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
-        retry_wish(words)
+        parse_retry_options(words)
     assert said in refused.value.message
 
 
 def test_the_words_of_a_wish() -> None:
-    wish = retry_wish({"max_retries": 2, "initial_seconds": 0.5, "max_seconds": 60, "on": []})
-    assert wish == RetryWish(max_retries=2, initial=SECOND / 2, maximum=60 * SECOND, on=frozenset())
-    assert retry_wish({}) == NO_WISH
+    wish = parse_retry_options({"max_retries": 2, "initial_seconds": 0.5, "max_seconds": 60, "on": []})
+    assert wish == RetryOptions(max_retries=2, initial=SECOND / 2, maximum=60 * SECOND, on=frozenset())
+    assert parse_retry_options({}) == NO_RETRY_OVERRIDES
 
 
 def test_labels_are_a_closed_set() -> None:
-    assert label("exit_nonzero") == "exit_nonzero"
-    assert label("whatever a profile says") == label(None) == "other"
-    assert "other" in LABELS
+    assert error_code_label("exit_nonzero") == "exit_nonzero"
+    assert error_code_label("whatever a profile says") == error_code_label(None) == "other"
+    assert "other" in ERROR_CODE_LABELS

@@ -11,14 +11,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from oah.core.model.cordon import Cordon
-from oah.core.model.drain import AtDeadline, Drain
+from oah.core.model.drain import AtDeadline, DrainOptions
 from oah.core.model.ids import WorkerId
 from oah.core.model.rollout import Rollout, RolloutRules, RolloutState, Stage
 from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.policy import rollout as policy
 
 BEGIN = datetime(2030, 1, 1, tzinfo=UTC)
-RULES = RolloutRules(drain=Drain(timedelta(seconds=30)), settle=timedelta(seconds=5), health=timedelta(seconds=60))
+RULES = RolloutRules(
+    drain=DrainOptions(timedelta(seconds=30)), settle=timedelta(seconds=5), health=timedelta(seconds=60)
+)
 
 
 def report(name: str, life: int = 1, **more: object) -> WorkerReport:
@@ -53,7 +55,7 @@ class World:
     told: list[tuple[str, str]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        members = policy.members_of(self.alive.values())
+        members = policy.build_members(self.alive.values())
         self.rollout = Rollout("ro", "default", self.rules, members, "ops", BEGIN, BEGIN)
 
     def after(self, seconds: float = 1) -> list[Stage]:
@@ -63,7 +65,7 @@ class World:
         self._note(step)
         return self.stages
 
-    def _note(self, step: policy.Step) -> None:
+    def _note(self, step: policy.RolloutStep) -> None:
         self.rollout = step.rollout
         for verb, ids in (("uncordon", step.uncordon), ("cordon", step.cordon), ("drain", step.drain)):
             self.told += [(verb, each) for each in ids]
@@ -177,7 +179,7 @@ def test_a_successor_that_dies_again_and_again_is_not_healthy() -> None:
         w.after(2)
         w.gone("a", life)
         w.after(1)
-        if not w.rollout.state.open:
+        if not w.rollout.state.is_active:
             break
     assert w.rollout.state is RolloutState.FAILED and w.now < BEGIN + timedelta(seconds=70)
 
@@ -190,7 +192,7 @@ def test_nor_is_one_whose_dead_are_never_missed() -> None:
     for life in range(2, 30):
         w.born("a", life)
         w.after(6)
-        if not w.rollout.state.open:
+        if not w.rollout.state.is_active:
             break
     assert w.rollout.error == "a on h: its successors do not last"
     assert w.now < BEGIN + timedelta(seconds=80) and w.stages == [Stage.FAILED, Stage.PENDING]
@@ -237,11 +239,11 @@ def test_two_blips_far_apart_are_no_end_of_one_that_waits_for_its_turn() -> None
 def test_one_that_does_not_end_fails_it_unless_its_runs_may_take_as_long_as_they_need() -> None:
     w = world("a")
     w.after()
-    limit = 30 + policy.ENDS_WITHIN.total_seconds()
+    limit = 30 + policy.EXIT_GRACE.total_seconds()
     assert w.after(limit - 1) == [Stage.DRAINING]
     assert w.after() == [Stage.FAILED] and w.rollout.error == "a on h: it does not end"
     assert w.rollout.state is RolloutState.FAILED
-    patient = world("a", drain=Drain(timedelta(seconds=30), AtDeadline.WAIT))
+    patient = world("a", drain=DrainOptions(timedelta(seconds=30), AtDeadline.WAIT))
     patient.after()
     assert patient.after(1_000_000) == [Stage.DRAINING]
 
@@ -364,9 +366,9 @@ def test_whatever_happens_no_more_than_a_batch_is_drained_at_once(
             w.alive = {}
         w.after()
         w.alive = kept
-        under_way = [stage for stage in w.stages if stage.under_way]
+        under_way = [stage for stage in w.stages if stage.in_progress]
         assert len(under_way) <= batch
         drained = [each for verb, each in w.told if verb == "drain"]
         assert all(each.endswith(".1") for each in drained), "a successor is never drained"
-        if not w.rollout.state.open:
+        if not w.rollout.state.is_active:
             return

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from oah.adapters.cron.times import CronSimTimes
 from oah.core.model.run import RunStatus
 from oah.core.model.schedule import Overlap
-from oah.core.policy.schedules import Plan, Rules, View, plan
+from oah.core.policy.schedules import FiringPlan, Rules, View, plan_firing
 from oah.errors import InvalidRequest
 
 DUE = datetime(2030, 1, 1, tzinfo=UTC)
@@ -27,21 +27,21 @@ def view(late: float, behind: float = 0, overlap: Overlap = Overlap.SKIP, previo
 @pytest.mark.parametrize(
     ("given_view", "wanted"),
     [
-        (view(0), Plan(fire=DUE)),
-        (view(60), Plan(fire=DUE)),
-        (view(61), Plan(missed=DUE)),
-        (view(1, behind=600), Plan(missed=DUE, fire=DUE + timedelta(seconds=600))),
-        (view(0, previous=RunStatus.RUNNING), Plan(skip=DUE)),
-        (view(0, previous=RunStatus.QUEUED), Plan(skip=DUE)),
-        (view(0, previous=RunStatus.COMPLETED), Plan(fire=DUE)),
-        (view(0, overlap=Overlap.QUEUE, previous=RunStatus.RUNNING), Plan(fire=DUE)),
-        (view(0, overlap=Overlap.CANCEL_PREVIOUS, previous=RunStatus.RUNNING), Plan(fire=DUE, cancel=True)),
-        (view(0, overlap=Overlap.CANCEL_PREVIOUS, previous=RunStatus.FAILED), Plan(fire=DUE)),
-        (view(61, overlap=Overlap.CANCEL_PREVIOUS, previous=RunStatus.RUNNING), Plan(missed=DUE)),
+        (view(0), FiringPlan(fire=DUE)),
+        (view(60), FiringPlan(fire=DUE)),
+        (view(61), FiringPlan(missed=DUE)),
+        (view(1, behind=600), FiringPlan(missed=DUE, fire=DUE + timedelta(seconds=600))),
+        (view(0, previous=RunStatus.RUNNING), FiringPlan(skip=DUE)),
+        (view(0, previous=RunStatus.QUEUED), FiringPlan(skip=DUE)),
+        (view(0, previous=RunStatus.COMPLETED), FiringPlan(fire=DUE)),
+        (view(0, overlap=Overlap.QUEUE, previous=RunStatus.RUNNING), FiringPlan(fire=DUE)),
+        (view(0, overlap=Overlap.CANCEL_PREVIOUS, previous=RunStatus.RUNNING), FiringPlan(fire=DUE, cancel=True)),
+        (view(0, overlap=Overlap.CANCEL_PREVIOUS, previous=RunStatus.FAILED), FiringPlan(fire=DUE)),
+        (view(61, overlap=Overlap.CANCEL_PREVIOUS, previous=RunStatus.RUNNING), FiringPlan(missed=DUE)),
     ],
 )
-def test_a_table(given_view: View, wanted: Plan) -> None:
-    assert plan(given_view, RULES) == wanted
+def test_a_table(given_view: View, wanted: FiringPlan) -> None:
+    assert plan_firing(given_view, RULES) == wanted
 
 
 @given(
@@ -54,7 +54,7 @@ def test_at_most_one_run_and_everything_is_told(
     late: float, behind: float, overlap: Overlap, previous: RunStatus | None
 ) -> None:
     given_view = view(late, behind, overlap, previous)
-    decided = plan(given_view, RULES)
+    decided = plan_firing(given_view, RULES)
     assert not (decided.fire and decided.skip)
     assert decided.fire or decided.skip or decided.missed, "nothing passes in silence"
     for moment in (decided.fire, decided.skip):
@@ -116,7 +116,7 @@ def test_inside_an_hour_that_comes_twice_the_next_is_later_and_the_latest_is_the
 @pytest.mark.parametrize("cron", ["", "x", "* * * *", "61 * * * *", "0 0 31 2 *", "@never", "* * * * * * *"])
 def test_what_is_no_expression(cron: str) -> None:
     with pytest.raises(InvalidRequest) as caught:
-        TIMES.check(cron, "UTC")
+        TIMES.validate(cron, "UTC")
     assert caught.value.code == "invalid_cron"
 
 
@@ -125,5 +125,5 @@ def test_what_is_no_expression(cron: str) -> None:
 )
 def test_what_is_no_time_zone(zone: str) -> None:
     with pytest.raises(InvalidRequest) as caught:
-        TIMES.check("* * * * *", zone)
+        TIMES.validate("* * * * *", zone)
     assert caught.value.code == "unknown_timezone"

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from oah.core.model.ids import WorkerId
-from oah.core.model.scaling import Going
+from oah.core.model.scaling import PendingRemoval
 from oah.core.model.worker import WorkerReport, WorkerState
-from oah.core.policy.shrinking import Member, Rules, may_go, order
+from oah.core.policy.shrinking import Member, Rules, can_remove, rank_for_removal
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 RULES = Rules(missing=timedelta(seconds=60), patience=timedelta(seconds=30))
@@ -31,7 +31,7 @@ def member(name: str, **more: Any) -> Member:
 
 
 def going(name: str, *, chosen: timedelta = timedelta(0), removing: bool = False, **more: Any) -> Member:
-    return Member(name=name, report=report(name, **more), going=Going(NOW, removing=removing), chosen=chosen)
+    return Member(name=name, report=report(name, **more), going=PendingRemoval(NOW, removing=removing), chosen=chosen)
 
 
 def test_fewest_busy_then_fewest_parked_then_youngest() -> None:
@@ -42,7 +42,7 @@ def test_fewest_busy_then_fewest_parked_then_youngest() -> None:
         member("old", age=100),
         member("young", age=1),
     ]
-    assert order(members, RULES) == ["young", "old", "warm", "busy1", "busy2"]
+    assert rank_for_removal(members, RULES) == ["young", "old", "warm", "busy1", "busy2"]
 
 
 def test_what_is_lost_already_goes_before_what_is_of_use() -> None:
@@ -56,11 +56,11 @@ def test_what_is_lost_already_goes_before_what_is_of_use() -> None:
         Member(name="sick", silent=LONG),
         Member(name="starting", silent=timedelta(seconds=59)),
     ]
-    assert order(members, RULES) == ["sure", "sick", "leaves", "out", "idle", "stuck", "busy"]
+    assert rank_for_removal(members, RULES) == ["sure", "sick", "leaves", "out", "idle", "stuck", "busy"]
 
 
 def test_one_that_is_empty_is_not_stuck() -> None:
-    assert order([member("idle"), going("leaves", chosen=LONG)], RULES) == ["leaves", "idle"]
+    assert rank_for_removal([member("idle"), going("leaves", chosen=LONG)], RULES) == ["leaves", "idle"]
 
 
 @pytest.mark.parametrize(
@@ -72,10 +72,10 @@ def test_one_that_is_empty_is_not_stuck() -> None:
         (going("a", cordoned=True, busy=1), True, False, False),
         (going("a"), False, False, False),
         (member("a", cordoned=True), False, False, False),
-        (Member(name="a", silent=LONG, going=Going(NOW)), False, False, True),
-        (Member(name="a", silent=LONG, going=Going(NOW)), True, False, False),
-        (Member(name="a", silent=timedelta(seconds=59), going=Going(NOW)), False, False, False),
+        (Member(name="a", silent=LONG, going=PendingRemoval(NOW)), False, False, True),
+        (Member(name="a", silent=LONG, going=PendingRemoval(NOW)), True, False, False),
+        (Member(name="a", silent=timedelta(seconds=59), going=PendingRemoval(NOW)), False, False, False),
     ],
 )
 def test_only_who_is_known_to_be_empty_may_go(who: Member, owns: bool, works: bool, expected: bool) -> None:
-    assert may_go(who, RULES, owns=owns, works=works) is expected
+    assert can_remove(who, RULES, owns=owns, works=works) is expected

@@ -14,7 +14,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.run import RunStatus
 from oah.core.model.session import HoldReason
 from oah.core.model.worker import WorkerReport, WorkerState
-from oah.core.policy.waiting import Before, Cap, View, WaitCode, why
+from oah.core.policy.waiting import BlockingRun, CapUsage, View, WaitCode, find_wait_reason
 
 LANE = Lane("default", "shell")
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
@@ -68,7 +68,7 @@ BUSY = worker(busy=2, state=WorkerState.BUSY)
             {"reasons": {"backoff": NOON, "paused": LATER}, "until": LATER},
         ),
         (
-            {"before": Before(RunId("r"), RunStatus.RUNNING)},
+            {"before": BlockingRun(RunId("r"), RunStatus.RUNNING)},
             WaitCode.BEHIND_RUN,
             {"run_id": "r", "status": RunStatus.RUNNING},
         ),
@@ -95,15 +95,15 @@ BUSY = worker(busy=2, state=WorkerState.BUSY)
             WaitCode.NO_WORKER,
             {"lane": "default/shell", "workers": 2, "withdrawn": {}},
         ),
-        ({"caps": (Cap(3, 3),)}, WaitCode.WORKSPACE_CAP, {"active": 3, "max_active_runs": 3}),
-        ({"caps": (Cap(0, 0),)}, WaitCode.WORKSPACE_CAP, {"active": 0, "max_active_runs": 0}),
-        ({"caps": (Cap(2, 3),)}, WaitCode.DISPATCHING, {}),
+        ({"caps": (CapUsage(3, 3),)}, WaitCode.WORKSPACE_CAP, {"active": 3, "max_active_runs": 3}),
+        ({"caps": (CapUsage(0, 0),)}, WaitCode.WORKSPACE_CAP, {"active": 0, "max_active_runs": 0}),
+        ({"caps": (CapUsage(2, 3),)}, WaitCode.DISPATCHING, {}),
         (
-            {"caps": (Cap(2, 3), Cap(4, 4, GroupKind.PROFILE), Cap(9, 9, GroupKind.ALL))},
+            {"caps": (CapUsage(2, 3), CapUsage(4, 4, GroupKind.PROFILE), CapUsage(9, 9, GroupKind.ALL))},
             WaitCode.PROFILE_CAP,
             {"profile": "shell", "active": 4, "max_active_runs": 4},
         ),
-        ({"caps": (Cap(9, 9, GroupKind.ALL),)}, WaitCode.GLOBAL_CAP, {"active": 9, "max_active_runs": 9}),
+        ({"caps": (CapUsage(9, 9, GroupKind.ALL),)}, WaitCode.GLOBAL_CAP, {"active": 9, "max_active_runs": 9}),
         (
             {"pause": Pause(Group(GroupKind.POOL, "default"), "key:1", NOON, "night")},
             WaitCode.PAUSED,
@@ -128,7 +128,7 @@ BUSY = worker(busy=2, state=WorkerState.BUSY)
     ],
 )
 def test_reasons(change: dict[str, Any], code: WaitCode, data: dict[str, Any]) -> None:
-    reason = why(replace(FREE, **change))
+    reason = find_wait_reason(replace(FREE, **change))
     assert reason is not None
     assert (reason.code, dict(reason.data)) == (code, data)
     assert reason.message
@@ -139,12 +139,12 @@ def test_reasons(change: dict[str, Any], code: WaitCode, data: dict[str, Any]) -
     [
         ([{"deferred": True}, {"holds": {HoldReason.PAUSED: None}}, {"workers": ()}], WaitCode.DELAYED),
         (
-            [{"holds": {HoldReason.PAUSED: None}}, {"before": Before(RunId("r"), RunStatus.QUEUED)}],
+            [{"holds": {HoldReason.PAUSED: None}}, {"before": BlockingRun(RunId("r"), RunStatus.QUEUED)}],
             WaitCode.SESSION_HELD,
         ),
-        ([{"before": Before(RunId("r"), RunStatus.QUEUED)}, {"workers": ()}], WaitCode.BEHIND_RUN),
-        ([{"workers": ()}, {"caps": (Cap(1, 1),)}], WaitCode.NO_WORKER),
-        ([{"workers": (BUSY,)}, {"caps": (Cap(1, 1),)}], WaitCode.WORKSPACE_CAP),
+        ([{"before": BlockingRun(RunId("r"), RunStatus.QUEUED)}, {"workers": ()}], WaitCode.BEHIND_RUN),
+        ([{"workers": ()}, {"caps": (CapUsage(1, 1),)}], WaitCode.NO_WORKER),
+        ([{"workers": (BUSY,)}, {"caps": (CapUsage(1, 1),)}], WaitCode.WORKSPACE_CAP),
         ([{"workers": (replace(BUSY, pressure=("load",)),)}, {"recovery_attempts": 1}], WaitCode.PRESSURE),
         ([{"workers": (BUSY,)}, {"leader": False}], WaitCode.NO_FREE_SLOT),
         ([{"pause": Pause(ALL, "key:1", NOON)}, {"broker_away": True}], WaitCode.PAUSED),
@@ -155,7 +155,7 @@ def test_the_first_of_several(views: list[dict[str, Any]], code: WaitCode) -> No
     view = FREE
     for change in views:
         view = replace(view, **change)
-    reason = why(view)
+    reason = find_wait_reason(view)
     assert reason is not None and reason.code is code
 
 
@@ -169,9 +169,9 @@ def test_the_first_of_several(views: list[dict[str, Any]], code: WaitCode) -> No
         retried=st.booleans(),
         recovery_attempts=st.integers(0, 2),
         holds=st.dictionaries(st.sampled_from(HoldReason), st.none() | st.just(NOON)),
-        before=st.none() | st.just(Before(RunId("r"), RunStatus.RUNNING)),
+        before=st.none() | st.just(BlockingRun(RunId("r"), RunStatus.RUNNING)),
         pause=st.none() | st.just(Pause(ALL, "key:1", NOON)),
-        caps=st.lists(st.builds(Cap, st.integers(0, 2), st.integers(0, 2), st.sampled_from(GROUPS)), max_size=3),
+        caps=st.lists(st.builds(CapUsage, st.integers(0, 2), st.integers(0, 2), st.sampled_from(GROUPS)), max_size=3),
         workers=st.lists(st.sampled_from([worker(), BUSY, worker(cordoned=True), worker(pool="x")]), max_size=3),
         broker_away=st.booleans(),
         rebuilding=st.booleans(),
@@ -180,4 +180,4 @@ def test_the_first_of_several(views: list[dict[str, Any]], code: WaitCode) -> No
 )
 def test_exactly_what_waits_has_a_reason(view: View) -> None:
     waits = view.status in (RunStatus.QUEUED, RunStatus.WAITING_TOOL)
-    assert (why(view) is not None) == waits
+    assert (find_wait_reason(view) is not None) == waits

@@ -9,7 +9,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.model.message import WakeMode
-from oah.core.policy.wake import SESSION_CLOSED, UNRECOVERABLE, Lost, NotNow, Rules, View, Wake, WhyNot, decide, stops
+from oah.core.policy.wake import (
+    SESSION_CLOSED,
+    UNRECOVERABLE,
+    Rules,
+    SkipWake,
+    Undeliverable,
+    View,
+    Wake,
+    WakeSkipReason,
+    decide,
+    should_disable_wakes,
+)
 
 EAGER, LAZY = WakeMode.EAGER, WakeMode.LAZY
 SECOND = timedelta(seconds=1)
@@ -18,23 +29,23 @@ SECOND = timedelta(seconds=1)
 @pytest.mark.parametrize(
     ("view", "decision"),
     [
-        (View(waiting=0, mode=EAGER), NotNow(WhyNot.NOTHING_WAITS)),
-        (View(waiting=1), NotNow(WhyNot.LAZY)),
+        (View(waiting=0, mode=EAGER), SkipWake(WakeSkipReason.NOTHING_WAITS)),
+        (View(waiting=1), SkipWake(WakeSkipReason.LAZY)),
         (View(waiting=1, mode=EAGER), Wake()),
         (View(waiting=1, mode=EAGER, pause_left=SECOND), Wake(SECOND)),
         (View(waiting=1, mode=EAGER, pause_left=-SECOND), Wake()),
         (View(waiting=1, alive=True), Wake()),
         (View(waiting=1, alive=True, pause_left=SECOND), Wake()),
         (View(waiting=1, alive=True, stopped="crashes", mode=EAGER), Wake()),
-        (View(waiting=1, mode=EAGER, stopped="crashes"), NotNow(WhyNot.STOPPED)),
-        (View(waiting=9, mode=EAGER, under_way=True), NotNow(WhyNot.UNDER_WAY)),
-        (View(waiting=9, mode=EAGER, run_next=True), NotNow(WhyNot.RUN_NEXT)),
+        (View(waiting=1, mode=EAGER, stopped="crashes"), SkipWake(WakeSkipReason.STOPPED)),
+        (View(waiting=9, mode=EAGER, under_way=True), SkipWake(WakeSkipReason.UNDER_WAY)),
+        (View(waiting=9, mode=EAGER, run_next=True), SkipWake(WakeSkipReason.RUN_NEXT)),
         (View(waiting=1, mode=EAGER, had_turns=True, resumable=True), Wake()),
         (View(waiting=1, mode=EAGER, had_turns=True, alive=True), Wake()),
-        (View(waiting=1, mode=EAGER, had_turns=True), Lost(UNRECOVERABLE)),
-        (View(waiting=1, had_turns=True), Lost(UNRECOVERABLE)),
-        (View(waiting=1, had_turns=True, resumable=True), NotNow(WhyNot.LAZY)),
-        (View(waiting=1, mode=EAGER, is_open=False), Lost(SESSION_CLOSED)),
+        (View(waiting=1, mode=EAGER, had_turns=True), Undeliverable(UNRECOVERABLE)),
+        (View(waiting=1, had_turns=True), Undeliverable(UNRECOVERABLE)),
+        (View(waiting=1, had_turns=True, resumable=True), SkipWake(WakeSkipReason.LAZY)),
+        (View(waiting=1, mode=EAGER, is_open=False), Undeliverable(SESSION_CLOSED)),
     ],
 )
 def test_cases(view: View, decision: object) -> None:
@@ -73,19 +84,19 @@ def test_a_wake_has_a_reason_and_nothing_beside_it(view: View) -> None:
 @given(views)
 def test_whatever_waits_is_taken_by_somebody_or_ends_or_waits_for_a_person(view: View) -> None:
     match decide(view):
-        case NotNow(why=WhyNot.NOTHING_WAITS):
+        case SkipWake(why=WakeSkipReason.NOTHING_WAITS):
             assert not view.waiting
-        case NotNow(why=WhyNot.UNDER_WAY):
+        case SkipWake(why=WakeSkipReason.UNDER_WAY):
             assert view.under_way
-        case NotNow(why=WhyNot.RUN_NEXT):
+        case SkipWake(why=WakeSkipReason.RUN_NEXT):
             assert view.run_next
-        case NotNow(why=WhyNot.LAZY):
+        case SkipWake(why=WakeSkipReason.LAZY):
             assert view.mode is LAZY
-        case NotNow(why=WhyNot.STOPPED):
+        case SkipWake(why=WakeSkipReason.STOPPED):
             assert view.stopped
-        case Lost() | Wake():
+        case Undeliverable() | Wake():
             assert view.waiting
 
 
 def test_three_failures_are_enough() -> None:
-    assert [stops(number, Rules()) for number in range(5)] == [False, False, False, True, True]
+    assert [should_disable_wakes(number, Rules()) for number in range(5)] == [False, False, False, True, True]

@@ -10,46 +10,46 @@ from hypothesis import strategies as st
 
 from oah.core.model.event import EventType
 from oah.core.policy.webhooks import (
-    DEFAULT,
-    OFFERED,
-    Again,
+    DEFAULT_EVENTS,
+    WEBHOOK_EVENTS,
+    AbandonDelivery,
     Delivered,
-    GivenUp,
+    DeliveryDecision,
+    RetryDelivery,
     Rules,
-    Verdict,
-    judge,
-    pause,
-    subscription,
-    told,
+    compute_endpoint_backoff,
+    evaluate_delivery,
+    is_webhook_event,
+    validate_subscription,
 )
 from oah.errors import InvalidRequest
 
 RULES = Rules()
 
 
-def verdict(status: int | None, tries: int = 1, *, testing: bool = False, **more: object) -> Verdict:
+def verdict(status: int | None, tries: int = 1, *, testing: bool = False, **more: object) -> DeliveryDecision:
     chance = float(str(more.get("chance", 0.0)))
     after = more.get("retry_after")
     retry_after = after if isinstance(after, timedelta) else None
-    return judge(status, tries=tries, testing=testing, retry_after=retry_after, chance=chance, rules=RULES)
+    return evaluate_delivery(status, tries=tries, testing=testing, retry_after=retry_after, chance=chance, rules=RULES)
 
 
 def test_a_subscription_is_what_was_asked_for_each_once() -> None:
-    assert subscription(None) == tuple(map(str, DEFAULT))
-    assert "dead_letter.*" in subscription(None)
-    assert subscription(["run.failed", "run.*", "run.failed"]) == ("run.failed", "run.*")
-    assert all(event.ends_run == (str(event) in subscription(None)[:4]) for event in EventType)
+    assert validate_subscription(None) == tuple(map(str, DEFAULT_EVENTS))
+    assert "dead_letter.*" in validate_subscription(None)
+    assert validate_subscription(["run.failed", "run.*", "run.failed"]) == ("run.failed", "run.*")
+    assert all(event.ends_run == (str(event) in validate_subscription(None)[:4]) for event in EventType)
     for wrong in ([], ["run.output"], ["run.started"], ["*"], ["nothing.*"], ["run.completed "]):
         with pytest.raises(InvalidRequest):
-            subscription(wrong)
+            validate_subscription(wrong)
 
 
 def test_of_their_own_dead_letters_webhooks_do_not_hear() -> None:
-    assert all(told(kind, {"kind": "run"}) for kind in OFFERED)
-    assert not told("dead_letter.added", {"kind": "outbox"})
-    assert told("run.failed", {"kind": "outbox"})
-    assert not told("run.output", {})
-    assert not told("run.queued", {})
+    assert all(is_webhook_event(kind, {"kind": "run"}) for kind in WEBHOOK_EVENTS)
+    assert not is_webhook_event("dead_letter.added", {"kind": "outbox"})
+    assert is_webhook_event("run.failed", {"kind": "outbox"})
+    assert not is_webhook_event("run.output", {})
+    assert not is_webhook_event("run.queued", {})
 
 
 @given(st.integers(min_value=200, max_value=299), st.integers(min_value=1, max_value=100))
@@ -60,39 +60,39 @@ def test_a_success_is_delivered_however_late(status: int, tries: int) -> None:
 @pytest.mark.parametrize("status", [None, 100, 301, 307, 400, 401, 404, 429, 500, 503])
 def test_everything_else_is_tried_again_until_there_were_enough(status: int | None) -> None:
     for tries in range(1, RULES.tries):
-        assert isinstance(verdict(status, tries), Again)
-    assert verdict(status, RULES.tries) == GivenUp("exhausted")
+        assert isinstance(verdict(status, tries), RetryDelivery)
+    assert verdict(status, RULES.tries) == AbandonDelivery("exhausted")
 
 
 def test_gone_is_gone_and_a_test_is_tried_once() -> None:
-    assert verdict(410) == GivenUp("gone", gone=True)
-    assert verdict(500, testing=True) == GivenUp("test_failed")
+    assert verdict(410) == AbandonDelivery("gone", gone=True)
+    assert verdict(500, testing=True) == AbandonDelivery("test_failed")
     assert verdict(200, testing=True) == Delivered()
 
 
 @given(st.integers(min_value=1, max_value=7), st.floats(min_value=0, max_value=1, exclude_max=True))
 def test_pauses_grow_and_chance_only_shortens_them(tries: int, chance: float) -> None:
     whole, shortened = verdict(500, tries), verdict(500, tries, chance=chance)
-    assert isinstance(whole, Again)
-    assert isinstance(shortened, Again)
+    assert isinstance(whole, RetryDelivery)
+    assert isinstance(shortened, RetryDelivery)
     assert whole.after * (1 - RULES.jitter) - timedelta(seconds=1) <= shortened.after <= whole.after <= RULES.longest
 
 
 def test_all_tries_together_take_about_an_hour() -> None:
     waits = [verdict(500, tries) for tries in range(1, RULES.tries)]
-    total = sum((each.after for each in waits if isinstance(each, Again)), timedelta(0))
+    total = sum((each.after for each in waits if isinstance(each, RetryDelivery)), timedelta(0))
     assert timedelta(minutes=50) < total < timedelta(minutes=70)
 
 
 def test_a_receiver_may_ask_for_more_time_within_reason() -> None:
-    assert verdict(503, retry_after=timedelta(minutes=10)) == Again(timedelta(minutes=10))
-    assert verdict(503, retry_after=timedelta(days=10)) == Again(RULES.longest_asked)
+    assert verdict(503, retry_after=timedelta(minutes=10)) == RetryDelivery(timedelta(minutes=10))
+    assert verdict(503, retry_after=timedelta(days=10)) == RetryDelivery(RULES.longest_asked)
     assert verdict(503, retry_after=timedelta(0)) == verdict(503)
 
 
 def test_a_webhook_that_fails_is_asked_about_once_a_minute_and_not_for_ever() -> None:
-    pauses = [pause(rounds, RULES) for rounds in range(1, RULES.rounds + 1)]
+    pauses = [compute_endpoint_backoff(rounds, RULES) for rounds in range(1, RULES.rounds + 1)]
     assert pauses == sorted(pauses)
     assert (pauses[0], pauses[-1]) == (RULES.pause, RULES.longest_pause)
     assert timedelta(hours=1) < sum(pauses, timedelta(0)) < timedelta(hours=2)
-    assert pause(10**6, RULES) == RULES.longest_pause
+    assert compute_endpoint_backoff(10**6, RULES) == RULES.longest_pause

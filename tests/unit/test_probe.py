@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from oah.errors import Broken, Unavailable
-from oah.runtime.probe import Pages, Probe
+from oah.runtime.probe import ProbeRoutes, ProbeServer
 
 
 @pytest.fixture
@@ -26,8 +26,8 @@ def _away() -> object:
 
 
 @pytest.fixture
-def probe(reasons: list[str]) -> Iterator[Probe]:
-    component = Probe(
+def probe(reasons: list[str]) -> Iterator[ProbeServer]:
+    component = ProbeServer(
         host="127.0.0.1",
         port=0,
         reasons=lambda: reasons,
@@ -41,7 +41,7 @@ def probe(reasons: list[str]) -> Iterator[Probe]:
     assert component.join(timedelta(seconds=5))
 
 
-def _get(probe: Probe, path: str, method: str = "GET") -> tuple[int, bytes, str]:
+def _get(probe: ProbeServer, path: str, method: str = "GET") -> tuple[int, bytes, str]:
     assert probe.address is not None
     host, port = probe.address
     request = urllib.request.Request(f"http://{host}:{port}{path}", method=method)
@@ -52,7 +52,7 @@ def _get(probe: Probe, path: str, method: str = "GET") -> tuple[int, bytes, str]
         return error.code, error.read(), error.headers["Content-Type"]
 
 
-def test_alive_and_ready(probe: Probe, reasons: list[str]) -> None:
+def test_alive_and_ready(probe: ProbeServer, reasons: list[str]) -> None:
     assert _get(probe, "/healthz")[0] == 200
     assert _get(probe, "/readyz")[0] == 200
     reasons.append("database: away")
@@ -62,12 +62,12 @@ def test_alive_and_ready(probe: Probe, reasons: list[str]) -> None:
     assert _get(probe, "/healthz")[0] == 200, "alive does not mean ready"
 
 
-def test_figures_as_they_are(probe: Probe) -> None:
+def test_figures_as_they_are(probe: ProbeServer) -> None:
     assert _get(probe, "/metrics") == (200, b"oah_up 1\n", "text/plain; version=0.0.4")
     assert _get(probe, "/metrics?format=text")[0] == 200
 
 
-def test_pages(probe: Probe) -> None:
+def test_pages(probe: ProbeServer) -> None:
     status, body, content_type = _get(probe, "/decisions")
     assert (status, content_type) == (200, "application/json")
     assert json.loads(body) == {"items": ["0:00:01"]}
@@ -77,9 +77,9 @@ def test_pages(probe: Probe) -> None:
     assert _get(probe, "/healthz", "POST")[0] == 501
 
 
-def test_an_address_that_is_taken_ends_it_with_a_reason(probe: Probe) -> None:
+def test_an_address_that_is_taken_ends_it_with_a_reason(probe: ProbeServer) -> None:
     assert probe.address is not None
-    second = Probe(host="127.0.0.1", port=probe.address[1], reasons=list, metrics=lambda: (b"", "text/plain"))
+    second = ProbeServer(host="127.0.0.1", port=probe.address[1], reasons=list, metrics=lambda: (b"", "text/plain"))
     second.start()
     assert second.started.wait(60)
     assert second.join(timedelta(seconds=5))
@@ -87,16 +87,16 @@ def test_an_address_that_is_taken_ends_it_with_a_reason(probe: Probe) -> None:
     assert second.failure.code == "address_taken"
 
 
-def test_it_starts_once(probe: Probe) -> None:
+def test_it_starts_once(probe: ProbeServer) -> None:
     with pytest.raises(Broken):
         probe.start()
 
 
 def test_a_process_that_is_stuck_is_not_alive() -> None:
     stuck: list[str] = []
-    pages = Pages(reasons=list, metrics=lambda: (b"", "text/plain"), stuck=lambda: stuck)
-    assert pages.answer("/healthz")[0] == 200
+    pages = ProbeRoutes(reasons=list, metrics=lambda: (b"", "text/plain"), stuck=lambda: stuck)
+    assert pages.handle("/healthz")[0] == 200
     stuck.append("the claimer loop has not moved for 61 s")
-    status, body, _ = pages.answer("/healthz")
+    status, body, _ = pages.handle("/healthz")
     assert (status, json.loads(body)) == (503, {"status": "stuck", "reasons": stuck})
-    assert pages.answer("/readyz")[0] == 200, "a probe each"
+    assert pages.handle("/readyz")[0] == 200, "a probe each"

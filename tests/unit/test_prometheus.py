@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from oah.adapters.prometheus.metric import Kind, Metric
-from oah.adapters.prometheus.table import METRICS, OPEN_VALUES, TABLE, exposed_names
+from oah.adapters.prometheus.table import MAX_OPEN_LABEL_VALUES, METRICS, TABLE, exposed_names
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.errors import Broken
 from oah.ports.telemetry import NullTelemetry, Telemetry
@@ -23,7 +23,7 @@ def test_both_satisfy_the_port(telemetry: PrometheusTelemetry) -> None:
         port.count("oah_claims_total", answer="ok")
         port.gauge("oah_leader", 1)
         port.observe("oah_script_seconds", 0.001, script="claim")
-        port.forget("oah_leader")
+        port.remove_gauge("oah_leader")
     assert telemetry.value("oah_claims_total", answer="ok") == 1
 
 
@@ -38,8 +38,8 @@ def test_a_gauge_is_shown_only_between_set_and_forget(telemetry: PrometheusTelem
     assert b"oah_deferred_runs" not in telemetry.exposition()[0]
     telemetry.gauge("oah_deferred_runs", 7)
     assert telemetry.value("oah_deferred_runs") == 7
-    telemetry.forget("oah_deferred_runs")
-    telemetry.forget("oah_deferred_runs")
+    telemetry.remove_gauge("oah_deferred_runs")
+    telemetry.remove_gauge("oah_deferred_runs")
     assert b"oah_deferred_runs" not in telemetry.exposition()[0]
     telemetry.gauge("oah_deferred_runs", 1)
     assert telemetry.value("oah_deferred_runs") == 1
@@ -48,11 +48,11 @@ def test_a_gauge_is_shown_only_between_set_and_forget(telemetry: PrometheusTelem
 def test_one_series_of_a_gauge_can_be_forgotten(telemetry: PrometheusTelemetry) -> None:
     for lane in ("default/shell", "default/python"):
         telemetry.gauge("oah_ready_sessions", 2, lane=lane, class_="interactive")
-    telemetry.forget("oah_ready_sessions", lane="default/shell", class_="interactive")
-    telemetry.forget("oah_ready_sessions", lane="never/seen", class_="interactive")
+    telemetry.remove_gauge("oah_ready_sessions", lane="default/shell", class_="interactive")
+    telemetry.remove_gauge("oah_ready_sessions", lane="never/seen", class_="interactive")
     assert telemetry.value("oah_ready_sessions", lane="default/shell", class_="interactive") is None
     assert telemetry.value("oah_ready_sessions", lane="default/python", class_="interactive") == 2
-    telemetry.forget("oah_ready_sessions")
+    telemetry.remove_gauge("oah_ready_sessions")
     assert telemetry.value("oah_ready_sessions", lane="default/python", class_="interactive") is None
 
 
@@ -84,11 +84,11 @@ def test_a_counter_only_grows(telemetry: PrometheusTelemetry, value: float) -> N
 
 
 def test_an_open_label_is_bounded(telemetry: PrometheusTelemetry) -> None:
-    for number in range(OPEN_VALUES + 50):
+    for number in range(MAX_OPEN_LABEL_VALUES + 50):
         telemetry.count("oah_loop_passes_total", loop=f"made.up.{number}")
     assert telemetry.value("oah_loop_passes_total", loop="other") == 50
     assert telemetry.value("oah_loop_passes_total", loop="made.up.0") == 1
-    assert telemetry.value("oah_loop_passes_total", loop=f"made.up.{OPEN_VALUES}") is None
+    assert telemetry.value("oah_loop_passes_total", loop=f"made.up.{MAX_OPEN_LABEL_VALUES}") is None
 
 
 def test_exposition_has_help_type_and_process_figures(telemetry: PrometheusTelemetry) -> None:

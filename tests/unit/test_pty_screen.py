@@ -9,15 +9,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from oah.adapters.pty.screen import ScreenModel
-from oah.core.dialogue.screen import Screen, folded
+from oah.adapters.pty.screen import ScreenEmulator
+from oah.core.dialogue.screen import Screen, fold_text
 
 
 def shown(data: bytes, *, piece: int = 1 << 20, rows: int = 6, columns: int = 20) -> Screen:
-    model = ScreenModel(rows=rows, columns=columns)
+    model = ScreenEmulator(rows=rows, columns=columns)
     for at in range(0, len(data), piece):
         model.feed(data[at : at + piece])
-    return model.look()
+    return model.capture()
 
 
 def test_lines_cursor_and_what_scrolled_away() -> None:
@@ -25,8 +25,8 @@ def test_lines_cursor_and_what_scrolled_away() -> None:
     assert screen.lines == ("line 5", "line 6", "line 7", "line 8", "line 9", "")
     assert screen.above == tuple(f"line {n}" for n in range(5))
     assert (screen.row, screen.column, screen.scrolled) == (5, 0, 5)
-    assert screen.since(3) == ("line 3", "line 4", *screen.lines)
-    assert screen.since(7) == ("line 7", "line 8", "line 9", "")
+    assert screen.lines_since(3) == ("line 3", "line 4", *screen.lines)
+    assert screen.lines_since(7) == ("line 7", "line 8", "line 9", "")
 
 
 def test_the_other_screen_is_left_as_it_was_found() -> None:
@@ -64,29 +64,29 @@ def test_a_flood_of_combining_characters_takes_no_longer_than_one_of_letters(mar
 
 
 def test_the_cursor_behind_wide_characters_is_where_it_is_asked_for() -> None:
-    model = ScreenModel(rows=6, columns=20)
+    model = ScreenEmulator(rows=6, columns=20)
     assert model.feed("漢字\x1b[6n".encode()) == b"\x1b[1;5R"
     assert model.feed(b"ab\x1b[6") == b""
     assert model.feed(b"n") == b"\x1b[1;7R"
 
 
 def test_another_size_is_answered_and_drawn() -> None:
-    model = ScreenModel(rows=6, columns=20)
+    model = ScreenEmulator(rows=6, columns=20)
     model.feed(b"x" * 25)
     model.resize(rows=10, columns=40)
     assert model.feed(b"\x1b[18t") == b"\x1b[8;10;40t"
-    screen = model.look()
+    screen = model.capture()
     assert (len(screen.lines), screen.columns) == (10, 40)
 
 
 def test_a_lower_screen_keeps_what_is_on_it() -> None:
-    model = ScreenModel(rows=10, columns=20)
+    model = ScreenEmulator(rows=10, columns=20)
     model.feed(b"one\r\ntwo")
     model.resize(rows=4, columns=10)
-    assert (model.look().lines, model.look().row) == (("one", "two", "", ""), 1)
+    assert (model.capture().lines, model.capture().row) == (("one", "two", "", ""), 1)
     model.feed(b"\r\nthree\r\nfour")
     model.resize(rows=2, columns=10)
-    assert (model.look().lines, model.look().above) == (("three", "four"), ("one", "two"))
+    assert (model.capture().lines, model.capture().above) == (("three", "four"), ("one", "two"))
     assert model.feed(b"\x1b[6n") == b"\x1b[2;5R"
 
 
@@ -98,48 +98,48 @@ def test_bracketed_paste_is_known() -> None:
 @pytest.mark.parametrize("piece", [4096, 65536])
 def test_a_flood_costs_neither_memory_nor_much_time(piece: int) -> None:
     """10 MB that nobody looks at: cleaned (and so searched for questions), not drawn."""
-    model = ScreenModel(rows=40, columns=100)
+    model = ScreenEmulator(rows=40, columns=100)
     data = (b"0123456789abcdef" * 6 + b"\r\n") * (piece // 98 + 1)
     model.feed(data)
     before, begun = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss, time.process_time()
     for _ in range(10_000_000 // len(data)):
         model.feed(data)
     spent = time.process_time() - begun
-    screen = model.look()
+    screen = model.capture()
     assert spent < 6.0, f"{spent:.1f} s"
     assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before < 30_000
     assert screen.damaged
     assert screen.lines[10] == "0123456789abcdef" * 6
     model.feed(b"\x1b[2J\x1b[Hwhole again")
-    assert (model.look().lines[0], model.look().damaged) == ("whole again", False)
+    assert (model.capture().lines[0], model.capture().damaged) == ("whole again", False)
 
 
 def test_what_was_lost_leaves_a_screen_that_goes_on() -> None:
-    model = ScreenModel(rows=6, columns=20)
+    model = ScreenEmulator(rows=6, columns=20)
     model.feed(b"before\x1b[38;5")
-    model.skipped()
+    model.mark_gap()
     model.feed(b";1mafter")
-    assert model.look().damaged
-    assert "after" in model.look().text
+    assert model.capture().damaged
+    assert "after" in model.capture().text
 
 
 @settings(max_examples=300, deadline=None)
 @given(st.binary(max_size=200), st.integers(1, 9))
 def test_nothing_that_a_program_writes_raises(data: bytes, piece: int) -> None:
-    model = ScreenModel(rows=6, columns=20)
+    model = ScreenEmulator(rows=6, columns=20)
     for at in range(0, len(data), piece):
         model.feed(b"\x1b[" + data[at : at + piece])
-    assert len(model.look().lines) == 6
+    assert len(model.capture().lines) == 6
 
 
 def test_a_look_at_an_unchanged_screen_is_free() -> None:
-    model = ScreenModel(rows=40, columns=100)
+    model = ScreenEmulator(rows=40, columns=100)
     model.feed(b"x")
-    assert model.look() is model.look()
-    first = model.look()
+    assert model.capture() is model.capture()
+    first = model.capture()
     model.feed(b"y")
-    assert model.look() is not first
+    assert model.capture() is not first
 
 
 def test_folding_leaves_what_no_frame_changes() -> None:
-    assert folded("│ Ｈello,\n  Wörld! │ ﬁne ─── 漢字") == "hellowörldfine漢字"
+    assert fold_text("│ Ｈello,\n  Wörld! │ ﬁne ─── 漢字") == "hellowörldfine漢字"

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from oah.adapters.pty.written import written
+from oah.adapters.pty.written import render_transcript
 
 
 def cast(*events: tuple[str, str], height: int = 5, width: int = 20) -> list[bytes]:
@@ -15,7 +15,7 @@ def cast(*events: tuple[str, str], height: int = 5, width: int = 20) -> list[byt
 
 
 def text(chunks: list[bytes]) -> str:
-    return b"".join(written(chunks)).decode()
+    return b"".join(render_transcript(chunks)).decode()
 
 
 def test_every_line_once_in_order_however_many_scrolled_away() -> None:
@@ -44,7 +44,7 @@ def test_a_recording_that_ends_in_the_middle_or_is_none() -> None:
 
 
 def test_of_a_long_one_the_end_is_played_and_the_rest_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("oah.adapters.pty.written.MOST_BYTES", 4_000)
+    monkeypatch.setattr("oah.adapters.pty.written.MAX_REPLAY_BYTES", 4_000)
     middle = [("o", f"{number:07}\r\n") for number in range(1_000)]
     first, *rest = text(cast(("o", "early\r\n"), *middle, ("o", "late"))).splitlines()
     assert first == "[5011 characters of output before this are left out; the recording has them]"

@@ -6,7 +6,7 @@ import pytest
 from redis import exceptions as foreign
 
 from oah.adapters.redis import failures
-from oah.adapters.redis.connect import masked, open_broker
+from oah.adapters.redis.connect import mask_redis_url, open_broker
 from oah.adapters.redis.rim import as_ms, chunks, from_ms, maybe_from_ms
 from oah.errors import Backpressure, Broken, InvalidRequest, Rebuilding, Unavailable
 from tests.support.servers_redis import FakeServer
@@ -45,8 +45,8 @@ def test_addresses_that_are_taken_connect_later(url: str) -> None:
 
 
 def test_secrets_are_masked() -> None:
-    assert masked("rediss://user:secret@host:1/0") == "rediss://user:***@host:1/0"
-    assert masked("redis://host") == "redis://host"
+    assert mask_redis_url("rediss://user:secret@host:1/0") == "rediss://user:***@host:1/0"
+    assert mask_redis_url("redis://host") == "redis://host"
     broker = open_broker("redis://:secret@127.0.0.1:1/0")
     with pytest.raises(Unavailable) as caught:
         broker.now()
@@ -72,7 +72,7 @@ def test_secrets_are_masked() -> None:
 )
 def test_errors(error: Exception, expected: type[Exception], kind: str) -> None:
     assert type(failures.translate(error, address="redis://x")) is expected
-    assert failures.kind(error) == kind
+    assert failures.classify_error(error) == kind
 
 
 def test_our_own_errors_pass() -> None:
@@ -83,7 +83,7 @@ def test_our_own_errors_pass() -> None:
 def test_ids_without_an_encoding_are_refused(fake_server: FakeServer) -> None:
     broker = fake_server.broker()
     with pytest.raises(InvalidRequest):
-        broker.look(["\ud800"])  # type: ignore[list-item]
+        broker.notify_workers(["\ud800"])  # type: ignore[list-item]
 
 
 def test_durations() -> None:

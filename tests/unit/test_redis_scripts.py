@@ -9,7 +9,7 @@ from oah.adapters.redis.scripts import Argument, load
 from oah.errors import Broken
 
 
-@pytest.mark.parametrize("name", scripts.names())
+@pytest.mark.parametrize("name", scripts.list_script_names())
 def test_every_script_loads_for_both_kinds_of_server(name: str) -> None:
     script = load(name)
     assert script.text(shebang=False) in script.text(shebang=True)
@@ -118,16 +118,16 @@ def test_libraries_in_a_circle(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_keys() -> None:
-    assert keys.READY.at("pool/shell", "interactive", "ws") == "oah:{0}:ready:pool/shell:interactive:ws"
-    assert keys.READY.at("l", "c", "w", shard=3) == "oah:{3}:ready:l:c:w"
-    assert keys.CONTROL.at("w.1") == "oah:{g}:control:w.1"
-    assert keys.POISON.at(shard=None) == "oah:{g}:poison"
+    assert keys.READY.build("pool/shell", "interactive", "ws") == "oah:{0}:ready:pool/shell:interactive:ws"
+    assert keys.READY.build("l", "c", "w", shard=3) == "oah:{3}:ready:l:c:w"
+    assert keys.CONTROL.build("w.1") == "oah:{g}:control:w.1"
+    assert keys.POISON.build(shard=None) == "oah:{g}:poison"
     assert {key.name for key in keys.KEYS} >= {"epoch", "session", "ready", "ring", "leases", "affinity", "leader"}
     assert len({key.name for key in keys.KEYS}) == len(keys.KEYS)
-    assert keys.in_lua("call('ZADD', key_ready(s.lane, class, ws), 1)", shared=False) == (
+    assert keys.expand_key_macros("call('ZADD', key_ready(s.lane, class, ws), 1)", shared=False) == (
         "call('ZADD', (PREFIX .. 'ready:' .. s.lane .. ':' .. class .. ':' .. ws), 1)"
     )
-    assert keys.in_lua("key_leader()", shared=True) == "(PREFIX .. 'leader')"
+    assert keys.expand_key_macros("key_leader()", shared=True) == "(PREFIX .. 'leader')"
     for text in ("key_leader()", "key_session()", "key_session(a, b)", "key_ghost(a)"):
         with pytest.raises(LookupError):
-            keys.in_lua(text, shared=False)
+            keys.expand_key_macros(text, shared=False)

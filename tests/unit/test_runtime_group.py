@@ -12,8 +12,8 @@ import pytest
 from oah.adapters.system.clock import SystemClock
 from oah.errors import Broken, Unavailable
 from oah.runtime.component import ThreadComponent
-from oah.runtime.group import Group
-from oah.runtime.signals import Signals
+from oah.runtime.group import ComponentGroup
+from oah.runtime.signals import ShutdownSignals
 from tests.support import eventually
 
 TEN = timedelta(seconds=10)
@@ -34,7 +34,7 @@ class Part(ThreadComponent):
         if self.fails == "at start":
             raise Unavailable("no store")
         if self.fails != "never serves":
-            self.serving()
+            self.mark_started()
         if self.leaves:
             return
         if self.fails == "later":
@@ -44,8 +44,8 @@ class Part(ThreadComponent):
         self.journal.append(f"-{self.name}")
 
 
-def _group(*parts: Part, start_timeout: timedelta = TEN) -> Group:
-    return Group(parts, clock=SystemClock(), start_timeout=start_timeout)
+def _group(*parts: Part, start_timeout: timedelta = TEN) -> ComponentGroup:
+    return ComponentGroup(parts, clock=SystemClock(), start_timeout=start_timeout)
 
 
 def test_started_in_order_stopped_in_reverse() -> None:
@@ -67,7 +67,7 @@ def test_a_failed_start_stops_what_runs_and_starts_no_more() -> None:
     with pytest.raises(Unavailable, match="no store"):
         group.start()
     assert journal == ["+a", "+b", "-a"]
-    assert group.failed == "b"
+    assert group.failed_component == "b"
 
 
 def test_a_late_start_is_a_failure() -> None:
@@ -89,7 +89,7 @@ def test_the_first_failure_ends_the_wait() -> None:
     bad.let_fail.set()
     assert group.wait(TEN)
     assert group.stop(TEN) == []
-    assert (group.failed, journal) == ("b", ["+a", "+b", "+c", "-c", "-a"])
+    assert (group.failed_component, journal) == ("b", ["+a", "+b", "+c", "-c", "-a"])
     with pytest.raises(Broken, match="bug"):
         group.raise_failure()
 
@@ -119,7 +119,7 @@ def test_who_does_not_stop_is_named() -> None:
 def test_hurry_takes_the_grace_away() -> None:
     class Slow(Part):
         def run(self) -> None:
-            self.serving()
+            self.mark_started()
             self.stopping.wait(60)
             assert self.grace > timedelta(seconds=5)
             self.journal.append("draining")
@@ -132,7 +132,7 @@ def test_hurry_takes_the_grace_away() -> None:
     stopper = threading.Thread(target=group.stop, args=(timedelta(hours=1),))
     stopper.start()
     eventually(lambda: journal == ["draining"])
-    group.hurry()
+    group.force_stop()
     stopper.join(60)
     assert journal == ["draining", "hurried"]
 
@@ -140,7 +140,7 @@ def test_hurry_takes_the_grace_away() -> None:
 def test_first_signal_drains_second_is_now_third_is_nothing() -> None:
     got: list[str] = []
     before = signal.getsignal(signal.SIGTERM)
-    with Signals(drain=lambda: got.append("drain"), now=lambda: got.append("now")):
+    with ShutdownSignals(drain=lambda: got.append("drain"), now=lambda: got.append("now")):
         os.kill(os.getpid(), signal.SIGTERM)
         eventually(lambda: got == ["drain"])
         os.kill(os.getpid(), signal.SIGINT)
@@ -166,7 +166,7 @@ def test_a_signal_that_the_system_gave_to_another_thread_is_answered_while_the_m
         eventually(stands_still, what="the main thread waits")
         signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
 
-    with Signals(drain=drained.set, now=lambda: None):
+    with ShutdownSignals(drain=drained.set, now=lambda: None):
         taker = threading.Thread(target=take_it)
         taker.start()
         about_to_wait.set()
@@ -179,7 +179,7 @@ def test_signals_are_for_the_main_thread() -> None:
 
     def work() -> None:
         try:
-            with Signals(drain=lambda: None, now=lambda: None):
+            with ShutdownSignals(drain=lambda: None, now=lambda: None):
                 pass
         except Broken as error:
             caught.append(error)

@@ -6,7 +6,7 @@ import pytest
 
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.errors import Unavailable
-from oah.runtime.leadership import CONTEND, Leadership
+from oah.runtime.leadership import CAMPAIGN_INTERVAL, Leadership
 from tests.support import eventually
 from tests.support.clock import StillClock
 
@@ -19,7 +19,7 @@ class Keeper:
     def __init__(self, clock: StillClock) -> None:
         self.clock, self.holder, self.until, self.away = clock, "", 0.0, False
 
-    def lead(self, holder: str, *, lease: timedelta) -> bool:
+    def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         if self.away:
             raise Unavailable("away")
         if self.clock.seconds >= self.until or self.holder == holder:
@@ -55,12 +55,12 @@ def keeper() -> Keeper:
 def test_one_leads_the_other_contends(keeper: Keeper) -> None:
     first, second = Candidate(keeper, "a"), Candidate(keeper, "b")
     assert first.campaign() is None
-    assert second.campaign() == CONTEND
-    assert (first.leads(), second.leads()) == (True, False)
+    assert second.campaign() == CAMPAIGN_INTERVAL
+    assert (first.is_leader(), second.is_leader()) == (True, False)
     keeper.clock.seconds += 14
     assert first.campaign() is None
     keeper.clock.seconds += 14
-    assert second.campaign() == CONTEND
+    assert second.campaign() == CAMPAIGN_INTERVAL
     assert first.journal == ["gain"]
 
 
@@ -68,26 +68,26 @@ def test_the_lease_ends_by_the_clock_without_anybody_telling(keeper: Keeper) -> 
     first, second = Candidate(keeper, "a"), Candidate(keeper, "b")
     first.campaign()
     keeper.clock.seconds += 15
-    assert not first.leads()
+    assert not first.is_leader()
     second.campaign()
-    assert second.leads()
+    assert second.is_leader()
     first.campaign()
-    assert (first.journal, first.leads()) == (["gain", "loss"], False)
+    assert (first.journal, first.is_leader()) == (["gain", "loss"], False)
 
 
 def test_validity_counts_from_before_the_call(keeper: Keeper) -> None:
     class SlowKeeper(Keeper):
-        def lead(self, holder: str, *, lease: timedelta) -> bool:
-            answer = super().lead(holder, lease=lease)
+        def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
+            answer = super().acquire_leadership(holder, lease=lease)
             self.clock.seconds += 10
             return answer
 
     slow = SlowKeeper(keeper.clock)
     first = Candidate(slow, "a")
     first.campaign()
-    assert first.leads()
+    assert first.is_leader()
     slow.clock.seconds += 5
-    assert not first.leads()
+    assert not first.is_leader()
 
 
 def test_an_unreachable_broker_ends_it_only_with_the_lease(keeper: Keeper) -> None:
@@ -97,7 +97,7 @@ def test_an_unreachable_broker_ends_it_only_with_the_lease(keeper: Keeper) -> No
     keeper.clock.seconds += 10
     with pytest.raises(Unavailable):
         first.campaign()
-    assert first.leads()
+    assert first.is_leader()
     keeper.clock.seconds += 5
     for _ in range(2):
         with pytest.raises(Unavailable):
@@ -111,17 +111,17 @@ def test_an_unreachable_broker_ends_it_only_with_the_lease(keeper: Keeper) -> No
 def test_a_pass_longer_than_the_lease_gives_it_up_until_it_ends(keeper: Keeper) -> None:
     first, second = Candidate(keeper, "a"), Candidate(keeper, "b")
     first.campaign()
-    with first.acting():
+    with first.track_pass():
         for _ in range(4):
             keeper.clock.seconds += 5
             first.campaign()
-        assert not first.leads()
+        assert not first.is_leader()
         assert keeper.holder == ""
         second.campaign()
-        assert second.leads()
-        assert first.campaign() == CONTEND
+        assert second.is_leader()
+        assert first.campaign() == CAMPAIGN_INTERVAL
     second_until = keeper.until
-    assert first.campaign() == CONTEND
+    assert first.campaign() == CAMPAIGN_INTERVAL
     assert (keeper.holder, keeper.until) == ("b", second_until)
 
 
@@ -132,7 +132,7 @@ def test_only_the_leader_works(keeper: Keeper) -> None:
         done.append(1)
         return timedelta(seconds=3)
 
-    gated = first.only(work)
+    gated = first.leader_only(work)
     assert gated() is None
     assert done == []
     first.campaign()
@@ -148,12 +148,12 @@ def test_a_failing_pass_is_not_taken_for_a_hanging_one(keeper: Keeper) -> None:
         raise Unavailable("away")
 
     with pytest.raises(Unavailable):
-        first.only(work)()
+        first.leader_only(work)()
     keeper.clock.seconds += 14
     first.campaign()
     keeper.clock.seconds += 14
     first.campaign()
-    assert first.leads()
+    assert first.is_leader()
 
 
 @pytest.mark.parametrize("away", [False, True])
@@ -161,7 +161,7 @@ def test_who_stops_resigns(keeper: Keeper, away: bool) -> None:
     telemetry = PrometheusTelemetry(process="test", version="0")
     first = Candidate(keeper, "a", telemetry)
     first.start()
-    eventually(first.leads)
+    eventually(first.is_leader)
     eventually(lambda: telemetry.value("oah_leader") == 1)
     keeper.away = away
     first.stop(timedelta(0))

@@ -128,9 +128,9 @@ def test_success_forgets_the_failures() -> None:
 
 def test_jitter_takes_at_most_half() -> None:
     backoff = Backoff(first=SECOND, cap=timedelta(seconds=10))
-    assert backoff.after(failures=1, chance=0.0) == SECOND
-    assert backoff.after(failures=1, chance=0.999) > SECOND / 2
-    assert backoff.after(failures=10_000, chance=0.0) == timedelta(seconds=10)
+    assert backoff.delay(failures=1, chance=0.0) == SECOND
+    assert backoff.delay(failures=1, chance=0.999) > SECOND / 2
+    assert backoff.delay(failures=10_000, chance=0.0) == timedelta(seconds=10)
 
 
 @pytest.mark.parametrize("error", [Broken("bug"), InvalidRequest("bug"), ZeroDivisionError(), SystemExit(3)])
@@ -141,7 +141,7 @@ def test_a_bug_ends_the_loop_and_is_seen(error: BaseException) -> None:
         raise error
 
     loop = Loop("test", work, interval=SECOND, clock=StillClock())
-    loop.watch(ended.append)
+    loop.add_exit_callback(ended.append)
     loop.start()
     assert loop.join(timedelta(seconds=10))
     assert loop.failure is error
@@ -188,7 +188,7 @@ def test_a_real_loop_is_woken() -> None:
 
 class Once(ThreadComponent):
     def run(self) -> None:
-        self.serving()
+        self.mark_started()
         self.stopping.wait(60)
 
 
@@ -218,5 +218,5 @@ def test_a_late_watcher_is_told_at_once() -> None:
     component.start()
     component.stop(timedelta(0))
     assert component.join(timedelta(seconds=10))
-    component.watch(ended.append)
+    component.add_exit_callback(ended.append)
     assert ended == [component]

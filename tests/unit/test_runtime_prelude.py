@@ -7,7 +7,7 @@ import pytest
 from oah.adapters.system.clock import SystemClock
 from oah.errors import Broken, InvalidRequest, Unavailable
 from oah.runtime.component import Component, ThreadComponent
-from oah.runtime.prelude import Prelude
+from oah.runtime.prelude import StartupGate
 from tests.support import eventually
 
 TEN = timedelta(seconds=10)
@@ -19,7 +19,7 @@ class Part(ThreadComponent):
         self.journal, self.fails = journal, fails
 
     def run(self) -> None:
-        self.serving()
+        self.mark_started()
         self.journal.append("+")
         if self.fails:
             raise Broken("bug")
@@ -27,11 +27,11 @@ class Part(ThreadComponent):
         self.journal.append("-")
 
 
-def _prelude(prepare, journal: list[str], **options: bool) -> Prelude:
+def _prelude(prepare, journal: list[str], **options: bool) -> StartupGate:
     def parts() -> list[Component]:
         return [Part(journal, **options)]
 
-    return Prelude("prelude", prepare, parts, clock=SystemClock())
+    return StartupGate("prelude", prepare, parts, clock=SystemClock())
 
 
 def test_it_repeats_until_the_store_is_there() -> None:

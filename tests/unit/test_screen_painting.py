@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.adapters.pty.screen import ScreenModel
+from oah.adapters.pty.screen import ScreenEmulator
 
 ROWS, COLUMNS = 8, 20
 
@@ -16,9 +16,9 @@ TEXTS = ("hello", "日本語", "x" * 25, "é", "a\u0301b", "│ box │", " ")
 inputs = st.lists(st.sampled_from(SEQUENCES + TEXTS), max_size=30).map("".join)
 
 
-def _cells(model: ScreenModel) -> object:
-    model.look()
-    grid = model._on
+def _cells(model: ScreenEmulator) -> object:
+    model.capture()
+    grid = model._active
     return [[grid.buffer[row][column] for column in range(COLUMNS)] for row in range(ROWS)], (
         grid.cursor.y,
         grid.cursor.x,
@@ -30,22 +30,22 @@ def _cells(model: ScreenModel) -> object:
 
 @given(inputs, inputs)
 def test_a_viewer_that_joins_in_the_middle_sees_the_same_screen(before: str, after: str) -> None:
-    model = ScreenModel(rows=ROWS, columns=COLUMNS)
+    model = ScreenEmulator(rows=ROWS, columns=COLUMNS)
     model.feed(before.encode(), upto=7)
     snapshot = model.snapshot()
     assert snapshot.offset == 7
-    viewer = ScreenModel(rows=ROWS, columns=COLUMNS)
+    viewer = ScreenEmulator(rows=ROWS, columns=COLUMNS)
     viewer.feed(snapshot.paint)
     assert _cells(viewer) == _cells(model)
     model.feed(after.encode())
     viewer.feed(after.encode())
-    assert viewer.look().lines == model.look().lines
+    assert viewer.capture().lines == model.capture().lines
 
 
 @pytest.mark.parametrize("text", ["\x1b[1;33mbold\x1b[0m plain \x1b[7mback", "日本" * 12])
 def test_any_emulator_can_be_painted_on(text: str) -> None:
-    model = ScreenModel(rows=ROWS, columns=COLUMNS)
+    model = ScreenEmulator(rows=ROWS, columns=COLUMNS)
     model.feed(text.encode())
     other = pyte.Screen(COLUMNS, ROWS)
     pyte.ByteStream(other).feed(model.snapshot().paint.replace(b"\x1b[?1049l", b""))
-    assert tuple(line.rstrip() for line in other.display) == model.look().lines
+    assert tuple(line.rstrip() for line in other.display) == model.capture().lines

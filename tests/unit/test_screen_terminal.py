@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import Any, cast
 
 from oah.adapters.pty import screen_terminal
-from oah.adapters.pty.screen import ScreenModel
+from oah.adapters.pty.screen import ScreenEmulator
 from oah.adapters.pty.screen_terminal import ScreenTerminal
 
 SOON = timedelta(milliseconds=10)
@@ -24,7 +24,7 @@ class Program:
         self.late = 0.0
         monkeypatch.setattr(screen_terminal.time, "monotonic", lambda: self.now)
 
-    def take(self, size: int, timeout: timedelta) -> bytes | None:
+    def read(self, size: int, timeout: timedelta) -> bytes | None:
         said = self.said.pop(0) if self.said else None
         if said is None:
             self.now += timeout.total_seconds() + self.late
@@ -32,7 +32,7 @@ class Program:
         return said
 
     def screen(self) -> ScreenTerminal:
-        return ScreenTerminal(cast(Any, self), ScreenModel(rows=4, columns=20), cast(Any, None))
+        return ScreenTerminal(cast(Any, self), ScreenEmulator(rows=4, columns=20), cast(Any, None))
 
 
 def test_what_we_do_ourselves_is_no_silence(monkeypatch: Any) -> None:
@@ -40,12 +40,12 @@ def test_what_we_do_ourselves_is_no_silence(monkeypatch: Any) -> None:
     screen = program.screen()
     screen.pump(SOON)
     program.now += 30  # a flood is drawn, on a machine that is busy
-    assert screen.quiet == 0
+    assert screen.quiet_seconds == 0
     screen.pump(SOON)
-    assert screen.quiet < 1
+    assert screen.quiet_seconds < 1
     program.now += 30
     screen.pump(timedelta(seconds=2))
-    assert screen.quiet > 2
+    assert screen.quiet_seconds > 2
 
 
 def test_who_comes_late_himself_listens_once_more(monkeypatch: Any) -> None:
@@ -53,6 +53,6 @@ def test_who_comes_late_himself_listens_once_more(monkeypatch: Any) -> None:
     screen = program.screen()
     screen.pump(SOON)
     program.late = 30.0
-    screen._take(SOON, SOON)
-    assert screen.quiet == 0
-    assert "onetwo" in screen.look().text
+    screen._read_chunk(SOON, SOON)
+    assert screen.quiet_seconds == 0
+    assert "onetwo" in screen.capture().text

@@ -25,20 +25,20 @@ ELSEWHERE = replace(KEPT, host="bee", worker_id=WorkerId("w.7"))
 
 
 def stores(*kept: Cordon, alive: list[WorkerReport]) -> tuple[Scripted, Scripted]:
-    store = Scripted(cordons=[list(kept)], cordon_workers=[None], uncordon_workers=[None])
-    return store, Scripted(workers=[alive], look=[Unavailable("away")])
+    store = Scripted(list_cordons=[list(kept)], cordon_workers=[None], uncordon_workers=[None])
+    return store, Scripted(list_workers=[alive], notify_workers=[Unavailable("away")])
 
 
 def test_it_is_kept_for_the_latest_life_and_the_hint_may_be_lost() -> None:
     store, broker = stores(alive=[W1, W2])
-    assert cordons.cordon(store, broker, "w", lasting=timedelta(hours=1), by="op") == cordons.Told(W2.id, "w")
+    assert cordons.cordon(store, broker, "w", lasting=timedelta(hours=1), by="op") == cordons.CordonResult(W2.id, "w")
     assert store.calls[-1] == ("cordon_workers", ([W2],), {"lasting": timedelta(hours=1), "by": "op"})
 
 
 def test_one_that_is_gone_is_uncordoned_for_its_successor() -> None:
     for named in ("w", "w.1"):
         store, broker = stores(KEPT, alive=[])
-        assert cordons.uncordon(store, broker, named, by="op") == cordons.Told(W1.id, "w", alive=False)
+        assert cordons.uncordon(store, broker, named, by="op") == cordons.CordonResult(W1.id, "w", alive=False)
         assert store.calls[-1] == ("uncordon_workers", ([], [KEPT]), {"by": "op"})
     with pytest.raises(NotFound):
         cordons.uncordon(*stores(KEPT, alive=[]), "nobody", by="op")
@@ -50,7 +50,7 @@ def test_one_that_is_gone_is_uncordoned_for_its_successor() -> None:
 
 def test_a_successor_that_is_named_by_an_earlier_life_is_told() -> None:
     store, broker = stores(KEPT, alive=[W2])
-    assert cordons.uncordon(store, broker, "w.1", by="op") == cordons.Told(W2.id, "w")
+    assert cordons.uncordon(store, broker, "w.1", by="op") == cordons.CordonResult(W2.id, "w")
     assert store.calls[-1][1] == ([W2], [])
 
 
@@ -61,4 +61,7 @@ def test_a_pool_is_told_and_what_is_kept_for_those_that_are_gone_is_taken_back()
     assert [each.alive for each in cordons.uncordon_pool(*stores(KEPT, alive=[]), "default", by="op")] == [False]
     with pytest.raises(NotFound):
         cordons.uncordon_pool(*stores(alive=[W2]), "gpu", by="op")
-    assert [alive for _, alive in cordons.listed(*stores(KEPT, ELSEWHERE, alive=[W2]))] == [True, False]
+    assert [alive for _, alive in cordons.list_cordons_with_liveness(*stores(KEPT, ELSEWHERE, alive=[W2]))] == [
+        True,
+        False,
+    ]

@@ -9,25 +9,25 @@ import pytest
 from oah.core.model.ids import RunId
 from oah.core.policy import admission
 from oah.errors import InDoubt, Unavailable
-from oah.ports.commands import Delivery, Spoken
-from oah.ports.steps import Inside
-from oah.services.inside import Speaking
+from oah.ports.commands import InputDelivery, RunCommandStatus
+from oah.ports.steps import RunCaller
+from oah.services.inside import StepService
 from tests.support.worker_doubles import Scripted, ScriptedStore
 
 RUN, REQUEST = RunId("r"), RunId("q")
 AWAY = Unavailable("the store is away")
-TYPED = Spoken(7, RUN, taken=True, answer=Delivery.DELIVERED)
-WAITS = Spoken(7, RUN, taken=False, answer=None)
+TYPED = RunCommandStatus(7, RUN, taken=True, answer=InputDelivery.DELIVERED)
+WAITS = RunCommandStatus(7, RUN, taken=False, answer=None)
 
 
 def answer(**answers: Any) -> Any:
-    store: Any = ScriptedStore(ask_input=[None], **answers)
-    speaking = Speaking(store, Scripted(), admission.Rules(), Inside(RUN))  # type: ignore[arg-type]
-    return speaking.answer("yes", REQUEST, lambda: None, tries=2)
+    store: Any = ScriptedStore(send_input_command=[None], **answers)
+    speaking = StepService(store, Scripted(), admission.Rules(), RunCaller(RUN))  # type: ignore[arg-type]
+    return speaking.send_input("yes", REQUEST, lambda: None, tries=2)
 
 
 def test_it_was_said() -> None:
-    assert answer(spoken=[TYPED], run=["the run"]) == ("the run", Delivery.DELIVERED)
+    assert answer(spoken=[TYPED], run=["the run"]) == ("the run", InputDelivery.DELIVERED)
 
 
 @pytest.mark.parametrize("answers", [{"spoken": [AWAY]}, {"spoken": [WAITS, AWAY]}, {"spoken": [TYPED], "run": [AWAY]}])
@@ -44,9 +44,9 @@ def test_what_no_worker_has_taken_was_not_said() -> None:
 
 
 def test_before_the_question_nothing_was_said() -> None:
-    store: Any = ScriptedStore(ask_input=[AWAY])
+    store: Any = ScriptedStore(send_input_command=[AWAY])
     with pytest.raises(Unavailable) as raised:
-        Speaking(store, Scripted(), admission.Rules(), Inside(RUN)).answer(  # type: ignore[arg-type]
+        StepService(store, Scripted(), admission.Rules(), RunCaller(RUN)).send_input(  # type: ignore[arg-type]
             "yes", REQUEST, lambda: None, tries=2
         )
     assert not isinstance(raised.value, InDoubt)

@@ -12,12 +12,12 @@ from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.policy import scaling
-from oah.core.policy.quantiles import bucket
+from oah.core.policy.quantiles import bucket_index
 from oah.core.policy.scaling import Signals
 from oah.errors import Unavailable
-from oah.ports.dispatch import LaneDepth, QueueFigures
-from oah.ports.figures import LaneRuns
-from oah.services.signals import PoolSignals
+from oah.ports.dispatch import BrokerQueueStats, LaneDepth
+from oah.ports.figures import LaneRunCounts
+from oah.services.signals import PoolLoadReader
 from tests.support.clock import StillClock
 from tests.support.worker_doubles import Scripted, ScriptedStore
 
@@ -42,15 +42,15 @@ class Scene:
         self.clock = StillClock()
         self.workers = [worker("a"), worker("b"), worker("c", slots=2, cordoned=True), worker("other", pool="q")]
         self.ready: list[LaneDepth] = []
-        self.runs = {Lane("p", "shell"): LaneRuns(3, 1), Lane("q", "shell"): LaneRuns(9)}
+        self.runs = {Lane("p", "shell"): LaneRunCounts(3, 1), Lane("q", "shell"): LaneRunCounts(9)}
         self.view = EpochView(EPOCH, EpochState.OPEN, None, None, 1, timedelta(hours=1))
-        self.store: Any = ScriptedStore(lane_runs=[lambda: self.runs], current_epoch=[EPOCH])
+        self.store: Any = ScriptedStore(count_runs_by_lane=[lambda: self.runs], current_epoch=[EPOCH])
         self.broker: Any = Scripted(
-            figures=[lambda: QueueFigures(tuple(self.ready), None, 0, 0, 0)],
-            view=[lambda: self.view],
-            workers=[lambda: list(self.workers)],
+            queue_stats=[lambda: BrokerQueueStats(tuple(self.ready), None, 0, 0, 0)],
+            read_epoch=[lambda: self.view],
+            list_workers=[lambda: list(self.workers)],
         )
-        self.signals = PoolSignals(self.store.recovery, self.store.stats, self.broker, self.clock, trust=TRUST)
+        self.signals = PoolLoadReader(self.store.recovery, self.store.stats, self.broker, self.clock, trust=TRUST)
 
     def depth(self, count: int, cls: ReadyClass = INTERACTIVE, pool: str = "p", **more: Any) -> None:
         self.ready.append(LaneDepth(Lane(pool, "shell"), cls, count, **more))
@@ -77,12 +77,12 @@ def test_what_changes_hands_while_one_looks_counts_twice_rather_than_never() -> 
     scene = Scene()
     lane = Lane("p", "shell")
 
-    def figures(ready: int) -> QueueFigures:
-        return QueueFigures((LaneDepth(lane, INTERACTIVE, ready),), None, 0, 0, 0)
+    def figures(ready: int) -> BrokerQueueStats:
+        return BrokerQueueStats((LaneDepth(lane, INTERACTIVE, ready),), None, 0, 0, 0)
 
     for looks, running in (((1, 0), 1), ((0, 1), 0), ((0, 1), 1)):
-        scene.broker.answers["figures"] = [figures(ready) for ready in looks]
-        scene.runs = {lane: LaneRuns(running)}
+        scene.broker.answers["queue_stats"] = [figures(ready) for ready in looks]
+        scene.runs = {lane: LaneRunCounts(running)}
         assert scene.signals.view("p").load >= 1, (looks, running)
 
 
@@ -131,7 +131,7 @@ def test_slots_that_open_on_demand_count_and_those_under_pressure_do_not() -> No
 
 def test_a_heavy_agent_counts_as_the_slots_that_it_takes() -> None:
     scene = Scene()
-    scene.signals = PoolSignals(
+    scene.signals = PoolLoadReader(
         scene.store.recovery,
         scene.store.stats,
         scene.broker,
@@ -139,7 +139,7 @@ def test_a_heavy_agent_counts_as_the_slots_that_it_takes() -> None:
         trust=TRUST,
         weigh=lambda profile: 4 if profile == "shell" else 1,
     )
-    scene.runs = {Lane("p", "shell"): LaneRuns(2), Lane("p", "small"): LaneRuns(1)}
+    scene.runs = {Lane("p", "shell"): LaneRunCounts(2), Lane("p", "small"): LaneRunCounts(1)}
     scene.workers = [worker("a", slots=16, slots_max=16, busy=3, weight=9, weights={"shell": 4})]
     scene.depth(1, SUBAGENT)
     found = scene.signals("p")
@@ -149,7 +149,7 @@ def test_a_heavy_agent_counts_as_the_slots_that_it_takes() -> None:
 def test_weights_are_those_that_workers_tell_and_no_more_than_a_worker_has() -> None:
     """Its profiles may be others than the controller's; a weight of 99 is all slots of one worker, not twelve more."""
     scene = Scene()
-    scene.signals = PoolSignals(
+    scene.signals = PoolLoadReader(
         scene.store.recovery, scene.store.stats, scene.broker, scene.clock, trust=TRUST, weigh=lambda profile: 99
     )
     scene.runs = {}
@@ -167,10 +167,10 @@ def test_weights_are_those_that_workers_tell_and_no_more_than_a_worker_has() -> 
 def test_what_is_left_of_a_worker_is_of_no_use_to_a_heavy_agent() -> None:
     """Two workers of 8 have one of weight 5 each: for a third one 15 slots are not enough, though they have 16."""
     scene = Scene()
-    scene.signals = PoolSignals(
+    scene.signals = PoolLoadReader(
         scene.store.recovery, scene.store.stats, scene.broker, scene.clock, trust=TRUST, weigh=lambda profile: 5
     )
-    scene.runs = {Lane("p", "shell"): LaneRuns(2)}
+    scene.runs = {Lane("p", "shell"): LaneRunCounts(2)}
     scene.workers = [worker(name, slots=8, slots_max=8, busy=1, weight=5, weights={"shell": 5}) for name in ("a", "b")]
     scene.depth(1)
     found = scene.signals("p")
@@ -181,7 +181,7 @@ def test_what_is_left_of_a_worker_is_of_no_use_to_a_heavy_agent() -> None:
 
 def test_load_never_says_zero_while_an_agent_waits() -> None:
     scene = Scene()
-    scene.runs = {Lane("p", "shell"): LaneRuns(0, 2)}
+    scene.runs = {Lane("p", "shell"): LaneRunCounts(0, 2)}
     assert scene.signals.view("p").load == 1
     scene.runs = {}
     assert scene.signals.view("p").load == 0
@@ -189,7 +189,10 @@ def test_load_never_says_zero_while_an_agent_waits() -> None:
 
 def test_waiting_times_are_those_of_all_workers_together() -> None:
     scene = Scene()
-    slow, quick = {"interactive": {bucket(10): 5}}, {"interactive": {bucket(0.01): 90}, "subagent": {bucket(0.01): 5}}
+    slow, quick = (
+        {"interactive": {bucket_index(10): 5}},
+        {"interactive": {bucket_index(0.01): 90}, "subagent": {bucket_index(0.01): 5}},
+    )
     scene.workers = [worker("a", waits_now=slow), worker("b", waits_now=quick), worker("q", "q", waits_now=slow)]
     found = scene.signals("p").wait_p95
     assert found is not None and found < timedelta(seconds=1)
@@ -258,7 +261,7 @@ def test_a_store_that_is_away_leaves_what_was_seen_and_no_certainty() -> None:
     scene = Scene()
     scene.depth(4)
     before = scene.signals("p")
-    for answers in (scene.store.answers["lane_runs"], scene.broker.answers["workers"]):
+    for answers in (scene.store.answers["count_runs_by_lane"], scene.broker.answers["list_workers"]):
         kept = answers[0]
         answers[0] = Unavailable("away")
         assert scene.signals("p") == replace(before, sure=False)
@@ -273,4 +276,4 @@ def test_all_pools_in_one_look() -> None:
     scene.depth(1, pool="unserved")
     views = scene.signals.views(["kept"])
     assert [view.pool for view in views] == ["kept", "p", "q", "unserved"]
-    assert scene.store.called("lane_runs") == 1
+    assert scene.store.called("count_runs_by_lane") == 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from oah.errors import Unavailable
-from oah.services.sparing import Sparing
+from oah.services.sparing import AdaptiveCache
 from tests.support.clock import StillClock
 
 
@@ -23,14 +23,14 @@ class Counter:
 
 def test_what_is_quick_is_always_anew() -> None:
     clock = StillClock()
-    sparing = Sparing(clock, Counter(clock, 0.001))
+    sparing = AdaptiveCache(clock, Counter(clock, 0.001))
     assert [sparing() for _ in range(3)] == [1, 2, 3]
 
 
 def test_what_is_slow_takes_a_twentieth_of_the_time() -> None:
     clock = StillClock()
     counter = Counter(clock, 0.5)
-    sparing = Sparing(clock, counter)
+    sparing = AdaptiveCache(clock, counter)
     begun = clock.seconds
     while clock.seconds - begun < 1000:
         sparing()
@@ -41,7 +41,7 @@ def test_what_is_slow_takes_a_twentieth_of_the_time() -> None:
 def test_a_failure_is_told_and_not_kept() -> None:
     clock = StillClock()
     counter = Counter(clock, 0.5)
-    sparing = Sparing(clock, counter)
+    sparing = AdaptiveCache(clock, counter)
     counter.away = True
     with pytest.raises(Unavailable):
         sparing()

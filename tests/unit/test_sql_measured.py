@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
-from oah.adapters.sql.measured import MeasuredDatabase
+from oah.adapters.sql.measured import InstrumentedDatabase
 from oah.adapters.sql.sqlite.database import SqliteDatabase
 from oah.errors import Conflict, InDoubt, OahError, Unavailable
 
@@ -16,11 +16,11 @@ def telemetry() -> PrometheusTelemetry:
 
 
 @pytest.fixture
-def database(tmp_path: Path, telemetry: PrometheusTelemetry) -> MeasuredDatabase:
-    return MeasuredDatabase(SqliteDatabase(f"sqlite:///{tmp_path / 'test.db'}", pool=2), telemetry)
+def database(tmp_path: Path, telemetry: PrometheusTelemetry) -> InstrumentedDatabase:
+    return InstrumentedDatabase(SqliteDatabase(f"sqlite:///{tmp_path / 'test.db'}", pool=2), telemetry)
 
 
-def test_transactions_are_timed(database: MeasuredDatabase, telemetry: PrometheusTelemetry) -> None:
+def test_transactions_are_timed(database: InstrumentedDatabase, telemetry: PrometheusTelemetry) -> None:
     with database.write() as connection:
         connection.exec_driver_sql("CREATE TABLE t (a)")
     with database.read() as connection:
@@ -34,7 +34,7 @@ def test_transactions_are_timed(database: MeasuredDatabase, telemetry: Prometheu
     ("error", "kind"), [(Unavailable("x"), "unavailable"), (InDoubt("x"), "in_doubt"), (Conflict("x"), None)]
 )
 def test_failures_are_counted_by_kind(
-    database: MeasuredDatabase, telemetry: PrometheusTelemetry, error: OahError, kind: str | None
+    database: InstrumentedDatabase, telemetry: PrometheusTelemetry, error: OahError, kind: str | None
 ) -> None:
     with pytest.raises(type(error)), database.write():
         raise error

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from sqlalchemy import exc
 
 from oah.adapters.sql.columns import from_us, to_us
-from oah.adapters.sql.faults import translate
-from oah.adapters.sql.statements import remaining
-from oah.adapters.sql.text import cleaned, dumped, require_sound, sound
+from oah.adapters.sql.faults import translate_sql_error
+from oah.adapters.sql.statements import remaining_hold_time
+from oah.adapters.sql.text import encode_json, is_storable, require_storable, sanitize_text
 from oah.errors import Broken, Conflict, InvalidRequest, Unavailable
 
 any_text = st.text(alphabet=st.characters(codec=None))
@@ -23,26 +23,26 @@ any_text = st.text(alphabet=st.characters(codec=None))
 
 @given(any_text)
 def test_cleaned_text_is_sound_and_sound_text_stays(text: str) -> None:
-    assert sound(cleaned(text))
-    if sound(text):
-        assert cleaned(text) == text
+    assert is_storable(sanitize_text(text))
+    if is_storable(text):
+        assert sanitize_text(text) == text
 
 
 def test_cleaning_replaces_only_what_cannot_be_kept() -> None:
-    assert cleaned("a\0b") == "a\ufffdb"
-    assert cleaned("x\ud83d\ude00y") == "x\U0001f600y", "a pair of surrogates is one character"
-    assert "\ufffd" in cleaned("\udcff")
+    assert sanitize_text("a\0b") == "a\ufffdb"
+    assert sanitize_text("x\ud83d\ude00y") == "x\U0001f600y", "a pair of surrogates is one character"
+    assert "\ufffd" in sanitize_text("\udcff")
 
 
 def test_what_people_send_is_refused_by_name() -> None:
     with pytest.raises(InvalidRequest, match="title"):
-        require_sound(input="fine", title="\0")
+        require_storable(input="fine", title="\0")
     with pytest.raises(InvalidRequest, match="metadata"):
-        dumped("metadata", {"a": ["\ud800"]})
+        encode_json("metadata", {"a": ["\ud800"]})
     with pytest.raises(InvalidRequest, match="metadata"):
-        dumped("metadata", {"a": object()})
-    assert dumped("metadata", {}) == "{}"
-    assert dumped("metadata", {"backslash": "\\u0000 spelled out"}), "the text of an escape is no NUL"
+        encode_json("metadata", {"a": object()})
+    assert encode_json("metadata", {}) == "{}"
+    assert encode_json("metadata", {"backslash": "\\u0000 spelled out"}), "the text of an escape is no NUL"
 
 
 @given(st.datetimes(datetime(1900, 1, 1), datetime(9000, 1, 1), timezones=st.just(UTC)))
@@ -52,10 +52,10 @@ def test_moments_keep_their_microseconds(moment: datetime) -> None:
 
 
 def test_holds_end_with_the_last_of_them() -> None:
-    assert remaining({}, 0) is None
-    assert remaining({"paused": None, "backoff": 5}, 0) is None
-    assert remaining({"backoff": 3, "paused": 5}, 1) == timedelta(microseconds=4)
-    assert remaining({"backoff": 3}, 9) == timedelta(0)
+    assert remaining_hold_time({}, 0) is None
+    assert remaining_hold_time({"paused": None, "backoff": 5}, 0) is None
+    assert remaining_hold_time({"backoff": 3, "paused": 5}, 1) == timedelta(microseconds=4)
+    assert remaining_hold_time({"backoff": 3}, 9) == timedelta(0)
 
 
 @pytest.mark.parametrize(
@@ -84,11 +84,11 @@ def test_holds_end_with_the_last_of_them() -> None:
     ],
 )
 def test_foreign_errors_become_ours(foreign: Exception, ours: type[Exception]) -> None:
-    assert type(translate(foreign)) is ours
+    assert type(translate_sql_error(foreign)) is ours
 
 
 def test_what_is_not_the_databases_stays() -> None:
     error = ValueError("x")
-    assert translate(error) is error
+    assert translate_sql_error(error) is error
     ours = Conflict("x")
-    assert translate(ours) is ours
+    assert translate_sql_error(ours) is ours

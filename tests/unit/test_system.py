@@ -10,7 +10,7 @@ import time
 from datetime import UTC, datetime, timedelta
 
 from oah.adapters.system.clock import SystemClock
-from oah.adapters.system.figures import ProcessGauge
+from oah.adapters.system.figures import ProcessStatsSampler
 from oah.adapters.system.ids import SystemIds
 from oah.ports.clock import Clock, Ids
 from tests.support import eventually
@@ -67,12 +67,12 @@ def test_nonces_and_chance() -> None:
     nonces = {ids.nonce() for _ in range(100)}
     assert len(nonces) == 100
     assert all(re.fullmatch(r"[0-9a-f]{32}", nonce) for nonce in nonces)
-    throws = [ids.chance() for _ in range(200)]
+    throws = [ids.random_fraction() for _ in range(200)]
     assert all(0 <= throw < 1 for throw in throws) and max(throws) - min(throws) > 0.5
 
 
 def test_figures_of_this_process_and_its_children() -> None:
-    gauge = ProcessGauge()
+    gauge = ProcessStatsSampler()
     before = gauge.read()
     assert before.rss_bytes > 1_000_000 and before.tree_rss_bytes >= before.rss_bytes
     assert before.threads >= 1 and before.open_files >= 3 and before.load >= 0
@@ -86,7 +86,7 @@ def test_figures_of_this_process_and_its_children() -> None:
 
 
 def test_cpu_is_the_difference_between_two_looks() -> None:
-    gauge, began = ProcessGauge(os.getpid()), time.monotonic()
+    gauge, began = ProcessStatsSampler(os.getpid()), time.monotonic()
     spent, total = os.times().user, 0
     while os.times().user - spent < 0.2:
         total += sum(range(1000))

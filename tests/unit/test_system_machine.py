@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.system.machine import MachineGauge
+from oah.adapters.system.machine import HostStatsSampler
 
 GIB = 1 << 30
 
@@ -18,9 +18,9 @@ def group(directory: Path, *, limit: str, used: int, cached: int, version: int) 
     (directory / "memory.stat").write_text(f"anon 1\n{word} {cached}\n")
 
 
-def gauge(tmp_path: Path, line: str) -> MachineGauge:
+def gauge(tmp_path: Path, line: str) -> HostStatsSampler:
     (tmp_path / "own").write_text(line)
-    return MachineGauge(tmp_path, groups=tmp_path / "groups", membership=tmp_path / "own")
+    return HostStatsSampler(tmp_path, groups=tmp_path / "groups", membership=tmp_path / "own")
 
 
 def test_the_machine_itself(tmp_path: Path) -> None:
@@ -31,8 +31,8 @@ def test_the_machine_itself(tmp_path: Path) -> None:
 
 
 def test_a_directory_that_does_not_exist_yet_is_measured_where_it_will_be(tmp_path: Path) -> None:
-    there = MachineGauge(tmp_path).read()
-    assert MachineGauge(tmp_path / "later" / "data").read().disk == pytest.approx(there.disk, abs=0.01)
+    there = HostStatsSampler(tmp_path).read()
+    assert HostStatsSampler(tmp_path / "later" / "data").read().disk == pytest.approx(there.disk, abs=0.01)
 
 
 @pytest.mark.parametrize(

@@ -3,9 +3,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.dialogue.draft import draft_after, gives
+from oah.core.dialogue.draft import estimate_draft_length, submits_line
 from oah.core.dialogue.frames import Note, Output, Snapshot, decoded, encoded, size_of
-from oah.core.dialogue.tape import Tape
+from oah.core.dialogue.tape import RingBuffer
 
 pieces = st.lists(st.binary(min_size=1, max_size=40), max_size=40)
 
@@ -14,7 +14,7 @@ pieces = st.lists(st.binary(min_size=1, max_size=40), max_size=40)
 def test_a_tape_gives_every_byte_by_its_offset_or_says_that_it_is_gone(
     written: list[bytes], keep: int, start: int
 ) -> None:
-    tape = Tape(keep=keep, start=start)
+    tape = RingBuffer(keep=keep, start=start)
     for piece in written:
         tape.append(piece)
     whole = b"".join(written)
@@ -30,20 +30,20 @@ def test_a_tape_gives_every_byte_by_its_offset_or_says_that_it_is_gone(
 @given(pieces, st.randoms(use_true_random=False))
 def test_bytes_that_come_twice_are_taken_once(written: list[bytes], chance) -> None:
     whole = b"".join(written)
-    tape = Tape(keep=10_000)
+    tape = RingBuffer(keep=10_000)
     at = 0
     while at < len(whole):
         begin = chance.randint(0, at)
         end = chance.randint(begin, len(whole))
-        assert tape.put(begin, whole[begin:end])
+        assert tape.write_at(begin, whole[begin:end])
         at = max(at, end)
         assert tape.read(0, 10_000) == whole[:at]
 
 
 def test_a_gap_begins_anew() -> None:
-    tape = Tape(keep=100)
+    tape = RingBuffer(keep=100)
     tape.append(b"abc")
-    assert not tape.put(10, b"xyz")
+    assert not tape.write_at(10, b"xyz")
     assert (tape.start, tape.end, tape.read(10, 9)) == (10, 13, b"xyz")
 
 
@@ -75,14 +75,14 @@ def test_sizes_that_a_terminal_can_have() -> None:
 
 
 def test_a_half_typed_line_is_noticed_and_forgotten_with_its_end() -> None:
-    draft = draft_after(0, b"rm -r")
+    draft = estimate_draft_length(0, b"rm -r")
     assert draft == 5
-    assert draft_after(draft, b"f\x7f\x7f") == 4
+    assert estimate_draft_length(draft, b"f\x7f\x7f") == 4
     for end in (b"\r", b"\n", b"\x03", b"\x15"):
-        assert draft_after(draft, end) == 0
-    assert draft_after(0, b"\x7f") == 0
+        assert estimate_draft_length(draft, end) == 0
+    assert estimate_draft_length(0, b"\x7f") == 0
 
 
 def test_only_a_line_that_is_given_has_the_program_at_work() -> None:
-    assert all(gives(keys) for keys in (b"ls\r", b"\n", b"sleep 9\x03"))
-    assert not any(gives(keys) for keys in (b"", b"rm -r", b"\x15", b"\x04", b"\x7f"))
+    assert all(submits_line(keys) for keys in (b"ls\r", b"\n", b"sleep 9\x03"))
+    assert not any(submits_line(keys) for keys in (b"", b"rm -r", b"\x15", b"\x04", b"\x7f"))

@@ -9,13 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.client import verify_webhook
-from oah.core.policy.signatures import fits, key_of, secret_of, sign
+from oah.core.policy.signatures import decode_secret, encode_secret, sign, verify_signature
 from oah.errors import InvalidRequest, Unauthorized
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 ID, AT, BODY = "msg_p5jXN8AQM9LWM0D4loKWxJek", 1614265330, b'{"test": 2432232314}'
 SIGNATURE = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="
-OTHER = secret_of(b"0" * 32)
+OTHER = encode_secret(b"0" * 32)
 
 
 def headers(**changed: str) -> dict[str, str]:
@@ -33,15 +33,15 @@ def test_the_published_vector() -> None:
 
 @given(st.binary(min_size=24, max_size=64), st.binary(), st.integers(min_value=0, max_value=2**33))
 def test_only_what_was_signed_fits(key: bytes, body: bytes, at: int) -> None:
-    secret = secret_of(key)
-    assert key_of(secret) == key
+    secret = encode_secret(key)
+    assert decode_secret(secret) == key
     header = sign(secret, message_id="whd_1", timestamp=at, body=body)
     asked = {"message_id": "whd_1", "timestamp": at, "body": body}
-    assert fits(header, [secret], **asked)
-    assert fits(f"v1a,xyz {header}", [OTHER, secret], **asked), "several signatures, several secrets"
-    assert not fits(header, [OTHER], **asked) or key == b"0" * 32
+    assert verify_signature(header, [secret], **asked)
+    assert verify_signature(f"v1a,xyz {header}", [OTHER, secret], **asked), "several signatures, several secrets"
+    assert not verify_signature(header, [OTHER], **asked) or key == b"0" * 32
     for changed in ({"message_id": "whd_2"}, {"timestamp": at + 1}, {"body": body + b" "}):
-        assert not fits(header, [secret], **{**asked, **changed})
+        assert not verify_signature(header, [secret], **{**asked, **changed})
 
 
 @pytest.mark.parametrize(
@@ -80,6 +80,6 @@ def test_a_secret_may_be_changed_without_a_gap() -> None:
 @pytest.mark.parametrize("secret", ["", "whsec_", "short", "whsec_" + base64.b64encode(b"x" * 23).decode(), "ü" * 40])
 def test_what_is_no_secret_is_refused(secret: str) -> None:
     with pytest.raises(InvalidRequest):
-        key_of(secret)
+        decode_secret(secret)
     with pytest.raises(InvalidRequest):
-        key_of("whsec_" + base64.b64encode(b"x" * 65).decode())
+        decode_secret("whsec_" + base64.b64encode(b"x" * 65).decode())

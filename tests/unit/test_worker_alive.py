@@ -10,8 +10,8 @@ import pytest
 
 from oah.errors import InDoubt, Unavailable
 from oah.ports.store import NothingEligible
-from oah.worker.alive import Alive
-from oah.worker.engine import Engine
+from oah.worker.alive import LivenessCheck
+from oah.worker.engine import DispatchLoop
 from tests.support import eventually
 from tests.support.clock import StillClock
 from tests.support.worker_doubles import ScriptedStore
@@ -39,19 +39,19 @@ class Desk:
 
     def __init__(self) -> None:
         self.clock = StillClock()
-        self.settler, self.claimer = Engine("settler"), Engine("claimer")
+        self.settler, self.claimer = DispatchLoop("settler"), DispatchLoop("claimer")
         self.settles, self.claims = Duty(), Duty()
-        self.settler.carry(self.settles)
-        self.claimer.carry(self.claims)
-        self.alive = Alive(self.clock, [self.settler, self.claimer], limit=timedelta(seconds=60))
+        self.settler.set_tasks(self.settles)
+        self.claimer.set_tasks(self.claims)
+        self.alive = LivenessCheck(self.clock, [self.settler, self.claimer], limit=timedelta(seconds=60))
 
     def passed(self, seconds: float, *, hinted: bool = True) -> list[str]:
         """After so long; the ear has hinted meanwhile."""
         self.clock.seconds += seconds
         if hinted:
-            turns = self.claimer.turns
+            turns = self.claimer.progress_count
             self.claimer.wake()
-            eventually(lambda: self.claimer.turns > turns, within=5)
+            eventually(lambda: self.claimer.progress_count > turns, within=5)
         return self.alive.stuck()
 
 
@@ -61,7 +61,7 @@ def desk() -> Iterator[Desk]:
     assert made.alive.stuck() == [], "not before it has started"
     for engine in (made.settler, made.claimer):
         engine.start()
-    eventually(lambda: made.settler.turns and made.claimer.turns, within=5)
+    eventually(lambda: made.settler.progress_count and made.claimer.progress_count, within=5)
     yield made
     for duty, engine in ((made.settles, made.settler), (made.claims, made.claimer)):
         duty.free.set()
@@ -100,7 +100,9 @@ def test_a_start_in_doubt_moves_for_as_long_as_sql_is_away() -> None:
     """Its agents live and go on when SQL is back: starting this process again would only kill them."""
     moved: list[int] = []
     away = Unavailable("away")
-    desk = ClaimDesk(store=ScriptedStore(start=[InDoubt("cut")], start_outcome=[away, away, [NothingEligible(S)]]))
-    desk.claimer.starting.goes_on = lambda: moved.append(desk.store.called("start_outcome"))
+    desk = ClaimDesk(
+        store=ScriptedStore(start=[InDoubt("cut")], resolve_in_doubt_start=[away, away, [NothingEligible(S)]])
+    )
+    desk.claimer.starter.report_progress = lambda: moved.append(desk.store.called("resolve_in_doubt_start"))
     desk.claim()
     assert moved == [0, 1, 2]

@@ -9,9 +9,9 @@ import pytest
 from oah.core.model.ids import SessionId
 from oah.core.model.run import ReadyClass, StopReason
 from oah.core.model.timeout import TimeoutReason
-from oah.ports.store import Stop
-from oah.worker.control import Control
-from oah.worker.table import Entry, Phase, Table
+from oah.ports.store import StopRequest
+from oah.worker.control import WorkerTurnControl
+from oah.worker.table import LeaseEntry, LeasePhase, LeaseTable
 from oah.worker.work import Assignment
 from tests.support.worker_doubles import Scripted, fence, started
 
@@ -22,22 +22,22 @@ class Desk:
     def __init__(self) -> None:
         self.now = 100.0
         self.marks = 0
-        self.table = Table(lease=6 * SECOND, margin=SECOND)
+        self.table = LeaseTable(lease=6 * SECOND, margin=SECOND)
         self.fence = fence()
         made = started(self.fence.session_id, self.fence.token)
-        self.entry: Entry = self.table.started(made, self.fence.token, begun_at=90.0)
+        self.entry: LeaseEntry = self.table.record_start(made, self.fence.token, begun_at=90.0)
         assert self.entry.fence is not None
         self.fence = self.entry.fence
         assignment = Assignment(made, self.fence, ReadyClass.INTERACTIVE)
-        self.control = Control(self.entry, assignment, Scripted(), 100, lambda: self.now, self.mark_now)
+        self.control = WorkerTurnControl(self.entry, assignment, Scripted(), 100, lambda: self.now, self.mark_now)
 
     def mark_now(self) -> None:
         self.marks += 1
 
     def marked(self, at: float, heard: timedelta | None = None) -> None:
         session = SessionId(self.fence.session_id)
-        self.table.heard({} if heard is None else {session: heard}, begun_at=at)
-        self.table.marked([(session, self.fence.token)], frozenset({session}), begun_at=at)
+        self.table.record_activity({} if heard is None else {session: heard}, begun_at=at)
+        self.table.apply_mark([(session, self.fence.token)], frozenset({session}), begun_at=at)
 
 
 def test_silence_is_believed_once_a_mark_that_began_afterwards_says_so() -> None:
@@ -79,13 +79,13 @@ def test_what_sql_has_heard_counts() -> None:
 def test_a_limit_is_no_cancel(reason: StopReason, cancel: bool, overdue: TimeoutReason | None) -> None:
     desk = Desk()
     assert (desk.control.cancel_requested(), desk.control.overdue()) == (False, None)
-    stop = Stop(desk.fence, reason, "somebody")
-    assert desk.table.stop(stop), "news"
-    assert not desk.table.stop(stop), "and no news"
+    stop = StopRequest(desk.fence, reason, "somebody")
+    assert desk.table.request_stop(stop), "news"
+    assert not desk.table.request_stop(stop), "and no news"
     assert (desk.control.cancel_requested(), desk.control.overdue()) == (cancel, overdue)
 
 
 def test_a_stop_of_another_attempt_is_not_ours() -> None:
     desk = Desk()
-    assert not desk.table.stop(Stop(fence(2), StopReason.CANCEL))
-    assert desk.entry.phase is Phase.RUNNING and not desk.entry.cancel_requested
+    assert not desk.table.request_stop(StopRequest(fence(2), StopReason.CANCEL))
+    assert desk.entry.phase is LeasePhase.RUNNING and not desk.entry.cancel_requested

@@ -11,7 +11,7 @@ import pytest
 from oah.core.model.lane import Lane
 from oah.errors import EpochMismatch, OahError, Rebuilding, Unavailable
 from oah.ports.broker import WakeKind
-from oah.worker.ear import Ear
+from oah.worker.ear import DispatchListener
 from tests.support import eventually
 from tests.support.worker_doubles import Scripted, context
 
@@ -21,11 +21,11 @@ def test_a_promotion_that_fails_does_not_end_the_ear(error: OahError) -> None:
     """Nobody leads and Redis was flushed: the agents of this worker must not pay for it."""
     hints: list[int] = []
     promoted = Scripted(promote=[error, None])
-    waits = Scripted(wait=[lambda *args, timeout: threading.Event().wait(0.01) or None], look=[None])
+    waits = Scripted(wait=[lambda *args, timeout: threading.Event().wait(0.01) or None], notify_workers=[None])
     claimer = SimpleNamespace(
         lanes=lambda: (), takes=True, tick_stale=True, next_due=None, hint=lambda: hints.append(1)
     )
-    ear = Ear(context(None, waits, promote=promoted.promote), claimer, look=lambda: None)  # type: ignore[arg-type]
+    ear = DispatchListener(context(None, waits, promote=promoted.promote), claimer, look=lambda: None)  # type: ignore[arg-type]
     ear.start()
     eventually(lambda: promoted.called("promote") >= 2 or ear.failure is not None, within=5)
     assert ear.failure is None and len(hints) >= 2, "and the claim looks which epoch it is"
@@ -36,10 +36,10 @@ def test_a_promotion_that_fails_does_not_end_the_ear(error: OahError) -> None:
 LANE = Lane("default", "noop")
 
 
-def heard(broker: Scripted, *, takes: bool) -> Ear:
+def heard(broker: Scripted, *, takes: bool) -> DispatchListener:
     """An ear that has waited once for work of that lane."""
     claimer = SimpleNamespace(lanes=lambda: (LANE,), takes=takes, tick_stale=False, next_due=None, hint=lambda: None)
-    ear = Ear(context(None, broker), claimer, look=lambda: None)  # type: ignore[arg-type]
+    ear = DispatchListener(context(None, broker), claimer, look=lambda: None)  # type: ignore[arg-type]
     ear._listen()
     return ear
 
@@ -54,13 +54,13 @@ def test_a_token_that_came_too_late_is_handed_on(*, takes: bool, kind: WakeKind 
 
 
 def test_a_nudge_ends_a_wait_once() -> None:
-    broker = Scripted(wait=[None], look=[None])
+    broker = Scripted(wait=[None], notify_workers=[None])
     ear = heard(broker, takes=True)
-    ear.undeafen()
-    assert broker.called("look") == 0, "it listens for work"
-    ear.nudge()
-    ear.nudge()
-    assert broker.called("look") == 1
+    ear.resume_lanes()
+    assert broker.called("notify_workers") == 0, "it listens for work"
+    ear.restart_wait()
+    ear.restart_wait()
+    assert broker.called("notify_workers") == 1
     ear._listen()
-    ear.nudge()
-    assert broker.called("look") == 2
+    ear.restart_wait()
+    assert broker.called("notify_workers") == 2

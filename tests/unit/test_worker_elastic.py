@@ -17,8 +17,8 @@ from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.policy import claim_order, pressure
 from oah.core.policy.pressure import Usage
 from oah.errors import Unavailable
-from oah.ports.dispatch import LaneDepth, QueueFigures
-from oah.worker.elastic import Elastic
+from oah.ports.dispatch import BrokerQueueStats, LaneDepth
+from oah.worker.elastic import SlotScaler
 from tests.support.clock import StillClock
 from tests.support.worker_doubles import Scripted, context, started
 
@@ -33,22 +33,22 @@ class Desk:
         self.clock = StillClock()
         self.ready: dict[Lane, int] = {}
         self.usage = CALM
-        self.broker = Scripted(figures=[self._figures])
+        self.broker = Scripted(queue_stats=[self._figures])
         of = context(None, self.broker, clock=self.clock, machine=lambda: self.usage, slot_weight=lambda name: weight)
         rules = replace(of.rules, slots=most, slots_min=least, slot_idle=timedelta(seconds=60))
         thresholds = pressure.Rules(memory=0.9, hold=timedelta(seconds=10))
         order = claim_order.Rules(subagent_reserve=reserve)
         self.of = replace(of, rules=rules, pressure=thresholds, claim_rules=order)
-        self.elastic = Elastic(self.of, execute=self._nothing, freed=lambda: None, crashed=self._nothing)
+        self.elastic = SlotScaler(self.of, execute=self._nothing, freed=lambda: None, crashed=self._nothing)
         self.told: list[Any] = []
-        self.elastic.pressed = lambda *, under: self.told.append(under)
-        self.elastic.opened = lambda: self.told.append("opened")
+        self.elastic.on_pressure = lambda *, under: self.told.append(under)
+        self.elastic.on_slots_opened = lambda: self.told.append("opened")
         self.slots = self.elastic.slots
         self._works: list[Any] = []
 
-    def _figures(self) -> QueueFigures:
+    def _figures(self) -> BrokerQueueStats:
         depths = tuple(LaneDepth(lane, ReadyClass.INTERACTIVE, count) for lane, count in self.ready.items())
-        return QueueFigures(depths, None, 0, 0, 0)
+        return BrokerQueueStats(depths, None, 0, 0, 0)
 
     def _nothing(self, *args: Any) -> None: ...
 
@@ -76,7 +76,7 @@ class Desk:
 def test_it_begins_with_its_minimum_and_opens_what_is_needed_at_once() -> None:
     desk = Desk()
     assert (desk.slots.size, desk.sizes(3)) == (2, [2, 2, 2])
-    assert desk.broker.called("figures") == 0, "while a slot is idle whatever is ready is claimed anyway"
+    assert desk.broker.called("queue_stats") == 0, "while a slot is idle whatever is ready is claimed anyway"
     desk.use(2)
     desk.ready = {OWN: 3, OTHER: 50}
     assert (desk.sizes(1), desk.told) == ([5], ["opened"])
@@ -143,9 +143,9 @@ def test_no_slot_is_opened_for_a_worker_that_takes_nothing() -> None:
     desk = Desk()
     desk.use(2)
     desk.ready = {OWN: 6}
-    desk.elastic.taking = lambda: False
-    assert (desk.sizes(5), desk.broker.called("figures")) == ([2] * 5, 0)
-    desk.elastic.taking = lambda: True
+    desk.elastic.is_accepting = lambda: False
+    assert (desk.sizes(5), desk.broker.called("queue_stats")) == ([2] * 5, 0)
+    desk.elastic.is_accepting = lambda: True
     assert desk.sizes(1) == [8]
 
 
@@ -154,17 +154,17 @@ def test_slots_are_opened_for_what_only_this_worker_can_go_on_with() -> None:
     long as the runs take that have the open ones, or be ended."""
     desk = Desk()
     desk.use(2)
-    desk.elastic.called = lambda: ["noop"] * 3
+    desk.elastic.ready_warm_profiles = lambda: ["noop"] * 3
     assert desk.sizes(1) == [5]
     desk.use(5)
-    desk.elastic.called, desk.elastic.resumes = list, lambda: ["noop"]
+    desk.elastic.ready_warm_profiles, desk.elastic.resumable_profiles = list, lambda: ["noop"]
     assert desk.sizes(1) == [6]
     desk.use(2)
-    desk.elastic.resumes = desk.elastic.called = list
+    desk.elastic.resumable_profiles = desk.elastic.ready_warm_profiles = list
     assert desk.sizes(70)[-1] == 2
     desk.use(1)
     asked: list[None] = []
-    desk.elastic.called = lambda: asked.append(None) or []  # type: ignore[func-returns-value]
+    desk.elastic.ready_warm_profiles = lambda: asked.append(None) or []  # type: ignore[func-returns-value]
     desk.sizes(1)
     assert not asked, "a slot is idle: it is claimed anyway"
     desk.use(2)
@@ -176,11 +176,11 @@ def test_a_worker_that_takes_nothing_opens_slots_for_its_runs_that_may_go_on_alo
     """A drain would otherwise end them at its deadline."""
     desk = Desk()
     desk.use(2)
-    desk.ready, desk.elastic.taking = {OWN: 6}, lambda: False
-    desk.elastic.called, desk.elastic.resumes = (lambda: ["noop"] * 3), (lambda: ["noop"])
+    desk.ready, desk.elastic.is_accepting = {OWN: 6}, lambda: False
+    desk.elastic.ready_warm_profiles, desk.elastic.resumable_profiles = (lambda: ["noop"] * 3), (lambda: ["noop"])
     assert desk.sizes(3) == [3] * 3
     desk.usage = SHORT
-    desk.elastic.resumes = lambda: ["noop"] * 2
+    desk.elastic.resumable_profiles = lambda: ["noop"] * 2
     assert desk.sizes(3) == [3] * 3, "under pressure those that run end first"
 
 
@@ -191,7 +191,7 @@ def test_what_is_called_and_is_not_known_opens_nothing() -> None:
     def away() -> list[str]:
         raise Unavailable("away")
 
-    desk.elastic.called, desk.elastic.resumes = away, (lambda: ["noop"])
+    desk.elastic.ready_warm_profiles, desk.elastic.resumable_profiles = away, (lambda: ["noop"])
     assert desk.sizes(1) == [3]
 
 
@@ -211,7 +211,7 @@ def test_without_the_broker_nothing_changes() -> None:
     desk.ready = {OWN: 4}
     desk.sizes(1)
     desk.use(6)
-    desk.broker.answers["figures"] = [Unavailable("away")]
+    desk.broker.answers["queue_stats"] = [Unavailable("away")]
     assert set(desk.sizes(100)) == {6}
     desk.usage = SHORT
     desk.sizes(1)
@@ -224,7 +224,7 @@ def test_a_fixed_pool_asks_nobody_and_keeps_its_slots(least: int | None) -> None
     desk.use(8)
     desk.ready = {OWN: 40}
     assert set(desk.sizes(10)) == {8}
-    assert desk.broker.called("figures") == 0
+    assert desk.broker.called("queue_stats") == 0
 
 
 def test_heavy_agents_open_as_many_slots_as_they_take() -> None:
@@ -252,10 +252,10 @@ def test_slots_stay_saved_while_the_broker_is_away() -> None:
     desk.ready = {OWN: 1}
     desk.use(1)
     desk.sizes(8)
-    assert desk.elastic.shares.saved_for == (OWN,)
-    desk.broker.answers["figures"] = [Unavailable("away")]
+    assert desk.elastic.shares.reserved_lanes == (OWN,)
+    desk.broker.answers["queue_stats"] = [Unavailable("away")]
     desk.sizes(2)
-    assert desk.elastic.shares.saved_for == (OWN,)
+    assert desk.elastic.shares.reserved_lanes == (OWN,)
 
 
 def test_what_happened_can_be_seen() -> None:
@@ -292,12 +292,12 @@ def test_whatever_happens_it_stays_in_its_bounds_and_settles(least: int, life: l
         desk.use(used)
         desk.ready = {OWN: ready}
         desk.usage = SHORT if short else CALM
-        desk.broker.answers["figures"] = [Unavailable("away")] if away else [desk._figures]
+        desk.broker.answers["queue_stats"] = [Unavailable("away")] if away else [desk._figures]
         (size,) = desk.sizes(1)
         assert least <= size <= 8
         assert size <= before or not desk.elastic.pressure, "nothing opens under pressure"
         assert size >= min(used, before), "nothing in use closes"
-    desk.broker.answers["figures"] = [desk._figures]
+    desk.broker.answers["queue_stats"] = [desk._figures]
     desk.usage = CALM
     sizes = []
     for _ in range(200):
@@ -312,9 +312,15 @@ def test_an_older_worker_has_as_many_slots_as_it_says() -> None:
     report = WorkerReport(
         of.worker_id, "w", "h", 1, "default", ("noop",), WorkerState.BUSY, 8, 3, 0, False, False, "0", of.clock.now()
     )
-    assert (report.capacity, report.taken, report.free, report.room("noop")) == (8, 3, 5, 5)
+    assert (report.capacity, report.used_slots, report.free_slots, report.free_capacity_for("noop")) == (8, 3, 5, 5)
     elastic = replace(report, slots_max=16, weight=6, weights={"noop": 4})
-    assert (elastic.capacity, elastic.taken, elastic.free, elastic.room("noop"), elastic.room("other")) == (
+    assert (
+        elastic.capacity,
+        elastic.used_slots,
+        elastic.free_slots,
+        elastic.free_capacity_for("noop"),
+        elastic.free_capacity_for("other"),
+    ) == (
         16,
         6,
         10,
@@ -323,7 +329,7 @@ def test_an_older_worker_has_as_many_slots_as_it_says() -> None:
     )
     for change in ({"cordoned": True}, {"draining": True}, {"pressure": ("load",)}, {"state": WorkerState.STOPPING}):
         gone = replace(elastic, **change)  # type: ignore[arg-type]
-        assert (gone.takes, gone.free, gone.room("noop")) == (False, 0, 0)
+        assert (gone.accepts_runs, gone.free_slots, gone.free_capacity_for("noop")) == (False, 0, 0)
 
 
 def test_pools_that_look_at_the_same_queue_do_not_swing() -> None:

@@ -7,23 +7,23 @@ import threading
 
 import pytest
 
-from oah.adapters.pty.live import Lives
+from oah.adapters.pty.live import LiveViewRegistry
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.websocket.server import open_server
 from oah.errors import Unavailable
 from oah.ports.telemetry import NullTelemetry
-from oah.runtime.probe import Pages
-from oah.worker.endpoint import Endpoint
+from oah.runtime.probe import ProbeRoutes
+from oah.worker.endpoint import AttachServer
 from tests.support.waiting import eventually
 
 
-def _endpoint(host: str, port: int) -> Endpoint:
-    return Endpoint(
+def _endpoint(host: str, port: int) -> AttachServer:
+    return AttachServer(
         host=host,
         port=port,
         token="t",
-        pages=Pages(reasons=list, metrics=lambda: (b"", "text/plain")),
-        terminals=Lives(),
+        pages=ProbeRoutes(reasons=list, metrics=lambda: (b"", "text/plain")),
+        terminals=LiveViewRegistry(),
         open_server=open_server,
         clock=SystemClock(),
         telemetry=NullTelemetry(),

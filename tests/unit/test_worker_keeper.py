@@ -11,9 +11,9 @@ import pytest
 from oah.core.model.ids import SessionId
 from oah.core.model.run import ReadyClass
 from oah.core.policy.pressure import Pressure
-from oah.worker.keeper import BLOCKED, Keeper
-from oah.worker.parked import Parked
-from oah.worker.table import Table
+from oah.worker.keeper import MAX_BLOCKED_WINDOWS, WarmAgentEvictor
+from oah.worker.parked import WarmAgents
+from oah.worker.table import LeaseTable
 from tests.support.clock import StillClock
 from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, fence
 
@@ -28,23 +28,23 @@ class Desk:
         self.clock = StillClock()
         waits = SimpleNamespace(session_id=CALLED.session_id, ready_class=ReadyClass.INTERACTIVE, holds=())
         nothing = SimpleNamespace(session_id=IDLE.session_id, ready_class=None, holds=())
-        self.store = ScriptedStore(queued_sessions_of=[[waits, nothing]])
+        self.store = ScriptedStore(get_queued_sessions=[[waits, nothing]])
         self.context = context(self.store, Scripted(), clock=self.clock)
         slots: Any = SimpleNamespace(idle=0)
         settler: Any = Scripted(ended=[None])
         self.slots = slots
-        self.keeper = Keeper(
-            self.context, Table(lease=timedelta(seconds=30), margin=timedelta(seconds=5)), slots, settler
+        self.keeper = WarmAgentEvictor(
+            self.context, LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5)), slots, settler
         )
         self.ended: list[SessionId] = []
-        self.keeper.parked = Parked(
+        self.keeper.warm_agents = WarmAgents(
             capacity=9,
             idle=timedelta(hours=1),
             clock=self.clock,
             ended=lambda warm, empty: self.ended.append(warm.session_id),
         )
         for each in (CALLED, IDLE):
-            self.keeper.parked.put(each.session_id, each.token, WarmAgent())  # type: ignore[arg-type]
+            self.keeper.warm_agents.put(each.session_id, each.token, WarmAgent())  # type: ignore[arg-type]
 
     def after(self, seconds: float) -> list[SessionId]:
         """A pass then; who was handed on."""
@@ -73,13 +73,13 @@ def test_a_slot_that_comes_free_begins_the_window_anew(desk: Desk) -> None:
 
 
 def test_a_cordoned_worker_hands_on_at_once(desk: Desk) -> None:
-    desk.slots.idle, desk.keeper.taking = 2, lambda: False
+    desk.slots.idle, desk.keeper.is_accepting = 2, lambda: False
     assert desk.after(0) == [CALLED.session_id]
 
 
 def test_a_worker_under_pressure_keeps_it_for_the_window(desk: Desk) -> None:
     elastic: Any = SimpleNamespace(pressure=Pressure({"load": 1.0}), short_of_memory=False)  # type: ignore[dict-item]
-    desk.slots.idle, desk.keeper.taking, desk.keeper.elastic = 2, lambda: False, elastic
+    desk.slots.idle, desk.keeper.is_accepting, desk.keeper.scaler = 2, lambda: False, elastic
     assert desk.after(0) == []
     assert desk.after(WINDOW) == [CALLED.session_id]
 
@@ -87,28 +87,28 @@ def test_a_worker_under_pressure_keeps_it_for_the_window(desk: Desk) -> None:
 def test_what_a_cap_keeps_from_starting_does_not_stick_for_ever(desk: Desk) -> None:
     """Its owner would hear of a free slot last: whoever is woken first has taken it."""
     desk.slots.idle = 1
-    assert [desk.after(WINDOW) for _ in range(BLOCKED)] == [[]] * BLOCKED
+    assert [desk.after(WINDOW) for _ in range(MAX_BLOCKED_WINDOWS)] == [[]] * MAX_BLOCKED_WINDOWS
     assert desk.after(WINDOW) == [CALLED.session_id]
 
 
 def test_what_was_started_meanwhile_is_not_blocked(desk: Desk) -> None:
     desk.slots.idle = 1
     desk.after(WINDOW)
-    waiting = desk.store.answers["queued_sessions_of"][0]
-    desk.store.answers["queued_sessions_of"] = [[]]
+    waiting = desk.store.answers["get_queued_sessions"][0]
+    desk.store.answers["get_queued_sessions"] = [[]]
     desk.after(WINDOW)
-    desk.store.answers["queued_sessions_of"] = [waiting]
-    assert [desk.after(WINDOW) for _ in range(BLOCKED)] == [[]] * BLOCKED
+    desk.store.answers["get_queued_sessions"] = [waiting]
+    assert [desk.after(WINDOW) for _ in range(MAX_BLOCKED_WINDOWS)] == [[]] * MAX_BLOCKED_WINDOWS
 
 
 def test_sql_is_asked_once_a_window_and_never_without_warm_agents(desk: Desk) -> None:
     desk.slots.idle = 1
     for _ in range(40):
         desk.after(0.1)
-    assert desk.store.called("queued_sessions_of") <= 3
+    assert desk.store.called("get_queued_sessions") <= 3
     for each in (CALLED, IDLE):
-        desk.keeper.parked.take(each.session_id)
-    before = desk.store.called("queued_sessions_of")
+        desk.keeper.warm_agents.take(each.session_id)
+    before = desk.store.called("get_queued_sessions")
     for _ in range(5):
         desk.after(WINDOW)
-    assert desk.store.called("queued_sessions_of") == before
+    assert desk.store.called("get_queued_sessions") == before

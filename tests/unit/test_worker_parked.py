@@ -10,7 +10,8 @@ import pytest
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.errors import AgentError
 from oah.ports.agent import TurnControl, TurnRequest, TurnResult
-from oah.worker.parked import Parked, Warm
+from oah.worker.parked import WarmAgent as Warm
+from oah.worker.parked import WarmAgents
 from tests.support import eventually
 from tests.support.clock import StillClock
 
@@ -29,10 +30,10 @@ class WarmAgent:
 
     def bind(self, *, run_id: str, attempt: int) -> None: ...
 
-    def turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
+    def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         raise AssertionError("not in these tests")
 
-    def alive(self) -> bool:
+    def is_alive(self) -> bool:
         return self.warm
 
     def close(self, grace: timedelta) -> bool:
@@ -57,9 +58,9 @@ class Told:
         self.ended.append((warm.session_id, empty))
 
 
-def parked(told: Told, clock: StillClock, *, capacity: int = 2) -> Parked:
+def parked(told: Told, clock: StillClock, *, capacity: int = 2) -> WarmAgents:
     """A small one."""
-    return Parked(capacity=capacity, idle=timedelta(seconds=60), clock=clock, ended=told)
+    return WarmAgents(capacity=capacity, idle=timedelta(seconds=60), clock=clock, ended=told)
 
 
 def test_taken_once() -> None:
@@ -114,7 +115,7 @@ def test_whoever_wants_the_session_waits_until_its_old_tree_is_gone() -> None:
     agent.may_close.clear()
     store = parked(told, clock)
     store.put(SessionId("s"), T, agent)
-    keeper = threading.Thread(target=store.end, args=([SessionId("s")],))
+    keeper = threading.Thread(target=store.evict, args=([SessionId("s")],))
     keeper.start()
     assert agent.closed.wait(60)
     taken: list[object] = []

@@ -10,23 +10,23 @@ from typing import Any
 import pytest
 
 from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.sql.history import HistoryFile
-from oah.bootstrap.worker import retry_rules
+from oah.adapters.sql.history import SqliteOutcomeSpool
+from oah.bootstrap.worker import build_retry_rules
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.run import Outcome, ReadyClass, Run, RunClass, RunError, RunStatus
-from oah.core.model.session import HoldReason, Place
+from oah.core.model.session import HoldReason, Placement
 from oah.core.policy.retry import Rules
 from oah.errors import Unavailable
-from oah.ports.broker import Free, Freed, Target
+from oah.ports.broker import FreeRequest, FreeResult, TargetPlacement
 from oah.ports.rows import DeferredRun
-from oah.ports.store import AfterRun, RetryPlan, Settlement
-from oah.services.settle import Ended, SettleRuns
+from oah.ports.store import RetryPlan, RunTransitionResult, Settlement
+from oah.services.settle import SettledSession, SettleRuns
 from oah.settings import RetrySettings, Settings
-from oah.worker.parked import Parked
-from oah.worker.retries import PlanRetries
+from oah.worker.parked import WarmAgents
+from oah.worker.retries import RetryPlanner
 from oah.worker.settler import Settler
-from oah.worker.table import Phase, Table
-from oah.worker.work import Finished
+from oah.worker.table import LeasePhase, LeaseTable
+from oah.worker.work import FinishedAttempt
 from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, epochs, fence, started
 
 SECOND = timedelta(seconds=1)
@@ -43,7 +43,7 @@ def failed(code: str = "exit_nonzero", status: RunStatus = RunStatus.FAILED) -> 
 
 def plan(run: Run, settlement: Settlement | None = None, **more: Any) -> RetryPlan | None:
     asked: list[str] = []
-    planner = PlanRetries(lambda profile: (asked.append(profile), RULES)[1], lambda: more.pop("chance", 0.0))
+    planner = RetryPlanner(lambda profile: (asked.append(profile), RULES)[1], lambda: more.pop("chance", 0.0))
     found = planner(settlement or failed(), run, "shell", left=more.get("left"))
     assert asked == ["shell"]
     assert replace(found, retry=None) == (settlement or failed()), "the outcome stays what it is"
@@ -79,35 +79,35 @@ def test_what_is_no_failure_or_comes_too_late_is_not_planned() -> None:
 
 
 def test_the_plan_is_kept_on_the_disk_with_the_outcome(tmp_path: Path) -> None:
-    log = HistoryFile(tmp_path / "history.db")
+    log = SqliteOutcomeSpool(tmp_path / "history.db")
     planned = replace(failed(), retry=RetryPlan(1.5 * SECOND, 2))
     planned = replace(planned, outcome=replace(planned.outcome, output_cut=True))
-    log.keep([planned])
-    assert log.kept() == [planned]
+    log.save([planned])
+    assert log.list_pending() == [planned]
     log.close()
 
 
 # where the session goes
 
 
-def after(**more: Any) -> AfterRun:
-    return AfterRun(True, ReadyClass.INTERACTIVE, event_number=4, status=RunStatus.QUEUED, **more)
+def after(**more: Any) -> RunTransitionResult:
+    return RunTransitionResult(True, ReadyClass.INTERACTIVE, event_number=4, status=RunStatus.QUEUED, **more)
 
 
-def place(found: AfterRun, *, parked: bool, **broker: Any) -> Scripted:
-    redis = Scripted(free=[[Freed(Place.HELD)]], hold=[[Place.HELD]], **broker)
-    store = ScriptedStore(queued_sessions_of=[[]])
+def place(found: RunTransitionResult, *, parked: bool, **broker: Any) -> Scripted:
+    redis = Scripted(free=[[FreeResult(Placement.HELD)]], hold=[[Placement.HELD]], **broker)
+    store = ScriptedStore(get_queued_sessions=[[]])
     service = SettleRuns(store, redis, epochs(), context(store, redis).telemetry)  # type: ignore[arg-type]
-    service.place([Ended(F.session_id, F.token, found, parked=parked)])
+    service.place([SettledSession(F.session_id, F.token, found, parked=parked)])
     return redis
 
 
-def frees(redis: Scripted) -> list[Free]:
+def frees(redis: Scripted) -> list[FreeRequest]:
     return [free for name, args, _ in redis.calls if name == "free" for free in args[1]]
 
 
-@pytest.mark.parametrize(("parked", "target"), [(False, Target.HELD), (True, Target.PARKED)])
-def test_a_backoff_holds_the_session_where_its_agent_is(parked: bool, target: Target) -> None:
+@pytest.mark.parametrize(("parked", "target"), [(False, TargetPlacement.HELD), (True, TargetPlacement.PARKED)])
+def test_a_backoff_holds_the_session_where_its_agent_is(parked: bool, target: TargetPlacement) -> None:
     redis = place(after(held=BACKOFF, until_in=9 * SECOND), parked=parked)
     assert [(f.target, f.until_in, f.reasons) for f in frees(redis)] == [(target, 9 * SECOND, BACKOFF)]
 
@@ -119,7 +119,7 @@ def due() -> DeferredRun:
 
 def test_a_retry_that_nobody_waits_for_is_heard_of_as_a_delayed_run() -> None:
     redis = place(after(due=due()), parked=False, enqueue=[[]])
-    assert [f.target for f in frees(redis)] == [Target.READY]
+    assert [f.target for f in frees(redis)] == [TargetPlacement.READY]
     ((_, (_, [hear]), _),) = [call for call in redis.calls if call[0] == "enqueue"]
     assert (hear.run_id, hear.due_in, hear.ready_class) == (F.run_id, 9 * SECOND, ReadyClass.BACKGROUND)
 
@@ -130,37 +130,37 @@ def test_what_the_broker_does_not_hear_of_the_relay_says() -> None:
 
 
 def test_a_hold_that_was_ended_before_the_free_is_looked_up_once_more() -> None:
-    redis = Scripted(free=[[Freed(Place.HELD)]])
-    store = ScriptedStore(queued_sessions_of=[[]])
+    redis = Scripted(free=[[FreeResult(Placement.HELD)]])
+    store = ScriptedStore(get_queued_sessions=[[]])
     service = SettleRuns(store, redis, epochs(), context(store, redis).telemetry)  # type: ignore[arg-type]
-    service.place([Ended(F.session_id, F.token, after(held=BACKOFF))])
-    assert store.called("queued_sessions_of") == 1
-    service.place([Ended(F.session_id, F.token, after())])
-    assert store.called("queued_sessions_of") == 1, "on the hot path nothing is looked up"
+    service.place([SettledSession(F.session_id, F.token, after(held=BACKOFF))])
+    assert store.called("get_queued_sessions") == 1
+    service.place([SettledSession(F.session_id, F.token, after())])
+    assert store.called("get_queued_sessions") == 1, "on the hot path nothing is looked up"
 
 
 def test_the_agent_stays_warm_across_a_retry() -> None:
-    redis = Scripted(free=[[Freed(Place.PARKED)]], publish=[None])
-    store = ScriptedStore(settle=[[after(held=BACKOFF, until_in=SECOND)]], queued_sessions_of=[[]])
+    redis = Scripted(free=[[FreeResult(Placement.PARKED)]], publish_event_hints=[None])
+    store = ScriptedStore(settle=[[after(held=BACKOFF, until_in=SECOND)]], get_queued_sessions=[[]])
     of = context(store, redis)
-    table = Table(lease=30 * SECOND, margin=5 * SECOND)
-    parked = Parked(capacity=2, idle=60 * SECOND, clock=of.clock, ended=lambda warm, *, empty: None)
+    table = LeaseTable(lease=30 * SECOND, margin=5 * SECOND)
+    parked = WarmAgents(capacity=2, idle=60 * SECOND, clock=of.clock, ended=lambda warm, *, empty: None)
     settler = Settler(of, table, parked, wake=lambda: None)
     begun = started(F.session_id, F.token)
-    table.started(begun, F.token, begun_at=of.clock.boottime())
+    table.record_start(begun, F.token, begun_at=of.clock.boottime())
     agent = WarmAgent()
     settlement = replace(failed(), keep_owner=True, retry=RetryPlan(SECOND, 2))
-    settler.ended(Finished(settlement, ReadyClass.INTERACTIVE, 0.1, agent))
+    settler.queue_results(FinishedAttempt(settlement, ReadyClass.INTERACTIVE, 0.1, agent))
     settler.step()
     entry = table.get(F.session_id, F.token)
-    assert entry is not None and entry.phase is Phase.PARKED
+    assert entry is not None and entry.phase is LeasePhase.PARKED
     assert parked.take(F.session_id) is agent and agent.closed == 0
-    assert [(f.target, f.reasons) for f in frees(redis)] == [(Target.PARKED, BACKOFF)]
+    assert [(f.target, f.reasons) for f in frees(redis)] == [(TargetPlacement.PARKED, BACKOFF)]
 
 
 def test_a_profile_comes_before_the_deployment(tmp_path: Path) -> None:
     (tmp_path / "mine.toml").write_text('name = "mine"\nkind = "noop"\n[retry]\nmax_retries = 5\n')
     settings = Settings(retry=RetrySettings(max_retries=1, initial_seconds=7, jitter=0))
-    rules = retry_rules(settings, load_profiles(tmp_path))
+    rules = build_retry_rules(settings, load_profiles(tmp_path))
     assert (rules("mine").max_retries, rules("mine").initial) == (5, 7 * SECOND)
     assert (rules("shell").max_retries, rules("nobody knows").jitter) == (1, 0.0)

@@ -7,16 +7,16 @@ from datetime import timedelta
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass, RunStatus
-from oah.core.model.session import Place
+from oah.core.model.session import Placement
 from oah.errors import EpochMismatch, InDoubt, Unavailable
-from oah.ports.broker import Claimed, Free, Freed, Target
+from oah.ports.broker import ClaimedSession, FreeRequest, FreeResult, TargetPlacement
 from oah.ports.store import OutputChunk, OwnerRow, RecoveryAction
-from oah.services.recover import Recovered
+from oah.services.recover import RecoveryResult
 from oah.worker.context import WorkerContext
-from oah.worker.parked import Parked
+from oah.worker.parked import WarmAgents
 from oah.worker.settler import Settler
-from oah.worker.table import Table
-from oah.worker.work import Orphaned
+from oah.worker.table import LeaseTable
+from oah.worker.work import OrphanedAttempt
 from tests.support.clock import StillClock
 from tests.support.worker_doubles import (
     WORKER,
@@ -35,19 +35,19 @@ F = fence()
 
 def broker(**answers: list[object]) -> Scripted:
     """A broker that frees."""
-    return Scripted(**{"free": [[Freed(Place.IDLE)]], "publish": [None], "ensure": [[]], **answers})
+    return Scripted(**{"free": [[FreeResult(Placement.IDLE)]], "publish": [None], "ensure": [[]], **answers})
 
 
-def settler(of: WorkerContext) -> tuple[Settler, Table]:
+def settler(of: WorkerContext) -> tuple[Settler, LeaseTable]:
     """A settler whose table holds the session of ``F``."""
-    table = Table(lease=timedelta(seconds=30), margin=timedelta(seconds=5))
-    table.request(F.token)
-    table.answered(F.token, [Claimed(F.session_id, F.token, False, ReadyClass.INTERACTIVE)], sent_at=0.0)
-    parked = Parked(capacity=2, idle=timedelta(seconds=60), clock=of.clock, ended=lambda warm, *, empty: None)
+    table = LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5))
+    table.register_claim(F.token)
+    table.apply_claim(F.token, [ClaimedSession(F.session_id, F.token, False, ReadyClass.INTERACTIVE)], sent_at=0.0)
+    parked = WarmAgents(capacity=2, idle=timedelta(seconds=60), clock=of.clock, ended=lambda warm, *, empty: None)
     return Settler(of, table, parked, wake=lambda: None), table
 
 
-def frees(double: Scripted) -> list[Free]:
+def frees(double: Scripted) -> list[FreeRequest]:
     """What was freed, in order."""
     return [free for name, args, _ in double.calls if name == "free" for free in args[1]]
 
@@ -55,18 +55,18 @@ def frees(double: Scripted) -> list[Free]:
 def test_sql_first_then_redis_then_it_is_forgotten() -> None:
     store, redis = ScriptedStore(settle=[[settled(waiting=ReadyClass.BACKGROUND)]]), broker()
     duty, table = settler(context(store, redis))
-    duty.ended(finished(F))
+    duty.queue_results(finished(F))
     duty.step()
-    assert frees(redis) == [Free(F.session_id, F.token, Target.READY, ReadyClass.BACKGROUND)]
+    assert frees(redis) == [FreeRequest(F.session_id, F.token, TargetPlacement.READY, ReadyClass.BACKGROUND)]
     assert duty.unsettled == 0 and len(table) == 0 and duty.pending() is None
 
 
 def test_while_sql_is_away_the_outcome_is_on_the_disk_and_the_lease_is_kept() -> None:
     clock = StillClock()
-    store, redis = ScriptedStore(settle=[Unavailable("away"), [settled()]], settle_outcome=[[]]), broker()
+    store, redis = ScriptedStore(settle=[Unavailable("away"), [settled()]], resolve_in_doubt_settle=[[]]), broker()
     of = context(store, redis, clock=clock)
     duty, table = settler(of)
-    duty.ended(finished(F))
+    duty.queue_results(finished(F))
     duty.step()
     assert isinstance(of.outcomes, Log) and list(of.outcomes.rows) == [F]
     assert len(table) == 1 and duty.unsettled == 1 and frees(redis) == []
@@ -81,18 +81,18 @@ def test_an_outcome_is_not_lost_with_the_output_before_it() -> None:
     """What the agent has said goes first; when SQL does not take that, the end behind it waits, on the disk."""
     clock = StillClock()
     store = ScriptedStore(
-        output=[Unavailable("away"), Unavailable("away"), [7]],
+        append_output=[Unavailable("away"), Unavailable("away"), [7]],
         settle=[lambda batch: [settled() for _ in batch]],
-        settle_outcome=[[]],
+        resolve_in_doubt_settle=[[]],
     )
-    of = context(store, broker(free=[lambda epoch, items: [Freed(Place.IDLE) for _ in items]]), clock=clock)
+    of = context(store, broker(free=[lambda epoch, items: [FreeResult(Placement.IDLE) for _ in items]]), clock=clock)
     duty, table = settler(of)
-    duty.said(OutputChunk(F, "said"))
-    duty.ended(finished(F))
+    duty.queue_output(OutputChunk(F, "said"))
+    duty.queue_results(finished(F))
     duty.step()
     assert isinstance(of.outcomes, Log) and list(of.outcomes.rows) == [F]
     other = fence(2)
-    duty.ended(finished(other))
+    duty.queue_results(finished(other))
     assert list(of.outcomes.rows) == [F, other], "on the disk before its slot is free again"
     for _ in range(2):
         clock.seconds += 5
@@ -105,10 +105,10 @@ def test_an_outcome_is_not_lost_with_the_output_before_it() -> None:
 
 def test_a_full_disk_costs_the_safety_not_the_outcome() -> None:
     clock = StillClock()
-    store = ScriptedStore(settle=[Unavailable("away"), [settled()]], settle_outcome=[[]])
+    store = ScriptedStore(settle=[Unavailable("away"), [settled()]], resolve_in_doubt_settle=[[]])
     of = context(store, broker(), clock=clock, outcomes=Scripted(keep=[Unavailable("disk full")]))
     duty, table = settler(of)
-    duty.ended(finished(F))
+    duty.queue_results(finished(F))
     duty.step()
     assert duty.unsettled == 1
     clock.seconds += 5
@@ -117,15 +117,15 @@ def test_a_full_disk_costs_the_safety_not_the_outcome() -> None:
 
 
 def test_in_doubt_is_looked_up_and_settled_again_only_if_it_did_not_happen() -> None:
-    done = ScriptedStore(settle=[InDoubt("cut")], settle_outcome=[[settled()]])
+    done = ScriptedStore(settle=[InDoubt("cut")], resolve_in_doubt_settle=[[settled()]])
     duty, _ = settler(context(done, broker()))
-    duty.ended(finished(F))
+    duty.queue_results(finished(F))
     duty.step()
     assert done.called("settle") == 1 and duty.unsettled == 0
 
-    undone = ScriptedStore(settle=[InDoubt("cut"), [settled()]], settle_outcome=[[refused(RunStatus.RUNNING)]])
+    undone = ScriptedStore(settle=[InDoubt("cut"), [settled()]], resolve_in_doubt_settle=[[refused(RunStatus.RUNNING)]])
     duty, _ = settler(context(undone, broker()))
-    duty.ended(finished(F))
+    duty.queue_results(finished(F))
     duty.step()
     assert undone.called("settle") == 2 and duty.unsettled == 0
 
@@ -134,11 +134,11 @@ def test_a_commit_whose_answer_was_lost_twice_is_not_taken_for_a_refusal() -> No
     clock = StillClock()
     store = ScriptedStore(
         settle=[InDoubt("cut"), [refused(RunStatus.COMPLETED)]],
-        settle_outcome=[Unavailable("still away"), [settled()]],
+        resolve_in_doubt_settle=[Unavailable("still away"), [settled()]],
     )
     redis = broker()
     duty, table = settler(context(store, redis, clock=clock))
-    duty.ended(finished(F))
+    duty.queue_results(finished(F))
     duty.step()
     assert duty.unsettled == 1
     clock.seconds += 5
@@ -149,16 +149,16 @@ def test_a_commit_whose_answer_was_lost_twice_is_not_taken_for_a_refusal() -> No
 def test_what_the_fence_refuses_is_dropped_and_frees_nothing() -> None:
     store, redis = ScriptedStore(settle=[[refused()]]), broker()
     duty, table = settler(context(store, redis))
-    duty.ended(finished(F))
+    duty.queue_results(finished(F))
     duty.step()
     assert frees(redis) == [] and len(table) == 0 and duty.unsettled == 0
 
 
 def test_while_redis_is_away_the_session_waits_and_is_freed_later() -> None:
     clock = StillClock()
-    store, redis = ScriptedStore(settle=[[settled()]]), broker(free=[Unavailable("away"), [Freed(Place.IDLE)]])
+    store, redis = ScriptedStore(settle=[[settled()]]), broker(free=[Unavailable("away"), [FreeResult(Placement.IDLE)]])
     duty, table = settler(context(store, redis, clock=clock))
-    duty.ended(finished(F))
+    duty.queue_results(finished(F))
     duty.step()
     assert duty.unsettled == 1 and len(table) == 1 and store.called("settle") == 1
     clock.seconds += 5
@@ -168,10 +168,13 @@ def test_while_redis_is_away_the_session_waits_and_is_freed_later() -> None:
 
 def test_another_epoch_is_read_and_freed_again() -> None:
     clock = StillClock()
-    store, redis = ScriptedStore(settle=[[settled()]]), broker(free=[EpochMismatch("other"), [Freed(Place.IDLE)]])
+    store, redis = (
+        ScriptedStore(settle=[[settled()]]),
+        broker(free=[EpochMismatch("other"), [FreeResult(Placement.IDLE)]]),
+    )
     of = context(store, redis, clock=clock)
     duty, table = settler(of)
-    duty.ended(finished(F))
+    duty.queue_results(finished(F))
     duty.step()
     assert of.epochs.called("refresh") == 1  # type: ignore[attr-defined]
     clock.seconds += 5
@@ -202,12 +205,12 @@ def owner(seen_at: str) -> OwnerRow:
 def test_a_mark_between_look_and_recovery_of_an_orphan_of_our_own_makes_us_look_again() -> None:
     """Otherwise it would wait for both witnesses to become stale, although its owner lives and knows."""
     first, second = owner("1"), owner("2")
-    store = ScriptedStore(owners_of=[[first], [second], [second]])
+    store = ScriptedStore(get_owners=[[first], [second], [second]])
     outcomes = ((first, False), (second, True))
-    calls = iter([[Recovered(row, RecoveryAction.REQUEUE, "host_lost", done)] for row, done in outcomes])
+    calls = iter([[RecoveryResult(row, RecoveryAction.REQUEUE, "host_lost", done)] for row, done in outcomes])
     of = context(store, broker(), recover=lambda rows, *, cause, by: next(calls))
     duty, table = settler(of)
-    duty.ended(Orphaned(F, "host_lost"))
+    duty.queue_results(OrphanedAttempt(F, "host_lost"))
     duty.step()
     assert duty.unsettled == 1 and len(table) == 1
     duty.step()

@@ -13,15 +13,15 @@ from oah.core.model.question import Choice, DialogKind, Question
 from oah.core.model.run import ReadyClass
 from oah.core.policy import answers
 from oah.errors import Conflict, EpochMismatch, Unavailable
-from oah.ports.broker import Claimed, ClaimReply, Target
-from oah.ports.questions import AskReply, Resumed
+from oah.ports.broker import ClaimedSession, ClaimReply, TargetPlacement
+from oah.ports.questions import RecordedQuestion, ResumedAnswer
 from oah.services.settle import SettleRuns
-from oah.worker.asking import Asking
+from oah.worker.asking import QuestionRecorder
 from oah.worker.claimer import Claimer
-from oah.worker.control import Control
-from oah.worker.table import Phase, Table
-from oah.worker.waiting import Waiting, numbered
-from oah.worker.work import Asks, Assignment, Waited
+from oah.worker.control import WorkerTurnControl
+from oah.worker.table import LeasePhase, LeaseTable
+from oah.worker.waiting import WaitingRuns, set_question_number
+from oah.worker.work import Assignment, SuspendedAttempt, SuspendedTurn
 from tests.support.clock import StillClock
 from tests.support.waiting import eventually
 from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, refused, settled, started
@@ -37,10 +37,10 @@ class Asker:
         self.lives = self.shown = True
         self.closed = 0
 
-    def alive(self) -> bool:
+    def is_alive(self) -> bool:
         return self.lives
 
-    def asks(self) -> bool:
+    def has_pending_question(self) -> bool:
         return self.shown
 
     def close(self, grace: timedelta) -> bool:
@@ -53,26 +53,28 @@ class Desk:
 
     def __init__(self, *, steps: Any = None, **store: Any) -> None:
         self.clock = StillClock()
-        self.table = Table(lease=timedelta(seconds=30), margin=timedelta(seconds=5))
-        self.table.request(F.token)
-        self.table.answered(F.token, [Claimed(F.session_id, F.token, False, ReadyClass.INTERACTIVE)], sent_at=0.0)
+        self.table = LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5))
+        self.table.register_claim(F.token)
+        self.table.apply_claim(
+            F.token, [ClaimedSession(F.session_id, F.token, False, ReadyClass.INTERACTIVE)], sent_at=0.0
+        )
         run = started(F.session_id, F.token)
-        self.entry = self.table.started(run, F.token, begun_at=0.0)
+        self.entry = self.table.record_start(run, F.token, begun_at=0.0)
         assert self.entry.fence is not None
         self.fence = self.entry.fence
         self.agent = Asker()
         agent: Any = self.agent
         self.assignment = Assignment(run, self.fence, ReadyClass.INTERACTIVE)
-        self.assignment.waited = Waited(agent, "fresh", QUESTION, "key")
-        self.store = ScriptedStore(waits_for=[steps or {}], check=[None], **store)
+        self.assignment.waited = SuspendedTurn(agent, "fresh", QUESTION, "key")
+        self.store = ScriptedStore(get_open_waits=[steps or {}], check=[None], **store)
         self.broker = Scripted(ensure=[[]], free=[[]], claim=[self.claimed])
         self.context = context(self.store, self.broker, clock=self.clock)
         self.request: Any = None
-        self.waiting = Waiting(self.context, self.table)
+        self.waiting = WaitingRuns(self.context, self.table)
         self.finished: list[Assignment] = []
         self.hints = 0
         self.waiting.finish = self.finished.append
-        self.waiting.called = self.hint
+        self.waiting.on_work_ready = self.hint
         self.assigned: list[Assignment] = []
         slots: Any = SimpleNamespace(idle=2, assign=self.assigned.append)
         self.claimer = Claimer(self.context, self.table, slots, wake=lambda: None, waiting=self.waiting)
@@ -81,27 +83,27 @@ class Desk:
         self.hints += 1
 
     def park(self) -> None:
-        self.waiting.put(numbered(self.assignment, 1))
-        assert self.table.waits(self.fence) is not None
+        self.waiting.put(set_question_number(self.assignment, 1))
+        assert self.table.set_waiting(self.fence) is not None
 
     def claimed(self, epoch: Any, request: Any) -> ClaimReply:
         self.request = request
-        return ClaimReply((Claimed(F.session_id, F.token, True, ReadyClass.RESUME),), False, None, timedelta(0))
+        return ClaimReply((ClaimedSession(F.session_id, F.token, True, ReadyClass.RESUME),), False, None, timedelta(0))
 
     def answer(self) -> None:
-        self.store.answers["waits_for"] = [{self.fence.run_id: SimpleNamespace(data={"answer": {}}, number=1)}]
+        self.store.answers["get_open_waits"] = [{self.fence.run_id: SimpleNamespace(data={"answer": {}}, number=1)}]
 
 
 def test_nothing_is_called_before_somebody_has_answered() -> None:
     desk = Desk()
     desk.park()
     desk.waiting()
-    assert desk.broker.called("ensure") == 0 and desk.waiting.answered == 0
+    assert desk.broker.called("ensure") == 0 and desk.waiting.resumable_count == 0
     desk.answer()
     desk.waiting()
     ((_, (_, [call]), _),) = desk.broker.calls
     assert (call.session_id, call.ready_class) == (F.session_id, ReadyClass.RESUME)
-    assert (desk.hints, desk.waiting.answered) == (1, 1)
+    assert (desk.hints, desk.waiting.resumable_count) == (1, 1)
 
 
 def test_it_is_called_again_until_it_is_claimed() -> None:
@@ -110,7 +112,7 @@ def test_it_is_called_again_until_it_is_claimed() -> None:
     desk.answer()
     desk.broker.answers["ensure"] = [EpochMismatch("flushed"), []]
     desk.waiting()
-    assert desk.waiting.answered == 0, "another epoch: nobody was called"
+    assert desk.waiting.resumable_count == 0, "another epoch: nobody was called"
     desk.waiting()
     desk.waiting()
     assert desk.broker.called("ensure") == 2, "not more often than once a second"
@@ -164,7 +166,7 @@ def test_whoever_answers_first_is_heard() -> None:
     desk.waiting()
     desk.answer()
     desk.waiting()
-    assert desk.broker.called("ensure") == 1 and desk.waiting.answered == 1
+    assert desk.broker.called("ensure") == 1 and desk.waiting.resumable_count == 1
     calls = desk.store.called("answer_question")
     desk.waiting()
     desk.waiting()
@@ -172,29 +174,29 @@ def test_whoever_answers_first_is_heard() -> None:
 
 
 def test_a_run_that_was_answered_at_the_terminal_goes_on_without_an_answer() -> None:
-    desk = Desk(resume_answered=[[Resumed("", "terminal", 7)]])
+    desk = Desk(resume_answered=[[ResumedAnswer("", "terminal", 7)]])
     desk.park()
-    desk.claimer.hint()
+    desk.claimer.notify_work()
     desk.claimer.step()
     assert desk.assigned == [desk.assignment] and desk.assignment.answer is None
-    assert desk.entry.phase is Phase.RUNNING
+    assert desk.entry.phase is LeasePhase.RUNNING
 
 
 def test_a_run_that_waits_is_no_warm_agent_and_its_fence_stays() -> None:
     desk = Desk()
     desk.park()
-    assert desk.entry.phase is Phase.WAITING and desk.entry.phase.parked
+    assert desk.entry.phase is LeasePhase.WAITING and desk.entry.phase.parked
     assert not desk.table.unpark(F.session_id, F.token), "nobody ends it for want of room"
-    assert desk.table.by_run(desk.fence) is desk.entry
+    assert desk.table.get_by_fence(desk.fence) is desk.entry
 
 
 def test_an_answered_run_goes_on_in_a_slot_with_its_agent() -> None:
-    desk = Desk(resume_answered=[[Resumed("1", "ann", 7)]])
+    desk = Desk(resume_answered=[[ResumedAnswer("1", "ann", 7)]])
     desk.park()
-    desk.claimer.hint()
+    desk.claimer.notify_work()
     desk.claimer.step()
     assert desk.assigned == [desk.assignment] and desk.assignment.answer == "1"
-    assert desk.entry.phase is Phase.RUNNING
+    assert desk.entry.phase is LeasePhase.RUNNING
     assert desk.store.calls[-1][1] == (WorkerId("w.1"), [(desk.fence, 1)])
     assert desk.broker.called("free") == 0, "and no start was asked for"
 
@@ -202,38 +204,38 @@ def test_an_answered_run_goes_on_in_a_slot_with_its_agent() -> None:
 def test_one_that_was_called_for_another_run_is_parked_again() -> None:
     desk = Desk(resume_answered=[[None]])
     desk.park()
-    desk.claimer.hint()
+    desk.claimer.notify_work()
     desk.claimer.step()
-    assert desk.assigned == [] and desk.entry.phase is Phase.RESUMING and desk.claimer.busy
+    assert desk.assigned == [] and desk.entry.phase is LeasePhase.RESUMING and desk.claimer.busy
     desk.claimer.stopped = True
     desk.claimer.step()
     (free,) = next(args[1] for name, args, _ in desk.broker.calls if name == "free")
-    assert (free.target, free.ready_class) == (Target.PARKED, None)
-    assert desk.entry.phase is Phase.WAITING and desk.waiting.question(F.session_id) == 1
+    assert (free.target, free.ready_class) == (TargetPlacement.PARKED, None)
+    assert desk.entry.phase is LeasePhase.WAITING and desk.waiting.get_step_number(F.session_id) == 1
 
 
 def test_a_store_that_is_away_leaves_it_called() -> None:
     desk = Desk(resume_answered=[Unavailable("gone")])
     desk.park()
-    desk.claimer.hint()
+    desk.claimer.notify_work()
     desk.claimer.step()
     desk.claimer.stopped = True
     desk.claimer.step()
     (free,) = next(args[1] for name, args, _ in desk.broker.calls if name == "free")
-    assert (free.target, free.ready_class) == (Target.PARKED, ReadyClass.RESUME)
-    assert desk.waiting.question(F.session_id) == 1
+    assert (free.target, free.ready_class) == (TargetPlacement.PARKED, ReadyClass.RESUME)
+    assert desk.waiting.get_step_number(F.session_id) == 1
 
 
 @pytest.mark.parametrize("why", ["cordoned", "draining"])
 def test_a_worker_that_takes_no_new_runs_claims_those_that_were_answered(why: str) -> None:
-    desk = Desk(resume_answered=[[Resumed("1", "ann", 7)]])
+    desk = Desk(resume_answered=[[ResumedAnswer("1", "ann", 7)]])
     setattr(desk.claimer, why, True)
     desk.park()
-    assert desk.claimer.room() == 0
+    assert desk.claimer.claim_capacity() == 0
     desk.answer()
     desk.waiting()
-    assert desk.claimer.room() == 1 and desk.claimer.wanted() == 0
-    desk.claimer.hint()
+    assert desk.claimer.claim_capacity() == 1 and desk.claimer.new_run_capacity() == 0
+    desk.claimer.notify_work()
     desk.claimer.step()
     assert desk.request.resumes_only and desk.request.order == ()
     assert desk.assigned == [desk.assignment]
@@ -241,10 +243,10 @@ def test_a_worker_that_takes_no_new_runs_claims_those_that_were_answered(why: st
 
 def test_beyond_their_limit_they_take_the_place_of_new_runs() -> None:
     desk = Desk()
-    assert desk.claimer.wanted() == 2
+    assert desk.claimer.new_run_capacity() == 2
     object.__setattr__(desk.context.rules, "waiting", 0)
     desk.park()
-    assert desk.claimer.wanted() == 1
+    assert desk.claimer.new_run_capacity() == 1
 
 
 def service(desk: Desk) -> SettleRuns:
@@ -253,23 +255,23 @@ def service(desk: Desk) -> SettleRuns:
 
 
 def test_a_question_that_the_fence_refuses_ends_its_agent() -> None:
-    desk = Desk(ask=[[AskReply(refused())]])
+    desk = Desk(ask=[[RecordedQuestion(refused())]])
     ended: list[Any] = []
-    asking = Asking(desk.context, desk.table, desk.waiting, service(desk))
-    asks = Asks(desk.assignment, desk.assignment.waited)  # type: ignore[arg-type]
-    assert asking.ask([asks], lambda fence, agent: ended.append(agent)) == []
+    asking = QuestionRecorder(desk.context, desk.table, desk.waiting, service(desk))
+    asks = SuspendedAttempt(desk.assignment, desk.assignment.waited)  # type: ignore[arg-type]
+    assert asking.record_questions([asks], lambda fence, agent: ended.append(agent)) == []
     assert ended == [desk.agent] and len(desk.waiting) == 0
 
 
 def test_a_question_that_is_written_down_parks_its_session() -> None:
-    desk = Desk(ask=[[AskReply(settled(), 4)]])
-    asking = Asking(desk.context, desk.table, desk.waiting, service(desk))
-    asks = Asks(desk.assignment, desk.assignment.waited)  # type: ignore[arg-type]
-    (ended,) = asking.ask([asks], lambda fence, agent: None)
-    assert ended.parked and ended.waits and desk.waiting.question(F.session_id) == 4
+    desk = Desk(ask=[[RecordedQuestion(settled(), 4)]])
+    asking = QuestionRecorder(desk.context, desk.table, desk.waiting, service(desk))
+    asks = SuspendedAttempt(desk.assignment, desk.assignment.waited)  # type: ignore[arg-type]
+    (ended,) = asking.record_questions([asks], lambda fence, agent: None)
+    assert ended.parked and ended.waits and desk.waiting.get_step_number(F.session_id) == 4
     (asked,) = desk.store.calls[-1][1][0]
     assert (asked.fence, asked.key, asked.reason) == (desk.fence, "key", "permission: may I?")
-    assert asked.timeout == timedelta(days=1) and desk.entry.phase is Phase.WAITING
+    assert asked.timeout == timedelta(days=1) and desk.entry.phase is LeasePhase.WAITING
 
 
 def test_a_rule_answers_in_the_middle_of_the_turn_and_tells() -> None:
@@ -278,8 +280,8 @@ def test_a_rule_answers_in_the_middle_of_the_turn_and_tells() -> None:
     settler: Any = SimpleNamespace(answered=told.append)
     rule = answers.Rule(answers.Action.ALLOW, "yes", kinds=(DialogKind.PERMISSION,))
 
-    def control(policy: answers.Rules) -> Control:
-        return Control(desk.entry, desk.assignment, settler, 100, lambda: 0.0, lambda: None, policy)
+    def control(policy: answers.Rules) -> WorkerTurnControl:
+        return WorkerTurnControl(desk.entry, desk.assignment, settler, 100, lambda: 0.0, lambda: None, policy)
 
     assert control(answers.ASK_ALWAYS).answer(QUESTION) is None and told == []
     assert control(answers.Rules(profile=(rule,))).answer(QUESTION) == "1"

@@ -27,8 +27,8 @@ class DirectoryBlobs:
     def put(self, key: str, data: bytes) -> None:
         """See ports.blobs.Blobs."""
         path = self._path(key)
-        self._check(key, len(data))
-        with _translated(key):
+        self._check_size(key, len(data))
+        with _translate_errors(key):
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             partial = path.parent / f"{_PARTIAL}{secrets.token_hex(8)}"
             try:
@@ -42,8 +42,8 @@ class DirectoryBlobs:
         """See ports.blobs.Blobs."""
         path = self._path(key)
         size = (self.size(key) or 0) + len(data)
-        self._check(key, size)
-        with _translated(key):
+        self._check_size(key, size)
+        with _translate_errors(key):
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
             try:
@@ -56,7 +56,7 @@ class DirectoryBlobs:
 
     def get(self, key: str, *, limit: int | None = None) -> bytes | None:
         """See ports.blobs.Blobs."""
-        with _translated(key):
+        with _translate_errors(key):
             try:
                 with self._path(key).open("rb") as file:
                     return file.read(-1 if limit is None else limit)
@@ -65,7 +65,7 @@ class DirectoryBlobs:
 
     def chunks(self, key: str, *, offset: int = 0, size: int = 65536) -> Iterator[bytes]:
         """See ports.blobs.Blobs."""
-        with _translated(key):
+        with _translate_errors(key):
             try:
                 file = self._path(key).open("rb")
             except FileNotFoundError:
@@ -77,7 +77,7 @@ class DirectoryBlobs:
 
     def size(self, key: str) -> int | None:
         """See ports.blobs.Blobs."""
-        with _translated(key):
+        with _translate_errors(key):
             try:
                 return self._path(key).stat().st_size
             except FileNotFoundError:
@@ -94,7 +94,7 @@ class DirectoryBlobs:
 
     def delete(self, key: str) -> bool:
         """See ports.blobs.Blobs."""
-        with _translated(key):
+        with _translate_errors(key):
             try:
                 path = self._path(key)
                 path.unlink()
@@ -109,7 +109,7 @@ class DirectoryBlobs:
             raise RequestError(f"not a blob key: {key[:80]!r}", code="invalid_key")
         return self._root / key
 
-    def _check(self, key: str, size: int) -> None:
+    def _check_size(self, key: str, size: int) -> None:
         if size > self._max_bytes:
             raise PayloadTooLarge(
                 f"blob {key} would have {size} bytes, more than {self._max_bytes}", code="blob_too_large"
@@ -117,7 +117,7 @@ class DirectoryBlobs:
 
 
 @contextlib.contextmanager
-def _translated(key: str) -> Iterator[None]:
+def _translate_errors(key: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:

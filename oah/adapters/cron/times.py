@@ -19,7 +19,7 @@ SHORTHANDS = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
-_OF_A_MACHINE = frozenset({"localtime", "posixrules", "Factory"})
+_MACHINE_SPECIFIC_ZONES = frozenset({"localtime", "posixrules", "Factory"})
 """Names that mean something else on each machine; ``right/`` counts leap seconds besides."""
 HINT = "five fields, or six with seconds in front: */5 9-17 * * MON-FRI"
 
@@ -27,39 +27,43 @@ HINT = "five fields, or six with seconds in front: */5 9-17 * * MON-FRI"
 class CronSimTimes:
     """See ports.schedules.CronTimes. Thread safe: it keeps nothing."""
 
-    def check(self, cron: str, timezone: str) -> None:
+    def validate(self, cron: str, timezone: str) -> None:
         """Raises InvalidRequest (``invalid_cron``, ``unknown_timezone``)."""
         now = datetime.now(UTC)
-        self._sim(cron, timezone, now)
+        self._iter_fire_times(cron, timezone, now)
         if self.next(cron, timezone, after=now) is None:
             raise InvalidRequest(f"'{cron}' never fires", code="invalid_cron", hint=HINT)
 
     def next(self, cron: str, timezone: str, *, after: datetime) -> datetime | None:
         """The first one later than `after`."""
         # Within an hour that comes twice, cronsim answers with times of its first coming.
-        found = (moment.astimezone(UTC) for moment in self._sim(cron, timezone, after))
-        return next((moment for moment in found if moment > after), None)
+        found = (timestamp.astimezone(UTC) for timestamp in self._iter_fire_times(cron, timezone, after))
+        return next((timestamp for timestamp in found if timestamp > after), None)
 
     def latest(self, cron: str, timezone: str, *, at: datetime) -> datetime | None:
         """The last one up to and including `at`."""
         # Backwards cronsim begins below the moment given; of one within a second, with that second.
-        later = (at if at.microsecond else at + timedelta(microseconds=1)) + _repeated(at.astimezone(zone(timezone)))
-        found = (moment.astimezone(UTC) for moment in self._sim(cron, timezone, later, reverse=True))
-        return next((moment for moment in found if moment <= at), None)
+        later = (at if at.microsecond else at + timedelta(microseconds=1)) + _fold_offset(
+            at.astimezone(load_timezone(timezone))
+        )
+        found = (timestamp.astimezone(UTC) for timestamp in self._iter_fire_times(cron, timezone, later, reverse=True))
+        return next((timestamp for timestamp in found if timestamp <= at), None)
 
-    def told(self, cron: str) -> str:
+    def describe(self, cron: str) -> str:
         """In words."""
-        return str(self._sim(cron, "UTC", datetime.now(UTC)).explain())
+        return str(self._iter_fire_times(cron, "UTC", datetime.now(UTC)).explain())
 
-    def _sim(self, cron: str, timezone: str, moment: datetime, *, reverse: bool = False) -> CronSim:
+    def _iter_fire_times(self, cron: str, timezone: str, timestamp: datetime, *, reverse: bool = False) -> CronSim:
         try:
-            return CronSim(SHORTHANDS.get(cron.strip().lower(), cron), moment.astimezone(zone(timezone)), reverse)
+            return CronSim(
+                SHORTHANDS.get(cron.strip().lower(), cron), timestamp.astimezone(load_timezone(timezone)), reverse
+            )
         except CronSimError as error:
             message = f"'{cron[:80]}' is no cron expression: {error}"
             raise InvalidRequest(message, code="invalid_cron", hint=HINT) from error
 
 
-def _repeated(local: datetime) -> timedelta:
+def _fold_offset(local: datetime) -> timedelta:
     """Within an hour that comes the second time: how far the clock was put back; all times of its first coming have
     passed."""
     before, after = local.replace(fold=0).utcoffset(), local.utcoffset()
@@ -67,10 +71,10 @@ def _repeated(local: datetime) -> timedelta:
 
 
 @lru_cache(maxsize=256)
-def zone(name: str) -> ZoneInfo:
+def load_timezone(name: str) -> ZoneInfo:
     """A time zone by its IANA name. Raises InvalidRequest ``unknown_timezone``."""
     try:
-        if name in _OF_A_MACHINE or name.startswith(("posix/", "right/")):
+        if name in _MACHINE_SPECIFIC_ZONES or name.startswith(("posix/", "right/")):
             raise ValueError(name)
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:

@@ -19,7 +19,7 @@ import subprocess
 import sys
 import time
 
-POLL = 1.0
+POLL_SECONDS = 1.0
 
 
 def main(path: str, directory: str, idle: float, start: tuple[str, int] | None) -> None:
@@ -30,13 +30,13 @@ def main(path: str, directory: str, idle: float, start: tuple[str, int] | None) 
     if start is not None:
         binary, lock = start
         server = subprocess.Popen(
-            [binary, *_settings(path, directory)], pass_fds=(lock,), stdin=subprocess.DEVNULL, cwd=directory
+            [binary, *_server_arguments(path, directory)], pass_fds=(lock,), stdin=subprocess.DEVNULL, cwd=directory
         )
         os.close(lock)
-    own = os.open(os.path.join(directory, "keeper.lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    supervisor_lock = os.open(os.path.join(directory, "keeper.lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         # Who started the server waits for its predecessor; who replaces a lost keeper may find another one here.
-        fcntl.flock(own, fcntl.LOCK_EX | (fcntl.LOCK_NB if server is None else 0))
+        fcntl.flock(supervisor_lock, fcntl.LOCK_EX | (fcntl.LOCK_NB if server is None else 0))
     except BlockingIOError:
         return
     _watch(path, idle, server)
@@ -44,40 +44,40 @@ def main(path: str, directory: str, idle: float, start: tuple[str, int] | None) 
         server.wait()
 
 
-def clients(path: str) -> int | None:
+def count_clients(path: str) -> int | None:
     """How many are connected besides this look; None when nobody answers there."""
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
             connection.settimeout(5)
             connection.connect(path)
             connection.sendall(b"INFO clients\r\n")
-            answer = b""
-            while b"connected_clients:" not in answer or not answer.endswith(b"\r\n"):
-                piece = connection.recv(65536)
-                if not piece or answer.startswith(b"-"):
+            response = b""
+            while b"connected_clients:" not in response or not response.endswith(b"\r\n"):
+                chunk = connection.recv(65536)
+                if not chunk or response.startswith(b"-"):
                     return None
-                answer += piece
+                response += chunk
     except OSError:
         return None
-    return int(answer.split(b"connected_clients:", 1)[1].split(b"\r\n", 1)[0]) - 1
+    return int(response.split(b"connected_clients:", 1)[1].split(b"\r\n", 1)[0]) - 1
 
 
 def _watch(path: str, idle: float, server: subprocess.Popen[bytes] | None) -> None:
     last, unanswered = time.monotonic(), 0
     while unanswered < 10:
-        time.sleep(min(POLL, idle / 4))
+        time.sleep(min(POLL_SECONDS, idle / 4))
         if server is not None and server.poll() is not None:
             return
-        found = clients(path)
+        found = count_clients(path)
         unanswered = 0 if found is not None else unanswered + 1
         if found != 0:
             last = time.monotonic()
         elif time.monotonic() - last >= idle:
-            end(path)
+            shutdown_server(path)
             return
 
 
-def end(path: str) -> None:
+def shutdown_server(path: str) -> None:
     """End the server there; nothing when there is none."""
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
@@ -89,7 +89,7 @@ def end(path: str) -> None:
         return  # it is gone
 
 
-def _settings(path: str, directory: str) -> list[str]:
+def _server_arguments(path: str, directory: str) -> list[str]:
     """Private, empty at every start, and refusing to grow rather than evicting."""
     values = {
         "port": "0",

@@ -13,19 +13,19 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
 
-from oah.adapters.homes.worktree import GONE, GitWorktrees, noted, set_aside
+from oah.adapters.homes.worktree import DELETION_PREFIX, GitWorktrees, mark_for_deletion, read_worktree_metadata
 from oah.core.model.ids import SessionId
-from oah.ports.homes import Leftover
+from oah.ports.homes import SessionDirectory
 
 log = logging.getLogger(__name__)
-AT_ONCE = 20_000
+MAX_REMOVALS_PER_PASS = 20_000
 """Files that one pass removes at most: a program's caches are large, and the disk has others to serve."""
 _SESSION = re.compile(r"ses_[A-Za-z0-9]{1,64}\Z")
-_DEEP = 64
+_MAX_DEPTH = 64
 
 
 @dataclass(slots=True)
-class DirectoryLeftovers:
+class DirectoryCleanup:
     """`homes`: `<workspace>/<session>`; `work`: `<session>`. Everything else in them is let alone."""
 
     homes: Path
@@ -35,24 +35,30 @@ class DirectoryLeftovers:
     _homes: dict[SessionId, Path] = field(default_factory=dict)
     _kept: dict[SessionId, str] = field(default_factory=dict)
 
-    def clear(self) -> None:
+    def empty_trash(self) -> None:
         """See ports.homes.Leftovers."""
-        left = AT_ONCE
-        for root in (self.work, *_folders(self.homes)):
-            for path in _below(root, lambda name: name.startswith(GONE)):
+        budget = MAX_REMOVALS_PER_PASS
+        for root in (self.work, *_list_workspace_dirs(self.homes)):
+            for path in _iter_subdirectories(root, lambda name: name.startswith(DELETION_PREFIX)):
                 with contextlib.suppress(OSError):
-                    left = _remove_tree(path, left)
-                if left <= 0:
+                    budget = _remove_tree(path, budget)
+                if budget <= 0:
                     return
 
-    def window(self, limit: int) -> Sequence[Leftover]:
+    def next_batch(self, limit: int) -> Sequence[SessionDirectory]:
         """See ports.homes.Leftovers."""
         if not self._lap:
-            homes = {SessionId(p.name): p for root in _folders(self.homes) for p in _below(root, _is_session)}
+            homes = {
+                SessionId(p.name): p
+                for root in _list_workspace_dirs(self.homes)
+                for p in _iter_subdirectories(root, _is_session)
+            }
             self._homes = homes
-            self._lap = sorted({*homes, *(SessionId(p.name) for p in _below(self.work, _is_session))}, reverse=True)
+            self._lap = sorted(
+                {*homes, *(SessionId(p.name) for p in _iter_subdirectories(self.work, _is_session))}, reverse=True
+            )
         chosen, self._lap = self._lap[-limit:], self._lap[:-limit]
-        return [Leftover(each, self._age(each)) for each in reversed(chosen)]
+        return [SessionDirectory(each, self._age(each)) for each in reversed(chosen)]
 
     def remove(self, session_id: SessionId) -> bool:
         """See ports.homes.Leftovers."""
@@ -60,16 +66,16 @@ class DirectoryLeftovers:
             return False
         work, home = self.work / session_id, self._homes.get(session_id)
         done = False
-        if noted(work) is not None:
-            why = self.worktrees.remove(work)
-            if why is not None:
-                if self._kept.get(session_id) != why:
-                    log.warning("the worktree %s of a closed session stays: %s", work, why)
-                    self._kept[session_id] = why
+        if read_worktree_metadata(work) is not None:
+            reason = self.worktrees.remove(work)
+            if reason is not None:
+                if self._kept.get(session_id) != reason:
+                    log.warning("the worktree %s of a closed session stays: %s", work, reason)
+                    self._kept[session_id] = reason
                 return False
             self._kept.pop(session_id, None)
             done = True
-        moved = [path for path in (work, home) if path is not None and _set_aside(path)]
+        moved = [path for path in (work, home) if path is not None and _try_mark_for_deletion(path)]
         if home is not None:
             with contextlib.suppress(OSError):
                 home.with_name(f".{home.name}.archive").unlink(missing_ok=True)
@@ -89,21 +95,21 @@ def _is_session(name: str) -> bool:
     return _SESSION.match(name) is not None
 
 
-def _below(root: Path, wanted: object) -> Iterator[Path]:
+def _iter_subdirectories(root: Path, wanted: object) -> Iterator[Path]:
     assert callable(wanted)
     with contextlib.suppress(OSError), os.scandir(root) as entries:
         for name in [each.name for each in entries if each.is_dir(follow_symlinks=False) and wanted(each.name)]:
             yield root / name
 
 
-def _folders(root: Path) -> list[Path]:
+def _list_workspace_dirs(root: Path) -> list[Path]:
     """Of workspaces."""
-    return list(_below(root, lambda name: not name.startswith(".")))
+    return list(_iter_subdirectories(root, lambda name: not name.startswith(".")))
 
 
-def _set_aside(path: Path) -> bool:
+def _try_mark_for_deletion(path: Path) -> bool:
     try:
-        return set_aside(path) is not None
+        return mark_for_deletion(path) is not None
     except OSError as error:
         log.warning("%s cannot be removed: %s", path, error)
         return False
@@ -114,7 +120,7 @@ def _remove_tree(path: Path, budget: int) -> int:
     Raises OSError."""
     root = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     try:
-        budget = _empty(root, root, budget, depth=0)
+        budget = _remove_contents(root, root, budget, depth=0)
     finally:
         os.close(root)
     if budget > 0:
@@ -122,7 +128,7 @@ def _remove_tree(path: Path, budget: int) -> int:
     return budget
 
 
-def _empty(at: int, root: int, budget: int, *, depth: int) -> int:
+def _remove_contents(at: int, root: int, budget: int, *, depth: int) -> int:
     os.fchmod(at, 0o700)  # some tools write-protect their caches
     with os.scandir(at) as entries:
         found = [(each.name, each.is_dir(follow_symlinks=False)) for each in entries]
@@ -131,10 +137,10 @@ def _empty(at: int, root: int, budget: int, *, depth: int) -> int:
             return 0
         if not folder:
             os.unlink(name, dir_fd=at)
-        elif depth >= _DEEP:  # nearer to the top, where a next pass finds it
+        elif depth >= _MAX_DEPTH:  # nearer to the top, where a next pass finds it
             os.rename(name, f"{name[:64]}-{secrets.token_hex(4)}", src_dir_fd=at, dst_dir_fd=root)
         else:
-            budget = _empty_folder(name, at, root, budget, depth)
+            budget = _empty_subdirectory(name, at, root, budget, depth)
             if budget <= 0:
                 return 0
             os.rmdir(name, dir_fd=at)
@@ -142,7 +148,7 @@ def _empty(at: int, root: int, budget: int, *, depth: int) -> int:
     return budget
 
 
-def _empty_folder(name: str, at: int, root: int, budget: int, depth: int) -> int:
+def _empty_subdirectory(name: str, at: int, root: int, budget: int, depth: int) -> int:
     handle = os.open(name, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=at)
     try:
         os.chmod(f"/proc/self/fd/{handle}", 0o700)  # an agent may have closed it even to itself
@@ -150,6 +156,6 @@ def _empty_folder(name: str, at: int, root: int, budget: int, depth: int) -> int
     finally:
         os.close(handle)
     try:
-        return _empty(inner, root, budget, depth=depth + 1)
+        return _remove_contents(inner, root, budget, depth=depth + 1)
     finally:
         os.close(inner)

@@ -13,73 +13,73 @@ import tarfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from oah.adapters.homes.worktree import set_aside
+from oah.adapters.homes.worktree import mark_for_deletion
 
 CACHES = (".cache", ".npm", ".bun", "node_modules", "__pycache__", "*.sock", "*.lock", "Cache", "logs")
 """Names that are never packed: what programs can do without."""
-DEEPEST = 64
+MAX_ARCHIVE_DEPTH = 64
 """Levels of directories: each costs a descriptor while it is walked, and a walk that nests without bound ends its
 process."""
-_YOUNGEST = 2**33
+_MAX_MTIME = 2**33
 """No file is younger (in seconds): some file systems keep moments that no clock has."""
-_PASSING = ("tmp",)
+_TOP_LEVEL_EXCLUDES = ("tmp",)
 """Neither are these, right in the home. Deeper, a program may mean something by such a name: one keeps its
 conversations there."""
 
 
-class TooLarge(Exception):
+class ArchiveTooLarge(Exception):
     """More bytes than are allowed, or deeper."""
 
 
-def packed(home: Path, *, limit: int, exclude: Sequence[str], uid: int | None) -> bytes:
+def pack_home(home: Path, *, limit: int, exclude: Sequence[str], uid: int | None) -> bytes:
     """The tar. Raises TooLarge, OSError."""
     buffer = io.BytesIO()
-    unwanted = (*CACHES, *exclude)
+    excluded = (*CACHES, *exclude)
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as tar:
-        for info, descriptor in _entries(home, unwanted, uid):
+        for info, descriptor in _iter_entries(home, excluded, uid):
             try:
                 if buffer.tell() + info.size > limit:
-                    raise TooLarge
+                    raise ArchiveTooLarge
                 if descriptor is None:
                     tar.addfile(info)
                 else:
                     with open(descriptor, "rb", closefd=False) as file:
-                        tar.addfile(info, io.BytesIO(_exactly(file.read(info.size), info.size)))
+                        tar.addfile(info, io.BytesIO(_pad_to_size(file.read(info.size), info.size)))
             finally:
                 if descriptor is not None:
                     os.close(descriptor)
     return buffer.getvalue()
 
 
-def _exactly(data: bytes, size: int) -> bytes:
+def _pad_to_size(data: bytes, size: int) -> bytes:
     """A file that became shorter meanwhile."""
     return data.ljust(size, b"\0")
 
 
-def _entries(home: Path, unwanted: Sequence[str], uid: int | None) -> Iterator[tuple[tarfile.TarInfo, int | None]]:
+def _iter_entries(home: Path, unwanted: Sequence[str], uid: int | None) -> Iterator[tuple[tarfile.TarInfo, int | None]]:
     """Entries with an open descriptor for files, which the caller closes. Walked by descriptors: a directory that is
     swapped for a link meanwhile leads nowhere."""
-    for folder, folders, files, at in os.fwalk(home, follow_symlinks=False):
-        below = os.path.relpath(folder, home)
-        if below.count(os.sep) >= DEEPEST:
-            raise TooLarge
-        here = (*unwanted, *_PASSING) if below == os.curdir else unwanted
-        folders[:] = sorted(name for name in folders if not _fits(name, here))
+    for folder, folders, files, dir_fd in os.fwalk(home, follow_symlinks=False):
+        relative = os.path.relpath(folder, home)
+        if relative.count(os.sep) >= MAX_ARCHIVE_DEPTH:
+            raise ArchiveTooLarge
+        patterns = (*unwanted, *_TOP_LEVEL_EXCLUDES) if relative == os.curdir else unwanted
+        folders[:] = sorted(name for name in folders if not _matches_any(name, patterns))
         for name in [*folders, *sorted(files)]:
-            if _fits(name, here):
+            if _matches_any(name, patterns):
                 continue
-            entry = _entry(os.path.normpath(os.path.join(below, name)), name, at, uid)
+            entry = _open_entry(os.path.normpath(os.path.join(relative, name)), name, dir_fd, uid)
             if entry is not None:
                 yield entry
 
 
-def _entry(path: str, name: str, at: int, uid: int | None) -> tuple[tarfile.TarInfo, int | None] | None:
+def _open_entry(path: str, name: str, at: int, uid: int | None) -> tuple[tarfile.TarInfo, int | None] | None:
     try:
         status = os.stat(name, dir_fd=at, follow_symlinks=False)
         if uid is not None and status.st_uid != uid:
             return None
         info = tarfile.TarInfo(path)
-        info.mode, info.mtime = stat.S_IMODE(status.st_mode) & 0o777, min(max(status.st_mtime, 0), _YOUNGEST)
+        info.mode, info.mtime = stat.S_IMODE(status.st_mode) & 0o777, min(max(status.st_mtime, 0), _MAX_MTIME)
         if stat.S_ISDIR(status.st_mode):
             info.type = tarfile.DIRTYPE
             return info, None
@@ -99,34 +99,34 @@ def _entry(path: str, name: str, at: int, uid: int | None) -> tuple[tarfile.TarI
     return info, descriptor
 
 
-def _fits(name: str, patterns: Sequence[str]) -> bool:
+def _matches_any(name: str, patterns: Sequence[str]) -> bool:
     return any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns)
 
 
-def unpack(data: bytes, home: Path, *, uid: int | None, gid: int | None) -> None:
+def unpack_home(data: bytes, home: Path, *, uid: int | None, gid: int | None) -> None:
     """In place of what is there, all or nothing. Links that lead out of it are left out. Raises OSError, TarError."""
     home.parent.mkdir(parents=True, exist_ok=True)
-    fresh = home.with_name(f".{home.name}.new")
-    shutil.rmtree(fresh, ignore_errors=True)
-    fresh.mkdir(mode=0o700)
+    staging = home.with_name(f".{home.name}.new")
+    shutil.rmtree(staging, ignore_errors=True)
+    staging.mkdir(mode=0o700)
     with tarfile.open(fileobj=io.BytesIO(data)) as tar:
         members = tar.getmembers()
         for member in sorted(members, key=tarfile.TarInfo.issym):  # links last: nothing is ever written through one
-            if not _is_behind_link(fresh, member.name):
+            if not _is_behind_link(staging, member.name):
                 with contextlib.suppress(tarfile.FilterError):
-                    tar.extract(member, fresh, filter="data")
+                    tar.extract(member, staging, filter="data")
     if uid is not None:
-        for folder, folders, files in os.walk(fresh):
+        for folder, folders, files in os.walk(staging):
             for name in (*folders, *files):
                 os.chown(os.path.join(folder, name), uid, -1 if gid is None else gid, follow_symlinks=False)
-        os.chown(fresh, uid, -1 if gid is None else gid)
-    gone = set_aside(home)
-    fresh.rename(home)
-    if gone is not None:
+        os.chown(staging, uid, -1 if gid is None else gid)
+    old_home = mark_for_deletion(home)
+    staging.rename(home)
+    if old_home is not None:
         with contextlib.suppress(RecursionError):  # nested without end: whoever clears what was set aside can do it
-            shutil.rmtree(gone, ignore_errors=True)
+            shutil.rmtree(old_home, ignore_errors=True)
 
 
 def _is_behind_link(root: Path, name: str) -> bool:
     parts = Path(name).parts
-    return ".." in parts or any(root.joinpath(*parts[:many]).is_symlink() for many in range(1, len(parts)))
+    return ".." in parts or any(root.joinpath(*parts[:depth]).is_symlink() for depth in range(1, len(parts)))

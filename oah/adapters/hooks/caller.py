@@ -17,38 +17,38 @@ from collections.abc import Callable, Mapping
 from datetime import timedelta
 
 from oah.core.model.hook import Hook
-from oah.ports.hooks import EXCERPT_BYTES, HookAnswer
-from oah.ports.http import HttpAnswer, HttpCall, HttpSender
+from oah.ports.hooks import EXCERPT_BYTES, HookResult
+from oah.ports.http import HttpRequest, HttpResponse, HttpSender
 
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-_LOOK_SECONDS = 0.1
+_POLL_SECONDS = 0.1
 
 
-class HookCalls:
+class HookExecutor:
     """See ports.hooks.HookCaller."""
 
     def __init__(self, sender: HttpSender) -> None:
         self._sender = sender
 
-    def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Callable[[], bool] = lambda: False) -> HookAnswer:
+    def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Callable[[], bool] = lambda: False) -> HookResult:
         """An HTTP call is not interrupted by `stop`: it is bounded by its time-out alone."""
         if hook.url is not None:
             return self._send(hook, hook.url, facts)
-        return _run(hook, facts, stop)
+        return _run_command(hook, facts, stop)
 
-    def _send(self, hook: Hook, url: str, facts: Mapping[str, str]) -> HookAnswer:
+    def _send(self, hook: Hook, url: str, facts: Mapping[str, str]) -> HookResult:
         body = json.dumps(dict(facts), ensure_ascii=False).encode("utf-8", "replace")
         headers = {"content-type": "application/json"}
-        call = HttpCall(url, body, headers, timeout=hook.timeout, excerpt=EXCERPT_BYTES)
-        answer = self._sender.send(call)
-        if not isinstance(answer, HttpAnswer):
-            return HookAnswer(answer.fault.value, answer.message, answer.duration)
-        fine = 200 <= answer.status < 300
-        reason, message = (None, "") if fine else ("http_status", f"answered with {answer.status}")
-        return HookAnswer(reason, message, answer.duration, answer.text)
+        call = HttpRequest(url, body, headers, timeout=hook.timeout, excerpt=EXCERPT_BYTES)
+        response = self._sender.send(call)
+        if not isinstance(response, HttpResponse):
+            return HookResult(response.fault.value, response.message, response.duration)
+        succeeded = 200 <= response.status < 300
+        reason, message = (None, "") if succeeded else ("http_status", f"answered with {response.status}")
+        return HookResult(reason, message, response.duration, response.text)
 
 
-def _run(hook: Hook, facts: Mapping[str, str], stop: Callable[[], bool]) -> HookAnswer:
+def _run_command(hook: Hook, facts: Mapping[str, str], stop: Callable[[], bool]) -> HookResult:
     begun = time.monotonic()
     try:
         child = subprocess.Popen(
@@ -61,44 +61,44 @@ def _run(hook: Hook, facts: Mapping[str, str], stop: Callable[[], bool]) -> Hook
             start_new_session=True,
         )
     except (OSError, ValueError) as error:
-        return HookAnswer("not_started", str(error), timedelta(seconds=time.monotonic() - begun))
+        return HookResult("not_started", str(error), timedelta(seconds=time.monotonic() - begun))
     try:
-        said, reason = _attend(child, begun + hook.timeout.total_seconds(), stop)
+        excerpt, reason = _collect_output(child, begun + hook.timeout.total_seconds(), stop)
     finally:
-        _end(child)
-    took = timedelta(seconds=time.monotonic() - begun)
-    output = said.decode("utf-8", "replace")
+        _kill_process_group(child)
+    duration = timedelta(seconds=time.monotonic() - begun)
+    output = excerpt.decode("utf-8", "replace")
     if reason is not None:
-        words = "did not end in time" if reason == "timeout" else "was not waited for any longer"
-        return HookAnswer(reason, words, took, output)
+        message = "did not end in time" if reason == "timeout" else "was not waited for any longer"
+        return HookResult(reason, message, duration, output)
     if child.returncode:
-        return HookAnswer("exit_status", f"exit status {child.returncode}", took, output)
-    return HookAnswer(None, "", took, output)
+        return HookResult("exit_status", f"exit status {child.returncode}", duration, output)
+    return HookResult(None, "", duration, output)
 
 
 def _environment(facts: Mapping[str, str]) -> dict[str, str]:
     return {f"OAH_{name.upper()}": value.replace("\0", "") for name, value in facts.items()}
 
 
-def _attend(child: subprocess.Popen[bytes], end: float, stop: Callable[[], bool]) -> tuple[bytes, str | None]:
+def _collect_output(child: subprocess.Popen[bytes], end: float, stop: Callable[[], bool]) -> tuple[bytes, str | None]:
     """Read until it has ended; (the beginning of what it said, why it was given up)."""
     assert child.stdout is not None  # asked for
     fd = child.stdout.fileno()
     os.set_blocking(fd, False)
-    said = bytearray()
+    excerpt = bytearray()
     open_ = True
     while True:
         ended = child.poll() is not None
-        open_ = open_ and _read(fd, said, 0.0 if ended else _LOOK_SECONDS)
+        open_ = open_ and _read(fd, excerpt, 0.0 if ended else _POLL_SECONDS)
         if ended:
-            return bytes(said), None
+            return bytes(excerpt), None
         if time.monotonic() >= end:
-            return bytes(said), "timeout"
+            return bytes(excerpt), "timeout"
         if stop():
-            return bytes(said), "interrupted"
+            return bytes(excerpt), "interrupted"
         if not open_:
             with contextlib.suppress(subprocess.TimeoutExpired):
-                child.wait(_LOOK_SECONDS)
+                child.wait(_POLL_SECONDS)
 
 
 def _read(fd: int, said: bytearray, seconds: float) -> bool:
@@ -116,7 +116,7 @@ def _read(fd: int, said: bytearray, seconds: float) -> bool:
     return bool(data)
 
 
-def _end(child: subprocess.Popen[bytes]) -> None:
+def _kill_process_group(child: subprocess.Popen[bytes]) -> None:
     """Nothing of it is left that did not run away into another session."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.killpg(child.pid, signal.SIGKILL)

@@ -11,18 +11,18 @@ from datetime import timedelta
 
 import httpcore
 
-from oah.adapters.http.network import Deadline, JudgedNetwork, Nowhere, Refused
+from oah.adapters.http.network import Deadline, EgressCheckedBackend, EgressDenied, HostNotResolved
 from oah.core.policy import addresses
 from oah.errors import InvalidRequest
-from oah.ports.http import HttpAnswer, HttpCall, HttpFailed, HttpFault
+from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
 
-LONGEST_RETRY_AFTER = 86_400
-MESSAGE = 500
+MAX_RETRY_AFTER_SECONDS = 86_400
+MAX_ERROR_LENGTH = 500
 """The longest message about a failure."""
 
 _FAULTS: tuple[tuple[type[Exception], HttpFault], ...] = (
-    (Refused, HttpFault.REFUSED),
-    (Nowhere, HttpFault.NAME),
+    (EgressDenied, HttpFault.REFUSED),
+    (HostNotResolved, HttpFault.NAME),
     (httpcore.TimeoutException, HttpFault.TIMEOUT),
     (httpcore.ConnectError, HttpFault.CONNECT),
     (httpcore.NetworkError, HttpFault.PROTOCOL),
@@ -42,43 +42,45 @@ class HttpCoreSender:
         self._tls = tls
         self._lock = threading.Lock()
 
-    def send(self, call: HttpCall) -> HttpAnswer | HttpFailed:
+    def send(self, call: HttpRequest) -> HttpResponse | HttpFailure:
         """One call. Connections are not kept: each is to an address that was judged for this call."""
         begun = time.monotonic()
         try:
-            status, text, retry_after = self._sent(call)
+            status, text, retry_after = self._request(call)
         except tuple(kind for kind, _ in _FAULTS) as error:
             fault = next(fault for kind, fault in _FAULTS if isinstance(error, kind))
-            words = str(error) or type(error).__name__
-            return HttpFailed(fault, words[:MESSAGE], timedelta(seconds=time.monotonic() - begun))
-        return HttpAnswer(status, text, timedelta(seconds=time.monotonic() - begun), retry_after)
+            message = str(error) or type(error).__name__
+            return HttpFailure(fault, message[:MAX_ERROR_LENGTH], timedelta(seconds=time.monotonic() - begun))
+        return HttpResponse(status, text, timedelta(seconds=time.monotonic() - begun), retry_after)
 
-    def send_all(self, calls: Sequence[HttpCall]) -> list[HttpAnswer | HttpFailed]:
+    def send_all(self, calls: Sequence[HttpRequest]) -> list[HttpResponse | HttpFailure]:
         """A thread each: callers say how many at once."""
         if len(calls) < 2:
             return [self.send(call) for call in calls]
         with ThreadPoolExecutor(len(calls), thread_name_prefix="send") as threads:
             return list(threads.map(self.send, calls))
 
-    def _sent(self, call: HttpCall) -> tuple[int, str, timedelta | None]:
-        where = addresses.target(call.url)
+    def _request(self, call: HttpRequest) -> tuple[int, str, timedelta | None]:
+        target = addresses.parse_target_url(call.url)
         deadline = Deadline(call.timeout.total_seconds())
-        ours = {"host": where.authority, "connection": "close", "accept-encoding": "identity"}
-        headers = [(name.encode(), value.encode()) for name, value in (ours | dict(call.headers)).items()]
-        tls = self._trusted() if where.scheme == "https" else None
-        with httpcore.ConnectionPool(ssl_context=tls, network_backend=JudgedNetwork(self._rules, deadline)) as pool:
-            url = httpcore.URL(scheme=where.scheme, host=where.host, port=where.port, target=where.path)
+        default_headers = {"host": target.authority, "connection": "close", "accept-encoding": "identity"}
+        headers = [(name.encode(), value.encode()) for name, value in (default_headers | dict(call.headers)).items()]
+        tls = self._ssl_context() if target.scheme == "https" else None
+        with httpcore.ConnectionPool(
+            ssl_context=tls, network_backend=EgressCheckedBackend(self._rules, deadline)
+        ) as pool:
+            url = httpcore.URL(scheme=target.scheme, host=target.host, port=target.port, target=target.path)
             with pool.stream(call.method, url, headers=headers, content=call.body) as response:
-                return response.status, _begin(response, call.excerpt), _retry_after(response)
+                return response.status, _read_excerpt(response, call.excerpt), _retry_after(response)
 
-    def _trusted(self) -> ssl.SSLContext:
+    def _ssl_context(self) -> ssl.SSLContext:
         with self._lock:
             if self._tls is None:
                 self._tls = httpcore.default_ssl_context()
             return self._tls
 
 
-def _begin(response: httpcore.Response, size: int) -> str:
+def _read_excerpt(response: httpcore.Response, size: int) -> str:
     """The beginning of the body. One that breaks off does not undo the status."""
     parts: list[bytes] = []
     read = 0
@@ -96,5 +98,5 @@ def _begin(response: httpcore.Response, size: int) -> str:
 def _retry_after(response: httpcore.Response) -> timedelta | None:
     for name, value in response.headers:
         if name.lower() == b"retry-after" and value.isdigit() and len(value) < 10:
-            return timedelta(seconds=min(int(value), LONGEST_RETRY_AFTER))
+            return timedelta(seconds=min(int(value), MAX_RETRY_AFTER_SECONDS))
     return None

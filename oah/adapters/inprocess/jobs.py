@@ -9,7 +9,7 @@ from datetime import timedelta
 
 from oah.errors import OahError
 from oah.ports.clock import Clock
-from oah.ports.jobs import Handlers
+from oah.ports.jobs import TaskHandlers
 
 log = logging.getLogger(__name__)
 
@@ -33,9 +33,9 @@ class InlineJobQueue:
             self._due[task, subject] = min(due, self._due.get((task, subject), due))
         self.on_work()
 
-    def perform(self, handlers: Handlers, going_on: Callable[[], bool]) -> timedelta:
+    def perform(self, handlers: TaskHandlers, going_on: Callable[[], bool]) -> timedelta:
         """Perform what is due, earliest first, each once; how long until the next one."""
-        for task, subject in self._take():
+        for task, subject in self._pop_due():
             if not going_on():
                 break
             try:
@@ -52,10 +52,10 @@ class InlineJobQueue:
             first = min(self._due.values(), default=None)
         return IDLE if first is None else timedelta(seconds=max(0.0, first - self._clock.monotonic()))
 
-    def _take(self) -> list[tuple[str, str]]:
+    def _pop_due(self) -> list[tuple[str, str]]:
         now = self._clock.monotonic()
         with self._lock:
-            due = sorted((moment, key) for key, moment in self._due.items() if moment <= now)
+            due = sorted((due_at, key) for key, due_at in self._due.items() if due_at <= now)
             for _, key in due:
                 del self._due[key]
         return [key for _, key in due]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from oah.core.dialogue.marker import input_fault
+from oah.core.dialogue.marker import find_input_error
 from oah.errors import Conflict, NotFound
 from oah.ports.agent import (
     MAX_RESULT_BYTES,
@@ -16,8 +16,8 @@ from oah.ports.agent import (
     TurnResult,
     TurnStatus,
 )
-from oah.ports.commands import Delivery
-from oah.ports.opening import Opening
+from oah.ports.commands import InputDelivery
+from oah.ports.opening import ResumeInfo
 
 PROFILE = "noop"
 
@@ -38,23 +38,23 @@ class NoopAgent:
         return not self._closed
 
     @property
-    def opening(self) -> Opening:
+    def resume_info(self) -> ResumeInfo:
         """It remembers nothing."""
-        return Opening()
+        return ResumeInfo()
 
     def bind(self, *, run_id: str, attempt: int) -> None:
         """Nothing is recorded."""
 
-    def turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
+    def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         """The input is the answer."""
-        fault = input_fault(request.input, limit=MAX_RESULT_BYTES)
+        fault = find_input_error(request.input, limit=MAX_RESULT_BYTES)
         if fault is not None:
             return TurnResult(status=TurnStatus.FAILED, error_code=fault[0], error_message=fault[1], keep_warm=True)
         if control.cancel_requested():
             return TurnResult(status=TurnStatus.CANCELLED, keep_warm=True)
         return TurnResult(status=TurnStatus.COMPLETED, output=request.input, exit_code=0, keep_warm=True)
 
-    def finish(self) -> str | None:
+    def finish_attempt(self) -> str | None:
         """Nothing is recorded."""
         return None
 
@@ -62,15 +62,15 @@ class NoopAgent:
         """It never asks."""
         raise Conflict("no turn of this agent waits", code="not_waiting")
 
-    def asks(self) -> bool:
+    def has_pending_question(self) -> bool:
         """See ports.agent.Agent."""
         return True
 
-    def say(self, text: str, timeout: timedelta, *, asked_for: bool = False) -> Delivery:
+    def steer(self, text: str, timeout: timedelta, *, asked_for: bool = False) -> InputDelivery:
         """It has answered before anybody can speak."""
-        return Delivery.UNSUPPORTED
+        return InputDelivery.UNSUPPORTED
 
-    def alive(self) -> bool:
+    def is_alive(self) -> bool:
         return not self._closed
 
     def close(self, grace: timedelta) -> bool:
@@ -78,7 +78,7 @@ class NoopAgent:
         return True
 
 
-class NoopAgents:
+class NoopAgentFactory:
     """ports.agent.AgentFactory for `noop`."""
 
     def profiles(self) -> tuple[str, ...]:

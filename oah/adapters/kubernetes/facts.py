@@ -4,61 +4,69 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from oah.adapters.kubernetes.cluster import PLURALS, Absent, Cluster, Refused, Right
-from oah.adapters.kubernetes.workload import Wanted, find
+from oah.adapters.kubernetes.cluster import (
+    PLURALS,
+    KubernetesClient,
+    KubernetesNotFound,
+    KubernetesRejected,
+    RbacPermission,
+)
+from oah.adapters.kubernetes.workload import WorkloadSelector, find_workload
 from oah.errors import Broken
-from oah.ports.cluster import ClusterFacts, WorkloadFacts
+from oah.ports.cluster import ClusterDiagnostics, WorkloadDiagnostics
 
 
-def facts(cluster: Cluster, *, lease: str | None, wanted: Mapping[str, Wanted]) -> ClusterFacts:
+def collect_cluster_diagnostics(
+    cluster: KubernetesClient, *, lease: str | None, wanted: Mapping[str, WorkloadSelector]
+) -> ClusterDiagnostics:
     """``lease``: of the election, if a Lease elects; ``wanted``: what is scaled, by pool. Raises Unavailable."""
-    needed = [*(rights_of_election(lease) if lease else ()), *rights_of_scaling(wanted.values())]
-    missing = tuple(str(right) for right in dict.fromkeys(needed) if not cluster.may(right))
-    return ClusterFacts(
+    needed = [*(election_permissions(lease) if lease else ()), *scaling_permissions(wanted.values())]
+    missing = tuple(str(permission) for permission in dict.fromkeys(needed) if not cluster.has_permission(permission))
+    return ClusterDiagnostics(
         server=cluster.server,
         namespace=cluster.namespace,
         missing=missing,
         elects=lease is not None,
-        holder=None if lease is None else _holder(cluster, lease),
-        workloads=tuple(_workload(cluster, pool, each) for pool, each in wanted.items()),
+        holder=None if lease is None else _get_lease_holder(cluster, lease),
+        workloads=tuple(_describe_workload(cluster, pool, each) for pool, each in wanted.items()),
     )
 
 
-def rights_of_election(lease: str) -> Iterator[Right]:
+def election_permissions(lease: str) -> Iterator[RbacPermission]:
     """What a controller needs that is elected by this Lease."""
     group = "coordination.k8s.io"
-    yield Right(group, "leases", "create")
-    yield from (Right(group, "leases", verb, name=lease) for verb in ("get", "update"))
+    yield RbacPermission(group, "leases", "create")
+    yield from (RbacPermission(group, "leases", verb, name=lease) for verb in ("get", "update"))
 
 
-def rights_of_scaling(wanted: Iterable[Wanted]) -> Iterator[Right]:
+def scaling_permissions(wanted: Iterable[WorkloadSelector]) -> Iterator[RbacPermission]:
     """What a controller needs that scales these. Without a kind it looks for both, and needs both."""
     for each in wanted:
-        yield Right("", "pods", "list")
+        yield RbacPermission("", "pods", "list")
         for kind in each.kinds:
             plural, name = PLURALS[kind], each.name or ""
             if each.name is None:
-                yield Right("apps", plural, "list")
-            yield Right("apps", plural, "get", name=name)
-            yield from (Right("apps", plural, verb, "scale", name) for verb in ("get", "patch"))
+                yield RbacPermission("apps", plural, "list")
+            yield RbacPermission("apps", plural, "get", name=name)
+            yield from (RbacPermission("apps", plural, verb, "scale", name) for verb in ("get", "patch"))
             if kind == "Deployment":
-                yield Right("", "pods", "patch")
+                yield RbacPermission("", "pods", "patch")
 
 
-def _holder(cluster: Cluster, lease: str) -> str | None:
+def _get_lease_holder(cluster: KubernetesClient, lease: str) -> str | None:
     try:
-        spec = cluster.lease(lease).get("spec") or {}
-    except (Absent, Refused):
+        spec = cluster.get_lease(lease).get("spec") or {}
+    except (KubernetesNotFound, KubernetesRejected):
         return None
     return spec.get("holderIdentity") or None
 
 
-def _workload(cluster: Cluster, pool: str, wanted: Wanted) -> WorkloadFacts:
+def _describe_workload(cluster: KubernetesClient, pool: str, wanted: WorkloadSelector) -> WorkloadDiagnostics:
     try:
-        found = find(cluster, wanted)
-    except (Broken, Refused) as error:
-        return WorkloadFacts(pool, trouble=error.message)
-    return WorkloadFacts(
+        found = find_workload(cluster, wanted)
+    except (Broken, KubernetesRejected) as error:
+        return WorkloadDiagnostics(pool, trouble=error.message)
+    return WorkloadDiagnostics(
         pool,
         kind=found.kind,
         name=found.name,

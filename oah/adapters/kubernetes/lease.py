@@ -12,18 +12,24 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from oah.adapters.kubernetes.cluster import Absent, Cluster, Conflicting, Document, Refused
+from oah.adapters.kubernetes.cluster import (
+    Document,
+    KubernetesClient,
+    KubernetesConflict,
+    KubernetesNotFound,
+    KubernetesRejected,
+)
 from oah.errors import Unavailable
 from oah.ports.clock import Clock
 
 
-def micro_time(moment: datetime) -> str:
+def format_micro_time(timestamp: datetime) -> str:
     """As the API server reads it: exactly six digits, in UTC. `isoformat` leaves out six zeros."""
-    return moment.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    return timestamp.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 @dataclass(frozen=True, slots=True)
-class _Seen:
+class _ObservedVersion:
     """A record of a lease, and when this process saw it first (CLOCK_BOOTTIME)."""
 
     version: str
@@ -33,19 +39,19 @@ class _Seen:
 class LeaseElection:
     """An `Election`. One object for one holder; from one thread, but for `leader`."""
 
-    def __init__(self, cluster: Cluster, *, name: str, clock: Clock) -> None:
+    def __init__(self, cluster: KubernetesClient, *, name: str, clock: Clock) -> None:
         self._cluster = cluster
         self._name = name
         self._clock = clock
-        self._seen: _Seen | None = None
+        self._observed: _ObservedVersion | None = None
 
-    def lead(self, holder: str, *, lease: timedelta) -> bool:
+    def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         """Take or keep it. Raises Unavailable, also when the server refuses: rights may be given while we wait."""
         try:
-            return self._lead(holder, lease)
-        except Refused as error:
-            raise _refused(error) from error
-        except Absent as error:  # where it is to be made: the namespace
+            return self._acquire_or_renew(holder, lease)
+        except KubernetesRejected as error:
+            raise _to_unavailable(error) from error
+        except KubernetesNotFound as error:  # where it is to be made: the namespace
             raise Unavailable(error.message, code="election_absent", hint="is there such a namespace?") from error
 
     def resign(self, holder: str) -> None:
@@ -54,18 +60,18 @@ class LeaseElection:
             lease = self._read()
             if lease is not None and _holder(lease) == holder:
                 self._write(lease, holder="", lease=timedelta(seconds=1), taken=False)
-        except (Conflicting, Absent):
+        except (KubernetesConflict, KubernetesNotFound):
             return  # somebody has it already, or deleted it
-        except Refused as error:
-            raise _refused(error) from error
+        except KubernetesRejected as error:
+            raise _to_unavailable(error) from error
 
     def leader(self) -> str | None:
         """Who holds it, as far as this process can tell."""
         try:
             lease = self._read()
-        except Refused as error:
-            raise _refused(error) from error
-        if lease is None or self._ended(lease):
+        except KubernetesRejected as error:
+            raise _to_unavailable(error) from error
+        if lease is None or self._is_expired(lease):
             return None
         return _holder(lease) or None
 
@@ -73,18 +79,18 @@ class LeaseElection:
         """Let go of the connections."""
         self._cluster.close()
 
-    def _lead(self, holder: str, lease: timedelta) -> bool:
+    def _acquire_or_renew(self, holder: str, lease: timedelta) -> bool:
         for _ in range(2):  # the second time for a record that somebody has labelled between our read and our write
             found = self._read()
             if found is None:
                 return self._create(holder, lease)
-            ours = _holder(found) == holder
-            if not ours and _holder(found) and not self._ended(found):
+            is_holder = _holder(found) == holder
+            if not is_holder and _holder(found) and not self._is_expired(found):
                 return False
             try:
-                self._write(found, holder=holder, lease=lease, taken=not ours)
-            except (Conflicting, Absent):
-                if ours:
+                self._write(found, holder=holder, lease=lease, taken=not is_holder)
+            except (KubernetesConflict, KubernetesNotFound):
+                if is_holder:
                     continue
                 return False
             return True
@@ -92,23 +98,23 @@ class LeaseElection:
 
     def _read(self) -> Document | None:
         try:
-            found = self._cluster.lease(self._name)
-        except Absent:
+            found = self._cluster.get_lease(self._name)
+        except KubernetesNotFound:
             return None
         version = str(found["metadata"].get("resourceVersion"))
-        if self._seen is None or self._seen.version != version:
-            self._seen = _Seen(version, self._clock.boottime())
+        if self._observed is None or self._observed.version != version:
+            self._observed = _ObservedVersion(version, self._clock.boottime())
         return found
 
-    def _ended(self, lease: Document) -> bool:
-        seen = self._seen
+    def _is_expired(self, lease: Document) -> bool:
+        seen = self._observed
         duration = _spec(lease).get("leaseDurationSeconds")
         if seen is None or seen.version != str(lease["metadata"].get("resourceVersion")):
             return False
         return self._clock.boottime() - seen.at >= (duration if isinstance(duration, int) else 0)
 
     def _create(self, holder: str, lease: timedelta) -> bool:
-        now = micro_time(self._clock.now())
+        now = format_micro_time(self._clock.now())
         spec = {
             "holderIdentity": holder,
             "leaseDurationSeconds": math.ceil(lease.total_seconds()),
@@ -118,13 +124,13 @@ class LeaseElection:
         }
         try:
             self._cluster.create_lease({"metadata": {"name": self._name}, "spec": spec})
-        except Conflicting:
+        except KubernetesConflict:
             return False
         return True
 
     def _write(self, found: Document, *, holder: str, lease: timedelta, taken: bool) -> None:
         """The record as it was read, with its resourceVersion: who was faster makes this a conflict."""
-        now = micro_time(self._clock.now())
+        now = format_micro_time(self._clock.now())
         spec = dict(_spec(found))
         spec |= {
             "holderIdentity": holder,
@@ -144,5 +150,5 @@ def _holder(lease: Document) -> str:
     return str(_spec(lease).get("holderIdentity") or "")
 
 
-def _refused(error: Refused) -> Unavailable:
+def _to_unavailable(error: KubernetesRejected) -> Unavailable:
     return Unavailable(error.message, code="election_refused", hint=error.hint, retry_after=timedelta(seconds=5))

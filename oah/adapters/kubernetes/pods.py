@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from typing import Any
 
 DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
-FIRST_TO_GO = "-2147483648"
+MIN_DELETION_COST = "-2147483648"
 """What is written for a pod that shall go: the lowest there is, so that no cost of somebody's comes before. The only
 value that is taken away again."""
 
 _ORDINAL = re.compile(r"-(\d+)$")
 _PHASES = {"Pending": 0, "Unknown": 1, "Running": 2}
-EARLIER = 11
+READY_RANK = 11
 """The standing of a pod that runs and is ready; all others go earlier."""
 
 
@@ -37,52 +37,52 @@ class Pod:
     """Hash of the template that it was made from: two of them are a rollout."""
 
     @property
-    def standing(self) -> int:
+    def status_rank(self) -> int:
         """Lower goes first, whatever the costs are; EARLIER when it runs and is ready."""
         return 6 * self.assigned + 2 * _PHASES.get(self.phase, 1) + self.ready
 
     def rank(self, cost: int | None = None) -> tuple[int, int]:
         """Lower goes first; with another cost, if one is given."""
-        return self.standing, self.cost if cost is None else cost
+        return self.status_rank, self.cost if cost is None else cost
 
     @property
     def ordinal(self) -> int:
         """Of a pod of a StatefulSet; -1: it has none."""
-        return ordinal_of(self.name)
+        return parse_ordinal(self.name)
 
 
-def ordinal_of(name: str) -> int:
+def parse_ordinal(name: str) -> int:
     """Of a pod of a StatefulSet, by its name; -1: it has none."""
     found = _ORDINAL.search(name)
     return int(found[1]) if found else -1
 
 
-def pods_of(documents: Iterable[Mapping[str, Any]], *, kind: str, name: str) -> list[Pod]:
+def parse_workload_pods(documents: Iterable[Mapping[str, Any]], *, kind: str, name: str) -> list[Pod]:
     """The living pods of a workload, those that would go first before others, newest before oldest among equals."""
-    found = [_pod(each) for each in documents if _alive(each) and _owned(each, kind=kind, name=name)]
+    found = [_parse_pod(each) for each in documents if _is_alive(each) and _is_owned_by(each, kind=kind, name=name)]
     found.sort(key=lambda pod: pod.created, reverse=True)
     return sorted(found, key=lambda pod: pod.rank())
 
 
-def endangered(pods: Sequence[Pod], *, keep: int, victims: frozenset[str]) -> list[Pod]:
+def find_pods_at_risk(pods: Sequence[Pod], *, keep: int, victims: frozenset[str]) -> list[Pod]:
     """Which of a ReplicaSet's pods may go when `keep` stay and only `victims` have the lowest cost, and are no victims.
     A mark from a decision that came to nothing is taken away with that."""
 
     def rank(pod: Pod) -> tuple[int, int]:
         if pod.name in victims:
-            return pod.rank(int(FIRST_TO_GO))
+            return pod.rank(int(MIN_DELETION_COST))
         return pod.rank(0 if pod.marked else None)
 
-    going = sorted(map(rank, pods))[: max(len(pods) - keep, 0)]
-    return [pod for pod in pods if going and rank(pod) <= going[-1] and pod.name not in victims]
+    removed = sorted(map(rank, pods))[: max(len(pods) - keep, 0)]
+    return [pod for pod in pods if removed and rank(pod) <= removed[-1] and pod.name not in victims]
 
 
-def _alive(document: Mapping[str, Any]) -> bool:
+def _is_alive(document: Mapping[str, Any]) -> bool:
     ended = (document.get("status") or {}).get("phase") in ("Succeeded", "Failed")
     return not ended and not document["metadata"].get("deletionTimestamp")
 
 
-def _owned(document: Mapping[str, Any], *, kind: str, name: str) -> bool:
+def _is_owned_by(document: Mapping[str, Any], *, kind: str, name: str) -> bool:
     """By its controller. A Deployment's pods belong to a ReplicaSet that is named after it and the template's hash:
     asking for ReplicaSets would need one more right."""
     for owner in document["metadata"].get("ownerReferences") or ():
@@ -94,7 +94,7 @@ def _owned(document: Mapping[str, Any], *, kind: str, name: str) -> bool:
     return False
 
 
-def _pod(document: Mapping[str, Any]) -> Pod:
+def _parse_pod(document: Mapping[str, Any]) -> Pod:
     metadata, status = document["metadata"], document.get("status") or {}
     labels = metadata.get("labels") or {}
     cost = (metadata.get("annotations") or {}).get(DELETION_COST, "0")
@@ -105,7 +105,7 @@ def _pod(document: Mapping[str, Any]) -> Pod:
         phase=str(status.get("phase") or "Unknown"),
         ready=conditions.get("Ready") == "True",
         cost=int(cost) if re.fullmatch(r"[+-]?\d{1,10}", cost) else 0,
-        marked=cost == FIRST_TO_GO,
+        marked=cost == MIN_DELETION_COST,
         created=str(metadata.get("creationTimestamp") or ""),
         template=str(labels.get("pod-template-hash") or labels.get("controller-revision-hash") or ""),
     )

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from oah.adapters.kubernetes.cluster import KINDS, Absent, Cluster, Document
+from oah.adapters.kubernetes.cluster import KINDS, Document, KubernetesClient, KubernetesNotFound
 from oah.errors import Broken, InvalidRequest
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class WorkloadSelector:
     """`kind`: None, Deployment or StatefulSet, whichever there is. `name`, or else `labels`."""
 
     kind: str | None
@@ -27,8 +27,8 @@ class Wanted:
         kinds = " or ".join(self.kinds)
         if self.name is not None:
             return f"{kinds} {self.name}"
-        said = ",".join(key if value is None else f"{key}={value}" for key, value in self.labels.items())
-        return f"{kinds} with {said}"
+        label_text = ",".join(key if value is None else f"{key}={value}" for key, value in self.labels.items())
+        return f"{kinds} with {label_text}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class Workload:
         return self.document.get("spec") or {}
 
 
-def labels_of(text: str) -> dict[str, str | None]:
+def parse_label_selector(text: str) -> dict[str, str | None]:
     """``app=oah,process=worker,canary``: equal to a value, or there at all. Raises InvalidRequest."""
     found: dict[str, str | None] = {}
     for each in filter(None, (part.strip() for part in text.split(","))):
@@ -95,33 +95,33 @@ def labels_of(text: str) -> dict[str, str | None]:
     return found
 
 
-def find(cluster: Cluster, wanted: Wanted) -> Workload:
+def find_workload(cluster: KubernetesClient, wanted: WorkloadSelector) -> Workload:
     """Raises Broken when there is none or more than one, Unavailable, Refused."""
-    found = list(_named(cluster, wanted) if wanted.name is not None else _labelled(cluster, wanted))
+    found = list(_find_by_name(cluster, wanted) if wanted.name is not None else _find_by_labels(cluster, wanted))
     if len(found) == 1:
         return found[0]
-    many = ", ".join(f"{each.kind} {each.name}" for each in found)
+    names = ", ".join(f"{each.kind} {each.name}" for each in found)
     raise Broken(
-        f"{wanted} in namespace {cluster.namespace}: {f'more than one: {many}' if found else 'there is none'}",
+        f"{wanted} in namespace {cluster.namespace}: {f'more than one: {names}' if found else 'there is none'}",
         code="workload_ambiguous" if found else "workload_absent",
         hint="OAH_KUBERNETES__KIND and OAH_KUBERNETES__WORKLOAD, or labels of exactly one",
     )
 
 
-def _named(cluster: Cluster, wanted: Wanted) -> list[Workload]:
+def _find_by_name(cluster: KubernetesClient, wanted: WorkloadSelector) -> list[Workload]:
     found = []
     for kind in wanted.kinds:
         try:
-            document = cluster.workload(kind, str(wanted.name))
-        except Absent:
+            document = cluster.get_workload(kind, str(wanted.name))
+        except KubernetesNotFound:
             continue
         found.append(Workload(kind, str(wanted.name), document))
     return found
 
 
-def _labelled(cluster: Cluster, wanted: Wanted) -> list[Workload]:
+def _find_by_labels(cluster: KubernetesClient, wanted: WorkloadSelector) -> list[Workload]:
     return [
         Workload(kind, str(document["metadata"]["name"]), document)
         for kind in wanted.kinds
-        for document in cluster.workloads(kind, wanted.labels)
+        for document in cluster.list_workloads(kind, wanted.labels)
     ]

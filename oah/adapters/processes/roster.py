@@ -19,12 +19,12 @@ from urllib.parse import quote
 
 from oah.errors import Conflict, Unavailable
 
-SUPERVISED = "supervisor.lock"
+SUPERVISOR_LOCK_FILE = "supervisor.lock"
 """Locked for as long as a supervisor lives, whatever ends it."""
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class DesiredWorkers:
     """What the file says. `prefix`: of the names of workers; they are numbered from 1."""
 
     members: tuple[str, ...] = ()
@@ -34,7 +34,7 @@ class Entry:
 
 
 @dataclass(slots=True)
-class Roster:
+class PoolStateFile:
     """Of one pool, below the data directory that controller and supervisor share."""
 
     data_dir: Path
@@ -48,58 +48,60 @@ class Roster:
 
     # --- both sides ---
 
-    def read(self) -> Entry:
+    def read(self) -> DesiredWorkers:
         """Raises Unavailable where there is none."""
-        said = self._document("roster.json")
+        document = self._read_json("roster.json")
         try:
-            return Entry(tuple(said["members"]), int(said["version"]), str(said["prefix"]), said.get("host"))
+            return DesiredWorkers(
+                tuple(document["members"]), int(document["version"]), str(document["prefix"]), document.get("host")
+            )
         except (KeyError, TypeError, ValueError) as error:
             raise Unavailable(f"{self.directory / 'roster.json'} is no roster", code="no_roster") from error
 
     def running(self) -> dict[str, int]:
         """Name → process id of those that the supervisor has, the leaving ones included."""
         try:
-            return {str(name): int(pid) for name, pid in self._document("running.json").items()}
+            return {str(name): int(pid) for name, pid in self._read_json("running.json").items()}
         except (Unavailable, AttributeError, TypeError, ValueError):
             return {}
 
     # --- the controller's side ---
 
-    def supervised(self) -> bool:
+    def has_supervisor(self) -> bool:
         """Whether a supervisor lives."""
-        with self._locked(SUPERVISED, fcntl.LOCK_SH) as free:
+        with self._try_lock(SUPERVISOR_LOCK_FILE, fcntl.LOCK_SH) as free:
             return not free
 
-    def change(self, entry: Entry, members: Sequence[str]) -> None:
+    def update_members(self, entry: DesiredWorkers, members: Sequence[str]) -> None:
         """From what was read to these. Raises Conflict when it has changed meanwhile."""
-        with self._writing():
+        with self._write_lock():
             if self.read().version != entry.version:
                 raise Conflict(f"the roster of pool '{self.pool}' has changed meanwhile", code="roster_changed")
-            self._write_roster(entry, members, version=entry.version + 1)
+            self._write_desired(entry, members, version=entry.version + 1)
 
     # --- the supervisor's side ---
 
-    def supervise(self, count: int, *, prefix: str, host: str) -> Entry:
+    def supervise(self, count: int, *, prefix: str, host: str) -> DesiredWorkers:
         """Become the supervisor, until this process ends; begin with so many. Raises Conflict where there is one."""
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        descriptor = os.open(self.directory / SUPERVISED, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        if not _lock(descriptor, fcntl.LOCK_EX, tries=20):
+        descriptor = os.open(self.directory / SUPERVISOR_LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        if not _try_flock(descriptor, fcntl.LOCK_EX, tries=20):
             os.close(descriptor)
             raise Conflict(
                 f"workers of pool '{self.pool}' are supervised already with this data directory", code="supervised"
             )
         self._held = descriptor
-        with self._writing():
+        with self._write_lock():
             try:
                 version = self.read().version
             except Unavailable:
                 version = 0
             names = [f"{prefix}-{number}" for number in range(1, count + 1)]
-            self.tell_running({})
-            self._write_roster(Entry(prefix=prefix, host=host), names, version=version + 1)
+            self.write_running({})
+            self._write_desired(DesiredWorkers(prefix=prefix, host=host), names, version=version + 1)
         return self.read()
 
-    def tell_running(self, pids: Mapping[str, int]) -> None:
+    def write_running(self, pids: Mapping[str, int]) -> None:
         """Which processes there are now."""
         self._write("running.json", dict(pids))
 
@@ -111,7 +113,7 @@ class Roster:
 
     # --- files ---
 
-    def _document(self, name: str) -> Any:
+    def _read_json(self, name: str) -> Any:
         try:
             return json.loads((self.directory / name).read_bytes())
         except (OSError, ValueError) as error:
@@ -121,37 +123,37 @@ class Roster:
                 hint="`oah up --workers MIN..MAX` or `oah worker supervise`, with the controller's data directory",
             ) from error
 
-    def _write_roster(self, entry: Entry, members: Sequence[str], *, version: int) -> None:
-        said = {"members": list(members), "version": version, "prefix": entry.prefix, "host": entry.host}
-        self._write("roster.json", said)
+    def _write_desired(self, entry: DesiredWorkers, members: Sequence[str], *, version: int) -> None:
+        document = {"members": list(members), "version": version, "prefix": entry.prefix, "host": entry.host}
+        self._write("roster.json", document)
 
     def _write(self, name: str, document: object) -> None:
         path = self.directory / name
-        fresh = path.with_suffix(f".{os.getpid()}")
-        fresh.write_text(json.dumps(document), encoding="utf-8")
-        fresh.replace(path)
+        temp_path = path.with_suffix(f".{os.getpid()}")
+        temp_path.write_text(json.dumps(document), encoding="utf-8")
+        temp_path.replace(path)
 
     @contextlib.contextmanager
-    def _writing(self) -> Iterator[None]:
-        with self._locked("roster.lock", fcntl.LOCK_EX, tries=100) as locked:
+    def _write_lock(self) -> Iterator[None]:
+        with self._try_lock("roster.lock", fcntl.LOCK_EX, tries=100) as locked:
             if not locked:
                 raise Unavailable(f"the roster of pool '{self.pool}' is locked", code="roster_locked")
             yield
 
     @contextlib.contextmanager
-    def _locked(self, name: str, how: int, *, tries: int = 1) -> Iterator[bool]:
+    def _try_lock(self, name: str, how: int, *, tries: int = 1) -> Iterator[bool]:
         try:
             descriptor = os.open(self.directory / name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError:
             yield True  # nobody has ever been here
             return
         try:
-            yield _lock(descriptor, how, tries=tries)
+            yield _try_flock(descriptor, how, tries=tries)
         finally:
             os.close(descriptor)
 
 
-def _lock(descriptor: int, how: int, *, tries: int) -> bool:
+def _try_flock(descriptor: int, how: int, *, tries: int) -> bool:
     for number in range(tries):
         try:
             fcntl.flock(descriptor, how | fcntl.LOCK_NB)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from oah.adapters.processes.roster import Entry, Roster
+from oah.adapters.processes.roster import DesiredWorkers, PoolStateFile
 from oah.errors import Conflict, Unavailable
 from oah.ports.scaling import TargetState
 
@@ -14,19 +14,19 @@ class ProcessTarget:
 
     name = "processes"
 
-    def __init__(self, roster: Roster) -> None:
-        self._roster = roster
+    def __init__(self, state_file: PoolStateFile) -> None:
+        self._state_file = state_file
 
     def read(self) -> TargetState:
         """Raises Unavailable where nobody supervises."""
-        entry = self._roster.read()
-        if not self._roster.supervised():
+        entry = self._state_file.read()
+        if not self._state_file.has_supervisor():
             raise Unavailable(
-                f"whoever supervised the workers of pool '{self._roster.pool}' on this machine has ended",
+                f"whoever supervised the workers of pool '{self._state_file.pool}' on this machine has ended",
                 code="no_supervisor",
                 hint="`oah up --workers MIN..MAX` or `oah worker supervise`, with the controller's data directory",
             )
-        pids = self._roster.running()
+        pids = self._state_file.running()
         members = {name: f"pid {pids[name]}" if name in pids else "starting" for name in entry.members}
         return TargetState(
             size=len(entry.members),
@@ -36,19 +36,19 @@ class ProcessTarget:
             detail={"version": entry.version, "prefix": entry.prefix},
         )
 
-    def choose(self, state: TargetState, idle: Sequence[str], count: int) -> Sequence[str]:
+    def select_for_removal(self, state: TargetState, idle: Sequence[str], count: int) -> Sequence[str]:
         """As it is wished; then the latest."""
-        wanted = [name for name in idle if name in state.members]
-        return [*wanted, *(name for name in reversed(list(state.members)) if name not in wanted)][:count]
+        preferred = [name for name in idle if name in state.members]
+        return [*preferred, *(name for name in reversed(list(state.members)) if name not in preferred)][:count]
 
     def resize(self, state: TargetState, size: int, *, victims: Sequence[str] = ()) -> None:
         """Raises Unavailable: it has changed meanwhile, or more would have to go than are named."""
         members = [name for name in state.members if name not in victims]
         if len(members) > size:
             raise Unavailable("would take workers that are not known to be empty", code="victims_uncertain")
-        entry = Entry(tuple(state.members), state.detail["version"], state.detail["prefix"], state.host)
+        entry = DesiredWorkers(tuple(state.members), state.detail["version"], state.detail["prefix"], state.host)
         # A name is free when its process has ended: it has a directory that only one may use.
-        taken = {*state.members, *self._roster.running()}
+        taken = {*state.members, *self._state_file.running()}
         number = 1
         while len(members) < size:
             name = f"{entry.prefix}-{number}"
@@ -56,7 +56,7 @@ class ProcessTarget:
                 members.append(name)
             number += 1
         try:
-            self._roster.change(entry, members)
+            self._state_file.update_members(entry, members)
         except Conflict as error:
             raise Unavailable(error.message, code=error.code) from error
 

@@ -12,75 +12,75 @@ from pathlib import Path
 
 import oah
 from oah.adapters.pty import scratch
-from oah.adapters.pty.attendant import Attendant
+from oah.adapters.pty.attendant import IdlePump
 from oah.adapters.pty.cpu import cpu_seconds
-from oah.adapters.pty.hearing import Hearing
-from oah.adapters.pty.host import PtyHost
-from oah.adapters.pty.live import Live, Lives
-from oah.adapters.pty.matching import Ended, Matcher
+from oah.adapters.pty.hearing import OutputCollector
+from oah.adapters.pty.host import PtyHostClient
+from oah.adapters.pty.live import LiveView, LiveViewRegistry
+from oah.adapters.pty.matching import Matcher, TerminalEof
 from oah.adapters.pty.process import PtyProcess
 from oah.adapters.pty.recording import HEAD_BYTES, TAIL_BYTES, Recording, RecordingWriter
 from oah.adapters.pty.resume import Conversation
-from oah.adapters.pty.screen import ScreenModel
-from oah.adapters.pty.spawning import FOR_MACHINES
-from oah.adapters.pty.speech import Speech
-from oah.adapters.pty.watch import Watch
-from oah.core.dialogue.housing import limits
-from oah.core.dialogue.limits import Limits
-from oah.core.dialogue.outcome import Facts, judge
+from oah.adapters.pty.screen import ScreenEmulator
+from oah.adapters.pty.spawning import NONINTERACTIVE_ENV
+from oah.adapters.pty.speech import SteeringQueue
+from oah.adapters.pty.watch import TurnMonitor
+from oah.core.dialogue.housing import parse_resource_limits
+from oah.core.dialogue.limits import TurnTimeouts
+from oah.core.dialogue.outcome import TurnFacts, determine_outcome
 from oah.core.dialogue.profile import Profile
 from oah.core.model.artifact import output_key, recording_key
 from oah.core.model.ids import SessionId
 from oah.errors import AgentError, Broken, Conflict, Unavailable
 from oah.ports.agent import AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
 from oah.ports.blobs import Blobs
-from oah.ports.commands import Delivery
-from oah.ports.opening import Opening
+from oah.ports.commands import InputDelivery
+from oah.ports.opening import ResumeInfo
 from oah.ports.terminal import ExitCause, SpawnSpec
 
 DRAIN_SECONDS = 2.0
 """How long after an exit the rest of its output is read."""
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-_TYPED_RECORDED = 65536
+_MAX_RECORDED_INPUT = 65536
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class DriverContext:
     """What every agent of a worker uses. `scratch_root`: a directory that only this worker uses."""
 
-    host: PtyHost
+    host: PtyHostClient
     blobs: Blobs
     writer: RecordingWriter
     scratch_root: Path
     path: str = DEFAULT_PATH
     head_bytes: int = HEAD_BYTES
     tail_bytes: int = TAIL_BYTES
-    attendant: Attendant = field(default_factory=Attendant)
-    lives: Lives = field(default_factory=Lives)
+    attendant: IdlePump = field(default_factory=IdlePump)
+    lives: LiveViewRegistry = field(default_factory=LiveViewRegistry)
 
 
 class PtyAgent:
     """One agent's directory, recording and end. Subclasses drive its turns."""
 
-    model: ScreenModel | None = None
+    model: ScreenEmulator | None = None
     """Its screen, where somebody draws it all the time."""
-    live: Live | None = None
+    live_view: LiveView | None = None
 
-    def __init__(self, spec: AgentSpec, profile: Profile, around: Surroundings) -> None:
-        self.spec, self.profile, self.around = spec, profile, around
+    def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
+        self.spec, self.profile, self.context = spec, profile, context
         self.nonce = secrets.token_hex(8)
-        self.scratch = around.scratch_root / self.nonce
+        self.scratch = context.scratch_root / self.nonce
         self.process: PtyProcess | None = None
         self.recording: Recording | None = None
         self._run, self._attempt = spec.run_id, spec.attempt
         self._closed = False
         self._dropped = 0
-        self._goes_on = False
-        self.speech = Speech()
+        self._attempt_continues = False
+        self.steering = SteeringQueue()
         self.conversation = Conversation(spec, profile.tables, source=profile.source)
 
     @property
-    def opening(self) -> Opening:
+    def resume_info(self) -> ResumeInfo:
         """See ports.agent.Agent."""
         return self.conversation.opening
 
@@ -89,7 +89,7 @@ class PtyAgent:
         return self.spec.agent_id
 
     @property
-    def running(self) -> PtyProcess:
+    def started_process(self) -> PtyProcess:
         """The process, once there is one."""
         if self.process is None:
             raise Broken(f"agent {self.agent_id} was never started")
@@ -100,15 +100,15 @@ class PtyAgent:
     def prepare(self) -> None:
         """Home and scratch directory. Raises AgentError `spawn_failed`."""
         try:
-            scratch.make(self.spec, self.scratch)
-            self.place("boot", self.profile.boot)
+            scratch.create_directories(self.spec, self.scratch)
+            self.write_scratch_file("boot", self.profile.boot)
         except (OSError, AgentError) as error:
-            self.discard()
+            self.remove_scratch()
             raise AgentError(f"no directory for the agent: {error}", code="spawn_failed") from error
 
-    def place(self, name: str, text: str) -> None:
+    def write_scratch_file(self, name: str, text: str) -> None:
         """A file in the scratch directory, readable by the agent only. Raises AgentError `scratch_unwritable`."""
-        scratch.write(self.scratch / name, text, uid=self.spec.uid)
+        scratch.write_private_file(self.scratch / name, text, uid=self.spec.uid)
 
     def spawn(self, argv: tuple[str, ...], own: Mapping[str, str] | None = None) -> PtyProcess:
         """Start it, recorded from the first byte. `own`: the environment of the run that it is started for."""
@@ -119,22 +119,22 @@ class PtyAgent:
             "{package}": str(Path(oah.__file__).parent),
         }
         env = {
-            "PATH": self.around.path,
+            "PATH": self.context.path,
             "HOME": spec.home,
             "LANG": "C.UTF-8",
             "TERM": "xterm-256color",
             "SHELL": "/bin/sh",
             "OAH_SCRATCH": str(self.scratch),
             "OAH_NONCE": self.nonce,
-            **FOR_MACHINES,
-            **{name: _filled(value, values) for name, value in profile.env.items()},
+            **NONINTERACTIVE_ENV,
+            **{name: _expand_placeholders(value, values) for name, value in profile.env.items()},
             **spec.env,
             **(own or {}),
         }
-        process = self.around.host.spawn(
+        process = self.context.host.spawn(
             SpawnSpec(
                 agent_id=spec.agent_id,
-                argv=tuple(_filled(part, values) if part in profile.argv else part for part in argv),
+                argv=tuple(_expand_placeholders(part, values) if part in profile.argv else part for part in argv),
                 env=env,
                 cwd=spec.cwd,
                 session_id=spec.session_id,
@@ -146,11 +146,11 @@ class PtyAgent:
                 cols=profile.cols,
                 uid=spec.uid,
                 gid=spec.gid,
-                limits=limits(profile.tables),
+                limits=parse_resource_limits(profile.tables),
             )
         )
         self.process = process
-        self.live = Live(
+        self.live_view = LiveView(
             SessionId(spec.session_id),
             process.terminal,
             self,
@@ -159,9 +159,9 @@ class PtyAgent:
             columns=profile.cols,
         )
         if self.recording is not None:
-            process.terminal.record(self.recording)
-            self.live.bound(self._run, self._attempt)
-        self.around.lives.add(self.live)
+            process.terminal.set_output_sink(self.recording)
+            self.live_view.bind_run(self._run, self._attempt)
+        self.context.lives.add(self.live_view)
         return process
 
     # -- recording --------------------------------------------------------------------------------------------------
@@ -177,32 +177,32 @@ class PtyAgent:
     def begin_recording(self) -> None:
         """A recording for the bound attempt."""
         recording = Recording(
-            self.around.blobs,
+            self.context.blobs,
             recording_key(self._run, self._attempt),
             cols=self.profile.cols,
             rows=self.profile.rows,
             title=f"{self.profile.name}: run {self._run}, attempt {self._attempt}",
-            head_bytes=self.around.head_bytes,
-            tail_bytes=self.around.tail_bytes,
+            head_bytes=self.context.head_bytes,
+            tail_bytes=self.context.tail_bytes,
         )
         self.recording = recording
-        self.around.writer.add(recording)
+        self.context.writer.add(recording)
         if self.process is not None:
-            self.process.terminal.record(recording)
-        if self.live is not None:
-            self.live.bound(self._run, self._attempt)
+            self.process.terminal.set_output_sink(recording)
+        if self.live_view is not None:
+            self.live_view.bind_run(self._run, self._attempt)
 
-    def place_run_env(self, own: Mapping[str, str]) -> None:
+    def write_run_env(self, own: Mapping[str, str]) -> None:
         """The run's own environment, for a program that stays from run to run: NAME=VALUE, a line each."""
         lines = (f"{name}={value}\n" for name, value in own.items() if "\n" not in value)
-        self.place("run.env", "".join(lines))
+        self.write_scratch_file("run.env", "".join(lines))
 
-    def note_input(self, text: str) -> None:
+    def record_input(self, text: str) -> None:
         """The run's input as a chapter and as typed text."""
         if self.recording is not None:
             first = text.strip().splitlines()[0][:80] if text.strip() else "(empty)"
             self.recording.mark(f"run {self._run}: {first}")
-            self.recording.typed(text[:_TYPED_RECORDED])
+            self.recording.record_input(text[:_MAX_RECORDED_INPUT])
 
     def finish_recording(self) -> str | None:
         """Its blob's key; None when there is none or nothing could be stored."""
@@ -210,61 +210,61 @@ class PtyAgent:
         if recording is None:
             return None
         if self.process is not None:
-            self.process.terminal.record(None)
-        if self.live is not None:
-            self.live.bound(None, 0)
-        return self.around.writer.finish(recording)
+            self.process.terminal.set_output_sink(None)
+        if self.live_view is not None:
+            self.live_view.bind_run(None, 0)
+        return self.context.writer.finish(recording)
 
-    def finish(self) -> str | None:
+    def finish_attempt(self) -> str | None:
         """See ports.agent.Agent."""
         return self.finish_recording()
 
     # -- the end of a turn ------------------------------------------------------------------------------------------
 
-    def watch(self, process: PtyProcess, request: TurnRequest, control: TurnControl) -> Watch:
+    def create_monitor(self, process: PtyProcess, request: TurnRequest, control: TurnControl) -> TurnMonitor:
         """Over a turn that begins now."""
-        self._goes_on = request.goes_on
+        self._attempt_continues = request.goes_on
         profile = self.profile
-        return Watch(
-            self.around.host,
+        return TurnMonitor(
+            self.context.host,
             process,
             request,
             control,
             key=profile.interrupt_key,
             again=profile.interrupt_again,
-            limits=Limits(run=request.timeout, deadline=request.deadline_in, idle=request.idle or profile.idle),
+            limits=TurnTimeouts(run=request.timeout, deadline=request.deadline_in, idle=request.idle or profile.idle),
             cpu_seconds=(lambda: cpu_seconds(process.tree)) if profile.cpu_is_progress else None,
         )
 
-    def hearing(self, request: TurnRequest, control: TurnControl, watch: Watch) -> Hearing:
+    def create_collector(self, request: TurnRequest, control: TurnControl, watch: TurnMonitor) -> OutputCollector:
         """A listener for this attempt."""
         key = output_key(request.run_id, request.attempt)
 
-        def heard(text: str) -> None:
-            watch.heard(text)
-            self.speech.heard(text)
+        def on_text(text: str) -> None:
+            watch.observe_output(text)
+            self.steering.observe_output(text)
 
-        return Hearing(control.on_output, self.around.blobs, key, heard=heard)
+        return OutputCollector(control.on_output, self.context.blobs, key, heard=on_text)
 
     def drain(self, matcher: Matcher) -> None:
         """After the exit: what was still on its way, up to the terminal's end."""
         end = time.monotonic() + DRAIN_SECONDS
         while time.monotonic() < end:
-            if isinstance(matcher.look([]), Ended):
+            if isinstance(matcher.expect([]), TerminalEof):
                 return
 
-    def conclude(self, watch: Watch, hearing: Hearing, facts: Facts) -> TurnResult:
+    def finish_turn(self, watch: TurnMonitor, collector: OutputCollector, facts: TurnFacts) -> TurnResult:
         """The result from what was seen. Raises LeaseError `fenced`."""
         process = self.process
-        notice = process.exited() if process is not None else None
-        outcome = judge(facts, failed_code=self.profile.failed_code)
-        recording = None if self._goes_on and outcome.keep_warm else self.finish_recording()
-        output, blob = hearing.finish()
-        watch.refuse_fenced()
-        dropped = self._dropped_since(process)
+        notice = process.poll() if process is not None else None
+        outcome = determine_outcome(facts, failed_code=self.profile.failed_code)
+        recording = None if self._attempt_continues and outcome.keep_warm else self.finish_recording()
+        output, blob = collector.finish()
+        watch.raise_if_fenced()
+        dropped = self._take_dropped_count(process)
         empty = bool(process is not None and process.empty) and notice is not None
         if empty:
-            self.leave()
+            self.release_resources()
         return TurnResult(
             status=TurnStatus(outcome.verdict.value),
             output=output,
@@ -276,22 +276,22 @@ class PtyAgent:
             tree_empty=empty,
             recording=recording,
             dropped_bytes=dropped,
-            session_ref=self.conversation.current(self.shown),
+            session_ref=self.conversation.update_ref(self.resume_hint_text),
         )
 
-    def shown(self) -> str:
+    def resume_hint_text(self) -> str:
         """What is to be seen of the program, where that may tell how its conversation is called."""
         return ""
 
-    def _dropped_since(self, process: PtyProcess | None) -> int:
+    def _take_dropped_count(self, process: PtyProcess | None) -> int:
         """Bytes dropped since the last turn."""
         before, self._dropped = self._dropped, process.terminal.dropped if process is not None else 0
         return self._dropped - before
 
-    def facts(self, watch: Watch, *, status: int | None = None, message: str = "") -> Facts:
+    def collect_facts(self, watch: TurnMonitor, *, status: int | None = None, message: str = "") -> TurnFacts:
         """What is known now."""
-        notice = self.process.exited() if self.process is not None else None
-        return Facts(
+        notice = self.process.poll() if self.process is not None else None
+        return TurnFacts(
             timed_out=watch.timed_out,
             cancelled=watch.cancelled,
             signalled=watch.signalled,
@@ -304,12 +304,12 @@ class PtyAgent:
             empty=watch.empty,
         )
 
-    def failed(self, error: AgentError | Unavailable) -> TurnResult:
+    def fail_turn(self, error: AgentError | Unavailable) -> TurnResult:
         """A turn that could not begin."""
-        empty = self.process is None or self.around.host.kill(self.agent_id)
+        empty = self.process is None or self.context.host.kill(self.agent_id)
         recording = self.finish_recording()
         if empty:
-            self.leave()
+            self.release_resources()
         return TurnResult(
             status=TurnStatus.FAILED,
             error_code=error.code if empty else "agent_unkillable",
@@ -322,48 +322,48 @@ class PtyAgent:
         """See ports.agent.Agent. What has no screen asks nobody."""
         raise Conflict("no turn of this agent waits", code="not_waiting")
 
-    def asks(self) -> bool:
+    def has_pending_question(self) -> bool:
         """See ports.agent.Agent."""
         return True
 
-    def say(self, text: str, timeout: timedelta, *, asked_for: bool = False) -> Delivery:
+    def steer(self, text: str, timeout: timedelta, *, asked_for: bool = False) -> InputDelivery:
         """See ports.agent.Agent."""
-        return self.speech.say(text, timeout) if self.profile.steer or asked_for else Delivery.UNSUPPORTED
+        return self.steering.send(text, timeout) if self.profile.steer or asked_for else InputDelivery.UNSUPPORTED
 
     # -- life -------------------------------------------------------------------------------------------------------
 
     def resize(self, *, rows: int, columns: int) -> None:
         """Another size for program and recording."""
-        self.running.terminal.resize(rows=rows, cols=columns)
+        self.started_process.terminal.resize(rows=rows, cols=columns)
         if self.recording is not None:
-            self.recording.resized(rows=rows, cols=columns)
+            self.recording.record_resize(rows=rows, cols=columns)
 
-    def alive(self) -> bool:
+    def is_alive(self) -> bool:
         """See ports.agent.Agent."""
-        return self.process is not None and self.process.exited() is None and not self._closed
+        return self.process is not None and self.process.poll() is None and not self._closed
 
     def close(self, grace: timedelta) -> bool:
         """See ports.agent.Agent."""
         process = self.process
         empty = True
         if process is not None:
-            if self.alive() and grace > timedelta(0) and self.profile.quit:
-                self.ask_to_leave(process, grace)
-            empty = self.around.host.kill(self.agent_id)
+            if self.is_alive() and grace > timedelta(0) and self.profile.quit:
+                self.request_quit(process, grace)
+            empty = self.context.host.kill(self.agent_id)
         self.finish_recording()
-        self.leave()
+        self.release_resources()
         return empty
 
-    def leave(self) -> None:
+    def release_resources(self) -> None:
         """Give back terminal and scratch directory: nothing of the agent is left, or nothing can be done about it."""
         self._closed = True
         if self.process is not None:
             self.process.terminal.close()
-        if self.live is not None:
-            self.around.lives.remove(self.live)
-        self.discard()
+        if self.live_view is not None:
+            self.context.lives.remove(self.live_view)
+        self.remove_scratch()
 
-    def ask_to_leave(self, process: PtyProcess, grace: timedelta) -> None:
+    def request_quit(self, process: PtyProcess, grace: timedelta) -> None:
         """Type what makes it leave, and wait for that."""
         try:
             process.terminal.write(self.profile.quit.encode() + b"\n", timedelta(seconds=1))
@@ -371,12 +371,12 @@ class PtyAgent:
             return
         process.wait(grace)
 
-    def discard(self) -> None:
+    def remove_scratch(self) -> None:
         """Remove the scratch directory."""
-        scratch.discard(self.scratch)
+        scratch.remove_scratch_dir(self.scratch)
 
 
-def _filled(text: str, values: Mapping[str, str]) -> str:
+def _expand_placeholders(text: str, values: Mapping[str, str]) -> str:
     for name, value in values.items():
         text = text.replace(name, value)
     return text

@@ -6,12 +6,12 @@ import json
 from datetime import timedelta
 
 from oah.adapters.pty.agents import PtyAgent
-from oah.adapters.pty.matching import SLICE_SECONDS, Ended, Matcher
-from oah.core.dialogue.marker import input_fault
+from oah.adapters.pty.matching import SLICE_SECONDS, Matcher, TerminalEof
+from oah.core.dialogue.marker import find_input_error
 from oah.errors import AgentError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, TurnControl, TurnRequest, TurnResult, TurnStatus
 
-_ARGUMENT_BYTES = 100_000
+_MAX_ARGUMENT_BYTES = 100_000
 """Longer inputs go through a file: Linux takes 128 KiB per argument."""
 _SHELLS = ("sh", "bash", "dash", "/bin/sh", "/bin/bash")
 
@@ -29,53 +29,53 @@ class CommandAgent(PtyAgent):
         self.prepare()
         self.begin_recording()
 
-    def turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
+    def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         """See ports.agent.Agent."""
-        fault = input_fault(request.input, limit=MAX_RESULT_BYTES)
+        fault = find_input_error(request.input, limit=MAX_RESULT_BYTES)
         if fault is not None:
-            return self.failed(AgentError(fault[1], code=fault[0]))
+            return self.fail_turn(AgentError(fault[1], code=fault[0]))
         if control.cancel_requested():
             recording = self.finish_recording()
-            self.leave()
+            self.release_resources()
             return TurnResult(status=TurnStatus.CANCELLED, tree_empty=True, recording=recording)
-        self.note_input(request.input)
+        self.record_input(request.input)
         try:
-            self.place("input", request.input)
-            process = self.spawn(self._command(request.input), request.env)
+            self.write_scratch_file("input", request.input)
+            process = self.spawn(self._build_argv(request.input), request.env)
         except (AgentError, Unavailable) as error:
-            return self.failed(error)
-        watch = self.watch(process, request, control)
-        hearing = self.hearing(request, control, watch)
+            return self.fail_turn(error)
+        monitor = self.create_monitor(process, request, control)
+        collector = self.create_collector(request, control, monitor)
         matcher = Matcher(process.terminal)
-        matcher.listen(hearing)
-        self.speech.begin()
-        while not watch.over():
-            if isinstance(matcher.look([]), Ended):
+        matcher.set_listener(collector)
+        self.steering.begin()
+        while not monitor.poll_finished():
+            if isinstance(matcher.expect([]), TerminalEof):
                 process.wait(timedelta(seconds=SLICE_SECONDS))
-            hearing.tick()
-            self.speech.step(process.terminal)
+            collector.tick()
+            self.steering.write_pending(process.terminal)
         self.drain(matcher)
-        self.speech.end()
-        return self.conclude(watch, hearing, self.facts(watch))
+        self.steering.end()
+        return self.finish_turn(monitor, collector, self.collect_facts(monitor))
 
-    def _command(self, text: str) -> tuple[str, ...]:
+    def _build_argv(self, text: str) -> tuple[str, ...]:
         argv = self.profile.argv
         is_shell = argv[0] in _SHELLS and argv[-2:] == ("-c", "{input}")
-        if is_shell and (words := _words(text)):
-            return words
-        if is_shell and len(text.encode()) > _ARGUMENT_BYTES:
+        if is_shell and (arguments := _parse_json_argv(text)):
+            return arguments
+        if is_shell and len(text.encode()) > _MAX_ARGUMENT_BYTES:
             text = '. "$OAH_SCRATCH/input"'
         return tuple(part.replace("{input}", text) if "{input}" in part else part for part in argv)
 
 
-def _words(text: str) -> tuple[str, ...]:
+def _parse_json_argv(text: str) -> tuple[str, ...]:
     """The command when the input is a JSON list of strings, else nothing."""
     if not text.lstrip().startswith("["):
         return ()
     try:
-        words = json.loads(text)
+        arguments = json.loads(text)
     except ValueError:
         return ()
-    if not isinstance(words, list) or not words or not all(isinstance(word, str) for word in words):
+    if not isinstance(arguments, list) or not arguments or not all(isinstance(word, str) for word in arguments):
         return ()
-    return tuple(words)
+    return tuple(arguments)

@@ -20,7 +20,7 @@ from typing import Any
 
 import oah
 from oah.adapters.pty.hostside.pidfd import open_pidfd_if_supported
-from oah.adapters.pty.terminal import Reader
+from oah.adapters.pty.terminal import TerminalReader
 from oah.errors import AgentError, Unavailable
 
 MAX_REQUEST = 262144
@@ -29,9 +29,11 @@ MAX_STRING = 131072
 """Bytes of one argument or environment entry: Linux's MAX_ARG_STRLEN."""
 READY_SECONDS = 10.0
 SEND_SECONDS = 2.0
-_MAX_ANSWER = 65536
-Answer = Callable[[tuple[Any, ...], list[int]], Any]
-_START = "import sys; sys.path.append(sys.argv[1]); from oah.adapters.pty.hostside.main import main; main(sys.argv[2:])"
+_MAX_REPLY_BYTES = 65536
+ReplyHandler = Callable[[tuple[Any, ...], list[int]], Any]
+_BOOTSTRAP_CODE = (
+    "import sys; sys.path.append(sys.argv[1]); from oah.adapters.pty.hostside.main import main; main(sys.argv[2:])"
+)
 
 
 class Connection:
@@ -42,18 +44,18 @@ class Connection:
         *,
         margin_seconds: float,
         deadman_enabled: bool,
-        reader: Reader,
+        reader: TerminalReader,
         on_message: Callable[[tuple[Any, ...]], None],
         on_gone: Callable[[Connection, str], None],
     ) -> None:
         self._reader = reader
         self._on_message = on_message
         self._on_gone = on_gone
-        self._numbers = itertools.count(1)
+        self._request_ids = itertools.count(1)
         self._lock = threading.Lock()
-        self._pending: dict[int, tuple[Future[Any], Answer]] = {}
+        self._pending: dict[int, tuple[Future[Any], ReplyHandler]] = {}
         self._sent: dict[int, float] = {}
-        self._gone: str | None = None
+        self._lost_reason: str | None = None
         self.acknowledged = boottime()
         self.opened = False
         self.recovered = threading.Event()
@@ -68,14 +70,14 @@ class Connection:
 
     @property
     def gone(self) -> bool:
-        return self._gone is not None
+        return self._lost_reason is not None
 
     def open(self) -> None:
         """Wait until the host is ready, then let the reader thread hear it. Raises Unavailable."""
         poller = select.poll()
         poller.register(self._socket, select.POLLIN)
         if not poller.poll(READY_SECONDS * 1000) or self._receive() is None:
-            self._gone = "the PTY host did not start"
+            self._lost_reason = "the PTY host did not start"
             self.destroy()
             raise Unavailable(
                 f"the PTY host did not start (exit status {self._process.returncode})",
@@ -84,16 +86,16 @@ class Connection:
             )
         self.acknowledged = boottime()
         self.opened = True
-        self._reader.watch(self._socket.fileno(), self._hear)
+        self._reader.watch(self._socket.fileno(), self._read_messages)
         if self._pidfd >= 0:
-            self._reader.watch(self._pidfd, lambda: self.give_up("the PTY host ended"))
+            self._reader.watch(self._pidfd, lambda: self.mark_lost("the PTY host ended"))
 
-    def give_up(self, reason: str) -> None:
+    def mark_lost(self, reason: str) -> None:
         """This host is lost. Its answers are heard no more; whoever waits is told."""
         with self._lock:
-            if self._gone is not None:
+            if self._lost_reason is not None:
                 return
-            self._gone = reason
+            self._lost_reason = reason
             waiting, self._pending = [future for future, _ in self._pending.values()], {}
         self._reader.unwatch(self._socket.fileno())
         self._reader.unwatch(self._pidfd)
@@ -121,24 +123,24 @@ class Connection:
 
     # -- sending ----------------------------------------------------------------------------------------------------
 
-    def ask(self, answer: Answer, kind: str, *arguments: Any) -> Future[Any]:
+    def request(self, answer: ReplyHandler, kind: str, *arguments: Any) -> Future[Any]:
         """Send something that is answered by number. `answer` makes the result of the answer, in the reader thread,
         before any later message is heard. Raises Unavailable `host_lost`, AgentError `spawn_too_large`."""
-        number = next(self._numbers)
+        request_id = next(self._request_ids)
         future: Future[Any] = Future()
         with self._lock:
-            if self._gone is not None:
-                raise Unavailable(self._gone, code="host_lost")
-            self._pending[number] = future, answer
+            if self._lost_reason is not None:
+                raise Unavailable(self._lost_reason, code="host_lost")
+            self._pending[request_id] = future, answer
         try:
-            self.tell(kind, number, *arguments)
+            self.send(kind, request_id, *arguments)
         except BaseException:
             with self._lock:
-                self._pending.pop(number, None)
+                self._pending.pop(request_id, None)
             raise
         return future
 
-    def tell(self, kind: str, *arguments: Any) -> None:
+    def send(self, kind: str, *arguments: Any) -> None:
         """Send, waiting at most two seconds for a host that does not read. Raises Unavailable `host_lost`."""
         data = marshal.dumps((kind, *arguments))
         if len(data) > MAX_REQUEST:
@@ -152,19 +154,21 @@ class Connection:
             poller.register(self._socket, select.POLLOUT)
             poller.poll(left * 1000)
 
-    def report(self, kind: str, argument: float | Mapping[str, float]) -> None:
+    def send_best_effort(self, kind: str, argument: float | Mapping[str, float]) -> None:
         """Send a deadline or mark; dropped when the host does not read (the next one comes a period later)."""
-        number = next(self._numbers)
+        request_id = next(self._request_ids)
         with self._lock:
-            self._sent[number] = boottime()
+            self._sent[request_id] = boottime()
             while len(self._sent) > 1000:
                 del self._sent[next(iter(self._sent))]
         with contextlib.suppress(Unavailable):
-            self._try_send(marshal.dumps((kind, number, argument if isinstance(argument, float) else dict(argument))))
+            self._try_send(
+                marshal.dumps((kind, request_id, argument if isinstance(argument, float) else dict(argument)))
+            )
 
     def _try_send(self, data: bytes) -> bool:
-        if self._gone is not None:
-            raise Unavailable(self._gone, code="host_lost")
+        if self._lost_reason is not None:
+            raise Unavailable(self._lost_reason, code="host_lost")
         try:
             self._socket.send(data)
         except BlockingIOError:
@@ -175,23 +179,25 @@ class Connection:
 
     # -- hearing ----------------------------------------------------------------------------------------------------
 
-    def _hear(self) -> None:
+    def _read_messages(self) -> None:
         for _ in range(64):
-            if self._gone is not None:
+            if self._lost_reason is not None:
                 return
             received = self._receive()
             if received is None:
-                self.give_up("the PTY host closed its connection")
+                self.mark_lost("the PTY host closed its connection")
                 return
             message, fds = received
             if not message:
                 return
-            self._sort(message, fds)
+            self._dispatch(message, fds)
 
     def _receive(self) -> tuple[tuple[Any, ...], list[int]] | None:
         """One message with its descriptors; an empty one when there is none now; None at the end."""
         try:
-            data, ancillary, _, _ = self._socket.recvmsg(_MAX_ANSWER, socket.CMSG_SPACE(16), socket.MSG_CMSG_CLOEXEC)
+            data, ancillary, _, _ = self._socket.recvmsg(
+                _MAX_REPLY_BYTES, socket.CMSG_SPACE(16), socket.MSG_CMSG_CLOEXEC
+            )
         except BlockingIOError:
             return (), []
         except OSError:
@@ -202,27 +208,27 @@ class Connection:
                 fds.frombytes(payload[: len(payload) - len(payload) % fds.itemsize])
         return (marshal.loads(data), list(fds)) if data else None
 
-    def _sort(self, message: tuple[Any, ...], fds: list[int]) -> None:
+    def _dispatch(self, message: tuple[Any, ...], fds: list[int]) -> None:
         match message:
-            case ("ack", number):
+            case ("ack", request_id):
                 with self._lock:
-                    sent = self._sent.pop(number, None)
+                    sent = self._sent.pop(request_id, None)
                 if sent is not None:
                     self.acknowledged = max(self.acknowledged, sent)
-            case ("spawned" | "refused" | "signalled", number, *_):
-                self._answered(number, message, fds)
+            case ("spawned" | "refused" | "signalled", request_id, *_):
+                self._resolve_request(request_id, message, fds)
             case _:
                 self._on_message(message)
 
-    def _answered(self, number: int, message: tuple[Any, ...], fds: list[int]) -> None:
+    def _resolve_request(self, number: int, message: tuple[Any, ...], fds: list[int]) -> None:
         with self._lock:
-            future, answer = self._pending.pop(number, (None, None))
-        if future is None or answer is None:
+            future, on_reply = self._pending.pop(number, (None, None))
+        if future is None or on_reply is None:
             for fd in fds:
                 os.close(fd)
             return
         try:
-            future.set_result(answer(message, fds))
+            future.set_result(on_reply(message, fds))
         except Exception as error:  # noqa: BLE001 - it belongs to the thread that asked
             future.set_exception(error)
 
@@ -233,17 +239,17 @@ def boottime() -> float:
 
 
 def _launch(*, margin_seconds: float, deadman_enabled: bool) -> tuple[subprocess.Popen[bytes], socket.socket]:
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    with theirs:
-        for end in (ours, theirs):
+    worker_socket, host_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with host_socket:
+        for end in (worker_socket, host_socket):
             end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * MAX_REQUEST)
-        fd = theirs.fileno()
+        fd = host_socket.fileno()
         interpreter = os.path.realpath(sys.executable)
         root = str(Path(oah.__file__).resolve().parent.parent)
         switch = "on" if deadman_enabled else "off"
         arguments = [str(fd), str(os.getpid()), f"{margin_seconds:.6f}", switch]
         process = subprocess.Popen(
-            [interpreter, "-I", "-S", "-c", _START, root, *arguments],
+            [interpreter, "-I", "-S", "-c", _BOOTSTRAP_CODE, root, *arguments],
             pass_fds=[fd],
             cwd="/",
             env={} if deadman_enabled else {"OAH_TESTING_DEADMAN_OFF": os.environ.get("OAH_TESTING_DEADMAN_OFF", "")},
@@ -251,5 +257,5 @@ def _launch(*, margin_seconds: float, deadman_enabled: bool) -> tuple[subprocess
             stdout=subprocess.DEVNULL,
             stderr=None,  # ours: what a dying host has to say belongs into the worker's log
         )
-    ours.settimeout(0)
-    return process, ours
+    worker_socket.settimeout(0)
+    return process, worker_socket

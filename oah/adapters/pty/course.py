@@ -10,378 +10,391 @@ from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
 
-from oah.adapters.pty.asked import AskedQuestion
-from oah.adapters.pty.giving import clear, give, slow_down
-from oah.adapters.pty.hearing import PROGRESS_SECONDS, Hearing
-from oah.adapters.pty.screen_terminal import SLICE, ScreenTerminal
-from oah.adapters.pty.speech import Said, Speech
-from oah.adapters.pty.watch import Watch
+from oah.adapters.pty.asked import PendingQuestion
+from oah.adapters.pty.giving import clear_composer, submit_text, wait_for_backoff
+from oah.adapters.pty.hearing import PROGRESS_SECONDS, OutputCollector
+from oah.adapters.pty.screen_terminal import PUMP_INTERVAL, ScreenTerminal
+from oah.adapters.pty.speech import SteeringMessage, SteeringQueue
+from oah.adapters.pty.watch import TurnMonitor
 from oah.core.dialogue import injection, turn
-from oah.core.dialogue.keys import Typing, typing
-from oah.core.dialogue.live import GrowingReply
-from oah.core.dialogue.place import Place, place
+from oah.core.dialogue.keys import AnswerKeys, build_answer_keys
+from oah.core.dialogue.live import PartialReply
+from oah.core.dialogue.place import InputReadiness, check_input_readiness
 from oah.core.dialogue.progress import ScreenProgress
-from oah.core.dialogue.reading import Condition, Dialog, Reading, read, unknown
-from oah.core.dialogue.reply import CUT, is_cut, reply
+from oah.core.dialogue.reading import Dialog, ScreenClassification, ScreenState, build_unknown_question, classify_screen
+from oah.core.dialogue.reply import TRUNCATION_NOTICE, extract_reply, is_reply_truncated
 from oah.core.dialogue.screen import Screen
-from oah.core.model.delivery import Outcome
+from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import Question
-from oah.core.policy.throttle import Throttle, after
+from oah.core.policy.throttle import InputBackoff, update_backoff
 from oah.errors import AgentError, InvalidRequest
 from oah.ports.agent import TurnControl, TurnRequest
-from oah.ports.commands import Delivery
+from oah.ports.commands import InputDelivery
 
-AUTO_ANSWERS = 100
+MAX_AUTO_ANSWERS = 100
 """Questions of one turn that a policy answers; more are for a person."""
 
-_ASKS = (Place.ASKS, Place.BLOCKED, Place.UNKNOWN)
+_DIALOG_STATES = (InputReadiness.ASKS, InputReadiness.BLOCKED, InputReadiness.UNKNOWN)
 _KEY_PAUSE = timedelta(seconds=0.1)
 
 
-class Refused(AgentError):
+class InputRefused(AgentError):
     """The text was not given: nothing was typed, the program is as it was."""
 
 
-class Course:
+class ScreenTurn:
     """`go`, and after a question `answer` and `go` again. Used by one thread at a time."""
 
     def __init__(
         self,
         screen: ScreenTerminal,
         request: TurnRequest,
-        hearing: Hearing,
-        speech: Speech,
-        throttle: Throttle,
+        collector: OutputCollector,
+        steering: SteeringQueue,
+        throttle: InputBackoff,
         *,
         recorded: Callable[[str, str], str | None] = lambda text, shown: None,
     ) -> None:
         """`recorded`: our text and the end of its reply → all of it, by the program's own record."""
         self.screen = screen
         self.request = request
-        self.hearing = hearing
+        self.collector = collector
         self.throttle = throttle
-        self.delivery: Outcome | None = None
-        self.over = False
+        self.delivery: InjectionOutcome | None = None
+        self.completed = False
         """The program waits for its next text."""
-        self.cut = False
+        self.truncated = False
         """Of the reply only the end could be read."""
-        self._recorded = recorded
-        self._speech = speech
-        self._asked = AskedQuestion(screen)
-        self._state = turn.Turn(time.monotonic())
-        self._mark = 0
+        self._read_recorded_reply = recorded
+        self._steering = steering
+        self._pending_question = PendingQuestion(screen)
+        self._state = turn.TurnState(time.monotonic())
+        self._input_line = 0
         self._text = ""
-        self._before = ""
-        self._growing = GrowingReply()
-        self._moves = ScreenProgress()
-        self._latest = ""
+        self._previous_reply = ""
+        self._partial_reply = PartialReply()
+        self._screen_progress = ScreenProgress()
+        self._latest_reply = ""
         self._shown_at = 0.0
-        self._auto = 0
+        self._auto_answers = 0
 
     @property
     def question(self) -> Question | None:
         """What somebody is asked."""
-        return self._asked.question
+        return self._pending_question.question
 
-    def begin(self, watch: Watch, control: TurnControl) -> None:
+    def begin(self, watch: TurnMonitor, control: TurnControl) -> None:
         """Who watches over it from now on."""
-        self.watch, self.control = watch, control
-        self.hearing.goes_to(control.on_output)
+        self.monitor, self.control = watch, control
+        self.collector.set_progress_callback(control.on_output)
 
-    def go(self) -> Question | None:
+    def run(self) -> Question | None:
         """Until it asks somebody, or the turn is over (None). Raises Refused, AgentError."""
-        self._asked.question = None
+        self._pending_question.question = None
         if self.delivery is None:
-            asked = self._give()
-            if asked is not None or self.delivery is None:
-                return asked
-        self._speech.begin()
-        return self._follow()
+            question = self._submit_when_ready()
+            if question is not None or self.delivery is None:
+                return question
+        self._steering.begin()
+        return self._follow_reply()
 
     # -- before the text --------------------------------------------------------------------------------------------
 
-    def _give(self) -> Question | None:
-        slow_down(self.screen, self.throttle, self._stopped)
+    def _submit_when_ready(self) -> Question | None:
+        wait_for_backoff(self.screen, self.throttle, self._should_stop)
         begun = time.monotonic()
         while True:
-            asked = self._find_place()
-            if asked is not None or self._stopped():
-                return asked
-            with self.screen.terminal.typing:  # a person who types meanwhile waits until the text is submitted
+            question = self._wait_for_composer()
+            if question is not None or self._should_stop():
+                return question
+            with self.screen.terminal.input_lock:  # a person who types meanwhile waits until the text is submitted
                 if self._is_still_empty():
-                    self._give_now()
+                    self._submit_input()
                     return None
-            self._check_patience(time.monotonic() - begun)
-            self.screen.pump(SLICE)
+            self._check_draft_timeout(time.monotonic() - begun)
+            self.screen.pump(PUMP_INTERVAL)
 
     def _is_still_empty(self) -> bool:
-        self._see_keys()
-        composer = self.screen.read().composer
+        self._wait_for_echo()
+        composer = self.screen.classify().composer
         return not (self.screen.terminal.draft if composer is None else composer.draft)
 
-    def _see_keys(self) -> None:
+    def _wait_for_echo(self) -> None:
         """Take what waits; keys that a person pressed a moment ago may not be shown yet."""
         self.screen.catch_up()
-        while self.screen.keys_unseen and self.screen.pump(_KEY_PAUSE):
+        while self.screen.echo_pending and self.screen.pump(_KEY_PAUSE):
             pass
 
-    def _give_now(self) -> None:
-        rules, screen = self.screen.rules, self.screen.look()
-        planned = injection.plan(
+    def _submit_input(self) -> None:
+        rules, screen = self.screen.rules, self.screen.capture()
+        planned = injection.plan_injection(
             self.request.input,
             rules.injection,
             bracketed=screen.bracketed_paste,
-            canonical=self.screen.terminal.canonical(),
+            canonical=self.screen.terminal.is_canonical(),
             command=self.request.command,
             one_line=self.request.one_line,
         )
-        if isinstance(planned, injection.Refusal):
-            raise Refused(planned.reason, code=planned.code)
-        self._mark = _line_of(screen, read(screen, rules.screen))
+        if isinstance(planned, injection.InputRejection):
+            raise InputRefused(planned.reason, code=planned.code)
+        self._input_line = _input_line_number(screen, classify_screen(screen, rules.screen))
         self._text = planned.text
-        self._before = self._reply(screen)
-        ended = give(
+        self._previous_reply = self._extract_reply(screen)
+        result = submit_text(
             self.screen,
             planned,
-            mark=self._mark,
-            stop=self.watch.over,
-            unwanted=lambda: self.watch.cancelled,
+            mark=self._input_line,
+            stop=self.monitor.poll_finished,
+            unwanted=lambda: self.monitor.cancelled,
             live=False,
         )
-        if ended is not None:
-            self.delivery = ended.outcome
-            self.throttle = after(self.throttle, ended.outcome)
-            if ended.outcome is Outcome.FAILED:
-                raise AgentError(ended.reason, code="delivery_failed")
-            self._state = turn.Turn(time.monotonic())
-            self.request.delivered(ended.outcome)
-        elif self.watch.cancelled and not self.watch.over():
-            self.over = clear(self.screen)
+        if result is not None:
+            self.delivery = result.outcome
+            self.throttle = update_backoff(self.throttle, result.outcome)
+            if result.outcome is InjectionOutcome.FAILED:
+                raise AgentError(result.reason, code="delivery_failed")
+            self._state = turn.TurnState(time.monotonic())
+            self.request.delivered(result.outcome)
+        elif self.monitor.cancelled and not self.monitor.poll_finished():
+            self.completed = clear_composer(self.screen)
 
-    def _find_place(self) -> Question | None:
+    def _wait_for_composer(self) -> Question | None:
         """Wait until the composer is there and empty. Raises Refused when somebody else's line stays in it."""
         self.screen.catch_up()
-        taken_at: float | None = None
-        while not self._stopped():
-            reading = self.screen.read()
-            found = self._place(reading)
-            if found is Place.FREE:
+        draft_since: float | None = None
+        while not self._should_stop():
+            reading = self.screen.classify()
+            found = self._input_readiness(reading)
+            if found is InputReadiness.FREE:
                 return None
-            if found is Place.TAKEN:
-                taken_at = time.monotonic() if taken_at is None else taken_at
-                self._check_patience(time.monotonic() - taken_at)
+            if found is InputReadiness.TAKEN:
+                draft_since = time.monotonic() if draft_since is None else draft_since
+                self._check_draft_timeout(time.monotonic() - draft_since)
             else:
-                taken_at = None
-            asked = self._asks(reading.dialog) if found in _ASKS else None
-            if asked is not None or not self.screen.pump(SLICE):
-                return asked
+                draft_since = None
+            question = self._handle_dialog(reading.dialog) if found in _DIALOG_STATES else None
+            if question is not None or not self.screen.pump(PUMP_INTERVAL):
+                return question
         return None
 
-    def _place(self, reading: Reading) -> Place:
-        rules, quiet = self.screen.rules, self.screen.stood(reading)
-        return place(reading, quiet=quiet, settle=timedelta(0), rules=rules.turn, blind=rules.injection.blind)
+    def _input_readiness(self, reading: ScreenClassification) -> InputReadiness:
+        rules, quiet = self.screen.rules, self.screen.stable_seconds(reading)
+        return check_input_readiness(
+            reading, quiet=quiet, settle=timedelta(0), rules=rules.turn, blind=rules.injection.blind
+        )
 
-    def _check_patience(self, waited: float) -> None:
+    def _check_draft_timeout(self, waited: float) -> None:
         if waited >= self.screen.rules.injection.patience.total_seconds():
-            raise Refused("somebody's half-typed line stands in the composer", code="composer_not_empty")
+            raise InputRefused("somebody's half-typed line stands in the composer", code="composer_not_empty")
 
-    def _stopped(self) -> bool:
-        return self.watch.over() or self.watch.cancelled
+    def _should_stop(self) -> bool:
+        return self.monitor.poll_finished() or self.monitor.cancelled
 
     # -- after it ---------------------------------------------------------------------------------------------------
 
-    def _follow(self) -> Question | None:
-        while not self.watch.over():
-            if not self.screen.pump(SLICE):
+    def _follow_reply(self) -> Question | None:
+        while not self.monitor.poll_finished():
+            if not self.screen.pump(PUMP_INTERVAL):
                 return None
-            verdict = self._judge()
+            verdict = self._evaluate_screen()
             match verdict:
-                case turn.Over():
-                    self.over = True
+                case turn.TurnFinished():
+                    self.completed = True
                     return None
-                case turn.Unseen():
-                    self._nothing_seen()
-                    self.over = True
+                case turn.NoActivity():
+                    self._check_unconfirmed_input()
+                    self.completed = True
                     return None
-                case turn.Asks(dialog=dialog):
-                    asked = self._asks(dialog)
-                    if asked is not None:
-                        return asked
-                case turn.Going():
+                case turn.NeedsAnswer(dialog=dialog):
+                    question = self._handle_dialog(dialog)
+                    if question is not None:
+                        return question
+                case turn.TurnInProgress():
                     pass
         return None
 
-    def _judge(self) -> turn.Verdict:
-        screen = self.screen.look()
-        reading = read(screen, self.screen.rules.screen)
-        self._state = turn.output(self._state, max(self.screen.output_at, self.screen.key_at))
-        answered = self._progress(screen, reading)
-        if self._moves.look(screen.lines, scrolled=screen.scrolled, said=self._latest):
-            self.watch.progressed()
-        self._speak(screen, reading)
-        stood = self.screen.stood(reading) if reading.dialog is not None else 0.0
-        self._state, verdict = turn.judge(
-            self._state, reading, answered=answered, now=self.screen.heard_at, rules=self.screen.rules.turn, stood=stood
+    def _evaluate_screen(self) -> turn.TurnStatus:
+        screen = self.screen.capture()
+        reading = classify_screen(screen, self.screen.rules.screen)
+        self._state = turn.record_output(self._state, max(self.screen.output_at, self.screen.key_at))
+        answered = self._publish_progress(screen, reading)
+        if self._screen_progress.update(screen.lines, scrolled=screen.scrolled, said=self._latest_reply):
+            self.monitor.record_progress()
+        self._process_steering(screen, reading)
+        stable_seconds = self.screen.stable_seconds(reading) if reading.dialog is not None else 0.0
+        self._state, verdict = turn.evaluate_turn(
+            self._state,
+            reading,
+            answered=answered,
+            now=self.screen.polled_at,
+            rules=self.screen.rules.turn,
+            stood=stable_seconds,
         )
         return verdict
 
-    def _progress(self, screen: Screen, reading: Reading) -> bool:
+    def _publish_progress(self, screen: Screen, reading: ScreenClassification) -> bool:
         """Show what is new of the reply, a few times a second; whether there is one (or it was interrupted)."""
-        if reading.condition is not Condition.READY and time.monotonic() - self._shown_at < PROGRESS_SECONDS:
+        if reading.condition is not ScreenState.READY and time.monotonic() - self._shown_at < PROGRESS_SECONDS:
             return False
         self._shown_at = time.monotonic()
-        self._latest = self._reply(screen, working=reading.condition is Condition.WORKING)
-        moved = self.screen.rules.screen.composer.at_cursor and _line_of(screen, reading) > self._mark
-        answered = bool(self._latest and self._latest != self._before) or moved or self.watch.cancelled
-        if self._latest != self._before and reading.dialog is None:
-            self.hearing.show(self._growing.look(self._latest))
+        self._latest_reply = self._extract_reply(screen, working=reading.condition is ScreenState.WORKING)
+        moved = self.screen.rules.screen.composer.at_cursor and _input_line_number(screen, reading) > self._input_line
+        answered = (
+            bool(self._latest_reply and self._latest_reply != self._previous_reply) or moved or self.monitor.cancelled
+        )
+        if self._latest_reply != self._previous_reply and reading.dialog is None:
+            self.collector.append_progress(self._partial_reply.update(self._latest_reply))
         return answered
 
-    def _nothing_seen(self) -> None:
-        if self.delivery is Outcome.UNVERIFIED and not self.screen.rules.injection.blind:
+    def _check_unconfirmed_input(self) -> None:
+        if self.delivery is InjectionOutcome.UNVERIFIED and not self.screen.rules.injection.blind:
             raise AgentError("the text was given, and nothing came of it", code="delivery_unconfirmed")
 
-    def _reply(self, screen: Screen, *, working: bool = False) -> str:
+    def _extract_reply(self, screen: Screen, *, working: bool = False) -> str:
         """While it works, what says so ends the reply."""
         rules = self.screen.rules
-        said = replace(rules.reply, stop=(*rules.reply.stop, *rules.screen.busy)) if working else rules.reply
-        return reply(screen, self._text, said, rules.screen.composer, mark=self._mark)
+        reply_rules = replace(rules.reply, stop=(*rules.reply.stop, *rules.screen.busy)) if working else rules.reply
+        return extract_reply(screen, self._text, reply_rules, rules.screen.composer, mark=self._input_line)
 
     # -- questions --------------------------------------------------------------------------------------------------
 
-    def _asks(self, dialog: Dialog | None) -> Question | None:
+    def _handle_dialog(self, dialog: Dialog | None) -> Question | None:
         """The question, unless a policy answers it. Raises AgentError `agent_blocked`."""
-        if dialog is not None and dialog.kind.blocks:
-            raise AgentError(f"{dialog.name}: {shortened(dialog.text)}", code="agent_blocked")
-        if self.watch.cancelled:
+        if dialog is not None and dialog.kind.is_blocking:
+            raise AgentError(f"{dialog.name}: {summarize_screen(dialog.text)}", code="agent_blocked")
+        if self.monitor.cancelled:
             return None  # nobody is asked any more: the cancel goes on until the program has left the dialog
-        question = dialog.question if dialog is not None else unknown(self.screen.look())
-        self._asked.put(dialog)
-        said = self.control.answer(question) if self._auto < AUTO_ANSWERS else None
-        typed = self._typing(question, said) if said is not None else None
+        question = dialog.question if dialog is not None else build_unknown_question(self.screen.capture())
+        self._pending_question.track(dialog)
+        auto_answer = self.control.answer(question) if self._auto_answers < MAX_AUTO_ANSWERS else None
+        typed = self._plan_answer_keys(question, auto_answer) if auto_answer is not None else None
         if typed is None:
-            self._asked.question = question
+            self._pending_question.question = question
             return question
-        self._auto += 1
-        self._type(typed)
+        self._auto_answers += 1
+        self._type_answer(typed)
         return None
 
-    def check(self, text: str) -> None:
+    def validate_answer(self, text: str) -> None:
         """Raises InvalidRequest `answer_unfit` when it is no answer to the question."""
         question = self.question
-        if question is None or self._typing(question, text) is None:
+        if question is None or self._plan_answer_keys(question, text) is None:
             hint = "; ".join(f"{choice.key}: {choice.words}" for choice in question.choices) if question else ""
             raise InvalidRequest("that is no answer to the question", code="answer_unfit", hint=hint or None)
 
     def answer(self, text: str) -> None:
         """Type the answer to the question, unless somebody has given it at the terminal. Raises AgentError."""
         question = self.question
-        typed = self._typing(question, text) if question is not None else None
-        if typed is None or not self._type(typed):
-            self.goes_on()
+        typed = self._plan_answer_keys(question, text) if question is not None else None
+        if typed is None or not self._type_answer(typed):
+            self.resume_without_answer()
 
-    def asks(self) -> bool:
+    def is_question_pending(self) -> bool:
         """Whether the question still stands. Any thread, while nobody drives the turn."""
-        return self._asked.asks()
+        return self._pending_question.is_pending()
 
-    def goes_on(self) -> None:
+    def resume_without_answer(self) -> None:
         """Somebody has answered at the terminal: what comes of that is a part of the turn."""
-        self._state = replace(turn.key(self._state, time.monotonic()), worked=True)
-        self._asked.left()
+        self._state = replace(turn.record_keystroke(self._state, time.monotonic()), worked=True)
+        self._pending_question.mark_resumed()
 
-    def _typing(self, question: Question, text: str) -> Typing | None:
-        return typing(question, text, self.screen.rules.keys, self.screen.rules.injection)
+    def _plan_answer_keys(self, question: Question, text: str) -> AnswerKeys | None:
+        return build_answer_keys(question, text, self.screen.rules.keys, self.screen.rules.injection)
 
-    def _type(self, typed: Typing) -> bool:
+    def _type_answer(self, typed: AnswerKeys) -> bool:
         """False: the question has gone, somebody was faster. Whoever types at the terminal meanwhile waits, so that no
         key of theirs comes between the look and the answer, nor keeps it waiting for ever."""
-        with self.screen.terminal.typing:
-            self._see_keys()
-            if not self._asked.stands():
+        with self.screen.terminal.input_lock:
+            self._wait_for_echo()
+            if not self._pending_question.matches_screen():
                 return False
             if typed.text:
                 self.screen.press(typed.text)
                 self.screen.pump(_KEY_PAUSE)
             if typed.key:
                 self.screen.press(typed.key)
-        self._state = turn.replied(self._state, self._asked.dialog, time.monotonic())
+        self._state = turn.record_answer(self._state, self._pending_question.dialog, time.monotonic())
         self.screen.pump(_KEY_PAUSE)
         return True
 
     # -- what others say --------------------------------------------------------------------------------------------
 
-    def _speak(self, screen: Screen, reading: Reading) -> None:
+    def _process_steering(self, screen: Screen, reading: ScreenClassification) -> None:
         """Give what waits to be said, while the composer is there and empty: never into a dialog, never into a line
         that somebody has begun."""
         composer = reading.composer
-        if not self._speech.waits or composer is None or composer.draft or self._stopped():
+        if not self._steering.has_pending or composer is None or composer.draft or self._should_stop():
             return
-        if self.screen.keys_unseen:
+        if self.screen.echo_pending:
             return
-        said = self._speech.next()
-        if said is None:
+        message = self._steering.pop()
+        if message is None:
             return
-        planned = injection.plan(
-            said.text,
+        planned = injection.plan_injection(
+            message.text,
             self.screen.rules.injection,
             bracketed=screen.bracketed_paste,
-            canonical=self.screen.terminal.canonical(),
+            canonical=self.screen.terminal.is_canonical(),
         )
-        if isinstance(planned, injection.Refusal):
-            self._speech.settle(said, Delivery.MISSED)
+        if isinstance(planned, injection.InputRejection):
+            self._steering.settle(message, InputDelivery.MISSED)
             return
-        self._say(said, planned, screen, reading)
+        self._send_steering(message, planned, screen, reading)
 
-    def _say(self, said: Said, planned: injection.Plan, screen: Screen, reading: Reading) -> None:
-        live = reading.condition is Condition.WORKING
-        mark = _line_of(screen, reading)
+    def _send_steering(
+        self, said: SteeringMessage, planned: injection.InjectionPlan, screen: Screen, reading: ScreenClassification
+    ) -> None:
+        live = reading.condition is ScreenState.WORKING
+        mark = _input_line_number(screen, reading)
         try:
-            with self.screen.terminal.typing:
-                ended = give(
+            with self.screen.terminal.input_lock:
+                result = submit_text(
                     self.screen,
                     planned,
                     mark=mark,
-                    stop=self.watch.over,
-                    unwanted=lambda: self.watch.cancelled,
+                    stop=self.monitor.poll_finished,
+                    unwanted=lambda: self.monitor.cancelled,
                     live=live,
                 )
         except AgentError:
-            self._speech.settle(said, Delivery.UNVERIFIED)
+            self._steering.settle(said, InputDelivery.UNVERIFIED)
             raise
-        if ended is not None:
-            self.throttle = after(self.throttle, ended.outcome)
-        if ended is not None and ended.outcome is Outcome.FAILED and clear(self.screen):
-            self._speech.settle(said, Delivery.MISSED)
+        if result is not None:
+            self.throttle = update_backoff(self.throttle, result.outcome)
+        if result is not None and result.outcome is InjectionOutcome.FAILED and clear_composer(self.screen):
+            self._steering.settle(said, InputDelivery.MISSED)
             return
-        confirmed = ended is not None and ended.outcome is Outcome.CONFIRMED
-        self._speech.settle(said, Delivery.DELIVERED if confirmed else Delivery.UNVERIFIED)
-        self._state = turn.key(self._state, time.monotonic())
+        confirmed = result is not None and result.outcome is InjectionOutcome.CONFIRMED
+        self._steering.settle(said, InputDelivery.DELIVERED if confirmed else InputDelivery.UNVERIFIED)
+        self._state = turn.record_keystroke(self._state, time.monotonic())
 
     # -- the end ----------------------------------------------------------------------------------------------------
 
     def finish(self) -> None:
         """The answer as it stands, exactly; an interrupted program's composer is emptied, or the program ended."""
-        screen = self.screen.look()
-        text = self._reply(screen) if self._text else ""
-        if not text and not self.over:
-            text = self._latest
-        if text != self._before:
+        screen = self.screen.capture()
+        text = self._extract_reply(screen) if self._text else ""
+        if not text and not self.completed:
+            text = self._latest_reply
+        if text != self._previous_reply:
             rules = self.screen.rules
-            self.cut = is_cut(screen, self._text, rules.reply, rules.screen.composer, mark=self._mark)
-            whole = self._recorded(self._text, text) if self.cut else text
-            self.cut = whole is None
-            self.hearing.keep(f"{CUT}\n{text}" if whole is None else whole)
-            self.hearing.show(self._growing.end(text))
-        if self.over and self.watch.cancelled and not self.watch.killed and not clear(self.screen):
-            self.over = False
-            self.watch.kill()
+            self.truncated = is_reply_truncated(
+                screen, self._text, rules.reply, rules.screen.composer, mark=self._input_line
+            )
+            full_reply = self._read_recorded_reply(self._text, text) if self.truncated else text
+            self.truncated = full_reply is None
+            self.collector.append_result(f"{TRUNCATION_NOTICE}\n{text}" if full_reply is None else full_reply)
+            self.collector.append_progress(self._partial_reply.finish(text))
+        if self.completed and self.monitor.cancelled and not self.monitor.killed and not clear_composer(self.screen):
+            self.completed = False
+            self.monitor.kill()
 
 
-def shortened(text: str) -> str:
+def summarize_screen(text: str) -> str:
     """A screen as one line of an error message."""
     return " / ".join(line.strip() for line in text.splitlines() if line.strip())[-600:]
 
 
-def _line_of(screen: Screen, reading: Reading) -> int:
+def _input_line_number(screen: Screen, reading: ScreenClassification) -> int:
     """The composer's first line, counted from the first line that ever was; without one, the cursor's."""
     return screen.scrolled + (reading.composer.first if reading.composer is not None else screen.row)

@@ -16,10 +16,10 @@ def cpu_seconds(tree: Tree) -> float:
     """Of all its living processes, and of those of their children that ended."""
     # A copy: the host's side keeps its own account of the members.
     [members] = Scanner(os.getsid(0)).members([Tree(tree.pid, tree.start, tree.tag)]).values()
-    return sum(_ticks(process.pid) for process in members) / _TICKS
+    return sum(_read_cpu_ticks(process.pid) for process in members) / _TICKS
 
 
-def _ticks(pid: int) -> int:
+def _read_cpu_ticks(pid: int) -> int:
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")
     except OSError:

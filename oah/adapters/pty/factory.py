@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Mapping
 
-from oah.adapters.pty.agents import Surroundings
+from oah.adapters.pty.agents import DriverContext
 from oah.adapters.pty.command_agent import CommandAgent
 from oah.adapters.pty.headless_agent import HeadlessAgent
 from oah.adapters.pty.marker_agent import MarkerAgent
@@ -14,9 +14,9 @@ from oah.core.dialogue.profile import Kind, Profile
 from oah.errors import NotFound
 from oah.ports.agent import AgentSpec
 
-Opened = MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent
+PtyDriver = MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent
 
-_AGENTS: Mapping[Kind, type[Opened]] = {
+_DRIVERS: Mapping[Kind, type[PtyDriver]] = {
     Kind.MARKER: MarkerAgent,
     Kind.COMMAND: CommandAgent,
     Kind.SCREEN: ScreenAgent,
@@ -24,29 +24,29 @@ _AGENTS: Mapping[Kind, type[Opened]] = {
 }
 
 
-class PtyAgents:
+class PtyAgentFactory:
     """ports.agent.AgentFactory for the profiles of programs in terminals."""
 
-    def __init__(self, profiles: Mapping[str, Profile], around: Surroundings) -> None:
+    def __init__(self, profiles: Mapping[str, Profile], context: DriverContext) -> None:
         self._profiles = {name: profile for name, profile in profiles.items() if profile.kind is not Kind.NOOP}
-        self._around = around
+        self._context = context
 
     def prepare(self) -> None:
         """Remove scratch directories of earlier incarnations. Under the worker name's lock."""
-        shutil.rmtree(self._around.scratch_root, ignore_errors=True)
-        self._around.scratch_root.mkdir(parents=True, mode=0o700)
+        shutil.rmtree(self._context.scratch_root, ignore_errors=True)
+        self._context.scratch_root.mkdir(parents=True, mode=0o700)
 
     def profiles(self) -> tuple[str, ...]:
         """See ports.agent.AgentFactory."""
         return tuple(sorted(self._profiles))
 
-    def open(self, spec: AgentSpec) -> Opened:
+    def open(self, spec: AgentSpec) -> PtyDriver:
         """See ports.agent.AgentFactory."""
         profile = self._profiles.get(spec.profile)
         if profile is None:
             raise NotFound(
                 f"no agent {spec.profile!r}", code="unknown_agent", hint=f"known: {', '.join(self.profiles())}"
             )
-        agent = _AGENTS[profile.kind](spec, profile, self._around)
+        agent = _DRIVERS[profile.kind](spec, profile, self._context)
         agent.start()
         return agent

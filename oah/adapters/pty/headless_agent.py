@@ -11,42 +11,42 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
-from oah.adapters.pty.agents import PtyAgent, Surroundings
-from oah.adapters.pty.hearing import Hearing
-from oah.adapters.pty.matching import SLICE_SECONDS, Ended, Matcher, compiled
-from oah.adapters.pty.screen_start import place_files
-from oah.adapters.pty.watch import Watch
-from oah.core.dialogue.headless import documents
-from oah.core.dialogue.injection import Refusal, plan
-from oah.core.dialogue.marker import input_fault
-from oah.core.dialogue.outcome import Facts
+from oah.adapters.pty.agents import DriverContext, PtyAgent
+from oah.adapters.pty.hearing import OutputCollector
+from oah.adapters.pty.matching import SLICE_SECONDS, Matcher, TerminalEof, compile_re2
+from oah.adapters.pty.screen_start import write_start_files
+from oah.adapters.pty.watch import TurnMonitor
+from oah.core.dialogue.headless import parse_documents
+from oah.core.dialogue.injection import InputRejection, plan_injection
+from oah.core.dialogue.marker import find_input_error
+from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.profile import Profile
-from oah.core.dialogue.screen_profile import HeadlessRules, screen_profile
-from oah.core.dialogue.text import Answer, strip_escapes
-from oah.core.model.delivery import Outcome
+from oah.core.dialogue.screen_profile import HeadlessRules, parse_screen_profile
+from oah.core.dialogue.text import BoundedOutput, strip_escapes
+from oah.core.model.delivery import InjectionOutcome
 from oah.errors import AgentError, Broken, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
 
-ARGUMENT_BYTES = 120_000
+MAX_ARGUMENT_BYTES = 120_000
 """Longest text given as an argument; Linux takes 128 KiB of one."""
-ANSWER_BYTES = 32 * 1024 * 1024
+MAX_STDOUT_BYTES = 32 * 1024 * 1024
 """Of a longer answer the end is read."""
-LAST = "last"
+LAST_CONVERSATION_REF = "last"
 """The reference of a program that goes on with its last conversation and has no name for it."""
 
-_APART = 'answer=$1; shift; exec "$@" >"$answer" </dev/null'
+_REDIRECT_SCRIPT = 'answer=$1; shift; exec "$@" >"$answer" </dev/null'
 """The answer into a file of its own, and nothing to read: some wait for more text when they could."""
-_SAID = 16_384
-_EMPTIED = timedelta(seconds=10)
+_MAX_STDERR_CHARACTERS = 16_384
+_TREE_EXIT_TIMEOUT = timedelta(seconds=10)
 
 
 class HeadlessAgent(PtyAgent):
     """ports.agent.Agent for profiles of kind `headless`. Nothing runs between turns; the conversation goes on by its
     reference."""
 
-    def __init__(self, spec: AgentSpec, profile: Profile, around: Surroundings) -> None:
-        super().__init__(spec, profile, around)
-        self.rules = screen_profile(profile.tables, compiled, source=profile.source)
+    def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
+        super().__init__(spec, profile, context)
+        self.rules = parse_screen_profile(profile.tables, compile_re2, source=profile.source)
         self._ref: str | None = None
 
     @property
@@ -65,127 +65,131 @@ class HeadlessAgent(PtyAgent):
         self.prepare()
         self.begin_recording()
         try:
-            place_files(self.spec, self.rules.files)
+            write_start_files(self.spec, self.rules.files)
             self.conversation.begin()
-            if self.conversation.going_on:
+            if self.conversation.is_resuming:
                 self._ref = self.conversation.opening.session_ref
             else:
-                self.conversation.unnamed()
+                self.conversation.clear_ref()
         except BaseException:
             self.finish_recording()
-            self.leave()
+            self.release_resources()
             raise
 
-    def turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
+    def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         """See ports.agent.Agent."""
-        text = self._harmless(request.input, command=request.command)
-        if isinstance(text, Refusal):
-            return self.failed(AgentError(text.reason, code=text.code))
+        text = self._sanitize_input(request.input, command=request.command)
+        if isinstance(text, InputRejection):
+            return self.fail_turn(AgentError(text.reason, code=text.code))
         if control.cancel_requested():
             recording = self.finish_recording()
-            self.leave()
+            self.release_resources()
             return TurnResult(status=TurnStatus.CANCELLED, tree_empty=True, recording=recording)
-        self.note_input(request.input)
-        result = self._once(text, request, control)
+        self.record_input(request.input)
+        result = self._run_process(text, request, control)
         if result is None:  # it does not know the conversation any more: a new one, once
             self._ref = None
-            self.conversation.refused()
-            self.conversation.unnamed()
-            result = self._once(text, request, control)
+            self.conversation.reset_after_refusal()
+            self.conversation.clear_ref()
+            result = self._run_process(text, request, control)
             assert result is not None  # only what went on can be refused
         return result
 
-    def _harmless(self, text: str, *, command: bool) -> str | Refusal:
+    def _sanitize_input(self, text: str, *, command: bool) -> str | InputRejection:
         """The text as an argument that is no option, and no command unless one is meant."""
-        fault = input_fault(text, limit=MAX_RESULT_BYTES)
+        fault = find_input_error(text, limit=MAX_RESULT_BYTES)
         if fault is not None:
-            return Refusal(*fault)
-        planned = plan(text, replace(self.rules.injection, words=()), bracketed=True, command=command)
-        if isinstance(planned, Refusal):
+            return InputRejection(*fault)
+        planned = plan_injection(text, replace(self.rules.injection, words=()), bracketed=True, command=command)
+        if isinstance(planned, InputRejection):
             return planned
-        if len(planned.text.encode()) > ARGUMENT_BYTES:
-            return Refusal("input_rejected", f"the text is longer than the {ARGUMENT_BYTES} bytes of an argument")
+        if len(planned.text.encode()) > MAX_ARGUMENT_BYTES:
+            return InputRejection(
+                "input_rejected", f"the text is longer than the {MAX_ARGUMENT_BYTES} bytes of an argument"
+            )
         return " " + planned.text if planned.text.startswith("-") else planned.text
 
-    def _once(self, text: str, request: TurnRequest, control: TurnControl) -> TurnResult | None:
+    def _run_process(self, text: str, request: TurnRequest, control: TurnControl) -> TurnResult | None:
         """One process. None: it refused to go on with the conversation."""
-        answer = self.scratch / "answer"
+        stdout_path = self.scratch / "answer"
         try:
-            self.place("answer", "")
-            process = self.spawn(self._command(text, answer), {**self._headless.env, **request.env})
+            self.write_scratch_file("answer", "")
+            process = self.spawn(self._build_argv(text, stdout_path), {**self._headless.env, **request.env})
         except (AgentError, Unavailable) as error:
-            return self.failed(error)
-        request.delivered(Outcome.CONFIRMED)
-        watch = self.watch(process, request, control)
-        hearing = self.hearing(request, control, watch)
-        said = Answer(_SAID)
+            return self.fail_turn(error)
+        request.delivered(InjectionOutcome.CONFIRMED)
+        monitor = self.create_monitor(process, request, control)
+        collector = self.create_collector(request, control, monitor)
+        stderr = BoundedOutput(_MAX_STDERR_CHARACTERS)
         matcher = Matcher(process.terminal)
-        matcher.listen(_Beside(said, watch))
-        seen = 0
-        while not watch.over():
-            if isinstance(matcher.look([]), Ended):
+        matcher.set_listener(_StderrListener(stderr, monitor))
+        last_size = 0
+        while not monitor.poll_finished():
+            if isinstance(matcher.expect([]), TerminalEof):
                 process.wait(timedelta(seconds=SLICE_SECONDS))
-            seen = _progress(answer, seen, watch)
+            last_size = _report_progress(stdout_path, last_size, monitor)
         self.drain(matcher)
-        written = _read(answer)
-        facts = self.facts(watch)
-        if self._refused(facts, said.text() + written) and process.wait_empty(_EMPTIED):
+        stdout = _read_stdout(stdout_path)
+        facts = self.collect_facts(monitor)
+        if self._was_resume_refused(facts, stderr.text() + stdout) and process.wait_empty(_TREE_EXIT_TIMEOUT):
             return None
-        return self._concluded(watch, hearing, facts, written, said.text())
+        return self._build_result(monitor, collector, facts, stdout, stderr.text())
 
-    def _command(self, text: str, answer: Path) -> tuple[str, ...]:
+    def _build_argv(self, text: str, answer: Path) -> tuple[str, ...]:
         rules = self._headless
         argv = rules.resume if self._ref is not None and rules.resume else rules.argv
         filled = (part.replace("{ref}", self._ref or "") for part in argv)
-        return ("sh", "-c", _APART, "sh", str(answer), *(part.replace("{input}", text) for part in filled))
+        return ("sh", "-c", _REDIRECT_SCRIPT, "sh", str(answer), *(part.replace("{input}", text) for part in filled))
 
-    def _refused(self, facts: Facts, output: str) -> bool:
+    def _was_resume_refused(self, facts: TurnFacts, output: str) -> bool:
         resume = self.rules.resume
         if self._ref is None or resume is None or not facts.exited or facts.exit_code == 0 or facts.cancelled:
             return False
         return any(pattern.search(line) for line in output.splitlines() for pattern in resume.refused)
 
-    def _concluded(self, watch: Watch, hearing: Hearing, facts: Facts, written: str, beside: str) -> TurnResult:
+    def _build_result(
+        self, watch: TurnMonitor, collector: OutputCollector, facts: TurnFacts, written: str, beside: str
+    ) -> TurnResult:
         rules = self._headless
-        said = documents(written) if rules.reply is not None else ()
-        reply = self._plain(written) if rules.reply is None else rules.reply.found(said)
-        error = rules.error.found(said) if rules.error is not None else None
-        fault = _fault(facts, reply, error, beside)
+        parsed = parse_documents(written) if rules.reply is not None else ()
+        reply = self._extract_plain_reply(written) if rules.reply is None else rules.reply.extract(parsed)
+        error = rules.error.extract(parsed) if rules.error is not None else None
+        fault = _detect_failure(facts, reply, error, beside)
         if reply and (fault is None or error is None):
-            hearing.write(reply)
-        self._ref = self._reference(said, worked=fault is None and facts.exit_code == 0)
-        result = self.conclude(watch, hearing, facts if fault is None else replace(facts, fault=fault))
-        return replace(result, session_ref=self.conversation.current(told=self._ref), exit_code=facts.exit_code)
+            collector.write(reply)
+        self._ref = self._extract_reference(parsed, worked=fault is None and facts.exit_code == 0)
+        result = self.finish_turn(watch, collector, facts if fault is None else replace(facts, fault=fault))
+        return replace(result, session_ref=self.conversation.update_ref(told=self._ref), exit_code=facts.exit_code)
 
-    def _plain(self, written: str) -> str:
+    def _extract_plain_reply(self, written: str) -> str:
         """All it wrote, but for lines that are none of its reply."""
         noise = self.rules.reply.noise
         lines = strip_escapes(written).splitlines()
         return "\n".join(line for line in lines if not any(pattern.search(line) for pattern in noise)).strip()
 
-    def _reference(self, said: tuple[object, ...], *, worked: bool) -> str | None:
+    def _extract_reference(self, said: tuple[object, ...], *, worked: bool) -> str | None:
         """The conversation's name: what the program says now, else what was known."""
         rules = self._headless
         if rules.ref is not None:
-            return rules.ref.found(said) or self._ref
-        return LAST if rules.resume and worked else self._ref
+            return rules.ref.extract(said) or self._ref
+        return LAST_CONVERSATION_REF if rules.resume and worked else self._ref
 
 
-class _Beside:
+class _StderrListener:
     """What the program says beside its answer."""
 
-    def __init__(self, said: Answer, watch: Watch) -> None:
-        self._said, self._watch = said, watch
+    def __init__(self, said: BoundedOutput, watch: TurnMonitor) -> None:
+        self._buffer, self._monitor = said, watch
 
     def write(self, text: str) -> None:
-        self._said.feed(text)
-        self._watch.heard(text)
+        self._buffer.feed(text)
+        self._monitor.observe_output(text)
 
     def flush(self) -> None:
         """For pexpect."""
 
 
-def _fault(facts: Facts, reply: str | None, error: str | None, beside: str) -> tuple[str, str] | None:
+def _detect_failure(facts: TurnFacts, reply: str | None, error: str | None, beside: str) -> tuple[str, str] | None:
     """Why the turn failed, if the program ended by itself."""
     if not facts.exited or facts.killed:
         return None
@@ -200,22 +204,22 @@ def _fault(facts: Facts, reply: str | None, error: str | None, beside: str) -> t
     return None if reply is not None else ("no_reply", f"its output has no reply: {beside.strip()[-2_000:]}")
 
 
-def _progress(answer: Path, seen: int, watch: Watch) -> int:
+def _report_progress(answer: Path, seen: int, watch: TurnMonitor) -> int:
     """What was added to the answer is progress."""
     try:
         size = answer.stat().st_size
     except OSError:
         return seen
     if size > seen:
-        watch.heard(f"{size} bytes\n")
+        watch.observe_output(f"{size} bytes\n")
     return size
 
 
-def _read(answer: Path) -> str:
+def _read_stdout(answer: Path) -> str:
     try:
         with answer.open("rb") as file:
             size = file.seek(0, os.SEEK_END)
-            file.seek(max(size - ANSWER_BYTES, 0))
+            file.seek(max(size - MAX_STDOUT_BYTES, 0))
             return file.read().decode("utf-8", "replace")
     except OSError:
         return ""

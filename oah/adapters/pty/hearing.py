@@ -7,7 +7,7 @@ import logging
 import time
 from collections.abc import Callable
 
-from oah.core.dialogue.text import Answer, Live, strip_escapes
+from oah.core.dialogue.text import BoundedOutput, StreamCleaner, strip_escapes
 from oah.errors import OahError
 from oah.ports.agent import MAX_RESULT_BYTES
 from oah.ports.blobs import Blobs
@@ -16,54 +16,54 @@ PROGRESS_SECONDS = 0.25
 PROGRESS_CHARACTERS = 1024 * 1024
 """Progress events: at most four a second and 1 MiB in all; source: architecture, Bounds."""
 SPOOL_CHARACTERS = 64 * 1024 * 1024
-_SPOOL_PIECE = 262144
+_SPOOL_CHUNK = 262144
 
 _log = logging.getLogger(__name__)
 
 
-class Hearing:
+class OutputCollector:
     """Listens to one turn. Used by the slot thread only."""
 
     def __init__(
         self, on_output: Callable[[str], None], blobs: Blobs, key: str, *, heard: Callable[[str], None]
     ) -> None:
         self._on_output = on_output
-        self._heard = heard
+        self._on_text = heard
         self._blobs = blobs
         self._key = key
-        self._answer = Answer(MAX_RESULT_BYTES)
-        self._live = Live()
-        self._shown: list[str] = []
-        self._shown_characters = 0
-        self._last = 0.0
+        self._result = BoundedOutput(MAX_RESULT_BYTES)
+        self._live = StreamCleaner()
+        self._pending_progress: list[str] = []
+        self._progress_characters = 0
+        self._published_at = 0.0
         self._spool: list[str] = []
         self._spooled = 0
-        self._waiting = 0
+        self._buffered_characters = 0
         self._spooling = False
 
     def write(self, text: str) -> None:
         """The next piece of decoded output: answer and progress at once."""
-        self._heard(text)
-        self.keep(text)
-        self.show(self._live.feed(text))
+        self._on_text(text)
+        self.append_result(text)
+        self.append_progress(self._live.feed(text))
 
-    def keep(self, text: str) -> None:
+    def append_result(self, text: str) -> None:
         """The next piece of the answer."""
-        if not self._spooling and self._answer.characters + len(text) > MAX_RESULT_BYTES:
+        if not self._spooling and self._result.characters + len(text) > MAX_RESULT_BYTES:
             self._spooling = True
-            self._keep(self._answer.text())
-        self._answer.feed(text)
+            self._append_to_spool(self._result.text())
+        self._result.feed(text)
         if self._spooling and self._spooled < SPOOL_CHARACTERS:
-            self._keep(strip_escapes(text))
+            self._append_to_spool(strip_escapes(text))
 
-    def show(self, text: str) -> None:
+    def append_progress(self, text: str) -> None:
         """Progress, as a person reads it."""
-        shown = text[: PROGRESS_CHARACTERS - self._shown_characters]
-        self._shown_characters += len(shown)
-        self._shown.append(shown)
+        shown = text[: PROGRESS_CHARACTERS - self._progress_characters]
+        self._progress_characters += len(shown)
+        self._pending_progress.append(shown)
         self.tick()
 
-    def goes_to(self, on_output: Callable[[str], None]) -> None:
+    def set_progress_callback(self, on_output: Callable[[str], None]) -> None:
         """Who is told of progress from now on."""
         self._on_output = on_output
 
@@ -72,30 +72,30 @@ class Hearing:
 
     def tick(self) -> None:
         """Show what is new, when it is time."""
-        if self._shown and time.monotonic() - self._last >= PROGRESS_SECONDS:
-            self._show()
+        if self._pending_progress and time.monotonic() - self._published_at >= PROGRESS_SECONDS:
+            self._publish_progress()
 
-    def _show(self) -> None:
-        text, self._shown = "".join(self._shown), []
-        self._last = time.monotonic()
+    def _publish_progress(self) -> None:
+        text, self._pending_progress = "".join(self._pending_progress), []
+        self._published_at = time.monotonic()
         if text:
             self._on_output(text)
 
     def finish(self) -> tuple[str, str | None]:
         """(the answer's text, the blob's key when it was longer)."""
-        self._show()
+        self._publish_progress()
         if self._spooling:
-            self._store()
-        return self._answer.text(), self._key if self._spooling and self._spooled else None
+            self._flush_spool()
+        return self._result.text(), self._key if self._spooling and self._spooled else None
 
-    def _keep(self, text: str) -> None:
+    def _append_to_spool(self, text: str) -> None:
         self._spool.append(text)
-        self._waiting += len(text)
-        if self._waiting >= _SPOOL_PIECE:
-            self._store()
+        self._buffered_characters += len(text)
+        if self._buffered_characters >= _SPOOL_CHUNK:
+            self._flush_spool()
 
-    def _store(self) -> None:
-        data, self._spool, self._waiting = "".join(self._spool), [], 0
+    def _flush_spool(self) -> None:
+        data, self._spool, self._buffered_characters = "".join(self._spool), [], 0
         try:
             self._blobs.append(self._key, data.encode(errors="replace"))
             self._spooled += len(data)

@@ -21,20 +21,20 @@ from oah.adapters.pty.connection import Connection, boottime
 from oah.adapters.pty.hostside import forking
 from oah.adapters.pty.hostside.tree import TAG_BLOCK, Scanner, Tree, kill_round, read_process
 from oah.adapters.pty.process import PtyProcess
-from oah.adapters.pty.spawning import refusal_of, request_of
-from oah.adapters.pty.terminal import BUFFER_BYTES, PtyTerminal, Reader
+from oah.adapters.pty.spawning import build_spawn_error, build_spawn_request
+from oah.adapters.pty.terminal import BUFFER_BYTES, PtyTerminal, TerminalReader
 from oah.errors import AgentError, Unavailable
 from oah.ports.terminal import UNKILLABLE_AFTER, ExitCause, ExitNotice, HostLost, SpawnSpec, SweepReport
 
 SPAWN_SECONDS = 15.0
-_LOOK_SECONDS = 0.02
+_POLL_SECONDS = 0.02
 _DEADLINES_PER_MESSAGE = 500
 _RESTART_PAUSES = (0.0, 0.2, 0.5, 1.0, 2.0, 5.0)
 
 _log = logging.getLogger(__name__)
 
 
-class PtyHost:
+class PtyHostClient:
     """ports.terminal.AgentHost. `margin`: a sixth of the lease. `state_dir`: below the worker name's locked
     directory."""
 
@@ -51,14 +51,14 @@ class PtyHost:
         self._margin = margin.total_seconds()
         self._enabled = deadman_enabled
         self._buffer_bytes = buffer_bytes
-        self._incarnation = incarnations.Incarnation(state_dir, worker_id)
+        self._incarnation = incarnations.ProcessJournal(state_dir, worker_id)
         self._lock = threading.Lock()
         self._processes: dict[str, PtyProcess] = {}
-        self._asked: set[str] = set()
+        self._pending_spawns: set[str] = set()
         self._spawned = 0
         self._deadlines: dict[str, float] = {}
         self._connection: Connection | None = None
-        self._reader = Reader()
+        self._reader = TerminalReader()
         self._on_lost: Callable[[HostLost], None] = lambda _: None
         self._on_frozen: Callable[[], None] = lambda: None
         self._connecting = threading.Lock()
@@ -92,8 +92,8 @@ class PtyHost:
             margin_seconds=self._margin,
             deadman_enabled=self._enabled,
             reader=self._reader,
-            on_message=self._heard,
-            on_gone=self._gone,
+            on_message=self._handle_message,
+            on_gone=self._start_recovery,
         )
         self._incarnation.record("host", connection.pid)
         self._connection = connection
@@ -109,17 +109,17 @@ class PtyHost:
             connection = self._connection
         if first and connection is not None and not connection.gone:
             try:
-                connection.tell("stop")
+                connection.send("stop")
             except Unavailable:
                 _log.warning("the PTY host cannot be told to stop; killing the trees from here")
             else:
                 connection.wait(UNKILLABLE_AFTER.total_seconds() + 5)
-            connection.give_up("the worker stops")
+            connection.mark_lost("the worker stops")
         if connection is not None:
             connection.recovered.wait(UNKILLABLE_AFTER.total_seconds() + 5)
         if first:
             self._reader.stop()
-        empty = not self.live()
+        empty = not self.live_agent_ids()
         if empty:
             self._incarnation.end()
         return empty
@@ -128,7 +128,7 @@ class PtyHost:
         """See ports.terminal.AgentHost."""
         connection = self._connection
         if connection is not None:
-            connection.give_up(reason)
+            connection.mark_lost(reason)
 
     @property
     def host_pid(self) -> int:
@@ -148,28 +148,28 @@ class PtyHost:
         known = self._deadlines.get(spec.agent_id, spec.deadline_boottime)
         spec = replace(spec, deadline_boottime=max(known, spec.deadline_boottime))
         with self._lock:
-            self._asked.add(spec.agent_id)
+            self._pending_spawns.add(spec.agent_id)
         try:
             process = self._spawn(connection, spec, tag)
         finally:
             with self._lock:
-                self._asked.discard(spec.agent_id)
+                self._pending_spawns.discard(spec.agent_id)
         self._incarnation.record("agent", process.pid)
         return process
 
     def _next_tag(self) -> int:
         """One of our block that no living agent carries."""
-        carried = {process.tree.tag for process in self._processes.values()}
+        tags_in_use = {process.tree.tag for process in self._processes.values()}
         while True:
             self._spawned = self._spawned % (TAG_BLOCK - 1) + 1
             tag = self._incarnation.block + self._spawned
-            if tag not in carried:
+            if tag not in tags_in_use:
                 return tag
 
-    def _adopt(self, spec: SpawnSpec, tag: int, answer: tuple[Any, ...], fds: list[int]) -> PtyProcess:
+    def _register_process(self, spec: SpawnSpec, tag: int, answer: tuple[Any, ...], fds: list[int]) -> PtyProcess:
         """In the reader thread: known before its exit can be heard."""
         if answer[0] == "refused":
-            raise refusal_of(spec, str(answer[2]), int(answer[3]))
+            raise build_spawn_error(spec, str(answer[2]), int(answer[3]))
         terminal = PtyTerminal(fds[0], buffer_bytes=self._buffer_bytes)
         process = PtyProcess(spec.agent_id, Tree(answer[2], answer[3], tag), terminal)
         with self._lock:
@@ -178,12 +178,14 @@ class PtyHost:
         return process
 
     def _spawn(self, connection: Connection, spec: SpawnSpec, tag: int) -> PtyProcess:
-        request = request_of(spec, tag)
-        future = connection.ask(lambda answer, fds: self._adopt(spec, tag, answer, fds), "spawn", request)
+        request = build_spawn_request(spec, tag)
+        future = connection.request(
+            lambda answer, fds: self._register_process(spec, tag, answer, fds), "spawn", request
+        )
         try:
             process: PtyProcess = future.result(SPAWN_SECONDS)
         except (Unavailable, TimeoutError):
-            connection.give_up("the PTY host did not answer a spawn")
+            connection.mark_lost("the PTY host did not answer a spawn")
             # It may have been forked: only after the recovery nothing of it is left, and its session may move.
             connection.recovered.wait(UNKILLABLE_AFTER.total_seconds())
             raise Unavailable("the PTY host was lost during a spawn", code="host_lost") from None
@@ -192,15 +194,15 @@ class PtyHost:
     def _await_connected(self) -> Connection:
         """A lost host is being replaced: wait for the next one. Raises Unavailable `host_away`: nothing was started."""
         end = time.monotonic() + SPAWN_SECONDS
-        while not self._stopping.wait(_LOOK_SECONDS if self.host_pid == 0 else 0):
+        while not self._stopping.wait(_POLL_SECONDS if self.host_pid == 0 else 0):
             try:
-                return self._connected()
+                return self._require_connection()
             except Unavailable:
                 if time.monotonic() > end:
                     break
         raise Unavailable("there is no PTY host now", code="host_away")
 
-    def _connected(self) -> Connection:
+    def _require_connection(self) -> Connection:
         connection = self._connection
         if connection is None or connection.gone or not connection.opened or self._stopping.is_set():
             raise Unavailable("there is no PTY host now", code="host_lost")
@@ -210,14 +212,14 @@ class PtyHost:
 
     def extend(self, deadlines_boottime: Mapping[str, float]) -> None:
         """See ports.terminal.AgentHost."""
-        self._remember(deadlines_boottime)
+        self._cache_deadlines(deadlines_boottime)
         connection = self._connection
         if connection is not None:
             entries = list(deadlines_boottime.items())
             for first in range(0, max(len(entries), 1), _DEADLINES_PER_MESSAGE):
-                connection.report("extend", dict(entries[first : first + _DEADLINES_PER_MESSAGE]))
+                connection.send_best_effort("extend", dict(entries[first : first + _DEADLINES_PER_MESSAGE]))
 
-    def _remember(self, deadlines: Mapping[str, float]) -> None:
+    def _cache_deadlines(self, deadlines: Mapping[str, float]) -> None:
         """For agents that are not spawned yet."""
         now = boottime()
         with self._lock:
@@ -226,11 +228,11 @@ class PtyHost:
                 kept[agent_id] = max(deadline, kept.get(agent_id, deadline))
             self._deadlines = kept
 
-    def marked(self, *, begun_boottime: float) -> None:
+    def confirm_mark(self, *, begun_boottime: float) -> None:
         """See ports.terminal.AgentHost."""
         connection = self._connection
         if connection is not None:
-            connection.report("mark", begun_boottime)
+            connection.send_best_effort("mark", begun_boottime)
 
     def acknowledged_at(self) -> float:
         """See ports.terminal.AgentHost."""
@@ -242,11 +244,13 @@ class PtyHost:
     def signal(self, agent_id: str, signum: int) -> bool:
         """See ports.terminal.AgentHost."""
         process = self._processes.get(agent_id)
-        if process is None or process.exited() is not None:
+        if process is None or process.poll() is not None:
             return False
         group = process.terminal.foreground_group()
         try:
-            future = self._connected().ask(lambda answer, _: bool(answer[2]), "signal", agent_id, int(signum), group)
+            future = self._require_connection().request(
+                lambda answer, _: bool(answer[2]), "signal", agent_id, int(signum), group
+            )
             return bool(future.result(SPAWN_SECONDS))
         except (Unavailable, TimeoutError):
             return False
@@ -257,22 +261,22 @@ class PtyHost:
         if process is None:
             return True
         try:
-            self._connected().tell("kill", agent_id)
+            self._require_connection().send("kill", agent_id)
         except Unavailable:
             _log.warning("agent %s is to be killed without a host", agent_id)
         return process.wait_empty(timeout)
 
-    def live(self) -> tuple[str, ...]:
+    def live_agent_ids(self) -> tuple[str, ...]:
         """See ports.terminal.AgentHost."""
         with self._lock:
-            return (*self._processes, *(self._asked - self._processes.keys()))
+            return (*self._processes, *(self._pending_spawns - self._processes.keys()))
 
-    def _heard(self, message: tuple[Any, ...]) -> None:
+    def _handle_message(self, message: tuple[Any, ...]) -> None:
         match message:
             case ("exit", agent_id, cause, status, empty):
-                self._ended(agent_id, ExitNotice(agent_id, ExitCause(cause), status, bool(empty)))
+                self._handle_exit(agent_id, ExitNotice(agent_id, ExitCause(cause), status, bool(empty)))
             case ("emptied", agent_id):
-                self._ended(agent_id, None)
+                self._handle_exit(agent_id, None)
             case ("frozen", _, late):
                 _log.warning("the PTY host looked %.3f s late and stopped all agents until a mark", late)
                 self._on_frozen()
@@ -283,22 +287,22 @@ class PtyHost:
             case _:
                 _log.error("the PTY host said something unknown: %r", message[:1])
 
-    def _ended(self, agent_id: str, notice: ExitNotice | None) -> None:
+    def _handle_exit(self, agent_id: str, notice: ExitNotice | None) -> None:
         process = self._processes.get(agent_id)
         if process is None:
             return
         if notice is None or notice.tree_empty:
             with self._lock:
                 self._processes.pop(agent_id, None)
-            self._incarnation.forget(process.pid)
+            self._incarnation.remove(process.pid)
         if notice is not None:
-            process.ended(notice)
+            process.mark_exited(notice)
         else:
-            process.emptied()
+            process.mark_empty()
 
     # -- the host is lost -------------------------------------------------------------------------------------------
 
-    def _gone(self, connection: Connection, reason: str) -> None:
+    def _start_recovery(self, connection: Connection, reason: str) -> None:
         with self._lock:
             recovery = threading.Thread(
                 target=self._recover, args=(connection, reason), name="host-recovery", daemon=True
@@ -309,13 +313,13 @@ class PtyHost:
         if not self._stopping.is_set():
             _log.error("PTY host lost (%s): killing its agents from the worker", reason)
         connection.destroy()
-        self._incarnation.forget(connection.pid)
+        self._incarnation.remove(connection.pid)
         with self._lock:
             processes = list(self._processes.values())
-        dead = self._kill_from_here(processes)
+        dead = self._kill_without_host(processes)
         for process in processes:
             notice = ExitNotice(process.agent_id, ExitCause.HOST_LOST, None, process in dead)
-            self._ended(process.agent_id, notice)
+            self._handle_exit(process.agent_id, notice)
         connection.recovered.set()
         if self._stopping.is_set():
             return
@@ -323,7 +327,7 @@ class PtyHost:
         unkilled = tuple(process.agent_id for process in processes if process not in dead)
         self._on_lost(HostLost(reason, tuple(process.agent_id for process in processes), unkilled))
 
-    def _kill_from_here(self, processes: list[PtyProcess]) -> list[PtyProcess]:
+    def _kill_without_host(self, processes: list[PtyProcess]) -> list[PtyProcess]:
         """Kill all trees of this incarnation: those we know, and by its block of tags what was forked but never
         reported."""
         scanner = Scanner(os.getsid(0))
@@ -335,7 +339,7 @@ class PtyHost:
             if kill_round(trees, scanner):
                 time.sleep(pause)
                 pause = min(pause * 2, 0.1)
-            _reap_strays(trees)
+            _reap_orphans(trees)
         return [process for process in processes if process.tree.empty]
 
     def _restart(self) -> None:
@@ -351,7 +355,7 @@ class PtyHost:
                 _log.exception("the PTY host does not start; trying again")
 
 
-def _reap_strays(trees: list[Tree]) -> None:
+def _reap_orphans(trees: list[Tree]) -> None:
     """Wait for dead members that came to us when the host died. By pid only."""
     own = os.getpid()
     for tree in trees:

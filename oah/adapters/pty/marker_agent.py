@@ -11,33 +11,40 @@ from dataclasses import replace
 from datetime import timedelta
 
 from oah.adapters.pty.agents import PtyAgent
-from oah.adapters.pty.hearing import Hearing
-from oah.adapters.pty.matching import Ended, Match, Matcher, compiled
-from oah.adapters.pty.watch import Watch
-from oah.core.dialogue.marker import begin_pattern, end_pattern, ended, injection, input_fault, prompt_pattern
-from oah.core.dialogue.outcome import Facts
-from oah.core.dialogue.text import Answer
-from oah.core.model.delivery import Outcome
+from oah.adapters.pty.hearing import OutputCollector
+from oah.adapters.pty.matching import Match, Matcher, TerminalEof, compile_re2
+from oah.adapters.pty.watch import TurnMonitor
+from oah.core.dialogue.marker import (
+    begin_pattern,
+    end_pattern,
+    find_input_error,
+    parse_end_marker,
+    prompt_pattern,
+    render_turn_command,
+)
+from oah.core.dialogue.outcome import TurnFacts
+from oah.core.dialogue.text import BoundedOutput
+from oah.core.model.delivery import InjectionOutcome
 from oah.errors import AgentError, LeaseError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, TurnControl, TurnRequest, TurnResult, TurnStatus
 from oah.ports.terminal import ExitCause
 
-_TYPING = timedelta(seconds=10)
-_TAKEN = "composer_not_empty"
-_PATIENCE = 10.0
+_WRITE_TIMEOUT = timedelta(seconds=10)
+_PROMPT_BUSY_CODE = "composer_not_empty"
+_PROMPT_WAIT_SECONDS = 10.0
 """Seconds that somebody who types at the prompt has to finish the line."""
-_TAKES = 0.2
+_KEY_QUIET_SECONDS = 0.2
 """Seconds after a person's last key: of several lines, or a line and ^C, the first may be what it has asked after."""
-_EXIT_AFTER_END = timedelta(seconds=2)
-_SAID = 500
+_EXIT_TIMEOUT = timedelta(seconds=2)
+_ERROR_EXCERPT_CHARACTERS = 500
 """Characters of a failed start's output that its error repeats."""
 MAX_INPUT_BYTES = MAX_RESULT_BYTES
 
 
-class _Into:
+class _BufferListener:
     """Text into an answer."""
 
-    def __init__(self, answer: Answer) -> None:
+    def __init__(self, answer: BoundedOutput) -> None:
         self.write = answer.feed
 
     def flush(self) -> None:
@@ -55,7 +62,7 @@ class MarkerAgent(PtyAgent):
     @property
     def warm(self) -> bool:
         """See ports.agent.Agent."""
-        return self._idle and self.alive()
+        return self._idle and self.is_alive()
 
     def start(self) -> None:
         """Spawn and wait for the first prompt. Raises what ports.agent.AgentFactory.open says; leaves nothing
@@ -75,26 +82,26 @@ class MarkerAgent(PtyAgent):
         self._idle = True
 
     def _await_ready(self) -> None:
-        ready = compiled(end_pattern(self.nonce, 0))
+        ready = compile_re2(end_pattern(self.nonce, 0))
         end = time.monotonic() + self.profile.ready.total_seconds()
-        said = Answer(_SAID)
-        self._matcher.listen(_Into(said))
+        output = BoundedOutput(_ERROR_EXCERPT_CHARACTERS)
+        self._matcher.set_listener(_BufferListener(output))
         while True:
-            seen = self._matcher.look([ready])
+            seen = self._matcher.expect([ready])
             if isinstance(seen, Match):
-                self._matcher.listen(None)
+                self._matcher.set_listener(None)
                 return
-            reason = self._start_failed(gone=isinstance(seen, Ended))
+            reason = self._startup_failure(gone=isinstance(seen, TerminalEof))
             if not reason and time.monotonic() > end:
                 reason = f"not ready after {self.profile.ready.total_seconds():g} s"
             if reason:
-                self.conversation.refuse(said.text())
-                raise AgentError(f"{reason}: {said.text().strip() or '(no output)'}", code="agent_not_ready")
+                self.conversation.raise_if_refused(output.text())
+                raise AgentError(f"{reason}: {output.text().strip() or '(no output)'}", code="agent_not_ready")
 
-    def _start_failed(self, *, gone: bool) -> str:
+    def _startup_failure(self, *, gone: bool) -> str:
         """Why it can never be ready, '' while it can. Raises LeaseError `fenced`, Unavailable `host_lost`."""
-        process = self.running
-        notice = process.wait(_EXIT_AFTER_END) if gone else process.exited()
+        process = self.started_process
+        notice = process.wait(_EXIT_TIMEOUT) if gone else process.poll()
         if notice is None:
             return "the program gave its terminal up before it was ready" if gone else ""
         if notice.cause in (ExitCause.DEADLINE, ExitCause.LATE):
@@ -103,9 +110,9 @@ class MarkerAgent(PtyAgent):
             raise Unavailable("the PTY host was lost while the agent started", code="host_lost")
         return f"the program ended before it was ready (exit status {notice.exit_code})"
 
-    def turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
+    def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         """See ports.agent.Agent."""
-        fault = input_fault(request.input, limit=MAX_INPUT_BYTES)
+        fault = find_input_error(request.input, limit=MAX_INPUT_BYTES)
         process = self.process
         if fault is not None or process is None:
             code, reason = fault or ("agent_lost", "the agent is not running")
@@ -121,31 +128,31 @@ class MarkerAgent(PtyAgent):
             return TurnResult(status=TurnStatus.CANCELLED, keep_warm=self.warm, recording=self.finish_recording())
         self._idle = False
         self._turn += 1
-        watch = self.watch(process, request, control)
-        hearing = self.hearing(request, control, watch)
+        monitor = self.create_monitor(process, request, control)
+        collector = self.create_collector(request, control, monitor)
         try:
-            self._inject(request, watch)
+            self._inject(request, monitor)
             try:
-                facts = self._listen(watch, hearing, request)
+                facts = self._read_until_marker(monitor, collector, request)
             finally:
-                self.speech.end()
+                self.steering.end()
         except AgentError as error:
-            watch.refuse_fenced()
-            if error.code == _TAKEN and process.exited() is None and not watch.killed:
-                return self._unsaid(error, cancelled=watch.cancelled)
-            if process.exited() is None:
-                watch.kill()
+            monitor.raise_if_fenced()
+            if error.code == _PROMPT_BUSY_CODE and process.poll() is None and not monitor.killed:
+                return self._abort_before_input(error, cancelled=monitor.cancelled)
+            if process.poll() is None:
+                monitor.kill()
                 # A terminal that is gone may be the first sign of a lost host, which is not the agent's fault.
-                facts = replace(self.facts(watch), fault=(error.code, error.message))
+                facts = replace(self.collect_facts(monitor), fault=(error.code, error.message))
             else:
-                facts = self.facts(watch)
-        result = self.conclude(watch, hearing, facts)
-        if self.speech.loose:  # or the next run would be given what was said to this one
+                facts = self.collect_facts(monitor)
+        result = self.finish_turn(monitor, collector, facts)
+        if self.steering.may_have_unread_input:  # or the next run would be given what was said to this one
             result = replace(result, keep_warm=False)
         self._idle = result.keep_warm
         return result
 
-    def _unsaid(self, error: AgentError, *, cancelled: bool) -> TurnResult:
+    def _abort_before_input(self, error: AgentError, *, cancelled: bool) -> TurnResult:
         """Nothing was typed: the program is as it was."""
         self._idle, recording = True, self.finish_recording()
         if cancelled:
@@ -158,13 +165,13 @@ class MarkerAgent(PtyAgent):
             recording=recording,
         )
 
-    def _inject(self, request: TurnRequest, watch: Watch) -> None:
-        process = self.running
+    def _inject(self, request: TurnRequest, watch: TurnMonitor) -> None:
+        process = self.started_process
         text = request.input if request.input.endswith("\n") else request.input + "\n"
-        self.place("input", text)
-        self.place_run_env(request.env)
-        self.note_input(request.input)
-        line = injection(
+        self.write_scratch_file("input", text)
+        self.write_run_env(request.env)
+        self.record_input(request.input)
+        line = render_turn_command(
             self.profile.inject,
             nonce=self.nonce,
             turn=self._turn,
@@ -172,54 +179,57 @@ class MarkerAgent(PtyAgent):
             run_id=request.run_id,
             attempt=request.attempt,
         )
-        with self._alone(watch):
+        with self._lock_idle_prompt(watch):
             process.terminal.set_echo(on=False)
-            process.terminal.write(line.encode() + b"\n", _TYPING)
+            process.terminal.write(line.encode() + b"\n", _WRITE_TIMEOUT)
 
     @contextmanager
-    def _alone(self, watch: Watch) -> Iterator[None]:
+    def _lock_idle_prompt(self, watch: TurnMonitor) -> Iterator[None]:
         """While nobody else types, no line is half typed, and none is at work: what comes before a program asks for the
         next one, it may throw away. Raises AgentError `composer_not_empty`."""
-        terminal = self.running.terminal
-        end = time.monotonic() + _PATIENCE
+        terminal = self.started_process.terminal
+        end = time.monotonic() + _PROMPT_WAIT_SECONDS
         while True:
-            with terminal.typing:
-                is_taken = time.monotonic() - terminal.pressed_at >= _TAKES
-                if is_taken and not terminal.draft and not terminal.given:
+            with terminal.input_lock:
+                is_quiet = time.monotonic() - terminal.pressed_at >= _KEY_QUIET_SECONDS
+                if is_quiet and not terminal.draft and not terminal.awaiting_prompt:
                     yield
                     return
-            if time.monotonic() >= end or watch.cancelled or watch.over():
+            if time.monotonic() >= end or watch.cancelled or watch.poll_finished():
                 what = "half-typed line stands" if terminal.draft else "line is still at work"
-                raise AgentError(f"somebody's {what} at the prompt", code=_TAKEN)
+                raise AgentError(f"somebody's {what} at the prompt", code=_PROMPT_BUSY_CODE)
             time.sleep(0.05)
 
-    def _listen(self, watch: Watch, hearing: Hearing, request: TurnRequest) -> Facts:
-        begin, end = compiled(begin_pattern(self.nonce, self._turn)), compiled(end_pattern(self.nonce, self._turn))
-        waiting = [end, begin]
-        self._matcher.listen(None)
-        while not watch.over():
-            seen = self._matcher.look(waiting)
-            if isinstance(seen, Ended):
-                self._after_end(watch)
+    def _read_until_marker(self, watch: TurnMonitor, collector: OutputCollector, request: TurnRequest) -> TurnFacts:
+        begin, end = (
+            compile_re2(begin_pattern(self.nonce, self._turn)),
+            compile_re2(end_pattern(self.nonce, self._turn)),
+        )
+        patterns = [end, begin]
+        self._matcher.set_listener(None)
+        while not watch.poll_finished():
+            seen = self._matcher.expect(patterns)
+            if isinstance(seen, TerminalEof):
+                self._handle_eof(watch)
                 break
             if isinstance(seen, Match) and seen.index == 1:
-                waiting = [end]
-                request.delivered(Outcome.CONFIRMED)
-                self._matcher.listen(hearing)
-                self.speech.begin()
+                patterns = [end]
+                request.delivered(InjectionOutcome.CONFIRMED)
+                self._matcher.set_listener(collector)
+                self.steering.begin()
             elif isinstance(seen, Match):
-                mark = ended(seen.groups[0] or "0", seen.groups[1])
+                mark = parse_end_marker(seen.groups[0] or "0", seen.groups[1])
                 self._status = mark.status
-                self._matcher.listen(None)
-                return self.facts(watch, status=mark.status, message=mark.message)
-            hearing.tick()
-            self.speech.step(self.running.terminal)
+                self._matcher.set_listener(None)
+                return self.collect_facts(watch, status=mark.status, message=mark.message)
+            collector.tick()
+            self.steering.write_pending(self.started_process.terminal)
         self.drain(self._matcher)
-        self._matcher.listen(None)
-        return self.facts(watch)
+        self._matcher.set_listener(None)
+        return self.collect_facts(watch)
 
-    def _after_end(self, watch: Watch) -> None:
+    def _handle_eof(self, watch: TurnMonitor) -> None:
         """Nobody holds the terminal: the program is about to be gone, or has run away from its terminal."""
-        process = self.running
-        if process.wait(_EXIT_AFTER_END) is None:
+        process = self.started_process
+        if process.wait(_EXIT_TIMEOUT) is None:
             watch.kill()

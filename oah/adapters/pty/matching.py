@@ -28,7 +28,7 @@ SEARCH_WINDOW = 32768
 """Twice a read: pexpect looks only into the last so many characters, so a read must not be longer."""
 SLICE_SECONDS = 0.25
 """Longest wait before the caller looks at cancel, exit and deadlines again."""
-_READ = 16384
+_READ_SIZE = 16384
 
 
 class Listener(Protocol):
@@ -54,7 +54,7 @@ class BufSpawn(_Base):
     def __init__(self, terminal: Terminal) -> None:
         super().__init__(
             timeout=SLICE_SECONDS,
-            maxread=_READ,
+            maxread=_READ_SIZE,
             searchwindowsize=SEARCH_WINDOW,
             encoding="utf-8",
             codec_errors="replace",
@@ -70,7 +70,7 @@ class BufSpawn(_Base):
             kept = self._before.getvalue()[-UNMATCHED_CHARACTERS // 2 :]
             self._before = io.StringIO()
             self._before.write(kept)
-        data = self.terminal.take(_READ, None if timeout is None else timedelta(seconds=max(timeout, 0)))
+        data = self.terminal.read(_READ_SIZE, None if timeout is None else timedelta(seconds=max(timeout, 0)))
         if data is None:
             raise pexpect.TIMEOUT("nothing read in time")
         if not data:
@@ -94,11 +94,11 @@ class Match:
         self.index, self.groups = index, groups
 
 
-class Ended:
+class TerminalEof:
     """Nobody holds the terminal any more."""
 
 
-def compiled(pattern: str) -> Any:
+def compile_re2(pattern: str) -> Any:
     """An RE2 object. Raises InvalidRequest `invalid_profile` for what RE2 refuses."""
     options = re2.Options()
     options.log_errors = False
@@ -115,13 +115,13 @@ class Matcher:
     def __init__(self, terminal: Terminal) -> None:
         self._spawn = BufSpawn(terminal)
 
-    def listen(self, listener: Listener | None) -> None:
+    def set_listener(self, listener: Listener | None) -> None:
         """Who gets the text from now on. What was read beyond the last match is given at once."""
         self._spawn.logfile_read = listener
         if listener is not None and self._spawn.buffer:
             listener.write(self._spawn.buffer)
 
-    def look(self, patterns: list[Any], *, seconds: float = SLICE_SECONDS) -> Match | Ended | None:
+    def expect(self, patterns: list[Any], *, seconds: float = SLICE_SECONDS) -> Match | TerminalEof | None:
         """The first match within a slice; None when there is none yet (what was read is not lost)."""
         end = time.monotonic() + min(seconds, SLICE_SECONDS)
         while True:
@@ -131,6 +131,6 @@ class Matcher:
                 found: Any = self._spawn.match
                 return Match(index, found.groups())
             if index == len(patterns):
-                return Ended()
+                return TerminalEof()
             if time.monotonic() >= end:
                 return None

@@ -24,7 +24,7 @@ class PtyProcess:
         self._changed = threading.Condition()
         self._notice: ExitNotice | None = None
         self._empty = False
-        self._calls: list[Callable[[ExitNotice], None]] = []
+        self._exit_callbacks: list[Callable[[ExitNotice], None]] = []
 
     @property
     def agent_id(self) -> str:
@@ -43,7 +43,7 @@ class PtyProcess:
         """Whether its tree was verified empty."""
         return self._empty
 
-    def exited(self) -> ExitNotice | None:
+    def poll(self) -> ExitNotice | None:
         """See ports.terminal.AgentProcess."""
         return self._notice
 
@@ -63,17 +63,17 @@ class PtyProcess:
         """See ports.terminal.AgentProcess."""
         with self._changed:
             if self._notice is None:
-                self._calls.append(call)
+                self._exit_callbacks.append(call)
                 return
         call(self._notice)
 
     # -- the host's side --------------------------------------------------------------------------------------------
 
-    def ended(self, notice: ExitNotice) -> None:
+    def mark_exited(self, notice: ExitNotice) -> None:
         """The root ended. Only the first notice counts."""
         with self._changed:
             self._empty = self._empty or notice.tree_empty
-            calls, self._calls = self._calls, []
+            calls, self._exit_callbacks = self._exit_callbacks, []
             if self._notice is None:
                 self._notice = notice
             self._changed.notify_all()
@@ -83,7 +83,7 @@ class PtyProcess:
             except Exception:  # noqa: BLE001 - an observer's fault is not the host's
                 _log.exception("an observer of agent %s failed", self._agent_id)
 
-    def emptied(self) -> None:
+    def mark_empty(self) -> None:
         """The tree was verified empty after all."""
         with self._changed:
             self._empty = True

@@ -9,15 +9,15 @@ from pathlib import Path
 from typing import Any
 
 from oah.core.dialogue import profiles as builtin
-from oah.core.dialogue.profile import Profile, headless, parse_profile, profile_from
+from oah.core.dialogue.profile import Profile, derive_headless_profile, parse_profile, profile_from_table
 
 
 def load_profiles(*directories: Path, sections: Mapping[str, Mapping[str, Any]] | None = None) -> dict[str, Profile]:
     """All profiles by name, and those of their programs without a screen. Raises InvalidRequest `invalid_profile` for
     the first bad one."""
     found = _read(*directories, sections=sections or {})
-    without = [each for profile in found.values() if (each := headless(profile)) is not None]
-    return {**{profile.name: profile for profile in without}, **found}
+    headless_variants = [each for profile in found.values() if (each := derive_headless_profile(profile)) is not None]
+    return {**{profile.name: profile for profile in headless_variants}, **found}
 
 
 def _read(*directories: Path, sections: Mapping[str, Mapping[str, Any]]) -> dict[str, Profile]:
@@ -31,6 +31,6 @@ def _read(*directories: Path, sections: Mapping[str, Mapping[str, Any]]) -> dict
             profile = parse_profile(path.read_text(encoding="utf-8"), source=str(path))
             found[profile.name] = profile
     for name, section in sections.items():
-        profile = profile_from({"name": name, **section}, source=f"agents.{name}")
+        profile = profile_from_table({"name": name, **section}, source=f"agents.{name}")
         found[profile.name] = profile
     return found

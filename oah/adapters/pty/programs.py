@@ -22,17 +22,17 @@ from datetime import timedelta
 from pathlib import Path
 
 from oah.core.dialogue.profile import Profile
-from oah.core.dialogue.versions import is_known, said_version
+from oah.core.dialogue.versions import extract_version, is_supported_version
 
-ASKING_SECONDS = timedelta(seconds=20)
+VERSION_TIMEOUT = timedelta(seconds=20)
 """How long one program may take to say its version."""
-_AT_ONCE = 4
-_SAID_BYTES = 4_096
+_CONCURRENCY = 4
+_MAX_OUTPUT_BYTES = 4_096
 _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Program:
+class ProgramInfo:
     """What was found. `program`: the command, None where OAH brings it. `path`: None when it is not there. `version`:
     None when it has none, or did not say it (in time)."""
 
@@ -50,21 +50,21 @@ class Program:
     @property
     def mismatch(self) -> str | None:
         """Why its rules may not fit."""
-        if self.version is None or is_known(self.version, self.known):
+        if self.version is None or is_supported_version(self.version, self.known):
             return None
         return f"version {self.version}; the profile was made for {', '.join(self.known)}"
 
 
-class Programs:
+class VersionProbe:
     """Looks for programs on one PATH. `memory`: a file in which versions are kept, None for nowhere."""
 
     def __init__(self, path: str, *, memory: Path | None = None) -> None:
         self._path = path
-        self._memory = memory
-        self._versions: dict[str, str] = _remembered(memory)
-        self._asking: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
+        self._cache_file = memory
+        self._versions: dict[str, str] = _load_cache(memory)
+        self._probe_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 
-    def look(self, profile: Profile, *, timeout: timedelta = ASKING_SECONDS) -> Program:
+    def probe(self, profile: Profile, *, timeout: timedelta = VERSION_TIMEOUT) -> ProgramInfo:
         """Find a profile's program and ask its version."""
         found = self._find(profile)
         if found.path is None:
@@ -72,55 +72,55 @@ class Programs:
         argv = _version_argv(profile)
         if not argv:
             return found
-        mark = _mark(found.path)
-        with self._asking[mark]:  # profiles of one program come at once, and some take seconds of processor time
-            said = self._versions.get(mark)
-            if said is None:
-                said = _ask(argv, found.path, {**_env(self._path), **profile.env}, timeout)
-                self._versions[mark] = said
-        return Program(
+        key = _cache_key(found.path)
+        with self._probe_locks[key]:  # profiles of one program come at once, and some take seconds of processor time
+            version = self._versions.get(key)
+            if version is None:
+                version = _query_version(argv, found.path, {**_env(self._path), **profile.env}, timeout)
+                self._versions[key] = version
+        return ProgramInfo(
             profile=found.profile,
             program=found.program,
             path=found.path,
-            version=said or None,
+            version=version or None,
             known=found.known,
         )
 
-    def look_all(self, profiles: Iterable[Profile], *, within: timedelta) -> dict[str, Program]:
+    def probe_all(self, profiles: Iterable[Profile], *, within: timedelta) -> dict[str, ProgramInfo]:
         """All at once, by profile. What has not said its version in this time has none."""
         chosen = {profile.name: profile for profile in profiles}
         end = time.monotonic() + within.total_seconds()
-        pool = ThreadPoolExecutor(_AT_ONCE, thread_name_prefix="programs")
-        asked: dict[str, Future[Program]] = {}
+        pool = ThreadPoolExecutor(_CONCURRENCY, thread_name_prefix="programs")
+        futures: dict[str, Future[ProgramInfo]] = {}
         for name, profile in chosen.items():
-            asked[name] = pool.submit(self.look, profile, timeout=within)
-        wait(asked.values(), timeout=max(end - time.monotonic(), 0))
+            futures[name] = pool.submit(self.probe, profile, timeout=within)
+        wait(futures.values(), timeout=max(end - time.monotonic(), 0))
         pool.shutdown(wait=False, cancel_futures=True)
         found = {
             name: future.result() if future.done() and not future.cancelled() else self._find(chosen[name])
-            for name, future in asked.items()
+            for name, future in futures.items()
         }
-        self._remember()
+        self._save_cache()
         return found
 
-    def _find(self, profile: Profile) -> Program:
+    def _find(self, profile: Profile) -> ProgramInfo:
         program = profile.argv[0] if profile.argv else None
         version = profile.tables.get("version", {})
         known = tuple(version.get("known", ())) if isinstance(version, Mapping) else ()
         if program is None or program.startswith("{"):
-            return Program(profile=profile.name, known=known)
+            return ProgramInfo(profile=profile.name, known=known)
         path = shutil.which(program, path=profile.env.get("PATH", self._path))
-        return Program(profile=profile.name, program=program, path=path, known=known)
+        return ProgramInfo(profile=profile.name, program=program, path=path, known=known)
 
-    def _remember(self) -> None:
-        if self._memory is None:
+    def _save_cache(self) -> None:
+        if self._cache_file is None:
             return
         with contextlib.suppress(OSError):
-            self._memory.parent.mkdir(parents=True, exist_ok=True)
-            fresh = self._memory.with_suffix(f".{os.getpid()}")
-            known = {mark: said for mark, said in self._versions.items() if said}
-            fresh.write_text(json.dumps(known), encoding="utf-8")
-            fresh.replace(self._memory)
+            self._cache_file.parent.mkdir(parents=True, exist_ok=True)
+            temp_path = self._cache_file.with_suffix(f".{os.getpid()}")
+            known = {key: version for key, version in self._versions.items() if version}
+            temp_path.write_text(json.dumps(known), encoding="utf-8")
+            temp_path.replace(self._cache_file)
 
 
 def _version_argv(profile: Profile) -> tuple[str, ...]:
@@ -128,7 +128,7 @@ def _version_argv(profile: Profile) -> tuple[str, ...]:
     return tuple(version.get("argv", ())) if isinstance(version, Mapping) else ()
 
 
-def _remembered(memory: Path | None) -> dict[str, str]:
+def _load_cache(memory: Path | None) -> dict[str, str]:
     if memory is None:
         return {}
     try:
@@ -138,21 +138,21 @@ def _remembered(memory: Path | None) -> dict[str, str]:
     return {str(key): str(value) for key, value in found.items()} if isinstance(found, dict) else {}
 
 
-def _mark(path: str) -> str:
+def _cache_key(path: str) -> str:
     """A program's file as it is now: another version is another file."""
     try:
         real = os.path.realpath(path)
-        facts = os.stat(real)
+        status = os.stat(real)
     except OSError:
         return path
-    return f"{real} {facts.st_size} {facts.st_mtime_ns}"
+    return f"{real} {status.st_size} {status.st_mtime_ns}"
 
 
 def _env(path: str) -> dict[str, str]:
     return {"PATH": path, "LANG": "C.UTF-8", "TERM": "dumb"}
 
 
-def _ask(argv: tuple[str, ...], path: str, env: Mapping[str, str], timeout: timedelta) -> str:
+def _query_version(argv: tuple[str, ...], path: str, env: Mapping[str, str], timeout: timedelta) -> str:
     """Its version, '' when it does not say one. In a home of its own, which it may fill."""
     with tempfile.TemporaryDirectory(prefix="oah-v-", ignore_cleanup_errors=True) as home:
         try:
@@ -166,7 +166,7 @@ def _ask(argv: tuple[str, ...], path: str, env: Mapping[str, str], timeout: time
                 start_new_session=True,
             ) as process:
                 try:
-                    said, _ = process.communicate(timeout=timeout.total_seconds())
+                    output, _ = process.communicate(timeout=timeout.total_seconds())
                 except subprocess.TimeoutExpired:
                     with contextlib.suppress(ProcessLookupError):
                         os.killpg(process.pid, 9)
@@ -175,4 +175,4 @@ def _ask(argv: tuple[str, ...], path: str, env: Mapping[str, str], timeout: time
         except OSError as error:
             _log.info("%s cannot be asked for its version: %s", path, error)
             return ""
-    return said_version(said[:_SAID_BYTES].decode("utf-8", "replace")) or ""
+    return extract_version(output[:_MAX_OUTPUT_BYTES].decode("utf-8", "replace")) or ""

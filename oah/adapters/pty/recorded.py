@@ -6,22 +6,22 @@ import time
 from contextlib import suppress
 
 from oah.adapters.pty.resume import Conversation
-from oah.adapters.pty.screen_terminal import SLICE, ScreenTerminal
+from oah.adapters.pty.screen_terminal import PUMP_INTERVAL, ScreenTerminal
 from oah.errors import AgentError
 
-RECORD_SECONDS = 1.0
+TRANSCRIPT_WAIT_SECONDS = 1.0
 """How long it is waited for: a program may write it down a moment after it has shown it."""
 
 
-def recorded_reply(screen: ScreenTerminal, conversation: Conversation, text: str, shown: str) -> str | None:
+def read_recorded_reply(screen: ScreenTerminal, conversation: Conversation, text: str, shown: str) -> str | None:
     """What the program has said to our `text`; None where its profile names no record, or none that ends in what is
     `shown`."""
     rules = screen.rules.recorded
     if rules is None:
         return None
-    end = time.monotonic() + RECORD_SECONDS
-    whole = conversation.said(text, shown, rules)
+    end = time.monotonic() + TRANSCRIPT_WAIT_SECONDS
+    full_reply = conversation.find_reply(text, shown, rules)
     with suppress(AgentError):
-        while whole is None and time.monotonic() < end and screen.pump(SLICE):
-            whole = conversation.said(text, shown, rules)
-    return whole
+        while full_reply is None and time.monotonic() < end and screen.pump(PUMP_INTERVAL):
+            full_reply = conversation.find_reply(text, shown, rules)
+    return full_reply

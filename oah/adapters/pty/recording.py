@@ -47,7 +47,7 @@ class Recording:
         self.key = key
         self._blobs = blobs
         self._caps = head_bytes, tail_bytes
-        self._begun = time.monotonic()
+        self._started_at = time.monotonic()
         self._lock = threading.Lock()
         self._writing = threading.Lock()
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
@@ -57,7 +57,7 @@ class Recording:
         self._tail_bytes = 0
         self._written = 0
         self._missing = 0
-        self._broken: str | None = None
+        self._storage_error: str | None = None
         self._closed = False
         header = {
             "version": 2,
@@ -73,26 +73,26 @@ class Recording:
 
     def feed(self, data: bytes) -> None:
         """Output, as read."""
-        self._put("o", data, len(data))
+        self._append_event("o", data, len(data))
 
-    def lost(self, count: int) -> None:
+    def record_lost_bytes(self, count: int) -> None:
         """Bytes that nobody saw."""
         self.mark(f"{count} bytes lost")
 
-    def typed(self, text: str) -> None:
+    def record_input(self, text: str) -> None:
         """Input, as given to the program."""
-        self._put("i", text, len(text))
+        self._append_event("i", text, len(text))
 
-    def resized(self, *, rows: int, cols: int) -> None:
+    def record_resize(self, *, rows: int, cols: int) -> None:
         """A new size."""
-        self._put("r", f"{cols}x{rows}", 16)
+        self._append_event("r", f"{cols}x{rows}", 16)
 
     def mark(self, label: str) -> None:
         """A named moment, shown by players as a chapter."""
-        self._put("m", label, len(label))
+        self._append_event("m", label, len(label))
 
-    def _put(self, kind: str, data: bytes | str, size: int) -> None:
-        at = time.monotonic() - self._begun
+    def _append_event(self, kind: str, data: bytes | str, size: int) -> None:
+        at = time.monotonic() - self._started_at
         with self._lock:
             if self._closed:
                 return
@@ -107,14 +107,14 @@ class Recording:
             self._tail.append((at, kind, data))
             self._tail_bytes += size
             while self._tail_bytes > self._caps[1] and len(self._tail) > 1:
-                _, _, gone = self._tail.popleft()
-                self._tail_bytes -= len(gone)
-                self._missing += len(gone)
+                _, _, dropped = self._tail.popleft()
+                self._tail_bytes -= len(dropped)
+                self._missing += len(dropped)
 
     # -- the store --------------------------------------------------------------------------------------------------
 
     @property
-    def due_early(self) -> bool:
+    def needs_early_flush(self) -> bool:
         """Whether much waits to be written."""
         return self._pending_bytes > _EARLY_FLUSH_BYTES
 
@@ -133,7 +133,7 @@ class Recording:
         with self._writing:
             with self._lock:
                 if self._closed:
-                    return None if self._broken else self.key
+                    return None if self._storage_error else self.key
                 self._closed = True
                 tail, self._tail = self._tail, deque()
             if self._missing:
@@ -141,7 +141,7 @@ class Recording:
                 self._decoder.reset()
                 tail.appendleft((tail[0][0] if tail else 0.0, "m", label))
             self._write(tail, last=True)
-        return None if self._broken else self.key
+        return None if self._storage_error else self.key
 
     def _write(self, events: deque[tuple[float, str, bytes | str]], *, last: bool = False) -> None:
         header, self._header = self._header, ""
@@ -150,20 +150,20 @@ class Recording:
             at, kind, data = events.popleft()
             text = data if isinstance(data, str) else self._decoder.decode(data)
             if text:
-                lines.append(_line(at, kind, text))
+                lines.append(_encode_event(at, kind, text))
         if last and (rest := self._decoder.decode(b"", final=True)):
-            lines.append(_line(time.monotonic() - self._begun, "o", rest))
-        if self._broken or not lines:
+            lines.append(_encode_event(time.monotonic() - self._started_at, "o", rest))
+        if self._storage_error or not lines:
             return
         try:
             write = self._blobs.put if header else self._blobs.append
             write(self.key, "".join(lines).encode())
         except OahError as error:
-            self._broken = str(error)
+            self._storage_error = str(error)
             _log.warning("recording %s ends early: %s", self.key, error)
 
 
-def _line(at: float, kind: str, text: str) -> str:
+def _encode_event(at: float, kind: str, text: str) -> str:
     return f'[{at:.6f}, "{kind}", {json.dumps(text.encode("utf-8", "replace").decode())}]\n'
 
 
@@ -201,10 +201,10 @@ class RecordingWriter:
         while not self._stop.wait(self._seconds / 8):
             with self._lock:
                 recordings = list(self._open)
-            everything = time.monotonic() - last >= self._seconds
-            last = time.monotonic() if everything else last
+            flush_all = time.monotonic() - last >= self._seconds
+            last = time.monotonic() if flush_all else last
             for recording in recordings:
-                if everything or recording.due_early:
+                if flush_all or recording.needs_early_flush:
                     recording.flush()
         for recording in list(self._open):
             recording.flush()

@@ -11,21 +11,21 @@ from oah.errors import AgentError
 from oah.ports.agent import AgentSpec
 
 
-def make(spec: AgentSpec, scratch: Path) -> None:
+def create_directories(spec: AgentSpec, scratch: Path) -> None:
     """Raises OSError."""
     home = Path(spec.home)
     home.mkdir(parents=True, exist_ok=True)
     cwd = (Path(spec.cwd),) if spec.own_cwd else ()
-    for own in cwd:
-        own.mkdir(parents=True, exist_ok=True)
+    for directory in cwd:
+        directory.mkdir(parents=True, exist_ok=True)
     scratch.mkdir(parents=True, mode=0o700)
     if spec.uid is not None:
-        for own in (home, scratch, *cwd):
-            own.parent.chmod(0o711)  # to be passed through, not to be read
-            os.chown(own, spec.uid, -1 if spec.gid is None else spec.gid)
+        for directory in (home, scratch, *cwd):
+            directory.parent.chmod(0o711)  # to be passed through, not to be read
+            os.chown(directory, spec.uid, -1 if spec.gid is None else spec.gid)
 
 
-def write(path: Path, text: str, *, uid: int | None) -> None:
+def write_private_file(path: Path, text: str, *, uid: int | None) -> None:
     """A file that the agent alone can read. Raises AgentError `scratch_unwritable`."""
     try:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as file:
@@ -36,6 +36,6 @@ def write(path: Path, text: str, *, uid: int | None) -> None:
         raise AgentError(f"cannot write {path}: {error.strerror}", code="scratch_unwritable") from error
 
 
-def discard(scratch: Path) -> None:
+def remove_scratch_dir(scratch: Path) -> None:
     """Whether it is there or not."""
     shutil.rmtree(scratch, ignore_errors=True)

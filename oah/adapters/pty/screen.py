@@ -18,25 +18,25 @@ import pyte
 from wcwidth import wcwidth
 
 from oah.adapters.pty.painting import paint
-from oah.core.dialogue.answers import Terminal, answer
-from oah.core.dialogue.escapes import Cleaner, ModeSet, Query, other_screen
+from oah.core.dialogue.answers import TerminalState, reply_to_query
+from oah.core.dialogue.escapes import EscapeFilter, ModeSet, Query, toggles_alternate_screen
 from oah.core.dialogue.frames import Snapshot
 from oah.core.dialogue.screen import Screen
 
-WAITING_CHARACTERS = 262_144
+MAX_PENDING_CHARACTERS = 262_144
 """Text that may wait to be drawn."""
 
 KEPT_CHARACTERS = 65_536
 """What of it is drawn after more has come."""
 
-ABOVE_LINES = 5_000
+SCROLLBACK_LINES = 5_000
 """Lines kept that scrolled off the main screen."""
 
-MOST_MARKS = 8
+MAX_COMBINING_MARKS = 8
 """Combining characters on one cell: an emulator composes all of them anew with each, so a flood of them would take
 hours."""
 
-_CLEARS = ("\x1b[2J", "\x1b[3J", "\x1bc")
+_CLEAR_SEQUENCES = ("\x1b[2J", "\x1b[3J", "\x1bc")
 _BRACKETED_PASTE = 2004
 
 
@@ -60,7 +60,7 @@ class _Grid(pyte.Screen):
             if char.isascii() or wcwidth(char) > 0:
                 marks = 0
                 yield char
-            elif unicodedata.combining(char) > 0 and marks < MOST_MARKS:
+            elif unicodedata.combining(char) > 0 and marks < MAX_COMBINING_MARKS:
                 marks += 1
                 yield char
 
@@ -68,7 +68,7 @@ class _Grid(pyte.Screen):
         """One line down, scrolling at the bottom."""
         top, bottom = self.margins or pyte.screens.Margins(0, self.lines - 1)
         if self._scrolled_off is not None and top == 0 and self.cursor.y == bottom:
-            self._scrolled_off.append(_line(self, 0))
+            self._scrolled_off.append(_row_text(self, 0))
             self.scrolled += 1
         super().index()
 
@@ -90,23 +90,23 @@ class _Grid(pyte.Screen):
         self.cursor.x = min(self.cursor.x, self.columns - 1)
 
 
-class ScreenModel:
+class ScreenEmulator:
     """One terminal's screen. `feed` is for the thread that reads; `look` for any."""
 
     def __init__(self, *, rows: int, columns: int) -> None:
         self._lock = threading.Lock()
-        self._cleaner = Cleaner()
-        self._above: deque[str] = deque(maxlen=ABOVE_LINES)
-        self._main = _Grid(columns, rows, self._above)
-        self._other = _Grid(columns, rows, None)
-        self._on = self._main
-        self._stream = pyte.Stream(self._on)
-        self._waiting: deque[str] = deque()
+        self._cleaner = EscapeFilter()
+        self._scrollback: deque[str] = deque(maxlen=SCROLLBACK_LINES)
+        self._main = _Grid(columns, rows, self._scrollback)
+        self._alternate = _Grid(columns, rows, None)
+        self._active = self._main
+        self._stream = pyte.Stream(self._active)
+        self._pending: deque[str] = deque()
         self._size = 0
         self._modes: dict[int, bool] = {}
         self._damaged = False
-        self._looked: Screen | None = None
-        self._looked_at = -1
+        self._cached_screen: Screen | None = None
+        self._cached_version = -1
         self._offset = 0
         self.changes = 0
         """Grows with everything that may change the screen."""
@@ -116,107 +116,109 @@ class ScreenModel:
         Never raises."""
         with self._lock:
             self._offset = upto
-            answers = [self._take(piece) for piece in self._cleaner.feed(data)]
+            answers = [self._handle_token(token) for token in self._cleaner.feed(data)]
         return b"".join(answers)
 
-    def look(self) -> Screen:
+    def capture(self) -> Screen:
         """The screen now."""
         with self._lock:
-            if self._looked is not None and self._looked_at == self.changes:
-                return self._looked
-            self._draw()
-            grid = self._on
-            self._looked_at = self.changes
-            self._looked = Screen(
-                lines=tuple(_line(grid, row) for row in range(grid.lines)),
+            if self._cached_screen is not None and self._cached_version == self.changes:
+                return self._cached_screen
+            self._render_pending()
+            grid = self._active
+            self._cached_version = self.changes
+            self._cached_screen = Screen(
+                lines=tuple(_row_text(grid, row) for row in range(grid.lines)),
                 columns=grid.columns,
                 row=grid.cursor.y,
                 column=grid.cursor.x,
-                above=tuple(self._above),
+                above=tuple(self._scrollback),
                 scrolled=self._main.scrolled,
-                alternate=grid is self._other,
+                alternate=grid is self._alternate,
                 bracketed_paste=self._modes.get(_BRACKETED_PASTE, False),
                 damaged=self._damaged,
             )
-            return self._looked
+            return self._cached_screen
 
     def snapshot(self) -> Snapshot:
         """The screen as bytes that paint it, and the offset of what comes after it."""
         with self._lock:
-            self._draw()
-            on_other = self._on is self._other
-            return Snapshot(self._offset, paint(self._main, self._other, on_other=on_other, modes=self._modes))
+            self._render_pending()
+            alternate_active = self._active is self._alternate
+            return Snapshot(
+                self._offset, paint(self._main, self._alternate, on_other=alternate_active, modes=self._modes)
+            )
 
-    def skipped(self) -> None:
+    def mark_gap(self) -> None:
         """Output was lost: what comes next may begin in the middle of anything."""
         with self._lock:
-            self._cleaner = Cleaner()
-            self._wait("\r\n")
+            self._cleaner = EscapeFilter()
+            self._buffer_text("\r\n")
             self._damaged = True
 
     def resize(self, *, rows: int, columns: int) -> None:
         """The terminal has another size; the program will repaint."""
         with self._lock:
-            self._draw()
-            for grid in (self._main, self._other):
+            self._render_pending()
+            for grid in (self._main, self._alternate):
                 grid.resize(rows, columns)
             self.changes += 1
 
-    def _take(self, piece: str | Query | ModeSet) -> bytes:
+    def _handle_token(self, piece: str | Query | ModeSet) -> bytes:
         match piece:
             case str():
-                self._wait(piece)
+                self._buffer_text(piece)
                 return b""
             case ModeSet():
-                self._mode(piece)
+                self._set_modes(piece)
                 return b""
             case Query():
-                self._draw()
-                grid = self._on
-                return answer(
+                self._render_pending()
+                grid = self._active
+                return reply_to_query(
                     piece,
-                    Terminal(grid.lines, grid.columns, grid.cursor.y + 1, grid.cursor.x + 1, self._modes),
+                    TerminalState(grid.lines, grid.columns, grid.cursor.y + 1, grid.cursor.x + 1, self._modes),
                 )
 
-    def _wait(self, text: str) -> None:
+    def _buffer_text(self, text: str) -> None:
         self.changes += 1
-        self._waiting.append(text)
+        self._pending.append(text)
         self._size += len(text)
-        if self._size > WAITING_CHARACTERS:
-            tail = "".join(self._waiting)[-KEPT_CHARACTERS:]
+        if self._size > MAX_PENDING_CHARACTERS:
+            tail = "".join(self._pending)[-KEPT_CHARACTERS:]
             tail = tail[tail.find("\n") + 1 :]
-            self._waiting = deque(("\x1b[r\x1b[m\r\n", tail))
+            self._pending = deque(("\x1b[r\x1b[m\r\n", tail))
             self._size = len(tail)
             self._damaged = True
 
-    def _mode(self, piece: ModeSet) -> None:
+    def _set_modes(self, piece: ModeSet) -> None:
         self.changes += 1
         self._modes.update(dict.fromkeys(piece.modes, piece.on))
-        wanted = self._other if piece.on else self._main
-        if other_screen(piece) and wanted is not self._on:
-            self._draw()
+        wanted = self._alternate if piece.on else self._main
+        if toggles_alternate_screen(piece) and wanted is not self._active:
+            self._render_pending()
             if piece.on:
-                self._other.reset()
-            self._on = wanted
-            self._stream = pyte.Stream(self._on)
+                self._alternate.reset()
+            self._active = wanted
+            self._stream = pyte.Stream(self._active)
             self._damaged = False
 
-    def _draw(self) -> None:
-        if not self._waiting:
+    def _render_pending(self) -> None:
+        if not self._pending:
             return
-        text = "".join(self._waiting)
-        self._waiting.clear()
+        text = "".join(self._pending)
+        self._pending.clear()
         self._size = 0
-        if any(clear in text for clear in _CLEARS):
+        if any(clear in text for clear in _CLEAR_SEQUENCES):
             self._damaged = False
         try:
             self._stream.feed(text)
         except Exception:  # noqa: BLE001 - an emulator's fault never ends a run
             self._damaged = True
-            self._stream = pyte.Stream(self._on)
+            self._stream = pyte.Stream(self._active)
 
 
-def _line(grid: Any, row: int) -> str:
+def _row_text(grid: Any, row: int) -> str:
     """A row as text: the second cell of a wide character is empty."""
     cells = grid.buffer[row]
     return "".join(cells[column].data for column in range(grid.columns)).rstrip()

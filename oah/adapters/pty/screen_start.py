@@ -11,7 +11,7 @@ from oah.errors import AgentError
 from oah.ports.agent import AgentSpec
 
 
-def place_files(spec: AgentSpec, files: Sequence[StartFile]) -> None:
+def write_start_files(spec: AgentSpec, files: Sequence[StartFile]) -> None:
     """Write those that are not there. Raises AgentError `spawn_failed`."""
     home = Path(spec.home)
     for file in files:
@@ -22,9 +22,9 @@ def place_files(spec: AgentSpec, files: Sequence[StartFile]) -> None:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(file.text.replace("{cwd}", spec.cwd).replace("{home}", spec.home), encoding="utf-8")
             if spec.uid is not None:
-                for own in (path, *path.parents):
-                    if own == home:
+                for entry in (path, *path.parents):
+                    if entry == home:
                         break
-                    os.chown(own, spec.uid, -1 if spec.gid is None else spec.gid)
+                    os.chown(entry, spec.uid, -1 if spec.gid is None else spec.gid)
         except OSError as error:
             raise AgentError(f"cannot write {path}: {error.strerror}", code="spawn_failed") from error

@@ -11,90 +11,90 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 
-from oah.adapters.pty.screen import ScreenModel
+from oah.adapters.pty.screen import ScreenEmulator
 from oah.adapters.pty.terminal import PtyTerminal
 from oah.core.dialogue import turn
-from oah.core.dialogue.reading import Reading, read
+from oah.core.dialogue.reading import ScreenClassification, classify_screen
 from oah.core.dialogue.screen import Screen
 from oah.core.dialogue.screen_profile import ScreenProfile
 from oah.errors import AgentError
 
-SLICE = timedelta(seconds=0.1)
+PUMP_INTERVAL = timedelta(seconds=0.1)
 """Longest wait before a deadline or a cancel is looked at again."""
 
-KEY = timedelta(seconds=2)
+KEY_TIMEOUT = timedelta(seconds=2)
 """How long a program may take to read a key."""
 
-_SHOWN = 0.3
+_ECHO_SECONDS = 0.3
 """Seconds within which a program shows a key."""
-_READ = 65_536
-_ANSWER = timedelta(seconds=0.2)
-_REST = 3.0
+_READ_SIZE = 65_536
+_QUERY_REPLY_TIMEOUT = timedelta(seconds=0.2)
+_READ_TIME_RATIO = 3.0
 """While a program floods, looking costs at most a quarter of the time: after a look it is only read for three times as
 long as the look took."""
-_DEAR = 0.005
-_LATE = 0.2
-_LONGEST_REST = 0.5
-_ROUNDS = 64
+_SLOW_INSPECTION_SECONDS = 0.005
+_STALL_SECONDS = 0.2
+_MAX_READ_SECONDS = 0.5
+_MAX_CATCH_UP_READS = 64
 
 
 class ScreenTerminal:
     """See the module."""
 
-    def __init__(self, terminal: PtyTerminal, model: ScreenModel, rules: ScreenProfile) -> None:
+    def __init__(self, terminal: PtyTerminal, model: ScreenEmulator, rules: ScreenProfile) -> None:
         self.terminal = terminal
         self.model = model
         self.rules = rules
         self.output_at = self.key_at = time.monotonic()
         """When the program last wrote, and when we last pressed something (monotonic seconds)."""
-        self.heard_at = self.output_at
+        self.polled_at = self.output_at
         """When we last listened to it. What we do between two times of listening, and what others do with our
         processor meanwhile, is no silence of the program."""
         self._lost = 0
-        self._standing: turn.Standing | None = None
-        self._left_at = time.monotonic()
+        self._dialog_stability: turn.TrackedDialog | None = None
+        self._returned_at = time.monotonic()
 
     @property
-    def quiet(self) -> float:
+    def quiet_seconds(self) -> float:
         """Seconds since the last output or key, as far as we have listened."""
-        return max(self.heard_at - max(self.output_at, self.key_at), 0.0)
+        return max(self.polled_at - max(self.output_at, self.key_at), 0.0)
 
-    def stood(self, reading: Reading) -> float:
+    def stable_seconds(self, reading: ScreenClassification) -> float:
         """Seconds for which the dialog that it shows has stood, though something in it ticks; without one as `quiet`.
         For whoever drives the terminal."""
         if reading.dialog is None:
-            self._standing = None
-            return self.quiet
-        before = self._standing
-        self._standing = turn.standing(before, reading.dialog, output_at=self.output_at, key_at=self.key_at)
-        return self._standing.stood(self.heard_at, self.rules.turn)
+            self._dialog_stability = None
+            return self.quiet_seconds
+        before = self._dialog_stability
+        self._dialog_stability = turn.track_dialog(before, reading.dialog, output_at=self.output_at, key_at=self.key_at)
+        return self._dialog_stability.stable_seconds(self.polled_at, self.rules.turn)
 
     @property
-    def keys_unseen(self) -> bool:
+    def echo_pending(self) -> bool:
         """Whether a person pressed a key so lately that the screen may not show it yet."""
-        return time.monotonic() - self.terminal.pressed_at < _SHOWN
+        return time.monotonic() - self.terminal.pressed_at < _ECHO_SECONDS
 
     def pump(self, timeout: timedelta) -> bool:
         """Take what the program wrote, answer what it asks. False at the terminal's end. Raises AgentError when it
         does not read the answers."""
         begun = time.monotonic()
-        cost = begun - self._left_at
-        alive, took = self._take(timeout, KEY)
-        if alive and took and cost > _DEAR:
-            end = begun + min(cost * _REST, _LONGEST_REST)
+        cost = begun - self._returned_at
+        alive, got_data = self._read_chunk(timeout, KEY_TIMEOUT)
+        if alive and got_data and cost > _SLOW_INSPECTION_SECONDS:
+            end = begun + min(cost * _READ_TIME_RATIO, _MAX_READ_SECONDS)
             while alive and (left := end - time.monotonic()) > 0:
-                alive, _ = self._take(timedelta(seconds=left), KEY)
-        self._left_at = time.monotonic()
+                alive, _ = self._read_chunk(timedelta(seconds=left), KEY_TIMEOUT)
+        self._returned_at = time.monotonic()
         return alive
 
     def catch_up(self) -> bool:
         """Take what waits, without waiting. False at the terminal's end."""
         alive = True
-        for _ in range(_ROUNDS):
-            alive, took = self._take(timedelta(0), _ANSWER)
-            if not alive or not took:
+        for _ in range(_MAX_CATCH_UP_READS):
+            alive, got_data = self._read_chunk(timedelta(0), _QUERY_REPLY_TIMEOUT)
+            if not alive or not got_data:
                 break
-        self._left_at = time.monotonic()
+        self._returned_at = time.monotonic()
         return alive
 
     def drain(self, seconds: float) -> None:
@@ -104,21 +104,21 @@ class ScreenTerminal:
             while self.pump(timedelta(seconds=0.05)) and time.monotonic() < end:
                 pass
 
-    def _take(self, timeout: timedelta, patience: timedelta) -> tuple[bool, bool]:
+    def _read_chunk(self, timeout: timedelta, patience: timedelta) -> tuple[bool, bool]:
         """(the terminal has not ended, something was there)."""
         begun = time.monotonic()
-        data = self.terminal.take(_READ, timeout)
-        if data is None and time.monotonic() - begun > timeout.total_seconds() + _LATE:
-            data = self.terminal.take(_READ, SLICE)  # who reads for us did not get the processor either
-        self.heard_at = time.monotonic()
+        data = self.terminal.read(_READ_SIZE, timeout)
+        if data is None and time.monotonic() - begun > timeout.total_seconds() + _STALL_SECONDS:
+            data = self.terminal.read(_READ_SIZE, PUMP_INTERVAL)  # who reads for us did not get the processor either
+        self.polled_at = time.monotonic()
         if data is None:
             return True, False
         if not data:
             return False, False
         if self.terminal.dropped != self._lost:
             self._lost = self.terminal.dropped
-            self.model.skipped()
-        self.output_at = self.heard_at
+            self.model.mark_gap()
+        self.output_at = self.polled_at
         answers = self.model.feed(data, upto=self.terminal.position)
         if answers:
             self.terminal.write(answers, patience)
@@ -126,7 +126,7 @@ class ScreenTerminal:
 
     def press(self, key: bytes) -> None:
         """Type a key. Raises AgentError."""
-        self.terminal.write(key, KEY)
+        self.terminal.write(key, KEY_TIMEOUT)
         self.key_at = time.monotonic()
 
     def write(self, data: bytes, timeout: timedelta, *, stop: Callable[[], bool]) -> None:
@@ -134,10 +134,10 @@ class ScreenTerminal:
         self.terminal.write(data, timeout, stop=stop)
         self.key_at = time.monotonic()
 
-    def look(self) -> Screen:
+    def capture(self) -> Screen:
         """The screen as it is."""
-        return self.model.look()
+        return self.model.capture()
 
-    def read(self) -> Reading:
+    def classify(self) -> ScreenClassification:
         """The judgement about it."""
-        return read(self.look(), self.rules.screen)
+        return classify_screen(self.capture(), self.rules.screen)

@@ -10,7 +10,7 @@ from oah.adapters.pty.hostside.tree import TAG_NAME
 from oah.errors import AgentError
 from oah.ports.terminal import SpawnSpec
 
-FOR_MACHINES = {
+NONINTERACTIVE_ENV = {
     "PAGER": "cat",
     "GIT_PAGER": "cat",
     "MANPAGER": "cat",
@@ -23,7 +23,7 @@ FOR_MACHINES = {
 draw no screen."""
 
 
-def request_of(spec: SpawnSpec, tag: int) -> dict[str, object]:
+def build_spawn_request(spec: SpawnSpec, tag: int) -> dict[str, object]:
     """The message. Raises AgentError for what cannot be started."""
     env = {
         "OAH_SESSION_ID": spec.session_id,
@@ -36,7 +36,7 @@ def request_of(spec: SpawnSpec, tag: int) -> dict[str, object]:
     if not spec.argv:
         raise AgentError("nothing to start: the command is empty", code="spawn_failed")
     for text in (*spec.argv, *(f"{name}={value}" for name, value in env.items()), spec.cwd):
-        _check(text)
+        _validate_string(text)
     if any(not name or "=" in name for name in env):
         raise AgentError("a name in the environment is empty or has a '='", code="spawn_failed")
     return {
@@ -54,7 +54,7 @@ def request_of(spec: SpawnSpec, tag: int) -> dict[str, object]:
     }
 
 
-def _check(text: str) -> None:
+def _validate_string(text: str) -> None:
     try:
         size = len(text.encode())
     except UnicodeEncodeError:
@@ -67,9 +67,9 @@ def _check(text: str) -> None:
         )
 
 
-def refusal_of(spec: SpawnSpec, step: str, errno: int) -> AgentError:
+def build_spawn_error(spec: SpawnSpec, step: str, errno: int) -> AgentError:
     """What the host's refusal means: the step that failed, and the system's error number."""
-    why = os.strerror(errno) if errno else "unknown error"
+    reason = os.strerror(errno) if errno else "unknown error"
     match step:
         case "deadline":
             return AgentError("the claim's deadline had passed before the program was started", code="deadline_passed")
@@ -80,10 +80,10 @@ def refusal_of(spec: SpawnSpec, step: str, errno: int) -> AgentError:
         case "exec" if errno == E2BIG:
             return AgentError("arguments and environment are too large", code="spawn_too_large")
         case "exec":
-            return AgentError(f"cannot execute {spec.argv[0]}: {why}", code="spawn_failed")
+            return AgentError(f"cannot execute {spec.argv[0]}: {reason}", code="spawn_failed")
         case "cwd":
-            return AgentError(f"cannot enter {spec.cwd}: {why}", code="spawn_failed")
+            return AgentError(f"cannot enter {spec.cwd}: {reason}", code="spawn_failed")
         case "limits":
-            return AgentError(f"cannot bound the program as its profile says: {why}", code="spawn_failed")
+            return AgentError(f"cannot bound the program as its profile says: {reason}", code="spawn_failed")
         case _:
-            return AgentError(f"cannot start a program ({step}): {why}", code="spawn_failed")
+            return AgentError(f"cannot start a program ({step}): {reason}", code="spawn_failed")

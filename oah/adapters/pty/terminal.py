@@ -20,19 +20,19 @@ from collections import deque
 from collections.abc import Callable
 from datetime import timedelta
 
-from oah.core.dialogue.tape import Tape
+from oah.core.dialogue.tape import RingBuffer
 from oah.errors import AgentError
 from oah.ports.terminal import OutputSink
 
 BUFFER_BYTES = 1024 * 1024
-PIECE = 1024
+WRITE_CHUNK_BYTES = 1024
 """Bytes per write: a terminal's input queue is 4 KiB (source: facts measured on Linux, docs/explanation)."""
 LINE_BYTES = 4095
 """Longest line a terminal in canonical mode keeps; the kernel drops the rest without a word."""
-_READ = 65536
+_READ_SIZE = 65536
 _PROMPT_BYTES = 4096
 """More than a program says to ask for a line."""
-_READS_PER_TURN = 16
+_MAX_READS_PER_EVENT = 16
 _POLL_SECONDS = 0.05
 
 _log = logging.getLogger(__name__)
@@ -49,10 +49,10 @@ class PtyTerminal:
         self._filled = threading.Condition(self._lock)
         self._chunks: deque[bytes] = deque()
         self._size = 0
-        self._tape = Tape()
+        self._replay_buffer = RingBuffer()
         self.position = 0
         """Offset after the last byte that the consumer has taken; dropped bytes count."""
-        self.typing = threading.RLock()
+        self.input_lock = threading.RLock()
         """Held by whoever types: one write is never inside another, nor keys of a person inside a text of ours."""
         self.pressed_at = float("-inf")
         """When a person typed last (monotonic seconds)."""
@@ -60,18 +60,18 @@ class PtyTerminal:
         """Characters of a line that a person may have left unfinished, for programs that show none."""
         self.prompt: re.Pattern[bytes] | None = None
         """What a line-wise program says whenever it asks for a line; None: nobody knows."""
-        self._given_at: int | None = None
+        self._submit_offset: int | None = None
         self._dropped = 0
-        self._line = 0
+        self._line_length = 0
         self._ended = False
         self._closed = False
         self._sink: OutputSink | None = None
-        self._woken: Callable[[], None] | None = None
+        self._on_output: Callable[[], None] | None = None
         self._on_close: Callable[[PtyTerminal], None] = lambda _: None
 
     # -- consumer ---------------------------------------------------------------------------------------------------
 
-    def take(self, size: int, timeout: timedelta | None) -> bytes | None:
+    def read(self, size: int, timeout: timedelta | None) -> bytes | None:
         """See ports.terminal.Terminal."""
         end = None if timeout is None else time.monotonic() + timeout.total_seconds()
         with self._filled:
@@ -92,31 +92,31 @@ class PtyTerminal:
             taken.append(chunk)
             size -= len(chunk)
             self._size -= len(chunk)
-        self.position = self._tape.end - self._size
+        self.position = self._replay_buffer.end - self._size
         return b"".join(taken)
 
     @property
-    def given(self) -> bool:
+    def awaiting_prompt(self) -> bool:
         """Whether somebody has given the program a line, and it has not asked for the next one."""
-        return self._given_at is not None
+        return self._submit_offset is not None
 
     def write(
         self, data: bytes, timeout: timedelta, *, stop: Callable[[], bool] = lambda: False, gives: bool = False
     ) -> None:
         """See ports.terminal.Terminal. `stop`: asked while the program does not read; True: give up at once. `gives`:
         see `given`."""
-        with self.typing:
+        with self.input_lock:
             self._write(data, timeout, stop, gives=gives)
 
     def _write(self, data: bytes, timeout: timedelta, stop: Callable[[], bool], *, gives: bool) -> None:
         self._check_lines(data)
         if gives:
             with self._lock:
-                self._given_at = self._tape.end
+                self._submit_offset = self._replay_buffer.end
         end = time.monotonic() + timeout.total_seconds()
         done = 0
         while done < len(data):
-            written = self._write_piece(data[done : done + PIECE])
+            written = self._write_chunk(data[done : done + WRITE_CHUNK_BYTES])
             done += written
             if written:
                 continue
@@ -128,7 +128,7 @@ class PtyTerminal:
                 )
             self._wait_writable(min(left, _POLL_SECONDS))
 
-    def _write_piece(self, piece: bytes) -> int:
+    def _write_chunk(self, piece: bytes) -> int:
         with self._lock:
             if self._closed or self._ended:
                 raise AgentError("the terminal is closed", code="agent_gone")
@@ -149,23 +149,23 @@ class PtyTerminal:
 
     def _check_lines(self, data: bytes) -> None:
         """Refuse what the line discipline would cut. The rest of an unfinished line counts."""
-        if not self.canonical():
-            self._line = 0
+        if not self.is_canonical():
+            self._line_length = 0
             return
         lines = data.replace(b"\r", b"\n").split(b"\n")
         lengths = [len(line) for line in lines]
-        lengths[0] += self._line
+        lengths[0] += self._line_length
         if max(lengths) > LINE_BYTES:
             raise AgentError(
                 f"a line of {max(lengths)} bytes for a program that reads whole lines of at most {LINE_BYTES} bytes",
                 code="line_too_long",
             )
-        self._line = lengths[-1]
+        self._line_length = lengths[-1]
 
-    def wake(self, call: Callable[[], None] | None) -> None:
+    def set_output_callback(self, call: Callable[[], None] | None) -> None:
         """Call this, in the reader thread, whenever there is something to take (None = nobody). It must not block."""
         with self._filled:
-            self._woken = call
+            self._on_output = call
 
     # -- viewers ----------------------------------------------------------------------------------------------------
 
@@ -173,24 +173,24 @@ class PtyTerminal:
     def end(self) -> int:
         """Offset of the byte that comes next."""
         with self._lock:
-            return self._tape.end
+            return self._replay_buffer.end
 
     def replay(self, offset: int, limit: int) -> bytes | None:
         """Bytes from `offset` on that were read lately, taken by the consumer or not; None: no longer kept."""
         with self._lock:
-            return self._tape.read(offset, limit)
+            return self._replay_buffer.read(offset, limit)
 
-    def replayable(self) -> int:
+    def oldest_offset(self) -> int:
         """Offset of the oldest byte that is still kept."""
         with self._lock:
-            return self._tape.start
+            return self._replay_buffer.start
 
-    def wait_beyond(self, offset: int, changed: Callable[[], bool], timeout: timedelta) -> None:
+    def wait_for_output(self, offset: int, changed: Callable[[], bool], timeout: timedelta) -> None:
         """Until bytes after `offset` were read, or `changed` (asked at each `nudge`)."""
         with self._filled:
-            self._filled.wait_for(lambda: self._tape.end > offset or changed(), timeout.total_seconds())
+            self._filled.wait_for(lambda: self._replay_buffer.end > offset or changed(), timeout.total_seconds())
 
-    def nudge(self) -> None:
+    def notify_waiters(self) -> None:
         """Something about the terminal has changed: whoever waits looks again."""
         with self._filled:
             self._filled.notify_all()
@@ -203,16 +203,16 @@ class PtyTerminal:
             if not self._closed:
                 fcntl.ioctl(self.fd, termios.TIOCSWINSZ, struct.pack("HHHH", rows, cols, 0, 0))
 
-    def record(self, sink: OutputSink | None) -> None:
+    def set_output_sink(self, sink: OutputSink | None) -> None:
         """See ports.terminal.Terminal."""
         with self._lock:
             self._sink = sink
 
-    def canonical(self) -> bool:
+    def is_canonical(self) -> bool:
         """See ports.terminal.Terminal."""
         return bool(self._local_modes() & termios.ICANON)
 
-    def echoes(self) -> bool:
+    def is_echo_enabled(self) -> bool:
         """See ports.terminal.Terminal."""
         return bool(self._local_modes() & termios.ECHO)
 
@@ -273,14 +273,14 @@ class PtyTerminal:
         """The reader that reads it, told before the descriptor is closed."""
         self._on_close = on_close
 
-    def pull(self) -> bool:
+    def fill_buffer(self) -> bool:
         """Read what is there, bounded. False at the end: nobody holds the other side any more."""
-        for _ in range(_READS_PER_TURN):
+        for _ in range(_MAX_READS_PER_EVENT):
             with self._filled:
                 if self._closed:
                     return True
                 try:
-                    data = os.read(self.fd, _READ)
+                    data = os.read(self.fd, _READ_SIZE)
                 except BlockingIOError:
                     return True
                 except OSError:
@@ -289,21 +289,21 @@ class PtyTerminal:
                     self._ended = True
                     self._notify()
                     return False
-                self._keep(data)
+                self._buffer_output(data)
         return True
 
-    def _see_prompt(self, size: int) -> None:
+    def _detect_prompt(self, size: int) -> None:
         """Now, for it is not kept for long; it may have come in pieces."""
-        if self._given_at is not None and self.prompt is not None:
-            begin = max(self._given_at, self._tape.end - size - _PROMPT_BYTES)
-            if self.prompt.search(self._tape.read(begin, size + _PROMPT_BYTES) or b""):
-                self._given_at = None
+        if self._submit_offset is not None and self.prompt is not None:
+            begin = max(self._submit_offset, self._replay_buffer.end - size - _PROMPT_BYTES)
+            if self.prompt.search(self._replay_buffer.read(begin, size + _PROMPT_BYTES) or b""):
+                self._submit_offset = None
 
-    def _keep(self, data: bytes) -> None:
+    def _buffer_output(self, data: bytes) -> None:
         if self._sink is not None:
             self._sink.feed(data)
-        self._tape.append(data)
-        self._see_prompt(len(data))
+        self._replay_buffer.append(data)
+        self._detect_prompt(len(data))
         self._chunks.append(data)
         self._size += len(data)
         while self._size > self._cap:
@@ -314,11 +314,11 @@ class PtyTerminal:
 
     def _notify(self) -> None:
         self._filled.notify_all()
-        if self._woken is not None:
-            self._woken()
+        if self._on_output is not None:
+            self._on_output()
 
 
-class Reader:
+class TerminalReader:
     """One epoll thread over all terminals and whatever else is watched (the host's socket and pidfd)."""
 
     def __init__(self) -> None:
@@ -346,7 +346,7 @@ class Reader:
 
     def add(self, terminal: PtyTerminal) -> None:
         """Read this one until its end."""
-        terminal.attach(self._forget)
+        terminal.attach(self._unregister)
         with self._lock:
             self._terminals[terminal.fd] = terminal
             self._epoll.register(terminal.fd, select.EPOLLIN)
@@ -363,7 +363,7 @@ class Reader:
             if self._watched.pop(fd, None) is not None:
                 self._epoll.unregister(fd)
 
-    def _forget(self, terminal: PtyTerminal) -> None:
+    def _unregister(self, terminal: PtyTerminal) -> None:
         with self._lock:
             if self._terminals.get(terminal.fd) is terminal:
                 del self._terminals[terminal.fd]
@@ -376,15 +376,15 @@ class Reader:
                     continue
                 terminal = self._terminals.get(fd)
                 if terminal is not None:
-                    if not terminal.pull():
-                        self._forget(terminal)
+                    if not terminal.fill_buffer():
+                        self._unregister(terminal)
                     continue
-                call = self._watched.get(fd)
-                if call is not None:
-                    self._guarded(call)
+                callback = self._watched.get(fd)
+                if callback is not None:
+                    self._run_callback(callback)
 
     @staticmethod
-    def _guarded(call: Callable[[], None]) -> None:
+    def _run_callback(call: Callable[[], None]) -> None:
         try:
             call()
         except Exception:  # noqa: BLE001 - one broken observer must not blind all terminals

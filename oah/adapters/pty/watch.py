@@ -9,24 +9,24 @@ import time
 from collections.abc import Callable
 from datetime import timedelta
 
-from oah.core.dialogue.ladder import Rung, due
-from oah.core.dialogue.limits import Elapsed, Limits, passed
-from oah.core.dialogue.progress import Progress
+from oah.core.dialogue.ladder import EscalationStep, select_escalation_step
+from oah.core.dialogue.limits import Elapsed, TurnTimeouts, find_expired_timeout
+from oah.core.dialogue.progress import StreamProgress
 from oah.core.model.timeout import TimeoutReason
 from oah.errors import AgentError, LeaseError
 from oah.ports.agent import TurnControl, TurnRequest
 from oah.ports.terminal import AgentHost, AgentProcess, ExitCause
 
-_KEY_SECONDS = timedelta(seconds=0.5)
+_KEY_TIMEOUT = timedelta(seconds=0.5)
 CPU_SHARE = 0.05
 """Of one processor: a tree that uses less between two looks only waits, or redraws its spinner."""
-CPU_LOOKS = 8
+CPU_SAMPLES = 8
 """Looks at the tree's processor time within an idle time-out."""
 
 _log = logging.getLogger(__name__)
 
 
-class Watch:
+class TurnMonitor:
     """Over one turn of one process."""
 
     def __init__(
@@ -38,7 +38,7 @@ class Watch:
         *,
         key: str,
         again: timedelta | None = None,
-        limits: Limits,
+        limits: TurnTimeouts,
         cpu_seconds: Callable[[], float] | None = None,
     ) -> None:
         """`again`: when the interrupt key is pressed once more.
@@ -49,14 +49,14 @@ class Watch:
         self._request = request
         self._control = control
         self._key = key
-        self._again = again
+        self._repeat_key_after = again
         self._limits = limits
-        self._begun = self._progress_at = time.monotonic()
-        self._progress = Progress()
+        self._started_at = self._progress_at = time.monotonic()
+        self._progress = StreamProgress()
         self._cpu = cpu_seconds
         self._cpu_last: tuple[float, float] | None = None
         self._cancelled_at: float | None = None
-        self._rung = Rung.NONE
+        self._step = EscalationStep.NONE
         self.timed_out: TimeoutReason | None = None
         self.killed = False
         self.empty = True
@@ -68,42 +68,42 @@ class Watch:
     @property
     def signalled(self) -> bool:
         """The cancel has gone beyond the interrupt key."""
-        return self._rung > Rung.KEY
+        return self._step > EscalationStep.KEY
 
-    def over(self) -> bool:
+    def poll_finished(self) -> bool:
         """Whether the turn ends here: its tree was killed, or its program ended. Takes the rungs of a cancel that are
         due."""
-        if self.killed or self._process.exited() is not None:
+        if self.killed or self._process.poll() is not None:
             return True
         now = time.monotonic()
-        self.timed_out = self._passed(now)
+        self.timed_out = self._check_timeouts(now)
         if self.timed_out is not None:
             self.kill()
         elif self._cancelled_at is None and self._control.cancel_requested():
             self._cancelled_at = now
         if self._cancelled_at is not None and not self.killed:
-            self._climb(timedelta(seconds=now - self._cancelled_at))
+            self._escalate(timedelta(seconds=now - self._cancelled_at))
         return self.killed
 
-    def heard(self, text: str) -> None:
+    def observe_output(self, text: str) -> None:
         """What the terminal says: progress, or only something that moves."""
         if self._limits.idle is not None and self._progress.feed(text):
             self._progress_at = time.monotonic()
 
-    def progressed(self) -> None:
+    def record_progress(self) -> None:
         """Progress was seen."""
         self._progress_at = time.monotonic()
 
-    def _passed(self, now: float) -> TimeoutReason | None:
+    def _check_timeouts(self, now: float) -> TimeoutReason | None:
         overdue = self._control.overdue()
         if overdue is not None:
             return overdue
-        self._look_at_cpu(now)
+        self._sample_cpu(now)
         idle = timedelta(seconds=now - self._progress_at)
-        reason = passed(self._limits, Elapsed(turn=timedelta(seconds=now - self._begun), idle=idle))
-        return reason if reason is not TimeoutReason.IDLE or self._idle(idle, now) else None
+        reason = find_expired_timeout(self._limits, Elapsed(turn=timedelta(seconds=now - self._started_at), idle=idle))
+        return reason if reason is not TimeoutReason.IDLE or self._confirm_idle(idle, now) else None
 
-    def _idle(self, seen: timedelta, now: float) -> bool:
+    def _confirm_idle(self, seen: timedelta, now: float) -> bool:
         """Whether nothing else was heard from the run either."""
         quiet = self._control.idle_for(seen)
         if quiet is None:
@@ -111,44 +111,50 @@ class Watch:
         self._progress_at = now - quiet.total_seconds()
         return self._limits.idle is not None and quiet >= self._limits.idle
 
-    def _look_at_cpu(self, now: float) -> None:
+    def _sample_cpu(self, now: float) -> None:
         limit = self._limits.idle
         if self._cpu is None or limit is None:
             return
-        if self._cpu_last is not None and now - self._cpu_last[0] < limit.total_seconds() / CPU_LOOKS:
+        if self._cpu_last is not None and now - self._cpu_last[0] < limit.total_seconds() / CPU_SAMPLES:
             return
         used, last = self._cpu(), self._cpu_last
         self._cpu_last = (now, used)
         if last is not None and used - last[1] >= CPU_SHARE * (now - last[0]):
             self._progress_at = now
 
-    def _climb(self, elapsed: timedelta) -> None:
-        ladder = self._request.ladder
-        rung = due(elapsed, key=ladder.key, interrupt=ladder.interrupt, terminate=ladder.terminate)
+    def _escalate(self, elapsed: timedelta) -> None:
+        escalation = self._request.ladder
+        step = select_escalation_step(
+            elapsed, key=escalation.key, interrupt=escalation.interrupt, terminate=escalation.terminate
+        )
         limit = self._control.kill_after()
         if limit is not None and elapsed >= limit:
-            self._rung = rung = Rung.KILL
-            self._take(rung)
-        while self._rung < rung:
-            self._rung = Rung(self._rung + 1)
-            self._take(self._rung)
-        if self._rung is Rung.KEY and self._again is not None and elapsed >= self._again:
-            self._again = None
-            self._take(Rung.KEY)
+            self._step = step = EscalationStep.KILL
+            self._apply_step(step)
+        while self._step < step:
+            self._step = EscalationStep(self._step + 1)
+            self._apply_step(self._step)
+        if (
+            self._step is EscalationStep.KEY
+            and self._repeat_key_after is not None
+            and elapsed >= self._repeat_key_after
+        ):
+            self._repeat_key_after = None
+            self._apply_step(EscalationStep.KEY)
 
-    def _take(self, rung: Rung) -> None:
-        _log.info("agent %s: cancel by %s", self._process.agent_id, rung.name.lower())
-        match rung:
-            case Rung.KEY:
+    def _apply_step(self, step: EscalationStep) -> None:
+        _log.info("agent %s: cancel by %s", self._process.agent_id, step.name.lower())
+        match step:
+            case EscalationStep.KEY:
                 try:
-                    self._process.terminal.write(self._key.encode(), _KEY_SECONDS)
+                    self._process.terminal.write(self._key.encode(), _KEY_TIMEOUT)
                 except AgentError as error:
                     _log.info("agent %s does not take its interrupt key: %s", self._process.agent_id, error)
-            case Rung.INTERRUPT:
+            case EscalationStep.INTERRUPT:
                 self._host.signal(self._process.agent_id, signal.SIGINT)
-            case Rung.TERMINATE:
+            case EscalationStep.TERMINATE:
                 self._host.signal(self._process.agent_id, signal.SIGTERM)
-            case Rung.KILL | Rung.NONE:
+            case EscalationStep.KILL | EscalationStep.NONE:
                 self.kill()
 
     def kill(self) -> None:
@@ -156,8 +162,8 @@ class Watch:
         self.killed = True
         self.empty = self._host.kill(self._process.agent_id)
 
-    def refuse_fenced(self) -> None:
+    def raise_if_fenced(self) -> None:
         """Raises LeaseError when the deadman ended it: the session may already be somebody else's."""
-        notice = self._process.exited()
+        notice = self._process.poll()
         if notice is not None and notice.cause in (ExitCause.DEADLINE, ExitCause.LATE):
             raise LeaseError(f"the deadman killed agent {notice.agent_id} ({notice.cause})", code="fenced")

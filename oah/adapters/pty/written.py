@@ -11,59 +11,59 @@ import json
 from collections import deque
 from collections.abc import Iterable, Iterator
 
-from oah.adapters.pty.screen import ScreenModel
+from oah.adapters.pty.screen import ScreenEmulator
 
-MOST_BYTES = 2 * 1024 * 1024
+MAX_REPLAY_BYTES = 2 * 1024 * 1024
 """Output that is played; earlier bytes are left out."""
-_PIECE = 4_096
+_CHUNK_CHARACTERS = 4_096
 """Characters between two looks: fewer than the lines that the model keeps."""
-_SIZE = (40, 100)
-_LARGEST = 1_000
+_DEFAULT_SIZE = (40, 100)
+_MAX_DIMENSION = 1_000
 
 
-def written(recording: Iterable[bytes]) -> Iterator[bytes]:
+def render_transcript(recording: Iterable[bytes]) -> Iterator[bytes]:
     """The text of an asciicast, in UTF-8. What is no event of one is skipped: a recording may end in the middle."""
-    rows, columns = _SIZE
+    rows, columns = _DEFAULT_SIZE
     events: deque[tuple[str, str]] = deque()
     size = left_out = 0
-    for number, line in enumerate(_lines(recording)):
+    for number, line in enumerate(_split_lines(recording)):
         if number == 0:
-            rows, columns = _header(line)
+            rows, columns = _parse_header(line)
             continue
-        event = _event(line)
+        event = _parse_event(line)
         if event is None:
             continue
         events.append(event)
         size += len(event[1])
-        while size > MOST_BYTES and len(events) > 1:
-            kind, gone = events.popleft()
-            size -= len(gone)
-            left_out += len(gone) if kind == "o" else 0
+        while size > MAX_REPLAY_BYTES and len(events) > 1:
+            kind, dropped = events.popleft()
+            size -= len(dropped)
+            left_out += len(dropped) if kind == "o" else 0
             if kind == "r":
-                rows, columns = _resized(gone) or (rows, columns)
+                rows, columns = _parse_resize(dropped) or (rows, columns)
     if left_out:
         yield f"[{left_out} characters of output before this are left out; the recording has them]\n".encode()
-    yield from _played(events, ScreenModel(rows=rows, columns=columns))
+    yield from _replay(events, ScreenEmulator(rows=rows, columns=columns))
 
 
-def _played(events: Iterable[tuple[str, str]], model: ScreenModel) -> Iterator[bytes]:
+def _replay(events: Iterable[tuple[str, str]], model: ScreenEmulator) -> Iterator[bytes]:
     seen = 0
     for kind, text in events:
         if kind == "r":
-            if (size := _resized(text)) is not None:
+            if (size := _parse_resize(text)) is not None:
                 model.resize(rows=size[0], columns=size[1])
             continue
-        for begin in range(0, len(text), _PIECE):
-            model.feed(text[begin : begin + _PIECE].encode("utf-8", "replace"))
-            screen = model.look()
+        for begin in range(0, len(text), _CHUNK_CHARACTERS):
+            model.feed(text[begin : begin + _CHUNK_CHARACTERS].encode("utf-8", "replace"))
+            screen = model.capture()
             fresh = screen.above[len(screen.above) - min(screen.scrolled - seen, len(screen.above)) :]
             seen = screen.scrolled
             if fresh:
                 yield ("\n".join(fresh) + "\n").encode()
-    yield (model.look().text + "\n").encode()
+    yield (model.capture().text + "\n").encode()
 
 
-def _lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
+def _split_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
     rest = b""
     for chunk in chunks:
         *whole, rest = (rest + chunk).split(b"\n")
@@ -72,15 +72,15 @@ def _lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
         yield rest
 
 
-def _header(line: bytes) -> tuple[int, int]:
+def _parse_header(line: bytes) -> tuple[int, int]:
     try:
-        said = json.loads(line)
-        return _bounded(int(said["height"]), int(said["width"])) or _SIZE
+        header = json.loads(line)
+        return _validate_size(int(header["height"]), int(header["width"])) or _DEFAULT_SIZE
     except (ValueError, KeyError, TypeError):
-        return _SIZE
+        return _DEFAULT_SIZE
 
 
-def _event(line: bytes) -> tuple[str, str] | None:
+def _parse_event(line: bytes) -> tuple[str, str] | None:
     try:
         _, kind, text = json.loads(line)
     except (ValueError, TypeError):
@@ -88,10 +88,10 @@ def _event(line: bytes) -> tuple[str, str] | None:
     return (kind, text) if kind in ("o", "r") and isinstance(text, str) else None
 
 
-def _resized(text: str) -> tuple[int, int] | None:
+def _parse_resize(text: str) -> tuple[int, int] | None:
     columns, _, rows = text.partition("x")
-    return _bounded(int(rows), int(columns)) if rows.isdigit() and columns.isdigit() else None
+    return _validate_size(int(rows), int(columns)) if rows.isdigit() and columns.isdigit() else None
 
 
-def _bounded(rows: int, columns: int) -> tuple[int, int] | None:
-    return (rows, columns) if 1 <= rows <= _LARGEST and 1 <= columns <= _LARGEST else None
+def _validate_size(rows: int, columns: int) -> tuple[int, int] | None:
+    return (rows, columns) if 1 <= rows <= _MAX_DIMENSION and 1 <= columns <= _MAX_DIMENSION else None

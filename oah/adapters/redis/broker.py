@@ -7,19 +7,19 @@ from datetime import timedelta
 
 from oah.adapters.redis import keys
 from oah.adapters.redis.epochs import RedisEpochs
-from oah.adapters.redis.link import Call, Link
+from oah.adapters.redis.link import RedisConnection, ScriptCall
 from oah.adapters.redis.ready import RedisReady
 from oah.adapters.redis.registry import RedisRegistry
-from oah.adapters.redis.rim import chunks, group_word, maybe_from_ms, rows
-from oah.adapters.redis.signals import RedisSignals
+from oah.adapters.redis.rim import chunks, encode_group, maybe_from_ms, split_rows
+from oah.adapters.redis.signals import RedisNotifications
 from oah.core.model.group import Group
 from oah.core.model.ids import SessionId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.errors import InvalidRequest
-from oah.ports.broker import LaneDepth, QueueFigures
+from oah.ports.broker import BrokerQueueStats, LaneDepth
 
-_FACTS = (
+_INFO_FIELDS = (
     "redis_version",
     "valkey_version",
     "server_name",
@@ -39,73 +39,78 @@ _FACTS = (
 )
 
 
-class RedisBroker(RedisReady, RedisEpochs, RedisSignals, RedisRegistry):
+class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry):
     """Everything the broker offers; safe to use from many threads."""
 
-    def __init__(self, link: Link) -> None:
-        self._link = link
+    def __init__(self, connection: RedisConnection) -> None:
+        self._connection = connection
         self._epochs = self
-        RedisSignals.__init__(self, link)
+        RedisNotifications.__init__(self, connection)
 
-    def figures(self) -> QueueFigures:
+    def queue_stats(self) -> BrokerQueueStats:
         """One round trip, whatever the backlog. What waits for a host is its lane's, too."""
-        leased, due, held, *words = self._link.run(None, [Call("figures")])[0][1:]
+        leased, due, held, *fields = self._connection.run_scripts(None, [ScriptCall("figures")])[0][1:]
         depths: dict[tuple[Lane, ReadyClass], LaneDepth] = {}
         oldest: timedelta | None = None
-        for name, ready_class, count, capped, age, free in rows(words, 6):
-            lane = self._lane(name)
+        for name, ready_class, count, capped, age, claimable_age in split_rows(fields, 6):
+            lane = self._parse_lane(name)
             if lane is None:
                 continue
-            where = (Lane(lane.pool, lane.profile), ReadyClass(ready_class))
-            seen = depths.get(where, LaneDepth(*where, 0))
-            depths[where] = LaneDepth(
-                *where, seen.sessions + int(count), seen.capped + int(capped), _older(seen.oldest, maybe_from_ms(free))
+            key = (Lane(lane.pool, lane.profile), ReadyClass(ready_class))
+            seen = depths.get(key, LaneDepth(*key, 0))
+            depths[key] = LaneDepth(
+                *key,
+                seen.sessions + int(count),
+                seen.capped + int(capped),
+                _max_age(seen.oldest, maybe_from_ms(claimable_age)),
             )
-            oldest = _older(oldest, maybe_from_ms(age))
-        return QueueFigures(
-            ready=tuple(depths[where] for where in sorted(depths)),
+            oldest = _max_age(oldest, maybe_from_ms(age))
+        return BrokerQueueStats(
+            ready=tuple(depths[key] for key in sorted(depths)),
             oldest_ready=oldest,
             leased=int(leased),
             due=int(due),
             held=int(held),
         )
 
-    def active(self, groups: Sequence[Group]) -> list[list[SessionId]]:
+    def list_active_sessions(self, groups: Sequence[Group]) -> list[list[SessionId]]:
         """Members of the groups' caps."""
         found: list[list[SessionId]] = []
         for chunk in chunks(groups):
-            for members in self._ask([["SMEMBERS", keys.ACTIVE.at(group_word(group))] for group in chunk]):
+            for members in self._execute_reads(
+                [["SMEMBERS", keys.ACTIVE.build(encode_group(group))] for group in chunk]
+            ):
                 found.append([SessionId(member.decode("utf-8", "surrogateescape")) for member in members])
         return found
 
     def now(self) -> float:
         """The server's clock, in seconds."""
-        return _seconds(self._ask([["TIME"]])[0])
+        return _parse_time(self._execute_reads([["TIME"]])[0])
 
-    def facts(self) -> dict[str, str]:
+    def server_info(self) -> dict[str, str]:
         """What INFO says of version, memory, eviction and persistence; ``mode`` says how it is reached."""
-        if self._link.dial.in_process:
-            return {"mode": "in-process", "address": self._link.dial.address}
-        found = self._link.info(self._ask([["INFO"]])[0])
-        facts = {name: found[name] for name in _FACTS if name in found}
-        return {"mode": "server", "address": self._link.dial.address, **facts}
+        if self._connection.endpoint.in_process:
+            return {"mode": "in-process", "address": self._connection.endpoint.address}
+        found = self._connection.parse_info(self._execute_reads([["INFO"]])[0])
+        info = {name: found[name] for name in _INFO_FIELDS if name in found}
+        return {"mode": "server", "address": self._connection.endpoint.address, **info}
 
     def close(self) -> None:
         """Close all connections; calls in other threads end with Unavailable."""
-        self._link.close()
-        RedisSignals.close(self)
+        self._connection.close()
+        RedisNotifications.close(self)
 
-    def _lane(self, name: str) -> Lane | None:
+    def _parse_lane(self, name: str) -> Lane | None:
         try:
             return Lane.parse(name)
         except InvalidRequest:
-            self._link.set_aside(keys.LANES.at(), name.encode("utf-8", "surrogateescape"))
+            self._connection.save_poison(keys.LANES.build(), name.encode("utf-8", "surrogateescape"))
             return None
 
 
-def _older(one: timedelta | None, other: timedelta | None) -> timedelta | None:
+def _max_age(one: timedelta | None, other: timedelta | None) -> timedelta | None:
     return max((each for each in (one, other) if each is not None), default=None)
 
 
-def _seconds(time: list[bytes]) -> float:
+def _parse_time(time: list[bytes]) -> float:
     return int(time[0]) + int(time[1]) / 1_000_000

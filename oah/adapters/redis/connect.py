@@ -13,18 +13,18 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from oah.adapters.redis.broker import RedisBroker
-from oah.adapters.redis.link import Dial, Link
+from oah.adapters.redis.link import RedisConnection, RedisEndpoint
 from oah.errors import InvalidRequest
 from oah.ports.broker import Broker, BrokerOptions
 from oah.ports.telemetry import NullTelemetry, Telemetry
 
 SCHEMES = ("redis", "rediss", "unix")
-LOCAL = ("memory", "embedded")
-LATER = ("redis+sentinel", "redis+cluster")
+LOCAL_SCHEMES = ("memory", "embedded")
+UNSUPPORTED_SCHEMES = ("redis+sentinel", "redis+cluster")
 
 
 @dataclass(frozen=True, slots=True)
-class AddressDial:
+class UrlEndpoint:
     """A server named by its address."""
 
     address: str
@@ -34,7 +34,11 @@ class AddressDial:
 
 
 def open_broker(
-    url: str, *, options: BrokerOptions | None = None, telemetry: Telemetry | None = None, server: Dial | None = None
+    url: str,
+    *,
+    options: BrokerOptions | None = None,
+    telemetry: Telemetry | None = None,
+    server: RedisEndpoint | None = None,
 ) -> Broker:
     """A broker for ``redis://``, ``rediss://`` or ``unix://``; for ``memory://`` and ``embedded://`` bootstrap starts
     the server (``oah.adapters.embedded``) and passes it as ``server``.
@@ -42,41 +46,41 @@ def open_broker(
     Nothing is connected yet: the first call is, and raises Unavailable. Raises InvalidRequest for an address that is
     not supported.
     """
-    dial = server if server is not None else _dial(url)
-    return RedisBroker(Link(dial, options or BrokerOptions(), telemetry or NullTelemetry()))
+    endpoint = server if server is not None else _parse_endpoint(url)
+    return RedisBroker(RedisConnection(endpoint, options or BrokerOptions(), telemetry or NullTelemetry()))
 
 
-def masked(url: str) -> str:
+def mask_redis_url(url: str) -> str:
     """The address without its password."""
     parts = urlsplit(url)
     return url.replace(f":{parts.password}@", ":***@") if parts.password else url
 
 
-def _dial(url: str) -> AddressDial:
+def _parse_endpoint(url: str) -> UrlEndpoint:
     scheme = urlsplit(url).scheme
-    if scheme in LOCAL:
+    if scheme in LOCAL_SCHEMES:
         raise InvalidRequest(f"{scheme}:// needs a server that this process starts", hint="pass `server`")
-    if scheme in LATER:
+    if scheme in UNSUPPORTED_SCHEMES:
         raise InvalidRequest(f"{scheme}:// is not supported yet", hint="use redis://, rediss:// or unix://")
     if scheme not in SCHEMES:
-        raise InvalidRequest(f"'{masked(url)}' is no address of a Redis server", hint="redis://host:6379/0")
+        raise InvalidRequest(f"'{mask_redis_url(url)}' is no address of a Redis server", hint="redis://host:6379/0")
     try:
         library: Any = connection
         settings = dict(library.parse_url(url))
     except ValueError as error:
-        raise InvalidRequest(f"'{masked(url)}': {error}") from error
+        raise InvalidRequest(f"'{mask_redis_url(url)}': {error}") from error
     connection_class = settings.pop("connection_class", None)
-    return AddressDial(masked(url), settings, connection_class=connection_class)
+    return UrlEndpoint(mask_redis_url(url), settings, connection_class=connection_class)
 
 
-def open_client(url: str, *, options: BrokerOptions, server: Dial | None = None) -> Any:
+def open_client(url: str, *, options: BrokerOptions, server: RedisEndpoint | None = None) -> Any:
     """A plain client of the library for what speaks to Redis by itself (the queue of jobs). Connects when used."""
-    dial = server if server is not None else _dial(url)
+    endpoint = server if server is not None else _parse_endpoint(url)
     settings = {
         "socket_connect_timeout": options.connect_timeout.total_seconds(),
         "socket_timeout": options.answer_timeout.total_seconds(),
         "retry": Retry(NoBackoff(), 0),
-        **dial.settings,
+        **endpoint.settings,
     }
-    class_ = dial.connection_class or connection.Connection
+    class_ = endpoint.connection_class or connection.Connection
     return redis.Redis(connection_pool=redis.ConnectionPool(connection_class=class_, **settings))

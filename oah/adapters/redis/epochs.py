@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from oah.adapters.redis.link import Call, Link
+from oah.adapters.redis.link import RedisConnection, ScriptCall
 from oah.core.model.epoch import SCHEMA, EpochState, EpochView
 from oah.core.model.ids import EpochId
 from oah.errors import EpochMismatch
@@ -13,15 +13,15 @@ from oah.errors import EpochMismatch
 class RedisEpochs:
     """The ``Epochs`` part of the broker, and the check of a server that has changed."""
 
-    def __init__(self, link: Link) -> None:
-        self._link = link
+    def __init__(self, connection: RedisConnection) -> None:
+        self._connection = connection
 
-    def view(self) -> EpochView:
+    def read_epoch(self) -> EpochView:
         """What the key says and which server this is, in one round trip."""
-        if self._link.dial.in_process:
-            found, server = self._link.run(None, [Call("epoch_view")])[0], None
+        if self._connection.endpoint.in_process:
+            found, server = self._connection.run_scripts(None, [ScriptCall("epoch_view")])[0], None
         else:
-            found, server = self._view_of_server()
+            found, server = self._read_epoch_and_run_id()
         _, epoch, state, run_id, schema, opened_at, now = found
         states = {member.value: member for member in EpochState}
         return EpochView(
@@ -35,35 +35,35 @@ class RedisEpochs:
 
     def mint(self, new: EpochId, *, seen: EpochId | None) -> bool:
         """Write a new epoch in state ``rebuilding`` over the one that was seen."""
-        server = None if self._link.dial.in_process else self._server()
-        answer = self._link.run(None, [Call("epoch_mint", [new, seen, server, SCHEMA])])[0]
-        return answer[1] == "1"
+        server = None if self._connection.endpoint.in_process else self._read_run_id()
+        reply = self._connection.run_scripts(None, [ScriptCall("epoch_mint", [new, seen, server, SCHEMA])])[0]
+        return reply[1] == "1"
 
     def open(self, epoch: EpochId) -> bool:
         """``rebuilding`` → ``open``, only under this id."""
-        return self._link.run(None, [Call("epoch_open", [epoch])])[0][1] == "1"
+        return self._connection.run_scripts(None, [ScriptCall("epoch_open", [epoch])])[0][1] == "1"
 
     def verify(self) -> None:
         """Compare the server with the epoch when the link has seen another one. Raises EpochMismatch."""
-        if not self._link.suspect:
+        if not self._connection.needs_verification:
             return
-        self._link.suspect = False  # before looking: a connection made meanwhile may set it again
+        self._connection.needs_verification = False  # before looking: a connection made meanwhile may set it again
         try:
-            view = self.view()
+            view = self.read_epoch()
         except BaseException:
-            self._link.suspect = True
+            self._connection.needs_verification = True
             raise
         if view.id is not None and None not in (view.run_id, view.server_run_id) and view.run_id != view.server_run_id:
-            self._link.suspect = True
+            self._connection.needs_verification = True
             raise EpochMismatch("this is not the Redis server that the epoch was minted on")
 
-    def _view_of_server(self) -> tuple[list[str], str | None]:
-        found = self._link.run(None, [Call("epoch_view")])[0]
-        return found, self._server()
+    def _read_epoch_and_run_id(self) -> tuple[list[str], str | None]:
+        found = self._connection.run_scripts(None, [ScriptCall("epoch_view")])[0]
+        return found, self._read_run_id()
 
-    def _server(self) -> str | None:
+    def _read_run_id(self) -> str | None:
         for section in ("server", "replication"):
-            found = self._link.server_run_id(self._link.exchange([["INFO", section]])[0])
+            found = self._connection.parse_run_id(self._connection.execute([["INFO", section]])[0])
             if found:
                 return found
         return None

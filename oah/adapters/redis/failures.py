@@ -6,7 +6,7 @@ from redis import exceptions as foreign
 
 from oah.errors import Backpressure, Broken, OahError, Unavailable
 
-_UNWELL = {
+_UNAVAILABLE_CODES = {
     "READONLY": "connection",
     "LOADING": "loading",
     "BUSY": "other",
@@ -25,7 +25,7 @@ _UNWELL = {
 """First words of error answers that pass, or that an operator must end, and the kind they are counted as."""
 
 
-def kind(error: Exception) -> str:
+def classify_error(error: Exception) -> str:
     """The label under which it is counted."""
     if isinstance(error, foreign.TimeoutError):
         return "timeout"
@@ -36,11 +36,11 @@ def kind(error: Exception) -> str:
     if isinstance(error, foreign.NoScriptError):
         return "noscript"
     if isinstance(error, foreign.ResponseError):
-        return _UNWELL.get(first_word(error), "other")
+        return _UNAVAILABLE_CODES.get(get_error_code(error), "other")
     return "connection"
 
 
-def first_word(error: Exception) -> str:
+def get_error_code(error: Exception) -> str:
     """The code of an error answer; the client library cuts it off where it has a class for it."""
     if isinstance(error, foreign.ReadOnlyError):
         return "READONLY"
@@ -51,9 +51,9 @@ def first_word(error: Exception) -> str:
     return str(error).split(" ", 1)[0].rstrip(":")
 
 
-def misfit(answer: object) -> bool:
+def is_wrong_type(answer: object) -> bool:
     """Whether the key holds something of another type than the command is for."""
-    return isinstance(answer, foreign.ResponseError) and first_word(answer) == "WRONGTYPE"
+    return isinstance(answer, foreign.ResponseError) and get_error_code(answer) == "WRONGTYPE"
 
 
 def translate(error: Exception, *, address: str) -> OahError:
@@ -67,7 +67,7 @@ def translate(error: Exception, *, address: str) -> OahError:
     if isinstance(error, foreign.TimeoutError):
         return Unavailable(f"Redis at {address} did not answer in time", code="redis_timeout")
     if isinstance(error, foreign.ResponseError):
-        if first_word(error) in _UNWELL:
+        if get_error_code(error) in _UNAVAILABLE_CODES:
             return Unavailable(f"Redis at {address}: {error}", code="redis_unwell")
         return Broken(f"Redis at {address} answered: {error}")
     return Unavailable(f"Redis at {address} cannot be reached: {error}", code="redis_unreachable")

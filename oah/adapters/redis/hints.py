@@ -14,18 +14,18 @@ from typing import Any
 from redis import exceptions as foreign
 
 from oah.adapters.redis import failures, keys
-from oah.adapters.redis.link import Link
+from oah.adapters.redis.link import RedisConnection
 from oah.errors import Unavailable
 
 
-class HintChannel:
+class PubSubChannel:
     """One channel, with one listener per process."""
 
-    def __init__(self, link: Link, key: keys.Key) -> None:
-        self._link = link
-        self._name = key.at()
+    def __init__(self, connection: RedisConnection, key: keys.Key) -> None:
+        self._connection = connection
+        self._name = key.build()
         self._subscriber: Any = None
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
 
     def publish(self, hints: Sequence[tuple[str, int]]) -> None:
         """Best effort, within the time that a user's answer may wait."""
@@ -33,34 +33,34 @@ class HintChannel:
             return
         text = "\n".join(f"{number} {name}" for name, number in hints)
         try:
-            self._link.exchange([["PUBLISH", self._name, text.encode("utf-8", "surrogateescape")]], quick=True)
+            self._connection.execute([["PUBLISH", self._name, text.encode("utf-8", "surrogateescape")]], quick=True)
         except Unavailable:
             return  # counted by the link
 
-    def hints(self, *, timeout: timedelta) -> list[tuple[str, int]]:
+    def receive(self, *, timeout: timedelta) -> list[tuple[str, int]]:
         """Block for hints of other processes, then take what else has come. Raises Unavailable."""
-        with self._guard:
+        with self._lock:
             try:
                 if self._subscriber is None:
-                    self._subscriber = self._link.subscriber()
+                    self._subscriber = self._connection.create_subscriber()
                     self._subscriber.subscribe(self._name)
                 return self._collect(timeout.total_seconds())
             except (foreign.RedisError, OSError) as error:
                 self._unsubscribe()
-                raise failures.translate(error, address=self._link.dial.address) from error
+                raise failures.translate(error, address=self._connection.endpoint.address) from error
 
     def close(self) -> None:
         """End the subscription."""
-        with self._guard:
+        with self._lock:
             self._unsubscribe()
 
     def _collect(self, seconds: float) -> list[tuple[str, int]]:
         latest: dict[tuple[str, int], int] = {}
         deadline = time.monotonic() + seconds
-        while (left := deadline - time.monotonic()) > 0 or not latest:
-            message = self._subscriber.get_message(timeout=0 if latest else max(left, 0.0))
+        while (remaining := deadline - time.monotonic()) > 0 or not latest:
+            message = self._subscriber.get_message(timeout=0 if latest else max(remaining, 0.0))
             if message is None:
-                if latest or left <= 0:
+                if latest or remaining <= 0:
                     break
                 continue
             for name, number in self._parse(message["data"]):
@@ -73,7 +73,7 @@ class HintChannel:
             lines = [line.split(" ", 1) for line in data.decode().splitlines()]
             return [(name, int(number)) for number, name in lines]
         except ValueError:
-            self._link.set_aside(self._name, data)
+            self._connection.save_poison(self._name, data)
             return []
 
     def _unsubscribe(self) -> None:

@@ -34,7 +34,7 @@ class Key:
         """Names of the variable parts, in order."""
         return tuple(field for _, field, _, _ in Formatter().parse(self.pattern) if field)
 
-    def at(self, *parts: str, shard: int | None = 0) -> str:
+    def build(self, *parts: str, shard: int | None = 0) -> str:
         """The key itself; ``shard`` None: under the global tag."""
         tag = GLOBAL if self.shared or shard is None else str(shard)
         return f"{PREFIX}:{{{tag}}}:{self.pattern.format(**dict(zip(self.parts, parts, strict=True)))}"
@@ -91,10 +91,10 @@ KEYS = tuple(value for value in list(globals().values()) if isinstance(value, Ke
 """All of them."""
 
 
-_CALL = re.compile(r"\bkey_(\w+)\(([^()]*)\)")
+_KEY_MACRO = re.compile(r"\bkey_(\w+)\(([^()]*)\)")
 
 
-def in_lua(text: str, *, shared: bool) -> str:
+def expand_key_macros(text: str, *, shared: bool) -> str:
     """Lua text in which every ``key_<name>(…)`` is the key itself, made from PREFIX: no function is made or called.
 
     Raises LookupError for a key that is not in the table, or not under the tag the script is sent to.
@@ -106,12 +106,12 @@ def in_lua(text: str, *, shared: bool) -> str:
         arguments = [word.strip() for word in given.split(",")] if given.strip() else []
         if name not in known or len(known[name].parts) != len(arguments):
             raise LookupError(f"no key '{found.group()}' in keys.py")
-        return _expression(known[name], arguments)
+        return _build_key_expression(known[name], arguments)
 
-    return _CALL.sub(expression, text)
+    return _KEY_MACRO.sub(expression, text)
 
 
-def _expression(key: Key, arguments: list[str]) -> str:
+def _build_key_expression(key: Key, arguments: list[str]) -> str:
     pieces, left = ["PREFIX"], iter(arguments)
     for literal, field, _, _ in Formatter().parse(key.pattern):
         if literal:

@@ -28,13 +28,13 @@ from oah.errors import Broken, InvalidRequest, Unavailable
 from oah.ports.broker import BrokerOptions
 from oah.ports.telemetry import Telemetry
 
-Word = str | bytes | int
+CommandArg = str | bytes | int
 Verify = Callable[[], None]
-Answer = Any
+RedisReply = Any
 """What the client library parsed: bytes, int, a list of such, or an error answer as an exception object."""
 
 
-class Dial(Protocol):
+class RedisEndpoint(Protocol):
     """Where and how connections are made."""
 
     @property
@@ -55,7 +55,7 @@ class Dial(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class ScriptCall:
     """One call of a script."""
 
     script: str
@@ -63,210 +63,210 @@ class Call:
     groups: Mapping[str, Sequence[Sequence[Value]]] = field(default_factory=dict)
 
 
-class Link:
+class RedisConnection:
     """Connections to one Redis: one pool for calls, one for calls a user waits for, one for blocking reads."""
 
-    def __init__(self, dial: Dial, options: BrokerOptions, telemetry: Telemetry) -> None:
-        self.dial = dial
+    def __init__(self, endpoint: RedisEndpoint, options: BrokerOptions, telemetry: Telemetry) -> None:
+        self.endpoint = endpoint
         self.telemetry = telemetry
-        self.suspect = not dial.in_process
+        self.needs_verification = not endpoint.in_process
         self._run_id: str | None = ""
-        self._guard = threading.Lock()
-        self._calls = self._pool(options.connect_timeout, options.answer_timeout)
-        self._quick = self._pool(options.submit_timeout, options.submit_timeout)
-        self.longest_block = options.longest_block
-        self._blocking = self._pool(options.connect_timeout, options.longest_block + options.answer_timeout)
+        self._lock = threading.Lock()
+        self._default_pool = self._create_pool(options.connect_timeout, options.answer_timeout)
+        self._quick_pool = self._create_pool(options.submit_timeout, options.submit_timeout)
+        self.max_block = options.longest_block
+        self._blocking_pool = self._create_pool(options.connect_timeout, options.longest_block + options.answer_timeout)
 
-    def run(
-        self, epoch: str | None, calls: Sequence[Call], *, quick: bool = False, verify: Verify | None = None
+    def run_scripts(
+        self, epoch: str | None, calls: Sequence[ScriptCall], *, quick: bool = False, verify: Verify | None = None
     ) -> list[list[str]]:
         """Call scripts in one round trip (two after the server lost its script cache); answers in order.
 
         Raises Unavailable, Backpressure or Broken for the first error among the answers."""
-        answers = self.attempt(epoch, calls, quick=quick, verify=verify)
-        for answer in answers:
-            if isinstance(answer, Exception):
-                raise failures.translate(answer, address=self.dial.address)
-        return [answer for answer in answers if not isinstance(answer, Exception)]
+        replies = self.try_scripts(epoch, calls, quick=quick, verify=verify)
+        for reply in replies:
+            if isinstance(reply, Exception):
+                raise failures.translate(reply, address=self.endpoint.address)
+        return [reply for reply in replies if not isinstance(reply, Exception)]
 
-    def attempt(
-        self, epoch: str | None, calls: Sequence[Call], *, quick: bool = False, verify: Verify | None = None
+    def try_scripts(
+        self, epoch: str | None, calls: Sequence[ScriptCall], *, quick: bool = False, verify: Verify | None = None
     ) -> list[list[str] | foreign.ResponseError]:
         """The same, with error answers in their places."""
-        began = time.monotonic()
+        started_at = time.monotonic()
         scripts = [load(call.script) for call in calls]
-        commands = [self._evalsha(script, epoch, call) for script, call in zip(scripts, calls, strict=True)]
-        answers = self.exchange(commands, quick=quick, verify=verify)
-        missing = [n for n, answer in enumerate(answers) if isinstance(answer, foreign.NoScriptError)]
+        commands = [self._build_evalsha(script, epoch, call) for script, call in zip(scripts, calls, strict=True)]
+        replies = self.execute(commands, quick=quick, verify=verify)
+        missing = [n for n, reply in enumerate(replies) if isinstance(reply, foreign.NoScriptError)]
         if missing:
-            self._repeat(missing, scripts, commands, answers)
+            self._retry_missing_scripts(missing, scripts, commands, replies)
         for name in {call.script for call in calls}:
-            self.telemetry.observe("oah_script_seconds", time.monotonic() - began, script=name)
-        return [answer if isinstance(answer, foreign.ResponseError) else _texts(answer) for answer in answers]
+            self.telemetry.observe("oah_script_seconds", time.monotonic() - started_at, script=name)
+        return [reply if isinstance(reply, foreign.ResponseError) else _decode_reply(reply) for reply in replies]
 
-    def exchange(
+    def execute(
         self,
-        commands: Sequence[Sequence[Word]],
+        commands: Sequence[Sequence[CommandArg]],
         *,
         quick: bool = False,
         blocking: bool = False,
         verify: Verify | None = None,
-    ) -> list[Answer]:
+    ) -> list[RedisReply]:
         """Send all, read all. Error answers are returned in their places. Raises Unavailable.
 
         ``verify`` is called before anything is sent over a suspect link, and may raise."""
         if not commands:
             return []
-        pool = self._blocking if blocking else self._quick if quick else self._calls
-        connection = self._connection(pool, verify)
+        pool = self._blocking_pool if blocking else self._quick_pool if quick else self._default_pool
+        connection = self._acquire_connection(pool, verify)
         try:
             connection.send_packed_command(connection.pack_commands(commands))
-            answers = [_read(connection) for _ in commands]
+            replies = [_read_reply(connection) for _ in commands]
         except (foreign.RedisError, OSError) as error:
             connection.disconnect()
-            raise self._failed(error) from error
+            raise self._record_failure(error) from error
         except BaseException:
             connection.disconnect()
             raise
         finally:
             pool.release(connection)
-        self._note(answers)
-        return answers
+        self._handle_error_replies(replies)
+        return replies
 
-    def subscriber(self) -> Any:
+    def create_subscriber(self) -> Any:
         """A pub/sub object on a connection of its own."""
-        client: Any = redis.Redis(connection_pool=self._blocking)
+        client: Any = redis.Redis(connection_pool=self._blocking_pool)
         return client.pubsub(ignore_subscribe_messages=True)
 
-    def server_run_id(self, info: Answer) -> str | None:
+    def parse_run_id(self, info: RedisReply) -> str | None:
         """The run_id out of the answer of INFO, or master_replid where it is hidden; None where both are."""
-        found = _info(info)
+        found = _parse_info(info)
         for name in ("run_id", "master_replid"):
             if found.get(name, "").strip("0"):
                 return found[name]
         return None
 
-    def info(self, answer: Answer) -> dict[str, str]:
+    def parse_info(self, answer: RedisReply) -> dict[str, str]:
         """The fields of INFO."""
-        return _info(answer)
+        return _parse_info(answer)
 
-    def evaluate(self, name: str, key: str, words: Sequence[Word]) -> Answer:
+    def evaluate(self, name: str, key: str, words: Sequence[CommandArg]) -> RedisReply:
         """A script without an epoch, rarely called, under the tag of the key given. Raises Unavailable, Broken."""
-        answer = self.exchange([["EVAL", self._text(load(name)), 1, key, *words]])[0]
-        if isinstance(answer, foreign.ResponseError):
-            raise failures.translate(answer, address=self.dial.address)
-        return answer
+        reply = self.execute([["EVAL", self._script_source(load(name)), 1, key, *words]])[0]
+        if isinstance(reply, foreign.ResponseError):
+            raise failures.translate(reply, address=self.endpoint.address)
+        return reply
 
-    def set_aside(self, key: str, value: bytes) -> None:
+    def save_poison(self, key: str, value: bytes) -> None:
         """Keep a value that could not be read, for people. Best effort: the reader goes on anyway."""
         script = load("set_aside")
-        self.exchange([["EVAL", self._text(script), 1, script.key, key, value]])
+        self.execute([["EVAL", self._script_source(script), 1, script.key, key, value]])
 
     def close(self) -> None:
         """Close all connections, also those in use by other threads: their reads fail with Unavailable."""
-        for pool in (self._calls, self._quick, self._blocking):
+        for pool in (self._default_pool, self._quick_pool, self._blocking_pool):
             pool.disconnect()
 
-    def _connection(self, pool: redis.ConnectionPool, verify: Verify | None) -> Any:
+    def _acquire_connection(self, pool: redis.ConnectionPool, verify: Verify | None) -> Any:
         """A connection; if making it has shown another server, that is looked into first."""
         for _ in range(3):
             try:
                 connection: Any = pool.get_connection()
             except (foreign.RedisError, OSError) as error:
-                raise self._failed(error) from error
-            if verify is None or not self.suspect:
+                raise self._record_failure(error) from error
+            if verify is None or not self.needs_verification:
                 return connection
             pool.release(connection)
             verify()
-        raise Unavailable(f"Redis at {self.dial.address} changes with every connection", code="redis_unwell")
+        raise Unavailable(f"Redis at {self.endpoint.address} changes with every connection", code="redis_unwell")
 
-    def _repeat(
-        self, missing: list[int], scripts: list[Script], commands: list[list[Word]], answers: list[Answer]
+    def _retry_missing_scripts(
+        self, missing: list[int], scripts: list[Script], commands: list[list[CommandArg]], answers: list[RedisReply]
     ) -> None:
         """The server forgot scripts: load them, and repeat only the calls that it did not execute."""
         self.telemetry.count("oah_redis_errors_total", kind="noscript")
         lost = {scripts[n].name: scripts[n] for n in missing}
-        loads: list[list[Word]] = [["SCRIPT", "LOAD", self._text(script)] for script in lost.values()]
+        loads: list[list[CommandArg]] = [["SCRIPT", "LOAD", self._script_source(script)] for script in lost.values()]
         # EVAL, because somebody may empty the cache again between our own two commands.
-        evals = [["EVAL", self._text(scripts[n]), *commands[n][2:]] for n in missing]
-        again = self.exchange([*loads, *evals])
-        for answer in again[: len(loads)]:
-            if isinstance(answer, foreign.ResponseError):
-                raise failures.translate(answer, address=self.dial.address)
-        for n, answer in zip(missing, again[len(loads) :], strict=True):
-            answers[n] = answer
+        evals = [["EVAL", self._script_source(scripts[n]), *commands[n][2:]] for n in missing]
+        retry_replies = self.execute([*loads, *evals])
+        for reply in retry_replies[: len(loads)]:
+            if isinstance(reply, foreign.ResponseError):
+                raise failures.translate(reply, address=self.endpoint.address)
+        for n, reply in zip(missing, retry_replies[len(loads) :], strict=True):
+            answers[n] = reply
 
-    def _evalsha(self, script: Script, epoch: str | None, call: Call) -> list[Word]:
+    def _build_evalsha(self, script: Script, epoch: str | None, call: ScriptCall) -> list[CommandArg]:
         try:
-            words = [
-                word.encode("utf-8", "surrogateescape")
-                for word in script.argv(epoch if script.epoch else None, call.args, call.groups)
+            arguments = [
+                value.encode("utf-8", "surrogateescape")
+                for value in script.argv(epoch if script.epoch else None, call.args, call.groups)
             ]
         except UnicodeEncodeError as error:
             raise InvalidRequest("an id holds characters that have no encoding") from error
-        return ["EVALSHA", script.sha(shebang=not self.dial.in_process), 1, script.key, *words]
+        return ["EVALSHA", script.sha(shebang=not self.endpoint.in_process), 1, script.key, *arguments]
 
-    def _text(self, script: Script) -> str:
-        return script.text(shebang=not self.dial.in_process)
+    def _script_source(self, script: Script) -> str:
+        return script.text(shebang=not self.endpoint.in_process)
 
-    def _note(self, answers: Sequence[Answer]) -> None:
+    def _handle_error_replies(self, answers: Sequence[RedisReply]) -> None:
         for error in answers:
             if not isinstance(error, foreign.ResponseError) or isinstance(error, foreign.NoScriptError):
                 continue
-            self.telemetry.count("oah_redis_errors_total", kind=failures.kind(error))
-            demoted = failures.first_word(error) == "READONLY"
-            if demoted or failures.kind(error) == "moved":
-                self.suspect = True
+            self.telemetry.count("oah_redis_errors_total", kind=failures.classify_error(error))
+            demoted = failures.get_error_code(error) == "READONLY"
+            if demoted or failures.classify_error(error) == "moved":
+                self.needs_verification = True
             if demoted:  # the next call must find the new primary, whatever connection it takes
-                self._calls.disconnect(inuse_connections=False)
-                self._quick.disconnect(inuse_connections=False)
+                self._default_pool.disconnect(inuse_connections=False)
+                self._quick_pool.disconnect(inuse_connections=False)
 
-    def _failed(self, error: Exception) -> Exception:
-        self.telemetry.count("oah_redis_errors_total", kind=failures.kind(error))
-        return failures.translate(error, address=self.dial.address)
+    def _record_failure(self, error: Exception) -> Exception:
+        self.telemetry.count("oah_redis_errors_total", kind=failures.classify_error(error))
+        return failures.translate(error, address=self.endpoint.address)
 
-    def _pool(self, connect: timedelta, answer: timedelta) -> redis.ConnectionPool:
+    def _create_pool(self, connect: timedelta, answer: timedelta) -> redis.ConnectionPool:
         settings: dict[str, Any] = {
-            **self.dial.settings,
+            **self.endpoint.settings,
             "socket_connect_timeout": connect.total_seconds(),
             "socket_timeout": answer.total_seconds(),
             "retry": Retry(NoBackoff(), 0),
             "protocol": 2,
         }
-        if self.dial.connection_class is not None:
-            settings["connection_class"] = self.dial.connection_class
-        if not self.dial.in_process:
-            settings["redis_connect_func"] = self._greet
+        if self.endpoint.connection_class is not None:
+            settings["connection_class"] = self.endpoint.connection_class
+        if not self.endpoint.in_process:
+            settings["redis_connect_func"] = self._on_connect
         return redis.ConnectionPool(**settings)
 
-    def _greet(self, connection: Any) -> None:
+    def _on_connect(self, connection: Any) -> None:
         """Log in, and look which server this is."""
         connection.on_connect()
         connection.send_command("INFO", "server")
         try:
-            run_id = self.server_run_id(connection.read_response())
+            run_id = self.parse_run_id(connection.read_response())
         except foreign.ResponseError:
             run_id = None  # hidden from this user
-        with self._guard:
+        with self._lock:
             if run_id != self._run_id:
                 self._run_id = run_id
-                self.suspect = True
+                self.needs_verification = True
 
 
-def _read(connection: Any) -> Answer:
+def _read_reply(connection: Any) -> RedisReply:
     try:
         return connection.read_response()
     except foreign.ResponseError as error:
         return error
 
 
-def _texts(answer: Answer) -> list[str]:
+def _decode_reply(answer: RedisReply) -> list[str]:
     if not isinstance(answer, list):
         raise Broken(f"a script answered {answer!r}")
-    return [word.decode("utf-8", "surrogateescape") if isinstance(word, bytes) else str(word) for word in answer]
+    return [value.decode("utf-8", "surrogateescape") if isinstance(value, bytes) else str(value) for value in answer]
 
 
-def _info(answer: Answer) -> dict[str, str]:
+def _parse_info(answer: RedisReply) -> dict[str, str]:
     if not isinstance(answer, bytes):
         return {}
     lines = (line.partition(":") for line in answer.decode("utf-8", "replace").splitlines() if ":" in line)

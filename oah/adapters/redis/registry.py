@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from oah.adapters.redis import keys
-from oah.adapters.redis.link import Call, Link
+from oah.adapters.redis.link import RedisConnection, ScriptCall
 from oah.adapters.redis.rim import as_ms, maybe_from_ms
 from oah.adapters.redis.scripts import Value
 from oah.core.model.cordon import Cordon
@@ -20,57 +20,59 @@ from oah.core.model.worker import WorkerReport, WorkerState
 class RedisRegistry:
     """The ``Registry`` part of the broker."""
 
-    def __init__(self, link: Link) -> None:
-        self._link = link
+    def __init__(self, connection: RedisConnection) -> None:
+        self._connection = connection
 
-    def report(self, worker: WorkerReport, *, ttl: timedelta, serves: Sequence[Lane] = ()) -> None:
+    def heartbeat(self, worker: WorkerReport, *, ttl: timedelta, serves: Sequence[Lane] = ()) -> None:
         """Write the report; it is stamped by Redis and expires after ``ttl``."""
         fixed: list[Value] = [worker.id, json.dumps(_encode(worker)), as_ms(ttl)]
-        self._link.run(None, [Call("report", fixed, {"lane": [(str(lane),) for lane in serves]})])
+        self._connection.run_scripts(None, [ScriptCall("report", fixed, {"lane": [(str(lane),) for lane in serves]})])
 
-    def served(self, lanes: Sequence[Lane]) -> list[timedelta | None]:
+    def time_since_served(self, lanes: Sequence[Lane]) -> list[timedelta | None]:
         """By the broker's clock."""
-        answer = self._link.run(None, [Call("served", groups={"lane": [(str(lane),) for lane in lanes]})])[0]
-        return [maybe_from_ms(word) for word in answer[1:]]
+        reply = self._connection.run_scripts(
+            None, [ScriptCall("served", groups={"lane": [(str(lane),) for lane in lanes]})]
+        )[0]
+        return [maybe_from_ms(value) for value in reply[1:]]
 
-    def workers(self) -> list[WorkerReport]:
+    def list_workers(self) -> list[WorkerReport]:
         """All that have not expired, in the order of their last report."""
-        return [report for _, report in self._entries() if report is not None]
+        return [report for _, report in self._iter_reports() if report is not None]
 
-    def departed(self) -> list[WorkerId]:
+    def list_expired_workers(self) -> list[WorkerId]:
         """Those that have."""
-        return [worker for worker, report in self._entries() if report is None]
+        return [worker for worker, report in self._iter_reports() if report is None]
 
-    def forget(self, worker_id: WorkerId) -> None:
+    def deregister_worker(self, worker_id: WorkerId) -> None:
         """Remove the lists of an incarnation that is gone, and its report once it leases nothing any more: while the
         report is listed, somebody comes back for the lists."""
-        if self._link.run(None, [Call("bury", [worker_id])])[0][1] == "1":
-            self._link.run(None, [Call("forget", [worker_id])])
+        if self._connection.run_scripts(None, [ScriptCall("bury", [worker_id])])[0][1] == "1":
+            self._connection.run_scripts(None, [ScriptCall("forget", [worker_id])])
 
-    def lead(self, holder: str, *, lease: timedelta) -> bool:
+    def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         """Take or keep the leader lease."""
-        return self._link.run(None, [Call("lead", [holder, as_ms(lease)])])[0][1] == "1"
+        return self._connection.run_scripts(None, [ScriptCall("lead", [holder, as_ms(lease)])])[0][1] == "1"
 
     def resign(self, holder: str) -> None:
         """Give it up, if it is one's own."""
-        self._link.run(None, [Call("resign", [holder])])
+        self._connection.run_scripts(None, [ScriptCall("resign", [holder])])
 
     def leader(self) -> str | None:
         """Who has it."""
-        answer = self._link.exchange([["GET", keys.LEADER.at()]])[0]
-        return answer.decode("utf-8", "replace") if isinstance(answer, bytes) else None
+        reply = self._connection.execute([["GET", keys.LEADER.build()]])[0]
+        return reply.decode("utf-8", "replace") if isinstance(reply, bytes) else None
 
-    def _entries(self) -> Iterator[tuple[WorkerId, WorkerReport | None]]:
-        answer = self._link.run(None, [Call("workers")])[0]
-        for worker, text, seen in zip(answer[1::3], answer[2::3], answer[3::3], strict=True):
+    def _iter_reports(self) -> Iterator[tuple[WorkerId, WorkerReport | None]]:
+        reply = self._connection.run_scripts(None, [ScriptCall("workers")])[0]
+        for worker, text, seen in zip(reply[1::3], reply[2::3], reply[3::3], strict=True):
             if not text:
                 yield WorkerId(worker), None
                 continue
             try:
                 yield WorkerId(worker), _decode(json.loads(text), seen_ms=int(seen or 0))
             except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
-                self._link.set_aside(keys.WORKER.at(worker), text.encode("utf-8", "surrogateescape"))
-                self._link.run(None, [Call("forget", [worker])])
+                self._connection.save_poison(keys.WORKER.build(worker), text.encode("utf-8", "surrogateescape"))
+                self._connection.run_scripts(None, [ScriptCall("forget", [worker])])
 
 
 def _encode(worker: WorkerReport) -> dict[str, Any]:
@@ -105,11 +107,11 @@ def _encode(worker: WorkerReport) -> dict[str, Any]:
         "memory_ratio": worker.memory_ratio,
         "load_ratio": worker.load_ratio,
         "disk_ratio": worker.disk_ratio,
-        **({} if worker.cordon is None else {"cordon": _kept(worker.cordon)}),
+        **({} if worker.cordon is None else {"cordon": _encode_cordon(worker.cordon)}),
     }
 
 
-def _kept(cordon: Cordon) -> dict[str, str | None]:
+def _encode_cordon(cordon: Cordon) -> dict[str, str | None]:
     until = None if cordon.until is None else cordon.until.isoformat()
     return {"by": cordon.by, "at": cordon.at.isoformat(), "until": until}
 
@@ -136,8 +138,8 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         rss_bytes=int(data.get("rss_bytes", 0)),
         sessions={str(key): str(value) for key, value in data.get("sessions", {}).items()},
         withdrawn={str(key): str(value) for key, value in data.get("withdrawn", {}).items()},
-        waits=_waits(data.get("waits", {})),
-        waits_now=_waits(data.get("waits_now", {})),
+        waits=_decode_wait_histograms(data.get("waits", {})),
+        waits_now=_decode_wait_histograms(data.get("waits_now", {})),
         embedded=data.get("embedded") is True,
         last_seen_at=datetime.fromtimestamp(seen_ms / 1000, UTC),
         slots_max=int(data.get("slots_max", 0)),
@@ -147,24 +149,24 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         memory_ratio=float(data.get("memory_ratio", 0.0)),
         load_ratio=float(data.get("load_ratio", 0.0)),
         disk_ratio=float(data.get("disk_ratio", 0.0)),
-        cordon=_cordon(data),
+        cordon=_decode_cordon(data),
     )
 
 
-def _cordon(data: dict[str, Any]) -> Cordon | None:
-    kept = data.get("cordon")
-    if not kept:
+def _decode_cordon(data: dict[str, Any]) -> Cordon | None:
+    document = data.get("cordon")
+    if not document:
         return None
     return Cordon(
         host=str(data["host"]),
         name=str(data["name"]),
         pool=str(data["pool"]),
         worker_id=WorkerId(str(data["id"])),
-        by=str(kept["by"]),
-        at=datetime.fromisoformat(kept["at"]),
-        until=None if kept["until"] is None else datetime.fromisoformat(kept["until"]),
+        by=str(document["by"]),
+        at=datetime.fromisoformat(document["at"]),
+        until=None if document["until"] is None else datetime.fromisoformat(document["until"]),
     )
 
 
-def _waits(data: Any) -> dict[str, dict[int, int]]:
+def _decode_wait_histograms(data: Any) -> dict[str, dict[int, int]]:
     return {str(name): {int(key): int(count) for key, count in buckets.items()} for name, buckets in data.items()}

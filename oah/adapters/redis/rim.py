@@ -8,12 +8,12 @@ from typing import TypeVar
 
 from oah.core.model.group import Group, GroupKind
 from oah.core.model.ids import WorkerId
-from oah.core.model.session import Place
-from oah.ports.broker import Freed, Placed
+from oah.core.model.session import Placement
+from oah.ports.broker import FreeResult, PlacementResult
 
 T = TypeVar("T")
 
-CHUNK = 256
+CHUNK_SIZE = 256
 """Items per call of a script: a call holds the server for a few milliseconds at most."""
 
 
@@ -39,29 +39,31 @@ def maybe_from_ms(text: str) -> timedelta | None:
 
 def chunks(items: Sequence[T]) -> Iterator[Sequence[T]]:
     """In pieces of CHUNK."""
-    for start in range(0, len(items), CHUNK):
-        yield items[start : start + CHUNK]
+    for start in range(0, len(items), CHUNK_SIZE):
+        yield items[start : start + CHUNK_SIZE]
 
 
-def rows(words: Sequence[str], width: int) -> Iterator[tuple[str, ...]]:
+def split_rows(words: Sequence[str], width: int) -> Iterator[tuple[str, ...]]:
     """A flat answer as rows."""
     return zip(*(iter(words),) * width, strict=True)
 
 
-def placed(words: Sequence[str]) -> list[Placed]:
+def decode_placements(words: Sequence[str]) -> list[PlacementResult]:
     """(state, owner) rows."""
-    return [Placed(Place(state), WorkerId(owner) if owner else None) for state, owner in rows(words, 2)]
-
-
-def freed(words: Sequence[str]) -> list[Freed]:
-    """(state or 'other', owner) rows."""
     return [
-        Freed(None if state == "other" else Place(state), WorkerId(owner) if owner else None)
-        for state, owner in rows(words, 2)
+        PlacementResult(Placement(state), WorkerId(owner) if owner else None) for state, owner in split_rows(words, 2)
     ]
 
 
-def group_word(group: Group) -> str:
+def decode_free_results(words: Sequence[str]) -> list[FreeResult]:
+    """(state or 'other', owner) rows."""
+    return [
+        FreeResult(None if state == "other" else Placement(state), WorkerId(owner) if owner else None)
+        for state, owner in split_rows(words, 2)
+    ]
+
+
+def encode_group(group: Group) -> str:
     """A group as scripts name it."""
     kind = "ws" if group.kind is GroupKind.WORKSPACE else group.kind.value
     return f"{kind}:{group.name}" if group.name else kind

@@ -30,10 +30,10 @@ from oah.adapters.redis import keys
 from oah.errors import Broken
 
 Value = str | int | float | bool | None
-HEADER = ("purpose", "keys", "epoch", "args", "repeatable", "over maxmemory", "returns", "uses")
-OPTIONAL = ("epoch", "args", "uses", "keys")
+HEADER_FIELDS = ("purpose", "keys", "epoch", "args", "repeatable", "over maxmemory", "returns", "uses")
+OPTIONAL_FIELDS = ("epoch", "args", "uses", "keys")
 TYPES = ("text", "int", "flag", "text?", "int?")
-ALWAYS = ("core",)
+DEFAULT_LIBRARIES = ("core",)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class Argument:
             return value
         raise Broken(f"argument {self.name} of a script must be {self.type}, not {value!r}")
 
-    def lua(self, text: str) -> str:
+    def render_decoder(self, text: str) -> str:
         """A Lua expression that reads it."""
         match self.type:
             case "int" | "int?":
@@ -94,7 +94,7 @@ class Script:
     @property
     def key(self) -> str:
         """The one key that is declared; it routes the call and gives the prefix."""
-        return keys.WORKERS.at() if self.shared else keys.EPOCH.at()
+        return keys.WORKERS.build() if self.shared else keys.EPOCH.build()
 
     def argv(
         self, epoch: str | None, args: Sequence[Value], groups: Mapping[str, Sequence[Sequence[Value]]]
@@ -102,29 +102,29 @@ class Script:
         """Arguments on the wire. Raises Broken when they do not fit the header."""
         if (epoch is None) == self.epoch or len(args) != len(self.args) or groups.keys() != self.groups.keys():
             raise Broken(f"script {self.name} takes {self.header.get('args', '')} and {list(self.groups)}")
-        sent = [] if epoch is None else [epoch]
-        sent += [argument.encode(value) for argument, value in zip(self.args, args, strict=True)]
+        encoded = [] if epoch is None else [epoch]
+        encoded += [argument.encode(value) for argument, value in zip(self.args, args, strict=True)]
         for name, arguments in self.groups.items():
-            sent.append(str(len(groups[name])))
+            encoded.append(str(len(groups[name])))
             for item in groups[name]:
-                sent += [argument.encode(value) for argument, value in zip(arguments, item, strict=True)]
-        return sent
+                encoded += [argument.encode(value) for argument, value in zip(arguments, item, strict=True)]
+        return encoded
 
 
 @cache
 def load(name: str) -> Script:
     """Read ``lua/<name>.lua``. Raises Broken for a header or a body that does not keep the rules."""
     body = _read(f"{name}.lua")
-    header, groups = _header(name, body)
+    header, groups = _parse_header(name, body)
     shared = header.get("keys", "shard") == "global"
     script = _Source(
-        args=_arguments(name, header.get("args", "")),
-        groups={group: _arguments(name, text) for group, text in groups.items()},
+        args=_parse_arguments(name, header.get("args", "")),
+        groups={group: _parse_arguments(name, text) for group, text in groups.items()},
         shared=shared,
         epoch=header.get("epoch", "none" if shared else "required") == "required",
     )
-    over = header["over maxmemory"] == "yes"
-    plain = script.render(name, _libraries(name, header.get("uses", "").split()), _strip(body))
+    allow_oom = header["over maxmemory"] == "yes"
+    plain = script.render(name, _load_libraries(name, header.get("uses", "").split()), _strip_comments(body))
     return Script(
         name=name,
         header=header,
@@ -132,13 +132,13 @@ def load(name: str) -> Script:
         groups=script.groups,
         shared=shared,
         epoch=script.epoch,
-        over_maxmemory=over,
+        over_maxmemory=allow_oom,
         plain=plain,
-        real=("#!lua flags=allow-oom\n" if over else "#!lua\n") + plain,
+        real=("#!lua flags=allow-oom\n" if allow_oom else "#!lua\n") + plain,
     )
 
 
-def names() -> list[str]:
+def list_script_names() -> list[str]:
     """All scripts there are."""
     folder = resources.files("oah.adapters.redis").joinpath("lua")
     return sorted(entry.name.removesuffix(".lua") for entry in folder.iterdir() if entry.name.endswith(".lua"))
@@ -158,11 +158,11 @@ class _Source:
             lines.append("local epoch = ARGV[1]")
             position = 2
         for argument in self.args:
-            lines.append(f"local {argument.name} = {argument.lua(f'ARGV[{position}]')}")
+            lines.append(f"local {argument.name} = {argument.render_decoder(f'ARGV[{position}]')}")
             position += 1
         count = str(position)
         for group, arguments in self.groups.items():
-            lines += _group(group, arguments, count)
+            lines += _render_group_iterator(group, arguments, count)
             count = f"{group}_end"
         check = [
             "local believed = call('HMGET', key_epoch(), 'id', 'state')",
@@ -172,14 +172,16 @@ class _Source:
         core, rest = libraries.split("-- end of core\n", 1)
         text = "\n".join([*lines, core, *(check if self.epoch else []), rest, body])
         try:
-            return keys.in_lua(text, shared=self.shared)
+            return keys.expand_key_macros(text, shared=self.shared)
         except LookupError as error:
             raise Broken(f"script {name}: {error}") from error
 
 
-def _group(group: str, arguments: Sequence[Argument], count: str) -> list[str]:
+def _render_group_iterator(group: str, arguments: Sequence[Argument], count: str) -> list[str]:
     width = len(arguments)
-    reads = ", ".join(argument.lua("ARGV[at]" if n == 0 else f"ARGV[at + {n}]") for n, argument in enumerate(arguments))
+    reads = ", ".join(
+        argument.render_decoder("ARGV[at]" if n == 0 else f"ARGV[at + {n}]") for n, argument in enumerate(arguments)
+    )
     return [
         f"local {group}_count = tonumber(ARGV[{count}])",
         f"local {group}_end = {count} + 1 + {group}_count * {width}",
@@ -190,7 +192,7 @@ def _group(group: str, arguments: Sequence[Argument], count: str) -> list[str]:
     ]
 
 
-def _header(name: str, body: str) -> tuple[dict[str, str], dict[str, str]]:
+def _parse_header(name: str, body: str) -> tuple[dict[str, str], dict[str, str]]:
     header: dict[str, str] = {}
     groups: dict[str, str] = {}
     last: tuple[dict[str, str], str] | None = None
@@ -203,17 +205,17 @@ def _header(name: str, body: str) -> tuple[dict[str, str], dict[str, str]]:
                 raise Broken(f"script {name}: header line '{line}'")
             last[0][last[1]] += " " + line.removeprefix("--").strip()
             continue
-        word, text = found.groups()
-        last = (groups, word.removeprefix("each ")) if word.startswith("each ") else (header, word)
+        field, text = found.groups()
+        last = (groups, field.removeprefix("each ")) if field.startswith("each ") else (header, field)
         last[0][last[1]] = text.strip()
-    missing = [word for word in HEADER if word not in header and word not in OPTIONAL]
-    unknown = [word for word in header if word not in HEADER]
+    missing = [field for field in HEADER_FIELDS if field not in header and field not in OPTIONAL_FIELDS]
+    unknown = [field for field in header if field not in HEADER_FIELDS]
     if missing or unknown or header["over maxmemory"] not in ("yes", "no"):
         raise Broken(f"script {name}: header lacks {missing}, does not know {unknown}")
     return header, groups
 
 
-def _arguments(name: str, text: str) -> tuple[Argument, ...]:
+def _parse_arguments(name: str, text: str) -> tuple[Argument, ...]:
     arguments = []
     for word in text.split():
         argument, _, kind = word.partition(":")
@@ -223,7 +225,7 @@ def _arguments(name: str, text: str) -> tuple[Argument, ...]:
     return tuple(arguments)
 
 
-def _libraries(name: str, wanted: Sequence[str]) -> str:
+def _load_libraries(name: str, wanted: Sequence[str]) -> str:
     """The library files in order of dependency; each says in its first lines which others it uses."""
     ordered: list[str] = []
 
@@ -238,13 +240,13 @@ def _libraries(name: str, wanted: Sequence[str]) -> str:
             add(other, (*path, library))
         ordered.append(library)
 
-    for library in (*ALWAYS, *wanted):
+    for library in (*DEFAULT_LIBRARIES, *wanted):
         add(library, ())
-    core, *rest = [_strip(_read(f"lib/{library}.lua")) for library in ordered]
+    core, *rest = [_strip_comments(_read(f"lib/{library}.lua")) for library in ordered]
     return core + "\n-- end of core\n" + "\n".join(rest)
 
 
-def _strip(text: str) -> str:
+def _strip_comments(text: str) -> str:
     """Without comments: the server compiles what it gets, and error lines are found by content anyway."""
     return "\n".join(line for line in text.splitlines() if line.strip() and not line.strip().startswith("--"))
 

@@ -13,14 +13,14 @@ from rq.job import Job, JobStatus
 from rq.serializers import JSONSerializer
 
 from oah.errors import Unavailable
-from oah.ports.jobs import Handlers
+from oah.ports.jobs import TaskHandlers
 
 QUEUE = "oah"
 """The name of the one queue, as ``rq info`` shows it."""
 FUNCTION = "oah.adapters.rq.queue.perform"
 TIMEOUT = timedelta(minutes=3)
 """Of one call of a handler: a net for what hangs. Handlers give their turn back long before."""
-KEEP_FAILED = timedelta(days=1)
+FAILURE_TTL = timedelta(days=1)
 RETRY_SECONDS = (1, 5, 15)
 """Pauses after an exception; then rq keeps it among the failed until the leader tells of it again."""
 
@@ -33,16 +33,16 @@ def perform(task: str, subject: str) -> None:
 class TaskJob(Job):
     """Performs a handler by its name, and nothing else: whatever function somebody has put into Redis."""
 
-    handlers: ClassVar[Handlers] = {}
-    again: ClassVar[tuple[str, str, timedelta] | None] = None
+    handlers: ClassVar[TaskHandlers] = {}
+    follow_up: ClassVar[tuple[str, str, timedelta] | None] = None
     """What the handler that was called last wants to be called for again, and when."""
 
     def _execute(self) -> Any:
         task, subject = (str(word) for word in self.args)
-        TaskJob.again = None
+        TaskJob.follow_up = None
         pause = TaskJob.handlers[task](subject)
         if pause is not None:
-            TaskJob.again = (task, subject, pause)
+            TaskJob.follow_up = (task, subject, pause)
         return None
 
 
@@ -68,28 +68,28 @@ class RqJobQueue:
             raise Unavailable(f"{self.address}: {error}", code="redis_unreachable") from error
 
     def _enqueue(self, task: str, subject: str, delay: timedelta) -> None:
-        job_id = id_of(task, subject)
+        job_id = make_job_id(task, subject)
         try:
-            known = Job.fetch(job_id, connection=self.queue.connection, serializer=JSONSerializer)
+            existing = Job.fetch(job_id, connection=self.queue.connection, serializer=JSONSerializer)
         except NoSuchJobError:
-            known = None
-        if known is not None:
-            if self._waits(known, delay):
+            existing = None
+        if existing is not None:
+            if self._is_pending(existing, delay):
                 return
-            known.delete()
-        how = {
+            existing.delete()
+        options = {
             "job_id": job_id,
             "description": f"{task} {subject}",
             "result_ttl": 0,
-            "failure_ttl": round(KEEP_FAILED.total_seconds()),
+            "failure_ttl": round(FAILURE_TTL.total_seconds()),
             "retry": Retry(max=len(RETRY_SECONDS), interval=list(RETRY_SECONDS)),
         }
         if delay > timedelta(0):
-            self.queue.enqueue_in(delay, FUNCTION, task, subject, **how)
+            self.queue.enqueue_in(delay, FUNCTION, task, subject, **options)
         else:
-            self.queue.enqueue(FUNCTION, task, subject, **how)
+            self.queue.enqueue(FUNCTION, task, subject, **options)
 
-    def _waits(self, job: Job, delay: timedelta) -> bool:
+    def _is_pending(self, job: Job, delay: timedelta) -> bool:
         status = job.get_status(refresh=False)
         if status == JobStatus.QUEUED:
             return self.queue.get_job_position(job.id) is not None
@@ -102,6 +102,6 @@ class RqJobQueue:
         return bool(due <= datetime.now(UTC) + max(delay, timedelta(seconds=max(RETRY_SECONDS))))
 
 
-def id_of(task: str, subject: str) -> str:
+def make_job_id(task: str, subject: str) -> str:
     """The id of rq's job: the same for the same row."""
     return re.sub(r"[^A-Za-z0-9_-]", "-", f"{task}-{subject}")

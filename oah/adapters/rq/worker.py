@@ -20,16 +20,16 @@ from rq.worker import WorkerStatus
 
 from oah.adapters.rq.queue import RqJobQueue, TaskJob
 from oah.errors import Unavailable
-from oah.ports.jobs import Handlers
+from oah.ports.jobs import TaskHandlers
 
 log = logging.getLogger(__name__)
 
 WORKER_TTL_SECONDS = 60
 """It blocks for a quarter less; a Redis that is gone without a word is noticed after a little more."""
-EVERY_SECONDS = 1.0
+SCHEDULER_POLL_SECONDS = 1.0
 """How often what is due is looked at."""
 
-REMIND_SECONDS = 2.0
+SIGNAL_REPEAT_SECONDS = 2.0
 """After a signal: rq ignores a second one within a second, and takes a later one for "at once"."""
 
 
@@ -40,10 +40,10 @@ class TaskWorker(SimpleWorker):
     log_result_lifespan = False
     max_connection_wait_time = 5.0
 
-    def __init__(self, tasks: RqJobQueue, handlers: Handlers, *, name: str) -> None:
+    def __init__(self, tasks: RqJobQueue, handlers: TaskHandlers, *, name: str) -> None:
         self._tasks = tasks
         TaskJob.handlers = handlers
-        self.asked = threading.Event()
+        self.stop_signalled = threading.Event()
         """Somebody wants it to stop."""
         super().__init__(
             [tasks.queue],
@@ -62,16 +62,16 @@ class TaskWorker(SimpleWorker):
 
     def request_stop(self, signum: Any, frame: Any) -> None:
         """The first signal. rq raises out of a wait, or ends after the task at hand."""
-        self.asked.set()
-        library: Any = super()
-        library.request_stop(signum, frame)
+        self.stop_signalled.set()
+        base: Any = super()
+        base.request_stop(signum, frame)
 
     def execute_job(self, job: Any, queue: Queue) -> None:
         """And queue the task again when its handler wants it, which rq could not while it was being performed."""
         super().execute_job(job, queue)
-        again, TaskJob.again = TaskJob.again, None
-        if again is not None:
-            task, subject, pause = again
+        follow_up, TaskJob.follow_up = TaskJob.follow_up, None
+        if follow_up is not None:
+            task, subject, pause = follow_up
             with suppress(Unavailable):  # the leader tells of it again
                 self._tasks.enqueue(task, subject, delay=pause)
 
@@ -79,31 +79,31 @@ class TaskWorker(SimpleWorker):
         """Also be known again after a flush."""
         if pipeline is None and self.birth_date is not None and not self.connection.hexists(self.key, "birth"):
             self.connection.delete(self.key)
-            library: Any = self
-            library.register_birth()
+            base: Any = self
+            base.register_birth()
         super().heartbeat(timeout, pipeline)
 
 
-class Reminder(threading.Thread):
+class StopSignalRepeater(threading.Thread):
     """Signals once more when the first signal was lost: rq raises an exception out of whatever its thread is in, which
     may swallow it, or takes a task that is just over for one that goes on; then it waits for the next task."""
 
     def __init__(self, worker: TaskWorker) -> None:
         super().__init__(name="jobs-reminder", daemon=True)
         self._worker = worker
-        self._over = threading.Event()
+        self._stop_event = threading.Event()
 
     def run(self) -> None:
         """From the first signal on, until it has stopped."""
-        self._worker.asked.wait()
-        while not self._over.wait(REMIND_SECONDS):
+        self._worker.stop_signalled.wait()
+        while not self._stop_event.wait(SIGNAL_REPEAT_SECONDS):
             if self._worker.get_state() != WorkerStatus.BUSY:
                 os.kill(os.getpid(), signal.SIGTERM)
 
     def stop(self) -> None:
         """It has stopped."""
-        self._over.set()
-        self._worker.asked.set()
+        self._stop_event.set()
+        self._worker.stop_signalled.set()
 
 
 LOCK_SECONDS = 5
@@ -112,23 +112,23 @@ that stands still for longer loses it; two that both believe to have it queue a 
 taken."""
 
 
-class _ShortLocks(RQScheduler):
+class _ShortLockScheduler(RQScheduler):
     """rq's scheduler, whose lock ends soon after it."""
 
     def acquire_locks(self, auto_start: bool = False) -> set[str]:  # noqa: FBT001, FBT002  # rq's signature
         """And let them end soon."""
-        library: Any = super()
-        found: set[str] = library.acquire_locks(auto_start)
-        self._shorten()
+        base: Any = super()
+        found: set[str] = base.acquire_locks(auto_start)
+        self._shorten_lock_ttl()
         return found
 
     def heartbeat(self) -> None:
         """And let the locks end soon."""
-        library: Any = super()
-        library.heartbeat()
-        self._shorten()
+        base: Any = super()
+        base.heartbeat()
+        self._shorten_lock_ttl()
 
-    def _shorten(self) -> None:
+    def _shorten_lock_ttl(self) -> None:
         for name in self.acquired_locks:
             self.connection.expire(self.get_locking_key(name), LOCK_SECONDS)
 
@@ -139,21 +139,23 @@ class Scheduler(threading.Thread):
     def __init__(self, tasks: RqJobQueue) -> None:
         super().__init__(name="jobs-scheduler", daemon=True)
         queue = tasks.queue
-        self._scheduler: Any = _ShortLocks([queue.name], connection=queue.connection, serializer=queue.serializer)
+        self._scheduler: Any = _ShortLockScheduler(
+            [queue.name], connection=queue.connection, serializer=queue.serializer
+        )
         self._stopping = threading.Event()
 
     def run(self) -> None:
         """Once a second, whatever Redis answers."""
-        born = False
-        while not self._stopping.wait(EVERY_SECONDS):
+        registered = False
+        while not self._stopping.wait(SCHEDULER_POLL_SECONDS):
             try:
-                if not born:
+                if not registered:
                     self._scheduler.register_birth()
-                    born = True
-                self._pass()
+                    registered = True
+                self._enqueue_due()
             except RedisError as error:
                 log.warning("what is due waits: %s", error)
-                born = False
+                registered = False
         with suppress(RedisError):
             self._scheduler.stop()
 
@@ -162,7 +164,7 @@ class Scheduler(threading.Thread):
         self._stopping.set()
         self.join(timeout=5)
 
-    def _pass(self) -> None:
+    def _enqueue_due(self) -> None:
         if not self._scheduler.acquired_locks:
             self._scheduler.acquire_locks()
         self._scheduler.heartbeat()
@@ -170,23 +172,23 @@ class Scheduler(threading.Thread):
             self._scheduler.enqueue_scheduled_jobs()
 
 
-def perform_tasks(tasks: RqJobQueue, handlers_of: Callable[[Callable[[], bool]], Handlers], *, name: str) -> None:
+def perform_tasks(tasks: RqJobQueue, make_handlers: Callable[[Callable[[], bool]], TaskHandlers], *, name: str) -> None:
     """Until SIGTERM or SIGINT, from the main thread; then the task at hand comes to its next pause. ``handlers_of``:
     the handlers, which ask between two pauses whether they may go on. Raises Unavailable."""
 
-    def going_on() -> bool:
+    def should_continue() -> bool:
         return not worker.stopping
 
     try:
-        worker = TaskWorker(tasks, handlers_of(going_on), name=name)
+        worker = TaskWorker(tasks, make_handlers(should_continue), name=name)
         scheduler = Scheduler(tasks)
-        reminder = Reminder(worker)
+        repeater = StopSignalRepeater(worker)
         scheduler.start()
-        reminder.start()
+        repeater.start()
         try:
             worker.work(logging_level=None)
         finally:
-            reminder.stop()
+            repeater.stop()
             scheduler.stop()
     except (RedisError, OSError) as error:
         raise Unavailable(f"{tasks.address}: {error}", code="redis_unreachable") from error

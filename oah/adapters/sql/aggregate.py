@@ -16,17 +16,17 @@ from sqlalchemy.dialects import postgresql, sqlite
 
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.database import Database
-from oah.adapters.sql.statements import Look, Statements
+from oah.adapters.sql.statements import SessionQueueState, Statements
 from oah.adapters.sql.tables import run_events, run_steps, sessions, workspace_counters
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import RunStatus
-from oah.core.policy.webhooks import told
+from oah.core.policy.webhooks import is_webhook_event
 from oah.errors import NotFound
-from oah.ports.store import AfterRun
+from oah.ports.store import RunTransitionResult
 from oah.ports.telemetry import Telemetry
 
 
-def picked(table: Table, names: Sequence[str]) -> list[ColumnElement[Any]]:
+def pick_columns(table: Table, names: Sequence[str]) -> list[ColumnElement[Any]]:
     """The columns of a table in the order of a column list of ``rows.py``."""
     return [table.c[name] for name in names]
 
@@ -45,8 +45,8 @@ class Repository:
             transaction = Transaction(self._database, connection, sorted(set(sessions_to_lock)))
             yield transaction
             transaction.write_counts()
-        for (kind, what), count in transaction.letters.items():
-            self._telemetry.count("oah_dead_letters_total", count, kind=kind, what=what)
+        for (kind, action), count in transaction.dead_letter_counts.items():
+            self._telemetry.count("oah_dead_letters_total", count, kind=kind, what=action)
 
 
 class Transaction:
@@ -55,30 +55,30 @@ class Transaction:
     def __init__(self, database: Database, connection: Connection, ids: Sequence[SessionId]) -> None:
         self.connection = connection
         self.hot: Statements = database.statements(connection)
-        self._part = database.part
+        self._counter_shard = database.part
         self._insert = postgresql.insert if database.dialect == "postgresql" else sqlite.insert
         self.sessions: Mapping[str, Sequence[Any]] = self.hot.lock(ids) if ids else {}
         """The locked rows in the order of SESSION_COLUMNS."""
-        self.letters: Counter[tuple[str, str]] = Counter()
+        self.dead_letter_counts: Counter[tuple[str, str]] = Counter()
         """Dead letters by kind and what became of them; counted once it is committed."""
-        self.queued: Counter[WorkspaceId] = Counter()
+        self.queued_deltas: Counter[WorkspaceId] = Counter()
         """Changes of the counts of workspaces; written last."""
 
     def savepoint(self) -> Savepoint:
         """What is done from now on can be undone."""
         return Savepoint(self)
 
-    def look(self, session_id: SessionId) -> Look:
+    def read_queue_state(self, session_id: SessionId) -> SessionQueueState:
         """The session as this transaction has made it. Raises NotFound."""
-        found = self.hot.look([session_id]).get(session_id)
+        found = self.hot.read_queue_states([session_id]).get(session_id)
         if found is None:
             raise NotFound(f"no session {session_id}")
         return found
 
-    def stamp(self) -> str:
+    def now_iso(self) -> str:
         """The database's clock as text, for what is kept inside JSON."""
-        moment = self.connection.execute(select(now())).scalar_one()
-        return moment.astimezone(UTC).isoformat(timespec="microseconds")
+        timestamp = self.connection.execute(select(now())).scalar_one()
+        return timestamp.astimezone(UTC).isoformat(timespec="microseconds")
 
     def insert_or_ignore(self, table: Table, **row: Any) -> None:
         """Insert, unless such a row is there."""
@@ -102,11 +102,11 @@ class Transaction:
         ).scalar_one()
         values = {"session_id": session_id, "number": number, "run_id": run_id, "attempt": attempt, "type": kind}
         self.connection.execute(insert(run_events).values(**values, data=dict(data or {}), at=now()))
-        if told(kind, data or {}):
-            self.hot.tell_webhooks([(session_id, int(number))])
+        if is_webhook_event(kind, data or {}):
+            self.hot.enqueue_webhook_deliveries([(session_id, int(number))])
         return int(number)
 
-    def take_position(self, session_id: SessionId) -> int:
+    def allocate_position(self, session_id: SessionId) -> int:
         """The next position of the locked session."""
         taken = self.connection.execute(
             update(sessions)
@@ -126,22 +126,24 @@ class Transaction:
         """An insert of the dialect, which knows ON CONFLICT."""
         return self._insert(table)
 
-    def count_queued(self, session_id: SessionId, workspace_id: WorkspaceId, change: int) -> None:
+    def adjust_queued_count(self, session_id: SessionId, workspace_id: WorkspaceId, change: int) -> None:
         """Change the counts of queued runs of the locked session and of its workspace."""
         self.connection.execute(
             update(sessions).where(sessions.c.id == session_id).values(queued_count=sessions.c.queued_count + change)
         )
-        self.count_in_workspace(workspace_id, change)
+        self.adjust_workspace_count(workspace_id, change)
 
-    def count_in_workspace(self, workspace_id: WorkspaceId, change: int) -> None:
+    def adjust_workspace_count(self, workspace_id: WorkspaceId, change: int) -> None:
         """Change the count of queued runs of a workspace, at the end of the transaction."""
-        self.queued[workspace_id] += change
+        self.queued_deltas[workspace_id] += change
 
     def write_counts(self) -> None:
         """In the order of the workspaces, as every batch does: two that wait for each other's rows would be a
         deadlock."""
-        for workspace_id, change in sorted(self.queued.items()):
-            counter = self._insert(workspace_counters).values(workspace_id=workspace_id, part=self._part, queued=change)
+        for workspace_id, change in sorted(self.queued_deltas.items()):
+            counter = self._insert(workspace_counters).values(
+                workspace_id=workspace_id, part=self._counter_shard, queued=change
+            )
             self.connection.execute(
                 counter.on_conflict_do_update(
                     index_elements=["workspace_id", "part"],
@@ -165,7 +167,10 @@ class Savepoint:
 
     def __init__(self, transaction: Transaction) -> None:
         self._transaction = transaction
-        self._queued, self._letters = transaction.queued.copy(), transaction.letters.copy()
+        self._queued_deltas, self._dead_letter_counts = (
+            transaction.queued_deltas.copy(),
+            transaction.dead_letter_counts.copy(),
+        )
         self._nested = transaction.connection.begin_nested()
 
     def commit(self) -> None:
@@ -175,14 +180,17 @@ class Savepoint:
     def rollback(self) -> None:
         """Undo it."""
         self._nested.rollback()
-        self._transaction.queued, self._transaction.letters = self._queued, self._letters
+        self._transaction.queued_deltas, self._transaction.dead_letter_counts = (
+            self._queued_deltas,
+            self._dead_letter_counts,
+        )
 
 
-def after(
-    look: Look, *, applied: bool, status: RunStatus | None = None, number: int = 0, voided: bool = False
-) -> AfterRun:
+def build_write_result(
+    look: SessionQueueState, *, applied: bool, status: RunStatus | None = None, number: int = 0, voided: bool = False
+) -> RunTransitionResult:
     """What a session looks like after a write."""
-    return AfterRun(
+    return RunTransitionResult(
         applied=applied,
         waiting=look.waiting,
         held=look.reasons,

@@ -10,21 +10,21 @@ from sqlalchemy import Connection, insert, select
 from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.governance_tables import audit
-from oah.adapters.sql.pages import LONGEST
+from oah.adapters.sql.pages import MAX_PAGE_SIZE
 from oah.core.model.ids import WorkspaceId
 from oah.errors import InvalidRequest
 from oah.ports.audit import AuditFilter, AuditRow
 from oah.ports.store import Page
 
 
-def entry(by: str, action: str, subject: str, data: Mapping[str, Any] | None = None) -> dict[str, Any]:
+def build_audit_entry(by: str, action: str, subject: str, data: Mapping[str, Any] | None = None) -> dict[str, Any]:
     """A row to write; its workspace is the ``workspace_id`` of its data, None where it was about the deployment."""
     rest = dict(data or {})
     workspace_id = rest.pop("workspace_id", None)
     return {"actor": by, "action": action, "subject": subject, "workspace_id": workspace_id, "data": rest}
 
 
-def record(connection: Connection, rows: Sequence[Mapping[str, Any]]) -> None:
+def write_audit_entries(connection: Connection, rows: Sequence[Mapping[str, Any]]) -> None:
     """Write rows of ``entry``, in the transaction of what they tell of."""
     if rows:
         connection.execute(insert(audit).values(at=now()), list(rows))
@@ -33,11 +33,11 @@ def record(connection: Connection, rows: Sequence[Mapping[str, Any]]) -> None:
 class AuditRepository(Repository):
     """The aggregate of the audit."""
 
-    def audit_rows(self, where: AuditFilter) -> Page[AuditRow]:
+    def list_audit_entries(self, where: AuditFilter) -> Page[AuditRow]:
         """By their numbers: the order in which they were written."""
         if where.limit < 1:
             raise InvalidRequest("limit must be at least 1")
-        limit = min(where.limit, LONGEST)
+        limit = min(where.limit, MAX_PAGE_SIZE)
         statement = select(audit)
         for column, value in (
             (audit.c.workspace_id, where.workspace_id),
@@ -47,11 +47,13 @@ class AuditRepository(Repository):
             if value is not None:
                 statement = statement.where(column == value)
         if where.action is not None:
-            kind = where.action.endswith(".")
-            wanted = (
-                audit.c.action.startswith(where.action, autoescape=True) if kind else audit.c.action == where.action
+            is_prefix = where.action.endswith(".")
+            condition = (
+                audit.c.action.startswith(where.action, autoescape=True)
+                if is_prefix
+                else audit.c.action == where.action
             )
-            statement = statement.where(wanted)
+            statement = statement.where(condition)
         if where.since is not None:
             statement = statement.where(audit.c.at >= where.since)
         if where.cursor is not None:
@@ -60,15 +62,15 @@ class AuditRepository(Repository):
             statement = statement.where(audit.c.id < int(where.cursor))
         with self._database.read() as connection:
             rows = connection.execute(statement.order_by(audit.c.id.desc()).limit(limit + 1)).all()
-        return Page(tuple(map(_row, rows[:limit])), str(rows[limit - 1].id) if len(rows) > limit else None)
+        return Page(tuple(map(_entry_from_row, rows[:limit])), str(rows[limit - 1].id) if len(rows) > limit else None)
 
-    def note_action(self, by: str, action: str, subject: str, data: Mapping[str, Any]) -> None:
+    def record_action(self, by: str, action: str, subject: str, data: Mapping[str, Any]) -> None:
         """A row of its own."""
         with self._database.write() as connection:
-            record(connection, [entry(by, action, subject, data)])
+            write_audit_entries(connection, [build_audit_entry(by, action, subject, data)])
 
 
-def _row(row: Any) -> AuditRow:
+def _entry_from_row(row: Any) -> AuditRow:
     return AuditRow(
         id=row.id,
         at=row.at,

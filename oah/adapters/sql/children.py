@@ -6,24 +6,24 @@ from collections.abc import Sequence
 
 from sqlalchemy import Connection, and_, exists, or_, select
 
-from oah.adapters.sql.aggregate import Repository, picked
-from oah.adapters.sql.child_submits import current
-from oah.adapters.sql.rows import SESSION_COLUMNS, session_of
+from oah.adapters.sql.aggregate import Repository, pick_columns
+from oah.adapters.sql.child_submits import require_active_parent
+from oah.adapters.sql.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.sessions import insert_session
 from oah.adapters.sql.tables import run_steps, runs, sessions
-from oah.adapters.sql.text import require_sound
+from oah.adapters.sql.text import require_storable
 from oah.core.model.ids import RunId
 from oah.core.model.run import StopReason
 from oah.core.model.session import Session
 from oah.errors import Conflict
-from oah.ports.children import Child, Parent
+from oah.ports.children import ChildToCancel, ParentAttempt
 
 LIVE = ("queued", "running", "waiting_tool")
-CASCADING = (StopReason.CANCEL, StopReason.PARENT, StopReason.INTERRUPT, StopReason.ROLLBACK)
+CASCADING_STOP_REASONS = (StopReason.CANCEL, StopReason.PARENT, StopReason.INTERRUPT, StopReason.ROLLBACK)
 """Reasons that end a run as cancelled; a run that runs into a time-out leaves its children alone."""
 
 
-def awaiting(connection: Connection, of: Sequence[RunId]) -> set[RunId]:
+def find_runs_with_live_children(connection: Connection, of: Sequence[RunId]) -> set[RunId]:
     """Those of the runs that have live children to wait for: one in the parent's own session begins after its end."""
     child, parent = runs.alias("c"), runs.alias("p")
     statement = (
@@ -42,24 +42,24 @@ def awaiting(connection: Connection, of: Sequence[RunId]) -> set[RunId]:
 class ChildRunRepository(Repository):
     """See ports.children.ChildrenStore."""
 
-    def open_child_session(self, session: Session, parent: Parent) -> tuple[Session, bool]:
+    def open_child_session(self, session: Session, parent: ParentAttempt) -> tuple[Session, bool]:
         """Under the lock of the run's session, which whoever ends the attempt has, too."""
-        require_sound(id=session.id)
+        require_storable(id=session.id)
         with self._transaction([parent.session_id]) as transaction:
-            row = current(transaction.hot.parents([parent.run_id]), parent)
-            statement = select(*picked(sessions, SESSION_COLUMNS)).where(sessions.c.id == session.id)
+            row = require_active_parent(transaction.hot.read_parents([parent.run_id]), parent)
+            statement = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == session.id)
             found = transaction.connection.execute(statement).first()
             if found is not None:
-                earlier = session_of(found)
+                earlier = session_from_row(found)
                 if (earlier.parent_run_id, earlier.lane) != (parent.run_id, session.lane):
                     raise Conflict("the idempotency key was used for another session", code="idempotency_conflict")
                 return earlier, True
             if row.opened >= parent.bounds.in_all:
                 raise Conflict(f"a run opens at most {parent.bounds.in_all} sessions", code="too_many_children")
             insert_session(transaction.connection, session)
-            return session_of(transaction.connection.execute(statement).one()), False
+            return session_from_row(transaction.connection.execute(statement).one()), False
 
-    def parents_of_live(self, *, after: RunId | None, limit: int) -> list[RunId]:
+    def list_parents_with_live_children(self, *, after: RunId | None, limit: int) -> list[RunId]:
         """One walk over the index of live children."""
         statement = (
             select(runs.c.parent_run_id)
@@ -73,14 +73,14 @@ class ChildRunRepository(Repository):
         with self._database.read() as connection:
             return [RunId(row[0]) for row in connection.execute(statement)]
 
-    def with_live_children(self, runs: Sequence[RunId]) -> set[RunId]:
+    def filter_runs_with_live_children(self, runs: Sequence[RunId]) -> set[RunId]:
         """By the index of live children."""
         if not runs:
             return set()
         with self._database.read() as connection:
-            return awaiting(connection, runs)
+            return find_runs_with_live_children(connection, runs)
 
-    def children_to_cancel(self, parents: Sequence[RunId], *, limit: int) -> list[Child]:
+    def list_children_to_cancel(self, parents: Sequence[RunId], *, limit: int) -> list[ChildToCancel]:
         """In the order in which they were submitted."""
         if not parents:
             return []
@@ -88,11 +88,11 @@ class ChildRunRepository(Repository):
         stopping = and_(
             parent.c.status.in_(("running", "waiting_tool")),
             parent.c.cancel_requested_at.is_not(None),
-            parent.c.stop_reason.in_(CASCADING),
+            parent.c.stop_reason.in_(CASCADING_STOP_REASONS),
         )
         ended = and_(parent.c.status == "cancelled", child.c.created_at <= parent.c.ended_at)
         # By hand, since the parent was cancelled: whatever has become of the run since, somebody wants it.
-        put_back = exists().where(
+        manually_requeued = exists().where(
             run_steps.c.run_id == child.c.id,
             run_steps.c.name == "run.requeued",
             run_steps.c.at > parent.c.cancel_requested_at,
@@ -107,10 +107,10 @@ class ChildRunRepository(Repository):
                 child.c.status.in_(LIVE),
                 child.c.cancel_requested_at.is_(None),
                 or_(stopping, ended),
-                ~put_back,
+                ~manually_requeued,
             )
             .order_by(child.c.created_at)
             .limit(limit)
         )
         with self._database.read() as connection:
-            return [Child(RunId(row[0]), row[1] or "") for row in connection.execute(statement)]
+            return [ChildToCancel(RunId(row[0]), row[1] or "") for row in connection.execute(statement)]

@@ -22,9 +22,9 @@ MICROSECOND = timedelta(microseconds=1)
 Json = JSON().with_variant(JSONB(), "postgresql")
 
 
-def to_us(moment: datetime) -> int:
+def to_us(timestamp: datetime) -> int:
     """Microseconds since the epoch, exactly."""
-    return (moment - EPOCH) // MICROSECOND
+    return (timestamp - EPOCH) // MICROSECOND
 
 
 def from_us(us: int) -> datetime:
@@ -32,7 +32,7 @@ def from_us(us: int) -> datetime:
     return EPOCH + timedelta(microseconds=us)
 
 
-class Moment(TypeDecorator[datetime]):
+class Timestamp(TypeDecorator[datetime]):
     """An aware moment, to the microsecond."""
 
     impl = BigInteger
@@ -60,7 +60,7 @@ class Moment(TypeDecorator[datetime]):
 class now(FunctionElement[datetime]):  # noqa: N801 - reads as the SQL function it is
     """The database's clock at this statement, not at the start of the transaction."""
 
-    type = Moment()
+    type = Timestamp()
     inherit_cache = True
 
 
@@ -83,8 +83,8 @@ class age_us(FunctionElement[int]):  # noqa: N801
 
 @compiles(age_us, "postgresql")
 def _age_postgresql(element: age_us, compiler: SQLCompiler, **kw: Any) -> str:
-    moment = compiler.process(element.clauses, **kw)
-    return f"CAST(extract(epoch FROM clock_timestamp() - {moment}) * 1000000 AS bigint)"
+    timestamp = compiler.process(element.clauses, **kw)
+    return f"CAST(extract(epoch FROM clock_timestamp() - {timestamp}) * 1000000 AS bigint)"
 
 
 @compiles(age_us, "sqlite")
@@ -92,23 +92,27 @@ def _age_sqlite(element: age_us, compiler: SQLCompiler, **kw: Any) -> str:
     return f"(now_us() - {compiler.process(element.clauses, **kw)})"
 
 
-class later(FunctionElement[datetime]):  # noqa: N801
+class now_plus_us(FunctionElement[datetime]):  # noqa: N801
     """So many microseconds after now, by the database's clock."""
 
-    type = Moment()
+    type = Timestamp()
     inherit_cache = True
 
 
-@compiles(later, "postgresql")
-def _later_postgresql(element: later, compiler: SQLCompiler, **kw: Any) -> str:
+@compiles(now_plus_us, "postgresql")
+def _now_plus_postgresql(element: now_plus_us, compiler: SQLCompiler, **kw: Any) -> str:
     return f"(clock_timestamp() + {compiler.process(element.clauses, **kw)} * interval '1 microsecond')"
 
 
-@compiles(later, "sqlite")
-def _later_sqlite(element: later, compiler: SQLCompiler, **kw: Any) -> str:
+@compiles(now_plus_us, "sqlite")
+def _now_plus_sqlite(element: now_plus_us, compiler: SQLCompiler, **kw: Any) -> str:
     return f"(now_us() + {compiler.process(element.clauses, **kw)})"
 
 
-def duration(us: int | None) -> timedelta | None:
+def duration_from_us(us: int | None) -> timedelta | None:
     """Microseconds as a duration; None stays None."""
     return None if us is None else timedelta(microseconds=us)
+
+
+Moment = Timestamp
+"""The name under which released migrations import `Timestamp`."""

@@ -7,43 +7,43 @@ from typing import Any
 
 from sqlalchemy import Connection, Select, insert, select, update
 
-from oah.adapters.sql.agent_messages import steered
+from oah.adapters.sql.agent_messages import record_steer_result
 from oah.adapters.sql.aggregate import Repository
-from oah.adapters.sql.audits import entry, record
+from oah.adapters.sql.audits import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.tables import runs, session_owners, worker_commands
-from oah.adapters.sql.text import dumped, require_sound
+from oah.adapters.sql.text import encode_json, require_storable
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.errors import NotFound
-from oah.ports.commands import CommandKind, Delivery, Spoken, WorkerCommand
+from oah.ports.commands import CommandKind, InputDelivery, RunCommandStatus, WorkerCommand
 
-_KNOWN = frozenset(map(str, CommandKind))
+_KNOWN_KINDS = frozenset(map(str, CommandKind))
 """A word of a later release says nothing to a worker of this one: what was given with it counts all the same."""
-WITHDRAWN = {"delivery": Delivery.MISSED.value}
+WITHDRAWN = {"delivery": InputDelivery.MISSED.value}
 
 
-def command(
+def insert_worker_command(
     connection: Connection, worker_id: WorkerId, kind: CommandKind, *, by: str, data: Mapping[str, Any] | None = None
 ) -> None:
     """Write a command and its audit row, in the transaction of what it follows from."""
     values = {"worker_id": worker_id, "kind": kind.value, "given_by": by, "data": dict(data or {})}
     connection.execute(insert(worker_commands).values(**values, at=now()))
-    record(connection, [entry(by, f"worker.{kind.value}", worker_id, data)])
+    write_audit_entries(connection, [build_audit_entry(by, f"worker.{kind.value}", worker_id, data)])
 
 
 class CommandRepository(Repository):
     """See ports.commands.CommandStore."""
 
-    def command_worker(
+    def send_worker_command(
         self, worker_id: WorkerId, kind: CommandKind, *, by: str, data: Mapping[str, Any] | None = None
     ) -> None:
         """Write a command, and who gave it."""
-        require_sound(worker_id=worker_id, by=by)
+        require_storable(worker_id=worker_id, by=by)
         with self._database.write() as connection:
-            command(connection, worker_id, kind, by=by, data=data)
+            insert_worker_command(connection, worker_id, kind, by=by, data=data)
 
-    def command_run(
+    def send_run_command(
         self,
         worker_id: WorkerId,
         kind: CommandKind,
@@ -54,16 +54,16 @@ class CommandRepository(Repository):
         data: Mapping[str, Any],
     ) -> int:
         """Its id."""
-        require_sound(worker_id=worker_id, by=by)
-        dumped("data", data)
+        require_storable(worker_id=worker_id, by=by)
+        encode_json("data", data)
         values = {"worker_id": worker_id, "kind": kind.value, "given_by": by, "run_id": run_id, "attempt": attempt}
         with self._database.write() as connection:
             statement = insert(worker_commands).values(**values, data=dict(data), at=now())
             return int(connection.execute(statement.returning(worker_commands.c.id)).scalar_one())
 
-    def command_session(self, session_id: SessionId, kind: CommandKind, *, by: str) -> WorkerId | None:
+    def send_session_command(self, session_id: SessionId, kind: CommandKind, *, by: str) -> WorkerId | None:
         """In one statement: an owner that goes meanwhile has no use for it."""
-        require_sound(session_id=session_id, by=by)
+        require_storable(session_id=session_id, by=by)
         with self._database.write() as connection:
             owner = connection.execute(
                 select(session_owners.c.worker_id).where(session_owners.c.session_id == session_id)
@@ -91,15 +91,15 @@ class CommandRepository(Repository):
         )
         with self._database.write() as connection:
             rows = sorted(connection.execute(taken).all(), key=lambda row: int(row.id))
-        return [_command(worker_id, row) for row in rows if row.kind in _KNOWN]
+        return [_command_from_row(worker_id, row) for row in rows if row.kind in _KNOWN_KINDS]
 
-    def answer_command(self, command_id: int, delivery: Delivery) -> int:
+    def complete_command(self, command_id: int, delivery: InputDelivery) -> int:
         """Under the lock of the run's session, which numbers the event."""
         with self._database.read() as connection:
-            asked = connection.execute(_about_a_run().where(worker_commands.c.id == command_id)).first()
-        if asked is None:
+            row = connection.execute(_select_run_commands().where(worker_commands.c.id == command_id)).first()
+        if row is None:
             raise NotFound(f"no command {command_id} about a run")
-        with self._transaction([asked.session_id]) as transaction:
+        with self._transaction([row.session_id]) as transaction:
             answered = (
                 update(worker_commands)
                 .where(worker_commands.c.id == command_id, worker_commands.c.answered_at.is_(None))
@@ -107,15 +107,15 @@ class CommandRepository(Repository):
             )
             if not transaction.connection.execute(answered).rowcount:
                 return 0
-            data = {"delivery": delivery.value, "by": asked.given_by, "request_id": asked.request_id}
-            if asked.message_id is not None:
-                steered(transaction, asked.session_id, asked.request_id, delivery)
-                data["message_id"] = asked.message_id
+            data = {"delivery": delivery.value, "by": row.given_by, "request_id": row.request_id}
+            if row.message_id is not None:
+                record_steer_result(transaction, row.session_id, row.request_id, delivery)
+                data["message_id"] = row.message_id
             return transaction.append_event(
-                asked.session_id, EventType.RUN_STEERED, run_id=asked.run_id, attempt=asked.attempt, data=data
+                row.session_id, EventType.RUN_STEERED, run_id=row.run_id, attempt=row.attempt, data=data
             )
 
-    def spoken(self, request_id: RunId) -> Spoken | None:
+    def get_command_status(self, request_id: RunId) -> RunCommandStatus | None:
         """By the index of requests."""
         c = worker_commands.c
         statement = select(c.id, c.run_id, c.taken_at, c.answer).where(c.request_id == request_id)
@@ -123,8 +123,8 @@ class CommandRepository(Repository):
             row = connection.execute(statement).first()
         if row is None:
             return None
-        answer = None if row.answer is None else Delivery(row.answer["delivery"])
-        return Spoken(row.id, RunId(row.run_id), row.taken_at is not None, answer)
+        answer = None if row.answer is None else InputDelivery(row.answer["delivery"])
+        return RunCommandStatus(row.id, RunId(row.run_id), row.taken_at is not None, answer)
 
     def withdraw_command(self, command_id: int) -> bool:
         """As if a worker had taken it and come too late."""
@@ -137,7 +137,7 @@ class CommandRepository(Repository):
             return bool(connection.execute(statement).rowcount)
 
 
-def _about_a_run() -> Select[Any]:
+def _select_run_commands() -> Select[Any]:
     c = worker_commands.c
     message_id = c.data["message_id"].as_string().label("message_id")
     return select(c.id, c.given_by, c.run_id, c.attempt, c.request_id, message_id, runs.c.session_id).join(
@@ -145,7 +145,7 @@ def _about_a_run() -> Select[Any]:
     )
 
 
-def _command(worker_id: WorkerId, row: Any) -> WorkerCommand:
+def _command_from_row(worker_id: WorkerId, row: Any) -> WorkerCommand:
     run_id = None if row.run_id is None else RunId(row.run_id)
     return WorkerCommand(
         row.id, worker_id, CommandKind(row.kind), row.given_by, run_id, row.attempt, dict(row.data or {})

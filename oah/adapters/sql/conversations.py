@@ -10,9 +10,9 @@ from typing import Any
 from sqlalchemy import select, update
 
 from oah.adapters.sql.aggregate import Repository
-from oah.adapters.sql.rows import session_of
+from oah.adapters.sql.rows import session_from_row
 from oah.adapters.sql.tables import run_attempts, runs, sessions
-from oah.adapters.sql.text import cleaned, cleaned_or_none
+from oah.adapters.sql.text import sanitize_optional_text, sanitize_text
 from oah.core.model.event import EventType
 from oah.core.model.ids import SessionId
 from oah.ports.conversations import OpenedAgent
@@ -24,52 +24,56 @@ class ConversationRepository(Repository):
 
     def unbind_homes(self, sessions_: Sequence[tuple[SessionId, str]]) -> int:
         """Under the locks: a run that was started meanwhile has said where it is."""
-        done = 0
+        count = 0
         for session_id, place in sessions_:
             with self._transaction([session_id]) as transaction:
                 row = transaction.sessions.get(session_id)
-                home = None if row is None else session_of(row).home
-                if home is None or home.only_at != place:
+                home = None if row is None else session_from_row(row).home
+                if home is None or home.pinned_location != place:
                     continue
-                left = replace(home, bound=False).document()
-                transaction.connection.execute(update(sessions).where(sessions.c.id == session_id).values(home=left))
-                done += 1
-        return done
+                unbound_home = replace(home, bound=False).to_dict()
+                transaction.connection.execute(
+                    update(sessions).where(sessions.c.id == session_id).values(home=unbound_home)
+                )
+                count += 1
+        return count
 
-    def opened(self, fence: RunFence, agent: OpenedAgent) -> bool:
+    def record_agent_opened(self, fence: RunFence, agent: OpenedAgent) -> bool:
         """Fenced like every write of a worker."""
-        ref, reason = cleaned_or_none(agent.session_ref), cleaned_or_none(agent.reason)
+        ref, reason = sanitize_optional_text(agent.session_ref), sanitize_optional_text(agent.reason)
         with self._transaction([fence.session_id]) as transaction:
-            ours = (
+            fence_conditions = (
                 runs.c.id == fence.run_id,
                 runs.c.session_id == fence.session_id,
                 runs.c.attempt == fence.attempt,
                 runs.c.claim_token == fence.token,
                 runs.c.status.in_(("running", "waiting_tool")),
             )
-            if transaction.connection.execute(select(runs.c.id).where(*ours)).first() is None:
+            if transaction.connection.execute(select(runs.c.id).where(*fence_conditions)).first() is None:
                 return False
             # A conversation that is given up has no name until the new one is known.
-            kept: dict[str, Any] = {} if ref is None and agent.agent != "fresh" else {"session_ref": ref}
-            home = None if agent.home is None else agent.home.document()
+            changes: dict[str, Any] = {} if ref is None and agent.agent != "fresh" else {"session_ref": ref}
+            home = None if agent.home is None else agent.home.to_dict()
             if home is not None:
-                kept["home"] = home
-            if kept:
-                transaction.connection.execute(update(sessions).where(sessions.c.id == fence.session_id).values(**kept))
+                changes["home"] = home
+            if changes:
+                transaction.connection.execute(
+                    update(sessions).where(sessions.c.id == fence.session_id).values(**changes)
+                )
             transaction.connection.execute(
                 update(run_attempts)
                 .where(run_attempts.c.run_id == fence.run_id, run_attempts.c.attempt == fence.attempt)
                 .values(
-                    agent=cleaned(agent.agent),
+                    agent=sanitize_text(agent.agent),
                     agent_reason=reason,
                     home=None if agent.home is None else str(agent.home.mode),
                 )
             )
-            said = {
+            event_data = {
                 "agent": agent.agent,
                 "reason": reason,
                 "session_ref": ref,
-                "before": cleaned_or_none(agent.before),
+                "before": sanitize_optional_text(agent.before),
                 "home": None if home is None else {"mode": home["mode"], "host": home["host"]},
             }
             transaction.append_event(
@@ -77,6 +81,6 @@ class ConversationRepository(Repository):
                 EventType.RUN_AGENT,
                 run_id=fence.run_id,
                 attempt=fence.attempt,
-                data={name: value for name, value in said.items() if value is not None},
+                data={name: value for name, value in event_data.items() if value is not None},
             )
         return True

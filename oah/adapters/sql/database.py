@@ -15,12 +15,12 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import Connection
 
-from oah.adapters.sql.faults import translate
+from oah.adapters.sql.faults import translate_sql_error
 from oah.adapters.sql.statements import Statements
 from oah.errors import InDoubt
 
 
-class Signal(NamedTuple):
+class RunSignal(NamedTuple):
     """An active run that is to be stopped, or that has said something of itself."""
 
     session: str
@@ -34,12 +34,12 @@ class Signal(NamedTuple):
     """How long ago; 0 while it waits."""
 
 
-class Marked(NamedTuple):
+class MarkedOwners(NamedTuple):
     """Sessions whose owner row the mark found, what their runs have to say, and sessions whose row somebody kept
     locked."""
 
     sessions: set[str]
-    signals: list[Signal]
+    signals: list[RunSignal]
     unread: frozenset[str] = frozenset()
 
 
@@ -68,19 +68,19 @@ class Database(ABC):
         """The hot statements on the transaction of an ordinary connection."""
 
     @abstractmethod
-    def by_index(self, connection: Connection) -> None:
+    def prefer_index_scans(self, connection: Connection) -> None:
         """For the rest of this transaction, plan for indexes: what statistics say of a queue is soon untrue."""
 
     @abstractmethod
-    def mark(self, worker: str, table: Sequence[tuple[str, str]], *, timeout: timedelta) -> Marked:
+    def mark(self, worker: str, table: Sequence[tuple[str, str]], *, timeout: timedelta) -> MarkedOwners:
         """Touch the owner rows that match (session, token), within the time given, on the mark's own connection."""
 
     @abstractmethod
-    def migrating(self) -> AbstractContextManager[Connection]:
+    def migration_transaction(self) -> AbstractContextManager[Connection]:
         """A write transaction that only one process has at a time, without a time limit on its statements."""
 
     @abstractmethod
-    def facts(self) -> dict[str, str]:
+    def describe(self) -> dict[str, str]:
         """Version, durability: what a person or ``oah doctor`` wants to know."""
 
     @abstractmethod
@@ -88,11 +88,11 @@ class Database(ABC):
         """Close every connection."""
 
 
-def committed(commit: Callable[[], Any], broken: Callable[[], bool]) -> None:
+def commit_or_raise(commit: Callable[[], Any], broken: Callable[[], bool]) -> None:
     """Commit. Raises InDoubt when the connection is broken afterwards: the commit may have happened."""
     try:
         commit()
     except Exception as error:
         if broken():
             raise InDoubt(f"the connection broke at COMMIT: {error}") from error
-        raise translate(error) from error
+        raise translate_sql_error(error) from error

@@ -12,21 +12,30 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import Connection, case, exists, func, insert, or_, select, text, update
 
-from oah.adapters.sql.aggregate import Repository, Transaction, picked
-from oah.adapters.sql.columns import MICROSECOND, age_us, later, now, to_us
+from oah.adapters.sql.aggregate import Repository, Transaction, pick_columns
+from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us, to_us
 from oah.adapters.sql.governance_tables import DEAD, dead_letters, webhook_deliveries, webhooks
-from oah.adapters.sql.letters import put
-from oah.adapters.sql.pages import paged
-from oah.adapters.sql.rows import moment, parsed, required
-from oah.adapters.sql.webhook_bodies import body_of
-from oah.adapters.sql.webhooks import PENDING, found_webhook, locked, written_down
+from oah.adapters.sql.letters import upsert_dead_letter
+from oah.adapters.sql.pages import fetch_page
+from oah.adapters.sql.rows import decode_json, to_datetime, to_optional_datetime
+from oah.adapters.sql.webhook_bodies import build_webhook_payload
+from oah.adapters.sql.webhooks import PENDING, audit_webhook, lock_webhook, read_webhook
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.policy.webhooks import TEST, Again, Delivered, GivenUp
+from oah.core.policy.webhooks import TEST_EVENT, AbandonDelivery, Delivered, RetryDelivery
 from oah.errors import Conflict, NotFound
-from oah.ports.dead_letters import LetterKind, LetterState
+from oah.ports.dead_letters import DeadLetterKind, DeadLetterState
 from oah.ports.rows import Page
-from oah.ports.webhooks import LOGGED, Backlog, Delivery, DeliveryState, Round, Sending, Tried, Webhook
+from oah.ports.webhooks import (
+    MAX_LOGGED_ATTEMPTS,
+    ClaimedDelivery,
+    DeliveryAttemptResult,
+    DeliveryBatch,
+    DeliveryState,
+    Webhook,
+    WebhookBacklog,
+    WebhookDelivery,
+)
 
 COLUMNS = (
     "id", "webhook_id", "workspace_id", "session_id", "number", "type", "run_id", "state", "attempts", "log", "next_at",
@@ -35,14 +44,14 @@ COLUMNS = (
 SENDING = "sending"
 INTERRUPTED = "interrupted"
 """What became of a try whose process did not live to record it."""
-SYSTEM = "webhooks"
+SYSTEM_ACTOR = "webhooks"
 """Who switches off."""
 
 
 class DeliveryRepository(Repository):
     """The aggregate of deliveries."""
 
-    def deliveries(
+    def list_deliveries(
         self,
         webhook_id: str,
         workspace_id: WorkspaceId | None,
@@ -50,33 +59,35 @@ class DeliveryRepository(Repository):
         state: DeliveryState | None = None,
         cursor: str | None = None,
         limit: int = 100,
-    ) -> Page[Delivery]:
+    ) -> Page[WebhookDelivery]:
         """Newest first. Raises NotFound (webhook)."""
-        statement = select(*picked(webhook_deliveries, COLUMNS)).where(webhook_deliveries.c.webhook_id == webhook_id)
+        statement = select(*pick_columns(webhook_deliveries, COLUMNS)).where(
+            webhook_deliveries.c.webhook_id == webhook_id
+        )
         if state is not None:
             statement = statement.where(webhook_deliveries.c.state == state.value)
         with self._database.read() as connection:
-            found_webhook(connection, webhook_id, workspace_id)
-            return paged(
+            read_webhook(connection, webhook_id, workspace_id)
+            return fetch_page(
                 connection,
                 statement,
                 webhook_deliveries,
-                delivery_of,
+                delivery_from_row,
                 lambda item: (item.created_at, item.id),
                 cursor=cursor,
                 limit=limit,
             )
 
-    def delivery(self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None) -> Delivery:
+    def get_delivery(self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None) -> WebhookDelivery:
         """Raises NotFound."""
         with self._database.read() as connection:
-            found_webhook(connection, webhook_id, workspace_id)
-            return _delivery(connection, webhook_id, delivery_id)
+            read_webhook(connection, webhook_id, workspace_id)
+            return _get_delivery(connection, webhook_id, delivery_id)
 
-    def add_test_delivery(self, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Delivery:
+    def add_test_delivery(self, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str) -> WebhookDelivery:
         """Of no session; numbered by itself."""
         with self._database.write() as connection:
-            webhook = _active(locked(connection, webhook_id, workspace_id))
+            webhook = _require_active(lock_webhook(connection, webhook_id, workspace_id))
             last = select(func.coalesce(func.max(webhook_deliveries.c.number), 0)).where(
                 webhook_deliveries.c.webhook_id == webhook_id, webhook_deliveries.c.session_id == ""
             )
@@ -89,25 +100,27 @@ class DeliveryRepository(Repository):
                     workspace_id=webhook.workspace_id,
                     session_id="",
                     number=number,
-                    type=TEST,
+                    type=TEST_EVENT,
                     next_at=now(),
                     created_at=now(),
                 )
             )
-            _ask_now(connection, webhook_id)
-            return _delivery(connection, webhook_id, delivery_id)
+            _clear_backoff(connection, webhook_id)
+            return _get_delivery(connection, webhook_id, delivery_id)
 
-    def redeliver(self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Delivery:
+    def redeliver(
+        self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None, *, by: str
+    ) -> WebhookDelivery:
         """Its dead letter, if it left one, is redriven with it."""
         with self._database.read() as connection:
-            found_webhook(connection, webhook_id, workspace_id)
-            session_id = _delivery(connection, webhook_id, delivery_id).session_id
+            read_webhook(connection, webhook_id, workspace_id)
+            session_id = _get_delivery(connection, webhook_id, delivery_id).session_id
         with self._transaction([session_id] if session_id else []) as transaction:
-            deliver_again(transaction, delivery_id, by=by)
-            _end_letter(transaction, delivery_id, session_id, by=by)
-            return _delivery(transaction.connection, webhook_id, delivery_id)
+            requeue_delivery(transaction, delivery_id, by=by)
+            _mark_dead_letter_redriven(transaction, delivery_id, session_id, by=by)
+            return _get_delivery(transaction.connection, webhook_id, delivery_id)
 
-    def due_webhooks(self, *, limit: int) -> Sequence[str]:
+    def list_due_webhooks(self, *, limit: int) -> Sequence[str]:
         """An index probe per active webhook."""
         statement = (
             select(webhooks.c.id)
@@ -124,44 +137,44 @@ class DeliveryRepository(Repository):
         with self._database.read() as connection:
             return list(connection.execute(statement).scalars())
 
-    def webhook_backlog(self) -> Backlog:
+    def webhook_backlog(self) -> WebhookBacklog:
         """By the index of the pending ones."""
         oldest = func.min(webhook_deliveries.c.created_at)
         off = select(func.count()).select_from(webhooks).where(webhooks.c.off_reason.is_not(None)).scalar_subquery()
         with self._database.read() as connection:
             row = connection.execute(select(func.count(), age_us(oldest), off).where(PENDING)).one()
-        return Backlog(int(row[0]), timedelta(microseconds=max(0, row[1] or 0)), int(row[2]))
+        return WebhookBacklog(int(row[0]), timedelta(microseconds=max(0, row[1] or 0)), int(row[2]))
 
-    def take_deliveries(self, webhook_id: str, *, limit: int, hold: timedelta) -> Round:
+    def claim_deliveries(self, webhook_id: str, *, limit: int, hold: timedelta) -> DeliveryBatch:
         """Looks before it writes: mostly nothing is due. Then under the webhook's lock; what somebody is recording at
         this moment is passed over."""
         try:
             with self._database.read() as connection:
-                wait = _wait(connection, found_webhook(connection, webhook_id, None))
+                wait = _time_until_due(connection, read_webhook(connection, webhook_id, None))
             if wait is None or wait > timedelta(0):
-                return Round(webhook_id=webhook_id, wait=wait)
-            return self._taken(webhook_id, limit, hold)
+                return DeliveryBatch(webhook_id=webhook_id, wait=wait)
+            return self._claim_due_deliveries(webhook_id, limit, hold)
         except NotFound:
-            return Round(webhook_id=webhook_id)
+            return DeliveryBatch(webhook_id=webhook_id)
 
-    def _taken(self, webhook_id: str, limit: int, hold: timedelta) -> Round:
+    def _claim_due_deliveries(self, webhook_id: str, limit: int, hold: timedelta) -> DeliveryBatch:
         with self._database.write() as connection:
-            webhook = locked(connection, webhook_id, None)
-            wait = _wait(connection, webhook)
+            webhook = lock_webhook(connection, webhook_id, None)
+            wait = _time_until_due(connection, webhook)
             if wait is None or wait > timedelta(0):
-                return Round(webhook_id=webhook_id, wait=wait)
-            stamp: datetime = connection.execute(select(now())).scalar_one()
+                return DeliveryBatch(webhook_id=webhook_id, wait=wait)
+            timestamp: datetime = connection.execute(select(now())).scalar_one()
             rows = connection.execute(
-                select(*picked(webhook_deliveries, (*COLUMNS, "body")))
+                select(*pick_columns(webhook_deliveries, (*COLUMNS, "body")))
                 .where(webhook_deliveries.c.webhook_id == webhook_id, PENDING, webhook_deliveries.c.next_at <= now())
-                .order_by(case((webhook_deliveries.c.type == TEST, 0), else_=1), webhook_deliveries.c.next_at)
+                .order_by(case((webhook_deliveries.c.type == TEST_EVENT, 0), else_=1), webhook_deliveries.c.next_at)
                 .limit(1 if webhook.failures else limit)
                 .with_for_update(skip_locked=True)
             ).all()
-            until = later((webhook.timeout + hold) // MICROSECOND)
-            sendings = tuple(_taken(connection, row, stamp, until) for row in rows)
+            until = now_plus_us((webhook.timeout + hold) // MICROSECOND)
+            sendings = tuple(_begin_attempt(connection, row, timestamp, until) for row in rows)
             secret = connection.execute(select(webhooks.c.secret).where(webhooks.c.id == webhook_id)).scalar_one()
-        return Round(
+        return DeliveryBatch(
             webhook_id=webhook_id,
             url=webhook.url,
             secret=secret,
@@ -171,20 +184,26 @@ class DeliveryRepository(Repository):
             wait=None if sendings else timedelta(seconds=1),
         )
 
-    def end_deliveries(self, webhook_id: str, tried: Sequence[Tried], *, pause: timedelta, off_after: int) -> bool:
+    def settle_deliveries(
+        self, webhook_id: str, tried: Sequence[DeliveryAttemptResult], *, pause: timedelta, off_after: int
+    ) -> bool:
         """Each under the count that its try was taken with."""
-        dead = [each.sending.id for each in tried if isinstance(each.verdict, GivenUp) and each.sending.type != TEST]
-        with self._transaction(self._sessions_of(dead)) as transaction:
+        dead = [
+            each.sending.id
+            for each in tried
+            if isinstance(each.verdict, AbandonDelivery) and each.sending.type != TEST_EVENT
+        ]
+        with self._transaction(self._find_delivery_sessions(dead)) as transaction:
             connection = transaction.connection
             try:
-                webhook = locked(connection, webhook_id, None)
+                webhook = lock_webhook(connection, webhook_id, None)
             except NotFound:
                 return False
             for each in tried:
-                _ended(transaction, webhook, each)
-            return _health(connection, webhook, tried, pause, off_after)
+                _record_result(transaction, webhook, each)
+            return _update_health(connection, webhook, tried, pause, off_after)
 
-    def _sessions_of(self, deliveries: Sequence[str]) -> list[SessionId]:
+    def _find_delivery_sessions(self, deliveries: Sequence[str]) -> list[SessionId]:
         if not deliveries:
             return []
         statement = select(webhook_deliveries.c.session_id).where(webhook_deliveries.c.id.in_(deliveries)).distinct()
@@ -192,75 +211,75 @@ class DeliveryRepository(Repository):
             return [SessionId(found) for found in connection.execute(statement).scalars() if found]
 
 
-def deliver_again(transaction: Transaction, delivery_id: str, *, by: str) -> None:
+def requeue_delivery(transaction: Transaction, delivery_id: str, *, by: str) -> None:
     """Due now under its old id, with all its tries before it. Its session, if it has one, is locked.
 
     Raises NotFound, Conflict ``webhook_inactive``."""
     connection = transaction.connection
-    named = select(webhook_deliveries.c.webhook_id).where(webhook_deliveries.c.id == delivery_id)
-    webhook_id = connection.execute(named).scalar()
+    statement = select(webhook_deliveries.c.webhook_id).where(webhook_deliveries.c.id == delivery_id)
+    webhook_id = connection.execute(statement).scalar()
     if webhook_id is None:
         raise NotFound(f"no delivery {delivery_id}")
-    webhook = _active(locked(connection, webhook_id, None))
+    webhook = _require_active(lock_webhook(connection, webhook_id, None))
     connection.execute(
         update(webhook_deliveries)
         .where(webhook_deliveries.c.id == delivery_id)
         .values(state=DeliveryState.PENDING.value, attempts=0, next_at=now(), ended_at=None)
     )
-    _ask_now(connection, webhook_id)
-    written_down(connection, webhook, by, "redelivered", delivery_id=delivery_id)
+    _clear_backoff(connection, webhook_id)
+    audit_webhook(connection, webhook, by, "redelivered", delivery_id=delivery_id)
 
 
-def _ask_now(connection: Connection, webhook_id: str) -> None:
+def _clear_backoff(connection: Connection, webhook_id: str) -> None:
     """Somebody wants to see whether it works: not after a pause."""
     connection.execute(update(webhooks).where(webhooks.c.id == webhook_id).values(not_before=None))
 
 
-def _active(webhook: Webhook) -> Webhook:
+def _require_active(webhook: Webhook) -> Webhook:
     if not webhook.active:
         raise Conflict(f"webhook {webhook.id} is switched off", code="webhook_inactive", hint="switch it on first")
     return webhook
 
 
-def _wait(connection: Connection, webhook: Webhook) -> timedelta | None:
+def _time_until_due(connection: Connection, webhook: Webhook) -> timedelta | None:
     """How long until there may be something to try; None: nothing is pending, or nobody is told."""
     if not webhook.active:
         return None
-    mine = (webhook_deliveries.c.webhook_id == webhook.id, PENDING)
-    earliest = select(func.min(webhook_deliveries.c.next_at)).where(*mine).scalar_subquery()
+    conditions = (webhook_deliveries.c.webhook_id == webhook.id, PENDING)
+    earliest = select(func.min(webhook_deliveries.c.next_at)).where(*conditions).scalar_subquery()
     row = connection.execute(
         select(age_us(earliest), age_us(webhooks.c.not_before)).where(webhooks.c.id == webhook.id)
     ).first()
     if row is None:  # deleted meanwhile
         return None
-    due_us, left_alone_us = row
-    ages: list[int | None] = [due_us, left_alone_us]
+    due_us, backoff_age_us = row
+    ages: list[int | None] = [due_us, backoff_age_us]
     if ages[0] is None:
         return None
     return timedelta(microseconds=max(0, *(-age for age in ages if age is not None)))
 
 
-def _taken(connection: Connection, row: Any, stamp: datetime, until: Any) -> Sending:
+def _begin_attempt(connection: Connection, row: Any, timestamp: datetime, until: Any) -> ClaimedDelivery:
     tries = row.attempts + 1
-    log = [_interrupted(entry) for entry in parsed(row.log)]
-    log.append({"try": tries, "at": _text(stamp), "outcome": SENDING})
-    body = row.body or body_of(connection, row.id)
+    log = [_mark_if_interrupted(entry) for entry in decode_json(row.log)]
+    log.append({"try": tries, "at": _format_timestamp(timestamp), "outcome": SENDING})
+    body = row.body or build_webhook_payload(connection, row.id)
     connection.execute(
         update(webhook_deliveries)
         .where(webhook_deliveries.c.id == row.id)
-        .values(attempts=tries, log=log[-LOGGED:], body=body, next_at=until)
+        .values(attempts=tries, log=log[-MAX_LOGGED_ATTEMPTS:], body=body, next_at=until)
     )
-    return Sending(id=row.id, type=row.type, tries=tries, body=body, at=required(stamp))
+    return ClaimedDelivery(id=row.id, type=row.type, tries=tries, body=body, at=to_datetime(timestamp))
 
 
-def _interrupted(entry: Mapping[str, Any]) -> dict[str, Any]:
+def _mark_if_interrupted(entry: Mapping[str, Any]) -> dict[str, Any]:
     return {**entry, "outcome": INTERRUPTED} if entry.get("outcome") == SENDING else dict(entry)
 
 
-def _ended(transaction: Transaction, webhook: Webhook, tried: Tried) -> None:
+def _record_result(transaction: Transaction, webhook: Webhook, tried: DeliveryAttemptResult) -> None:
     connection, sending = transaction.connection, tried.sending
     row = connection.execute(
-        select(*picked(webhook_deliveries, (*COLUMNS, "body")))
+        select(*pick_columns(webhook_deliveries, (*COLUMNS, "body")))
         .where(
             webhook_deliveries.c.id == sending.id,
             PENDING,
@@ -270,7 +289,7 @@ def _ended(transaction: Transaction, webhook: Webhook, tried: Tried) -> None:
     ).first()
     if row is None:
         return
-    log = [dict(entry) for entry in parsed(row.log)]
+    log = [dict(entry) for entry in decode_json(row.log)]
     if not log or log[-1].get("outcome") != SENDING:
         return  # another try of the same count: it was asked for again meanwhile
     values: dict[str, Any] = {}
@@ -278,27 +297,29 @@ def _ended(transaction: Transaction, webhook: Webhook, tried: Tried) -> None:
         case Delivered():
             log[-1]["outcome"] = "delivered"
             values.update(state=DeliveryState.DELIVERED.value, ended_at=now())
-        case Again(after):
+        case RetryDelivery(after):
             log[-1]["outcome"] = "failed"
-            values.update(next_at=later(after // MICROSECOND))
-        case GivenUp():
+            values.update(next_at=now_plus_us(after // MICROSECOND))
+        case AbandonDelivery():
             log[-1]["outcome"] = "failed"
             values.update(state=DeliveryState.FAILED.value, ended_at=now())
     log[-1].update(tried.entry)
     connection.execute(
         update(webhook_deliveries).where(webhook_deliveries.c.id == sending.id).values(log=log, **values)
     )
-    if isinstance(tried.verdict, GivenUp) and sending.type != TEST:
-        _bury(transaction, webhook, row, tried.verdict, log[-1])
+    if isinstance(tried.verdict, AbandonDelivery) and sending.type != TEST_EVENT:
+        _dead_letter_delivery(transaction, webhook, row, tried.verdict, log[-1])
 
 
-def _bury(transaction: Transaction, webhook: Webhook, row: Any, given_up: GivenUp, entry: Mapping[str, Any]) -> None:
-    stamp = transaction.connection.execute(select(now())).scalar_one()
+def _dead_letter_delivery(
+    transaction: Transaction, webhook: Webhook, row: Any, given_up: AbandonDelivery, entry: Mapping[str, Any]
+) -> None:
+    timestamp = transaction.connection.execute(select(now())).scalar_one()
     session_id = SessionId(row.session_id) if row.session_id in transaction.sessions else None
     letter = {
-        "id": f"dl_{row.id}.{to_us(required(stamp))}",
+        "id": f"dl_{row.id}.{to_us(to_datetime(timestamp))}",
         "workspace_id": row.workspace_id,
-        "kind": LetterKind.OUTBOX.value,
+        "kind": DeadLetterKind.OUTBOX.value,
         "subject": row.id,
         "session_id": session_id,
         "code": f"webhook_{given_up.code}",
@@ -307,7 +328,10 @@ def _bury(transaction: Transaction, webhook: Webhook, row: Any, given_up: GivenU
         "payload": {"webhook_id": webhook.id, "type": row.type, "body": row.body},
         "attempts": row.attempts,
     }
-    if put(transaction, letter, first_at=moment(row.created_at)) and session_id is not None:
+    if (
+        upsert_dead_letter(transaction, letter, first_at=to_optional_datetime(row.created_at))
+        and session_id is not None
+    ):
         data = {"dead_letter_id": letter["id"], "kind": letter["kind"], "code": letter["code"]}
         transaction.append_event(
             session_id,
@@ -317,59 +341,65 @@ def _bury(transaction: Transaction, webhook: Webhook, row: Any, given_up: GivenU
         )
 
 
-def _end_letter(transaction: Transaction, delivery_id: str, session_id: SessionId | None, *, by: str) -> None:
+def _mark_dead_letter_redriven(
+    transaction: Transaction, delivery_id: str, session_id: SessionId | None, *, by: str
+) -> None:
     letter = transaction.connection.execute(
         update(dead_letters)
-        .where(dead_letters.c.kind == LetterKind.OUTBOX.value, dead_letters.c.subject == delivery_id, text(DEAD))
-        .values(state=LetterState.REDRIVEN.value, redriven_at=now(), redriven_by=by)
+        .where(dead_letters.c.kind == DeadLetterKind.OUTBOX.value, dead_letters.c.subject == delivery_id, text(DEAD))
+        .values(state=DeadLetterState.REDRIVEN.value, redriven_at=now(), redriven_by=by)
         .returning(dead_letters.c.id)
     ).scalar()
-    transaction.letters[LetterKind.OUTBOX.value, "redriven"] += letter is not None
+    transaction.dead_letter_counts[DeadLetterKind.OUTBOX.value, "redriven"] += letter is not None
     if letter is not None and session_id in transaction.sessions:
         assert session_id is not None  # it is among the locked ones
-        data = {"dead_letter_id": letter, "kind": LetterKind.OUTBOX.value, "by": by}
+        data = {"dead_letter_id": letter, "kind": DeadLetterKind.OUTBOX.value, "by": by}
         transaction.append_event(session_id, EventType.DEAD_LETTER_REDRIVEN, data=data)
 
 
-def _health(connection: Connection, webhook: Webhook, tried: Sequence[Tried], pause: timedelta, off_after: int) -> bool:
+def _update_health(
+    connection: Connection, webhook: Webhook, tried: Sequence[DeliveryAttemptResult], pause: timedelta, off_after: int
+) -> bool:
     """Count the round for or against the webhook. Whether it was switched off."""
     if any(isinstance(each.verdict, Delivered) for each in tried):
         if webhook.failures:
             values = {"failures": 0, "not_before": None}
             connection.execute(update(webhooks).where(webhooks.c.id == webhook.id).values(**values))
         return False
-    gone = any(isinstance(each.verdict, GivenUp) and each.verdict.gone for each in tried)
-    if all(each.sending.type == TEST for each in tried) and not gone:
+    gone = any(isinstance(each.verdict, AbandonDelivery) and each.verdict.gone for each in tried)
+    if all(each.sending.type == TEST_EVENT for each in tried) and not gone:
         return False
     failures = webhook.failures + 1
     off = webhook.active and (gone or failures >= off_after)
-    change: dict[str, Any] = {"failures": failures, "not_before": later(pause // MICROSECOND)}
+    change: dict[str, Any] = {"failures": failures, "not_before": now_plus_us(pause // MICROSECOND)}
     if off:
         reason = "gone" if gone else "failing"
         change.update(active=False, off_reason=reason)
-        written_down(connection, webhook, SYSTEM, "deactivated", url=webhook.url, reason=reason, failures=failures)
+        audit_webhook(
+            connection, webhook, SYSTEM_ACTOR, "deactivated", url=webhook.url, reason=reason, failures=failures
+        )
     connection.execute(update(webhooks).where(webhooks.c.id == webhook.id).values(**change))
     return off
 
 
-def _delivery(connection: Connection, webhook_id: str, delivery_id: str) -> Delivery:
+def _get_delivery(connection: Connection, webhook_id: str, delivery_id: str) -> WebhookDelivery:
     row = connection.execute(
-        select(*picked(webhook_deliveries, COLUMNS)).where(
+        select(*pick_columns(webhook_deliveries, COLUMNS)).where(
             webhook_deliveries.c.id == delivery_id, webhook_deliveries.c.webhook_id == webhook_id
         )
     ).first()
     if row is None:
         raise NotFound(f"no delivery {delivery_id}")
-    return delivery_of(row)
+    return delivery_from_row(row)
 
 
-def delivery_of(row: Sequence[Any]) -> Delivery:
+def delivery_from_row(row: Sequence[Any]) -> WebhookDelivery:
     """A row in the order of COLUMNS."""
     (
         delivery_id, webhook_id, workspace_id, session_id, number, kind, run_id, state, tries, log, next_at,
         created_at, ended_at,
     ) = row  # fmt: skip
-    return Delivery(
+    return WebhookDelivery(
         id=delivery_id,
         webhook_id=webhook_id,
         workspace_id=WorkspaceId(workspace_id),
@@ -379,12 +409,12 @@ def delivery_of(row: Sequence[Any]) -> Delivery:
         run_id=None if run_id is None else RunId(run_id),
         state=DeliveryState(state),
         tries=tries,
-        log=tuple(parsed(log)),
-        next_at=required(next_at),
-        created_at=required(created_at),
-        ended_at=moment(ended_at),
+        log=tuple(decode_json(log)),
+        next_at=to_datetime(next_at),
+        created_at=to_datetime(created_at),
+        ended_at=to_optional_datetime(ended_at),
     )
 
 
-def _text(stamp: Any) -> str:
-    return required(stamp).isoformat(timespec="microseconds").replace("+00:00", "Z")
+def _format_timestamp(timestamp: Any) -> str:
+    return to_datetime(timestamp).isoformat(timespec="microseconds").replace("+00:00", "Z")

@@ -11,41 +11,49 @@ from typing import Any
 
 from sqlalchemy import select
 
-from oah.adapters.sql.aggregate import Repository, Transaction, after, picked
-from oah.adapters.sql.database import Signal
-from oah.adapters.sql.pauses import paused_of
-from oah.adapters.sql.retries import Retried, deferred_run, retry
-from oah.adapters.sql.rows import RUN_COLUMNS, SESSION_COLUMNS, parsed, run_of, session_of
-from oah.adapters.sql.statements import ClaimRow, FencedRow, Look, OutputRow, SettleRow, StartRow, Statements
+from oah.adapters.sql.aggregate import Repository, Transaction, build_write_result, pick_columns
+from oah.adapters.sql.database import RunSignal
+from oah.adapters.sql.pauses import find_paused_sessions
+from oah.adapters.sql.retries import QueuedRetry, find_deferred_run, queue_retry
+from oah.adapters.sql.rows import RUN_COLUMNS, SESSION_COLUMNS, decode_json, run_from_row, session_from_row
+from oah.adapters.sql.statements import (
+    ClaimRow,
+    FencedRow,
+    OutputRow,
+    SessionQueueState,
+    SettleRow,
+    StartRow,
+    Statements,
+)
 from oah.adapters.sql.tables import run_attempts, run_events, runs
-from oah.adapters.sql.text import cleaned, cleaned_or_none
-from oah.core.model.home import session_home
+from oah.adapters.sql.text import sanitize_optional_text, sanitize_text
+from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RunStatus, StartReason, StopReason
 from oah.errors import InvalidRequest, RequestError
-from oah.ports.pauses import IsPaused
+from oah.ports.pauses import SessionPaused
 from oah.ports.store import (
-    AfterRun,
     AlreadyActive,
-    IsElsewhere,
-    IsHeld,
-    IsSuspect,
     MarkReply,
     NothingEligible,
     OutputChunk,
     RunFence,
+    RunTransitionResult,
+    SessionHeld,
+    SessionOnOtherHost,
+    SessionSuspect,
     Settlement,
     StartClaim,
-    Started,
+    StartedRun,
     StartReply,
-    Stop,
+    StopRequest,
 )
 
 log = logging.getLogger(__name__)
-HOLDS = SESSION_COLUMNS.index("holds")
-HOME = SESSION_COLUMNS.index("home")
-GONE = Look(waiting=None, held=False, holds={}, now_us=0, number=0)
+HOLDS_INDEX = SESSION_COLUMNS.index("holds")
+HOME_INDEX = SESSION_COLUMNS.index("home")
+MISSING_SESSION_STATE = SessionQueueState(waiting=None, held=False, holds={}, now_us=0, number=0)
 
 
 class AttemptRepository(Repository):
@@ -56,67 +64,71 @@ class AttemptRepository(Repository):
         if not claims:
             return []
         try:
-            return self._started(worker_id, epoch, claims)
+            return self._start_batch(worker_id, epoch, claims)
         except RequestError as error:  # the database refused the batch for one of them
             if len(claims) == 1:
                 log.error("session %s cannot be started: %s", claims[0].session_id, error)
                 return [NothingEligible(claims[0].session_id)]
             return [self.start(worker_id, epoch, [claim])[0] for claim in claims]
 
-    def _started(self, worker_id: WorkerId, epoch: EpochId, claims: Sequence[StartClaim]) -> list[StartReply]:
-        wanted = {claim.session_id: claim for claim in claims}
+    def _start_batch(self, worker_id: WorkerId, epoch: EpochId, claims: Sequence[StartClaim]) -> list[StartReply]:
+        claims_by_session = {claim.session_id: claim for claim in claims}
         with self._database.hot() as sql:
-            locked = sql.lock(sorted(wanted))
+            locked = sql.lock(sorted(claims_by_session))
             elsewhere: dict[str, Lane] = {
                 session: lane
-                for session, claim in wanted.items()
-                if session in locked and (lane := _elsewhere(locked[session], claim)) is not None
+                for session, claim in claims_by_session.items()
+                if session in locked and (lane := _find_remote_home_lane(locked[session], claim)) is not None
             }
-            paused = paused_of(sql.pauses(), locked)
+            paused = find_paused_sessions(sql.read_pauses(), locked)
             rows = [
                 ClaimRow(
                     claim.session_id,
                     claim.token,
                     claim.suspect_place,
-                    session in elsewhere or session in paused or locked[session][HOLDS] not in ({}, "{}"),
+                    session in elsewhere or session in paused or locked[session][HOLDS_INDEX] not in ({}, "{}"),
                 )
-                for session, claim in wanted.items()
+                for session, claim in claims_by_session.items()
                 if session in locked
             ]
             found = {row.session_id: row for row in (sql.start(worker_id, epoch, rows) if rows else ())}
-            held = [row.session_id for row in rows if locked[row.session_id][HOLDS] not in ({}, "{}")]
-            looks = sql.look(held) if held else {}
+            held = [row.session_id for row in rows if locked[row.session_id][HOLDS_INDEX] not in ({}, "{}")]
+            queue_states = sql.read_queue_states(held) if held else {}
         replies: dict[str, StartReply] = {
-            session: _reply(
-                locked[session], wanted[SessionId(session)], row, looks.get(session), elsewhere.get(session)
+            session: _build_start_reply(
+                locked[session],
+                claims_by_session[SessionId(session)],
+                row,
+                queue_states.get(session),
+                elsewhere.get(session),
             )
             for session, row in found.items()
         }
         replies |= {
-            session: IsPaused(SessionId(session))
+            session: SessionPaused(SessionId(session))
             for session in paused
-            if isinstance(replies.get(session), IsSuspect | IsElsewhere)  # a run, and nothing but the pause
+            if isinstance(replies.get(session), SessionSuspect | SessionOnOtherHost)  # a run, and nothing but the pause
         }
         return [replies.get(claim.session_id, NothingEligible(claim.session_id)) for claim in claims]
 
-    def start_outcome(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
+    def resolve_in_doubt_start(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
         """Under the lock, which waits for a commit still in flight."""
         if not claims:
             return []
         with self._transaction(claim.session_id for claim in claims) as transaction:
-            return [self._start_outcome(transaction, worker_id, claim) for claim in claims]
+            return [self._resolve_start_outcome(transaction, worker_id, claim) for claim in claims]
 
-    def _start_outcome(self, transaction: Transaction, worker_id: WorkerId, claim: StartClaim) -> StartReply:
+    def _resolve_start_outcome(self, transaction: Transaction, worker_id: WorkerId, claim: StartClaim) -> StartReply:
         condition = (
             runs.c.session_id == claim.session_id,
             runs.c.claim_token == claim.token,
             runs.c.worker_id == worker_id,
             runs.c.status.in_(["running", "waiting_tool"]),
         )
-        row = transaction.connection.execute(select(*picked(runs, RUN_COLUMNS)).where(*condition)).first()
+        row = transaction.connection.execute(select(*pick_columns(runs, RUN_COLUMNS)).where(*condition)).first()
         if row is None:
             return NothingEligible(claim.session_id)
-        run = run_of(row)
+        run = run_from_row(row)
         reason = transaction.connection.execute(
             select(run_attempts.c.reason).where(run_attempts.c.run_id == run.id, run_attempts.c.attempt == run.attempt)
         ).scalar_one()
@@ -127,10 +139,10 @@ class AttemptRepository(Repository):
                 run_events.c.type == "run.started",
             )
         ).scalar_one()
-        session = session_of(transaction.sessions[claim.session_id])
-        return Started(session, run, StartReason(reason), number)
+        session = session_from_row(transaction.sessions[claim.session_id])
+        return StartedRun(session, run, StartReason(reason), number)
 
-    def settle(self, settlements: Sequence[Settlement]) -> list[AfterRun]:
+    def settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
         """Fenced; the sessions as they stand afterwards. A retry is part of the same transaction."""
         if not settlements:
             return []
@@ -139,37 +151,37 @@ class AttemptRepository(Repository):
         with self._database.hot() as sql:
             ids = sorted({settlement.fence.session_id for settlement in settlements})
             sql.lock_only(ids)
-            done = _settled(sql, settlements)
-            looks = sql.look(ids)
-        return _afters([settlement.fence.session_id for settlement in settlements], done, looks)
+            done = _apply_settlements(sql, settlements)
+            queue_states = sql.read_queue_states(ids)
+        return _build_write_results([settlement.fence.session_id for settlement in settlements], done, queue_states)
 
-    def _settle_or_retry(self, settlements: Sequence[Settlement]) -> list[AfterRun]:
+    def _settle_or_retry(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
         ids = sorted({settlement.fence.session_id for settlement in settlements})
         with self._transaction(ids) as transaction:
-            again: dict[int, Retried] = {}
+            retries: dict[int, QueuedRetry] = {}
             for index, settlement in enumerate(settlements):
                 plan = settlement.retry
-                retried = None if plan is None else retry(transaction, _settle_row(settlement), plan)
+                retried = None if plan is None else queue_retry(transaction, _build_settle_row(settlement), plan)
                 if retried is not None:
-                    again[index] = retried
-            left = [settlement for index, settlement in enumerate(settlements) if index not in again]
-            ended = iter(_settled(transaction.hot, left) if left else ())
+                    retries[index] = retried
+            left = [settlement for index, settlement in enumerate(settlements) if index not in retries]
+            ended = iter(_apply_settlements(transaction.hot, left) if left else ())
             done = [
-                FencedRow(RunStatus.QUEUED, again[index].number) if index in again else next(ended)
+                FencedRow(RunStatus.QUEUED, retries[index].number) if index in retries else next(ended)
                 for index in range(len(settlements))
             ]
-            looks = transaction.hot.look(ids)
-        afters = _afters([settlement.fence.session_id for settlement in settlements], done, looks)
-        return [replace(each, due=again[n].due) if n in again else each for n, each in enumerate(afters)]
+            queue_states = transaction.hot.read_queue_states(ids)
+        results = _build_write_results([settlement.fence.session_id for settlement in settlements], done, queue_states)
+        return [replace(each, due=retries[n].due) if n in retries else each for n, each in enumerate(results)]
 
-    def settle_outcome(self, settlements: Sequence[Settlement]) -> list[AfterRun]:
+    def resolve_in_doubt_settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
         """Under the lock. The attempt's record says whether it ended as asked, and not by somebody else's hand."""
         if not settlements:
             return []
         with self._transaction(settlement.fence.session_id for settlement in settlements) as transaction:
-            return [_settle_outcome(transaction, settlement) for settlement in settlements]
+            return [_resolve_settle_outcome(transaction, settlement) for settlement in settlements]
 
-    def release(self, fences: Sequence[RunFence]) -> list[AfterRun]:
+    def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
         """Back to queued; one whose cancel was asked for ends cancelled, for nobody else would do it."""
         if not fences:
             return []
@@ -177,28 +189,33 @@ class AttemptRepository(Repository):
             ids = sorted({fence.session_id for fence in fences})
             sql.lock_only(ids)
             done = sql.release(fences)
-            sql.tell_webhooks(
+            sql.enqueue_webhook_deliveries(
                 [
-                    (fence.session_id, now.number)
-                    for fence, now in zip(fences, done, strict=True)
-                    if now.status == RunStatus.CANCELLED
+                    (fence.session_id, result.number)
+                    for fence, result in zip(fences, done, strict=True)
+                    if result.status == RunStatus.CANCELLED
                 ]
             )
-            looks = sql.look(ids)
-        return _afters([fence.session_id for fence in fences], done, looks)
+            queue_states = sql.read_queue_states(ids)
+        return _build_write_results([fence.session_id for fence in fences], done, queue_states)
 
-    def drop_owner(self, worker_id: WorkerId, sessions: Sequence[tuple[SessionId, ClaimToken]]) -> list[AfterRun]:
+    def drop_owner(
+        self, worker_id: WorkerId, sessions: Sequence[tuple[SessionId, ClaimToken]]
+    ) -> list[RunTransitionResult]:
         """Refused while a run is active under the row."""
         if not sessions:
             return []
         with self._database.hot() as sql:
             ids = sorted({session for session, _ in sessions})
             sql.lock_only(ids)
-            gone = sql.drop_owners(worker_id, sorted(set(sessions)))
-            looks = sql.look(ids)
-        return [after(looks.get(session, GONE), applied=session in gone) for session, _ in sessions]
+            dropped = sql.drop_owners(worker_id, sorted(set(sessions)))
+            queue_states = sql.read_queue_states(ids)
+        return [
+            build_write_result(queue_states.get(session, MISSING_SESSION_STATE), applied=session in dropped)
+            for session, _ in sessions
+        ]
 
-    def output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
+    def append_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
         """Fenced in a statement after the lock."""
         if not chunks:
             return []
@@ -208,13 +225,13 @@ class AttemptRepository(Repository):
                 chunk.fence.run_id,
                 chunk.fence.attempt,
                 chunk.fence.token,
-                json.dumps({"text": cleaned(chunk.text)}, ensure_ascii=False),
+                json.dumps({"text": sanitize_text(chunk.text)}, ensure_ascii=False),
             )
             for chunk in chunks
         ]
         with self._database.hot() as sql:
             sql.lock_only(sorted({row.session_id for row in rows}))
-            return sql.output(rows)
+            return sql.append_output(rows)
 
     def mark(
         self, worker_id: WorkerId, table: Sequence[tuple[SessionId, ClaimToken]], *, timeout: timedelta
@@ -225,7 +242,7 @@ class AttemptRepository(Repository):
         marked = self._database.mark(worker_id, table, timeout=timeout)
         return MarkReply(
             frozenset(SessionId(session) for session in marked.sessions),
-            tuple(_stop(signal) for signal in marked.signals if signal.stop),
+            tuple(_stop_from_signal(signal) for signal in marked.signals if signal.stop),
             frozenset(SessionId(session) for session in marked.unread),
             {
                 SessionId(signal.session): timedelta(microseconds=max(0, signal.heard_us))
@@ -235,25 +252,25 @@ class AttemptRepository(Repository):
         )
 
 
-def _elsewhere(session: Sequence[Any], claim: StartClaim) -> Lane | None:
+def _find_remote_home_lane(session: Sequence[Any], claim: StartClaim) -> Lane | None:
     """The lane of the place where its home is, if that is not here."""
-    if claim.place is None or not session[HOME]:
+    if claim.place is None or not session[HOME_INDEX]:
         return None
-    home = session_home(parsed(session[HOME]))
-    if home is None or home.only_at in (None, claim.place):
+    home = session_home_from_dict(decode_json(session[HOME_INDEX]))
+    if home is None or home.pinned_location in (None, claim.place):
         return None
-    return session_of(session).lane.at(home.place)
+    return session_from_row(session).lane.with_host(home.place)
 
 
-def _reply(
-    session: Sequence[Any], claim: StartClaim, row: StartRow, look: Look | None, elsewhere: Lane | None
+def _build_start_reply(
+    session: Sequence[Any], claim: StartClaim, row: StartRow, look: SessionQueueState | None, elsewhere: Lane | None
 ) -> StartReply:
     """What a start found, the owner first: a held session that runs has to go back to whom it belongs."""
     if row.run is not None:
         assert row.reason is not None  # set with the run
-        before = session_of(session)
-        now = replace(before, event_seq=row.number, queued_count=before.queued_count - 1)
-        return Started(now, run_of(row.run), StartReason(row.reason), row.number)
+        before = session_from_row(session)
+        updated = replace(before, event_seq=row.number, queued_count=before.queued_count - 1)
+        return StartedRun(updated, run_from_row(row.run), StartReason(row.reason), row.number)
     foreign = row.owner_token is not None and row.owner_token != claim.token
     if row.active or foreign:
         return AlreadyActive(
@@ -264,35 +281,37 @@ def _reply(
             timedelta(microseconds=row.owner_age_us or 0),
         )
     if look is not None:
-        return IsHeld(claim.session_id, look.reasons, look.until_in)
+        return SessionHeld(claim.session_id, look.reasons, look.until_in)
     if row.first_run is None:
         return NothingEligible(claim.session_id)
-    return IsSuspect(claim.session_id) if elsewhere is None else IsElsewhere(claim.session_id, elsewhere)
+    return SessionSuspect(claim.session_id) if elsewhere is None else SessionOnOtherHost(claim.session_id, elsewhere)
 
 
-def _stop(signal: Signal) -> Stop:
+def _stop_from_signal(signal: RunSignal) -> StopRequest:
     fence = RunFence(SessionId(signal.session), RunId(signal.run), signal.attempt, ClaimToken(signal.token))
-    return Stop(fence, StopReason(signal.reason or StopReason.CANCEL), signal.by or "")
+    return StopRequest(fence, StopReason(signal.reason or StopReason.CANCEL), signal.by or "")
 
 
-def _settled(sql: Statements, settlements: Sequence[Settlement]) -> list[FencedRow]:
+def _apply_settlements(sql: Statements, settlements: Sequence[Settlement]) -> list[FencedRow]:
     """Terminal under the fence; holds what is to be held."""
-    rows = [_settle_row(settlement) for settlement in settlements]
+    rows = [_build_settle_row(settlement) for settlement in settlements]
     done = sql.settle(rows)
-    sql.tell_webhooks([(row.session_id, now.number) for row, now in zip(rows, done, strict=True) if now.status])
+    sql.enqueue_webhook_deliveries(
+        [(row.session_id, result.number) for row, result in zip(rows, done, strict=True) if result.status]
+    )
     for settlement, answer in zip(settlements, done, strict=True):
         if settlement.hold is not None and answer.status is not None:
             session = settlement.fence.session_id
-            sql.hold(session, {**sql.look([session])[session].holds, settlement.hold.value: None})
+            sql.set_holds(session, {**sql.read_queue_states([session])[session].holds, settlement.hold.value: None})
     return done
 
 
-def _settle_row(settlement: Settlement) -> SettleRow:
+def _build_settle_row(settlement: Settlement) -> SettleRow:
     outcome, fence = settlement.outcome, settlement.fence
     if not outcome.status.terminal:
         raise InvalidRequest(f"a run cannot be settled as {outcome.status}")
-    code = None if outcome.error is None else cleaned(outcome.error.code)
-    message = None if outcome.error is None else cleaned(outcome.error.message)
+    code = None if outcome.error is None else sanitize_text(outcome.error.code)
+    message = None if outcome.error is None else sanitize_text(outcome.error.message)
     data: dict[str, Any] = {} if outcome.exit_code is None else {"exit_code": outcome.exit_code}
     if outcome.output_cut:
         data["output_cut"] = True
@@ -304,28 +323,28 @@ def _settle_row(settlement: Settlement) -> SettleRow:
         attempt=fence.attempt,
         token=fence.token,
         status=outcome.status,
-        result=cleaned(outcome.output),
-        result_blob=cleaned_or_none(outcome.result_blob),
-        exit_code=code_of(outcome.exit_code),
+        result=sanitize_text(outcome.output),
+        result_blob=sanitize_optional_text(outcome.result_blob),
+        exit_code=sanitize_exit_code(outcome.exit_code),
         error_code=code,
         error_message=message,
-        recording_blob=cleaned_or_none(outcome.recording_blob),
-        agent=cleaned(outcome.agent),
+        recording_blob=sanitize_optional_text(outcome.recording_blob),
+        agent=sanitize_text(outcome.agent),
         keep_owner=settlement.keep_owner,
         data=json.dumps(data, ensure_ascii=False),
-        agent_reason=cleaned_or_none(outcome.agent_reason),
-        home_mode=cleaned_or_none(outcome.home_mode),
-        session_ref=cleaned_or_none(outcome.session_ref),
-        home=None if outcome.home is None else json.dumps(outcome.home.document()),
+        agent_reason=sanitize_optional_text(outcome.agent_reason),
+        home_mode=sanitize_optional_text(outcome.home_mode),
+        session_ref=sanitize_optional_text(outcome.session_ref),
+        home=None if outcome.home is None else json.dumps(outcome.home.to_dict()),
     )
 
 
-def code_of(exit_code: int | None) -> int | None:
+def sanitize_exit_code(exit_code: int | None) -> int | None:
     """What a process can end with; another number would cost the whole batch."""
     return exit_code if exit_code is not None and -(2**31) <= exit_code < 2**31 else None
 
 
-def _settle_outcome(transaction: Transaction, settlement: Settlement) -> AfterRun:
+def _resolve_settle_outcome(transaction: Transaction, settlement: Settlement) -> RunTransitionResult:
     fence = settlement.fence
     row = transaction.connection.execute(
         select(runs.c.status, runs.c.attempt, runs.c.voided, run_attempts.c.outcome)
@@ -333,22 +352,27 @@ def _settle_outcome(transaction: Transaction, settlement: Settlement) -> AfterRu
         .where(runs.c.id == fence.run_id, runs.c.session_id == fence.session_id)
     ).first()
     if row is None:
-        return after(GONE, applied=False)
-    ours = row.attempt == fence.attempt and row.outcome == settlement.outcome.status
+        return build_write_result(MISSING_SESSION_STATE, applied=False)
+    outcome_matches = row.attempt == fence.attempt and row.outcome == settlement.outcome.status
     # After a retry the run is queued, and may have been cancelled since.
-    applied = ours and (row.status == row.outcome or settlement.retry is not None)
-    found = after(
-        transaction.look(fence.session_id), applied=applied, status=RunStatus(row.status), voided=bool(row.voided)
+    applied = outcome_matches and (row.status == row.outcome or settlement.retry is not None)
+    found = build_write_result(
+        transaction.read_queue_state(fence.session_id),
+        applied=applied,
+        status=RunStatus(row.status),
+        voided=bool(row.voided),
     )
     if applied and settlement.retry is not None:
-        return replace(found, due=deferred_run(transaction, fence.session_id, fence.run_id))
+        return replace(found, due=find_deferred_run(transaction, fence.session_id, fence.run_id))
     return found
 
 
-def _afters(ids: Sequence[str], done: Sequence[FencedRow], looks: dict[str, Look]) -> list[AfterRun]:
+def _build_write_results(
+    ids: Sequence[str], done: Sequence[FencedRow], queue_states: dict[str, SessionQueueState]
+) -> list[RunTransitionResult]:
     return [
-        after(
-            looks.get(session, GONE),
+        build_write_result(
+            queue_states.get(session, MISSING_SESSION_STATE),
             applied=answer.status is not None,
             status=None if answer.status is None else RunStatus(answer.status),
             number=answer.number,

@@ -21,10 +21,10 @@ NOT_MIGRATED = "the database has no or an older schema"
 MIGRATE_HINT = "run `oah db upgrade`"
 
 
-def translate(error: BaseException) -> BaseException:
+def translate_sql_error(error: BaseException) -> BaseException:
     """Our error for a foreign one; what is not the database's stays as it is."""
     if isinstance(error, exc.DBAPIError) and error.orig is not None:
-        return translate(error.orig)
+        return translate_sql_error(error.orig)
     if isinstance(error, psycopg.Error):
         return _from_postgres(error)
     if isinstance(error, sqlite3.Error):
@@ -37,40 +37,40 @@ def translate(error: BaseException) -> BaseException:
 
 
 def _from_postgres(error: psycopg.Error) -> OahError:
-    words = f"PostgreSQL: {type(error).__name__}: {error}".strip()
+    message = f"PostgreSQL: {type(error).__name__}: {error}".strip()
     if isinstance(error, psycopg.errors.UndefinedTable | psycopg.errors.UndefinedColumn):
-        return Unavailable(f"{NOT_MIGRATED}: {words}", code="not_migrated", hint=MIGRATE_HINT)
+        return Unavailable(f"{NOT_MIGRATED}: {message}", code="not_migrated", hint=MIGRATE_HINT)
     if isinstance(error, psycopg.DataError):
-        return InvalidRequest(words)
+        return InvalidRequest(message)
     if isinstance(error, psycopg.IntegrityError):
-        return Conflict(words)
+        return Conflict(message)
     if isinstance(error, psycopg.OperationalError | psycopg.InterfaceError | ENDED_BY_SERVER):
-        return Unavailable(words)
-    if isinstance(error, psycopg.errors.FeatureNotSupported) and "cached plan" in words:
-        return Unavailable(words)  # the schema changed under a prepared statement
-    return Broken(words)
+        return Unavailable(message)
+    if isinstance(error, psycopg.errors.FeatureNotSupported) and "cached plan" in message:
+        return Unavailable(message)  # the schema changed under a prepared statement
+    return Broken(message)
 
 
 def _from_sqlite(error: sqlite3.Error) -> OahError:
-    words = f"SQLite: {type(error).__name__}: {error}"
+    message = f"SQLite: {type(error).__name__}: {error}"
     if isinstance(error, sqlite3.IntegrityError):
-        return Conflict(words)
+        return Conflict(message)
     if isinstance(error, sqlite3.DataError | OverflowError):
-        return InvalidRequest(words)
+        return InvalidRequest(message)
     if isinstance(error, sqlite3.OperationalError):
-        if "no such table" in words or "no such column" in words or "has no column" in words:
-            return Unavailable(f"{NOT_MIGRATED}: {words}", code="not_migrated", hint=MIGRATE_HINT)
-        return Broken(words) if "syntax error" in words else Unavailable(words)
-    return Broken(words)
+        if "no such table" in message or "no such column" in message or "has no column" in message:
+            return Unavailable(f"{NOT_MIGRATED}: {message}", code="not_migrated", hint=MIGRATE_HINT)
+        return Broken(message) if "syntax error" in message else Unavailable(message)
+    return Broken(message)
 
 
 @contextmanager
-def translated() -> Iterator[None]:
+def translate_sql_errors() -> Iterator[None]:
     """Raise ours for what is raised inside."""
     try:
         yield
     except Exception as error:
-        ours = translate(error)
-        if ours is error:
+        mapped = translate_sql_error(error)
+        if mapped is error:
             raise
-        raise ours from error
+        raise mapped from error

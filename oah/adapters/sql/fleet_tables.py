@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from sqlalchemy import BigInteger, Boolean, Column, ForeignKey, Index, Integer, PrimaryKeyConstraint, Table, Text, text
 
-from oah.adapters.sql.columns import Json, Moment
+from oah.adapters.sql.columns import Json, Timestamp
 from oah.adapters.sql.tables import metadata
 
 # Why the fleet has the size that it has: one row per decision that differs from the last. Bounded by retention.
@@ -15,7 +15,7 @@ scale_decisions = Table(
     "scale_decisions",
     metadata,
     Column("id", Text, primary_key=True),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     Column("pool", Text, nullable=False),
     Column("target", Text, nullable=False),
     Column("holder", Text, nullable=False),
@@ -53,9 +53,9 @@ rollouts = Table(
     Column("reason", Text),
     Column("error", Text),
     Column("created_by", Text, nullable=False),
-    Column("created_at", Moment, nullable=False),
-    Column("updated_at", Moment, nullable=False),
-    Column("ended_at", Moment),
+    Column("created_at", Timestamp, nullable=False),
+    Column("updated_at", Timestamp, nullable=False),
+    Column("ended_at", Timestamp),
     Column("revision", Integer, nullable=False, server_default="0"),
     Index("ix_rollouts_created_at", "created_at", "id"),
 )
@@ -76,7 +76,7 @@ pauses = Table(
     Column("subject", Text, nullable=False),
     Column("by", Text, nullable=False),
     Column("reason", Text),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("kind", "subject"),
 )
 
@@ -89,8 +89,8 @@ worker_cordons = Table(
     Column("pool", Text, nullable=False),
     Column("worker_id", Text, nullable=False),
     Column("by", Text, nullable=False),
-    Column("at", Moment, nullable=False),
-    Column("until", Moment),
+    Column("at", Timestamp, nullable=False),
+    Column("until", Timestamp),
     PrimaryKeyConstraint("host", "name"),
 )
 
@@ -102,7 +102,7 @@ caps = Table(
     Column("subject", Text, nullable=False),
     Column("max_active_runs", Integer, nullable=False),
     Column("by", Text, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("kind", "subject"),
 )
 
@@ -128,11 +128,11 @@ schedules = Table(
     Column("session_id", Text),
     Column("template", Json, nullable=False, server_default="{}"),
     Column("paused", Boolean, nullable=False, server_default=text("false")),
-    Column("next_at", Moment),
-    Column("last_at", Moment),
+    Column("next_at", Timestamp),
+    Column("last_at", Timestamp),
     Column("created_by", Text, nullable=False),
-    Column("created_at", Moment, nullable=False),
-    Column("updated_at", Moment, nullable=False),
+    Column("created_at", Timestamp, nullable=False),
+    Column("updated_at", Timestamp, nullable=False),
     Index("ux_schedules_workspace_id_name", "workspace_id", "name", unique=True),
 )
 FIRING = "NOT paused AND next_at IS NOT NULL"
@@ -143,8 +143,8 @@ schedule_firings = Table(
     "schedule_firings",
     metadata,
     Column("schedule_id", Text, nullable=False),
-    Column("fire_at", Moment, nullable=False),
-    Column("at", Moment, nullable=False),
+    Column("fire_at", Timestamp, nullable=False),
+    Column("at", Timestamp, nullable=False),
     Column("outcome", Text, nullable=False),
     Column("run_id", Text),
     Column("detail", Text),

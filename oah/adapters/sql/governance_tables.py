@@ -16,7 +16,7 @@ from sqlalchemy import (
     text,
 )
 
-from oah.adapters.sql.columns import Json, Moment
+from oah.adapters.sql.columns import Json, Timestamp
 from oah.adapters.sql.tables import metadata
 
 # What failed finally: quarantined runs, undeliverable messages, exhausted outbox rows, poison. ``payload`` is the whole
@@ -35,9 +35,9 @@ dead_letters = Table(
     Column("payload", Json, nullable=False, server_default="{}"),
     Column("payload_bytes", LargeBinary),
     Column("attempts", Integer, nullable=False, server_default="0"),
-    Column("first_at", Moment, nullable=False),
-    Column("last_at", Moment, nullable=False),
-    Column("redriven_at", Moment),
+    Column("first_at", Timestamp, nullable=False),
+    Column("last_at", Timestamp, nullable=False),
+    Column("redriven_at", Timestamp),
     Column("redriven_by", Text),
     Column("note", Text),
     Index("ix_dead_letters_workspace_id_kind_last_at", "workspace_id", "kind", "last_at", "id"),
@@ -79,12 +79,12 @@ jobs = Table(
     Column("error", Text),
     Column("attempt", Integer, nullable=False, server_default="0"),
     Column("holder", Text),
-    Column("seen_at", Moment),
+    Column("seen_at", Timestamp),
     Column("created_by", Text, nullable=False),
-    Column("created_at", Moment, nullable=False),
-    Column("started_at", Moment),
-    Column("ended_at", Moment),
-    Column("cancel_requested_at", Moment),
+    Column("created_at", Timestamp, nullable=False),
+    Column("started_at", Timestamp),
+    Column("ended_at", Timestamp),
+    Column("cancel_requested_at", Timestamp),
     Index("ix_jobs_created_at", "created_at"),
     Index("ix_jobs_ended_at", "ended_at"),
 )
@@ -115,10 +115,10 @@ webhooks = Table(
     Column("timeout_ms", BigInteger, nullable=False),
     # Rounds in a row that all failed, until when it is left alone for that, and why it was switched off.
     Column("failures", Integer, nullable=False, server_default="0"),
-    Column("not_before", Moment),
+    Column("not_before", Timestamp),
     Column("off_reason", Text),
     Column("created_by", Text, nullable=False),
-    Column("created_at", Moment, nullable=False),
+    Column("created_at", Timestamp, nullable=False),
     Index("ix_webhooks_workspace_id", "workspace_id"),
 )
 # Whether there is any at all is asked by every batch that settles.
@@ -140,9 +140,9 @@ webhook_deliveries = Table(
     Column("attempts", Integer, nullable=False, server_default="0"),
     Column("log", Json, nullable=False, server_default="[]"),
     Column("body", Text),
-    Column("next_at", Moment, nullable=False),
-    Column("created_at", Moment, nullable=False),
-    Column("ended_at", Moment),
+    Column("next_at", Timestamp, nullable=False),
+    Column("created_at", Timestamp, nullable=False),
+    Column("ended_at", Timestamp),
     Index("ux_webhook_deliveries_event", "webhook_id", "session_id", "number", unique=True),
     Index("ix_webhook_deliveries_webhook_id_created_at", "webhook_id", "created_at", "id"),
     Index("ix_webhook_deliveries_created_at", "created_at"),
@@ -160,7 +160,7 @@ audit = Table(
     "audit",
     metadata,
     Column("id", Integer, primary_key=True),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     Column("actor", Text, nullable=False),
     Column("action", Text, nullable=False),
     Column("subject", Text, nullable=False),

@@ -14,8 +14,8 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.sql.faults import translated
-from oah.core.model.home import session_home
+from oah.adapters.sql.faults import translate_sql_errors
+from oah.core.model.home import session_home_from_dict
 from oah.core.model.ids import ClaimToken, RunId, SessionId
 from oah.core.model.run import Outcome, RunError, RunStatus
 from oah.core.model.session import HoldReason
@@ -35,7 +35,7 @@ KEPT_INCARNATIONS = 100
 """Older ones cannot own anything any more: their rows were recovered by those in between."""
 
 
-class HistoryFile:
+class SqliteOutcomeSpool:
     """The ``OutcomeLog`` port on a file."""
 
     def __init__(self, path: Path) -> None:
@@ -46,27 +46,27 @@ class HistoryFile:
         self._db.execute("PRAGMA synchronous=FULL")
         self._db.executescript(_SCHEMA)
 
-    def keep(self, settlements: Sequence[Settlement]) -> None:
+    def save(self, settlements: Sequence[Settlement]) -> None:
         """Write outcomes, each once. Raises Unavailable when the disk does not take them."""
         rows = [
-            (s.fence.run_id, s.fence.attempt, s.fence.token, s.fence.session_id, json.dumps(_pack(s)))
+            (s.fence.run_id, s.fence.attempt, s.fence.token, s.fence.session_id, json.dumps(_serialize(s)))
             for s in settlements
         ]
-        with self._lock, translated(), self._db:
+        with self._lock, translate_sql_errors(), self._db:
             self._db.execute("BEGIN IMMEDIATE")
             self._db.executemany(
                 "INSERT OR IGNORE INTO outcomes (run_id, attempt, token, session_id, body) VALUES (?, ?, ?, ?, ?)", rows
             )
 
-    def kept(self) -> list[Settlement]:
+    def list_pending(self) -> list[Settlement]:
         """Oldest first."""
         with self._lock:
             rows = self._db.execute(
                 "SELECT run_id, attempt, token, session_id, body FROM outcomes ORDER BY rowid"
             ).fetchall()
-        return [_unpack(*row) for row in rows]
+        return [_deserialize(*row) for row in rows]
 
-    def delivered(self, fences: Sequence[RunFence]) -> None:
+    def mark_delivered(self, fences: Sequence[RunFence]) -> None:
         """Forget these."""
         with self._lock:
             self._db.executemany(
@@ -82,7 +82,7 @@ class HistoryFile:
             ).fetchall()
         return tuple(str(row[0]) for row in rows)
 
-    def incarnation(self, worker_id: str) -> None:
+    def record_worker_id(self, worker_id: str) -> None:
         """Record it."""
         with self._lock:
             self._db.execute("INSERT OR IGNORE INTO incarnations (worker_id) VALUES (?)", (worker_id,))
@@ -93,7 +93,7 @@ class HistoryFile:
             self._db.close()
 
 
-def _pack(settlement: Settlement) -> dict[str, Any]:
+def _serialize(settlement: Settlement) -> dict[str, Any]:
     outcome, retry = settlement.outcome, settlement.retry
     return {
         "status": str(outcome.status),
@@ -106,14 +106,14 @@ def _pack(settlement: Settlement) -> dict[str, Any]:
         "agent_reason": outcome.agent_reason,
         "session_ref": outcome.session_ref,
         "home_mode": outcome.home_mode,
-        "home": None if outcome.home is None else outcome.home.document(),
+        "home": None if outcome.home is None else outcome.home.to_dict(),
         "output_cut": outcome.output_cut,
         "hold": str(settlement.hold) if settlement.hold is not None else None,
         "retry": [retry.delay.total_seconds(), retry.max_retries] if retry is not None else None,
     }
 
 
-def _unpack(run_id: str, attempt: int, token: str, session_id: str, body: str) -> Settlement:
+def _deserialize(run_id: str, attempt: int, token: str, session_id: str, body: str) -> Settlement:
     """A kept outcome is delivered by a later incarnation, so the agent is gone: the owner row goes."""
     data = json.loads(body)
     outcome = Outcome(
@@ -127,14 +127,14 @@ def _unpack(run_id: str, attempt: int, token: str, session_id: str, body: str) -
         agent_reason=data.get("agent_reason"),
         session_ref=data.get("session_ref"),
         home_mode=data.get("home_mode"),
-        home=session_home(data.get("home")),
+        home=session_home_from_dict(data.get("home")),
         output_cut=bool(data.get("output_cut")),
     )
     fence = RunFence(SessionId(session_id), RunId(run_id), attempt, ClaimToken(token))
-    hold, again = data["hold"], data.get("retry")
+    hold, retry_data = data["hold"], data.get("retry")
     return Settlement(
         fence,
         outcome,
         hold=None if hold is None else HoldReason(hold),
-        retry=None if again is None else RetryPlan(timedelta(seconds=again[0]), again[1]),
+        retry=None if retry_data is None else RetryPlan(timedelta(seconds=retry_data[0]), retry_data[1]),
     )

@@ -14,34 +14,34 @@ from sqlalchemy import func, select, text, update
 from sqlalchemy.dialects import postgresql, sqlite
 
 from oah.adapters.sql.aggregate import Transaction
-from oah.adapters.sql.audits import entry, record
+from oah.adapters.sql.audits import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.governance_tables import DEAD, dead_letters
-from oah.adapters.sql.rows import session_of
+from oah.adapters.sql.rows import session_from_row
 from oah.adapters.sql.tables import run_attempts
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId
 from oah.core.model.run import Run
 from oah.core.model.session import Session
-from oah.ports.dead_letters import LetterKind, LetterState
+from oah.ports.dead_letters import DeadLetterKind, DeadLetterState
 
 
-def bury(transaction: Transaction, run: Run, *, code: str, reason: str, recovery: Mapping[str, Any]) -> None:
+def dead_letter_run(transaction: Transaction, run: Run, *, code: str, reason: str, recovery: Mapping[str, Any]) -> None:
     """A quarantined run, whole, in the transaction that quarantines it. Its session is locked.
 
     ``attempts`` is the number of the run's attempts, which never restarts; ``first_at`` the end of the first of them:
     a run that is quarantined again has the history of the letters before.
     """
-    session = session_of(transaction.sessions[run.session_id])
+    session = session_from_row(transaction.sessions[run.session_id])
     row: dict[str, Any] = {
         "id": f"dl_{run.id}.{run.attempt}",
         "workspace_id": run.workspace_id,
-        "kind": LetterKind.RUN.value,
+        "kind": DeadLetterKind.RUN.value,
         "subject": run.id,
         "session_id": run.session_id,
         "code": code,
         "reason": reason,
-        "payload": run_payload(run, session, recovery),
+        "payload": build_run_payload(run, session, recovery),
         "attempts": run.attempt,
         "note": run.note,
     }
@@ -50,27 +50,27 @@ def bury(transaction: Transaction, run: Run, *, code: str, reason: str, recovery
         .where(run_attempts.c.run_id == run.id, run_attempts.c.outcome != "released")
         .scalar_subquery()
     )
-    put(transaction, row, first_at=func.coalesce(first, now()))
+    upsert_dead_letter(transaction, row, first_at=func.coalesce(first, now()))
     data = {"dead_letter_id": row["id"], "kind": row["kind"], "code": code, "attempts": run.attempt}
     transaction.append_event(run.session_id, EventType.DEAD_LETTER_ADDED, run_id=run.id, attempt=run.attempt, data=data)
 
 
-def put(transaction: Transaction, row: Mapping[str, Any], *, first_at: Any) -> bool:
+def upsert_dead_letter(transaction: Transaction, row: Mapping[str, Any], *, first_at: Any) -> bool:
     """Write a letter; of a subject that is dead already, what is new of it. Whether it is a new one."""
     dialect = transaction.connection.dialect.name
     statement = (postgresql.insert if dialect == "postgresql" else sqlite.insert)(dead_letters).values(
-        **row, state=LetterState.DEAD.value, first_at=first_at, last_at=now()
+        **row, state=DeadLetterState.DEAD.value, first_at=first_at, last_at=now()
     )
-    again = {name: statement.excluded[name] for name in ("code", "reason", "payload", "payload_bytes", "last_at")}
+    updates = {name: statement.excluded[name] for name in ("code", "reason", "payload", "payload_bytes", "last_at")}
     written = transaction.connection.execute(
         statement.on_conflict_do_update(
             index_elements=["kind", "subject"],
             index_where=text(DEAD),
-            set_={**again, "attempts": dead_letters.c.attempts + statement.excluded.attempts},
+            set_={**updates, "attempts": dead_letters.c.attempts + statement.excluded.attempts},
         ).returning(dead_letters.c.id)
     ).scalar_one()
     new = bool(written == row["id"])
-    transaction.letters[row["kind"], "added"] += new
+    transaction.dead_letter_counts[row["kind"], "added"] += new
     return new
 
 
@@ -80,25 +80,25 @@ def mark_redriven(transaction: Transaction, runs: Sequence[RunId], *, by: str) -
     letters = transaction.connection.execute(
         update(dead_letters)
         .where(
-            dead_letters.c.kind == LetterKind.RUN.value,
+            dead_letters.c.kind == DeadLetterKind.RUN.value,
             dead_letters.c.subject.in_(runs),
-            dead_letters.c.state == text(f"'{LetterState.DEAD.value}'"),
+            dead_letters.c.state == text(f"'{DeadLetterState.DEAD.value}'"),
         )
-        .values(state=LetterState.REDRIVEN.value, redriven_at=now(), redriven_by=by)
+        .values(state=DeadLetterState.REDRIVEN.value, redriven_at=now(), redriven_by=by)
         .returning(dead_letters.c.id, dead_letters.c.subject)
     )
     marked = {RunId(row.subject): str(row.id) for row in letters}
-    transaction.letters[LetterKind.RUN.value, "redriven"] += len(marked)
+    transaction.dead_letter_counts[DeadLetterKind.RUN.value, "redriven"] += len(marked)
     return marked
 
 
-def write_down(transaction: Transaction, by: str, action: str, letter_id: str, **data: Any) -> None:
+def audit_dead_letter(transaction: Transaction, by: str, action: str, letter_id: str, **data: Any) -> None:
     """A row of the audit; what belongs to no workspace is about the deployment."""
     data["workspace_id"] = data.get("workspace_id") or None
-    record(transaction.connection, [entry(by, action, letter_id, data)])
+    write_audit_entries(transaction.connection, [build_audit_entry(by, action, letter_id, data)])
 
 
-def run_payload(run: Run, session: Session, recovery: Mapping[str, Any]) -> dict[str, Any]:
+def build_run_payload(run: Run, session: Session, recovery: Mapping[str, Any]) -> dict[str, Any]:
     """Everything that is needed to understand the run and to submit it anew."""
     return {
         "run_id": run.id,
@@ -111,7 +111,7 @@ def run_payload(run: Run, session: Session, recovery: Mapping[str, Any]) -> dict
             "title": session.title,
             "labels": dict(session.labels),
             "cwd": session.cwd,
-            "worktree": None if session.worktree is None else session.worktree.document(),
+            "worktree": None if session.worktree is None else session.worktree.to_dict(),
             "session_ref": session.session_ref,
             "metadata": dict(session.metadata),
         },
@@ -125,11 +125,11 @@ def run_payload(run: Run, session: Session, recovery: Mapping[str, Any]) -> dict
         "recovery_attempts": run.recovery_attempts,
         "failed_attempts": run.failed_attempts,
         "limits": {
-            "timeout_seconds": _seconds(run.timeout),
-            "deadline": _moment(run.deadline_at),
-            "start_by": _moment(run.start_by),
-            "idle_timeout_seconds": _seconds(run.idle_timeout),
-            "step_timeout_seconds": _seconds(run.step_timeout),
+            "timeout_seconds": _to_seconds(run.timeout),
+            "deadline": _format_timestamp(run.deadline_at),
+            "start_by": _format_timestamp(run.start_by),
+            "idle_timeout_seconds": _to_seconds(run.idle_timeout),
+            "step_timeout_seconds": _to_seconds(run.step_timeout),
             "max_retries": run.max_retries,
             "retry": run.retry and dict(run.retry),
             "recovery_strategy": run.recovery_strategy,
@@ -137,14 +137,14 @@ def run_payload(run: Run, session: Session, recovery: Mapping[str, Any]) -> dict
         },
         "recovery": dict(recovery),
         "worker_id": run.worker_id,
-        "created_at": _moment(run.created_at),
-        "started_at": _moment(run.started_at),
+        "created_at": _format_timestamp(run.created_at),
+        "started_at": _format_timestamp(run.started_at),
     }
 
 
-def _seconds(value: Any) -> float | None:
+def _to_seconds(value: Any) -> float | None:
     return None if value is None else float(value.total_seconds())
 
 
-def _moment(value: datetime | None) -> str | None:
+def _format_timestamp(value: datetime | None) -> str | None:
     return None if value is None else value.isoformat()

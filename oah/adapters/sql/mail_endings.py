@@ -13,16 +13,16 @@ from sqlalchemy import insert, select, update
 from oah.adapters.sql.aggregate import Transaction
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.governance_tables import webhook_deliveries, webhooks
-from oah.adapters.sql.letters import put
+from oah.adapters.sql.letters import upsert_dead_letter
 from oah.adapters.sql.mail_tables import agent_messages, messages
-from oah.adapters.sql.rows import parsed
+from oah.adapters.sql.rows import decode_json
 from oah.adapters.sql.tables import sessions
 from oah.adapters.sql.wakes import new_id
 from oah.core.lifecycle import MESSAGE
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.message import MessageState
-from oah.ports.dead_letters import LetterKind
+from oah.ports.dead_letters import DeadLetterKind
 
 REASONS = {
     "expired": "nobody took it in time",
@@ -33,52 +33,56 @@ REASONS = {
     "withdrawn": "it was deleted from the mailbox",
     "run_not_started": "the run that it became was never started",
 }
-Told = dict[SessionId, int]
+EventNumbers = dict[SessionId, int]
 """The last event number of each session that has something new."""
 
 
-def told(numbers: Told, session_id: SessionId, number: int) -> None:
+def track_event_number(numbers: EventNumbers, session_id: SessionId, number: int) -> None:
     """Note it."""
     numbers[session_id] = max(number, numbers.get(session_id, 0))
 
 
-def change(transaction: Transaction, row: Any, state: MessageState, *, told_of: Told, **facts: Any) -> None:
+def transition_message(
+    transaction: Transaction, row: Any, state: MessageState, *, told_of: EventNumbers, **details: Any
+) -> None:
     """To another state, where the table allows it. ``facts``: columns, and what the event says."""
     MESSAGE.require(MessageState(row.state), state)
     values: dict[str, Any] = {"state": state.value}
     if state is MessageState.DELIVERED:
         values["delivered_at"] = now()
-    columns = {name: facts[name] for name in ("outcome", "run_id", "attempt", "reason") if name in facts}
+    columns = {name: details[name] for name in ("outcome", "run_id", "attempt", "reason") if name in details}
     if state.settled:
         values |= {"ended_at": now()}
-        _count(transaction, row.session_id, -1)
+        _adjust_unsettled_count(transaction, row.session_id, -1)
         transaction.connection.execute(update(messages).where(messages.c.id == row.message_id).values(settled_at=now()))
     transaction.connection.execute(
         update(agent_messages).where(agent_messages.c.message_id == row.message_id).values(**values, **columns)
     )
     kind = EventType.MESSAGE_RETURNED if state is MessageState.QUEUED else EventType(f"message.{state.value}")
-    tell(transaction, row, kind, told_of=told_of, **facts)
+    append_message_event(transaction, row, kind, told_of=told_of, **details)
 
 
-def tell(transaction: Transaction, row: Any, kind: EventType, *, told_of: Told, **facts: Any) -> int:
+def append_message_event(
+    transaction: Transaction, row: Any, kind: EventType, *, told_of: EventNumbers, **details: Any
+) -> int:
     """An event of the message, and its callback."""
     data = {"message_id": row.message_id, "seq": row.seq, "mode": row.mode}
-    data |= {name: value for name, value in facts.items() if value is not None and name not in ("run_id", "attempt")}
-    run_id, attempt = facts.get("run_id", row.run_id), facts.get("attempt", row.attempt)
+    data |= {name: value for name, value in details.items() if value is not None and name not in ("run_id", "attempt")}
+    run_id, attempt = details.get("run_id", row.run_id), details.get("attempt", row.attempt)
     run = None if run_id is None else RunId(run_id)
     number = transaction.append_event(row.session_id, kind, run_id=run, attempt=attempt or 0, data=data)
-    told(told_of, row.session_id, number)
+    track_event_number(told_of, row.session_id, number)
     if row.callback is not None and kind is not EventType.MESSAGE_QUEUED:
-        _call_back(transaction, row, number, kind, run)
+        _enqueue_callback(transaction, row, number, kind, run)
     return number
 
 
-def _call_back(transaction: Transaction, row: Any, number: int, kind: EventType, run_id: RunId | None) -> None:
+def _enqueue_callback(transaction: Transaction, row: Any, number: int, kind: EventType, run_id: RunId | None) -> None:
     """Through the webhook that the sender named: its address was judged, and it signs."""
-    there = select(webhooks.c.id).where(
+    active_webhook = select(webhooks.c.id).where(
         webhooks.c.id == row.callback, webhooks.c.workspace_id == row.workspace_id, webhooks.c.active
     )
-    if transaction.connection.execute(there).first() is None:
+    if transaction.connection.execute(active_webhook).first() is None:
         return
     transaction.insert_or_ignore(
         webhook_deliveries,
@@ -94,19 +98,19 @@ def _call_back(transaction: Transaction, row: Any, number: int, kind: EventType,
     )
 
 
-def fail(transaction: Transaction, row: Any, code: str, *, told_of: Told) -> None:
+def fail_message(transaction: Transaction, row: Any, code: str, *, told_of: EventNumbers) -> None:
     """Expired or dead: a dead letter, whole, and the sender is told in its own session."""
     reason = REASONS.get(code, code)
     state = MessageState.EXPIRED if code == "expired" else MessageState.DEAD
-    change(transaction, row, state, told_of=told_of, reason=code, attempts=row.attempts)
+    transition_message(transaction, row, state, told_of=told_of, reason=code, attempts=row.attempts)
     content = transaction.connection.execute(
         select(messages.c.payload, messages.c.headers, messages.c.priority).where(messages.c.id == row.message_id)
     ).first()
-    sender = parsed(row.sender) or {}
+    sender = decode_json(row.sender) or {}
     letter: dict[str, Any] = {
         "id": f"dl_{row.delivery_id}",
         "workspace_id": row.workspace_id,
-        "kind": LetterKind.MESSAGE.value,
+        "kind": DeadLetterKind.MESSAGE.value,
         "subject": row.message_id,
         "session_id": row.session_id,
         "code": code,
@@ -126,20 +130,20 @@ def fail(transaction: Transaction, row: Any, code: str, *, told_of: Told) -> Non
         "attempts": row.attempts,
         "note": None,
     }
-    put(transaction, letter, first_at=row.created_at)
+    upsert_dead_letter(transaction, letter, first_at=row.created_at)
     data = {"dead_letter_id": letter["id"], "kind": "message", "code": code, "attempts": row.attempts}
     number = transaction.append_event(row.session_id, EventType.DEAD_LETTER_ADDED, data=data)
-    told(told_of, row.session_id, number)
+    track_event_number(told_of, row.session_id, number)
     origin = sender.get("session_id")
     if origin is not None and origin in transaction.sessions:
         data = {"message_id": row.message_id, "to": row.session_id, "code": code, "reason": reason}
         number = transaction.append_event(
             SessionId(origin), EventType.MESSAGE_FAILED, run_id=sender.get("run_id"), data=data
         )
-        told(told_of, SessionId(origin), number)
+        track_event_number(told_of, SessionId(origin), number)
 
 
-def again(transaction: Transaction, row: Any, *, told_of: Told, by: str) -> None:
+def requeue_message(transaction: Transaction, row: Any, *, told_of: EventNumbers, by: str) -> None:
     """Redriven: the same message under a new delivery identity, its attempts anew and without the old time to live."""
     MESSAGE.require(MessageState(row.state), MessageState.QUEUED)
     values = {
@@ -157,17 +161,19 @@ def again(transaction: Transaction, row: Any, *, told_of: Told, by: str) -> None
     connection = transaction.connection
     connection.execute(update(agent_messages).where(agent_messages.c.message_id == row.message_id).values(**values))
     connection.execute(update(messages).where(messages.c.id == row.message_id).values(settled_at=None, expires_at=None))
-    _count(transaction, row.session_id, 1)
-    tell(transaction, row, EventType.MESSAGE_QUEUED, told_of=told_of, redriven_by=by, run_id=None, attempt=0)
+    _adjust_unsettled_count(transaction, row.session_id, 1)
+    append_message_event(
+        transaction, row, EventType.MESSAGE_QUEUED, told_of=told_of, redriven_by=by, run_id=None, attempt=0
+    )
 
 
-def add(transaction: Transaction, values: dict[str, Any]) -> None:
+def insert_agent_message(transaction: Transaction, values: dict[str, Any]) -> None:
     """A new row; it counts as unsettled."""
     transaction.connection.execute(insert(agent_messages).values(**values, created_at=now()))
-    _count(transaction, values["session_id"], 1)
+    _adjust_unsettled_count(transaction, values["session_id"], 1)
 
 
-def _count(transaction: Transaction, session_id: str, by: int) -> None:
+def _adjust_unsettled_count(transaction: Transaction, session_id: str, by: int) -> None:
     transaction.connection.execute(
         update(sessions).where(sessions.c.id == session_id).values(unsettled=sessions.c.unsettled + by)
     )

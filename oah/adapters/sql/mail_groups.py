@@ -28,33 +28,33 @@ from sqlalchemy import (
 )
 
 from oah.adapters.sql.aggregate import Repository, Transaction
-from oah.adapters.sql.mail_letters import bury_message
-from oah.adapters.sql.mail_reads import Pick, fresh, weighed
+from oah.adapters.sql.mail_letters import dead_letter_message
+from oah.adapters.sql.mail_reads import MessageCandidate, select_new_messages, take_within_limits
 from oah.adapters.sql.mail_rows import (
-    ALIVE,
     IS_LIVE,
-    MAILBOX,
-    UNEXPIRED,
-    fetch,
+    MAILBOX_COLUMNS,
+    MAILBOX_UNEXPIRED,
+    MESSAGE_UNEXPIRED,
+    delete_message_rows,
+    load_messages,
     lock_mailbox,
     lock_mailboxes,
-    lock_open_mailbox,
-    mailbox_of,
-    moment,
-    remove,
-    touch,
+    lock_standalone_mailbox,
+    mailbox_from_row,
+    mark_mailboxes_changed,
+    read_database_time,
 )
 from oah.adapters.sql.mail_tables import group_cursors, group_leases, mailboxes, messages
 from oah.core.model.ids import MailboxId
 from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Priority
 from oah.errors import InvalidRequest, NotFound
-from oah.ports.mailboxes import MOST_BYTES, Leased
+from oah.ports.mailboxes import MAX_READ_BYTES, LeasedMessage
 
-SEEN_EVERY = timedelta(hours=1)
+SEEN_REFRESH_INTERVAL = timedelta(hours=1)
 """A group that asks in vain is noted so often."""
-SPENT = "attempts_spent"
-NEVER: ColumnElement[int] = literal_column("0", Integer()).label("attempts")
+ATTEMPTS_SPENT = "attempts_spent"
+ZERO_ATTEMPTS: ColumnElement[int] = literal_column("0", Integer()).label("attempts")
 
 
 class QueueGroupRepository(Repository):
@@ -70,43 +70,52 @@ class QueueGroupRepository(Repository):
         lease: timedelta,
         most_attempts: int,
         priorities: Sequence[Priority] = tuple(Priority),
-        most_bytes: int = MOST_BYTES,
-    ) -> list[Leased]:
+        most_bytes: int = MAX_READ_BYTES,
+    ) -> list[LeasedMessage]:
         """Asked without a lock first: who waits for messages writes nothing."""
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
-        if self._nothing(mailbox_id, group, priorities):
+        if self._is_group_idle(mailbox_id, group, priorities):
             return []
         with self._transaction() as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
-            mailbox, at = lock_open_mailbox(connection, mailbox_id)
-            cursors = _cursors(connection, mailbox_id, group)
+            self._database.prefer_index_scans(connection)
+            mailbox, at = lock_standalone_mailbox(connection, mailbox_id)
+            cursors = _read_cursors(connection, mailbox_id, group)
             while True:
-                picks = _picks(connection, mailbox_id, group, _after(cursors, priorities), at, limit=limit)
-                chosen = weighed(picks, limit=limit, most_bytes=most_bytes)
-                spent = [pick for pick in chosen if pick.attempts >= most_attempts]
-                for pick in spent:
-                    bury_lease(transaction, mailbox, group, pick.priority, pick.seq, pick.attempts)
-                found = {} if spent else fetch(connection, [pick.id for pick in chosen])
-                if not spent and (found or not chosen):
+                candidates = _find_candidates(
+                    connection, mailbox_id, group, _cursor_positions(cursors, priorities), at, limit=limit
+                )
+                chosen = take_within_limits(candidates, limit=limit, most_bytes=most_bytes)
+                exhausted = [candidate for candidate in chosen if candidate.attempts >= most_attempts]
+                for candidate in exhausted:
+                    dead_letter_lease(
+                        transaction, mailbox, group, candidate.priority, candidate.seq, candidate.attempts
+                    )
+                found = {} if exhausted else load_messages(connection, [candidate.id for candidate in chosen])
+                if not exhausted and (found or not chosen):
                     break  # none found: they expired just now, and what is behind them is there
-            chosen = [pick for pick in chosen if pick.id in found]
-            leases = _hand_out(transaction, mailbox_id, group, chosen, holder, at, lease, most_attempts)
-            _advance(transaction, mailbox_id, group, cursors, chosen, at)
-        return [Leased(message=found[pick.id], lease_id=leases[pick.id], attempt=pick.attempts + 1) for pick in chosen]
+            chosen = [candidate for candidate in chosen if candidate.id in found]
+            leases = _create_leases(transaction, mailbox_id, group, chosen, holder, at, lease, most_attempts)
+            _advance_cursors(transaction, mailbox_id, group, cursors, chosen, at)
+        return [
+            LeasedMessage(message=found[candidate.id], lease_id=leases[candidate.id], attempt=candidate.attempts + 1)
+            for candidate in chosen
+        ]
 
-    def leased_mailbox(self, lease_id: str) -> Mailbox:
+    def get_mailbox_for_lease(self, lease_id: str) -> Mailbox:
         """By the index of lease ids."""
-        lost = NotFound("no such lease: it has ended", code="lease_not_found")
+        not_found = NotFound("no such lease: it has ended", code="lease_not_found")
         if "\0" in lease_id:
-            raise lost
+            raise not_found
         held = select(group_leases.c.mailbox_id).where(group_leases.c.lease_id == lease_id)
         with self._database.read() as connection:
-            row = connection.execute(select(*MAILBOX).where(mailboxes.c.id == held.scalar_subquery(), ALIVE)).first()
+            row = connection.execute(
+                select(*MAILBOX_COLUMNS).where(mailboxes.c.id == held.scalar_subquery(), MAILBOX_UNEXPIRED)
+            ).first()
         if row is None:
-            raise lost
-        return mailbox_of(row)
+            raise not_found
+        return mailbox_from_row(row)
 
     def settle_lease(
         self,
@@ -122,7 +131,7 @@ class QueueGroupRepository(Repository):
             return False
         with self._transaction() as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
+            self._database.prefer_index_scans(connection)
             try:
                 mailbox, at = lock_mailbox(connection, mailbox_id)
             except NotFound:
@@ -137,79 +146,83 @@ class QueueGroupRepository(Repository):
             if row is None:
                 return False
             if ack:
-                connection.execute(delete(group_leases).where(*_this(row)))
+                connection.execute(delete(group_leases).where(*_match_lease(row)))
                 drop_if_done(connection, mailbox_id, row.priority, row.seq)
             elif untried:
                 free = {"attempts": row.attempts - 1, "lease_id": None, "holder": None, "until": None}
-                connection.execute(update(group_leases).where(*_this(row)).values(**free))
-                touch(connection, [mailbox_id])
+                connection.execute(update(group_leases).where(*_match_lease(row)).values(**free))
+                mark_mailboxes_changed(connection, [mailbox_id])
             else:
-                give_back(transaction, mailbox, row, until=at + delay if delay else None)
-                touch(connection, [mailbox_id])
+                release_group_lease(transaction, mailbox, row, until=at + delay if delay else None)
+                mark_mailboxes_changed(connection, [mailbox_id])
         return True
 
     def extend_leases(self, holder: str, *, lease: timedelta) -> int:
         """What somebody else works on just now is ended by that, or extended the next time."""
         with self._transaction() as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
-            at = moment(connection)
-            theirs = and_(group_leases.c.holder == holder, group_leases.c.until > at)
-            free = select(group_leases.c.lease_id).where(theirs).with_for_update(skip_locked=True)
+            self._database.prefer_index_scans(connection)
+            at = read_database_time(connection)
+            match = and_(group_leases.c.holder == holder, group_leases.c.until > at)
+            free = select(group_leases.c.lease_id).where(match).with_for_update(skip_locked=True)
             ids = connection.execute(free).scalars().all()
             if not ids:
                 return 0
-            extended = update(group_leases).where(group_leases.c.lease_id.in_(ids), theirs)
+            extended = update(group_leases).where(group_leases.c.lease_id.in_(ids), match)
             return connection.execute(extended.values(until=at + lease)).rowcount
 
     def release_holder(self, holder: str) -> list[tuple[MailboxId, int]]:
         """The mailboxes are found first, then locked, then looked at again."""
         held = select(group_leases.c.mailbox_id).where(group_leases.c.holder == holder).distinct()
         with self._database.read() as connection:
-            names = set(connection.execute(held).scalars())
-        if not names:
+            mailbox_ids = set(connection.execute(held).scalars())
+        if not mailbox_ids:
             return []
         with self._transaction() as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
-            boxes = lock_mailboxes(connection, names)
+            self._database.prefer_index_scans(connection)
+            boxes = lock_mailboxes(connection, mailbox_ids)
             rows = connection.execute(
                 select(group_leases).where(group_leases.c.holder == holder, group_leases.c.mailbox_id.in_(boxes))
             ).all()
             for row in rows:
-                give_back(transaction, boxes[row.mailbox_id], row, until=None)
+                release_group_lease(transaction, boxes[row.mailbox_id], row, until=None)
             touched = {row.mailbox_id for row in rows}
-            touch(connection, touched)
+            mark_mailboxes_changed(connection, touched)
         return [(MailboxId(name), boxes[name].last_seq) for name in sorted(touched)]
 
-    def _nothing(self, mailbox_id: str, group: str, priorities: Sequence[Priority]) -> bool:
+    def _is_group_idle(self, mailbox_id: str, group: str, priorities: Sequence[Priority]) -> bool:
         """The group is known, has asked not long ago, and there is nothing for it. Raises nothing: who then finds the
         mailbox gone says so."""
         with self._database.read() as connection:
-            self._database.by_index(connection)
-            cursors = _cursors(connection, mailbox_id, group)
-            at = moment(connection)
-            if not cursors or min(row.seen_at for row in cursors.values()) < at - SEEN_EVERY:
+            self._database.prefer_index_scans(connection)
+            cursors = _read_cursors(connection, mailbox_id, group)
+            at = read_database_time(connection)
+            if not cursors or min(row.seen_at for row in cursors.values()) < at - SEEN_REFRESH_INTERVAL:
                 return False
-            alive = select(mailboxes.c.id).where(mailboxes.c.id == mailbox_id, ALIVE)
+            alive = select(mailboxes.c.id).where(mailboxes.c.id == mailbox_id, MAILBOX_UNEXPIRED)
             if connection.execute(alive).first() is None:
                 return False
-            return not _picks(connection, mailbox_id, group, _after(cursors, priorities), at, limit=1)
+            return not _find_candidates(
+                connection, mailbox_id, group, _cursor_positions(cursors, priorities), at, limit=1
+            )
 
 
-def give_back(transaction: Transaction, mailbox: Mailbox, row: Any, *, until: datetime | None) -> bool:
+def release_group_lease(transaction: Transaction, mailbox: Mailbox, row: Any, *, until: datetime | None) -> bool:
     """A lease of a locked mailbox is over; free at once, or kept back until then. True: it was the last attempt, and
     the message is a dead letter of the group."""
     if row.attempts >= row.most_attempts:
-        bury_lease(transaction, mailbox, row.group_name, row.priority, row.seq, row.attempts)
+        dead_letter_lease(transaction, mailbox, row.group_name, row.priority, row.seq, row.attempts)
         return True
     transaction.connection.execute(
-        update(group_leases).where(*_this(row)).values(lease_id=None, holder=None, until=until)
+        update(group_leases).where(*_match_lease(row)).values(lease_id=None, holder=None, until=until)
     )
     return False
 
 
-def bury_lease(transaction: Transaction, mailbox: Mailbox, group: str, priority: int, seq: int, attempts: int) -> None:
+def dead_letter_lease(
+    transaction: Transaction, mailbox: Mailbox, group: str, priority: int, seq: int, attempts: int
+) -> None:
     """The group is done with a message of a locked mailbox, which nobody could handle."""
     connection = transaction.connection
     row = connection.execute(
@@ -218,13 +231,13 @@ def bury_lease(transaction: Transaction, mailbox: Mailbox, group: str, priority:
             messages.c.priority == priority,
             messages.c.seq == seq,
             IS_LIVE,
-            UNEXPIRED,
+            MESSAGE_UNEXPIRED,
         )
     ).first()
     if row is not None:
-        message = fetch(connection, [row.id]).get(row.id)
+        message = load_messages(connection, [row.id]).get(row.id)
         if message is not None:
-            bury_message(transaction, mailbox, message, group=group, attempts=attempts, code=SPENT)
+            dead_letter_message(transaction, mailbox, message, group=group, attempts=attempts, code=ATTEMPTS_SPENT)
     where = (
         group_leases.c.mailbox_id == mailbox.id,
         group_leases.c.group_name == group,
@@ -239,10 +252,10 @@ def drop_if_done(connection: Connection, mailbox_id: str, priority: int, seq: in
     """Delete a message of a locked mailbox once every group that the mailbox has had is done with it."""
     cursor, lease = group_cursors.c, group_leases.c
     pending = exists().where(lease.mailbox_id == mailbox_id, lease.seq == seq, lease.group_name == cursor.group_name)
-    wanting = select(cursor.group_name).where(
+    unfinished_groups = select(cursor.group_name).where(
         cursor.mailbox_id == mailbox_id, cursor.priority == priority, or_(cursor.seq < seq, pending)
     )
-    if connection.execute(wanting.limit(1)).first() is not None:
+    if connection.execute(unfinished_groups.limit(1)).first() is not None:
         return
     row = connection.execute(
         select(messages.c.id).where(
@@ -250,10 +263,10 @@ def drop_if_done(connection: Connection, mailbox_id: str, priority: int, seq: in
         )
     ).first()
     if row is not None:
-        remove(connection, mailbox_id, [row.id], [seq])
+        delete_message_rows(connection, mailbox_id, [row.id], [seq])
 
 
-def _this(row: Any) -> tuple[Any, ...]:
+def _match_lease(row: Any) -> tuple[Any, ...]:
     lease = group_leases.c
     return (
         lease.mailbox_id == row.mailbox_id,
@@ -263,32 +276,32 @@ def _this(row: Any) -> tuple[Any, ...]:
     )
 
 
-def _cursors(connection: Connection, mailbox_id: str, group: str) -> dict[int, Any]:
-    theirs = (group_cursors.c.mailbox_id == mailbox_id, group_cursors.c.group_name == group)
-    statement: Select[Any] = select(group_cursors).where(*theirs)
+def _read_cursors(connection: Connection, mailbox_id: str, group: str) -> dict[int, Any]:
+    match = (group_cursors.c.mailbox_id == mailbox_id, group_cursors.c.group_name == group)
+    statement: Select[Any] = select(group_cursors).where(*match)
     rows: list[Any] = list(connection.execute(statement))
     return {row.priority: row for row in rows}
 
 
-def _after(cursors: Mapping[int, Any], priorities: Sequence[Priority]) -> dict[Priority, int]:
+def _cursor_positions(cursors: Mapping[int, Any], priorities: Sequence[Priority]) -> dict[Priority, int]:
     return {each: cursors[each].seq if each in cursors else 0 for each in priorities}
 
 
-def _picks(
+def _find_candidates(
     connection: Connection, mailbox_id: str, group: str, after: Mapping[Priority, int], at: datetime, *, limit: int
-) -> list[Pick]:
+) -> list[MessageCandidate]:
     """What is free again, and what comes behind the cursors. Of a group that was forgotten both may be the same."""
-    arms: list[Select[Any]] = [_again(mailbox_id, group, priority, at, limit) for priority in after]
-    for arm in fresh(mailbox_id, after, limit):
-        arms.append(select(*arm.subquery().c, NEVER))
-    found: dict[str, Pick] = {}
+    arms: list[Select[Any]] = [_select_released(mailbox_id, group, priority, at, limit) for priority in after]
+    for arm in select_new_messages(mailbox_id, after, limit):
+        arms.append(select(*arm.subquery().c, ZERO_ATTEMPTS))
+    found: dict[str, MessageCandidate] = {}
     for row in connection.execute(union_all(*arms)):
-        pick = Pick(*row)
-        found[pick.id] = max(pick, found.get(pick.id, pick), key=lambda each: each.attempts)
+        candidate = MessageCandidate(*row)
+        found[candidate.id] = max(candidate, found.get(candidate.id, candidate), key=lambda each: each.attempts)
     return list(found.values())
 
 
-def _again(mailbox_id: str, group: str, priority: Priority, at: datetime, limit: int) -> Select[Any]:
+def _select_released(mailbox_id: str, group: str, priority: Priority, at: datetime, limit: int) -> Select[Any]:
     lease = group_leases.c
     arm = (
         select(
@@ -314,7 +327,7 @@ def _again(mailbox_id: str, group: str, priority: Priority, at: datetime, limit:
             or_(lease.until.is_(None), lease.until <= at),
             messages.c.seq.is_not(None),
             messages.c.settled_at.is_(None),
-            UNEXPIRED,
+            MESSAGE_UNEXPIRED,
         )
         .order_by(lease.seq)
         .limit(limit)
@@ -323,11 +336,11 @@ def _again(mailbox_id: str, group: str, priority: Priority, at: datetime, limit:
     return select(arm)
 
 
-def _hand_out(
+def _create_leases(
     transaction: Transaction,
     mailbox_id: str,
     group: str,
-    chosen: Sequence[Pick],
+    chosen: Sequence[MessageCandidate],
     holder: str,
     at: datetime,
     lease: timedelta,
@@ -336,7 +349,7 @@ def _hand_out(
     """Message → lease."""
     if not chosen:
         return {}
-    ids = {pick.id: secrets.token_hex(16) for pick in chosen}
+    ids = {candidate.id: secrets.token_hex(16) for candidate in chosen}
     common = {
         "mailbox_id": mailbox_id,
         "group_name": group,
@@ -345,8 +358,14 @@ def _hand_out(
         "most_attempts": most_attempts,
     }
     rows = [
-        {**common, "priority": pick.priority, "seq": pick.seq, "lease_id": ids[pick.id], "attempts": pick.attempts + 1}
-        for pick in chosen
+        {
+            **common,
+            "priority": candidate.priority,
+            "seq": candidate.seq,
+            "lease_id": ids[candidate.id],
+            "attempts": candidate.attempts + 1,
+        }
+        for candidate in chosen
     ]
     statement = transaction.upsert(group_leases)
     changed = ("lease_id", "holder", "until", "attempts", "most_attempts")
@@ -360,18 +379,18 @@ def _hand_out(
     return ids
 
 
-def _advance(
+def _advance_cursors(
     transaction: Transaction,
     mailbox_id: str,
     group: str,
     cursors: Mapping[int, Any],
-    chosen: Sequence[Pick],
+    chosen: Sequence[MessageCandidate],
     at: datetime,
 ) -> None:
     """The cursors pass what was handed out; the group is there from its first question on."""
     reached = {each.value: cursors[each].seq if each in cursors else 0 for each in Priority}
-    for pick in chosen:
-        reached[pick.priority] = max(reached[pick.priority], pick.seq)
+    for candidate in chosen:
+        reached[candidate.priority] = max(reached[candidate.priority], candidate.seq)
     statement = transaction.upsert(group_cursors)
     transaction.connection.execute(
         statement.on_conflict_do_update(

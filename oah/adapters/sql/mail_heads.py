@@ -14,50 +14,56 @@ from sqlalchemy.dialects.postgresql import ARRAY
 from oah.adapters.sql.columns import age_us, now
 from oah.adapters.sql.mail_tables import mailboxes
 from oah.core.model.ids import MailboxId
-from oah.ports.mailboxes import Head
+from oah.ports.mailboxes import MailboxHead
 
-COLUMNS = ("id", "last_seq", "turn")
-NEVER = Head(-1, gone=False, turn=-1)
+HEAD_COLUMNS = ("id", "last_seq", "turn")
+UNKNOWN_HEAD = MailboxHead(-1, gone=False, turn=-1)
 """As no mailbox is."""
 
 
-def heads_since(connection: Connection, known: Mapping[MailboxId, Head | None]) -> dict[MailboxId, Head]:
+def find_changed_heads(
+    connection: Connection, known: Mapping[MailboxId, MailboxHead | None]
+) -> dict[MailboxId, MailboxHead]:
     """See MailboxStore.heads."""
     if not known:
         return {}
     postgres = connection.dialect.name == "postgresql"
-    then = (_arrays if postgres else _json)([(name, head or NEVER) for name, head in known.items()])
+    previous = (_heads_as_array_table if postgres else _heads_as_json_table)(
+        [(name, head or UNKNOWN_HEAD) for name, head in known.items()]
+    )
     m: Any = mailboxes
     if postgres:  # each is probed, whatever a planner thinks of joining them
-        wanted = select(m.c.id, m.c.last_seq, m.c.turn, m.c.expires_at).where(m.c.id == then.c.id)
+        wanted = select(m.c.id, m.c.last_seq, m.c.turn, m.c.expires_at).where(m.c.id == previous.c.id)
         m = wanted.limit(1).lateral("box")
-    joined = then.outerjoin(m, true() if postgres else m.c.id == then.c.id)
-    changed = or_(m.c.id.is_(None), m.c.last_seq != then.c.last_seq, m.c.turn != then.c.turn, m.c.expires_at <= now())
-    found = select(then.c.id.label("name"), m.c.id, m.c.last_seq, m.c.turn, age_us(m.c.expires_at).label("over"))
+    joined = previous.outerjoin(m, true() if postgres else m.c.id == previous.c.id)
+    changed = or_(
+        m.c.id.is_(None), m.c.last_seq != previous.c.last_seq, m.c.turn != previous.c.turn, m.c.expires_at <= now()
+    )
+    found = select(previous.c.id.label("name"), m.c.id, m.c.last_seq, m.c.turn, age_us(m.c.expires_at).label("over"))
     rows = connection.execute(found.select_from(joined).where(changed))
-    return {MailboxId(row.name): _head(row) for row in rows}
+    return {MailboxId(row.name): _head_from_row(row) for row in rows}
 
 
-def _arrays(known: Sequence[tuple[str, Head]]) -> FromClause:
+def _heads_as_array_table(known: Sequence[tuple[str, MailboxHead]]) -> FromClause:
     values = (
         literal([name for name, _ in known], ARRAY(Text)),
         literal([head.last_seq for _, head in known], ARRAY(BigInteger)),
         literal([head.turn for _, head in known], ARRAY(BigInteger)),
     )
-    return func.unnest(*values).table_valued(*COLUMNS).render_derived()
+    return func.unnest(*values).table_valued(*HEAD_COLUMNS).render_derived()
 
 
-def _json(known: Sequence[tuple[str, Head]]) -> FromClause:
+def _heads_as_json_table(known: Sequence[tuple[str, MailboxHead]]) -> FromClause:
     rows = json.dumps([(name, head.last_seq, head.turn) for name, head in known])
     each = func.json_each(rows).table_valued("value")
-    fields = (func.json_extract(each.c.value, f"$[{at}]").label(name) for at, name in enumerate(COLUMNS))
+    fields = (func.json_extract(each.c.value, f"$[{at}]").label(name) for at, name in enumerate(HEAD_COLUMNS))
     return select(*fields).subquery("known")
 
 
-def _head(row: Any) -> Head:
+def _head_from_row(row: Any) -> MailboxHead:
     if row.id is None:
-        return Head(0, gone=True)
+        return MailboxHead(0, gone=True)
     if row.over is None:
-        return Head(row.last_seq, gone=False, turn=row.turn)
+        return MailboxHead(row.last_seq, gone=False, turn=row.turn)
     left = timedelta(microseconds=max(0, -row.over))
-    return Head(row.last_seq, gone=row.over >= 0, expires_in=left, turn=row.turn)
+    return MailboxHead(row.last_seq, gone=row.over >= 0, expires_in=left, turn=row.turn)

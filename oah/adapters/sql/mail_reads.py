@@ -15,28 +15,28 @@ from sqlalchemy import ColumnElement, Connection, Select, func, literal, literal
 from oah.adapters.sql.agent_messages import withdraw_for_agent
 from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.mail_rows import (
-    ALIVE,
     IS_LIVE,
-    SUMMARY,
-    UNEXPIRED,
-    WHOLE,
-    fetch,
-    gone,
+    MAILBOX_UNEXPIRED,
+    MESSAGE_COLUMNS,
+    MESSAGE_SUMMARY_COLUMNS,
+    MESSAGE_UNEXPIRED,
+    delete_message_rows,
+    load_messages,
     lock_mailbox,
-    lock_open_mailbox,
-    message_of,
-    remove,
+    lock_standalone_mailbox,
+    mailbox_gone_error,
+    message_from_row,
 )
 from oah.adapters.sql.mail_tables import group_leases, mailboxes, messages
-from oah.adapters.sql.pages import LONGEST
+from oah.adapters.sql.pages import MAX_PAGE_SIZE
 from oah.core.model.ids import MailboxId, SessionId
 from oah.core.model.message import Message, Priority
 from oah.errors import InvalidRequest, NotFound
-from oah.ports.mailboxes import MOST_BYTES, Watermarks
+from oah.ports.mailboxes import MAX_READ_BYTES, Watermarks
 from oah.ports.rows import Page
 
 
-class Pick(NamedTuple):
+class MessageCandidate(NamedTuple):
     """A message that may be read, with its weight. ``attempts``: how often its group was handed it."""
 
     priority: int
@@ -49,38 +49,43 @@ class Pick(NamedTuple):
 class MessageReadRepository(Repository):
     """See MailboxStore."""
 
-    def ready_messages(
+    def read_messages(
         self,
         mailbox_id: MailboxId,
         had: Watermarks,
         *,
         limit: int,
         priorities: Sequence[Priority] = tuple(Priority),
-        most_bytes: int = MOST_BYTES,
+        most_bytes: int = MAX_READ_BYTES,
     ) -> list[Message]:
         """Chosen in one statement, fetched in a second. What is deleted or expires between them is not there; where
         that was all, it is looked further: a reader takes nothing for the end, and sleeps."""
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
         while True:
-            picks, found = self._once(mailbox_id, had, limit, priorities, most_bytes)
-            if found or not picks:
+            candidates, found = self._read_batch(mailbox_id, had, limit, priorities, most_bytes)
+            if found or not candidates:
                 return found
 
-    def _once(
+    def _read_batch(
         self, mailbox_id: MailboxId, had: Watermarks, limit: int, priorities: Sequence[Priority], most_bytes: int
-    ) -> tuple[list[Pick], list[Message]]:
+    ) -> tuple[list[MessageCandidate], list[Message]]:
         after = {priority: had.had.get(priority, 0) for priority in priorities}
         with self._database.read() as connection:
-            self._database.by_index(connection)
-            there = select(literal_column("-1"), literal_column("0"), mailboxes.c.id, literal_column("0"))
-            arms = [there.where(mailboxes.c.id == mailbox_id, ALIVE), *fresh(mailbox_id, after, limit)]
-            rows = [Pick(*row) for row in connection.execute(union_all(*arms))]
+            self._database.prefer_index_scans(connection)
+            mailbox_probe = select(literal_column("-1"), literal_column("0"), mailboxes.c.id, literal_column("0"))
+            arms = [
+                mailbox_probe.where(mailboxes.c.id == mailbox_id, MAILBOX_UNEXPIRED),
+                *select_new_messages(mailbox_id, after, limit),
+            ]
+            rows = [MessageCandidate(*row) for row in connection.execute(union_all(*arms))]
             if not any(row.priority < 0 for row in rows):
-                raise gone(mailbox_id)
-            picks = weighed((row for row in rows if row.priority >= 0), limit=limit, most_bytes=most_bytes)
-            found = fetch(connection, [pick.id for pick in picks])
-        return picks, [found[pick.id] for pick in picks if pick.id in found]
+                raise mailbox_gone_error(mailbox_id)
+            candidates = take_within_limits(
+                (row for row in rows if row.priority >= 0), limit=limit, most_bytes=most_bytes
+            )
+            found = load_messages(connection, [candidate.id for candidate in candidates])
+        return candidates, [found[candidate.id] for candidate in candidates if candidate.id in found]
 
     def list_messages(
         self,
@@ -95,42 +100,46 @@ class MessageReadRepository(Repository):
         """Priority by priority until the page is full."""
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
-        limit = min(limit, LONGEST)
-        highest, behind = _cursor(cursor)
+        limit = min(limit, MAX_PAGE_SIZE)
+        highest, after_seq = _parse_cursor(cursor)
         items: list[Message] = []
         with self._database.read() as connection:
-            self._database.by_index(connection)
-            _require(connection, mailbox_id)
-            conditions = list(_filters(connection, key, tag, since))
+            self._database.prefer_index_scans(connection)
+            _require_mailbox(connection, mailbox_id)
+            conditions = list(_build_filters(connection, key, tag, since))
             for priority in sorted(Priority, reverse=True):
                 if priority > highest or len(items) > limit:
                     continue
-                statement = _live(select(*SUMMARY), mailbox_id, priority, behind if priority == highest else 0)
+                statement = _filter_live(
+                    select(*MESSAGE_SUMMARY_COLUMNS), mailbox_id, priority, after_seq if priority == highest else 0
+                )
                 rows = connection.execute(statement.where(*conditions).limit(limit + 1 - len(items)))
-                items += [message_of(row) for row in rows]
+                items += [message_from_row(row) for row in rows]
         last = items[:limit][-1] if len(items) > limit else None
         return Page(tuple(items[:limit]), None if last is None else f"{last.priority.value}.{last.seq}")
 
     def peek_message(self, mailbox_id: MailboxId, seq: int) -> Message:
         """By its number."""
         with self._database.read() as connection:
-            self._database.by_index(connection)
-            _require(connection, mailbox_id)
+            self._database.prefer_index_scans(connection)
+            _require_mailbox(connection, mailbox_id)
             row = connection.execute(
-                select(*WHOLE).where(messages.c.mailbox_id == mailbox_id, messages.c.seq == seq, IS_LIVE, UNEXPIRED)
+                select(*MESSAGE_COLUMNS).where(
+                    messages.c.mailbox_id == mailbox_id, messages.c.seq == seq, IS_LIVE, MESSAGE_UNEXPIRED
+                )
             ).first()
         if row is None:
             raise NotFound(f"no message {seq} in this mailbox", code="message_not_found")
-        return message_of(row)
+        return message_from_row(row)
 
     def delete_message(self, mailbox_id: MailboxId, seq: int) -> bool:
         """What has expired is not deleted by this, but is gone."""
         with self._database.read() as connection:
-            named = select(mailboxes.c.session_id).where(mailboxes.c.id == mailbox_id)
-            session = connection.execute(named).scalar()
+            statement = select(mailboxes.c.session_id).where(mailboxes.c.id == mailbox_id)
+            session = connection.execute(statement).scalar()
         with self._transaction([] if session is None else [SessionId(session)]) as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
+            self._database.prefer_index_scans(connection)
             try:
                 mailbox, at = lock_mailbox(connection, mailbox_id)
             except NotFound:
@@ -144,60 +153,65 @@ class MessageReadRepository(Repository):
                 return False
             if mailbox.session_id is not None:
                 return withdraw_for_agent(transaction, mailbox.session_id, row.id)
-            return remove(connection, mailbox_id, [row.id], [seq]) > 0
+            return delete_message_rows(connection, mailbox_id, [row.id], [seq]) > 0
 
     def purge_messages(self, mailbox_id: MailboxId) -> int:
         """All of them, in the transaction that counted them."""
         with self._transaction() as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
-            lock_open_mailbox(connection, mailbox_id)
-            theirs = messages.c.mailbox_id == mailbox_id
-            count = connection.execute(select(func.count()).where(theirs, UNEXPIRED)).scalar_one()
-            connection.execute(messages.delete().where(theirs))
+            self._database.prefer_index_scans(connection)
+            lock_standalone_mailbox(connection, mailbox_id)
+            in_mailbox = messages.c.mailbox_id == mailbox_id
+            count = connection.execute(select(func.count()).where(in_mailbox, MESSAGE_UNEXPIRED)).scalar_one()
+            connection.execute(messages.delete().where(in_mailbox))
             connection.execute(group_leases.delete().where(group_leases.c.mailbox_id == mailbox_id))
             connection.execute(mailboxes.update().where(mailboxes.c.id == mailbox_id).values(messages=0))
         return int(count)
 
 
-def fresh(mailbox_id: str, after: Mapping[Priority, int], limit: int) -> list[Select[Any]]:
+def select_new_messages(mailbox_id: str, after: Mapping[Priority, int], limit: int) -> list[Select[Any]]:
     """One arm per priority: the first messages behind a number."""
     columns = (messages.c.seq, messages.c.id, func.length(messages.c.payload).label("size"))
     arms = []
     for priority, seq in after.items():
         chosen = select(literal_column(str(priority.value)).label("priority"), *columns)
-        arm = _live(chosen, mailbox_id, priority, seq).where(UNEXPIRED).limit(limit).subquery()
+        arm = _filter_live(chosen, mailbox_id, priority, seq).where(MESSAGE_UNEXPIRED).limit(limit).subquery()
         arms.append(select(arm))
     return arms
 
 
-def weighed(picks: Iterable[Pick], *, limit: int, most_bytes: int) -> list[Pick]:
+def take_within_limits(
+    candidates: Iterable[MessageCandidate], *, limit: int, most_bytes: int
+) -> list[MessageCandidate]:
     """In the order in which they are read, until there are enough of them."""
-    chosen: list[Pick] = []
-    weight = 0
-    for pick in sorted(picks, key=lambda each: (-each.priority, each.seq)):
-        weight += pick.size
-        if len(chosen) == limit or (chosen and weight > most_bytes):
+    chosen: list[MessageCandidate] = []
+    total_bytes = 0
+    for candidate in sorted(candidates, key=lambda each: (-each.priority, each.seq)):
+        total_bytes += candidate.size
+        if len(chosen) == limit or (chosen and total_bytes > most_bytes):
             break
-        chosen.append(pick)
+        chosen.append(candidate)
     return chosen
 
 
-def _live(statement: Select[Any], mailbox_id: str, priority: Priority, after: int) -> Select[Any]:
+def _filter_live(statement: Select[Any], mailbox_id: str, priority: Priority, after: int) -> Select[Any]:
     return statement.where(
         messages.c.mailbox_id == mailbox_id, messages.c.priority == priority.value, messages.c.seq > after, IS_LIVE
     ).order_by(messages.c.seq)
 
 
-def _require(connection: Connection, mailbox_id: str) -> None:
-    if connection.execute(select(mailboxes.c.id).where(mailboxes.c.id == mailbox_id, ALIVE)).first() is None:
-        raise gone(mailbox_id)
+def _require_mailbox(connection: Connection, mailbox_id: str) -> None:
+    if (
+        connection.execute(select(mailboxes.c.id).where(mailboxes.c.id == mailbox_id, MAILBOX_UNEXPIRED)).first()
+        is None
+    ):
+        raise mailbox_gone_error(mailbox_id)
 
 
-def _filters(
+def _build_filters(
     connection: Connection, key: str | None, tag: str | None, since: datetime | None
 ) -> Iterable[ColumnElement[bool]]:
-    yield UNEXPIRED
+    yield MESSAGE_UNEXPIRED
     for text in (key, tag):
         if text is not None and "\0" in text:
             yield literal(value=False)
@@ -218,7 +232,7 @@ def has_tag(connection: Connection, tag: str) -> ColumnElement[bool]:
     return select(each.c.value).where(each.c.value == tag).exists()
 
 
-def _cursor(cursor: str | None) -> tuple[int, int]:
+def _parse_cursor(cursor: str | None) -> tuple[int, int]:
     """The priority and the number behind which a page begins."""
     if cursor is None:
         return max(Priority), 0

@@ -25,17 +25,17 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects.postgresql import ARRAY
 
-from oah.adapters.sql.aggregate import picked
+from oah.adapters.sql.aggregate import pick_columns
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.mail_tables import LIVE, group_leases, mailboxes, messages
-from oah.adapters.sql.rows import parsed, required
+from oah.adapters.sql.rows import decode_json, to_datetime
 from oah.core.model.ids import MailboxId, MessageId, SessionId, WorkspaceId
 from oah.core.model.mailbox import Mailbox
 from oah.core.model.message import Message, Priority
 from oah.errors import Conflict, NotFound
 
-MAILBOX: tuple[ColumnElement[Any], ...] = tuple(
-    picked(
+MAILBOX_COLUMNS: tuple[ColumnElement[Any], ...] = tuple(
+    pick_columns(
         mailboxes,
         (
             "id", "workspace_id", "address", "public", "description", "session_id", "ttl_ms", "max_messages",
@@ -43,19 +43,19 @@ MAILBOX: tuple[ColumnElement[Any], ...] = tuple(
         ),
     )
 )  # fmt: skip
-SUMMARY: tuple[ColumnElement[Any], ...] = (
-    *picked(messages, ("id", "mailbox_id", "seq", "priority", "sender", "key", "tags", "sent_at", "expires_at")),
+MESSAGE_SUMMARY_COLUMNS: tuple[ColumnElement[Any], ...] = (
+    *pick_columns(messages, ("id", "mailbox_id", "seq", "priority", "sender", "key", "tags", "sent_at", "expires_at")),
     func.length(messages.c.payload).label("size"),
 )
-WHOLE: tuple[ColumnElement[Any], ...] = (*SUMMARY, messages.c.payload, messages.c.headers)
-TOMB = "#"
+MESSAGE_COLUMNS: tuple[ColumnElement[Any], ...] = (*MESSAGE_SUMMARY_COLUMNS, messages.c.payload, messages.c.headers)
+TOMBSTONE_SEPARATOR = "#"
 """No address has it: the name of a mailbox that was deleted or replaced is free at once, its rows go later."""
 IS_LIVE = text(LIVE)
-ALIVE = or_(mailboxes.c.expires_at.is_(None), mailboxes.c.expires_at > now())
-UNEXPIRED = or_(messages.c.expires_at.is_(None), messages.c.expires_at > now())
+MAILBOX_UNEXPIRED = or_(mailboxes.c.expires_at.is_(None), mailboxes.c.expires_at > now())
+MESSAGE_UNEXPIRED = or_(messages.c.expires_at.is_(None), messages.c.expires_at > now())
 
 
-def mailbox_of(row: Any) -> Mailbox:
+def mailbox_from_row(row: Any) -> Mailbox:
     """A row of MAILBOX."""
     return Mailbox(
         id=MailboxId(row.id),
@@ -69,12 +69,12 @@ def mailbox_of(row: Any) -> Mailbox:
         last_seq=row.last_seq,
         messages=row.messages,
         turn=row.turn,
-        created_at=required(row.created_at),
+        created_at=to_datetime(row.created_at),
         expires_at=row.expires_at,
     )
 
 
-def message_of(row: Any) -> Message:
+def message_from_row(row: Any) -> Message:
     """A row of SUMMARY or WHOLE."""
     return Message(
         id=MessageId(row.id),
@@ -83,8 +83,8 @@ def message_of(row: Any) -> Message:
         priority=Priority(row.priority),
         sender=row.sender,
         key=row.key,
-        tags=tuple(parsed(row.tags) or ()),
-        sent_at=required(row.sent_at),
+        tags=tuple(decode_json(row.tags) or ()),
+        sent_at=to_datetime(row.sent_at),
         expires_at=row.expires_at,
         size=row.size,
         payload=bytes(getattr(row, "payload", b"")),
@@ -92,13 +92,13 @@ def message_of(row: Any) -> Message:
     )
 
 
-def moment(connection: Connection) -> datetime:
+def read_database_time(connection: Connection) -> datetime:
     """The database's clock, as a value: an index can be used with it, and all that is written has the same."""
     value: datetime = connection.execute(select(now())).scalar_one()
     return value
 
 
-def among(connection: Connection, column: ColumnElement[Any], values: Collection[Any]) -> ColumnElement[bool]:
+def in_values(connection: Connection, column: ColumnElement[Any], values: Collection[Any]) -> ColumnElement[bool]:
     """The column is one of the values: one parameter, however many there are."""
     wanted = sorted(values)
     if connection.dialect.name == "postgresql":
@@ -107,17 +107,17 @@ def among(connection: Connection, column: ColumnElement[Any], values: Collection
     return column.in_(select(each.c.value))
 
 
-def missing(address: str) -> NotFound:
+def mailbox_not_found_error(address: str) -> NotFound:
     """No such mailbox."""
     return NotFound(f"no mailbox {address}", code="mailbox_not_found")
 
 
-def expired(address: str) -> NotFound:
+def mailbox_expired_error(address: str) -> NotFound:
     """There was one, until a moment ago."""
     return NotFound(f"mailbox {address} has expired", code="mailbox_expired")
 
 
-def gone(mailbox_id: str) -> NotFound:
+def mailbox_gone_error(mailbox_id: str) -> NotFound:
     """Expired, deleted, or never there."""
     return NotFound(f"mailbox {mailbox_id} is gone", code="mailbox_gone")
 
@@ -127,24 +127,24 @@ def lock_mailboxes(connection: Connection, ids: Collection[str]) -> dict[str, Ma
     if not ids:
         return {}
     rows = connection.execute(
-        select(*MAILBOX)
-        .where(among(connection, mailboxes.c.id, ids))
+        select(*MAILBOX_COLUMNS)
+        .where(in_values(connection, mailboxes.c.id, ids))
         .order_by(mailboxes.c.id)
         .with_for_update(key_share=True)
     )
-    return {row.id: mailbox_of(row) for row in rows}
+    return {row.id: mailbox_from_row(row) for row in rows}
 
 
 def lock_mailbox(connection: Connection, mailbox_id: str) -> tuple[Mailbox, datetime]:
     """Lock one that lives, and the moment of that. Raises NotFound ``mailbox_gone``."""
     mailbox = lock_mailboxes(connection, [mailbox_id]).get(mailbox_id)
-    at = moment(connection)
-    if mailbox is None or not lives(mailbox, at):
-        raise gone(mailbox_id)
+    at = read_database_time(connection)
+    if mailbox is None or not is_unexpired(mailbox, at):
+        raise mailbox_gone_error(mailbox_id)
     return mailbox, at
 
 
-def lock_open_mailbox(connection: Connection, mailbox_id: str) -> tuple[Mailbox, datetime]:
+def lock_standalone_mailbox(connection: Connection, mailbox_id: str) -> tuple[Mailbox, datetime]:
     """The same, of one whose messages anybody may take. Raises Conflict ``session_mailbox``."""
     mailbox, at = lock_mailbox(connection, mailbox_id)
     if mailbox.session_id is not None:
@@ -156,32 +156,38 @@ def lock_open_mailbox(connection: Connection, mailbox_id: str) -> tuple[Mailbox,
     return mailbox, at
 
 
-def lives(mailbox: Mailbox, at: datetime) -> bool:
+def is_unexpired(mailbox: Mailbox, at: datetime) -> bool:
     """Whether it has not expired."""
     return mailbox.expires_at is None or mailbox.expires_at > at
 
 
-def fetch(connection: Connection, ids: Sequence[str]) -> dict[str, Message]:
+def load_messages(connection: Connection, ids: Sequence[str]) -> dict[str, Message]:
     """Whole messages by their ids, those that have not expired."""
     if not ids:
         return {}
-    rows = connection.execute(select(*WHOLE).where(among(connection, messages.c.id, ids), UNEXPIRED))
-    return {row.id: message_of(row) for row in rows}
+    rows = connection.execute(
+        select(*MESSAGE_COLUMNS).where(in_values(connection, messages.c.id, ids), MESSAGE_UNEXPIRED)
+    )
+    return {row.id: message_from_row(row) for row in rows}
 
 
-def remove(connection: Connection, mailbox_id: str, ids: Collection[str], numbers: Iterable[int | None]) -> int:
+def delete_message_rows(
+    connection: Connection, mailbox_id: str, ids: Collection[str], numbers: Iterable[int | None]
+) -> int:
     """Delete messages of a locked mailbox, their leases with them; how many were there."""
     if not ids:
         return 0
     count = connection.execute(
         # The mailbox as no index has it: a planner without statistics would take the one of all that is in it.
-        delete(messages).where(among(connection, messages.c.id, ids), messages.c.mailbox_id.concat("") == mailbox_id)
+        delete(messages).where(
+            in_values(connection, messages.c.id, ids), messages.c.mailbox_id.concat("") == mailbox_id
+        )
     ).rowcount
     seqs = [number for number in numbers if number is not None]
     if seqs:
         connection.execute(
             delete(group_leases).where(
-                group_leases.c.mailbox_id == mailbox_id, among(connection, group_leases.c.seq, seqs)
+                group_leases.c.mailbox_id == mailbox_id, in_values(connection, group_leases.c.seq, seqs)
             )
         )
     if count:
@@ -191,20 +197,20 @@ def remove(connection: Connection, mailbox_id: str, ids: Collection[str], number
     return count
 
 
-def touch(connection: Connection, ids: Collection[str]) -> None:
+def mark_mailboxes_changed(connection: Connection, ids: Collection[str]) -> None:
     """Something in these mailboxes, which are locked, can be read again."""
     if ids:
         connection.execute(
-            update(mailboxes).where(among(connection, mailboxes.c.id, ids)).values(turn=mailboxes.c.turn + 1)
+            update(mailboxes).where(in_values(connection, mailboxes.c.id, ids)).values(turn=mailboxes.c.turn + 1)
         )
 
 
-def replace_keys(connection: Connection, mailbox_id: str, newest: dict[str, int]) -> None:
+def delete_superseded_messages(connection: Connection, mailbox_id: str, newest: dict[str, int]) -> None:
     """Of each key only the message with this number stays."""
     if not newest:
         return
     # Nothing is asked but what the index of keys has: a planner without statistics might take another one.
-    theirs = (messages.c.mailbox_id == mailbox_id, among(connection, messages.c.key, newest))
-    named = connection.execute(select(messages.c.id, messages.c.seq, messages.c.key).where(*theirs)).all()
-    rows = [row for row in named if row.seq is not None and row.seq < newest[row.key]]
-    remove(connection, mailbox_id, [row.id for row in rows], [row.seq for row in rows])
+    conditions = (messages.c.mailbox_id == mailbox_id, in_values(connection, messages.c.key, newest))
+    keyed_rows = connection.execute(select(messages.c.id, messages.c.seq, messages.c.key).where(*conditions)).all()
+    rows = [row for row in keyed_rows if row.seq is not None and row.seq < newest[row.key]]
+    delete_message_rows(connection, mailbox_id, [row.id for row in rows], [row.seq for row in rows])

@@ -17,43 +17,43 @@ from oah.adapters.sql.agent_messages import queue_for_agent
 from oah.adapters.sql.aggregate import Repository, Transaction
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.mail_rows import (
-    TOMB,
-    among,
-    expired,
-    lives,
+    TOMBSTONE_SEPARATOR,
+    delete_message_rows,
+    delete_superseded_messages,
+    in_values,
+    is_unexpired,
     lock_mailboxes,
-    missing,
-    moment,
-    remove,
-    replace_keys,
+    mailbox_expired_error,
+    mailbox_not_found_error,
+    read_database_time,
 )
-from oah.adapters.sql.mail_tables import MORTAL, mailboxes, message_keys, messages
-from oah.adapters.sql.rows import session_of
-from oah.adapters.sql.text import sound
+from oah.adapters.sql.mail_tables import HAS_EXPIRY, mailboxes, message_keys, messages
+from oah.adapters.sql.rows import session_from_row
+from oah.adapters.sql.text import is_storable
 from oah.core.model.ids import MailboxId, MessageId, SessionId
 from oah.core.model.mailbox import SESSION_PREFIX, Mailbox
 from oah.errors import InvalidRequest, LimitReached, RequestError
-from oah.ports.mailboxes import NewMessage, Sent
+from oah.ports.mailboxes import NewMessage, SendReceipt
 
-Name = tuple[str, str]
+MailboxKey = tuple[str, str]
 """Of a mailbox: workspace, address."""
 
 
 @dataclass(slots=True)
-class _Box:
+class _LockedMailbox:
     """A locked mailbox, as this transaction has made it so far."""
 
     mailbox: Mailbox
     last_seq: int
     count: int
-    known: dict[str, Sent] = field(default_factory=dict)
+    known: dict[str, SendReceipt] = field(default_factory=dict)
     """Answers of dedup keys that are remembered."""
     newest: dict[str, int] = field(default_factory=dict)
     """Of keys that are replaced: the number that stays."""
 
 
 @dataclass(slots=True)
-class _Writes:
+class _PendingWrites:
     """What is inserted at the end, together."""
 
     at: datetime
@@ -66,55 +66,55 @@ class MessageSendRepository(Repository):
 
     def send_messages(
         self, messages_: Sequence[NewMessage], *, session_messages: int = 256
-    ) -> list[Sent | RequestError]:
+    ) -> list[SendReceipt | RequestError]:
         """One transaction."""
         if not messages_:
             return []
-        with self._transaction(_sessions(messages_)) as transaction:
+        with self._transaction(_collect_session_ids(messages_)) as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
-            good = [each for each in messages_ if _unsound(each) is None]
-            boxes, refused = _locked(transaction, good, session_messages)
-            writes = _Writes(moment(connection))
-            _remember(connection, good, boxes, writes.at)
-            answers = [
-                _unsound(each) or _send(transaction, each, boxes, refused, writes, session_messages)
+            self._database.prefer_index_scans(connection)
+            valid = [each for each in messages_ if _find_text_error(each) is None]
+            boxes, refused = _lock_target_mailboxes(transaction, valid, session_messages)
+            writes = _PendingWrites(read_database_time(connection))
+            _load_dedup_keys(connection, valid, boxes, writes.at)
+            results = [
+                _find_text_error(each) or _send(transaction, each, boxes, refused, writes, session_messages)
                 for each in messages_
             ]
-            _write(transaction, boxes, writes)
-        return answers
+            _flush_writes(transaction, boxes, writes)
+        return results
 
 
-def _sessions(messages_: Sequence[NewMessage]) -> set[SessionId]:
+def _collect_session_ids(messages_: Sequence[NewMessage]) -> set[SessionId]:
     found: set[SessionId] = set()
     for each in messages_:
-        if each.address.startswith(SESSION_PREFIX) and sound(each.address):
+        if each.address.startswith(SESSION_PREFIX) and is_storable(each.address):
             found.add(SessionId(each.address))
             if each.for_agent is not None and each.for_agent.sender.session_id is not None:
                 found.add(each.for_agent.sender.session_id)
     return found
 
 
-def _unsound(message: NewMessage) -> RequestError | None:
+def _find_text_error(message: NewMessage) -> RequestError | None:
     texts = (message.address, message.sender, message.dedup_key, message.key, *message.tags)
-    if all(text is None or sound(text) for text in texts):
+    if all(text is None or is_storable(text) for text in texts):
         return None
     return InvalidRequest("a text of this message contains a NUL or a lone surrogate")
 
 
-def _name(message: NewMessage) -> Name:
+def _mailbox_key(message: NewMessage) -> MailboxKey:
     return message.workspace_id, message.address
 
 
-def _locked(
+def _lock_target_mailboxes(
     transaction: Transaction, messages_: Sequence[NewMessage], session_messages: int
-) -> tuple[dict[Name, _Box], dict[Name, RequestError]]:
+) -> tuple[dict[MailboxKey, _LockedMailbox], dict[MailboxKey, RequestError]]:
     """The mailboxes of all these messages, locked; why those that are not there are not."""
-    names = {_name(each) for each in messages_}
-    refused: dict[Name, RequestError] = {}
+    names = {_mailbox_key(each) for each in messages_}
+    refused: dict[MailboxKey, RequestError] = {}
     for name in sorted(names):
-        if name[1].startswith(SESSION_PREFIX) and not _made(transaction, name, session_messages):
-            refused[name] = missing(name[1])
+        if name[1].startswith(SESSION_PREFIX) and not _ensure_session_mailbox(transaction, name, session_messages):
+            refused[name] = mailbox_not_found_error(name[1])
     names -= refused.keys()
     if not names:
         return {}, refused
@@ -122,25 +122,25 @@ def _locked(
     ids: list[str] = []
     for workspace_id in sorted({name[0] for name in names}):
         addresses = {name[1] for name in names if name[0] == workspace_id}
-        theirs = (mailboxes.c.workspace_id == workspace_id, among(connection, mailboxes.c.address, addresses))
-        ids += connection.execute(select(mailboxes.c.id).where(*theirs)).scalars()
+        conditions = (mailboxes.c.workspace_id == workspace_id, in_values(connection, mailboxes.c.address, addresses))
+        ids += connection.execute(select(mailboxes.c.id).where(*conditions)).scalars()
     found = lock_mailboxes(connection, ids).values()
-    boxes: dict[Name, _Box] = {}
-    at = moment(connection)
+    boxes: dict[MailboxKey, _LockedMailbox] = {}
+    at = read_database_time(connection)
     for mailbox in found:
-        name = (mailbox.workspace_id, mailbox.address.partition(TOMB)[0])
-        if lives(mailbox, at):
-            boxes[name] = _Box(mailbox, mailbox.last_seq, mailbox.messages)
+        name = (mailbox.workspace_id, mailbox.address.partition(TOMBSTONE_SEPARATOR)[0])
+        if is_unexpired(mailbox, at):
+            boxes[name] = _LockedMailbox(mailbox, mailbox.last_seq, mailbox.messages)
         else:
-            refused[name] = expired(name[1])
+            refused[name] = mailbox_expired_error(name[1])
     return boxes, refused
 
 
-def _made(transaction: Transaction, name: Name, session_messages: int) -> bool:
+def _ensure_session_mailbox(transaction: Transaction, name: MailboxKey, session_messages: int) -> bool:
     """The mailbox of a session that is locked: there is one as long as there is the session."""
     workspace_id, address = name
     row = transaction.sessions.get(address)
-    if row is None or session_of(row).workspace_id != workspace_id:
+    if row is None or session_from_row(row).workspace_id != workspace_id:
         return False
     transaction.insert_or_ignore(
         mailboxes,
@@ -156,45 +156,47 @@ def _made(transaction: Transaction, name: Name, session_messages: int) -> bool:
     return True
 
 
-def _remember(connection: Connection, messages_: Sequence[NewMessage], boxes: dict[Name, _Box], at: datetime) -> None:
+def _load_dedup_keys(
+    connection: Connection, messages_: Sequence[NewMessage], boxes: dict[MailboxKey, _LockedMailbox], at: datetime
+) -> None:
     """Dedup keys that were used within their window."""
-    named: dict[str, set[str]] = {}
+    keys_by_mailbox: dict[str, set[str]] = {}
     for each in messages_:
-        if each.dedup_key is not None and _name(each) in boxes:
-            named.setdefault(boxes[_name(each)].mailbox.id, set()).add(each.dedup_key)
+        if each.dedup_key is not None and _mailbox_key(each) in boxes:
+            keys_by_mailbox.setdefault(boxes[_mailbox_key(each)].mailbox.id, set()).add(each.dedup_key)
     by_id = {box.mailbox.id: box for box in boxes.values()}
-    for mailbox_id, keys in named.items():
-        theirs = (message_keys.c.mailbox_id == mailbox_id, among(connection, message_keys.c.dedup_key, keys))
-        for row in connection.execute(select(message_keys).where(*theirs, message_keys.c.until > at)):
+    for mailbox_id, keys in keys_by_mailbox.items():
+        conditions = (message_keys.c.mailbox_id == mailbox_id, in_values(connection, message_keys.c.dedup_key, keys))
+        for row in connection.execute(select(message_keys).where(*conditions, message_keys.c.until > at)):
             box = by_id[MailboxId(mailbox_id)]
-            box.known[row.dedup_key] = _sent(box, MessageId(row.message_id), row.seq, duplicate=True)
+            box.known[row.dedup_key] = _build_send_result(box, MessageId(row.message_id), row.seq, duplicate=True)
 
 
-def _sent(box: _Box, message_id: MessageId, seq: int | None, **more: Any) -> Sent:
+def _build_send_result(box: _LockedMailbox, message_id: MessageId, seq: int | None, **more: Any) -> SendReceipt:
     mailbox = box.mailbox
-    return Sent(message_id=message_id, mailbox_id=mailbox.id, seq=seq, session_id=mailbox.session_id, **more)
+    return SendReceipt(message_id=message_id, mailbox_id=mailbox.id, seq=seq, session_id=mailbox.session_id, **more)
 
 
 def _send(
     transaction: Transaction,
     message: NewMessage,
-    boxes: dict[Name, _Box],
-    refused: dict[Name, RequestError],
-    writes: _Writes,
+    boxes: dict[MailboxKey, _LockedMailbox],
+    refused: dict[MailboxKey, RequestError],
+    writes: _PendingWrites,
     session_messages: int,
-) -> Sent | RequestError:
-    box = boxes.get(_name(message))
+) -> SendReceipt | RequestError:
+    box = boxes.get(_mailbox_key(message))
     if box is None:
-        return refused.get(_name(message)) or missing(message.address)
+        return refused.get(_mailbox_key(message)) or mailbox_not_found_error(message.address)
     if message.dedup_key is not None and message.dedup_key in box.known:
         return box.known[message.dedup_key]
     try:
         if box.mailbox.session_id is not None:
-            sent = _to_agent(transaction, message, box, writes.at, session_messages)
+            sent = _send_to_agent(transaction, message, box, writes.at, session_messages)
         else:
-            _require_room(transaction.connection, box, writes.at)
-            writes.rows.append(_row(message, box, writes.at))
-            sent = _sent(box, message.id, _number(box, message))
+            _require_capacity(transaction.connection, box, writes.at)
+            writes.rows.append(_build_message_row(message, box, writes.at))
+            sent = _build_send_result(box, message.id, _allocate_seq(box, message))
             box.count += 1
     except RequestError as error:
         return error
@@ -206,24 +208,28 @@ def _send(
     return sent
 
 
-def _to_agent(transaction: Transaction, message: NewMessage, box: _Box, at: datetime, session_messages: int) -> Sent:
+def _send_to_agent(
+    transaction: Transaction, message: NewMessage, box: _LockedMailbox, at: datetime, session_messages: int
+) -> SendReceipt:
     """Behind a savepoint: its row is there before what is made of it, and goes with it. Raises RequestError."""
     mailbox = replace(box.mailbox, max_messages=session_messages)
     savepoint = transaction.savepoint()
     before = box.last_seq
     try:
-        transaction.connection.execute(insert(messages).values(**_row(message, box, at)))
-        seq = _number(box, message)
+        transaction.connection.execute(insert(messages).values(**_build_message_row(message, box, at)))
+        seq = _allocate_seq(box, message)
         queued = queue_for_agent(transaction, mailbox, message, message.for_agent, seq=seq)
     except BaseException:
         savepoint.rollback()
         box.last_seq = before
         raise
     savepoint.commit()
-    return _sent(box, message.id, seq, event_number=queued.event_number, wake=queued.wake, look=queued.look)
+    return _build_send_result(
+        box, message.id, seq, event_number=queued.event_number, wake=queued.wake, look=queued.look
+    )
 
 
-def _number(box: _Box, message: NewMessage) -> int | None:
+def _allocate_seq(box: _LockedMailbox, message: NewMessage) -> int | None:
     """The next number, which ``_row`` has written already."""
     if message.delay:
         return None
@@ -233,7 +239,7 @@ def _number(box: _Box, message: NewMessage) -> int | None:
     return box.last_seq
 
 
-def _row(message: NewMessage, box: _Box, at: datetime) -> dict[str, Any]:
+def _build_message_row(message: NewMessage, box: _LockedMailbox, at: datetime) -> dict[str, Any]:
     delay = message.delay or timedelta(0)
     return {
         "id": message.id,
@@ -251,16 +257,16 @@ def _row(message: NewMessage, box: _Box, at: datetime) -> dict[str, Any]:
     }
 
 
-def _require_room(connection: Connection, box: _Box, at: datetime) -> None:
+def _require_capacity(connection: Connection, box: _LockedMailbox, at: datetime) -> None:
     """What has expired takes no room, whether or not the sweep has been there."""
     mailbox = box.mailbox
     if box.count < mailbox.max_messages:
         return
-    dead = select(messages.c.id, messages.c.seq).where(
-        messages.c.mailbox_id == mailbox.id, messages.c.expires_at <= at, text(MORTAL)
+    expired_query = select(messages.c.id, messages.c.seq).where(
+        messages.c.mailbox_id == mailbox.id, messages.c.expires_at <= at, text(HAS_EXPIRY)
     )
-    rows = connection.execute(dead).all()
-    box.count -= remove(connection, mailbox.id, [row.id for row in rows], [row.seq for row in rows])
+    rows = connection.execute(expired_query).all()
+    box.count -= delete_message_rows(connection, mailbox.id, [row.id for row in rows], [row.seq for row in rows])
     if box.count >= mailbox.max_messages:
         raise LimitReached(
             f"mailbox {mailbox.address} has {mailbox.max_messages} messages",
@@ -269,7 +275,7 @@ def _require_room(connection: Connection, box: _Box, at: datetime) -> None:
         )
 
 
-def _write(transaction: Transaction, boxes: dict[Name, _Box], writes: _Writes) -> None:
+def _flush_writes(transaction: Transaction, boxes: dict[MailboxKey, _LockedMailbox], writes: _PendingWrites) -> None:
     connection = transaction.connection
     if writes.rows:
         connection.execute(insert(messages), writes.rows)
@@ -284,7 +290,7 @@ def _write(transaction: Transaction, boxes: dict[Name, _Box], writes: _Writes) -
                 .where(mailboxes.c.id == name)
                 .values(last_seq=box.last_seq, messages=mailboxes.c.messages + added.get(name, 0))
             )
-        replace_keys(connection, name, box.newest)
+        delete_superseded_messages(connection, name, box.newest)
     for key in sorted(writes.keys, key=lambda each: (each["mailbox_id"], each["dedup_key"])):
         statement = transaction.upsert(message_keys).values(**key)
         connection.execute(

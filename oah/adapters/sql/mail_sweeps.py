@@ -14,12 +14,20 @@ from typing import Any
 
 from sqlalchemy import Table, and_, delete, select, tuple_, update
 
-from oah.adapters.sql.agent_mail import senders_of
-from oah.adapters.sql.agent_messages import number_for_agent
+from oah.adapters.sql.agent_mail import find_sender_sessions
+from oah.adapters.sql.agent_messages import activate_delayed_message
 from oah.adapters.sql.aggregate import Repository, Transaction
-from oah.adapters.sql.mail_groups import give_back
-from oah.adapters.sql.mail_room import count, erase
-from oah.adapters.sql.mail_rows import among, lives, lock_mailboxes, moment, remove, replace_keys, touch
+from oah.adapters.sql.mail_groups import release_group_lease
+from oah.adapters.sql.mail_room import adjust_mailbox_count, delete_mailbox_row
+from oah.adapters.sql.mail_rows import (
+    delete_message_rows,
+    delete_superseded_messages,
+    in_values,
+    is_unexpired,
+    lock_mailboxes,
+    mark_mailboxes_changed,
+    read_database_time,
+)
 from oah.adapters.sql.mail_tables import (
     group_cursors,
     group_leases,
@@ -29,19 +37,19 @@ from oah.adapters.sql.mail_tables import (
 )
 from oah.core.model.ids import MailboxId, MessageId, SessionId
 from oah.core.model.mailbox import Mailbox
-from oah.ports.mailboxes import Sent, Swept
+from oah.ports.mailboxes import MailboxSweepResult, SendReceipt
 
 # As the partial indexes have it.
 DELAYED = and_(messages.c.seq.is_(None), messages.c.settled_at.is_(None))
-MORTAL = and_(messages.c.expires_at.is_not(None), messages.c.settled_at.is_(None))
-OF_A_MAILBOX = 5_000
+HAS_EXPIRY = and_(messages.c.expires_at.is_not(None), messages.c.settled_at.is_(None))
+MAX_DELETES_PER_PASS = 5_000
 """Messages that are deleted in one transaction with the mailbox that they were in."""
-GROUP_LIFE = timedelta(days=7)
+GROUP_IDLE_TTL = timedelta(days=7)
 """A group that nobody has asked for so long is forgotten."""
 
 
 @dataclass(slots=True)
-class _Done:
+class _SweepTotals:
     """What a pass did so far."""
 
     mailboxes: int = 0
@@ -49,7 +57,7 @@ class _Done:
     due: int = 0
     freed: int = 0
     dead: int = 0
-    sent: list[Sent] = field(default_factory=list)
+    sent: list[SendReceipt] = field(default_factory=list)
     changed: dict[MailboxId, int] = field(default_factory=dict)
     gone: list[MailboxId] = field(default_factory=list)
 
@@ -57,168 +65,175 @@ class _Done:
 class MessageExpiryRepository(Repository):
     """See MailboxStore."""
 
-    def sweep_mail(self, *, limit: int = 500) -> Swept:
+    def sweep_mailboxes(self, *, limit: int = 500) -> MailboxSweepResult:
         """One window of each kind."""
-        done = _Done()
-        self._end_delays(done, limit)
-        self._expire_messages(done, limit)
-        self._end_leases(done, limit)
-        self._expire_mailboxes(done, limit)
-        self._forget(limit)
-        return Swept(
-            mailboxes=done.mailboxes,
-            messages=done.messages,
-            due=done.due,
-            freed=done.freed,
-            dead=done.dead,
-            sent=tuple(done.sent),
-            changed=tuple(done.changed.items()),
-            gone=tuple(done.gone),
+        totals = _SweepTotals()
+        self._activate_delayed(totals, limit)
+        self._expire_messages(totals, limit)
+        self._expire_leases(totals, limit)
+        self._expire_mailboxes(totals, limit)
+        self._prune_keys_and_groups(limit)
+        return MailboxSweepResult(
+            mailboxes=totals.mailboxes,
+            messages=totals.messages,
+            due=totals.due,
+            freed=totals.freed,
+            dead=totals.dead,
+            sent=tuple(totals.sent),
+            changed=tuple(totals.changed.items()),
+            gone=tuple(totals.gone),
         )
 
-    def ended_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
+    def find_mailboxes_with_expired_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
         """As many as a sweep would find."""
         if not mailboxes:
             return set()
         with self._database.read() as connection:
-            self._database.by_index(connection)
-            over = group_leases.c.until <= moment(connection)
-            theirs = among(connection, group_leases.c.mailbox_id.concat(""), mailboxes)
-            names = connection.execute(select(group_leases.c.mailbox_id).where(over, theirs)).scalars()
-            return {MailboxId(name) for name in names}
+            self._database.prefer_index_scans(connection)
+            is_expired = group_leases.c.until <= read_database_time(connection)
+            in_mailbox = in_values(connection, group_leases.c.mailbox_id.concat(""), mailboxes)
+            mailbox_ids = connection.execute(select(group_leases.c.mailbox_id).where(is_expired, in_mailbox)).scalars()
+            return {MailboxId(mailbox_id) for mailbox_id in mailbox_ids}
 
-    def _end_delays(self, done: _Done, limit: int) -> None:
-        rows = self._found(messages.c.due_at, DELAYED, limit, among_all=True)
+    def _activate_delayed(self, done: _SweepTotals, limit: int) -> None:
+        rows = self._find_due_messages(messages.c.due_at, DELAYED, limit, among_all=True)
         if not rows:
             return
         sessions = {SessionId(row.session_id) for row in rows if row.session_id is not None}
         if sessions:
             with self._database.read() as connection:
-                sessions |= senders_of(connection, sorted(sessions))
+                sessions |= find_sender_sessions(connection, sorted(sessions))
         with self._transaction(sessions) as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
+            self._database.prefer_index_scans(connection)
             boxes = lock_mailboxes(connection, {row.mailbox_id for row in rows})
-            at = moment(connection)
-            still = connection.execute(
+            at = read_database_time(connection)
+            still_due = connection.execute(
                 select(messages.c.id, messages.c.mailbox_id, messages.c.key, messages.c.expires_at)
                 .where(
-                    among(connection, messages.c.id, [row.id for row in rows]),
+                    in_values(connection, messages.c.id, [row.id for row in rows]),
                     messages.c.seq.is_(None),
                     messages.c.settled_at.is_(None),
                     messages.c.due_at <= at,
                 )
                 .order_by(messages.c.due_at, messages.c.id)
             ).all()
-            for name, box in sorted(boxes.items()):
-                theirs = [
-                    row for row in still if row.mailbox_id == name and (row.expires_at is None or row.expires_at > at)
+            for mailbox_id, box in sorted(boxes.items()):
+                in_mailbox = [
+                    row
+                    for row in still_due
+                    if row.mailbox_id == mailbox_id and (row.expires_at is None or row.expires_at > at)
                 ]
-                if theirs and lives(box, at):
-                    done.sent += _number(transaction, box, theirs)
-                    done.due += len(theirs)
-                    done.changed[box.id] = box.last_seq + len(theirs)
+                if in_mailbox and is_unexpired(box, at):
+                    done.sent += _assign_sequence_numbers(transaction, box, in_mailbox)
+                    done.due += len(in_mailbox)
+                    done.changed[box.id] = box.last_seq + len(in_mailbox)
 
-    def _expire_messages(self, done: _Done, limit: int) -> None:
-        rows = self._found(messages.c.expires_at, MORTAL, limit, among_all=False)
+    def _expire_messages(self, done: _SweepTotals, limit: int) -> None:
+        rows = self._find_due_messages(messages.c.expires_at, HAS_EXPIRY, limit, among_all=False)
         if not rows:
             return
         with self._transaction() as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
-            names = lock_mailboxes(connection, {row.mailbox_id for row in rows})
-            for name in sorted(names):
-                theirs = [row for row in rows if row.mailbox_id == name]
-                done.messages += remove(connection, name, [row.id for row in theirs], [row.seq for row in theirs])
+            self._database.prefer_index_scans(connection)
+            mailbox_ids = lock_mailboxes(connection, {row.mailbox_id for row in rows})
+            for mailbox_id in sorted(mailbox_ids):
+                in_mailbox = [row for row in rows if row.mailbox_id == mailbox_id]
+                done.messages += delete_message_rows(
+                    connection, mailbox_id, [row.id for row in in_mailbox], [row.seq for row in in_mailbox]
+                )
 
-    def _end_leases(self, done: _Done, limit: int) -> None:
+    def _expire_leases(self, done: _SweepTotals, limit: int) -> None:
         with self._database.read() as connection:
-            self._database.by_index(connection)
-            over = group_leases.c.until <= moment(connection)
-            found = select(group_leases.c.mailbox_id).where(over).order_by(group_leases.c.until).limit(limit)
-            names = set(connection.execute(found).scalars())
-        if not names:
+            self._database.prefer_index_scans(connection)
+            is_expired = group_leases.c.until <= read_database_time(connection)
+            found = select(group_leases.c.mailbox_id).where(is_expired).order_by(group_leases.c.until).limit(limit)
+            mailbox_ids = set(connection.execute(found).scalars())
+        if not mailbox_ids:
             return
         with self._transaction() as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
-            boxes = lock_mailboxes(connection, names)
-            over = and_(group_leases.c.until <= moment(connection), among(connection, group_leases.c.mailbox_id, boxes))
+            self._database.prefer_index_scans(connection)
+            boxes = lock_mailboxes(connection, mailbox_ids)
+            is_expired = and_(
+                group_leases.c.until <= read_database_time(connection),
+                in_values(connection, group_leases.c.mailbox_id, boxes),
+            )
             rows = connection.execute(
-                select(group_leases).where(over).order_by(group_leases.c.until).limit(limit)
+                select(group_leases).where(is_expired).order_by(group_leases.c.until).limit(limit)
             ).all()
             for row in rows:
-                done.dead += give_back(transaction, boxes[row.mailbox_id], row, until=None)
+                done.dead += release_group_lease(transaction, boxes[row.mailbox_id], row, until=None)
             done.freed += len(rows)
             touched = {row.mailbox_id for row in rows}
-            touch(connection, touched)
-            for name in touched:
-                done.changed.setdefault(MailboxId(name), 0)
+            mark_mailboxes_changed(connection, touched)
+            for mailbox_id in touched:
+                done.changed.setdefault(MailboxId(mailbox_id), 0)
 
-    def _expire_mailboxes(self, done: _Done, limit: int) -> None:
+    def _expire_mailboxes(self, done: _SweepTotals, limit: int) -> None:
         with self._database.read() as connection:
-            self._database.by_index(connection)
-            dead = select(mailboxes.c.id).where(mailboxes.c.expires_at <= moment(connection))
-            names = connection.execute(dead.order_by(mailboxes.c.expires_at).limit(limit)).scalars().all()
-        left = OF_A_MAILBOX
-        for name in names:
+            self._database.prefer_index_scans(connection)
+            dead = select(mailboxes.c.id).where(mailboxes.c.expires_at <= read_database_time(connection))
+            mailbox_ids = connection.execute(dead.order_by(mailboxes.c.expires_at).limit(limit)).scalars().all()
+        left = MAX_DELETES_PER_PASS
+        for mailbox_id in mailbox_ids:
             if left <= 0:
                 return
-            left -= self._empty(done, name, left)
+            left -= self._purge_expired_mailbox(done, mailbox_id, left)
 
-    def _empty(self, done: _Done, name: str, limit: int) -> int:
+    def _purge_expired_mailbox(self, done: _SweepTotals, name: str, limit: int) -> int:
         """Delete messages of a dead mailbox, and the mailbox with the last of them; how many went."""
         with self._transaction() as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
+            self._database.prefer_index_scans(connection)
             box = lock_mailboxes(connection, [name]).get(name)
-            if box is None or lives(box, moment(connection)):
+            if box is None or is_unexpired(box, read_database_time(connection)):
                 return 0
-            theirs = select(messages.c.id).where(messages.c.mailbox_id == name).limit(limit)
-            ids = connection.execute(theirs).scalars().all()
+            in_mailbox = select(messages.c.id).where(messages.c.mailbox_id == name).limit(limit)
+            ids = connection.execute(in_mailbox).scalars().all()
             if ids:
-                connection.execute(delete(messages).where(among(connection, messages.c.id, ids)))
+                connection.execute(delete(messages).where(in_values(connection, messages.c.id, ids)))
             done.messages += len(ids)
             if len(ids) < limit:
                 for table in (group_leases, group_cursors, message_keys):
                     connection.execute(delete(table).where(table.c.mailbox_id == name))
-                less = erase(connection, name)
+                uncounted = delete_mailbox_row(connection, name)
                 done.mailboxes += 1
                 done.gone.append(box.id)
-                if less:
-                    count(transaction, box.workspace_id, -less)
+                if uncounted:
+                    adjust_mailbox_count(transaction, box.workspace_id, -uncounted)
         return len(ids)
 
-    def _forget(self, limit: int) -> None:
+    def _prune_keys_and_groups(self, limit: int) -> None:
         """Dedup keys whose window is over, groups that nobody asks for."""
         self._drop_old(message_keys, "until", timedelta(0), limit)
-        self._drop_old(group_cursors, "seen_at", GROUP_LIFE, limit)
+        self._drop_old(group_cursors, "seen_at", GROUP_IDLE_TTL, limit)
 
     def _drop_old(self, table: Table, column: str, age: timedelta, limit: int) -> None:
         keys = list(table.primary_key.columns)
         with self._database.read() as connection:
-            self._database.by_index(connection)
-            old = table.c[column] <= moment(connection) - age
+            self._database.prefer_index_scans(connection)
+            old = table.c[column] <= read_database_time(connection) - age
             if connection.execute(select(*keys).where(old).limit(1)).first() is None:
                 return
         with self._transaction() as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
-            old = table.c[column] <= moment(connection) - age
+            self._database.prefer_index_scans(connection)
+            old = table.c[column] <= read_database_time(connection) - age
             free = select(*keys).where(old).order_by(table.c[column]).limit(limit).with_for_update(skip_locked=True)
             rows = [tuple(row) for row in connection.execute(free)]
             if rows:
                 connection.execute(delete(table).where(tuple_(*keys).in_(rows), old))
 
-    def _found(self, column: Any, condition: Any, limit: int, *, among_all: bool) -> Sequence[Any]:
+    def _find_due_messages(self, column: Any, condition: Any, limit: int, *, among_all: bool) -> Sequence[Any]:
         """Messages whose time has come; ``among_all`` False: but those for agents, which end with more than a row."""
         with self._database.read() as connection:
-            self._database.by_index(connection)
+            self._database.prefer_index_scans(connection)
             # No join: a planner might begin with the mailboxes.
             session = select(mailboxes.c.session_id).where(mailboxes.c.id == messages.c.mailbox_id).scalar_subquery()
             statement = (
                 select(messages.c.id, messages.c.mailbox_id, messages.c.seq, session.label("session_id"))
-                .where(column <= moment(connection), condition)
+                .where(column <= read_database_time(connection), condition)
                 .order_by(column)
                 .limit(limit)
             )
@@ -227,7 +242,7 @@ class MessageExpiryRepository(Repository):
             return connection.execute(statement).all()
 
 
-def _number(transaction: Transaction, box: Mailbox, rows: Sequence[Any]) -> list[Sent]:
+def _assign_sequence_numbers(transaction: Transaction, box: Mailbox, rows: Sequence[Any]) -> list[SendReceipt]:
     """Numbers in the order in which they were due; agents are told."""
     connection = transaction.connection
     seq, sent, newest = box.last_seq, [], {}
@@ -238,9 +253,9 @@ def _number(transaction: Transaction, box: Mailbox, rows: Sequence[Any]) -> list
             if row.key is not None:
                 newest[row.key] = seq
             continue
-        queued = number_for_agent(transaction, box.session_id, row.id, seq=seq)
+        queued = activate_delayed_message(transaction, box.session_id, row.id, seq=seq)
         sent.append(
-            Sent(
+            SendReceipt(
                 message_id=MessageId(row.id),
                 mailbox_id=box.id,
                 seq=seq,
@@ -251,5 +266,5 @@ def _number(transaction: Transaction, box: Mailbox, rows: Sequence[Any]) -> list
             )
         )
     connection.execute(update(mailboxes).where(mailboxes.c.id == box.id).values(last_seq=seq))
-    replace_keys(connection, box.id, newest)
+    delete_superseded_messages(connection, box.id, newest)
     return sent

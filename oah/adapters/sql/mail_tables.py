@@ -17,7 +17,7 @@ from sqlalchemy import (
     text,
 )
 
-from oah.adapters.sql.columns import Json, Moment
+from oah.adapters.sql.columns import Json, Timestamp
 from oah.adapters.sql.tables import metadata
 
 # One life of a mailbox. A row whose time has passed is as good as gone: the next create replaces it.
@@ -35,8 +35,8 @@ mailboxes = Table(
     Column("last_seq", BigInteger, nullable=False, server_default="0"),
     Column("messages", BigInteger, nullable=False, server_default="0"),
     Column("turn", BigInteger, nullable=False, server_default="0"),
-    Column("created_at", Moment, nullable=False),
-    Column("expires_at", Moment),
+    Column("created_at", Timestamp, nullable=False),
+    Column("expires_at", Timestamp),
     Column("counted", Boolean, nullable=False, server_default=text("false")),
     Index("ux_mailboxes_workspace_id_address", "workspace_id", "address", unique=True),
     Index("ix_mailboxes_expires_at", "expires_at"),
@@ -73,14 +73,14 @@ messages = Table(
     Column("sender", Text),
     Column("key", Text),
     Column("tags", Json, nullable=False, server_default="[]"),
-    Column("sent_at", Moment, nullable=False),
-    Column("due_at", Moment),
-    Column("expires_at", Moment),
-    Column("settled_at", Moment),
+    Column("sent_at", Timestamp, nullable=False),
+    Column("due_at", Timestamp),
+    Column("expires_at", Timestamp),
+    Column("settled_at", Timestamp),
 )
 LIVE = "seq IS NOT NULL AND settled_at IS NULL"
 DELAYED = "seq IS NULL AND settled_at IS NULL"
-MORTAL = "expires_at IS NOT NULL AND settled_at IS NULL"
+HAS_EXPIRY = "expires_at IS NOT NULL AND settled_at IS NULL"
 Index(
     "ux_messages_mailbox_id_priority_seq",
     messages.c.mailbox_id,
@@ -100,8 +100,8 @@ Index(
 Index(
     "ix_messages_expires_at",
     messages.c.expires_at,
-    postgresql_where=text(MORTAL),
-    sqlite_where=text(MORTAL),
+    postgresql_where=text(HAS_EXPIRY),
+    sqlite_where=text(HAS_EXPIRY),
 )
 Index(
     "ix_messages_mailbox_id_key",
@@ -119,7 +119,7 @@ message_keys = Table(
     Column("dedup_key", Text, nullable=False),
     Column("message_id", Text, nullable=False),
     Column("seq", BigInteger),
-    Column("until", Moment, nullable=False),
+    Column("until", Timestamp, nullable=False),
     PrimaryKeyConstraint("mailbox_id", "dedup_key"),
     Index("ix_message_keys_until", "until"),
 )
@@ -133,7 +133,7 @@ group_cursors = Table(
     Column("group_name", Text, nullable=False),
     Column("priority", SmallInteger, nullable=False),
     Column("seq", BigInteger, nullable=False),
-    Column("seen_at", Moment, nullable=False),
+    Column("seen_at", Timestamp, nullable=False),
     PrimaryKeyConstraint("mailbox_id", "group_name", "priority"),
     Index("ix_group_cursors_seen_at", "seen_at"),
 )
@@ -151,7 +151,7 @@ group_leases = Table(
     Column("holder", Text),
     Column("attempts", Integer, nullable=False),
     Column("most_attempts", Integer, nullable=False),
-    Column("until", Moment),
+    Column("until", Timestamp),
     PrimaryKeyConstraint("mailbox_id", "group_name", "priority", "seq"),
     Index("ix_group_leases_mailbox_id_seq", "mailbox_id", "seq"),
     Index("ux_group_leases_lease_id", "lease_id", unique=True),
@@ -177,10 +177,10 @@ agent_messages = Table(
     Column("run_id", Text),
     Column("attempt", Integer, nullable=False, server_default="0"),
     Column("callback", Text),
-    Column("created_at", Moment, nullable=False),
-    Column("delivered_at", Moment),
-    Column("expires_at", Moment),
-    Column("ended_at", Moment),
+    Column("created_at", Timestamp, nullable=False),
+    Column("delivered_at", Timestamp),
+    Column("expires_at", Timestamp),
+    Column("ended_at", Timestamp),
     Column("reason", Text),
 )
 UNSETTLED = "state IN ('queued', 'delivered')"

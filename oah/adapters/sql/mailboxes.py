@@ -8,73 +8,86 @@ from datetime import timedelta
 from sqlalchemy import Connection, exists, func, select, update
 
 from oah.adapters.sql.aggregate import Repository
-from oah.adapters.sql.columns import MICROSECOND, later, now
-from oah.adapters.sql.mail_heads import heads_since
-from oah.adapters.sql.mail_room import admit, count, uncount
-from oah.adapters.sql.mail_rows import ALIVE, MAILBOX, TOMB, expired, lives, mailbox_of, missing, moment
+from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
+from oah.adapters.sql.mail_heads import find_changed_heads
+from oah.adapters.sql.mail_room import adjust_mailbox_count, reserve_mailbox_quota, uncount_mailbox
+from oah.adapters.sql.mail_rows import (
+    MAILBOX_COLUMNS,
+    MAILBOX_UNEXPIRED,
+    TOMBSTONE_SEPARATOR,
+    is_unexpired,
+    mailbox_expired_error,
+    mailbox_from_row,
+    mailbox_not_found_error,
+    read_database_time,
+)
 from oah.adapters.sql.mail_tables import mailboxes
-from oah.adapters.sql.pages import LONGEST
+from oah.adapters.sql.pages import MAX_PAGE_SIZE
 from oah.adapters.sql.tables import workspaces
-from oah.adapters.sql.text import require_sound
+from oah.adapters.sql.text import require_storable
 from oah.core.model.ids import MailboxId, WorkspaceId
 from oah.core.model.mailbox import Mailbox
 from oah.errors import Broken, Conflict, InvalidRequest, NotFound
-from oah.ports.mailboxes import Created, Head, MailFigures, NewMailbox
+from oah.ports.mailboxes import CreateMailboxResult, MailboxHead, MailboxStats, NewMailbox
 from oah.ports.rows import Page
 
-TRIES = 5
+MAX_CREATE_ATTEMPTS = 5
 """Of a create against others that delete the same name."""
 
 
 class MailboxRepository(Repository):
     """The aggregate of mailboxes."""
 
-    def create_mailbox(self, new: NewMailbox, *, most: int | None = None) -> Created:
+    def create_mailbox(self, new: NewMailbox, *, most: int | None = None) -> CreateMailboxResult:
         """Whoever inserts the row made it; the others read it."""
-        require_sound(address=new.address, description=new.description)
+        require_storable(address=new.address, description=new.description)
         with self._transaction() as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
+            self._database.prefer_index_scans(connection)
             change = 1
-            for _ in range(TRIES):
+            for _ in range(MAX_CREATE_ATTEMPTS):
                 found = connection.execute(
-                    select(*MAILBOX).where(*_named(new.workspace_id, new.address)).with_for_update(key_share=True)
+                    select(*MAILBOX_COLUMNS)
+                    .where(*_match_address(new.workspace_id, new.address))
+                    .with_for_update(key_share=True)
                 ).first()
                 if found is not None:
-                    there = mailbox_of(found)
-                    if lives(there, moment(connection)):
-                        return Created(there, new=False)
-                    change -= _entomb(connection, there)
+                    existing = mailbox_from_row(found)
+                    if is_unexpired(existing, read_database_time(connection)):
+                        return CreateMailboxResult(existing, new=False)
+                    change -= _tombstone(connection, existing)
                 _require_workspace(connection, new.workspace_id)
-                transaction.insert_or_ignore(mailboxes, **_row(new))
-                made = connection.execute(select(*MAILBOX).where(mailboxes.c.id == new.id)).first()
-                if made is not None:
-                    admit(transaction, new.workspace_id, change, most)
-                    return Created(mailbox_of(made), new=True)
+                transaction.insert_or_ignore(mailboxes, **_build_mailbox_row(new))
+                inserted = connection.execute(select(*MAILBOX_COLUMNS).where(mailboxes.c.id == new.id)).first()
+                if inserted is not None:
+                    reserve_mailbox_quota(transaction, new.workspace_id, change, most)
+                    return CreateMailboxResult(mailbox_from_row(inserted), new=True)
         raise Broken(f"mailbox {new.address} is made and deleted all the time")
 
-    def mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
+    def get_mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
         """By its name."""
         if "\0" in address:
-            raise missing(address)
+            raise mailbox_not_found_error(address)
         with self._database.read() as connection:
             row = connection.execute(
-                select(*MAILBOX, ALIVE.label("alive")).where(*_named(workspace_id, address))
+                select(*MAILBOX_COLUMNS, MAILBOX_UNEXPIRED.label("alive")).where(*_match_address(workspace_id, address))
             ).first()
         if row is None:
-            raise missing(address)
+            raise mailbox_not_found_error(address)
         if not row.alive:
-            raise expired(address)
-        return mailbox_of(row)
+            raise mailbox_expired_error(address)
+        return mailbox_from_row(row)
 
-    def mailboxes(
+    def list_mailboxes(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100, public: bool = True
     ) -> Page[Mailbox]:
         """In the order of the unique index; the cursor is the last address (of all workspaces: with the workspace)."""
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
-        limit = min(limit, LONGEST)
-        statement = select(*MAILBOX).where(ALIVE).order_by(mailboxes.c.workspace_id, mailboxes.c.address)
+        limit = min(limit, MAX_PAGE_SIZE)
+        statement = (
+            select(*MAILBOX_COLUMNS).where(MAILBOX_UNEXPIRED).order_by(mailboxes.c.workspace_id, mailboxes.c.address)
+        )
         if workspace_id is not None:
             statement = statement.where(mailboxes.c.workspace_id == workspace_id)
         if public:
@@ -88,7 +101,7 @@ class MailboxRepository(Repository):
                 | ((mailboxes.c.workspace_id == workspace) & (mailboxes.c.address > address))
             )
         with self._database.read() as connection:
-            items = [mailbox_of(row) for row in connection.execute(statement.limit(limit + 1))]
+            items = [mailbox_from_row(row) for row in connection.execute(statement.limit(limit + 1))]
         more = len(items) > limit
         items = items[:limit]
         return Page(tuple(items), f"{items[-1].workspace_id}/{items[-1].address}" if more else None)
@@ -99,36 +112,36 @@ class MailboxRepository(Repository):
             return False
         with self._transaction() as transaction:
             connection = transaction.connection
-            self._database.by_index(connection)
+            self._database.prefer_index_scans(connection)
             row = connection.execute(
-                select(*MAILBOX).where(*_named(workspace_id, address)).with_for_update(key_share=True)
+                select(*MAILBOX_COLUMNS).where(*_match_address(workspace_id, address)).with_for_update(key_share=True)
             ).first()
-            if row is None or not lives(mailbox_of(row), moment(connection)):
+            if row is None or not is_unexpired(mailbox_from_row(row), read_database_time(connection)):
                 return False
             if row.session_id is not None:
                 raise Conflict(f"{address} is the mailbox of a session: it goes with it", code="session_mailbox")
-            count(transaction, workspace_id, -_entomb(connection, mailbox_of(row)))
+            adjust_mailbox_count(transaction, workspace_id, -_tombstone(connection, mailbox_from_row(row)))
         return True
 
-    def heads(self, known: Mapping[MailboxId, Head | None]) -> Mapping[MailboxId, Head]:
+    def get_changed_heads(self, known: Mapping[MailboxId, MailboxHead | None]) -> Mapping[MailboxId, MailboxHead]:
         """In one statement."""
         with self._database.read() as connection:
-            self._database.by_index(connection)
-            return heads_since(connection, known)
+            self._database.prefer_index_scans(connection)
+            return find_changed_heads(connection, known)
 
-    def mail_figures(self) -> MailFigures:
+    def mailbox_stats(self) -> MailboxStats:
         """Of the rows of mailboxes alone."""
-        counted = select(func.count(), func.coalesce(func.sum(mailboxes.c.messages), 0)).where(ALIVE)
+        counted = select(func.count(), func.coalesce(func.sum(mailboxes.c.messages), 0)).where(MAILBOX_UNEXPIRED)
         with self._database.read() as connection:
             row = connection.execute(counted).one()
-        return MailFigures(int(row[0]), int(row[1]))
+        return MailboxStats(int(row[0]), int(row[1]))
 
 
-def _named(workspace_id: WorkspaceId, address: str):  # type: ignore[no-untyped-def]
+def _match_address(workspace_id: WorkspaceId, address: str):  # type: ignore[no-untyped-def]
     return mailboxes.c.workspace_id == workspace_id, mailboxes.c.address == address
 
 
-def _row(new: NewMailbox) -> dict[str, object]:
+def _build_mailbox_row(new: NewMailbox) -> dict[str, object]:
     ttl = new.ttl
     return {
         "id": new.id,
@@ -140,7 +153,7 @@ def _row(new: NewMailbox) -> dict[str, object]:
         "ttl_ms": None if ttl is None else ttl // timedelta(milliseconds=1),
         "max_messages": new.max_messages,
         "created_at": now(),
-        "expires_at": None if ttl is None else later(ttl // MICROSECOND),
+        "expires_at": None if ttl is None else now_plus_us(ttl // MICROSECOND),
         "counted": new.session_id is None,
     }
 
@@ -150,11 +163,13 @@ def _require_workspace(connection: Connection, workspace_id: WorkspaceId) -> Non
         raise NotFound(f"no workspace {workspace_id}")
 
 
-def _entomb(connection: Connection, mailbox: Mailbox) -> int:
+def _tombstone(connection: Connection, mailbox: Mailbox) -> int:
     """A locked one is dead from now on, under a name that nobody can ask for; how many less are counted."""
     connection.execute(
         update(mailboxes)
         .where(mailboxes.c.id == mailbox.id)
-        .values(address=f"{mailbox.address}{TOMB}{mailbox.id}", expires_at=moment(connection))
+        .values(
+            address=f"{mailbox.address}{TOMBSTONE_SEPARATOR}{mailbox.id}", expires_at=read_database_time(connection)
+        )
     )
-    return uncount(connection, mailbox.id)
+    return uncount_mailbox(connection, mailbox.id)

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from sqlalchemy import Connection
 
-from oah.adapters.sql.database import Database, Marked
+from oah.adapters.sql.database import Database, MarkedOwners
 from oah.adapters.sql.statements import Statements
 from oah.errors import Broken, InDoubt, Unavailable
 from oah.ports.telemetry import Telemetry
@@ -18,7 +18,7 @@ from oah.ports.telemetry import Telemetry
 T = TypeVar("T")
 
 
-class MeasuredDatabase(Database):
+class InstrumentedDatabase(Database):
     """Passes everything on. Errors of callers inside a transaction (a conflict, bad input) are not the database's."""
 
     def __init__(self, database: Database, telemetry: Telemetry) -> None:
@@ -42,22 +42,22 @@ class MeasuredDatabase(Database):
         """As they are: their transaction is timed."""
         return self._database.statements(connection)
 
-    def by_index(self, connection: Connection) -> None:
+    def prefer_index_scans(self, connection: Connection) -> None:
         """Within a transaction that is timed."""
-        self._database.by_index(connection)
+        self._database.prefer_index_scans(connection)
 
-    def mark(self, worker: str, table: Sequence[tuple[str, str]], *, timeout: timedelta) -> Marked:
+    def mark(self, worker: str, table: Sequence[tuple[str, str]], *, timeout: timedelta) -> MarkedOwners:
         """Timed as `mark`."""
         with self._measure("mark"):
             return self._database.mark(worker, table, timeout=timeout)
 
-    def migrating(self) -> AbstractContextManager[Connection]:
+    def migration_transaction(self) -> AbstractContextManager[Connection]:
         """As it is: it happens once."""
-        return self._database.migrating()
+        return self._database.migration_transaction()
 
-    def facts(self) -> dict[str, str]:
+    def describe(self) -> dict[str, str]:
         """As they are."""
-        return self._database.facts()
+        return self._database.describe()
 
     def close(self) -> None:
         """Close every connection."""
@@ -65,12 +65,12 @@ class MeasuredDatabase(Database):
 
     @contextmanager
     def _timed(self, work: str, transaction: AbstractContextManager[T]) -> Iterator[T]:
-        with self._measure(work), transaction as inside:
-            yield inside
+        with self._measure(work), transaction as handle:
+            yield handle
 
     @contextmanager
     def _measure(self, work: str) -> Iterator[None]:
-        begun = time.monotonic()
+        started_at = time.monotonic()
         try:
             yield
         except InDoubt:
@@ -83,4 +83,4 @@ class MeasuredDatabase(Database):
             self._telemetry.count("oah_sql_errors_total", kind="broken")
             raise
         finally:
-            self._telemetry.observe("oah_sql_seconds", time.monotonic() - begun, work=work)
+            self._telemetry.observe("oah_sql_seconds", time.monotonic() - started_at, work=work)

@@ -17,19 +17,19 @@ if TYPE_CHECKING:
     from alembic.config import Config
 
 MIGRATIONS = Path(__file__).with_name("migrations")
-_VERSIONS = "alembic_version"
+_VERSION_TABLE = "alembic_version"
 
 
 def migrate(database: Database) -> None:
     """To the newest version; nothing where it is there. Raises Broken when the schema is of a newer release."""
-    with database.migrating() as connection:
-        if not refuse_newer(connection):
+    with database.migration_transaction() as connection:
+        if not check_schema_current(connection):
             _upgrade(connection)
 
 
-def refuse_newer(connection: Connection) -> bool:
+def check_schema_current(connection: Connection) -> bool:
     """Whether the schema is the newest. Raises Broken when it is none that this release knows."""
-    current, known = _current(connection), revisions()
+    current, known = _read_current_revision(connection), list_revisions()
     if current is not None and current not in known:
         raise Broken(
             f"the database has schema {current}, which this release does not know",
@@ -39,21 +39,21 @@ def refuse_newer(connection: Connection) -> bool:
     return current == known[-1]
 
 
-def schema(connection: Connection) -> dict[str, str]:
+def read_schema_versions(connection: Connection) -> dict[str, str]:
     """``schema``: what the database has (absent when nothing); ``schema_wanted``: this release's."""
-    current = _current(connection)
-    return {"schema_wanted": revisions()[-1]} | ({} if current is None else {"schema": current})
+    current = _read_current_revision(connection)
+    return {"schema_wanted": list_revisions()[-1]} | ({} if current is None else {"schema": current})
 
 
-def revisions() -> tuple[str, ...]:
+def list_revisions() -> tuple[str, ...]:
     """What this release knows, the oldest first: the file of 0001 is called v0001_what_it_does.py."""
     return tuple(sorted(path.stem[1:].partition("_")[0] for path in (MIGRATIONS / "versions").glob("v*.py")))
 
 
-def _current(connection: Connection) -> str | None:
-    if not inspect(connection).has_table(_VERSIONS):
+def _read_current_revision(connection: Connection) -> str | None:
+    if not inspect(connection).has_table(_VERSION_TABLE):
         return None
-    found = connection.execute(text(f"SELECT version_num FROM {_VERSIONS}")).scalar()
+    found = connection.execute(text(f"SELECT version_num FROM {_VERSION_TABLE}")).scalar()
     return None if found is None else str(found)
 
 

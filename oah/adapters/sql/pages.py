@@ -16,16 +16,16 @@ from oah.ports.store import Page
 
 T = TypeVar("T")
 
-LONGEST = 1_000
+MAX_PAGE_SIZE = 1_000
 """The longest page anybody gets."""
 
 
-def cursor_of(created_at: datetime, row_id: str) -> str:
+def encode_cursor(created_at: datetime, row_id: str) -> str:
     """An opaque cursor that stands behind the row."""
     return base64.urlsafe_b64encode(f"{to_us(created_at)}|{row_id}".encode()).decode().rstrip("=")
 
 
-def behind(table: Table, cursor: str, *, by: str = "created_at") -> ColumnElement[bool]:
+def after_cursor(table: Table, cursor: str, *, by: str = "created_at") -> ColumnElement[bool]:
     """The condition for rows behind the cursor; ``by``: the column of their order. Raises InvalidRequest."""
     try:
         text = base64.urlsafe_b64decode(cursor + "=" * (-len(cursor) % 4)).decode()
@@ -37,12 +37,12 @@ def behind(table: Table, cursor: str, *, by: str = "created_at") -> ColumnElemen
     return or_(created < created_at, and_(created == created_at, table.c.id < row_id))
 
 
-def paged(
+def fetch_page(
     connection: Connection,
     statement: Select[Any],
     table: Table,
-    make: Callable[[Any], T],
-    stamp: Callable[[T], tuple[datetime, str]],
+    from_row: Callable[[Any], T],
+    sort_key: Callable[[T], tuple[datetime, str]],
     *,
     cursor: str | None,
     limit: int,
@@ -51,9 +51,9 @@ def paged(
     """A page of the statement, newest first; ``by``: the moment that says so."""
     if limit < 1:
         raise InvalidRequest("limit must be at least 1")
-    limit = min(limit, LONGEST)
+    limit = min(limit, MAX_PAGE_SIZE)
     if cursor is not None:
-        statement = statement.where(behind(table, cursor, by=by))
+        statement = statement.where(after_cursor(table, cursor, by=by))
     rows = connection.execute(statement.order_by(table.c[by].desc(), table.c.id.desc()).limit(limit + 1)).all()
-    items: Sequence[T] = [make(row) for row in rows[:limit]]
-    return Page(tuple(items), cursor_of(*stamp(items[-1])) if len(rows) > limit else None)
+    items: Sequence[T] = [from_row(row) for row in rows[:limit]]
+    return Page(tuple(items), encode_cursor(*sort_key(items[-1])) if len(rows) > limit else None)

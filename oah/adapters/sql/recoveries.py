@@ -13,55 +13,55 @@ from typing import Any
 from sqlalchemy import delete, exists, insert, select, update
 from sqlalchemy.exc import IntegrityError
 
-from oah.adapters.sql.aggregate import Repository, Transaction, after, picked
+from oah.adapters.sql.aggregate import Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.columns import now
-from oah.adapters.sql.faults import translate
-from oah.adapters.sql.letters import bury
-from oah.adapters.sql.owners import ACTIVE, asked_for, seen_at_of
-from oah.adapters.sql.rows import RUN_COLUMNS, run_of
-from oah.adapters.sql.statements import Look
-from oah.adapters.sql.tables import LOST, dispatch_epochs, run_attempts, runs, session_owners, workers
+from oah.adapters.sql.faults import translate_sql_error
+from oah.adapters.sql.letters import dead_letter_run
+from oah.adapters.sql.owners import ACTIVE, is_cancellation, parse_seen_at
+from oah.adapters.sql.rows import RUN_COLUMNS, run_from_row
+from oah.adapters.sql.statements import SessionQueueState
+from oah.adapters.sql.tables import WORKER_LOST, dispatch_epochs, run_attempts, runs, session_owners, workers
 from oah.core.model.event import EventType
 from oah.core.model.ids import EpochId, WorkerId
 from oah.core.model.run import RecoveryState, Run, RunStatus
 from oah.errors import RequestError
-from oah.ports.store import AfterRun, RecoveryAction, RecoveryWrite
+from oah.ports.store import RecoveryAction, RecoveryWrite, RunTransitionResult
 
 log = logging.getLogger(__name__)
-HISTORY = 10
+MAX_HISTORY_ENTRIES = 10
 """Recoveries that a run's record tells one by one; the counts tell of all."""
-GONE = Look(waiting=None, held=False, holds={}, now_us=0, number=0)
+MISSING_SESSION_STATE = SessionQueueState(waiting=None, held=False, holds={}, now_us=0, number=0)
 
 
 class RecoveryRepository(Repository):
     """What the leader and a starting worker write."""
 
-    def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[AfterRun]:
+    def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult]:
         """Each in a savepoint: one that lost its race, or fails, leaves the others alone."""
         if not writes:
             return []
         with self._transaction(write.owner.session_id for write in writes) as transaction:
-            return [self._recovered(transaction, write) for write in writes]
+            return [self._recover_session(transaction, write) for write in writes]
 
-    def _recovered(self, transaction: Transaction, write: RecoveryWrite) -> AfterRun:
+    def _recover_session(self, transaction: Transaction, write: RecoveryWrite) -> RunTransitionResult:
         session_id = write.owner.session_id
         if session_id not in transaction.sessions:
-            return after(GONE, applied=False)
+            return build_write_result(MISSING_SESSION_STATE, applied=False)
         savepoint = transaction.savepoint()
         try:
-            done = _apply(transaction, write)
+            result = _apply(transaction, write)
         except BaseException as error:
             savepoint.rollback()
-            if not isinstance(translate(error), RequestError):
+            if not isinstance(translate_sql_error(error), RequestError):
                 raise
             log.error("session %s cannot be recovered: %s", session_id, error)
-            return after(transaction.look(session_id), applied=False)
-        if done is None:
+            return build_write_result(transaction.read_queue_state(session_id), applied=False)
+        if result is None:
             savepoint.rollback()
-            return after(transaction.look(session_id), applied=False)
+            return build_write_result(transaction.read_queue_state(session_id), applied=False)
         savepoint.commit()
-        status, number = done
-        return after(transaction.look(session_id), applied=True, status=status, number=number)
+        status, number = result
+        return build_write_result(transaction.read_queue_state(session_id), applied=True, status=status, number=number)
 
     def current_epoch(self) -> EpochId | None:
         """The newest one."""
@@ -85,7 +85,7 @@ class RecoveryRepository(Repository):
                 return False
             return True
 
-    def knows_epoch(self, epoch: EpochId) -> bool:
+    def has_epoch(self, epoch: EpochId) -> bool:
         """Whether it was ever minted here."""
         with self._database.read() as connection:
             return bool(connection.execute(select(exists().where(dispatch_epochs.c.id == epoch))).scalar())
@@ -99,35 +99,35 @@ class RecoveryRepository(Repository):
 def _apply(transaction: Transaction, write: RecoveryWrite) -> tuple[RunStatus | None, int] | None:
     """The status after and the last event's number; None: the compare-and-set lost."""
     owner = write.owner
-    gone = transaction.connection.execute(
+    deleted = transaction.connection.execute(
         delete(session_owners).where(
             session_owners.c.session_id == owner.session_id,
             session_owners.c.claim_token == owner.token,
             session_owners.c.worker_id == owner.worker_id,
-            session_owners.c.seen_at == seen_at_of(owner.seen_at),
+            session_owners.c.seen_at == parse_seen_at(owner.seen_at),
         )
     )
-    if not gone.rowcount:
+    if not deleted.rowcount:
         return None
-    run = _active_run(transaction, write)
+    run = _find_active_run(transaction, write)
     expected = (owner.run_id, owner.run_status, owner.attempt, owner.token) if owner.run_id else None
     if expected != (run and (run.id, run.status, run.attempt, run.claim_token)):
         return None
     if run is None:
         transaction.close_if_empty(owner.session_id)
         return None, 0
-    wanted = run.cancel_requested_at is not None and asked_for(run.stop_reason)
-    action = RecoveryAction.CANCEL if wanted else write.action
+    cancel_requested = run.cancel_requested_at is not None and is_cancellation(run.stop_reason)
+    action = RecoveryAction.CANCEL if cancel_requested else write.action
     if action is RecoveryAction.DROP_OWNER:
         return None  # the row of a run that is active cannot go without a word about the run
     transaction.connection.execute(
         update(run_attempts)
         .where(run_attempts.c.run_id == run.id, run_attempts.c.attempt == run.attempt)
-        .values(ended_at=now(), outcome=LOST)
+        .values(ended_at=now(), outcome=WORKER_LOST)
     )
-    change = _change(run, write, action, transaction.stamp())
+    change = _build_run_changes(run, write, action, transaction.now_iso())
     transaction.connection.execute(update(runs).where(runs.c.id == run.id).values(**change))
-    number = _tell(transaction, run, write, action, change.get("recovery") or {})
+    number = _append_recovery_events(transaction, run, write, action, change.get("recovery") or {})
     transaction.close_if_empty(owner.session_id)
     return _STATUS[action], number
 
@@ -145,15 +145,15 @@ _STATE = {
 }
 
 
-def _active_run(transaction: Transaction, write: RecoveryWrite) -> Run | None:
-    statement = select(*picked(runs, RUN_COLUMNS)).where(
+def _find_active_run(transaction: Transaction, write: RecoveryWrite) -> Run | None:
+    statement = select(*pick_columns(runs, RUN_COLUMNS)).where(
         runs.c.session_id == write.owner.session_id, runs.c.status.in_(ACTIVE)
     )
     row = transaction.connection.execute(statement).first()
-    return None if row is None else run_of(row)
+    return None if row is None else run_from_row(row)
 
 
-def _change(run: Run, write: RecoveryWrite, action: RecoveryAction, stamp: str) -> dict[str, Any]:
+def _build_run_changes(run: Run, write: RecoveryWrite, action: RecoveryAction, timestamp: str) -> dict[str, Any]:
     change: dict[str, Any] = {"status": _STATUS[action], "worker_id": None, "claim_token": None}
     if action is RecoveryAction.CANCEL:
         return {**change, "ended_at": now()}
@@ -161,7 +161,7 @@ def _change(run: Run, write: RecoveryWrite, action: RecoveryAction, stamp: str) 
     change.update(
         recovery_attempts=attempts,
         recovery_state=_STATE[action],
-        recovery=_record(run, write, action, stamp),
+        recovery=_build_recovery_record(run, write, action, timestamp),
     )
     if action is RecoveryAction.REQUEUE:
         cleared = (
@@ -176,22 +176,22 @@ def _change(run: Run, write: RecoveryWrite, action: RecoveryAction, stamp: str) 
         change.update(dict.fromkeys(cleared))
         return {**change, "queued_reason": "recovered", "queued_at": now(), "dispatched_epoch": ""}
     message = f"its worker {write.owner.worker_id} was lost ({write.reason})"
-    return {**change, "ended_at": now(), "error_code": LOST, "error_message": message}
+    return {**change, "ended_at": now(), "error_code": WORKER_LOST, "error_message": message}
 
 
-def _record(run: Run, write: RecoveryWrite, action: RecoveryAction, stamp: str) -> dict[str, Any]:
+def _build_recovery_record(run: Run, write: RecoveryWrite, action: RecoveryAction, timestamp: str) -> dict[str, Any]:
     """What is told of the run's recoveries: the last one, the counts, and the last few one by one."""
     before = run.recovery or {}
-    told = {
+    history_entry = {
         "attempt": run.attempt,
         "worker": write.owner.worker_id,
-        "at": stamp,
+        "at": timestamp,
         "decision": _STATE[action].value,
         "reason": write.reason,
     }
     return {
         "manual_requeue_count": 0,
-        "first_recovered_at": stamp,
+        "first_recovered_at": timestamp,
         **before,
         "state": _STATE[action].value,
         "strategy": write.strategy,
@@ -200,12 +200,12 @@ def _record(run: Run, write: RecoveryWrite, action: RecoveryAction, stamp: str) 
         "policy_from": dict(write.policy_from),
         "reason": write.reason,
         "last_recovered_by": write.by,
-        "last_recovered_at": stamp,
-        "history": [*(before.get("history") or ()), told][-HISTORY:],
+        "last_recovered_at": timestamp,
+        "history": [*(before.get("history") or ()), history_entry][-MAX_HISTORY_ENTRIES:],
     }
 
 
-def _tell(
+def _append_recovery_events(
     transaction: Transaction, run: Run, write: RecoveryWrite, action: RecoveryAction, record: Mapping[str, Any]
 ) -> int:
     """Events and steps, and the dead letter; the number of the last event."""
@@ -218,7 +218,7 @@ def _tell(
     if action is RecoveryAction.CANCEL:
         by, why = run.cancel_requested_by or write.by, run.stop_reason or write.reason
         return event(EventType.RUN_CANCELLED, {"by": by, "reason": why})
-    facts = {
+    event_data = {
         "strategy": write.strategy,
         "attempts": run.recovery_attempts + 1,
         "max_attempts": write.max_attempts,
@@ -226,11 +226,11 @@ def _tell(
         "by": write.by,
     }
     if action is RecoveryAction.REQUEUE:
-        event(EventType.RUN_RECOVERED, facts)
-        transaction.count_queued(run.session_id, run.workspace_id, 1)
-        transaction.append_step(run.id, run.attempt, "system", "run.requeued", {"reason": write.reason, **facts})
+        event(EventType.RUN_RECOVERED, event_data)
+        transaction.adjust_queued_count(run.session_id, run.workspace_id, 1)
+        transaction.append_step(run.id, run.attempt, "system", "run.requeued", {"reason": write.reason, **event_data})
         return event(EventType.RUN_QUEUED, {"position": run.position, "recovered": True})
     if action is RecoveryAction.QUARANTINE:
-        event(EventType.RUN_QUARANTINED, facts)
-        bury(transaction, run, code=LOST, reason=write.reason, recovery=record)
-    return event(EventType.RUN_FAILED, {"error": {"code": LOST, "message": "its worker was lost"}, **facts})
+        event(EventType.RUN_QUARANTINED, event_data)
+        dead_letter_run(transaction, run, code=WORKER_LOST, reason=write.reason, recovery=record)
+    return event(EventType.RUN_FAILED, {"error": {"code": WORKER_LOST, "message": "its worker was lost"}, **event_data})

@@ -17,9 +17,9 @@ from sqlalchemy import delete, select, update
 
 from oah.adapters.sql.aggregate import Transaction
 from oah.adapters.sql.columns import MICROSECOND, age_us, from_us, now
-from oah.adapters.sql.rows import session_of
+from oah.adapters.sql.rows import session_from_row
 from oah.adapters.sql.statements import SettleRow
-from oah.adapters.sql.tables import LIMITS_OF_ONE_ATTEMPT, run_attempts, runs, session_owners, sessions
+from oah.adapters.sql.tables import ATTEMPT_TIMEOUT_REASONS, run_attempts, runs, session_owners, sessions
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import OrderMode, ReadyClass, StartReason
@@ -28,32 +28,32 @@ from oah.ports.rows import DeferredRun, RetryPlan
 
 
 @dataclass(frozen=True, slots=True)
-class Retried:
+class QueuedRetry:
     """What was written: the number of the last event, and what the broker has to hear of a run that is deferred."""
 
     number: int
     due: DeferredRun | None
 
 
-def retry(transaction: Transaction, row: SettleRow, plan: RetryPlan) -> Retried | None:
+def queue_retry(transaction: Transaction, row: SettleRow, plan: RetryPlan) -> QueuedRetry | None:
     """Queue the run again instead of ending it; None: refused, nothing was changed."""
-    run = _fenced(transaction, row)
-    if run is None or not _wanted(run, plan):
+    run = _find_fenced_run(transaction, row)
+    if run is None or not _can_retry(run, plan):
         return None
     session_id = SessionId(row.session_id)
-    look = transaction.look(session_id)
-    due_us = look.now_us + plan.delay // MICROSECOND
+    queue_state = transaction.read_queue_state(session_id)
+    due_us = queue_state.now_us + plan.delay // MICROSECOND
     strict = run.order_mode == OrderMode.STRICT
-    _queue(transaction, row, plan, due_us, deferred=not strict)
+    _requeue_run(transaction, row, plan, due_us, deferred=not strict)
     _end_attempt(transaction, row)
-    transaction.count_queued(session_id, WorkspaceId(run.workspace_id), 1)
+    transaction.adjust_queued_count(session_id, WorkspaceId(run.workspace_id), 1)
     if strict:
-        transaction.hot.hold(session_id, {**look.holds, HoldReason.BACKOFF.value: due_us})
-    number = _tell(transaction, row, plan, run)
-    return Retried(number, None if strict else deferred_run(transaction, row.session_id, row.run_id))
+        transaction.hot.set_holds(session_id, {**queue_state.holds, HoldReason.BACKOFF.value: due_us})
+    number = _append_retry_events(transaction, row, plan, run)
+    return QueuedRetry(number, None if strict else find_deferred_run(transaction, row.session_id, row.run_id))
 
 
-def deferred_run(transaction: Transaction, session_id: str, run_id: str) -> DeferredRun | None:
+def find_deferred_run(transaction: Transaction, session_id: str, run_id: str) -> DeferredRun | None:
     """What the broker is told of a run that is not due yet; None: it is not deferred."""
     columns = (runs.c.workspace_id, runs.c["class"].label("run_class"), age_us(runs.c.due_at).label("age"))
     statement = select(*columns).where(runs.c.id == run_id, runs.c.status == "queued", runs.c.deferred)
@@ -63,14 +63,14 @@ def deferred_run(transaction: Transaction, session_id: str, run_id: str) -> Defe
     return DeferredRun(
         hear_session=SessionId(session_id),
         run_id=RunId(run_id),
-        lane=session_of(transaction.sessions[session_id]).lane,
+        lane=session_from_row(transaction.sessions[session_id]).lane,
         workspace_id=WorkspaceId(row.workspace_id),
         ready_class=ReadyClass(row.run_class),
         due_in=timedelta(microseconds=max(0, -(row.age or 0))),
     )
 
 
-def _fenced(transaction: Transaction, row: SettleRow) -> Any:
+def _find_fenced_run(transaction: Transaction, row: SettleRow) -> Any:
     columns: Sequence[Any] = (
         runs.c.workspace_id,
         runs.c.position,
@@ -90,15 +90,15 @@ def _fenced(transaction: Transaction, row: SettleRow) -> Any:
     return transaction.connection.execute(select(*columns).where(*fence)).first()
 
 
-def _wanted(run: Any, plan: RetryPlan) -> bool:
-    if run.cancel_requested_at is not None and run.stop_reason not in LIMITS_OF_ONE_ATTEMPT:
+def _can_retry(run: Any, plan: RetryPlan) -> bool:
+    if run.cancel_requested_at is not None and run.stop_reason not in ATTEMPT_TIMEOUT_REASONS:
         return False
     if run.failed_attempts >= plan.max_retries:
         return False
     return run.deadline_age is None or -run.deadline_age > plan.delay // MICROSECOND
 
 
-def _queue(transaction: Transaction, row: SettleRow, plan: RetryPlan, due_us: int, *, deferred: bool) -> None:
+def _requeue_run(transaction: Transaction, row: SettleRow, plan: RetryPlan, due_us: int, *, deferred: bool) -> None:
     cleared = (
         *("worker_id", "claim_token", "started_at", "ended_at", "start_by"),
         *("cancel_requested_at", "cancel_requested_by", "stop_reason"),
@@ -130,11 +130,11 @@ def _end_attempt(transaction: Transaction, row: SettleRow) -> None:
         "agent": row.agent,
         "recording_blob": row.recording_blob,
     }
-    said = {"agent_reason": row.agent_reason, "home": row.home_mode}
-    ended.update({name: value for name, value in said.items() if value is not None})
+    attempt_fields = {"agent_reason": row.agent_reason, "home": row.home_mode}
+    ended.update({name: value for name, value in attempt_fields.items() if value is not None})
     connection.execute(update(run_attempts).where(*attempt).values(**ended))
-    kept = {"session_ref": row.session_ref, "home": None if row.home is None else json.loads(row.home)}
-    changed = {name: value for name, value in kept.items() if value is not None}
+    session_fields = {"session_ref": row.session_ref, "home": None if row.home is None else json.loads(row.home)}
+    changed = {name: value for name, value in session_fields.items() if value is not None}
     if changed:
         connection.execute(update(sessions).where(sessions.c.id == row.session_id).values(**changed))
     owner = (session_owners.c.session_id == row.session_id, session_owners.c.claim_token == row.token)
@@ -144,15 +144,15 @@ def _end_attempt(transaction: Transaction, row: SettleRow) -> None:
         connection.execute(delete(session_owners).where(*owner))
 
 
-def _tell(transaction: Transaction, row: SettleRow, plan: RetryPlan, run: Any) -> int:
+def _append_retry_events(transaction: Transaction, row: SettleRow, plan: RetryPlan, run: Any) -> int:
     session_id, run_id = SessionId(row.session_id), RunId(row.run_id)
-    facts = {
+    event_data = {
         **json.loads(row.data),
         "failed_attempts": run.failed_attempts + 1,
         "max_retries": plan.max_retries,
         "delay_seconds": plan.delay.total_seconds(),
         "order": run.order_mode,
     }
-    transaction.append_event(session_id, EventType.RUN_RETRYING, run_id=run_id, attempt=row.attempt, data=facts)
+    transaction.append_event(session_id, EventType.RUN_RETRYING, run_id=run_id, attempt=row.attempt, data=event_data)
     queued = {"position": run.position, "retried": True}
     return transaction.append_event(session_id, EventType.RUN_QUEUED, run_id=run_id, attempt=row.attempt, data=queued)

@@ -9,7 +9,7 @@ from typing import Any
 
 from oah.adapters.sql.columns import from_us
 from oah.core.model.event import Event
-from oah.core.model.home import session_home, worktree_of
+from oah.core.model.home import session_home_from_dict, worktree_from_dict
 from oah.core.model.ids import ClaimToken, KeyId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
@@ -59,12 +59,12 @@ STEP_COLUMNS = (
 )  # fmt: skip
 
 
-def listed(columns: Sequence[str], prefix: str = "") -> str:
+def join_columns(columns: Sequence[str], prefix: str = "") -> str:
     """The columns as SQL text, each with the prefix (``r.``)."""
     return ", ".join(prefix + column for column in columns)
 
 
-def moment(value: Any) -> datetime | None:
+def to_optional_datetime(value: Any) -> datetime | None:
     """A moment of either dialect."""
     if value is None:
         return None
@@ -74,33 +74,33 @@ def moment(value: Any) -> datetime | None:
     return found
 
 
-def required(value: Any) -> datetime:
+def to_datetime(value: Any) -> datetime:
     """A moment that cannot be missing."""
-    found = moment(value)
+    found = to_optional_datetime(value)
     assert found is not None  # the column is NOT NULL
     return found
 
 
-def duration(milliseconds: int | None) -> timedelta | None:
+def duration_from_ms(milliseconds: int | None) -> timedelta | None:
     """A duration of either dialect."""
     return None if milliseconds is None else timedelta(milliseconds=milliseconds)
 
 
-def parsed(value: Any) -> Any:
+def decode_json(value: Any) -> Any:
     """A JSON column of either dialect."""
     if isinstance(value, str):
         return {} if value == "{}" else json.loads(value)
     return value
 
 
-def holds_of(value: Any) -> dict[HoldReason, datetime | None]:
+def decode_holds(value: Any) -> dict[HoldReason, datetime | None]:
     """The holds column: reason → its end."""
     if value in ("{}", {}, None):
         return {}
-    return {HoldReason(reason): moment(end) for reason, end in parsed(value).items()}
+    return {HoldReason(reason): to_optional_datetime(end) for reason, end in decode_json(value).items()}
 
 
-def run_of(row: Sequence[Any], heartbeat: Any = None) -> Run:
+def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
     """A row in the order of RUN_COLUMNS. ``heartbeat``: the owner row's ``seen_at``."""
     (
         run_id, session_id, workspace_id, position, run_class, status, text, created, queued, deferred, due, attempt,
@@ -116,47 +116,47 @@ def run_of(row: Sequence[Any], heartbeat: Any = None) -> Run:
         run_class=RunClass(run_class),
         status=RunStatus(status),
         input=text,
-        created_at=required(created),
-        queued_at=required(queued),
+        created_at=to_datetime(created),
+        queued_at=to_datetime(queued),
         deferred=bool(deferred),
-        due_at=moment(due),
+        due_at=to_optional_datetime(due),
         attempt=attempt,
         recovery_attempts=recoveries,
         failed_attempts=failures,
         max_retries=retries,
-        timeout=duration(timeout_ms),
-        deadline_at=moment(deadline),
+        timeout=duration_from_ms(timeout_ms),
+        deadline_at=to_optional_datetime(deadline),
         parent_run_id=None if parent is None else RunId(parent),
         worker_id=None if worker is None else WorkerId(worker),
         claim_token=None if token is None else ClaimToken(token),
-        cancel_requested_at=moment(cancel_at),
+        cancel_requested_at=to_optional_datetime(cancel_at),
         cancel_requested_by=cancel_by,
         result=result,
         result_blob=blob,
         exit_code=exit_code,
         error=None if error_code is None else RunError(error_code, error_message or ""),
-        recovery=parsed(recovery),
+        recovery=decode_json(recovery),
         recovery_state=None if recovery_state is None else RecoveryState(recovery_state),
         note=note,
-        metadata=parsed(metadata),
+        metadata=decode_json(metadata),
         priority=priority,
         order_mode=OrderMode(order_mode),
-        start_by=moment(start_by),
-        idle_timeout=duration(idle_ms),
-        step_timeout=duration(step_ms),
-        retry=parsed(retry),
+        start_by=to_optional_datetime(start_by),
+        idle_timeout=duration_from_ms(idle_ms),
+        step_timeout=duration_from_ms(step_ms),
+        retry=decode_json(retry),
         recovery_strategy=strategy,
         recovery_max_attempts=max_attempts,
         stop_reason=None if stop_reason is None else StopReason(stop_reason),
         voided=bool(voided),
         kind=RunKind(kind),
-        started_at=moment(started),
-        ended_at=moment(ended),
-        heartbeat_at=moment(heartbeat),
+        started_at=to_optional_datetime(started),
+        ended_at=to_optional_datetime(ended),
+        heartbeat_at=to_optional_datetime(heartbeat),
     )
 
 
-def session_of(row: Sequence[Any]) -> Session:
+def session_from_row(row: Sequence[Any]) -> Session:
     """A row in the order of SESSION_COLUMNS."""
     (
         session_id, workspace_id, pool, agent, state, created, queued_count, event_seq, holds, session_ref, home, cwd,
@@ -168,22 +168,22 @@ def session_of(row: Sequence[Any]) -> Session:
         workspace_id=WorkspaceId(workspace_id),
         lane=Lane(pool, agent),
         state=SessionState(state),
-        created_at=required(created),
+        created_at=to_datetime(created),
         queued_count=queued_count,
         event_seq=event_seq,
-        holds=holds_of(holds),
+        holds=decode_holds(holds),
         session_ref=session_ref,
-        home=session_home(parsed(home)),
+        home=session_home_from_dict(decode_json(home)),
         cwd=cwd,
-        worktree=worktree_of(parsed(worktree)),
-        env=parsed(env),
+        worktree=worktree_from_dict(decode_json(worktree)),
+        env=decode_json(env),
         title=title,
-        labels=parsed(labels),
-        metadata=parsed(metadata),
-        closed_at=moment(closed),
+        labels=decode_json(labels),
+        metadata=decode_json(metadata),
+        closed_at=to_optional_datetime(closed),
         wake=WakeMode(wake),
         wake_failures=wake_failures,
-        wake_after=moment(wake_after),
+        wake_after=to_optional_datetime(wake_after),
         wake_stopped=wake_stopped,
         wake_run_id=None if wake_run is None else RunId(wake_run),
         unsettled=unsettled,
@@ -191,7 +191,7 @@ def session_of(row: Sequence[Any]) -> Session:
     )
 
 
-def workspace_of(row: Sequence[Any]) -> Workspace:
+def workspace_from_row(row: Sequence[Any]) -> Workspace:
     """A row in the order of WORKSPACE_COLUMNS."""
     (
         workspace_id,
@@ -211,7 +211,7 @@ def workspace_of(row: Sequence[Any]) -> Workspace:
     return Workspace(
         id=WorkspaceId(workspace_id),
         name=name,
-        created_at=required(created),
+        created_at=to_datetime(created),
         weight=weight,
         runs_per_minute=per_minute,
         runs_burst=burst,
@@ -219,41 +219,41 @@ def workspace_of(row: Sequence[Any]) -> Workspace:
         max_queued_runs=queued,
         recovery_strategy=known,
         recovery_max_attempts=max_attempts,
-        answers=tuple(parsed(answers) or ()),
-        worktree=worktree_of(parsed(worktree)),
+        answers=tuple(decode_json(answers) or ()),
+        worktree=worktree_from_dict(decode_json(worktree)),
     )
 
 
-def key_of(row: Sequence[Any]) -> ApiKey:
+def api_key_from_row(row: Sequence[Any]) -> ApiKey:
     """A row in the order of KEY_COLUMNS."""
     key_id, name, workspace_id, scopes, created, expires, revoked = row
     return ApiKey(
         id=KeyId(key_id),
         name=name,
         workspace_id=None if workspace_id is None else WorkspaceId(workspace_id),
-        scopes=frozenset(Scope(scope) for scope in parsed(scopes)),
-        created_at=required(created),
-        expires_at=moment(expires),
-        revoked_at=moment(revoked),
+        scopes=frozenset(Scope(scope) for scope in decode_json(scopes)),
+        created_at=to_datetime(created),
+        expires_at=to_optional_datetime(expires),
+        revoked_at=to_optional_datetime(revoked),
     )
 
 
-def event_of(row: Sequence[Any]) -> Event:
+def event_from_row(row: Sequence[Any]) -> Event:
     """A row in the order of EVENT_COLUMNS."""
     session_id, number, run_id, attempt, kind, data, at = row
-    found: Mapping[str, Any] = parsed(data)
+    found: Mapping[str, Any] = decode_json(data)
     run = None if run_id is None else RunId(run_id)
-    return Event(SessionId(session_id), number, run, attempt, kind, found, required(at))
+    return Event(SessionId(session_id), number, run, attempt, kind, found, to_datetime(at))
 
 
-def step_of(row: Sequence[Any]) -> Step:
+def step_from_row(row: Sequence[Any]) -> Step:
     """A row in the order of STEP_COLUMNS."""
     run_id, number, attempt, kind, name, data, at, deadline, ended, outcome = row
-    when = (required(at), moment(deadline), moment(ended))
-    return Step(RunId(run_id), number, attempt, kind, name, parsed(data) or {}, *when, outcome)
+    when = (to_datetime(at), to_optional_datetime(deadline), to_optional_datetime(ended))
+    return Step(RunId(run_id), number, attempt, kind, name, decode_json(data) or {}, *when, outcome)
 
 
-def attempt_of(row: Sequence[Any]) -> Attempt:
+def attempt_from_row(row: Sequence[Any]) -> Attempt:
     """A row in the order of ATTEMPT_COLUMNS."""
     run_id, attempt, reason, worker, agent, home, recording, started, ended, outcome, agent_reason = row
     return Attempt(
@@ -264,8 +264,8 @@ def attempt_of(row: Sequence[Any]) -> Attempt:
         agent=agent or "",
         home=home,
         recording_blob=recording,
-        started_at=required(started),
-        ended_at=moment(ended),
+        started_at=to_datetime(started),
+        ended_at=to_optional_datetime(ended),
         outcome=outcome,
         agent_reason=agent_reason,
     )

@@ -8,13 +8,21 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Select, case, func, null, or_, select, update
 
-from oah.adapters.sql.aggregate import Repository, Transaction, after, picked
-from oah.adapters.sql.audits import entry, record
+from oah.adapters.sql.aggregate import Repository, Transaction, build_write_result, pick_columns
+from oah.adapters.sql.audits import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import from_us, now
-from oah.adapters.sql.pages import paged
-from oah.adapters.sql.rows import ATTEMPT_COLUMNS, RUN_COLUMNS, STEP_COLUMNS, attempt_of, run_of, session_of, step_of
+from oah.adapters.sql.pages import fetch_page
+from oah.adapters.sql.rows import (
+    ATTEMPT_COLUMNS,
+    RUN_COLUMNS,
+    STEP_COLUMNS,
+    attempt_from_row,
+    run_from_row,
+    session_from_row,
+    step_from_row,
+)
 from oah.adapters.sql.tables import run_attempts, run_steps, runs, session_owners
-from oah.adapters.sql.text import require_sound
+from oah.adapters.sql.text import require_storable
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.run import (
@@ -27,7 +35,7 @@ from oah.core.model.run import (
 )
 from oah.core.model.session import HoldReason
 from oah.errors import NotFound
-from oah.ports.store import EXCERPT, Cancelled, CancelResult, Page, RunFilter
+from oah.ports.store import INPUT_EXCERPT_CHARS, CancelReply, CancelResult, Page, RunFilter
 
 ACTIVE = ("running", "waiting_tool")
 
@@ -35,14 +43,14 @@ ACTIVE = ("running", "waiting_tool")
 class RunRepository(Repository):
     """The aggregate of a run's row outside its execution."""
 
-    def run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
+    def get_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
         """Raises NotFound, also for another workspace's run."""
         with self._database.read() as connection:
-            return _run(connection, run_id, workspace_id)
+            return _get_run(connection, run_id, workspace_id)
 
-    def runs(self, where: RunFilter) -> Page[Run]:
+    def list_runs(self, where: RunFilter) -> Page[Run]:
         """Newest first."""
-        statement = _runs(EXCERPTS)
+        statement = _select_runs(EXCERPT_COLUMNS)
         for column, value in (
             (runs.c.workspace_id, where.workspace_id),
             (runs.c.session_id, where.session_id),
@@ -58,44 +66,46 @@ class RunRepository(Repository):
         if where.created_after is not None:
             statement = statement.where(runs.c.created_at > where.created_after)
         with self._database.read() as connection:
-            return paged(
+            return fetch_page(
                 connection,
                 statement,
                 runs,
-                _with_heartbeat,
+                _run_with_heartbeat,
                 lambda item: (item.created_at, item.id),
                 cursor=where.cursor,
                 limit=where.limit,
             )
 
-    def queue_of(self, session_id: SessionId, *, limit: int) -> list[Run]:
+    def list_session_queue(self, session_id: SessionId, *, limit: int) -> list[Run]:
         """The active run, then the queued ones in their order; deferred ones keep their place until they are due."""
         statement = (
-            _runs(EXCERPTS)
+            _select_runs(EXCERPT_COLUMNS)
             .where(runs.c.session_id == session_id, runs.c.status.in_([*ACTIVE, "queued"]))
             .order_by(case((runs.c.status == "queued", 1), else_=0), runs.c.deferred, runs.c.position)
             .limit(limit)
         )
         with self._database.read() as connection:
-            return [_with_heartbeat(row) for row in connection.execute(statement)]
+            return [_run_with_heartbeat(row) for row in connection.execute(statement)]
 
-    def attempts(self, run_id: RunId) -> list[Attempt]:
+    def list_attempts(self, run_id: RunId) -> list[Attempt]:
         """In their order."""
         statement = (
-            select(*picked(run_attempts, ATTEMPT_COLUMNS))
+            select(*pick_columns(run_attempts, ATTEMPT_COLUMNS))
             .where(run_attempts.c.run_id == run_id)
             .order_by(run_attempts.c.attempt)
         )
         with self._database.read() as connection:
-            return [attempt_of(row) for row in connection.execute(statement)]
+            return [attempt_from_row(row) for row in connection.execute(statement)]
 
-    def steps(self, run_id: RunId) -> list[Step]:
+    def list_steps(self, run_id: RunId) -> list[Step]:
         """In their order."""
         statement = (
-            select(*picked(run_steps, STEP_COLUMNS)).where(run_steps.c.run_id == run_id).order_by(run_steps.c.number)
+            select(*pick_columns(run_steps, STEP_COLUMNS))
+            .where(run_steps.c.run_id == run_id)
+            .order_by(run_steps.c.number)
         )
         with self._database.read() as connection:
-            return [step_of(row) for row in connection.execute(statement)]
+            return [step_from_row(row) for row in connection.execute(statement)]
 
     def cancel(
         self,
@@ -104,56 +114,58 @@ class RunRepository(Repository):
         *,
         by: str,
         reason: StopReason = StopReason.CANCEL,
-    ) -> Cancelled:
+    ) -> CancelReply:
         """Remove a queued run at once; mark an active one, its owner ends it. The first mark stays."""
-        require_sound(by=by)
+        require_storable(by=by)
         with self._locked_run(run_id, workspace_id) as (transaction, run):
-            lane = session_of(transaction.sessions[run.session_id]).lane
+            lane = session_from_row(transaction.sessions[run.session_id]).lane
             if run.status.terminal:
-                return Cancelled(run, CancelResult.TOO_LATE)
+                return CancelReply(run, CancelResult.TOO_LATE)
             if run.status.active:
-                mark(transaction, run_id, by=by, reason=reason)
-                marked = _run(transaction.connection, run_id, workspace_id)
-                return Cancelled(marked, CancelResult.SIGNALLED, owner=run.worker_id, lane=lane)
-            unheld = end_backoff_of(transaction, run)
-            number = remove(transaction, run, by=by, reason=reason)
-            gone = _run(transaction.connection, run_id, workspace_id)
-            look = after(transaction.look(run.session_id), applied=True, status=gone.status, number=number)
+                request_run_stop(transaction, run_id, by=by, reason=reason)
+                marked = _get_run(transaction.connection, run_id, workspace_id)
+                return CancelReply(marked, CancelResult.SIGNALLED, owner=run.worker_id, lane=lane)
+            unheld = clear_backoff_for_run(transaction, run)
+            number = cancel_queued_run(transaction, run, by=by, reason=reason)
+            cancelled = _get_run(transaction.connection, run_id, workspace_id)
+            result = build_write_result(
+                transaction.read_queue_state(run.session_id), applied=True, status=cancelled.status, number=number
+            )
             owner = transaction.connection.execute(
                 select(session_owners.c.worker_id).where(session_owners.c.session_id == run.session_id)
             ).scalar()
-            return Cancelled(gone, CancelResult.REMOVED, owner and WorkerId(owner), lane, look, unheld=unheld)
+            return CancelReply(cancelled, CancelResult.REMOVED, owner and WorkerId(owner), lane, result, unheld=unheld)
 
     def annotate_run(self, run_id: RunId, workspace_id: WorkspaceId | None, note: str, *, by: str = "system") -> Run:
         """Write an operator's note."""
-        require_sound(note=note, by=by)
+        require_storable(note=note, by=by)
         with self._locked_run(run_id, workspace_id) as (transaction, run):
-            more = {"note": note, "workspace_id": run.workspace_id}
-            record(transaction.connection, [entry(by, "run.noted", run_id, more)])
+            audit_data = {"note": note, "workspace_id": run.workspace_id}
+            write_audit_entries(transaction.connection, [build_audit_entry(by, "run.noted", run_id, audit_data)])
             transaction.connection.execute(update(runs).where(runs.c.id == run_id).values(note=note))
-            return _run(transaction.connection, run_id, workspace_id)
+            return _get_run(transaction.connection, run_id, workspace_id)
 
     @contextmanager
     def _locked_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Iterator[tuple[Transaction, Run]]:
         """The run with its session locked, read after the lock."""
         with self._database.read() as connection:
-            session_id = _run(connection, run_id, workspace_id).session_id
+            session_id = _get_run(connection, run_id, workspace_id).session_id
         with self._transaction([session_id]) as transaction:
-            yield transaction, _run(transaction.connection, run_id, workspace_id)
+            yield transaction, _get_run(transaction.connection, run_id, workspace_id)
 
 
-def mark(transaction: Transaction, run_id: RunId, *, by: str, reason: StopReason) -> None:
+def request_run_stop(transaction: Transaction, run_id: RunId, *, by: str, reason: StopReason) -> None:
     """Ask the owner of an active run to end it. Who asked first stays; but a limit of one attempt, after which the run
     may be tried again, gives way to somebody who does not want it any more."""
-    weaker = [] if reason.of_one_attempt else [each for each in StopReason if each.of_one_attempt]
+    overridable = [] if reason.is_attempt_timeout else [each for each in StopReason if each.is_attempt_timeout]
     transaction.connection.execute(
         update(runs)
-        .where(runs.c.id == run_id, or_(runs.c.cancel_requested_at.is_(None), runs.c.stop_reason.in_(weaker)))
+        .where(runs.c.id == run_id, or_(runs.c.cancel_requested_at.is_(None), runs.c.stop_reason.in_(overridable)))
         .values(cancel_requested_at=now(), cancel_requested_by=by, stop_reason=reason)
     )
 
 
-def remove(transaction: Transaction, run: Run, *, by: str, reason: StopReason) -> int:
+def cancel_queued_run(transaction: Transaction, run: Run, *, by: str, reason: StopReason) -> int:
     """End a queued run of a locked session; the number of its last event."""
     transaction.connection.execute(
         update(runs)
@@ -169,7 +181,7 @@ def remove(transaction: Transaction, run: Run, *, by: str, reason: StopReason) -
             claim_token=None,
         )
     )
-    transaction.count_queued(run.session_id, run.workspace_id, -1)
+    transaction.adjust_queued_count(run.session_id, run.workspace_id, -1)
     data = {"by": by, "reason": reason.value}
     number = transaction.append_event(
         run.session_id, EventType.RUN_CANCELLED, run_id=run.id, attempt=run.attempt, data=data
@@ -178,32 +190,36 @@ def remove(transaction: Transaction, run: Run, *, by: str, reason: StopReason) -
     return number
 
 
-def end_backoff_of(transaction: Transaction, run: Run) -> bool:
+def clear_backoff_for_run(transaction: Transaction, run: Run) -> bool:
     """A session held for the retry of this run is held for nothing once the run is gone. True: the hold ended."""
-    holds = transaction.look(run.session_id).holds
+    holds = transaction.read_queue_state(run.session_id).holds
     end = holds.get(HoldReason.BACKOFF.value)
     if end is None or run.order_mode is not OrderMode.STRICT or run.due_at != from_us(end):
         return False
-    return end_backoff(transaction, run.session_id)
+    return clear_backoff(transaction, run.session_id)
 
 
-def end_backoff(transaction: Transaction, session_id: SessionId) -> bool:
+def clear_backoff(transaction: Transaction, session_id: SessionId) -> bool:
     """Whatever the session waits for a retry of need wait no longer. True: it is held for nothing any more."""
-    holds = transaction.look(session_id).holds
+    holds = transaction.read_queue_state(session_id).holds
     left = {name: end for name, end in holds.items() if name != HoldReason.BACKOFF.value}
     if left != holds:
-        transaction.hot.hold(session_id, left)
+        transaction.hot.set_holds(session_id, left)
     return left != holds and not left
 
 
-WHOLE = tuple(picked(runs, RUN_COLUMNS))
-EXCERPTS = tuple(
-    func.substr(column, 1, EXCERPT + 1) if column.name == "input" else null() if column.name == "result" else column
-    for column in picked(runs, RUN_COLUMNS)
+FULL_COLUMNS = tuple(pick_columns(runs, RUN_COLUMNS))
+EXCERPT_COLUMNS = tuple(
+    func.substr(column, 1, INPUT_EXCERPT_CHARS + 1)
+    if column.name == "input"
+    else null()
+    if column.name == "result"
+    else column
+    for column in pick_columns(runs, RUN_COLUMNS)
 )
 
 
-def _runs(columns: Sequence[ColumnElement[Any]] = WHOLE) -> Select[Any]:
+def _select_runs(columns: Sequence[ColumnElement[Any]] = FULL_COLUMNS) -> Select[Any]:
     return select(*columns, session_owners.c.seen_at).select_from(
         runs.outerjoin(
             session_owners,
@@ -214,13 +230,13 @@ def _runs(columns: Sequence[ColumnElement[Any]] = WHOLE) -> Select[Any]:
     )
 
 
-def _with_heartbeat(row: Any) -> Run:
-    return run_of(row[:-1], row[-1])
+def _run_with_heartbeat(row: Any) -> Run:
+    return run_from_row(row[:-1], row[-1])
 
 
-def _run(connection: Connection, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
-    row = connection.execute(_runs().where(runs.c.id == run_id)).first()
-    found = None if row is None else _with_heartbeat(row)
+def _get_run(connection: Connection, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
+    row = connection.execute(_select_runs().where(runs.c.id == run_id)).first()
+    found = None if row is None else _run_with_heartbeat(row)
     if found is None or (workspace_id is not None and found.workspace_id != workspace_id):
         raise NotFound(f"no run {run_id}")
     return found

@@ -11,46 +11,46 @@ from sqlalchemy.exc import IntegrityError
 
 from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.columns import now
-from oah.adapters.sql.commands import command
+from oah.adapters.sql.commands import insert_worker_command
 from oah.adapters.sql.fleet_tables import OPEN_DECISION
 from oah.adapters.sql.fleet_tables import scale_decisions as table
-from oah.adapters.sql.pages import paged
+from oah.adapters.sql.pages import fetch_page
 from oah.core.model.ids import WorkerId
-from oah.core.model.scaling import Going
+from oah.core.model.scaling import PendingRemoval
 from oah.errors import Conflict
-from oah.ports.rollouts import Order
-from oah.ports.scaling import DecisionFilter, NewDecision, Outcome, ScaleDecision
+from oah.ports.rollouts import NewWorkerCommand
+from oah.ports.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome
 from oah.ports.store import Page
 
 
 class ScalingRepository(Repository):
     """See ports.scaling.ScalingStore."""
 
-    def scale_decisions(self, where: DecisionFilter) -> Page[ScaleDecision]:
+    def list_scale_decisions(self, where: DecisionFilter) -> Page[ScaleDecision]:
         """By the index of times, of the pool or of all."""
         statement = select(table)
         if where.pool is not None:
             statement = statement.where(table.c.pool == where.pool)
         with self._database.read() as connection:
-            return paged(
+            return fetch_page(
                 connection,
                 statement,
                 table,
-                _decision,
+                _decision_from_row,
                 lambda each: (each.at, each.id),
                 cursor=where.cursor,
                 limit=where.limit,
                 by="at",
             )
 
-    def open_decision(self, pool: str) -> ScaleDecision | None:
+    def get_open_decision(self, pool: str) -> ScaleDecision | None:
         """By the index of open ones."""
         with self._database.read() as connection:
             row = connection.execute(select(table).where(table.c.pool == pool, text(OPEN_DECISION))).first()
-        return None if row is None else _decision(row)
+        return None if row is None else _decision_from_row(row)
 
     def add_decision(
-        self, decision: NewDecision, *, over: ScaleDecision | None = None, orders: Sequence[Order] = ()
+        self, decision: NewDecision, *, over: ScaleDecision | None = None, orders: Sequence[NewWorkerCommand] = ()
     ) -> ScaleDecision:
         """The index of open ones lets one of two leaders win."""
         values = {
@@ -64,56 +64,58 @@ class ScalingRepository(Repository):
             "inputs": dict(decision.inputs),
             "outcome": decision.outcome.value,
             "detail": dict(decision.detail),
-            "going": _written(decision.going),
+            "going": _serialize_removals(decision.going),
         }
         with self._database.write() as connection:
             if over is not None:
-                overtaken = _as_read(over).values(outcome=Outcome.OVERTAKEN.value, version=over.version + 1)
+                overtaken = _build_versioned_update(over).values(
+                    outcome=ScaleOutcome.OVERTAKEN.value, version=over.version + 1
+                )
                 if not connection.execute(overtaken).rowcount:
-                    raise _taken(decision.pool)
+                    raise _scaling_conflict(decision.pool)
             try:
                 row = connection.execute(insert(table).values(**values, at=now()).returning(table)).one()
             except IntegrityError as error:
-                raise _taken(decision.pool) from error
-            _give(connection, orders, by=decision.holder)
-        return _decision(row)
+                raise _scaling_conflict(decision.pool) from error
+            _insert_commands(connection, orders, by=decision.holder)
+        return _decision_from_row(row)
 
-    def change_decision(
+    def update_decision(
         self,
         decision: ScaleDecision,
         *,
-        outcome: Outcome,
+        outcome: ScaleOutcome,
         detail: Mapping[str, Any],
-        going: Mapping[str, Going],
+        going: Mapping[str, PendingRemoval],
         by: str,
-        orders: Sequence[Order] = (),
+        orders: Sequence[NewWorkerCommand] = (),
     ) -> ScaleDecision:
         """By compare-and-set of the version."""
-        values = {"outcome": outcome.value, "detail": dict(detail), "going": _written(going)}
-        statement = _as_read(decision).values(**values, version=decision.version + 1).returning(table)
+        values = {"outcome": outcome.value, "detail": dict(detail), "going": _serialize_removals(going)}
+        statement = _build_versioned_update(decision).values(**values, version=decision.version + 1).returning(table)
         with self._database.write() as connection:
             row = connection.execute(statement).first()
             if row is None:
-                raise _taken(decision.pool)
-            _give(connection, orders, by=by)
-        return _decision(row)
+                raise _scaling_conflict(decision.pool)
+            _insert_commands(connection, orders, by=by)
+        return _decision_from_row(row)
 
 
-def _give(connection: Connection, orders: Sequence[Order], *, by: str) -> None:
+def _insert_commands(connection: Connection, orders: Sequence[NewWorkerCommand], *, by: str) -> None:
     for order in orders:
-        data = None if order.drain is None else order.drain.data()
-        command(connection, order.worker_id, order.kind, by=f"controller:{by}", data=data)
+        data = None if order.drain is None else order.drain.to_payload()
+        insert_worker_command(connection, order.worker_id, order.kind, by=f"controller:{by}", data=data)
 
 
-def _as_read(decision: ScaleDecision) -> Any:
+def _build_versioned_update(decision: ScaleDecision) -> Any:
     return update(table).where(table.c.id == decision.id, table.c.version == decision.version)
 
 
-def _taken(pool: str) -> Conflict:
+def _scaling_conflict(pool: str) -> Conflict:
     return Conflict(f"another controller scales pool '{pool}' now", code="scaling_taken")
 
 
-def _written(going: Mapping[str, Going]) -> dict[str, Any]:
+def _serialize_removals(going: Mapping[str, PendingRemoval]) -> dict[str, Any]:
     return {
         name: {
             "since": each.since.isoformat(),
@@ -125,9 +127,9 @@ def _written(going: Mapping[str, Going]) -> dict[str, Any]:
     }
 
 
-def _read(written: Mapping[str, Any]) -> dict[str, Going]:
+def _deserialize_removals(written: Mapping[str, Any]) -> dict[str, PendingRemoval]:
     return {
-        name: Going(
+        name: PendingRemoval(
             since=datetime.fromisoformat(each["since"]),
             worker_id=None if each["worker_id"] is None else WorkerId(each["worker_id"]),
             ours=each["ours"],
@@ -137,7 +139,7 @@ def _read(written: Mapping[str, Any]) -> dict[str, Going]:
     }
 
 
-def _decision(row: Any) -> ScaleDecision:
+def _decision_from_row(row: Any) -> ScaleDecision:
     return ScaleDecision(
         id=row.id,
         at=row.at,
@@ -147,9 +149,9 @@ def _decision(row: Any) -> ScaleDecision:
         current=row.current,
         desired=row.desired,
         reason=row.reason,
-        outcome=Outcome(row.outcome),
+        outcome=ScaleOutcome(row.outcome),
         inputs=row.inputs,
         detail=row.detail,
-        going=_read(row.going),
+        going=_deserialize_removals(row.going),
         version=row.version,
     )

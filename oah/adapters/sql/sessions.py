@@ -9,26 +9,26 @@ from typing import Any
 
 from sqlalchemy import Connection, insert, select, update
 
-from oah.adapters.sql.aggregate import Repository, Transaction, picked
+from oah.adapters.sql.aggregate import Repository, Transaction, pick_columns
 from oah.adapters.sql.columns import MICROSECOND, now
-from oah.adapters.sql.pages import paged
-from oah.adapters.sql.rows import SESSION_COLUMNS, session_of
+from oah.adapters.sql.pages import fetch_page
+from oah.adapters.sql.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.tables import sessions, workspaces
-from oah.adapters.sql.text import dumped, require_sound
+from oah.adapters.sql.text import encode_json, require_storable
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.session import HoldReason, Session, SessionState
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store import Page
 
-WORKSPACE = SESSION_COLUMNS.index("workspace_id")
-CHANGES = frozenset({"title", "labels", "metadata", "cwd", "env", "session_ref", "wake"})
+WORKSPACE_INDEX = SESSION_COLUMNS.index("workspace_id")
+UPDATABLE_FIELDS = frozenset({"title", "labels", "metadata", "cwd", "env", "session_ref", "wake"})
 
 
 def insert_session(connection: Connection, session: Session) -> None:
     """Open, in a transaction of others. Raises NotFound (workspace) and Conflict (the id is taken)."""
-    require_sound(id=session.id, title=session.title, cwd=session.cwd, session_ref=session.session_ref)
+    require_storable(id=session.id, title=session.title, cwd=session.cwd, session_ref=session.session_ref)
     for name, value in (("env", session.env), ("labels", session.labels), ("metadata", session.metadata)):
-        dumped(name, value)
+        encode_json(name, value)
     found = select(workspaces.c.id).where(workspaces.c.id == session.workspace_id)
     if connection.execute(found).first() is None:
         raise NotFound(f"no workspace {session.workspace_id}")
@@ -41,7 +41,7 @@ def insert_session(connection: Connection, session: Session) -> None:
         "agent": session.lane.profile,
         "session_ref": session.session_ref,
         "cwd": session.cwd,
-        "worktree": None if session.worktree is None else session.worktree.document(),
+        "worktree": None if session.worktree is None else session.worktree.to_dict(),
         "env": dict(session.env),
         "title": session.title,
         "labels": dict(session.labels),
@@ -59,14 +59,14 @@ class SessionRepository(Repository):
         """Raises NotFound (workspace) and Conflict (the id is taken)."""
         with self._database.write() as connection:
             insert_session(connection, session)
-            return _session(connection, session.id, session.workspace_id)
+            return _get_session(connection, session.id, session.workspace_id)
 
-    def session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
+    def get_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
         """Raises NotFound, also for another workspace's session."""
         with self._database.read() as connection:
-            return _session(connection, session_id, workspace_id)
+            return _get_session(connection, session_id, workspace_id)
 
-    def sessions(
+    def list_sessions(
         self,
         workspace_id: WorkspaceId | None,
         *,
@@ -75,17 +75,17 @@ class SessionRepository(Repository):
         limit: int = 100,
     ) -> Page[Session]:
         """Newest first."""
-        statement = select(*picked(sessions, SESSION_COLUMNS))
+        statement = select(*pick_columns(sessions, SESSION_COLUMNS))
         if workspace_id is not None:
             statement = statement.where(sessions.c.workspace_id == workspace_id)
         if state is not None:
             statement = statement.where(sessions.c.state == state)
         with self._database.read() as connection:
-            return paged(
+            return fetch_page(
                 connection,
                 statement,
                 sessions,
-                session_of,
+                session_from_row,
                 lambda item: (item.created_at, item.id),
                 cursor=cursor,
                 limit=limit,
@@ -95,19 +95,19 @@ class SessionRepository(Repository):
         self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any]
     ) -> Session:
         """Change ``title``, ``labels``, ``metadata``, ``cwd``, ``env`` or ``session_ref``."""
-        if unknown := set(changes) - CHANGES:
+        if unknown := set(changes) - UPDATABLE_FIELDS:
             raise InvalidRequest(f"a session has no {', '.join(sorted(unknown))} to change")
         values = dict(changes)
         for name, value in changes.items():
             if isinstance(value, Mapping):
-                dumped(name, value)
+                encode_json(name, value)
                 values[name] = dict(value)
             else:
-                require_sound(**{name: value})
+                require_storable(**{name: value})
         with self._locked_session(session_id, workspace_id) as transaction:
             if values:
                 transaction.connection.execute(update(sessions).where(sessions.c.id == session_id).values(**values))
-            return _session(transaction.connection, session_id, workspace_id)
+            return _get_session(transaction.connection, session_id, workspace_id)
 
     def close_session(
         self, session_id: SessionId, workspace_id: WorkspaceId | None, *, cancelling: bool = False
@@ -122,37 +122,39 @@ class SessionRepository(Repository):
                 .values(state=SessionState.CLOSING)
             )
             transaction.close_if_empty(session_id)
-            return _session(transaction.connection, session_id, workspace_id)
+            return _get_session(transaction.connection, session_id, workspace_id)
 
     def hold_session(
         self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason, *, until_in: timedelta | None
     ) -> Session:
         """Hold it for one more reason, or give that reason a new end. None: without an end of its own."""
         with self._locked_session(session_id, workspace_id) as transaction:
-            look = transaction.look(session_id)
-            end = None if until_in is None else look.now_us + until_in // MICROSECOND
-            transaction.hot.hold(session_id, {**look.holds, reason.value: end})
-            return _session(transaction.connection, session_id, workspace_id)
+            queue_state = transaction.read_queue_state(session_id)
+            end = None if until_in is None else queue_state.now_us + until_in // MICROSECOND
+            transaction.hot.set_holds(session_id, {**queue_state.holds, reason.value: end})
+            return _get_session(transaction.connection, session_id, workspace_id)
 
     def unhold_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason) -> Session:
         """End one reason; nothing where it does not stand."""
         with self._locked_session(session_id, workspace_id) as transaction:
-            holds = dict(transaction.look(session_id).holds)
+            holds = dict(transaction.read_queue_state(session_id).holds)
             if holds.pop(reason.value, "absent") != "absent":
-                transaction.hot.hold(session_id, holds)
-            return _session(transaction.connection, session_id, workspace_id)
+                transaction.hot.set_holds(session_id, holds)
+            return _get_session(transaction.connection, session_id, workspace_id)
 
     @contextmanager
     def _locked_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Iterator[Transaction]:
         with self._transaction([session_id]) as transaction:
             row = transaction.sessions.get(session_id)
-            if row is None or (workspace_id is not None and row[WORKSPACE] != workspace_id):
+            if row is None or (workspace_id is not None and row[WORKSPACE_INDEX] != workspace_id):
                 raise NotFound(f"no session {session_id}")
             yield transaction
 
 
-def _session(connection: Connection, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
-    row = connection.execute(select(*picked(sessions, SESSION_COLUMNS)).where(sessions.c.id == session_id)).first()
-    if row is None or (workspace_id is not None and row[WORKSPACE] != workspace_id):
+def _get_session(connection: Connection, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
+    row = connection.execute(
+        select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == session_id)
+    ).first()
+    if row is None or (workspace_id is not None and row[WORKSPACE_INDEX] != workspace_id):
         raise NotFound(f"no session {session_id}")
-    return session_of(row)
+    return session_from_row(row)

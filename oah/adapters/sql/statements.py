@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Protocol
 
-from oah.adapters.sql.rows import parsed
+from oah.adapters.sql.rows import decode_json
 from oah.core.model.run import ReadyClass
 from oah.core.model.session import HoldReason, Session
 from oah.core.policy.rate import Rate
@@ -48,7 +48,7 @@ class ParentRow(NamedTuple):
     opened: int
 
 
-class KeyRow(NamedTuple):
+class IdempotencyKeyRow(NamedTuple):
     """An idempotency key to take."""
 
     workspace_id: str
@@ -87,7 +87,7 @@ class RunRow(NamedTuple):
     front: bool = False
 
 
-class Inserted(NamedTuple):
+class InsertedRun(NamedTuple):
     """What the database decided about an inserted run."""
 
     created_at: datetime
@@ -190,7 +190,7 @@ class OutputRow(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class SessionQueueState:
     """A session as it stands now: the highest waiting class and the holds, against the database's clock."""
 
     waiting: ReadyClass | None
@@ -209,10 +209,10 @@ class Look:
     @property
     def until_in(self) -> timedelta | None:
         """When the last hold ends by itself; None: one of them never does, or there is none."""
-        return remaining(self.holds, self.now_us) if self.held else None
+        return remaining_hold_time(self.holds, self.now_us) if self.held else None
 
 
-def remaining(holds: Mapping[str, int | None], now_us: int) -> timedelta | None:
+def remaining_hold_time(holds: Mapping[str, int | None], now_us: int) -> timedelta | None:
     """Time until the last of the holds has ended, never negative; None where one of them has no end."""
     ends = list(holds.values())
     if not ends or any(end is None for end in ends):
@@ -221,10 +221,14 @@ def remaining(holds: Mapping[str, int | None], now_us: int) -> timedelta | None:
     return timedelta(microseconds=max(0, last - now_us))
 
 
-def look_of(waiting: str | None, held: int, holds: Any, now_us: int, number: int, priority: int = 0) -> Look:
+def build_queue_state(
+    waiting: str | None, held: int, holds: Any, now_us: int, number: int, priority: int = 0
+) -> SessionQueueState:
     """A Look of raw columns."""
-    found = parsed(holds) if held else {}
-    return Look(None if waiting is None else ReadyClass(waiting), bool(held), found, now_us, number, priority)
+    found = decode_json(holds) if held else {}
+    return SessionQueueState(
+        None if waiting is None else ReadyClass(waiting), bool(held), found, now_us, number, priority
+    )
 
 
 class Statements(Protocol):
@@ -234,7 +238,7 @@ class Statements(Protocol):
         """Lock the rows in id order; those that exist, in the order of SESSION_COLUMNS."""
         ...
 
-    def pauses(self) -> list[tuple[str, str]]:
+    def read_pauses(self) -> list[tuple[str, str]]:
         """Kind and subject of what is paused, at the time of the last lock."""
         ...
 
@@ -243,20 +247,20 @@ class Statements(Protocol):
         ...
 
     def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]: ...
-    def take_keys(self, keys: Sequence[KeyRow]) -> dict[tuple[str, str], KeyRow]:
+    def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
         """Take the keys (waiting for whoever is taking one of them); returns those that were taken before."""
         ...
 
-    def drop_keys(self, keys: Sequence[KeyRow]) -> None: ...
+    def release_keys(self, keys: Sequence[IdempotencyKeyRow]) -> None: ...
     def lock_rates(self, workspaces: Sequence[str]) -> tuple[dict[str, int], int]:
         """How far ahead each is, locked in the order given (sorted), and the database's clock, in microseconds."""
         ...
 
-    def save_rates(self, ahead: Mapping[str, int]) -> None:
+    def save_rates(self, full_at: Mapping[str, int]) -> None:
         """Of those that are locked."""
         ...
 
-    def parents(self, runs: Sequence[str]) -> dict[str, ParentRow]:
+    def read_parents(self, runs: Sequence[str]) -> dict[str, ParentRow]:
         """Counted under the locks of their sessions."""
         ...
 
@@ -272,28 +276,28 @@ class Statements(Protocol):
         """Ask an active run to stop, unless somebody has; ``void`` what it did in any case."""
         ...
 
-    def tell(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
+    def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
         """An event under a number that the caller has counted; the session counts it too."""
         ...
 
-    def put_command(self, command: CommandRow) -> None: ...
-    def steered(self, requests: Sequence[str]) -> dict[str, str]:
+    def insert_command(self, command: CommandRow) -> None: ...
+    def find_steer_targets(self, requests: Sequence[str]) -> dict[str, str]:
         """The runs into which these requests went, of those that became a command."""
         ...
 
-    def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, Inserted]: ...
-    def heard(self, runs: Sequence[str], epoch: str) -> None: ...
+    def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, InsertedRun]: ...
+    def mark_enqueued(self, runs: Sequence[str], epoch: str) -> None: ...
     def start(self, worker: str, epoch: str, claims: Sequence[ClaimRow]) -> list[StartRow]: ...
     def settle(self, rows: Sequence[SettleRow]) -> list[FencedRow]: ...
     def release(self, fences: Sequence[RunFence]) -> list[FencedRow]: ...
-    def output(self, rows: Sequence[OutputRow]) -> list[int | None]: ...
-    def tell_webhooks(self, events: Sequence[tuple[str, int]]) -> None:
+    def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]: ...
+    def enqueue_webhook_deliveries(self, events: Sequence[tuple[str, int]]) -> None:
         """A delivery for each active webhook that asked for one of these events (session, number), once, in this
         transaction. Without webhooks: one probe."""
         ...
 
-    def look(self, sessions: Sequence[str]) -> dict[str, Look]: ...
-    def hold(self, session: str, holds: Mapping[str, int | None]) -> None:
+    def read_queue_states(self, sessions: Sequence[str]) -> dict[str, SessionQueueState]: ...
+    def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
         """Write the holds (reason → its end in microseconds) and what is derived from them."""
         ...
 

@@ -9,18 +9,26 @@ from typing import Any
 
 from sqlalchemy import func, insert, select, update
 
-from oah.adapters.sql.aggregate import Repository, Transaction, picked
-from oah.adapters.sql.children import awaiting
-from oah.adapters.sql.columns import MICROSECOND, age_us, later, now
-from oah.adapters.sql.rows import STEP_COLUMNS, run_of, step_of
+from oah.adapters.sql.aggregate import Repository, Transaction, pick_columns
+from oah.adapters.sql.children import find_runs_with_live_children
+from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
+from oah.adapters.sql.rows import STEP_COLUMNS, run_from_row, step_from_row
 from oah.adapters.sql.tables import run_steps, runs, session_owners, worker_commands
-from oah.adapters.sql.text import require_sound
+from oah.adapters.sql.text import require_storable
 from oah.core.model.event import EventType
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.run import Run, RunStatus, Step
 from oah.errors import Conflict, LimitReached, NotFound
-from oah.ports.commands import CommandKind, Delivery
-from oah.ports.steps import MOST_STEPS, PROGRESS_PAUSE, Inside, NewStep, StepKind, StepOutcome, Told
+from oah.ports.commands import CommandKind, InputDelivery
+from oah.ports.steps import (
+    MAX_STEPS_PER_RUN,
+    MIN_PROGRESS_INTERVAL,
+    NewStep,
+    RunCaller,
+    RunUpdateResult,
+    StepKind,
+    StepOutcome,
+)
 from oah.ports.store import RunFence
 
 ACTIVE = ("running", "waiting_tool")
@@ -29,11 +37,11 @@ ACTIVE = ("running", "waiting_tool")
 class StepRepository(Repository):
     """See ports.steps.StepStore."""
 
-    def active_fence(self, run_id: RunId) -> RunFence | None:
+    def get_active_fence(self, run_id: RunId) -> RunFence | None:
         """By the key of the run."""
-        return self.active_fences([run_id]).get(run_id)
+        return self.get_active_fences([run_id]).get(run_id)
 
-    def active_fences(self, runs_: Collection[RunId]) -> Mapping[RunId, RunFence]:
+    def get_active_fences(self, runs_: Collection[RunId]) -> Mapping[RunId, RunFence]:
         """By the keys of the runs."""
         if not runs_:
             return {}
@@ -48,72 +56,74 @@ class StepRepository(Repository):
                 for row in connection.execute(active)
             }
 
-    def begin_step(self, inside: Inside, step: NewStep) -> Step:
+    def begin_step(self, inside: RunCaller, step: NewStep) -> Step:
         """Numbers go on through all attempts, system steps among them."""
-        require_sound(name=step.name)
-        with self._inside(inside) as (transaction, run):
-            heard(transaction, run)
-            return begin(transaction, run, step, step.timeout or run.step_timeout)
+        require_storable(name=step.name)
+        with self._fenced_run(inside) as (transaction, run):
+            record_activity(transaction, run)
+            return insert_step(transaction, run, step, step.timeout or run.step_timeout)
 
-    def end_step(self, inside: Inside, number: int, outcome: StepOutcome, data: Mapping[str, Any]) -> Step:
+    def end_step(self, inside: RunCaller, number: int, outcome: StepOutcome, data: Mapping[str, Any]) -> Step:
         """The first end stays."""
-        with self._inside(inside) as (transaction, run):
-            heard(transaction, run)
-            step = _step(transaction, run.id, number)
+        with self._fenced_run(inside) as (transaction, run):
+            record_activity(transaction, run)
+            step = _get_step(transaction, run.id, number)
             if step.kind not in set(StepKind) or step.attempt != run.attempt:
                 raise Conflict(f"step {number} is none of this attempt", code="step_not_open")
             if step.ended_at is None:
                 values = {"ended_at": now(), "outcome": outcome.value, "data": {**step.data, **data}}
-                change_step(transaction, run.id, number, values)
-            return _step(transaction, run.id, number)
+                update_step(transaction, run.id, number, values)
+            return _get_step(transaction, run.id, number)
 
-    def note_progress(self, inside: Inside, data: Mapping[str, Any]) -> Told:
+    def record_progress(self, inside: RunCaller, data: Mapping[str, Any]) -> RunUpdateResult:
         """The owner row keeps when the run was heard from last."""
-        with self._inside(inside) as (transaction, run):
+        with self._fenced_run(inside) as (transaction, run):
             last = select(age_us(session_owners.c.heard_at)).where(session_owners.c.session_id == run.session_id)
             age = transaction.connection.execute(last).scalar()
-            if age is not None and 0 <= age < PROGRESS_PAUSE // MICROSECOND:
-                return Told(run)
-            heard(transaction, run)
-            return Told(run, tell(transaction, run, EventType.RUN_PROGRESS, data))
+            if age is not None and 0 <= age < MIN_PROGRESS_INTERVAL // MICROSECOND:
+                return RunUpdateResult(run)
+            record_activity(transaction, run)
+            return RunUpdateResult(run, append_run_event(transaction, run, EventType.RUN_PROGRESS, data))
 
-    def wait_run(self, inside: Inside, reason: str, *, timeout: timedelta | None, children: bool = False) -> Told:
+    def wait_run(
+        self, inside: RunCaller, reason: str, *, timeout: timedelta | None, children: bool = False
+    ) -> RunUpdateResult:
         """The wait is a step, too: its row says since when and why."""
-        require_sound(reason=reason)
-        with self._inside(inside, write="wait") as (transaction, run):
+        require_storable(reason=reason)
+        with self._fenced_run(inside, write="wait") as (transaction, run):
             if run.status is RunStatus.WAITING_TOOL:
-                return Told(run)
-            if children and not awaiting(transaction.connection, [run.id]):
-                return Told(run)
+                return RunUpdateResult(run)
+            if children and not find_runs_with_live_children(transaction.connection, [run.id]):
+                return RunUpdateResult(run)
             data = {"children": True} if children else {}
-            step = begin(transaction, run, NewStep(StepKind.WAIT, reason, data=data), timeout)
-            turn_to(transaction, run, RunStatus.WAITING_TOOL)
+            step = insert_step(transaction, run, NewStep(StepKind.WAIT, reason, data=data), timeout)
+            set_run_status(transaction, run, RunStatus.WAITING_TOOL)
             if children:
-                _lend(transaction, run, step, by=inside.by)
-            number = tell(transaction, run, EventType.RUN_WAITING_TOOL, {"reason": reason, **data})
-            return Told(read_run(transaction, run.id), number)
+                _lend_slot(transaction, run, step, by=inside.by)
+            number = append_run_event(transaction, run, EventType.RUN_WAITING_TOOL, {"reason": reason, **data})
+            return RunUpdateResult(read_run(transaction, run.id), number)
 
-    def resume_run(self, inside: Inside) -> Told:
+    def resume_run(self, inside: RunCaller) -> RunUpdateResult:
         """What it waited for is over."""
-        with self._inside(inside, write="resume") as (transaction, run):
-            if _waits_on(transaction, run, by=inside.by):
-                return Told(run)
+        with self._fenced_run(inside, write="resume") as (transaction, run):
+            if _answer_child_wait(transaction, run, by=inside.by):
+                return RunUpdateResult(run)
             _require_unparked(transaction, run)
             return _resume(transaction, run, {"by": inside.by} if inside.by else {})
 
-    def waits_for(self, runs: Sequence[RunId]) -> Mapping[RunId, Step]:
+    def get_open_waits(self, runs: Sequence[RunId]) -> Mapping[RunId, Step]:
         """By the key of the steps; an earlier attempt's wait stands before the later one's."""
         if not runs:
             return {}
         c = run_steps.c
         open_waits = (c.run_id.in_(runs), c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
-        statement = select(*picked(run_steps, STEP_COLUMNS)).where(*open_waits).order_by(c.run_id, c.number)
+        statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(*open_waits).order_by(c.run_id, c.number)
         with self._database.read() as connection:
-            return {step.run_id: step for step in map(step_of, connection.execute(statement))}
+            return {step.run_id: step for step in map(step_from_row, connection.execute(statement))}
 
-    def ask_input(self, inside: Inside, text: str, *, request_id: RunId) -> WorkerId | None:
+    def send_input_command(self, inside: RunCaller, text: str, *, request_id: RunId) -> WorkerId | None:
         """Under the session's lock, so that it names the attempt that waits."""
-        with self._inside(inside, active=False) as (transaction, run):
+        with self._fenced_run(inside, active=False) as (transaction, run):
             if run.status is not RunStatus.WAITING_TOOL:
                 raise Conflict(f"the run is {run.status}, it does not wait for input", code="run_not_waiting")
             _require_unparked(transaction, run)
@@ -131,20 +141,26 @@ class StepRepository(Repository):
             )
             return run.worker_id
 
-    def input_given(self, inside: Inside, command_id: int, delivery: Delivery, *, resumed: bool) -> Told:
+    def complete_input_command(
+        self, inside: RunCaller, command_id: int, delivery: InputDelivery, *, resumed: bool
+    ) -> RunUpdateResult:
         """What was not typed leaves the run waiting, as before; one that somebody else's input has resumed goes on."""
-        with self._inside(inside, active=False) as (transaction, run):
+        with self._fenced_run(inside, active=False) as (transaction, run):
             answered = (
                 update(worker_commands)
                 .where(worker_commands.c.id == command_id, worker_commands.c.answered_at.is_(None))
                 .values(answer={"delivery": delivery.value}, answered_at=now())
             )
             first = transaction.connection.execute(answered).rowcount
-            typed = delivery in (Delivery.DELIVERED, Delivery.UNVERIFIED)
-            mine = run.status is RunStatus.RUNNING and ours(run, inside.fence)
-            return _wait_again(transaction, run) if first and resumed and not typed and mine else Told(run)
+            typed = delivery in (InputDelivery.DELIVERED, InputDelivery.UNVERIFIED)
+            is_current_attempt = run.status is RunStatus.RUNNING and matches_fence(run, inside.fence)
+            return (
+                _reopen_wait(transaction, run)
+                if first and resumed and not typed and is_current_attempt
+                else RunUpdateResult(run)
+            )
 
-    def notice(self, session_id: SessionId, run_id: RunId, attempt: int, data: Mapping[str, Any]) -> int:
+    def record_hook_notice(self, session_id: SessionId, run_id: RunId, attempt: int, data: Mapping[str, Any]) -> int:
         """Under the session's lock."""
         with self._transaction([session_id]) as transaction:
             if session_id not in transaction.sessions:
@@ -153,7 +169,9 @@ class StepRepository(Repository):
             return transaction.append_event(session_id, kind, run_id=run_id, attempt=attempt, data=data)
 
     @contextmanager
-    def _inside(self, inside: Inside, *, active: bool = True, write: str = "step") -> Iterator[tuple[Transaction, Run]]:
+    def _fenced_run(
+        self, inside: RunCaller, *, active: bool = True, write: str = "step"
+    ) -> Iterator[tuple[Transaction, Run]]:
         """The run that may be written to, its session locked and read after the lock."""
         where = (runs.c.id == inside.run_id,)
         with self._database.read() as connection:
@@ -162,7 +180,7 @@ class StepRepository(Repository):
             raise NotFound(f"no run {inside.run_id}")
         with self._transaction([SessionId(row.session_id)]) as transaction:
             run = read_run(transaction, inside.run_id)
-            if active and not ours(run, inside.fence):
+            if active and not matches_fence(run, inside.fence):
                 self._telemetry.count("oah_writes_refused_total", write=write)
                 if run.status.active:
                     raise Conflict("that attempt of the run is over", code="attempt_over")
@@ -170,35 +188,35 @@ class StepRepository(Repository):
             yield transaction, run
 
 
-def ours(run: Run, fence: RunFence | None) -> bool:
+def matches_fence(run: Run, fence: RunFence | None) -> bool:
     """Whether the attempt that the fence names is under way; an ordinary key names none."""
     return run.status.active and (fence is None or (run.attempt, run.claim_token) == (fence.attempt, fence.token))
 
 
-def _lend(transaction: Transaction, run: Run, step: Step, *, by: str) -> None:
+def _lend_slot(transaction: Transaction, run: Run, step: Step, *, by: str) -> None:
     """Parked, and its worker told."""
     assert run.claim_token is not None  # it is active
-    park(transaction, RunFence(run.session_id, run.id, run.attempt, run.claim_token), parked=True)
+    set_parked(transaction, RunFence(run.session_id, run.id, run.attempt, run.claim_token), parked=True)
     command = {"worker_id": run.worker_id, "kind": CommandKind.LEND.value, "given_by": by, "at": now()}
-    about = {"run_id": run.id, "attempt": run.attempt, "data": {"number": step.number}}
-    transaction.connection.execute(insert(worker_commands).values(**command, **about))
+    target = {"run_id": run.id, "attempt": run.attempt, "data": {"number": step.number}}
+    transaction.connection.execute(insert(worker_commands).values(**command, **target))
 
 
-def _waits_on(transaction: Transaction, run: Run, *, by: str) -> bool:
+def _answer_child_wait(transaction: Transaction, run: Run, *, by: str) -> bool:
     """Whether it waits for its children: then it goes on when its worker has a slot for it, whatever they do."""
     c = run_steps.c
     open_waits = (c.run_id == run.id, c.attempt == run.attempt, c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
-    statement = select(*picked(run_steps, STEP_COLUMNS)).where(*open_waits).order_by(c.number.desc()).limit(1)
+    statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(*open_waits).order_by(c.number.desc()).limit(1)
     row = transaction.connection.execute(statement).first() if run.status is RunStatus.WAITING_TOOL else None
-    step = None if row is None else step_of(row)
+    step = None if row is None else step_from_row(row)
     if step is None or "children" not in step.data:
         return False
-    answer = {"text": "", "by": by, "at": transaction.stamp()}
-    change_step(transaction, run.id, step.number, {"data": {**step.data, "answer": answer}})
+    answer = {"text": "", "by": by, "at": transaction.now_iso()}
+    update_step(transaction, run.id, step.number, {"data": {**step.data, "answer": answer}})
     return True
 
 
-def park(transaction: Transaction, fence: RunFence, *, parked: bool) -> None:
+def set_parked(transaction: Transaction, fence: RunFence, *, parked: bool) -> None:
     """Whether its owner keeps it without a slot."""
     owner = (session_owners.c.session_id == fence.session_id, session_owners.c.claim_token == fence.token)
     transaction.connection.execute(update(session_owners).where(*owner).values(parked=parked))
@@ -212,10 +230,10 @@ def _require_unparked(transaction: Transaction, run: Run) -> None:
         raise Conflict("the program of the run asks a question; it goes on by its answer", code="question_open")
 
 
-def _resume(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> Told:
+def _resume(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> RunUpdateResult:
     if run.status is RunStatus.RUNNING:
-        return Told(run)
-    heard(transaction, run)
+        return RunUpdateResult(run)
+    record_activity(transaction, run)
     transaction.connection.execute(
         update(run_steps)
         .where(
@@ -226,12 +244,12 @@ def _resume(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> Told
         )
         .values(ended_at=now(), outcome=StepOutcome.COMPLETED.value)
     )
-    turn_to(transaction, run, RunStatus.RUNNING)
-    number = tell(transaction, run, EventType.RUN_RESUMED, data)
-    return Told(read_run(transaction, run.id), number)
+    set_run_status(transaction, run, RunStatus.RUNNING)
+    number = append_run_event(transaction, run, EventType.RUN_RESUMED, data)
+    return RunUpdateResult(read_run(transaction, run.id), number)
 
 
-def _wait_again(transaction: Transaction, run: Run) -> Told:
+def _reopen_wait(transaction: Transaction, run: Run) -> RunUpdateResult:
     """The wait that an input has ended goes on: nothing was said after all."""
     waits = (
         run_steps.c.run_id == run.id,
@@ -241,11 +259,11 @@ def _wait_again(transaction: Transaction, run: Run) -> Told:
     last = select(run_steps.c.number, run_steps.c.name).where(*waits).order_by(run_steps.c.number.desc()).limit(1)
     step = transaction.connection.execute(last).first()
     if step is None:
-        return Told(run)
-    change_step(transaction, run.id, step.number, {"ended_at": None, "outcome": None})
-    turn_to(transaction, run, RunStatus.WAITING_TOOL)
-    number = tell(transaction, run, EventType.RUN_WAITING_TOOL, {"reason": step.name})
-    return Told(read_run(transaction, run.id), number)
+        return RunUpdateResult(run)
+    update_step(transaction, run.id, step.number, {"ended_at": None, "outcome": None})
+    set_run_status(transaction, run, RunStatus.WAITING_TOOL)
+    number = append_run_event(transaction, run, EventType.RUN_WAITING_TOOL, {"reason": step.name})
+    return RunUpdateResult(read_run(transaction, run.id), number)
 
 
 def read_run(transaction: Transaction, run_id: RunId) -> Run:
@@ -253,17 +271,17 @@ def read_run(transaction: Transaction, run_id: RunId) -> Run:
     found = transaction.hot.read_runs([run_id])
     if run_id not in found:
         raise NotFound(f"no run {run_id}")
-    return run_of(found[run_id])
+    return run_from_row(found[run_id])
 
 
-def begin(
+def insert_step(
     transaction: Transaction, run: Run, step: NewStep, timeout: timedelta | None, *, bounded: bool = True
 ) -> Step:
     """Under the next number. Raises LimitReached, when `bounded`."""
     last = select(func.coalesce(func.max(run_steps.c.number), 0)).where(run_steps.c.run_id == run.id)
     number = int(transaction.connection.execute(last).scalar_one()) + 1
-    if bounded and number > MOST_STEPS:
-        raise LimitReached(f"a run has at most {MOST_STEPS} steps", code="too_many_steps")
+    if bounded and number > MAX_STEPS_PER_RUN:
+        raise LimitReached(f"a run has at most {MAX_STEPS_PER_RUN} steps", code="too_many_steps")
     transaction.connection.execute(
         insert(run_steps).values(
             run_id=run.id,
@@ -273,39 +291,39 @@ def begin(
             name=step.name,
             data=dict(step.data),
             at=now(),
-            deadline_at=None if timeout is None else later(timeout // MICROSECOND),
+            deadline_at=None if timeout is None else now_plus_us(timeout // MICROSECOND),
         )
     )
-    return _step(transaction, run.id, number)
+    return _get_step(transaction, run.id, number)
 
 
-def _step(transaction: Transaction, run_id: RunId, number: int) -> Step:
-    statement = select(*picked(run_steps, STEP_COLUMNS)).where(
+def _get_step(transaction: Transaction, run_id: RunId, number: int) -> Step:
+    statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(
         run_steps.c.run_id == run_id, run_steps.c.number == number
     )
     row = transaction.connection.execute(statement).first()
     if row is None:
         raise NotFound(f"run {run_id} has no step {number}")
-    return step_of(row)
+    return step_from_row(row)
 
 
-def change_step(transaction: Transaction, run_id: RunId, number: int, values: dict[str, Any]) -> None:
+def update_step(transaction: Transaction, run_id: RunId, number: int, values: dict[str, Any]) -> None:
     """Some of its columns."""
-    which = (run_steps.c.run_id == run_id, run_steps.c.number == number)
-    transaction.connection.execute(update(run_steps).where(*which).values(**values))
+    conditions = (run_steps.c.run_id == run_id, run_steps.c.number == number)
+    transaction.connection.execute(update(run_steps).where(*conditions).values(**values))
 
 
-def turn_to(transaction: Transaction, run: Run, status: RunStatus) -> None:
+def set_run_status(transaction: Transaction, run: Run, status: RunStatus) -> None:
     """The status alone; owner and fence stay."""
     transaction.connection.execute(update(runs).where(runs.c.id == run.id).values(status=status))
 
 
-def heard(transaction: Transaction, run: Run) -> None:
+def record_activity(transaction: Transaction, run: Run) -> None:
     """The run has said something of itself, for its idle time-out."""
     owner = (session_owners.c.session_id == run.session_id, session_owners.c.claim_token == run.claim_token)
     transaction.connection.execute(update(session_owners).where(*owner).values(heard_at=now()))
 
 
-def tell(transaction: Transaction, run: Run, kind: EventType, data: Mapping[str, Any]) -> int:
+def append_run_event(transaction: Transaction, run: Run, kind: EventType, data: Mapping[str, Any]) -> int:
     """An event of the attempt; its number."""
     return transaction.append_event(run.session_id, kind, run_id=run.id, attempt=run.attempt, data=data)

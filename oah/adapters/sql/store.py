@@ -28,8 +28,8 @@ from oah.adapters.sql.mail_sweeps import MessageExpiryRepository
 from oah.adapters.sql.mail_tending import MessageRecoveryRepository
 from oah.adapters.sql.mail_trace import MessageTraceRepository
 from oah.adapters.sql.mailboxes import MailboxRepository
-from oah.adapters.sql.measured import MeasuredDatabase
-from oah.adapters.sql.migrate import migrate, schema
+from oah.adapters.sql.measured import InstrumentedDatabase
+from oah.adapters.sql.migrate import migrate, read_schema_versions
 from oah.adapters.sql.owners import OwnerRepository
 from oah.adapters.sql.pauses import PauseRepository
 from oah.adapters.sql.postgres.database import PostgresDatabase
@@ -111,14 +111,14 @@ class SqlStore:
     def now(self) -> float:
         """The database's clock in seconds since the epoch."""
         with self._database.read() as connection:
-            moment = connection.execute(select(now())).scalar_one()
-        return to_us(moment) / 1_000_000
+            timestamp = connection.execute(select(now())).scalar_one()
+        return to_us(timestamp) / 1_000_000
 
-    def facts(self) -> dict[str, str]:
+    def server_info(self) -> dict[str, str]:
         """What a person wants to know of the database, its schema included."""
         with self._database.read() as connection:
-            versions = schema(connection)
-        return {**self._database.facts(), **versions}
+            versions = read_schema_versions(connection)
+        return {**self._database.describe(), **versions}
 
     def close(self) -> None:
         """Close every connection; the store may not be used afterwards."""
@@ -131,10 +131,10 @@ def open_store(url: str, *, telemetry: Telemetry | None = None, pool: int = 8) -
     ``pool``: the most connections of a kind; further callers wait. Raises InvalidRequest for an address it cannot use.
     """
     telemetry = telemetry or NullTelemetry()
-    return SqlStore(MeasuredDatabase(_database(url, pool), telemetry), telemetry)
+    return SqlStore(InstrumentedDatabase(_open_database(url, pool), telemetry), telemetry)
 
 
-def _database(url: str, pool: int) -> Database:
+def _open_database(url: str, pool: int) -> Database:
     scheme = url.partition(":")[0].partition("+")[0]
     if scheme == "sqlite":
         return SqliteDatabase(url, pool=pool)

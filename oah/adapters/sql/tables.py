@@ -21,7 +21,7 @@ from sqlalchemy import (
     text,
 )
 
-from oah.adapters.sql.columns import Json, Moment
+from oah.adapters.sql.columns import Json, Timestamp
 from oah.core.model.run import RunClass, StopReason
 
 metadata = MetaData(
@@ -39,14 +39,14 @@ QUEUED = "status = 'queued'"
 ELIGIBLE = "status = 'queued' AND NOT deferred"
 ACTIVE = "status IN ('running', 'waiting_tool')"
 ENDED = "status IN ('completed', 'failed', 'cancelled', 'timed_out')"
-LATEST = "status = 'queued' AND start_by IS NOT NULL"
-DEADLINE = "status = 'queued' AND deadline_at IS NOT NULL"
+HAS_START_TIMEOUT = "status = 'queued' AND start_by IS NOT NULL"
+HAS_DEADLINE = "status = 'queued' AND deadline_at IS NOT NULL"
 CLOSED = "state = 'closed'"
-MAIL = "unsettled > 0 OR wake_run_id IS NOT NULL"
-LIMITS_OF_ONE_ATTEMPT = tuple(each.value for each in StopReason if each.of_one_attempt)
+HAS_PENDING_MAIL = "unsettled > 0 OR wake_run_id IS NOT NULL"
+ATTEMPT_TIMEOUT_REASONS = tuple(each.value for each in StopReason if each.is_attempt_timeout)
 """Stop reasons that go with the attempt, and are nobody's wish about the run."""
-LIMIT_OF_ONE_ATTEMPT = "stop_reason IN (" + ", ".join(f"'{each}'" for each in LIMITS_OF_ONE_ATTEMPT) + ")"
-LOST = "worker_lost"
+IS_ATTEMPT_TIMEOUT = "stop_reason IN (" + ", ".join(f"'{each}'" for each in ATTEMPT_TIMEOUT_REASONS) + ")"
+WORKER_LOST = "worker_lost"
 """Outcome of an attempt whose owner went away, and the error code of a run that failed by it."""
 OPEN_STEP = "ended_at IS NULL AND deadline_at IS NOT NULL"
 
@@ -58,7 +58,7 @@ workspaces = Table(
     Column("weight", Integer, nullable=False, server_default="1"),
     Column("max_active_runs", Integer),
     Column("max_queued_runs", Integer),
-    Column("created_at", Moment, nullable=False),
+    Column("created_at", Timestamp, nullable=False),
     Column("recovery_strategy", Text),
     Column("recovery_max_attempts", Integer),
     # Which questions of agents a rule answers; null: none.
@@ -106,12 +106,12 @@ sessions = Table(
     Column("title", Text),
     Column("labels", Json, nullable=False, server_default="{}"),
     Column("metadata", Json, nullable=False, server_default="{}"),
-    Column("created_at", Moment, nullable=False),
-    Column("closed_at", Moment),
+    Column("created_at", Timestamp, nullable=False),
+    Column("closed_at", Timestamp),
     # Whether a message starts the agent; wakes that failed in a row, when the next may be, and why there is none.
     Column("wake", Text, nullable=False, server_default="lazy"),
     Column("wake_failures", Integer, nullable=False, server_default="0"),
-    Column("wake_after", Moment),
+    Column("wake_after", Timestamp),
     Column("wake_stopped", Text),
     # The wake that has promised to deliver whatever is queued: cleared when it finds nothing more.
     Column("wake_run_id", Text),
@@ -125,7 +125,7 @@ sessions = Table(
     # Few at a time; looked through by the diagnosis.
     Index("ix_sessions_held", "id", postgresql_where=text("held = 1"), sqlite_where=text("held = 1")),
     # Those that messages wait for, and whose wake is under way.
-    Index("ix_sessions_unsettled", "id", postgresql_where=text(MAIL), sqlite_where=text(MAIL)),
+    Index("ix_sessions_unsettled", "id", postgresql_where=text(HAS_PENDING_MAIL), sqlite_where=text(HAS_PENDING_MAIL)),
     postgresql_with={"fillfactor": "60"},
 )
 
@@ -143,7 +143,7 @@ runs = Table(
     Column("metadata", Json, nullable=False, server_default="{}"),
     Column("status", Text, nullable=False),
     Column("deferred", Boolean, nullable=False, server_default=text("false")),
-    Column("due_at", Moment),
+    Column("due_at", Timestamp),
     # The epoch under which the broker has heard of the run; '' = of none. This is the outbox of runs.
     Column("dispatched_epoch", Text, nullable=False, server_default=text("''")),
     Column("attempt", Integer, nullable=False, server_default="0"),
@@ -156,8 +156,8 @@ runs = Table(
     # Null: nobody has said so for this run, the rules of its profile hold.
     Column("max_retries", Integer),
     Column("timeout_ms", BigInteger),
-    Column("deadline_at", Moment),
-    Column("cancel_requested_at", Moment),
+    Column("deadline_at", Timestamp),
+    Column("cancel_requested_at", Timestamp),
     Column("cancel_requested_by", Text),
     Column("result", Text),
     Column("result_blob", Text),
@@ -167,12 +167,12 @@ runs = Table(
     Column("recovery", Json),
     Column("recovery_state", Text),
     Column("note", Text),
-    Column("created_at", Moment, nullable=False),
-    Column("queued_at", Moment, nullable=False),
-    Column("started_at", Moment),
-    Column("ended_at", Moment),
+    Column("created_at", Timestamp, nullable=False),
+    Column("queued_at", Timestamp, nullable=False),
+    Column("started_at", Timestamp),
+    Column("ended_at", Timestamp),
     Column("order_mode", Text, nullable=False, server_default="strict"),
-    Column("start_by", Moment),
+    Column("start_by", Timestamp),
     Column("idle_timeout_ms", BigInteger),
     Column("step_timeout_ms", BigInteger),
     Column("retry", Json),
@@ -218,8 +218,10 @@ Index(
     sqlite_where=text("status = 'queued' AND deferred"),
 )
 # Queued runs that may not wait for ever: small, read once a second by the leader.
-Index("ix_runs_start_by", runs.c.start_by, postgresql_where=text(LATEST), sqlite_where=text(LATEST))
-Index("ix_runs_deadline_at", runs.c.deadline_at, postgresql_where=text(DEADLINE), sqlite_where=text(DEADLINE))
+Index(
+    "ix_runs_start_by", runs.c.start_by, postgresql_where=text(HAS_START_TIMEOUT), sqlite_where=text(HAS_START_TIMEOUT)
+)
+Index("ix_runs_deadline_at", runs.c.deadline_at, postgresql_where=text(HAS_DEADLINE), sqlite_where=text(HAS_DEADLINE))
 CHILD = "parent_run_id IS NOT NULL"
 Index("ix_runs_parent_run_id", runs.c.parent_run_id, postgresql_where=text(CHILD), sqlite_where=text(CHILD))
 Index("ix_sessions_parent_run_id", sessions.c.parent_run_id, postgresql_where=text(CHILD), sqlite_where=text(CHILD))
@@ -255,8 +257,8 @@ run_attempts = Table(
     Column("agent_reason", Text),
     Column("home", Text),
     Column("recording_blob", Text),
-    Column("started_at", Moment, nullable=False),
-    Column("ended_at", Moment),
+    Column("started_at", Timestamp, nullable=False),
+    Column("ended_at", Timestamp),
     Column("outcome", Text),
     PrimaryKeyConstraint("run_id", "attempt"),
     postgresql_with={"fillfactor": "70"},
@@ -270,9 +272,9 @@ session_owners = Table(
     Column("worker_id", Text, nullable=False),
     Column("claim_token", Text, nullable=False),
     Column("parked", Boolean, nullable=False, server_default=text("false")),
-    Column("seen_at", Moment, nullable=False),
+    Column("seen_at", Timestamp, nullable=False),
     # When the run itself was last heard from (a step, progress), for its idle time-out.
-    Column("heard_at", Moment),
+    Column("heard_at", Timestamp),
     Index("ix_session_owners_worker_id", "worker_id"),
     postgresql_with={"fillfactor": "50"},
 )
@@ -286,7 +288,7 @@ run_events = Table(
     Column("attempt", Integer, nullable=False, server_default="0"),
     Column("type", Text, nullable=False),
     Column("data", Json, nullable=False, server_default="{}"),
-    Column("at", Moment, nullable=False),
+    Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("session_id", "number"),
     Index("ix_run_events_run_id_number", "run_id", "number"),
 )
@@ -300,9 +302,9 @@ run_steps = Table(
     Column("kind", Text, nullable=False),
     Column("name", Text, nullable=False),
     Column("data", Json, nullable=False, server_default="{}"),
-    Column("at", Moment, nullable=False),
-    Column("deadline_at", Moment),
-    Column("ended_at", Moment),
+    Column("at", Timestamp, nullable=False),
+    Column("deadline_at", Timestamp),
+    Column("ended_at", Timestamp),
     Column("outcome", Text),
     PrimaryKeyConstraint("run_id", "number"),
 )
@@ -318,7 +320,7 @@ idempotency_keys = Table(
     Column("key", Text, nullable=False),
     Column("request_hash", Text, nullable=False),
     Column("run_id", Text, nullable=False),
-    Column("created_at", Moment, nullable=False),
+    Column("created_at", Timestamp, nullable=False),
     PrimaryKeyConstraint("workspace_id", "key"),
     Index("ix_idempotency_keys_created_at", "created_at"),
 )
@@ -328,7 +330,7 @@ dispatch_epochs = Table(
     metadata,
     Column("number", Integer, primary_key=True, autoincrement=False),
     Column("id", Text, nullable=False, unique=True),
-    Column("created_at", Moment, nullable=False),
+    Column("created_at", Timestamp, nullable=False),
 )
 
 workers = Table(
@@ -337,7 +339,7 @@ workers = Table(
     Column("id", Text, primary_key=True),
     Column("name", Text, nullable=False),
     Column("host", Text, nullable=False),
-    Column("started_at", Moment, nullable=False),
+    Column("started_at", Timestamp, nullable=False),
     Index("ix_workers_started_at", "started_at"),
 )
 
@@ -350,9 +352,9 @@ api_keys = Table(
     Column("name", Text, nullable=False),
     Column("workspace_id", Text, ForeignKey("workspaces.id")),
     Column("scopes", Json, nullable=False),
-    Column("created_at", Moment, nullable=False),
-    Column("expires_at", Moment),
-    Column("revoked_at", Moment),
+    Column("created_at", Timestamp, nullable=False),
+    Column("expires_at", Timestamp),
+    Column("revoked_at", Timestamp),
 )
 
 worker_commands = Table(
@@ -362,14 +364,14 @@ worker_commands = Table(
     Column("worker_id", Text, nullable=False),
     Column("kind", Text, nullable=False),
     Column("given_by", Text, nullable=False),
-    Column("at", Moment, nullable=False),
-    Column("taken_at", Moment),
+    Column("at", Timestamp, nullable=False),
+    Column("taken_at", Timestamp),
     # Of a command about a run (input, steer): which attempt, what to say to it, and what came of it.
     Column("run_id", Text),
     Column("attempt", Integer, nullable=False, server_default="0"),
     Column("data", Json, nullable=False, server_default="{}"),
     Column("answer", Json),
-    Column("answered_at", Moment),
+    Column("answered_at", Timestamp),
     # The run that a steer would have become, had none been active: under it a repeated request finds its command.
     Column("request_id", Text),
 )

@@ -18,7 +18,7 @@ HINT = "send valid Unicode text without NUL"
 REPLACEMENT = "\ufffd"
 
 
-def sound(text: str) -> bool:
+def is_storable(text: str) -> bool:
     """Whether both databases store the text as it is."""
     if "\0" in text:
         return False
@@ -29,28 +29,28 @@ def sound(text: str) -> bool:
     return True
 
 
-def cleaned(text: str) -> str:
+def sanitize_text(text: str) -> str:
     """The text with what cannot be stored replaced: for what agents print, which is never refused."""
-    if sound(text):
+    if is_storable(text):
         return text
     return text.replace("\0", REPLACEMENT).encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
-def cleaned_or_none(text: str | None) -> str | None:
+def sanitize_optional_text(text: str | None) -> str | None:
     """``cleaned``, and None stays None."""
-    return None if text is None else cleaned(text)
+    return None if text is None else sanitize_text(text)
 
 
-def require_sound(**texts: str | None) -> None:
+def require_storable(**texts: str | None) -> None:
     """Raise InvalidRequest that names the first text which cannot be stored: for what people send."""
     for name, text in texts.items():
-        if text is not None and not sound(text):
+        if text is not None and not is_storable(text):
             raise InvalidRequest(
                 f"{name} contains a NUL or a lone surrogate", hint="send valid Unicode text without NUL"
             )
 
 
-def dumped(name: str, value: Mapping[str, Any] | None) -> str:
+def encode_json(name: str, value: Mapping[str, Any] | None) -> str:
     """JSON text of a mapping. Raises InvalidRequest where it cannot be stored."""
     if not value:
         return "{}"
@@ -60,5 +60,5 @@ def dumped(name: str, value: Mapping[str, Any] | None) -> str:
         raise InvalidRequest(f"{name} is no JSON object: {error}") from error
     if ESCAPED_NUL.search(text):
         raise InvalidRequest(f"{name} contains a NUL", hint=HINT)
-    require_sound(**{name: text})
+    require_storable(**{name: text})
     return text

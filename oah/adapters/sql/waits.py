@@ -10,20 +10,20 @@ from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, sel
 
 from oah.adapters.sql.aggregate import Repository
 from oah.adapters.sql.columns import MICROSECOND, age_us
-from oah.adapters.sql.mail_tending import overdue
+from oah.adapters.sql.mail_tending import select_overdue_sessions
 from oah.adapters.sql.owners import ACTIVE
-from oah.adapters.sql.pauses import Governance, governance
-from oah.adapters.sql.rows import holds_of, moment
+from oah.adapters.sql.pauses import PausesAndCaps, read_pauses_and_caps
+from oah.adapters.sql.rows import decode_holds, to_optional_datetime
 from oah.adapters.sql.tables import dispatch_epochs, runs, session_owners, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import RunStatus, StartReason
 from oah.core.model.session import HoldReason
-from oah.core.policy.waiting import Before, Cap
-from oah.ports.waits import Diagnosis, Stuck, WaitFacts
+from oah.core.policy.waiting import BlockingRun, CapUsage
+from oah.ports.waits import Diagnosis, StuckItem, WaitDetails
 
-_SQLITE_HAS = "json_type(sessions.holds, '$.' || :held_for) IS NOT NULL"
-SCANNED = 10_000
+_SQLITE_HAS_HOLD = "json_type(sessions.holds, '$.' || :held_for) IS NOT NULL"
+MAX_SCANNED_RUNS = 10_000
 """Queued runs that are looked through for those that have waited for long, from the oldest on."""
 _ELIGIBLE = "{0}.status = 'queued' AND NOT {0}.deferred"
 
@@ -31,17 +31,17 @@ _ELIGIBLE = "{0}.status = 'queued' AND NOT {0}.deferred"
 class WaitReasonRepository(Repository):
     """Reading what stands in the way."""
 
-    def waits(self, runs: Sequence[RunId]) -> dict[RunId, WaitFacts]:
+    def get_wait_details(self, runs: Sequence[RunId]) -> dict[RunId, WaitDetails]:
         """Of those of the runs that are queued."""
         if not runs:
             return {}
         with self._database.read() as connection:
-            rows = connection.execute(_facts(runs)).all()
-            active = _active(connection, {row.workspace_id for row in rows if row.max_active_runs is not None})
-            governed = governance(connection)
-        return {RunId(row.id): _wait(row, active, governed) for row in rows}
+            rows = connection.execute(_select_wait_state(runs)).all()
+            active = _count_running(connection, {row.workspace_id for row in rows if row.max_active_runs is not None})
+            restrictions = read_pauses_and_caps(connection)
+        return {RunId(row.id): _wait_state_from_row(row, active, restrictions) for row in rows}
 
-    def diagnosis(
+    def find_stuck(
         self,
         workspace_id: WorkspaceId | None,
         *,
@@ -51,25 +51,27 @@ class WaitReasonRepository(Repository):
         limit: int,
     ) -> Diagnosis:
         """Of a workspace, or of all: one entry more than ``limit`` is read, so that a cut is known."""
-        ours: list[ColumnElement[bool]] = [] if workspace_id is None else [sessions.c.workspace_id == workspace_id]
-        more = limit + 1
-        asked = {
-            "silent": _silent(lease, ours, more),
-            "unheeded": _unheeded(unheeded_for, ours, more),
-            "unkillable": _unkillable(self._database.dialect, ours, more),
-            "waiting": _waiting(self._database.dialect, waiting_for, workspace_id, more),
-            "undelivered": _undelivered(waiting_for, ours, more),
+        workspace_filter: list[ColumnElement[bool]] = (
+            [] if workspace_id is None else [sessions.c.workspace_id == workspace_id]
+        )
+        fetch_limit = limit + 1
+        queries = {
+            "silent": _select_stale_owners(lease, workspace_filter, fetch_limit),
+            "unheeded": _select_overdue_stops(unheeded_for, workspace_filter, fetch_limit),
+            "unkillable": _select_unkillable(self._database.dialect, workspace_filter, fetch_limit),
+            "waiting": _select_long_waiting(self._database.dialect, waiting_for, workspace_id, fetch_limit),
+            "undelivered": _select_undelivered(waiting_for, workspace_filter, fetch_limit),
         }
         with self._database.read() as connection:
-            self._database.by_index(connection)
-            looked = {name: connection.execute(statement).all() for name, statement in asked.items()}
+            self._database.prefer_index_scans(connection)
+            results = {name: connection.execute(statement).all() for name, statement in queries.items()}
         return Diagnosis(
-            **{name: tuple(_stuck(row) for row in rows[:limit]) for name, rows in looked.items()},
-            truncated=frozenset(name for name, rows in looked.items() if len(rows) > limit),
+            **{name: tuple(_stuck_from_row(row) for row in rows[:limit]) for name, rows in results.items()},
+            truncated=frozenset(name for name, rows in results.items() if len(rows) > limit),
         )
 
 
-def _facts(ids: Sequence[RunId]) -> Any:
+def _select_wait_state(ids: Sequence[RunId]) -> Any:
     """Per run its session and workspace, the active run, and the eligible run before it, each by an index probe."""
     other = runs.alias("other")
 
@@ -120,7 +122,7 @@ def _facts(ids: Sequence[RunId]) -> Any:
     )
 
 
-def _active(connection: Connection, names: set[str]) -> dict[str, int]:
+def _count_running(connection: Connection, names: set[str]) -> dict[str, int]:
     """Runs that hold a slot, of these workspaces."""
     if not names:
         return {}
@@ -132,29 +134,29 @@ def _active(connection: Connection, names: set[str]) -> dict[str, int]:
     return {row[0]: int(row[1]) for row in connection.execute(statement)}
 
 
-def _wait(row: Any, active: dict[str, int], governed: Governance) -> WaitFacts:
-    before: Before | None = None
+def _wait_state_from_row(row: Any, active: dict[str, int], governed: PausesAndCaps) -> WaitDetails:
+    before: BlockingRun | None = None
     if row.ahead is not None:
-        before = Before(RunId(row.ahead), RunStatus.QUEUED)
+        before = BlockingRun(RunId(row.ahead), RunStatus.QUEUED)
     elif row.active is not None:
-        before = Before(RunId(row.active), RunStatus(row.active_status))
-    most, lane = row.max_active_runs, Lane(row.pool, row.agent)
-    of_workspace = () if most is None else (Cap(active.get(row.workspace_id, 0), most),)
-    return WaitFacts(
+        before = BlockingRun(RunId(row.active), RunStatus(row.active_status))
+    max_active, lane = row.max_active_runs, Lane(row.pool, row.agent)
+    of_workspace = () if max_active is None else (CapUsage(active.get(row.workspace_id, 0), max_active),)
+    return WaitDetails(
         lane=lane,
         deferred=bool(row.deferred),
-        due_at=moment(row.due_at),
+        due_at=to_optional_datetime(row.due_at),
         retried=row.queued_reason == StartReason.RETRIED,
         failed_attempts=row.failed_attempts,
         recovery_attempts=row.recovery_attempts,
-        holds=holds_of(row.holds),
+        holds=decode_holds(row.holds),
         before=before,
-        caps=(*of_workspace, *governed.caps_of(lane)),
-        pause=governed.pause_of(lane, WorkspaceId(row.workspace_id)),
+        caps=(*of_workspace, *governed.find_caps(lane)),
+        pause=governed.find_pause(lane, WorkspaceId(row.workspace_id)),
     )
 
 
-def _silent(lease: timedelta, ours: list[ColumnElement[bool]], limit: int) -> Any:
+def _select_stale_owners(lease: timedelta, ours: list[ColumnElement[bool]], limit: int) -> Any:
     age = age_us(session_owners.c.seen_at)
     active = and_(runs.c.session_id == session_owners.c.session_id, runs.c.status.in_(ACTIVE))
     return (
@@ -168,27 +170,27 @@ def _silent(lease: timedelta, ours: list[ColumnElement[bool]], limit: int) -> An
     )
 
 
-def _unheeded(longer: timedelta, ours: list[ColumnElement[bool]], limit: int) -> Any:
+def _select_overdue_stops(min_age: timedelta, ours: list[ColumnElement[bool]], limit: int) -> Any:
     age = age_us(runs.c.cancel_requested_at)
     return (
         select(runs.c.session_id, runs.c.id.label("run_id"), runs.c.worker_id, age.label("age"))
         .join(sessions, sessions.c.id == runs.c.session_id)
-        .where(text("runs.status IN ('running', 'waiting_tool')"), age > longer // MICROSECOND, *ours)
+        .where(text("runs.status IN ('running', 'waiting_tool')"), age > min_age // MICROSECOND, *ours)
         .order_by(age.desc())
         .limit(limit)
     )
 
 
-def _unkillable(dialect: str, ours: list[ColumnElement[bool]], limit: int) -> Any:
+def _select_unkillable(dialect: str, ours: list[ColumnElement[bool]], limit: int) -> Any:
     """Which of the few held sessions (ix_sessions_held) are held for this; since when nobody has written down."""
-    has = "jsonb_exists(sessions.holds, :held_for)" if dialect == "postgresql" else _SQLITE_HAS
+    has = "jsonb_exists(sessions.holds, :held_for)" if dialect == "postgresql" else _SQLITE_HAS_HOLD
     present = text(f"sessions.held = 1 AND {has}").bindparams(held_for=HoldReason.UNKILLABLE.value)
-    nothing, unknown = literal(None, Text), literal(0)
+    null_text, unknown = literal(None, Text), literal(0)
     return (
         select(
             sessions.c.id.label("session_id"),
-            nothing.label("run_id"),
-            nothing.label("worker_id"),
+            null_text.label("run_id"),
+            null_text.label("worker_id"),
             unknown.label("age"),
         )
         .where(present, *ours)
@@ -197,24 +199,24 @@ def _unkillable(dialect: str, ours: list[ColumnElement[bool]], limit: int) -> An
     )
 
 
-def _undelivered(longer: timedelta, ours: list[ColumnElement[bool]], limit: int) -> Any:
-    nothing = literal(None, Text)
-    statement = overdue(longer, stopped=True).where(*ours).limit(limit)
-    return statement.add_columns(nothing.label("run_id"), nothing.label("worker_id"))
+def _select_undelivered(min_age: timedelta, ours: list[ColumnElement[bool]], limit: int) -> Any:
+    null_text = literal(None, Text)
+    statement = select_overdue_sessions(min_age, stopped=True).where(*ours).limit(limit)
+    return statement.add_columns(null_text.label("run_id"), null_text.label("worker_id"))
 
 
-def _waiting(dialect: str, longer: timedelta, workspace_id: WorkspaceId | None, limit: int) -> Any:
+def _select_long_waiting(dialect: str, min_age: timedelta, workspace_id: WorkspaceId | None, limit: int) -> Any:
     """The oldest eligible runs, of each epoch that the broker may have heard of them under."""
     current = select(dispatch_epochs.c.id).order_by(dispatch_epochs.c.number.desc()).limit(1).scalar_subquery()
-    parts = [_oldest(dialect, which, longer).subquery() for which in ("", current)]
+    parts = [_select_oldest_queued(dialect, which, min_age).subquery() for which in ("", current)]
     both = union_all(*(select(part) for part in parts)).subquery()
-    statement = select(both).where(both.c.deferred.is_(False), both.c.age > longer // MICROSECOND)
+    statement = select(both).where(both.c.deferred.is_(False), both.c.age > min_age // MICROSECOND)
     if workspace_id is not None:
         statement = statement.where(both.c.workspace_id == workspace_id)
     return statement.order_by(both.c.age.desc()).limit(limit)
 
 
-def _oldest(dialect: str, epoch: Any, longer: timedelta) -> Any:
+def _select_oldest_queued(dialect: str, epoch: Any, min_age: timedelta) -> Any:
     """A stretch of ix_runs_dispatched: who was queued lately is not looked at, and never more than ``SCANNED``."""
     before = "now() - :us * interval '1 microsecond'" if dialect == "postgresql" else "now_us() - :us"
     return (
@@ -229,15 +231,15 @@ def _oldest(dialect: str, epoch: Any, longer: timedelta) -> Any:
         .where(
             text("runs.status = 'queued'"),
             runs.c.dispatched_epoch == epoch,
-            text(f"runs.created_at <= {before}").bindparams(us=longer // MICROSECOND),
+            text(f"runs.created_at <= {before}").bindparams(us=min_age // MICROSECOND),
         )
         .order_by(runs.c.created_at)
-        .limit(SCANNED)
+        .limit(MAX_SCANNED_RUNS)
     )
 
 
-def _stuck(row: Any) -> Stuck:
-    return Stuck(
+def _stuck_from_row(row: Any) -> StuckItem:
+    return StuckItem(
         SessionId(row.session_id),
         None if row.run_id is None else RunId(row.run_id),
         None if row.worker_id is None else WorkerId(row.worker_id),

@@ -12,11 +12,11 @@ from typing import Any
 from sqlalchemy import Connection, select
 
 from oah.adapters.sql.governance_tables import webhook_deliveries
-from oah.adapters.sql.rows import moment, parsed
+from oah.adapters.sql.rows import decode_json, to_optional_datetime
 from oah.adapters.sql.tables import run_attempts, run_events, runs, sessions
-from oah.core.policy.webhooks import ENDS
+from oah.core.policy.webhooks import RUN_END_EVENTS
 
-LONGEST_DATA = 64 * 1024
+MAX_EVENT_DATA_BYTES = 64 * 1024
 """Of an event's data in a body; beyond it the receiver asks the API."""
 
 _COLUMNS = (
@@ -44,7 +44,7 @@ _COLUMNS = (
 )
 
 
-def body_of(connection: Connection, delivery_id: str) -> str:
+def build_webhook_payload(connection: Connection, delivery_id: str) -> str:
     """The JSON text of a delivery. What retention took is left out."""
     row = connection.execute(
         select(*_COLUMNS)
@@ -62,39 +62,41 @@ def body_of(connection: Connection, delivery_id: str) -> str:
         .outerjoin(sessions, sessions.c.id == webhook_deliveries.c.session_id)
         .where(webhook_deliveries.c.id == delivery_id)
     ).one()
-    data = parsed(row.data) or {}
+    data = decode_json(row.data) or {}
     document: dict[str, Any] = {
         "id": row.id,
         "type": row.type,
-        "created_at": _text(row.at or row.created_at),
+        "created_at": _format_timestamp(row.at or row.created_at),
         "workspace_id": row.workspace_id,
         "session_id": row.session_id or None,
         "number": row.number if row.session_id else None,
-        "session": None if row.agent is None else {"agent": row.agent, "pool": row.pool, "labels": parsed(row.labels)},
-        "run": None if row.run_id is None else _run(row, data),
-        "data": data if len(json.dumps(data)) <= LONGEST_DATA else {"truncated": True},
+        "session": None
+        if row.agent is None
+        else {"agent": row.agent, "pool": row.pool, "labels": decode_json(row.labels)},
+        "run": None if row.run_id is None else _build_run_summary(row, data),
+        "data": data if len(json.dumps(data)) <= MAX_EVENT_DATA_BYTES else {"truncated": True},
     }
     return json.dumps(document, ensure_ascii=False, separators=(",", ":"))
 
 
-def _run(row: Any, data: dict[str, Any]) -> dict[str, Any]:
-    ends = row.type in ENDS
+def _build_run_summary(row: Any, data: dict[str, Any]) -> dict[str, Any]:
+    is_terminal = row.type in RUN_END_EVENTS
     return {
         "id": row.run_id,
-        "status": row.type.partition(".")[2] if ends else row.status,
+        "status": row.type.partition(".")[2] if is_terminal else row.status,
         "class": row.run_class,
         "attempt": row.event_attempt,
         "parent_run_id": row.parent_run_id,
-        "metadata": parsed(row.run_metadata),
+        "metadata": decode_json(row.run_metadata),
         "worker_id": row.worker_id,
-        "created_at": _text(row.run_created_at),
-        "started_at": _text(row.started_at),
-        "ended_at": _text(row.at) if ends else _text(row.ended_at),
+        "created_at": _format_timestamp(row.run_created_at),
+        "started_at": _format_timestamp(row.started_at),
+        "ended_at": _format_timestamp(row.at) if is_terminal else _format_timestamp(row.ended_at),
         "exit_code": data.get("exit_code"),
         "error": data.get("error"),
     }
 
 
-def _text(value: Any) -> str | None:
-    found: datetime | None = moment(value)
+def _format_timestamp(value: Any) -> str | None:
+    found: datetime | None = to_optional_datetime(value)
     return None if found is None else found.isoformat(timespec="microseconds").replace("+00:00", "Z")

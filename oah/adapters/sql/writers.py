@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from oah.adapters.sql.aggregate import Repository
-from oah.adapters.sql.audits import entry, record
+from oah.adapters.sql.audits import build_audit_entry, write_audit_entries
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.ports.viewing import WriterNote
+from oah.ports.viewing import WriterEvent
 
 
 class TerminalAuditRepository(Repository):
     """See ports.viewing.WriterStore."""
 
-    def note_writer(
+    def record_writer_event(
         self,
         session_id: SessionId,
-        note: WriterNote,
+        note: WriterEvent,
         *,
         by: str,
         workspace_id: WorkspaceId,
@@ -28,7 +28,7 @@ class TerminalAuditRepository(Repository):
         with self._transaction([session_id]) as transaction:
             if session_id not in transaction.sessions:
                 return 0  # retention took it
-            about = {**data, "workspace_id": workspace_id, "run_id": run_id, "attempt": attempt}
-            record(transaction.connection, [entry(by, note.value, session_id, about)])
+            audit_data = {**data, "workspace_id": workspace_id, "run_id": run_id, "attempt": attempt}
+            write_audit_entries(transaction.connection, [build_audit_entry(by, note.value, session_id, audit_data)])
             kind = EventType(note.value)
             return transaction.append_event(session_id, kind, run_id=run_id, attempt=attempt, data=data)

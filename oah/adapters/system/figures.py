@@ -9,7 +9,7 @@ import psutil
 
 
 @dataclass(frozen=True, slots=True)
-class ProcessFigures:
+class ProcessStats:
     """`cpu_percent`: of one core, since the last look, this process alone. `tree_*`: with all living descendants
     (agents). `load`: 1-minute load average per core. `open_files`: 0 where they cannot be seen. Memory in bytes."""
 
@@ -24,7 +24,7 @@ class ProcessFigures:
     memory_total_bytes: int
 
 
-def _open_files(process: psutil.Process) -> int:
+def _count_open_files(process: psutil.Process) -> int:
     try:
         return process.num_fds()
     except psutil.AccessDenied:
@@ -32,14 +32,14 @@ def _open_files(process: psutil.Process) -> int:
         return 0
 
 
-class ProcessGauge:
+class ProcessStatsSampler:
     """Measures one process. Keep one instance: CPU is a difference between two looks. Used by one thread."""
 
     def __init__(self, pid: int | None = None) -> None:
         self._process = psutil.Process(pid)
         self._process.cpu_percent(None)
 
-    def read(self) -> ProcessFigures:
+    def read(self) -> ProcessStats:
         """A look. A descendant that ends meanwhile is left out; so is what this user may not see."""
         process = self._process
         with process.oneshot():
@@ -52,13 +52,13 @@ class ProcessGauge:
                 continue
             tree += 1
         memory = psutil.virtual_memory()
-        return ProcessFigures(
+        return ProcessStats(
             cpu_percent=cpu,
             rss_bytes=rss,
             tree_rss_bytes=tree_rss,
             tree_processes=tree,
             threads=threads,
-            open_files=_open_files(process),
+            open_files=_count_open_files(process),
             load=os.getloadavg()[0] / (psutil.cpu_count() or 1),
             memory_available_bytes=memory.available,
             memory_total_bytes=memory.total,

@@ -26,7 +26,7 @@ class SystemIds:
         self._lock = threading.Lock()
         self._last_ms = -1
         self._tail = 0
-        self._chance = random.SystemRandom()
+        self._random = random.SystemRandom()
 
     def new(self, kind: str) -> str:
         """A unique, sortable id `<kind>_<26 characters>`."""
@@ -45,9 +45,9 @@ class SystemIds:
         """128 random bits as 32 hex digits."""
         return secrets.token_hex(16)
 
-    def chance(self) -> float:
+    def random_fraction(self) -> float:
         """A random number in [0, 1)."""
-        return self._chance.random()
+        return self._random.random()
 
 
 def _base32(number: int) -> str:

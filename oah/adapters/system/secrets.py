@@ -20,9 +20,9 @@ class WorkerSecrets:
 
     def __init__(self, directory: Path | None = None, told: Mapping[str, str] | None = None) -> None:
         self._directory = directory
-        self._told = dict(told or {})
+        self._env_secrets = dict(told or {})
 
-    def secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
+    def get_secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
         """See ports.secrets.Secrets."""
         if not is_secret_name(name) or not is_secret_name(workspace_id):
             return None
@@ -31,10 +31,10 @@ class WorkerSecrets:
                 found = _read(path)
                 if found is not None:
                     return found
-        return self._told.get(name)
+        return self._env_secrets.get(name)
 
 
-def taken(environment: MutableMapping[str, str]) -> dict[str, str]:
+def pop_env_secrets(environment: MutableMapping[str, str]) -> dict[str, str]:
     """The secrets of an environment, which has them no longer: children inherit it."""
     names = [name for name in environment if name.startswith(PREFIX) and len(name) > len(PREFIX)]
     return {name.removeprefix(PREFIX): environment.pop(name) for name in names}

@@ -13,13 +13,13 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidSta
 
 from oah.core.dialogue.frames import LONGEST_FRAME, Frame, Note, decoded, encoded
 from oah.errors import Conflict, NotFound, OahError, Unavailable
-from oah.ports.viewing import Line, WorkerPlace
+from oah.ports.viewing import TerminalLocation, WorkerConnection
 
 _OPEN_SECONDS = 5.0
-_QUEUED = 64
+_MAX_QUEUED_FRAMES = 64
 
 
-class SocketLine:
+class WebSocketClientConnection:
     """ports.viewing.Line."""
 
     def __init__(self, connection: ClientConnection) -> None:
@@ -35,11 +35,11 @@ class SocketLine:
             if frame is not None:
                 return frame
 
-    async def note(self, kind: str, data: Mapping[str, Any]) -> None:
+    async def send_note(self, kind: str, data: Mapping[str, Any]) -> None:
         """See ports.viewing.Line."""
         await self._send(encoded(Note(kind, data)))
 
-    async def keys(self, data: bytes) -> None:
+    async def send_keys(self, data: bytes) -> None:
         """See ports.viewing.Line."""
         await self._send(data)
 
@@ -47,36 +47,38 @@ class SocketLine:
         try:
             await self._connection.send(message)
         except (ConnectionClosed, OSError) as error:
-            raise _gone() from error
+            raise _unreachable_error() from error
 
 
-class SocketLines:
+class WebSocketWorkerClient:
     """ports.viewing.WorkerLines."""
 
     @asynccontextmanager
-    async def terminal(self, place: WorkerPlace) -> AsyncIterator[Line]:
+    async def open_output(self, place: TerminalLocation) -> AsyncIterator[WorkerConnection]:
         """See ports.viewing.WorkerLines."""
-        async with self._open(place, "terminal", {}) as line:
-            yield line
+        async with self._open(place, "terminal", {}) as connection:
+            yield connection
 
     @asynccontextmanager
-    async def keyboard(self, place: WorkerPlace, *, by: str, takeover: bool) -> AsyncIterator[Line]:
+    async def open_input(self, place: TerminalLocation, *, by: str, takeover: bool) -> AsyncIterator[WorkerConnection]:
         """See ports.viewing.WorkerLines."""
         query = {"by": by, **({"takeover": "1"} if takeover else {})}
-        async with self._open(place, "keyboard", query) as line:
-            yield line
+        async with self._open(place, "keyboard", query) as connection:
+            yield connection
 
-    async def screen(self, place: WorkerPlace) -> Mapping[str, Any]:
+    async def fetch_screen(self, place: TerminalLocation) -> Mapping[str, Any]:
         """See ports.viewing.WorkerLines. The worker shows it as the first note of a conversation, so that one client
         library is enough."""
-        async with self._open(place, "screen", {}) as line:
-            frame = await line.receive()
+        async with self._open(place, "screen", {}) as connection:
+            frame = await connection.receive()
         if not isinstance(frame, Note):
-            raise _gone()
+            raise _unreachable_error()
         return frame.data
 
     @asynccontextmanager
-    async def _open(self, place: WorkerPlace, what: str, query: Mapping[str, str]) -> AsyncIterator[SocketLine]:
+    async def _open(
+        self, place: TerminalLocation, what: str, query: Mapping[str, str]
+    ) -> AsyncIterator[WebSocketClientConnection]:
         path = f"/sessions/{quote(place.session_id, safe='')}/{what}"
         url = f"ws://{place.address}{path}" + (f"?{urlencode(query)}" if query else "")
         try:
@@ -88,31 +90,31 @@ class SocketLines:
                 open_timeout=_OPEN_SECONDS,
                 close_timeout=1,
                 max_size=LONGEST_FRAME,
-                max_queue=_QUEUED,
+                max_queue=_MAX_QUEUED_FRAMES,
             )
         except InvalidStatus as error:
-            raise _refused(error) from error
+            raise _translate_handshake_error(error) from error
         except (OSError, InvalidHandshake, TimeoutError) as error:
-            raise _gone() from error
+            raise _unreachable_error() from error
         try:
-            yield SocketLine(connection)
+            yield WebSocketClientConnection(connection)
         finally:
             await connection.close()
 
 
-def _gone() -> Unavailable:
+def _unreachable_error() -> Unavailable:
     return Unavailable("the worker does not answer", code="worker_unreachable")
 
 
-def _refused(error: InvalidStatus) -> OahError:
+def _translate_handshake_error(error: InvalidStatus) -> OahError:
     status = error.response.status_code
     try:
-        said = json.loads(error.response.body or b"{}")
-        code, message = str(said["code"]), str(said["title"])
+        problem = json.loads(error.response.body or b"{}")
+        code, message = str(problem["code"]), str(problem["title"])
     except (ValueError, KeyError, TypeError):
-        return _gone()
+        return _unreachable_error()
     if status == 404:
         return NotFound(message, code=code)
     if status == 409:
         return Conflict(message, code=code)
-    return _gone()
+    return _unreachable_error()

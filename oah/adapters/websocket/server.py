@@ -21,31 +21,35 @@ from websockets.sync.server import Server, ServerConnection, serve
 
 from oah.core.dialogue.frames import LONGEST_FRAME
 from oah.errors import Unavailable
-from oah.ports.wire import Asked, Hangup, Page, Wire
+from oah.ports.wire import EndpointConnection, EndpointRequest, EndpointResponse, PeerDisconnected
 
 _SEND_SECONDS = 30
 _PING_SECONDS = 20.0
-_SHUT_SECONDS = 2.0
-_QUEUED = 16
+_SHUTDOWN_SECONDS = 2.0
+_MAX_QUEUED_FRAMES = 16
 
 _log = logging.getLogger(__name__)
-_quiet = logging.getLogger(f"{__name__}.library")
-_quiet.setLevel(logging.ERROR)
+_library_log = logging.getLogger(f"{__name__}.library")
+_library_log.setLevel(logging.ERROR)
 
 
-class SocketServer:
+class WebSocketServer:
     """ports.wire.WireServer over a bound socket."""
 
     def __init__(
-        self, bound: socket.socket, *, page: Callable[[Asked], Page | None], talk: Callable[[Wire], None]
+        self,
+        bound: socket.socket,
+        *,
+        page: Callable[[EndpointRequest], EndpointResponse | None],
+        talk: Callable[[EndpointConnection], None],
     ) -> None:
         self._address: tuple[str, int] = bound.getsockname()[:2]
-        self._page = page
-        self._talk = talk
+        self._http_handler = page
+        self._websocket_handler = talk
         self._server: Server = serve(
             self._handle,
             sock=bound,
-            process_request=self._answer,
+            process_request=self._process_request,
             compression=None,
             server_header=None,
             open_timeout=5,
@@ -53,8 +57,8 @@ class SocketServer:
             ping_timeout=_PING_SECONDS,
             close_timeout=1,
             max_size=LONGEST_FRAME,
-            max_queue=_QUEUED,
-            logger=_quiet,
+            max_queue=_MAX_QUEUED_FRAMES,
+            logger=_library_log,
         )
 
     @property
@@ -66,15 +70,15 @@ class SocketServer:
         """See ports.wire.WireServer. Called in a daemon thread, conversations are daemons too."""
         self._server.serve_forever()
 
-    def shut(self) -> None:
+    def shutdown(self) -> None:
         """See ports.wire.WireServer."""
-        ending = threading.Thread(target=self._server.shutdown, name="endpoint-shut", daemon=True)
-        ending.start()
-        ending.join(_SHUT_SECONDS)
+        shutdown_thread = threading.Thread(target=self._server.shutdown, name="endpoint-shut", daemon=True)
+        shutdown_thread.start()
+        shutdown_thread.join(_SHUTDOWN_SECONDS)
 
-    def _answer(self, _: ServerConnection, request: Request) -> Response | None:
-        asked = _asked(request)
-        page = self._page(asked)
+    def _process_request(self, _: ServerConnection, request: Request) -> Response | None:
+        parsed_request = _parse_request(request)
+        page = self._http_handler(parsed_request)
         if page is None:
             return None
         headers = Headers(
@@ -92,29 +96,29 @@ class SocketServer:
         assert request is not None
         limit = struct.pack("ll", _SEND_SECONDS, 0)
         connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, limit)
-        wire = SocketWire(connection, _asked(request))
+        websocket = WebSocketServerConnection(connection, _parse_request(request))
         try:
-            self._talk(wire)
-        except Hangup:
+            self._websocket_handler(websocket)
+        except PeerDisconnected:
             pass
         except Exception:  # noqa: BLE001 - one broken conversation ends alone
-            _log.exception("a conversation at %s failed", wire.asked.path)
-            wire.close(1011, "broken")
+            _log.exception("a conversation at %s failed", websocket.request.path)
+            websocket.close(1011, "broken")
 
 
-class SocketWire:
+class WebSocketServerConnection:
     """ports.wire.Wire."""
 
-    def __init__(self, connection: ServerConnection, asked: Asked) -> None:
+    def __init__(self, connection: ServerConnection, asked: EndpointRequest) -> None:
         self._connection = connection
-        self.asked = asked
+        self.request = asked
 
     def send(self, message: bytes | str) -> None:
         """See ports.wire.Wire."""
         try:
             self._connection.send(message)
         except (ConnectionClosed, OSError) as error:
-            raise Hangup(str(error)) from error
+            raise PeerDisconnected(str(error)) from error
 
     def receive(self, timeout: timedelta) -> bytes | str | None:
         """See ports.wire.Wire."""
@@ -123,7 +127,7 @@ class SocketWire:
         except TimeoutError:
             return None
         except (ConnectionClosed, OSError) as error:
-            raise Hangup(str(error)) from error
+            raise PeerDisconnected(str(error)) from error
 
     def close(self, code: int = 1000, reason: str = "") -> None:
         """See ports.wire.Wire."""
@@ -131,8 +135,12 @@ class SocketWire:
 
 
 def open_server(
-    *, host: str, port: int, page: Callable[[Asked], Page | None], talk: Callable[[Wire], None]
-) -> SocketServer:
+    *,
+    host: str,
+    port: int,
+    page: Callable[[EndpointRequest], EndpointResponse | None],
+    talk: Callable[[EndpointConnection], None],
+) -> WebSocketServer:
     """See ports.wire.OpenServer."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
@@ -143,13 +151,13 @@ def open_server(
             code="address_taken",
             hint="another process listens there; choose another port (0 takes a free one)",
         ) from error
-    return SocketServer(bound, page=page, talk=talk)
+    return WebSocketServer(bound, page=page, talk=talk)
 
 
-def _asked(request: Request) -> Asked:
+def _parse_request(request: Request) -> EndpointRequest:
     parts = urlsplit(request.path)
     kind, _, token = request.headers.get("Authorization", "").partition(" ")
-    return Asked(
+    return EndpointRequest(
         unquote(parts.path),
         dict(parse_qsl(parts.query)),
         token.strip() if kind.lower() == "bearer" else "",

@@ -10,22 +10,29 @@ from fastapi import APIRouter, Query
 from pydantic import AwareDatetime, Field
 from starlette.responses import Response
 
-from oah.api.auth import Caller, Principal, needs
-from oah.api.render import Document, answer, moment, page
-from oah.api.schemas import Body, Cursor, Filter, Limit, Named
-from oah.api.state import ApiState, Desk
+from oah.api.auth import Caller, Principal, needs_scope
+from oah.api.render import Document, format_timestamp, json_response, page_response
+from oah.api.schemas import Body, Cursor, Filter, Limit, PathId
+from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import SessionId
 from oah.core.model.workspace import Scope
 from oah.errors import InvalidRequest
-from oah.ports.dead_letters import NO_WORKSPACE, DeadLetter, LetterDone, LetterFilter, LetterKind, LetterState
+from oah.ports.dead_letters import (
+    NO_WORKSPACE,
+    DeadLetter,
+    DeadLetterFilter,
+    DeadLetterKind,
+    DeadLetterResult,
+    DeadLetterState,
+)
 from oah.ports.jobs import Job
 from oah.services import workspaces
-from oah.services.redrive import MOST, Act, Done, ManageLetters
+from oah.services.redrive import MAX_DEAD_LETTERS_PER_JOB, DeadLetterAction, DeadLetterBatchResult, DeadLetterService
 
 router = APIRouter(prefix="/v1", tags=["dead letters"])
 
 Since = AwareDatetime | None
-TEXT_SHOWN = 64 * 1024
+TEXT_PREVIEW_BYTES = 64 * 1024
 """Bytes of an unreadable value that are also shown as text."""
 
 
@@ -33,89 +40,95 @@ class LetterFilterBody(Body):
     """Which letters; what is absent restricts nothing."""
 
     workspace: str | None = None
-    kind: LetterKind | None = None
+    kind: DeadLetterKind | None = None
     session: str | None = None
     code: str | None = None
     since: Since = None
-    state: LetterState | None = None
+    state: DeadLetterState | None = None
 
 
 class RedriveBody(Body):
     """POST /dead-letters/redrive: ids, or a filter ({} = all that are dead)."""
 
-    ids: list[str] | None = Field(default=None, max_length=MOST)
+    ids: list[str] | None = Field(default=None, max_length=MAX_DEAD_LETTERS_PER_JOB)
     filter: LetterFilterBody | None = None
     dry_run: bool = False
 
 
-@router.get("/dead-letters", **needs(Scope.READ))
+@router.get("/dead-letters", **needs_scope(Scope.READ))
 def listing(
-    desk: Desk,
+    api_state: ApiStateDep,
     caller: Caller,
     workspace: Filter = None,
-    kind: LetterKind | None = None,
+    kind: DeadLetterKind | None = None,
     session: Filter = None,
     code: Filter = None,
     since: Since = None,
-    state: LetterState | None = None,
+    state: DeadLetterState | None = None,
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
     """Dead letters without their payloads, those that died last first."""
-    asked = LetterFilterBody(workspace=workspace, kind=kind, session=session, code=code, since=since, state=state)
-    found = desk.context.store.dead_letters.dead_letters(
-        replace(_where(desk, caller, asked), cursor=cursor, limit=limit)
+    filters = LetterFilterBody(workspace=workspace, kind=kind, session=session, code=code, since=since, state=state)
+    found = api_state.context.store.dead_letters.list_dead_letters(
+        replace(_build_filter(api_state, caller, filters), cursor=cursor, limit=limit)
     )
-    return page(map(letter_document, found.items), found.next_cursor)
+    return page_response(map(dead_letter_document, found.items), found.next_cursor)
 
 
-@router.get("/dead-letters/{dead_letter}", **needs(Scope.READ))
-def show(dead_letter: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/dead-letters/{dead_letter}", **needs_scope(Scope.READ))
+def show(dead_letter: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """One letter, whole."""
-    return answer(whole_document(desk.context.store.dead_letters.dead_letter(dead_letter, caller.workspace_id)))
+    return json_response(
+        dead_letter_detail_document(
+            api_state.context.store.dead_letters.get_dead_letter(dead_letter, caller.workspace_id)
+        )
+    )
 
 
-@router.post("/dead-letters/redrive", **needs(Scope.OPERATE))
-def redrive(body: RedriveBody, desk: Desk, caller: Caller) -> Response:
+@router.post("/dead-letters/redrive", **needs_scope(Scope.OPERATE))
+def redrive(body: RedriveBody, api_state: ApiStateDep, caller: Caller) -> Response:
     """Let what they are about go on: a run is queued again as itself. Many at a time become a job (202)."""
     if (body.ids is None) == (body.filter is None):
         raise InvalidRequest("give ids or a filter", hint='{"ids": [...]} or {"filter": {...}}; {} is all')
-    which: list[str] | LetterFilter
+    selection: list[str] | DeadLetterFilter
     if body.filter is not None:
-        which = replace(_where(desk, caller, body.filter), state=body.filter.state or LetterState.DEAD)
+        selection = replace(
+            _build_filter(api_state, caller, body.filter), state=body.filter.state or DeadLetterState.DEAD
+        )
     else:
-        which = body.ids or []
-    return _handle(desk, caller, Act.REDRIVE, which, dry_run=body.dry_run)
+        selection = body.ids or []
+    return _apply_action(api_state, caller, DeadLetterAction.REDRIVE, selection, dry_run=body.dry_run)
 
 
-@router.delete("/dead-letters", **needs(Scope.OPERATE))
+@router.delete("/dead-letters", **needs_scope(Scope.OPERATE))
 def purge(
-    desk: Desk,
+    api_state: ApiStateDep,
     caller: Caller,
     ids: Annotated[list[str] | None, Query(alias="id", max_length=500)] = None,
     workspace: Filter = None,
-    kind: LetterKind | None = None,
+    kind: DeadLetterKind | None = None,
     session: Filter = None,
     code: Filter = None,
     since: Since = None,
-    state: LetterState | None = None,
+    state: DeadLetterState | None = None,
     everything: Annotated[bool, Query(alias="all")] = False,  # noqa: FBT002 - a query parameter is named by its alias
     dry_run: bool = False,  # noqa: FBT001, FBT002
 ) -> Response:
     """Delete letters by id, or by a filter (`all=true` for one that restricts nothing). Many at a time become a job."""
-    asked = LetterFilterBody(workspace=workspace, kind=kind, session=session, code=code, since=since, state=state)
-    restricts = bool(asked.model_dump(exclude_none=True))
+    filters = LetterFilterBody(workspace=workspace, kind=kind, session=session, code=code, since=since, state=state)
+    restricts = bool(filters.model_dump(exclude_none=True))
     if ids is not None and restricts:
         raise InvalidRequest("give ids or a filter, not both")
     if ids is None and not restricts and not everything:
         raise InvalidRequest("nothing says which letters", hint="id=…, a filter, or all=true")
-    which = ids if ids is not None else _where(desk, caller, asked)
-    return _handle(desk, caller, Act.PURGE, which, dry_run=dry_run)
+    selection = ids if ids is not None else _build_filter(api_state, caller, filters)
+    return _apply_action(api_state, caller, DeadLetterAction.PURGE, selection, dry_run=dry_run)
 
 
-def _where(desk: ApiState, caller: Principal, asked: LetterFilterBody) -> LetterFilter:
-    store = desk.context.store
-    return LetterFilter(
+def _build_filter(api_state: ApiState, caller: Principal, asked: LetterFilterBody) -> DeadLetterFilter:
+    store = api_state.context.store
+    return DeadLetterFilter(
         workspace_id=caller.workspace_id
         if asked.workspace is None
         else workspaces.resolve(store.access, asked.workspace, caller.workspace_id),
@@ -127,27 +140,34 @@ def _where(desk: ApiState, caller: Principal, asked: LetterFilterBody) -> Letter
     )
 
 
-def _handle(desk: ApiState, caller: Principal, act: Act, which: list[str] | LetterFilter, *, dry_run: bool) -> Response:
-    context = desk.context
-    manage = ManageLetters(context.store, context.broker, context.jobs, context.ids)
-    done = manage(act, which, caller.workspace_id, epoch=desk.epoch, by=caller.by, dry_run=dry_run)
-    return answer(_done_document(act, done, dry_run=dry_run), 200 if done.job is None else 202)
+def _apply_action(
+    api_state: ApiState,
+    caller: Principal,
+    action: DeadLetterAction,
+    which: list[str] | DeadLetterFilter,
+    *,
+    dry_run: bool,
+) -> Response:
+    context = api_state.context
+    manage = DeadLetterService(context.store, context.broker, context.jobs, context.ids)
+    result = manage(action, which, caller.workspace_id, epoch=api_state.epoch, by=caller.actor, dry_run=dry_run)
+    return json_response(_result_document(action, result, dry_run=dry_run), 200 if result.job is None else 202)
 
 
-def _done_document(act: Act, done: Done, *, dry_run: bool) -> Document:
+def _result_document(action: DeadLetterAction, done: DeadLetterBatchResult, *, dry_run: bool) -> Document:
     failed = sum(each.code is not None for each in done.items)
     return {
         "dry_run": dry_run,
         "done": len(done.items) - failed,
         "failed": failed,
-        "items": [_item(act, each) for each in done.items],
-        "job": None if done.job is None else _job(done.job),
+        "items": [_item_document(action, each) for each in done.items],
+        "job": None if done.job is None else _job_document(done.job),
         "more": done.more,
     }
 
 
-def _item(act: Act, each: LetterDone) -> Document:
-    outcome = {Act.REDRIVE: "redriven", Act.PURGE: "purged"}[act]
+def _item_document(action: DeadLetterAction, each: DeadLetterResult) -> Document:
+    outcome = {DeadLetterAction.REDRIVE: "redriven", DeadLetterAction.PURGE: "purged"}[action]
     return {
         "id": each.id,
         "kind": each.kind,
@@ -157,11 +177,11 @@ def _item(act: Act, each: LetterDone) -> Document:
     }
 
 
-def _job(job: Job) -> Document:
+def _job_document(job: Job) -> Document:
     return {"id": job.id, "kind": job.kind, "state": job.state, "total": job.total}
 
 
-def letter_document(letter: DeadLetter) -> Document:
+def dead_letter_document(letter: DeadLetter) -> Document:
     """A letter in a list. Poison belongs to no workspace."""
     return {
         "id": letter.id,
@@ -173,18 +193,23 @@ def letter_document(letter: DeadLetter) -> Document:
         "code": letter.code,
         "reason": letter.reason,
         "attempts": letter.attempts,
-        "first_at": moment(letter.first_at),
-        "last_at": moment(letter.last_at),
-        "redriven_at": moment(letter.redriven_at),
+        "first_at": format_timestamp(letter.first_at),
+        "last_at": format_timestamp(letter.last_at),
+        "redriven_at": format_timestamp(letter.redriven_at),
         "redriven_by": letter.redriven_by,
         "note": letter.note,
     }
 
 
-def whole_document(letter: DeadLetter) -> Document:
+def dead_letter_detail_document(letter: DeadLetter) -> Document:
     """With its payload; bytes in base64, and as text as far as they are."""
-    document: dict[str, Any] = {**letter_document(letter), "payload": dict(letter.payload), "bytes": None, "text": None}
+    document: dict[str, Any] = {
+        **dead_letter_document(letter),
+        "payload": dict(letter.payload),
+        "bytes": None,
+        "text": None,
+    }
     if letter.payload_bytes is not None:
         document["bytes"] = base64.b64encode(letter.payload_bytes).decode()
-        document["text"] = letter.payload_bytes[:TEXT_SHOWN].decode("utf-8", "backslashreplace")
+        document["text"] = letter.payload_bytes[:TEXT_PREVIEW_BYTES].decode("utf-8", "backslashreplace")
     return document

@@ -8,13 +8,13 @@ from fastapi import APIRouter
 from pydantic import Field
 from starlette.responses import Response
 
-from oah.api.auth import Caller, Principal, needs
-from oah.api.render import answer, moment, page
+from oah.api.auth import Caller, Principal, needs_scope
+from oah.api.render import format_timestamp, json_response, page_response
 from oah.api.schemas import Body
-from oah.api.state import ApiState, Desk
+from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.group import Cap, Group, GroupKind, Pause
 from oah.core.model.workspace import Scope
-from oah.services.pauses import Govern, named
+from oah.services.pauses import PauseService, resolve_group
 
 router = APIRouter(prefix="/v1", tags=["governance"])
 
@@ -43,50 +43,56 @@ def _group_document(group: Group) -> dict[str, Any]:
 
 
 def _pause_document(pause: Pause) -> dict[str, Any]:
-    return {**_group_document(pause.group), "reason": pause.reason, "by": pause.by, "at": moment(pause.at)}
+    return {**_group_document(pause.group), "reason": pause.reason, "by": pause.by, "at": format_timestamp(pause.at)}
 
 
 def _cap_document(cap: Cap) -> dict[str, Any]:
-    of = _group_document(cap.group)
-    return {**of, "max_active_runs": cap.max_active_runs, "by": cap.by, "at": moment(cap.at)}
+    group_fields = _group_document(cap.group)
+    return {**group_fields, "max_active_runs": cap.max_active_runs, "by": cap.by, "at": format_timestamp(cap.at)}
 
 
-def _govern(desk: ApiState, caller: Principal) -> Govern:
-    return Govern(desk.context.store.pauses, desk.context.store.access, desk.context.broker, desk.epoch(), caller.by)
+def _build_pause_service(state: ApiState, caller: Principal) -> PauseService:
+    return PauseService(
+        state.context.store.pauses, state.context.store.access, state.context.broker, state.epoch(), caller.actor
+    )
 
 
-@router.get("/pauses", **needs(Scope.OPERATE))
-def pauses(desk: Desk, caller: Caller) -> Response:
+@router.get("/pauses", **needs_scope(Scope.OPERATE))
+def pauses(state: ApiStateDep, caller: Caller) -> Response:
     """What is paused: of the caller's workspace, or all. Sessions are not among them: they are held."""
-    found = desk.context.store.pauses.pauses()
-    ours = Group(GroupKind.WORKSPACE, caller.workspace_id or "")
-    return page(_pause_document(each) for each in found if caller.workspace_id is None or each.group == ours)
+    found = state.context.store.pauses.list_pauses()
+    own_group = Group(GroupKind.WORKSPACE, caller.workspace_id or "")
+    return page_response(
+        _pause_document(each) for each in found if caller.workspace_id is None or each.group == own_group
+    )
 
 
-@router.post("/pauses", status_code=201, **needs(Scope.OPERATE))
-def pause(body: PauseBody, desk: Desk, caller: Caller) -> Response:
+@router.post("/pauses", status_code=201, **needs_scope(Scope.OPERATE))
+def pause(body: PauseBody, state: ApiStateDep, caller: Caller) -> Response:
     """Start no run of a group; what runs goes on. Pools, profiles and all need a key of all workspaces."""
-    group = named(desk.context.store.access, body.kind, body.name, bound_to=caller.workspace_id)
-    return answer(_pause_document(_govern(desk, caller).pause(group, body.reason)), 201)
+    group = resolve_group(state.context.store.access, body.kind, body.name, bound_to=caller.workspace_id)
+    return json_response(_pause_document(_build_pause_service(state, caller).pause(group, body.reason)), 201)
 
 
-@router.post("/pauses/resume", **needs(Scope.OPERATE))
-def resume(body: GroupBody, desk: Desk, caller: Caller) -> Response:
+@router.post("/pauses/resume", **needs_scope(Scope.OPERATE))
+def resume(body: GroupBody, state: ApiStateDep, caller: Caller) -> Response:
     """Undo a pause."""
-    group = named(desk.context.store.access, body.kind, body.name, bound_to=caller.workspace_id)
-    return answer({**_group_document(group), "was_paused": _govern(desk, caller).resume(group)})
+    group = resolve_group(state.context.store.access, body.kind, body.name, bound_to=caller.workspace_id)
+    return json_response({**_group_document(group), "was_paused": _build_pause_service(state, caller).resume(group)})
 
 
-@router.get("/caps", **needs(Scope.OPERATE))
-def caps(desk: Desk, caller: Caller) -> Response:
+@router.get("/caps", **needs_scope(Scope.OPERATE))
+def caps(state: ApiStateDep, caller: Caller) -> Response:
     """Caps of profiles and of all; a workspace's stands with the workspace. Keys of one workspace see none."""
-    found = desk.context.store.pauses.caps() if caller.workspace_id is None else []
-    return page(map(_cap_document, found))
+    found = state.context.store.pauses.list_caps() if caller.workspace_id is None else []
+    return page_response(map(_cap_document, found))
 
 
-@router.put("/caps", **needs(Scope.ADMIN))
-def cap(body: CapBody, desk: Desk, caller: Caller) -> Response:
+@router.put("/caps", **needs_scope(Scope.ADMIN))
+def cap(body: CapBody, state: ApiStateDep, caller: Caller) -> Response:
     """How many runs of a profile, or of all, may hold a slot at once."""
-    group = named(desk.context.store.access, body.kind, body.name, bound_to=None)
-    made = _govern(desk, caller).cap(group, body.max_active_runs)
-    return answer({**_group_document(group), "max_active_runs": None} if made is None else _cap_document(made))
+    group = resolve_group(state.context.store.access, body.kind, body.name, bound_to=None)
+    updated = _build_pause_service(state, caller).cap(group, body.max_active_runs)
+    return json_response(
+        {**_group_document(group), "max_active_runs": None} if updated is None else _cap_document(updated)
+    )

@@ -8,10 +8,10 @@ from fastapi import APIRouter, Query
 from pydantic import AfterValidator, AwareDatetime
 from starlette.responses import Response
 
-from oah.api.auth import Caller, needs
-from oah.api.render import Document, answer, moment, page
-from oah.api.schemas import Cursor, Filter, Limit, Named
-from oah.api.state import Desk
+from oah.api.auth import Caller, needs_scope
+from oah.api.render import Document, format_timestamp, json_response, page_response
+from oah.api.schemas import Cursor, Filter, Limit, PathId
+from oah.api.state import ApiStateDep
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.errors import InvalidRequest
@@ -21,12 +21,12 @@ from oah.services import workspaces
 
 router = APIRouter(prefix="/v1", tags=["operations"])
 
-SHOWN_IDS = 100
+MAX_INLINE_IDS = 100
 
 
-@router.get("/jobs", **needs(Scope.OPERATE))
+@router.get("/jobs", **needs_scope(Scope.OPERATE))
 def jobs(
-    desk: Desk,
+    api_state: ApiStateDep,
     caller: Caller,
     state: JobState | None = None,
     kind: Filter = None,
@@ -34,32 +34,40 @@ def jobs(
     limit: Limit = 100,
 ) -> Response:
     """Maintenance jobs, newest first: those that were asked for in the caller's workspace, or all."""
-    found = desk.context.store.jobs.jobs(caller.workspace_id, state=state, kind=kind, cursor=cursor, limit=limit)
-    return page(map(job_document, found.items), found.next_cursor)
+    found = api_state.context.store.jobs.list_jobs(
+        caller.workspace_id, state=state, kind=kind, cursor=cursor, limit=limit
+    )
+    return page_response(map(job_document, found.items), found.next_cursor)
 
 
-@router.get("/jobs/{job_id}", **needs(Scope.OPERATE))
-def job(job_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/jobs/{job_id}", **needs_scope(Scope.OPERATE))
+def job(job_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """One job: how far it came, and what became of how many."""
-    found = desk.context.store.jobs.job(job_id, caller.workspace_id)
-    return answer({**job_document(found), "outcomes": dict(desk.context.store.requeues.job_outcomes(found.id))})
+    found = api_state.context.store.jobs.get_job(job_id, caller.workspace_id)
+    return json_response(
+        {**job_document(found), "outcomes": dict(api_state.context.store.requeues.count_job_outcomes(found.id))}
+    )
 
 
-@router.get("/jobs/{job_id}/items", **needs(Scope.OPERATE))
-def items(job_id: Named, desk: Desk, caller: Caller, cursor: Cursor = None, limit: Limit = 100) -> Response:
+@router.get("/jobs/{job_id}/items", **needs_scope(Scope.OPERATE))
+def items(
+    job_id: PathId, api_state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Limit = 100
+) -> Response:
     """What became of each subject of a job, in its order."""
-    found = desk.context.store.jobs.job(job_id, caller.workspace_id)
+    found = api_state.context.store.jobs.get_job(job_id, caller.workspace_id)
     if cursor is not None and not (cursor.isdigit() and len(cursor) < 10):
         raise InvalidRequest("the cursor is none that was handed out", code="invalid_cursor")
-    rows = desk.context.store.jobs.job_items(found.id, after=int(cursor or 0), limit=limit + 1)
-    more = str(rows[limit - 1].number) if len(rows) > limit else None
-    return page(map(item_document, rows[:limit]), more)
+    rows = api_state.context.store.jobs.list_job_items(found.id, after=int(cursor or 0), limit=limit + 1)
+    next_cursor = str(rows[limit - 1].number) if len(rows) > limit else None
+    return page_response(map(item_document, rows[:limit]), next_cursor)
 
 
-@router.post("/jobs/{job_id}/cancel", status_code=202, **needs(Scope.OPERATE))
-def cancel_job(job_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.post("/jobs/{job_id}/cancel", status_code=202, **needs_scope(Scope.OPERATE))
+def cancel_job(job_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """A job that waits ends now, one at work after its chunk; what it did stays done."""
-    return answer(job_document(desk.context.store.jobs.cancel_job(job_id, caller.workspace_id, by=caller.by)), 202)
+    return json_response(
+        job_document(api_state.context.store.jobs.cancel_job(job_id, caller.workspace_id, by=caller.actor)), 202
+    )
 
 
 def job_document(job: Job) -> Document:
@@ -69,7 +77,7 @@ def job_document(job: Job) -> Document:
         "kind": job.kind,
         "state": job.state,
         "workspace_id": job.workspace_id,
-        "arguments": {name: _bounded(value) for name, value in job.arguments.items()},
+        "arguments": {name: _summarize_long_list(value) for name, value in job.arguments.items()},
         "total": job.total,
         "done": job.done,
         "failed": job.failed,
@@ -77,17 +85,17 @@ def job_document(job: Job) -> Document:
         "result": None if job.result is None else dict(job.result),
         "error": job.error,
         "created_by": job.created_by,
-        "created_at": moment(job.created_at),
-        "started_at": moment(job.started_at),
-        "seen_at": moment(job.seen_at),
-        "ended_at": moment(job.ended_at),
-        "cancel_requested_at": moment(job.cancel_requested_at),
+        "created_at": format_timestamp(job.created_at),
+        "started_at": format_timestamp(job.started_at),
+        "seen_at": format_timestamp(job.seen_at),
+        "ended_at": format_timestamp(job.ended_at),
+        "cancel_requested_at": format_timestamp(job.cancel_requested_at),
     }
 
 
-def _bounded(value: object) -> object:
+def _summarize_long_list(value: object) -> object:
     """Thousands of ids are what the items are for."""
-    return {"count": len(value)} if isinstance(value, list) and len(value) > SHOWN_IDS else value
+    return {"count": len(value)} if isinstance(value, list) and len(value) > MAX_INLINE_IDS else value
 
 
 def item_document(item: JobItem) -> Document:
@@ -95,16 +103,16 @@ def item_document(item: JobItem) -> Document:
     return {"number": item.number, "subject": item.subject, "outcome": item.outcome, "detail": item.detail}
 
 
-def _text(text: str | None) -> str | None:
-    return None if text is None else admission.clean(text, what="a filter", limit=200)
+def _validate_filter_text(text: str | None) -> str | None:
+    return None if text is None else admission.validate_text(text, what="a filter", limit=200)
 
 
-Text = Annotated[str | None, Query(), AfterValidator(_text)]
+Text = Annotated[str | None, Query(), AfterValidator(_validate_filter_text)]
 
 
-@router.get("/audit", **needs(Scope.OPERATE))
+@router.get("/audit", **needs_scope(Scope.OPERATE))
 def audit(
-    desk: Desk,
+    api_state: ApiStateDep,
     caller: Caller,
     workspace: Filter = None,
     actor: Text = None,
@@ -115,23 +123,29 @@ def audit(
     limit: Limit = 100,
 ) -> Response:
     """Who did what to what, newest first. ``action=run.`` finds every action on runs."""
-    store = desk.context.store
-    place = caller.workspace_id
+    store = api_state.context.store
+    workspace_id = caller.workspace_id
     if workspace is not None:
-        place = workspaces.resolve(store.access, workspace, caller.workspace_id)
-    found = store.audit_log.audit_rows(
+        workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
+    found = store.audit_log.list_audit_entries(
         AuditFilter(
-            workspace_id=place, actor=actor, action=action, subject=subject, since=since, cursor=cursor, limit=limit
+            workspace_id=workspace_id,
+            actor=actor,
+            action=action,
+            subject=subject,
+            since=since,
+            cursor=cursor,
+            limit=limit,
         )
     )
-    return page(map(audit_document, found.items), found.next_cursor)
+    return page_response(map(audit_document, found.items), found.next_cursor)
 
 
 def audit_document(row: AuditRow) -> Document:
     """One deed."""
     return {
         "id": row.id,
-        "at": moment(row.at),
+        "at": format_timestamp(row.at),
         "actor": row.actor,
         "action": row.action,
         "subject": row.subject,

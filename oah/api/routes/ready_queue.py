@@ -9,17 +9,17 @@ from fastapi import APIRouter
 from pydantic import Field
 from starlette.responses import Response
 
-from oah.api.auth import Caller, needs
-from oah.api.render import Document, answer, seconds
-from oah.api.schemas import Body, Cursor, Limit, Named
-from oah.api.state import ApiState, Desk
+from oah.api.auth import Caller, needs_scope
+from oah.api.render import Document, json_response, to_seconds
+from oah.api.schemas import Body, Cursor, Limit, PathId
+from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import SessionId
 from oah.core.model.workspace import Scope
-from oah.services.ready_queue import Look, ReadyQueue, of_session
+from oah.services.ready_queue import QueueRepair, ScanPage, get_session_ownership
 
 router = APIRouter(prefix="/v1/queue", tags=["fleet"])
 
-REPAIRED = "queue.repaired"
+REPAIR_AUDIT_ACTION = "queue.repaired"
 
 
 class QueueRepairBody(Body):
@@ -30,12 +30,12 @@ class QueueRepairBody(Body):
     reconcile: bool = False
 
 
-def _queue(desk: ApiState) -> ReadyQueue:
-    context = desk.context
-    return ReadyQueue(context.store, context.broker, lease=context.lease, pause=desk.stopping.wait)
+def _build_repair_service(state: ApiState) -> QueueRepair:
+    context = state.context
+    return QueueRepair(context.store, context.broker, lease=context.lease, pause=state.stopping.wait)
 
 
-def _document(look: Look, repaired: Sequence[SessionId] = (), reconciled: int = 0) -> Document:
+def _scan_document(look: ScanPage, repaired: Sequence[SessionId] = (), reconciled: int = 0) -> Document:
     return {
         "part": look.part,
         "looked": look.looked,
@@ -46,42 +46,42 @@ def _document(look: Look, repaired: Sequence[SessionId] = (), reconciled: int = 
     }
 
 
-@router.get("/faults", **needs(Scope.ADMIN))
-def faults(desk: Desk, caller: Caller, cursor: Cursor = None, limit: Limit = 500) -> Response:
+@router.get("/faults", **needs_scope(Scope.ADMIN))
+def faults(state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Limit = 500) -> Response:
     """A page of the walk over sessions with queued runs, owners and entries of the ready sets, of all workspaces: what
     was wrong on two looks two seconds apart."""
-    return answer(_document(_queue(desk).look(cursor, limit=limit)))
+    return json_response(_scan_document(_build_repair_service(state).check_page(cursor, limit=limit)))
 
 
-@router.post("/repair", **needs(Scope.ADMIN))
-def repair(desk: Desk, caller: Caller, body: QueueRepairBody) -> Response:
+@router.post("/repair", **needs_scope(Scope.ADMIN))
+def repair(state: ApiStateDep, caller: Caller, body: QueueRepairBody) -> Response:
     """The same page, with what is wrong put right: sessions get their place again, entries that nothing confirms go.
     Faults of ownership are the leader's."""
-    queue = _queue(desk)
+    queue = _build_repair_service(state)
     reconciled = queue.reconcile(body.cursor, limit=body.limit) if body.reconcile else 0
-    look = queue.look(body.cursor, limit=body.limit)
-    repaired = queue.mend(look)
+    scan = queue.check_page(body.cursor, limit=body.limit)
+    repaired = queue.repair(scan)
     if repaired or reconciled:
-        data = {"part": look.part, "repaired": len(repaired), "reconciled": reconciled, "sessions": repaired[:20]}
-        desk.context.store.audit_log.note_action(caller.by, REPAIRED, "queue", data)
-        desk.context.telemetry.count("oah_queue_repairs_total", len(repaired), by="operator")
-    return answer(_document(look, repaired, reconciled))
+        data = {"part": scan.part, "repaired": len(repaired), "reconciled": reconciled, "sessions": repaired[:20]}
+        state.context.store.audit_log.record_action(caller.actor, REPAIR_AUDIT_ACTION, "queue", data)
+        state.context.telemetry.count("oah_queue_repairs_total", len(repaired), by="operator")
+    return json_response(_scan_document(scan, repaired, reconciled))
 
 
-@router.get("/sessions/{session_id}", **needs(Scope.OPERATE))
-def session(session_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/sessions/{session_id}", **needs_scope(Scope.OPERATE))
+def session(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Where both stores have a session: its owner in SQL, its place in the broker."""
-    context = desk.context
-    found = context.store.sessions.session(SessionId(session_id), caller.workspace_id)
-    owner, view = of_session(context.store.owners, context.store.recovery, context.broker, found.id)
-    return answer(
+    context = state.context
+    found = context.store.sessions.get_session(SessionId(session_id), caller.workspace_id)
+    owner, view = get_session_ownership(context.store.owners, context.store.recovery, context.broker, found.id)
+    return json_response(
         {
             "session_id": found.id,
             "owner": owner
             and {
                 "worker_id": owner.worker_id,
                 "parked": owner.parked,
-                "mark_age_seconds": seconds(owner.age),
+                "mark_age_seconds": to_seconds(owner.age),
                 "run_id": owner.run_id,
             },
             "broker": view
@@ -89,7 +89,7 @@ def session(session_id: Named, desk: Desk, caller: Caller) -> Response:
                 "place": view.place,
                 "class": view.ready_class,
                 "worker_id": view.worker_id,
-                "lease_seconds": seconds(view.life),
+                "lease_seconds": to_seconds(view.life),
             },
         }
     )

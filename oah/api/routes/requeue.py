@@ -8,17 +8,17 @@ from fastapi import APIRouter
 from pydantic import AwareDatetime, Field
 from starlette.responses import Response
 
-from oah.api.auth import Caller, Principal, needs
-from oah.api.render import Document, answer, receipt_document, run_document
+from oah.api.auth import Caller, Principal, needs_scope
+from oah.api.render import Document, json_response, receipt_document, run_document
 from oah.api.routes.jobs import job_document
-from oah.api.schemas import Body, Named
-from oah.api.state import ApiState, Desk
+from oah.api.schemas import Body, PathId
+from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RecoveryState, RunStatus
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.errors import InvalidRequest
-from oah.ports.requeue import Requeued, RequeueFilter, RequeueOutcome
+from oah.ports.requeue import RequeueFilter, RequeueOutcome, RequeueResult
 from oah.services import requeue, workspaces
 
 router = APIRouter(prefix="/v1", tags=["runs"])
@@ -30,7 +30,7 @@ class ReasonBody(Body):
     reason: str | None = None
 
 
-class WhichBody(Body):
+class RequeueFilterBody(Body):
     """Which ended runs; what is absent does not matter. ``since`` and ``until``: when they ended."""
 
     status: list[RunStatus] | RunStatus | None = None
@@ -47,94 +47,98 @@ class WhichBody(Body):
 class RequeueBody(Body):
     """POST /runs/requeue: by id, or by filter."""
 
-    run_ids: Annotated[list[str], Field(max_length=requeue.MOST)] | None = None
-    filter: WhichBody | None = None
+    run_ids: Annotated[list[str], Field(max_length=requeue.MAX_REQUEUE_IDS)] | None = None
+    filter: RequeueFilterBody | None = None
     dry_run: bool = False
     reason: str | None = None
 
 
-@router.post("/runs/{run_id}/requeue", status_code=202, **needs(Scope.OPERATE))
-def requeue_run(run_id: Named, desk: Desk, caller: Caller, body: ReasonBody | None = None) -> Response:
+@router.post("/runs/{run_id}/requeue", status_code=202, **needs_scope(Scope.OPERATE))
+def requeue_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: ReasonBody | None = None) -> Response:
     """A terminal run becomes eligible again now, with a new place; its counters restart."""
-    context = desk.context
-    reason = _reason(desk, None if body is None else body.reason)
+    context = state.context
+    reason = _validate_reason(state, None if body is None else body.reason)
     accepted = requeue.requeue(
-        context.store, context.broker, desk.epoch(), RunId(run_id), caller.workspace_id, by=caller.by, reason=reason
+        context.store, context.broker, state.epoch(), RunId(run_id), caller.workspace_id, by=caller.actor, reason=reason
     )
-    return answer(receipt_document(accepted), 202)
+    return json_response(receipt_document(accepted), 202)
 
 
-@router.post("/runs/requeue", **needs(Scope.OPERATE))
-def requeue_runs(body: RequeueBody, desk: Desk, caller: Caller) -> Response:
+@router.post("/runs/requeue", **needs_scope(Scope.OPERATE))
+def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Response:
     """Some by id: answered one by one. Many, or what a filter finds: 202 with a job to poll. Dry: what would happen."""
     if (body.run_ids is None) == (body.filter is None):
         raise InvalidRequest("give run_ids or a filter")
-    reason = _reason(desk, body.reason)
+    reason = _validate_reason(state, body.reason)
     if body.filter is not None:
-        return _by_filter(desk, caller, body.filter, reason, dry_run=body.dry_run)
+        return _requeue_by_filter(state, caller, body.filter, reason, dry_run=body.dry_run)
     run_ids = [RunId(run_id) for run_id in dict.fromkeys(body.run_ids or ())]
-    if len(run_ids) > requeue.AT_ONCE and not body.dry_run:
-        context = desk.context
-        job = requeue.ask_requeue(
+    if len(run_ids) > requeue.REQUEUE_BATCH_SIZE and not body.dry_run:
+        context = state.context
+        job = requeue.create_requeue_job(
             context.store,
             context.jobs,
             context.ids,
             workspace_id=caller.workspace_id,
             run_ids=run_ids,
-            by=caller.by,
+            by=caller.actor,
             reason=reason,
         )
-        return _asked(job_document(job))
-    return _by_id(desk, caller, run_ids, reason, dry_run=body.dry_run)
+        return _job_response(job_document(job))
+    return _requeue_by_id(state, caller, run_ids, reason, dry_run=body.dry_run)
 
 
-def _by_id(desk: ApiState, caller: Principal, run_ids: list[RunId], reason: str | None, *, dry_run: bool) -> Response:
-    context = desk.context
-    done: list[Requeued] = []
-    for begin in range(0, len(run_ids), requeue.AT_ONCE):
-        done += requeue.requeue_some(
+def _requeue_by_id(
+    state: ApiState, caller: Principal, run_ids: list[RunId], reason: str | None, *, dry_run: bool
+) -> Response:
+    context = state.context
+    results: list[RequeueResult] = []
+    for begin in range(0, len(run_ids), requeue.REQUEUE_BATCH_SIZE):
+        results += requeue.requeue_batch(
             context.store,
             context.broker,
-            desk.epoch(),
-            run_ids[begin : begin + requeue.AT_ONCE],
+            state.epoch(),
+            run_ids[begin : begin + requeue.REQUEUE_BATCH_SIZE],
             caller.workspace_id,
-            by=caller.by,
+            by=caller.actor,
             reason=reason,
             dry_run=dry_run,
         )
-    total = sum(each.outcome is RequeueOutcome.REQUEUED for each in done)
-    items = [requeued_document(each) for each in done]
-    return answer({"dry_run": dry_run, "total": total, "items": items, "job": None})
+    total = sum(each.outcome is RequeueOutcome.REQUEUED for each in results)
+    items = [requeued_document(each) for each in results]
+    return json_response({"dry_run": dry_run, "total": total, "items": items, "job": None})
 
 
-def _by_filter(desk: ApiState, caller: Principal, which: WhichBody, reason: str | None, *, dry_run: bool) -> Response:
-    context = desk.context
-    where = requeue.checked(_where(desk, caller, which))
+def _requeue_by_filter(
+    state: ApiState, caller: Principal, which: RequeueFilterBody, reason: str | None, *, dry_run: bool
+) -> Response:
+    context = state.context
+    where = requeue.validate_filter(_build_filter(state, caller, which))
     if dry_run:
         found = context.store.requeues.count_requeue(where)
         sample = [run_document(run, excerpt=True) for run in found.sample]
-        return answer({"dry_run": True, "total": found.total, "items": [], "sample": sample, "job": None})
-    job = requeue.ask_requeue(
+        return json_response({"dry_run": True, "total": found.total, "items": [], "sample": sample, "job": None})
+    job = requeue.create_requeue_job(
         context.store,
         context.jobs,
         context.ids,
         workspace_id=caller.workspace_id,
         where=where,
-        by=caller.by,
+        by=caller.actor,
         reason=reason,
     )
-    return _asked(job_document(job))
+    return _job_response(job_document(job))
 
 
-def _where(desk: ApiState, caller: Principal, which: WhichBody) -> RequeueFilter:
+def _build_filter(state: ApiState, caller: Principal, which: RequeueFilterBody) -> RequeueFilter:
     fields: dict[str, Any] = {}
     if which.status is not None:
         fields["status"] = tuple(which.status) if isinstance(which.status, list) else (which.status,)
-    place = caller.workspace_id
+    workspace_id = caller.workspace_id
     if which.workspace is not None:
-        place = workspaces.resolve(desk.context.store.access, which.workspace, caller.workspace_id)
+        workspace_id = workspaces.resolve(state.context.store.access, which.workspace, caller.workspace_id)
     return RequeueFilter(
-        workspace_id=place,
+        workspace_id=workspace_id,
         session_id=None if which.session is None else SessionId(which.session),
         agent=which.agent,
         error_code=which.error_code,
@@ -146,11 +150,11 @@ def _where(desk: ApiState, caller: Principal, which: WhichBody) -> RequeueFilter
     )
 
 
-def _asked(job: Document) -> Response:
-    return answer({"dry_run": False, "job": job}, 202, {"location": f"/v1/jobs/{job['id']}"})
+def _job_response(job: Document) -> Response:
+    return json_response({"dry_run": False, "job": job}, 202, {"location": f"/v1/jobs/{job['id']}"})
 
 
-def requeued_document(each: Requeued) -> Document:
+def requeued_document(each: RequeueResult) -> Document:
     """What became of one run."""
     run = each.accepted.run if each.accepted is not None else each.run
     return {
@@ -162,5 +166,5 @@ def requeued_document(each: Requeued) -> Document:
     }
 
 
-def _reason(desk: ApiState, text: str | None) -> str | None:
-    return None if text is None else admission.clean(text, what="reason", limit=desk.context.rules.note_bytes)
+def _validate_reason(state: ApiState, text: str | None) -> str | None:
+    return None if text is None else admission.validate_text(text, what="reason", limit=state.context.rules.note_bytes)

@@ -8,13 +8,13 @@ from fastapi import APIRouter, Query
 from pydantic import AwareDatetime
 from starlette.responses import Response, StreamingResponse
 
-from oah.api.auth import Caller, needs, needs_family
-from oah.api.family import seen_run, where_to_look
+from oah.api.auth import Caller, needs_scope, needs_scope_or_parent
+from oah.api.family import get_visible_run, resolve_run_workspace
 from oah.api.render import (
-    answer,
     attempt_document,
     error_document,
-    page,
+    json_response,
+    page_response,
     question_document,
     run_document,
     step_document,
@@ -24,15 +24,15 @@ from oah.api.schemas import (
     Cursor,
     Filter,
     Limit,
-    Named,
+    PathId,
     RunChanges,
 )
-from oah.api.state import Desk
+from oah.api.state import ApiStateDep
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RecoveryState, RunClass, RunStatus
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
-from oah.core.policy.children import parent_of
+from oah.core.policy.children import resolve_parent
 from oah.errors import NotFound
 from oah.ports.store import RunFilter
 from oah.services import cancel, explain, workspaces
@@ -40,9 +40,9 @@ from oah.services import cancel, explain, workspaces
 router = APIRouter(prefix="/v1", tags=["runs"])
 
 
-@router.get("/runs", **needs_family(Scope.READ))
+@router.get("/runs", **needs_scope_or_parent(Scope.READ))
 def listing(
-    desk: Desk,
+    state: ApiStateDep,
     caller: Caller,
     workspace: Filter = None,
     session: Filter = None,
@@ -56,15 +56,15 @@ def listing(
     limit: Limit = 100,
 ) -> Response:
     """Runs, newest first; with the key of a run its children."""
-    store = desk.context.store
-    where = (
+    store = state.context.store
+    workspace_id = (
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
     )
     if caller.fence is not None:
-        where, parent = None, parent_of(parent, caller.fence.run_id)
-    found = store.runs.runs(
+        workspace_id, parent = None, resolve_parent(parent, caller.fence.run_id)
+    found = store.runs.list_runs(
         RunFilter(
-            workspace_id=where,
+            workspace_id=workspace_id,
             parent_run_id=None if parent is None else RunId(parent),
             session_id=None if session is None else SessionId(session),
             status=tuple(status or ()),
@@ -76,25 +76,27 @@ def listing(
             limit=limit,
         )
     )
-    reasons = explain.wait_reasons(store.wait_reasons, store.steps, desk.look, found.items)
+    reasons = explain.get_wait_reasons(store.wait_reasons, store.steps, state.read_dispatch_state, found.items)
     documents = (run_document(run, wait_reason=reasons.get(run.id), excerpt=True) for run in found.items)
-    return page(documents, found.next_cursor)
+    return page_response(documents, found.next_cursor)
 
 
-@router.get("/runs/{run_id}", **needs_family(Scope.READ))
-def show(run_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/runs/{run_id}", **needs_scope_or_parent(Scope.READ))
+def show(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """One run, with the reason why it waits."""
-    run = seen_run(desk, caller, run_id)
-    reasons = explain.wait_reasons(desk.context.store.wait_reasons, desk.context.store.steps, desk.look, [run])
-    question = question_document(explain.question_of(desk.context.store.steps, run))
-    return answer({**run_document(run, wait_reason=reasons.get(run.id)), "question": question})
+    run = get_visible_run(state, caller, run_id)
+    reasons = explain.get_wait_reasons(
+        state.context.store.wait_reasons, state.context.store.steps, state.read_dispatch_state, [run]
+    )
+    question = question_document(explain.get_open_question(state.context.store.steps, run))
+    return json_response({**run_document(run, wait_reason=reasons.get(run.id)), "question": question})
 
 
-@router.get("/runs/{run_id}/result", **needs_family(Scope.READ))
-def result(run_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/runs/{run_id}/result", **needs_scope_or_parent(Scope.READ))
+def result(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """The agent's answer as text; null until the run has one."""
-    run = seen_run(desk, caller, run_id)
-    return answer(
+    run = get_visible_run(state, caller, run_id)
+    return json_response(
         {
             "id": run.id,
             "status": run.status,
@@ -106,11 +108,11 @@ def result(run_id: Named, desk: Desk, caller: Caller) -> Response:
     )
 
 
-@router.get("/runs/{run_id}/output", **needs_family(Scope.READ))
-def output(run_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/runs/{run_id}/output", **needs_scope_or_parent(Scope.READ))
+def output(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """The whole answer as plain text, also where the result shows only a part of it."""
-    run = seen_run(desk, caller, run_id)
-    blobs, key = desk.context.blobs, run.result_blob
+    run = get_visible_run(state, caller, run_id)
+    blobs, key = state.context.blobs, run.result_blob
     if key is not None and blobs.size(key) is not None:
         return StreamingResponse(blobs.chunks(key), media_type="text/plain; charset=utf-8")
     if run.result is None:
@@ -118,37 +120,39 @@ def output(run_id: Named, desk: Desk, caller: Caller) -> Response:
     return Response(run.result.encode("utf-8", "replace"), media_type="text/plain; charset=utf-8")
 
 
-@router.get("/runs/{run_id}/attempts", **needs_family(Scope.READ))
-def attempts(run_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/runs/{run_id}/attempts", **needs_scope_or_parent(Scope.READ))
+def attempts(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Every execution, and why it was started."""
-    run = seen_run(desk, caller, run_id)
-    return page(map(attempt_document, desk.context.store.runs.attempts(run.id)))
+    run = get_visible_run(state, caller, run_id)
+    return page_response(map(attempt_document, state.context.store.runs.list_attempts(run.id)))
 
 
-@router.get("/runs/{run_id}/steps", **needs_family(Scope.READ))
-def steps(run_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/runs/{run_id}/steps", **needs_scope_or_parent(Scope.READ))
+def steps(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """What the run did in steps, and what was done to it, e.g. the system step `run.requeued`."""
-    run = seen_run(desk, caller, run_id)
-    return page(step_document(step, run) for step in desk.context.store.runs.steps(run.id))
+    run = get_visible_run(state, caller, run_id)
+    return page_response(step_document(step, run) for step in state.context.store.runs.list_steps(run.id))
 
 
-@router.get("/runs/{run_id}/transcript", **needs_family(Scope.READ))
+@router.get("/runs/{run_id}/transcript", **needs_scope_or_parent(Scope.READ))
 def transcript(
-    run_id: Named,
-    desk: Desk,
+    run_id: PathId,
+    state: ApiStateDep,
     caller: Caller,
     attempt: Annotated[int | None, Query(ge=1, le=2**31)] = None,
     form: Annotated[Literal["cast", "text"], Query(alias="format")] = "cast",
 ) -> Response:
     """The recording of an attempt (the last one by default): as asciicast v2, or as plain text."""
-    run = seen_run(desk, caller, run_id)
-    recorded = [one for one in desk.context.store.runs.attempts(run.id) if attempt is None or one.attempt == attempt]
+    run = get_visible_run(state, caller, run_id)
+    recorded = [
+        one for one in state.context.store.runs.list_attempts(run.id) if attempt is None or one.attempt == attempt
+    ]
     key = next((one.recording_blob for one in reversed(recorded) if one.recording_blob), None)
-    if key is None or desk.context.blobs.size(key) is None:
+    if key is None or state.context.blobs.size(key) is None:
         raise NotFound("there is no recording of it (yet)", code="no_recording")
-    chunks = desk.context.blobs.chunks(key)
+    chunks = state.context.blobs.chunks(key)
     if form == "text":
-        return StreamingResponse(desk.context.written(chunks), media_type="text/plain; charset=utf-8")
+        return StreamingResponse(state.context.written(chunks), media_type="text/plain; charset=utf-8")
     name = f"{run.id}.cast"
     return StreamingResponse(
         chunks,
@@ -157,28 +161,28 @@ def transcript(
     )
 
 
-@router.post("/runs/{run_id}/cancel", status_code=202, **needs_family(Scope.RUN))
-def cancel_run(run_id: Named, desk: Desk, caller: Caller, body: CancelBody | None = None) -> Response:
+@router.post("/runs/{run_id}/cancel", status_code=202, **needs_scope_or_parent(Scope.RUN))
+def cancel_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: CancelBody | None = None) -> Response:
     """A queued run ends now, an active one is ended by its worker; of an ended one nothing changes. Its live children
     go with it."""
-    context = desk.context
+    context = state.context
     found = cancel.cancel(
         context.store,
         context.broker,
-        desk.epoch(),
+        state.epoch(),
         RunId(run_id),
-        where_to_look(desk, caller, run_id),
-        by=caller.by,
+        resolve_run_workspace(state, caller, run_id),
+        by=caller.actor,
         kill_after=None if body is None else body.kill_after,
     )
     context.telemetry.count("oah_cancels_total", result=str(found.result))
-    return answer({"id": found.run.id, "status": found.run.status, "result": found.result}, 202)
+    return json_response({"id": found.run.id, "status": found.run.status, "result": found.result}, 202)
 
 
-@router.patch("/runs/{run_id}", **needs(Scope.OPERATE))
-def annotate(run_id: Named, body: RunChanges, desk: Desk, caller: Caller) -> Response:
+@router.patch("/runs/{run_id}", **needs_scope(Scope.OPERATE))
+def annotate(run_id: PathId, body: RunChanges, state: ApiStateDep, caller: Caller) -> Response:
     """Write an operator's note."""
-    note = admission.clean(body.note, what="note", limit=desk.context.rules.note_bytes)
-    return answer(
-        run_document(desk.context.store.runs.annotate_run(RunId(run_id), caller.workspace_id, note, by=caller.by))
+    note = admission.validate_text(body.note, what="note", limit=state.context.rules.note_bytes)
+    return json_response(
+        run_document(state.context.store.runs.annotate_run(RunId(run_id), caller.workspace_id, note, by=caller.actor))
     )

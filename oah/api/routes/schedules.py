@@ -8,16 +8,16 @@ from fastapi import APIRouter
 from pydantic import Field
 from starlette.responses import Response
 
-from oah.api.auth import Caller, needs
-from oah.api.render import Document, answer, moment, page
-from oah.api.schemas import Body, Cursor, Filter, Limit, Named, Number, RecoveryBody, RetryBody, SecretRef
-from oah.api.state import ApiState, Desk
+from oah.api.auth import Caller, needs_scope
+from oah.api.render import Document, format_timestamp, json_response, page_response
+from oah.api.schemas import Body, Cursor, Filter, Limit, Number, PathId, RecoveryBody, RetryBody, SecretRef
+from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import SessionId
 from oah.core.model.run import RunClass
 from oah.core.model.schedule import Firing, Overlap, Schedule
 from oah.core.model.workspace import Scope
 from oah.services import inspect, workspaces
-from oah.services.schedules import AskedSchedule, Clerk
+from oah.services.schedules import ScheduleRequest, ScheduleService
 
 router = APIRouter(prefix="/v1", tags=["schedules"])
 
@@ -78,7 +78,7 @@ class ScheduleChanges(Body):
     paused: bool = False
 
 
-class TimesBody(Body):
+class SchedulePreviewBody(Body):
     """POST /schedules:preview"""
 
     cron: str = Field(max_length=200)
@@ -86,114 +86,128 @@ class TimesBody(Body):
     count: int = Field(default=5, ge=1, le=100)
 
 
-@router.post("/schedules", status_code=201, **needs(Scope.RUN))
-def create_schedule(body: ScheduleBody, desk: Desk, caller: Caller) -> Response:
+@router.post("/schedules", status_code=201, **needs_scope(Scope.RUN))
+def create_schedule(body: ScheduleBody, state: ApiStateDep, caller: Caller) -> Response:
     """A new schedule; it fires at the first time from now on."""
-    asked = AskedSchedule(
-        workspace_id=workspaces.resolve(desk.context.store.access, body.workspace, caller.workspace_id),
+    request = ScheduleRequest(
+        workspace_id=workspaces.resolve(state.context.store.access, body.workspace, caller.workspace_id),
         name=body.name,
         cron=body.cron,
         timezone=body.timezone,
         overlap=body.overlap,
         session_id=None if body.session_id is None else SessionId(body.session_id),
-        session=_plain(body.session),
-        run=_plain(body.run) or {},
+        session=_dump_template(body.session),
+        run=_dump_template(body.run) or {},
         paused=body.paused,
     )
-    made = clerk(desk).create(asked, by=caller.by)
-    return answer(schedule_document(made), 201, {"location": f"/v1/schedules/{made.id}"})
+    created = build_schedule_service(state).create(request, by=caller.actor)
+    return json_response(schedule_document(created), 201, {"location": f"/v1/schedules/{created.id}"})
 
 
-@router.post("/schedules:preview", **needs(Scope.READ))
-def preview(body: TimesBody, desk: Desk, caller: Caller) -> Response:
+@router.post("/schedules:preview", **needs_scope(Scope.READ))
+def preview(body: SchedulePreviewBody, state: ApiStateDep, caller: Caller) -> Response:
     """When a cron expression would fire, and what it says in words. Nothing is kept."""
-    the_clerk = clerk(desk)
-    the_clerk.times.check(body.cron, body.timezone)
+    service = build_schedule_service(state)
+    service.times.validate(body.cron, body.timezone)
     found: list[str | None] = []
-    at = the_clerk.moment()
+    at = service.database_now()
     while len(found) < body.count:
-        following = the_clerk.times.next(body.cron, body.timezone, after=at)
+        following = service.times.next(body.cron, body.timezone, after=at)
         if following is None:
             break
-        found.append(moment(following))
+        found.append(format_timestamp(following))
         at = following
-    return answer(
-        {"cron": body.cron, "timezone": body.timezone, "told": the_clerk.times.told(body.cron), "times": found}
+    return json_response(
+        {"cron": body.cron, "timezone": body.timezone, "told": service.times.describe(body.cron), "times": found}
     )
 
 
-@router.get("/schedules", **needs(Scope.READ))
+@router.get("/schedules", **needs_scope(Scope.READ))
 def list_schedules(
-    desk: Desk, caller: Caller, workspace: Filter = None, cursor: Cursor = None, limit: Limit = 100
+    state: ApiStateDep, caller: Caller, workspace: Filter = None, cursor: Cursor = None, limit: Limit = 100
 ) -> Response:
     """Schedules, newest first."""
-    store = desk.context.store
+    store = state.context.store
     where = (
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
     )
-    found = store.schedules.schedules(where, cursor=cursor, limit=limit)
-    return page(map(schedule_document, found.items), found.next_cursor)
+    found = store.schedules.list_schedules(where, cursor=cursor, limit=limit)
+    return page_response(map(schedule_document, found.items), found.next_cursor)
 
 
-@router.get("/schedules/{schedule_id}", **needs(Scope.READ))
-def show_schedule(schedule_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/schedules/{schedule_id}", **needs_scope(Scope.READ))
+def show_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """One schedule, by id or name."""
-    return answer(schedule_document(desk.context.store.schedules.schedule(schedule_id, caller.workspace_id)))
+    return json_response(
+        schedule_document(state.context.store.schedules.get_schedule(schedule_id, caller.workspace_id))
+    )
 
 
-@router.patch("/schedules/{schedule_id}", **needs(Scope.RUN))
-def change_schedule(schedule_id: Named, body: ScheduleChanges, desk: Desk, caller: Caller) -> Response:
+@router.patch("/schedules/{schedule_id}", **needs_scope(Scope.RUN))
+def change_schedule(schedule_id: PathId, body: ScheduleChanges, state: ApiStateDep, caller: Caller) -> Response:
     """Change a schedule, pause it or let it go on. What was missed meanwhile is not made up for."""
     changes = {name: getattr(body, name) for name in body.model_fields_set}
     for name in ("run", "session"):
         if name in changes:
-            changes[name] = _plain(changes[name])
-    return answer(schedule_document(clerk(desk).change(schedule_id, caller.workspace_id, changes, by=caller.by)))
-
-
-@router.delete("/schedules/{schedule_id}", **needs(Scope.RUN))
-def delete_schedule(schedule_id: Named, desk: Desk, caller: Caller) -> Response:
-    """Delete a schedule. Its runs stay."""
-    return answer(
-        schedule_document(desk.context.store.schedules.delete_schedule(schedule_id, caller.workspace_id, by=caller.by))
+            changes[name] = _dump_template(changes[name])
+    return json_response(
+        schedule_document(
+            build_schedule_service(state).update(schedule_id, caller.workspace_id, changes, by=caller.actor)
+        )
     )
 
 
-@router.post("/schedules/{schedule_id}/trigger", status_code=202, **needs(Scope.RUN))
-def trigger_schedule(schedule_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.delete("/schedules/{schedule_id}", **needs_scope(Scope.RUN))
+def delete_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+    """Delete a schedule. Its runs stay."""
+    return json_response(
+        schedule_document(
+            state.context.store.schedules.delete_schedule(schedule_id, caller.workspace_id, by=caller.actor)
+        )
+    )
+
+
+@router.post("/schedules/{schedule_id}/trigger", status_code=202, **needs_scope(Scope.RUN))
+def trigger_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Make its run now, besides its times."""
-    return answer(firing_document(clerk(desk).trigger(schedule_id, caller.workspace_id, by=caller.by)), 202)
+    return json_response(
+        firing_document(build_schedule_service(state).trigger(schedule_id, caller.workspace_id, by=caller.actor)), 202
+    )
 
 
-@router.get("/schedules/{schedule_id}/firings", **needs(Scope.READ))
-def list_firings(schedule_id: Named, desk: Desk, caller: Caller, limit: Limit = 100) -> Response:
+@router.get("/schedules/{schedule_id}/firings", **needs_scope(Scope.READ))
+def list_firings(schedule_id: PathId, state: ApiStateDep, caller: Caller, limit: Limit = 100) -> Response:
     """What came of its fire times, newest first."""
-    store = desk.context.store
-    found = store.firings.firings(store.schedules.schedule(schedule_id, caller.workspace_id).id, limit=limit)
-    return page(map(firing_document, found))
+    store = state.context.store
+    found = store.firings.firings(store.schedules.get_schedule(schedule_id, caller.workspace_id).id, limit=limit)
+    return page_response(map(firing_document, found))
 
 
-def clerk(desk: ApiState) -> Clerk:
+def build_schedule_service(state: ApiState) -> ScheduleService:
     """Who makes and fires them here."""
-    context = desk.context
-    return Clerk(
+    context = state.context
+    return ScheduleService(
         store=context.store,
         broker=context.broker,
         clock=context.clock,
         ids=context.ids,
         times=context.times,
-        epoch=desk.epoch,
+        epoch=state.epoch,
         rules=context.rules,
         limits=context.limits,
-        agents=lambda: frozenset(inspect.agents(context.profiles(), context.broker)),
+        agents=lambda: frozenset(inspect.count_workers_by_agent(context.profiles(), context.broker)),
     )
 
 
-def _plain(body: Body | None) -> dict[str, Any] | None:
-    return None if body is None else body.model_dump(mode="json", by_alias=True, exclude_unset=True) | _class_of(body)
+def _dump_template(body: Body | None) -> dict[str, Any] | None:
+    return (
+        None
+        if body is None
+        else body.model_dump(mode="json", by_alias=True, exclude_unset=True) | _dump_run_class(body)
+    )
 
 
-def _class_of(body: Body) -> dict[str, Any]:
+def _dump_run_class(body: Body) -> dict[str, Any]:
     """Said even when it is the default: the default of a submit is another."""
     return {"class": str(body.run_class)} if isinstance(body, ScheduledRun) else {}
 
@@ -211,20 +225,20 @@ def schedule_document(schedule: Schedule) -> Document:
         "session": schedule.template.get("session"),
         "run": schedule.template["run"],
         "paused": schedule.paused,
-        "next_at": None if schedule.paused else moment(schedule.next_at),
-        "last_at": moment(schedule.last_at),
+        "next_at": None if schedule.paused else format_timestamp(schedule.next_at),
+        "last_at": format_timestamp(schedule.last_at),
         "created_by": schedule.created_by,
-        "created_at": moment(schedule.created_at),
-        "updated_at": moment(schedule.updated_at),
+        "created_at": format_timestamp(schedule.created_at),
+        "updated_at": format_timestamp(schedule.updated_at),
     }
 
 
 def firing_document(firing: Firing) -> Document:
     """What came of one fire time."""
     return {
-        "fire_at": moment(firing.fire_at),
+        "fire_at": format_timestamp(firing.fire_at),
         "outcome": firing.outcome,
         "run_id": firing.run_id,
         "detail": firing.detail,
-        "at": moment(firing.at),
+        "at": format_timestamp(firing.at),
     }

@@ -8,25 +8,25 @@ from fastapi import APIRouter, Header
 from pydantic import Field
 from starlette.responses import Response
 
-from oah.api.auth import Caller, Principal, demand, needs, needs_mail
-from oah.api.mail import sender_of, workspace_of
-from oah.api.posting import span
-from oah.api.render import Document, answer, json_bytes, moment
-from oah.api.schemas import Body, Cursor, Limit, Named, Number
-from oah.api.state import ApiState, Desk
+from oah.api.auth import Caller, Principal, needs_mailbox_access, needs_scope, require_scope
+from oah.api.mail import build_sender, resolve_caller_workspace
+from oah.api.posting import to_timedelta
+from oah.api.render import Document, format_timestamp, json_bytes, json_response
+from oah.api.schemas import Body, Cursor, Limit, Number, PathId
+from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.event import Event, EventType
 from oah.core.model.ids import MessageId, SessionId
-from oah.core.model.message import AgentMessage, MessageMode, MessageState, priority_of
+from oah.core.model.message import AgentMessage, MessageMode, MessageState, parse_priority
 from oah.core.model.session import Session
 from oah.core.model.workspace import Scope
 from oah.errors import InvalidRequest, NotFound, RequestError
-from oah.ports.mailboxes import ForAgent, Outgoing, Sent
+from oah.ports.mailboxes import AgentDeliveryOptions, OutgoingMessage, SendReceipt
 from oah.ports.messages import MessageFilter
 from oah.services import steer, wake
 
 router = APIRouter(prefix="/v1/sessions", tags=["messages"])
 
-LAST = 2**62
+MAX_SEQ = 2**62
 IdempotencyKey = Annotated[str | None, Header(alias="Idempotency-Key")]
 
 
@@ -44,69 +44,71 @@ class AgentMessageBody(Body):
 class AckBody(Body):
     """POST /sessions/{id}/messages/ack"""
 
-    up_to: int = Field(ge=0, le=LAST)
+    up_to: int = Field(ge=0, le=MAX_SEQ)
 
 
-@router.post("/{session_id}/messages", status_code=202, **needs_mail(Scope.RUN))
-def send(session_id: Named, body: AgentMessageBody, desk: Desk, caller: Caller, key: IdempotencyKey = None) -> Response:
+@router.post("/{session_id}/messages", status_code=202, **needs_mailbox_access(Scope.RUN))
+def send(
+    session_id: PathId, body: AgentMessageBody, api_state: ApiStateDep, caller: Caller, key: IdempotencyKey = None
+) -> Response:
     """A message for the session's agent: when this is answered, it is stored. The answer says how far it has come; with
     `mode=steer` it waits for what the terminal shows. The key of a run may send, not make runs."""
-    session = _session(desk, caller, session_id)
+    session = _get_session(api_state, caller, session_id)
     if body.mode is MessageMode.RUN:
-        demand(caller, Scope.RUN)
+        require_scope(caller, Scope.RUN)
     if body.callback is not None:
-        desk.context.store.webhooks.webhook(body.callback, session.workspace_id)
-    sender = sender_of(caller)
-    letter = Outgoing(
+        api_state.context.store.webhooks.get_webhook(body.callback, session.workspace_id)
+    sender = build_sender(caller)
+    message = OutgoingMessage(
         workspace_id=session.workspace_id,
         address=session.id,
-        payload=_bytes(body.text),
-        priority=priority_of(body.priority),
+        payload=_encode_text(body.text),
+        priority=parse_priority(body.priority),
         sender=sender.by,
         dedup_key=key,
-        ttl=span(body.ttl_seconds, "ttl_seconds"),
-        delay=span(body.delay_seconds, "delay_seconds"),
-        for_agent=ForAgent(mode=body.mode, sender=sender, callback=body.callback),
+        ttl=to_timedelta(body.ttl_seconds, "ttl_seconds"),
+        delay=to_timedelta(body.delay_seconds, "delay_seconds"),
+        for_agent=AgentDeliveryOptions(mode=body.mode, sender=sender, callback=body.callback),
     )
-    [sent] = desk.context.post.send([letter])
+    [sent] = api_state.context.post.send([message])
     if isinstance(sent, RequestError):
         raise sent
     headers = {"location": f"/v1/sessions/{session.id}/messages/{sent.message_id}"}
     if sent.duplicate:
         headers["idempotent-replayed"] = "true"
     if sent.look is not None and not sent.duplicate:
-        with desk.steering():
-            _await_answer(desk, sent, session.id)
-    found = desk.context.store.agent_messages.agent_message(sent.message_id, None)
+        with api_state.reserve_steer():
+            _wait_for_steer_result(api_state, sent, session.id)
+    found = api_state.context.store.agent_messages.get_agent_message(sent.message_id, None)
     document = message_document(found, whole=False)
-    return answer({**document, "wake_run_id": None if sent.wake is None else sent.wake.run.id}, 202, headers)
+    return json_response({**document, "wake_run_id": None if sent.wake is None else sent.wake.run.id}, 202, headers)
 
 
-def _await_answer(desk: ApiState, sent: Sent, session_id: SessionId) -> None:
+def _wait_for_steer_result(api_state: ApiState, sent: SendReceipt, session_id: SessionId) -> None:
     """Until the worker has said it, or cannot, or patience is at its end."""
 
     def about_it(event: Event) -> bool:
         return event.type == EventType.RUN_STEERED and event.data.get("message_id") == sent.message_id
 
-    with desk.waiters.waiting(session_id, about_it) as waiter:
-        desk.streams.tailer.tail(session_id, sent.event_number)
+    with api_state.waiters.register(session_id, about_it) as waiter:
+        api_state.streams.tailer.tail(session_id, sent.event_number)
         try:
-            waiter.wait(steer.PATIENCE)
+            waiter.wait(steer.DELIVERY_TIMEOUT)
         finally:
-            desk.streams.tailer.leave(session_id)
+            api_state.streams.tailer.unwatch(session_id)
 
 
-def _bytes(text: str) -> bytes:
+def _encode_text(text: str) -> bytes:
     try:
         return text.encode()
     except UnicodeEncodeError:
         raise InvalidRequest("the text has a lone surrogate", code="not_text") from None
 
 
-@router.get("/{session_id}/messages", **needs_mail(Scope.READ))
+@router.get("/{session_id}/messages", **needs_mailbox_access(Scope.READ))
 def listing(
-    session_id: Named,
-    desk: Desk,
+    session_id: PathId,
+    api_state: ApiStateDep,
     caller: Caller,
     state: MessageState | None = None,
     cursor: Cursor = None,
@@ -114,12 +116,12 @@ def listing(
 ) -> Response:
     """Messages for the session's agent, newest first, without their texts; how far they have come. The key of a run
     sees those of its own session."""
-    session = _own(desk, caller, session_id)
-    store = desk.context.store
-    found = store.agent_messages.agent_messages(
+    session = _get_own_session(api_state, caller, session_id)
+    store = api_state.context.store
+    found = store.agent_messages.list_agent_messages(
         MessageFilter(session_id=session.id, state=state, cursor=cursor, limit=limit)
     )
-    cursors = store.agent_messages.cursors(session.id)
+    cursors = store.agent_messages.get_message_cursors(session.id)
     document = {
         "items": [message_document(each, whole=False) for each in found.items],
         "next_cursor": found.next_cursor,
@@ -128,33 +130,33 @@ def listing(
     return Response(json_bytes(document), media_type="application/json")
 
 
-@router.get("/{session_id}/messages/{message_id}", **needs_mail(Scope.READ))
-def show(session_id: Named, message_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/{session_id}/messages/{message_id}", **needs_mailbox_access(Scope.READ))
+def show(session_id: PathId, message_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """One message, whole."""
-    session = _own(desk, caller, session_id)
-    found = desk.context.store.agent_messages.agent_message(MessageId(message_id), None)
+    session = _get_own_session(api_state, caller, session_id)
+    found = api_state.context.store.agent_messages.get_agent_message(MessageId(message_id), None)
     if found.session_id != session.id:
         raise NotFound(f"no message {message_id} for session {session.id}")
-    return answer(message_document(found, whole=True))
+    return json_response(message_document(found, whole=True))
 
 
-@router.post("/{session_id}/messages/ack", **needs_mail(Scope.RUN))
-def ack(session_id: Named, body: AckBody, desk: Desk, caller: Caller) -> Response:
+@router.post("/{session_id}/messages/ack", **needs_mailbox_access(Scope.RUN))
+def ack(session_id: PathId, body: AckBody, api_state: ApiStateDep, caller: Caller) -> Response:
     """The agent has everything up to a number: cumulative; what was never delivered is not skipped. With the key of the
     session's own run."""
-    session = _own(desk, caller, session_id)
-    cursors, number = desk.context.store.agent_messages.ack_messages(session.id, up_to=body.up_to, by=caller.by)
+    session = _get_own_session(api_state, caller, session_id)
+    cursors, number = api_state.context.store.agent_messages.ack_messages(session.id, up_to=body.up_to, by=caller.actor)
     if number:
-        desk.context.broker.publish([(session.id, number)])
-    return answer({"received": cursors.received, "acked": cursors.acked, "last": cursors.last})
+        api_state.context.broker.publish_event_hints([(session.id, number)])
+    return json_response({"received": cursors.received, "acked": cursors.acked, "last": cursors.last})
 
 
-@router.post("/{session_id}/wake", status_code=202, **needs(Scope.RUN))
-def wake_up(session_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.post("/{session_id}/wake", status_code=202, **needs_scope(Scope.RUN))
+def wake_up(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Start the agent for the messages that wait, whatever failed before; also where the session is lazy."""
-    context = desk.context
+    context = api_state.context
     woken = wake.wake(
-        context.store, context.broker, desk.epoch(), SessionId(session_id), caller.workspace_id, by=caller.by
+        context.store, context.broker, api_state.epoch(), SessionId(session_id), caller.workspace_id, by=caller.actor
     )
     document = {
         "session_id": woken.session_id,
@@ -163,19 +165,19 @@ def wake_up(session_id: Named, desk: Desk, caller: Caller) -> Response:
         "run_id": woken.run_id,
         "why_not": woken.why_not,
     }
-    return answer(document, 202)
+    return json_response(document, 202)
 
 
-def _session(desk: ApiState, caller: Principal, session_id: str) -> Session:
-    own = None if caller.admin and caller.fence is None else workspace_of(desk, caller, None)
-    return desk.context.store.sessions.session(SessionId(session_id), own)
+def _get_session(api_state: ApiState, caller: Principal, session_id: str) -> Session:
+    workspace_id = None if caller.admin and caller.fence is None else resolve_caller_workspace(api_state, caller, None)
+    return api_state.context.store.sessions.get_session(SessionId(session_id), workspace_id)
 
 
-def _own(desk: ApiState, caller: Principal, session_id: str) -> Session:
+def _get_own_session(api_state: ApiState, caller: Principal, session_id: str) -> Session:
     """Of a run's key its own session alone."""
     if caller.fence is not None and caller.fence.session_id != session_id:
         raise NotFound(f"no session {session_id}")
-    return _session(desk, caller, session_id)
+    return _get_session(api_state, caller, session_id)
 
 
 def message_document(message: AgentMessage, *, whole: bool) -> Document:
@@ -198,11 +200,11 @@ def message_document(message: AgentMessage, *, whole: bool) -> Document:
         },
         "run_id": message.run_id,
         "callback": message.callback,
-        "created_at": moment(message.created_at),
-        "delivered_at": moment(message.delivered_at),
-        "expires_at": moment(message.expires_at),
-        "ended_at": moment(message.ended_at),
+        "created_at": format_timestamp(message.created_at),
+        "delivered_at": format_timestamp(message.delivered_at),
+        "expires_at": format_timestamp(message.expires_at),
+        "ended_at": format_timestamp(message.ended_at),
     }
     if whole:
-        document |= {"text": message.payload.decode("utf-8", "replace"), "priority": message.priority.word}
+        document |= {"text": message.payload.decode("utf-8", "replace"), "priority": message.priority.label}
     return document

@@ -10,19 +10,19 @@ from pydantic import ValidationError
 from starlette.responses import Response
 
 from oah.api import problems
-from oah.api.auth import Caller, Principal, needs_family
-from oah.api.family import lineage
-from oah.api.render import Document, answer, receipt_document
-from oah.api.schemas import BatchBody, BatchItem, Named, RunBody
+from oah.api.auth import Caller, Principal, needs_scope_or_parent
+from oah.api.family import get_run_lineage
+from oah.api.render import Document, json_response, receipt_document
+from oah.api.schemas import BatchBody, BatchItem, PathId, RunBody
 from oah.api.schemas import session_id as parse_session_id
-from oah.api.state import ApiState, Desk
+from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.event import Event, EventType
 from oah.core.model.ids import RunId
 from oah.core.model.run import OnBusy
 from oah.core.model.workspace import Scope
 from oah.errors import Conflict, InvalidRequest, PayloadTooLarge, RequestError
-from oah.ports.commands import Delivery
-from oah.ports.store import Accepted, NewRun
+from oah.ports.commands import InputDelivery
+from oah.ports.store import AcceptedRun, NewRun
 from oah.services import interrupt, steer
 from oah.services.submit import prepare
 
@@ -31,117 +31,123 @@ router = APIRouter(prefix="/v1", tags=["runs"])
 IdempotencyKey = Annotated[str | None, Header(alias="Idempotency-Key")]
 
 
-@router.post("/sessions/{session_id}/runs", status_code=202, **needs_family(Scope.RUN))
-def submit(session_id: Named, body: RunBody, desk: Desk, caller: Caller, key: IdempotencyKey = None) -> Response:
+@router.post("/sessions/{session_id}/runs", status_code=202, **needs_scope_or_parent(Scope.RUN))
+def submit(
+    session_id: PathId, body: RunBody, state: ApiStateDep, caller: Caller, key: IdempotencyKey = None
+) -> Response:
     """Accept a run: when this is answered, its row is committed. With `on_busy=steer` the text may be said into the
     session's live run instead. With the key of a run it is a child of that run, in a session that the run has
     opened."""
-    new = _prepare(desk, caller, body, session_id, key)
-    if new.on_busy is OnBusy.STEER:
-        with desk.steering():
-            return _steer(desk, new)
-    return _answer(_accept(desk, new), {})
+    new_run = _prepare(state, caller, body, session_id, key)
+    if new_run.on_busy is OnBusy.STEER:
+        with state.reserve_steer():
+            return _steer(state, new_run)
+    return _accepted_response(_accept(state, new_run), {})
 
 
-def _steer(desk: ApiState, new: NewRun) -> Response:
-    accepted = _accept(desk, new)
+def _steer(state: ApiState, new: NewRun) -> Response:
+    accepted = _accept(state, new)
     if accepted.steer is not None:
-        delivery = _say(desk, accepted, accepted.steer)
+        delivery = _deliver_steer(state, accepted, accepted.steer)
         if not accepted.replayed:
-            desk.context.telemetry.count("oah_steers_total", delivery=str(delivery))
-        if delivery is Delivery.UNSUPPORTED:
-            raise steer.refusal(new.session_id)
-        if delivery is not Delivery.MISSED:
-            return _answer(accepted, {"run_id": accepted.run.id, "delivery": delivery})
-        accepted = _run_instead(desk, new, accepted.steer)
-    return _answer(accepted, {"run_id": accepted.run.id, "delivery": "queued"})
+            state.context.telemetry.count("oah_steers_total", delivery=str(delivery))
+        if delivery is InputDelivery.UNSUPPORTED:
+            raise steer.unsupported_error(new.session_id)
+        if delivery is not InputDelivery.MISSED:
+            return _accepted_response(accepted, {"run_id": accepted.run.id, "delivery": delivery})
+        accepted = _submit_missed_steer(state, new, accepted.steer)
+    return _accepted_response(accepted, {"run_id": accepted.run.id, "delivery": "queued"})
 
 
-def _answer(accepted: Accepted, extra: Document) -> Response:
+def _accepted_response(accepted: AcceptedRun, extra: Document) -> Response:
     headers = {"location": f"/v1/runs/{accepted.run.id}"}
     if accepted.replayed:
         headers["idempotent-replayed"] = "true"
-    return answer({**receipt_document(accepted), **extra}, 202, headers)
+    return json_response({**receipt_document(accepted), **extra}, 202, headers)
 
 
-def _accept(desk: ApiState, new: NewRun) -> Accepted:
-    [accepted] = desk.batches.submit([new])
+def _accept(state: ApiState, new: NewRun) -> AcceptedRun:
+    [accepted] = state.batcher.submit([new])
     if isinstance(accepted, RequestError):
-        desk.context.telemetry.count("oah_submits_refused_total", code=accepted.code)
+        state.context.telemetry.count("oah_submits_refused_total", code=accepted.code)
         raise accepted
-    if new.on_busy.stops:
-        _make_way(desk, new, accepted)
+    if new.on_busy.stops_active_run:
+        _interrupt_active_run(state, new, accepted)
     return accepted
 
 
-def _make_way(desk: ApiState, new: NewRun, accepted: Accepted) -> None:
-    interrupt.make_way(desk.context.store, desk.context.broker, desk.epoch(), new, accepted)
+def _interrupt_active_run(state: ApiState, new: NewRun, accepted: AcceptedRun) -> None:
+    interrupt.interrupt_current_run(state.context.store, state.context.broker, state.epoch(), new, accepted)
     if accepted.stopped is not None and not accepted.replayed:
-        desk.context.telemetry.count("oah_runs_stopped_total", on_busy=str(new.on_busy))
+        state.context.telemetry.count("oah_runs_stopped_total", on_busy=str(new.on_busy))
 
 
-def _say(desk: ApiState, accepted: Accepted, request: RunId) -> Delivery:
+def _deliver_steer(state: ApiState, accepted: AcceptedRun, request: RunId) -> InputDelivery:
     """What became of the text: known at once when it was asked before, else when the worker's event comes."""
-    context, session_id = desk.context, accepted.run.session_id
+    context, session_id = state.context, accepted.run.session_id
 
     def about_it(event: Event) -> bool:
         return event.type == EventType.RUN_STEERED and event.data.get("request_id") == request
 
-    number = steer.call(context.store.sessions, context.broker, accepted)
-    with desk.waiters.waiting(session_id, about_it) as waiter:
-        desk.streams.tailer.tail(session_id, number)
+    number = steer.notify_owner(context.store.sessions, context.broker, accepted)
+    with state.waiters.register(session_id, about_it) as waiter:
+        state.streams.tailer.tail(session_id, number)
         try:
-            delivery = steer.answer(context.store.commands, request)
+            delivery = steer.get_delivery(context.store.commands, request)
             if delivery is None:
-                waiter.wait(steer.PATIENCE)
+                waiter.wait(steer.DELIVERY_TIMEOUT)
         finally:
-            desk.streams.tailer.leave(session_id)
-    return delivery or steer.last_answer(context.store.commands, request)
+            state.streams.tailer.unwatch(session_id)
+    return delivery or steer.finalize_delivery(context.store.commands, request)
 
 
-def _run_instead(desk: ApiState, new: NewRun, request: RunId) -> Accepted:
+def _submit_missed_steer(state: ApiState, new: NewRun, request: RunId) -> AcceptedRun:
     """The live run was over before it could be said: the text becomes a run, once."""
     try:
-        return _accept(desk, steer.instead(new, request))
+        return _accept(state, steer.build_fallback_run(new, request))
     except Conflict:
-        run = desk.context.store.runs.run(request, new.workspace_id)  # a repetition of this request was faster
-        session = desk.context.store.sessions.session(run.session_id, None)
-        return steer.made_before(run, session)
+        run = state.context.store.runs.get_run(request, new.workspace_id)  # a repetition of this request was faster
+        session = state.context.store.sessions.get_session(run.session_id, None)
+        return steer.build_replayed_result(run, session)
 
 
-def _prepare(desk: ApiState, caller: Principal, body: RunBody, session_id: str, key: str | None) -> NewRun:
-    context = desk.context
-    judged = partial(prepare, context.store.runs, context.clock, context.ids, rules=context.rules, by=caller.by)
+def _prepare(state: ApiState, caller: Principal, body: RunBody, session_id: str, key: str | None) -> NewRun:
+    context = state.context
+    validate = partial(prepare, context.store.runs, context.clock, context.ids, rules=context.rules, by=caller.actor)
     if caller.fence is None:
-        asked = body.asked(session_id, key)
-        return judged(asked, workspace_id=caller.workspace_id or desk.workspace_of(asked.session_id))
-    below = lineage(desk, caller.fence)
-    own = body.model_copy(update={"parent_run_id": body.parent_run_id or caller.fence.run_id})
-    return judged(below.adopt(own.asked(session_id, key)), workspace_id=below.workspace_id, parent=below.parent)
+        request = body.to_request(session_id, key)
+        return validate(request, workspace_id=caller.workspace_id or state.get_session_workspace(request.session_id))
+    run_lineage = get_run_lineage(state, caller.fence)
+    child_body = body.model_copy(update={"parent_run_id": body.parent_run_id or caller.fence.run_id})
+    return validate(
+        run_lineage.prepare_submit(child_body.to_request(session_id, key)),
+        workspace_id=run_lineage.workspace_id,
+        parent=run_lineage.parent,
+    )
 
 
-@router.post("/runs:batch", status_code=202, **needs_family(Scope.RUN))
-def submit_many(body: BatchBody, desk: Desk, caller: Caller) -> Response:
+@router.post("/runs:batch", status_code=202, **needs_scope_or_parent(Scope.RUN))
+def submit_many(body: BatchBody, state: ApiStateDep, caller: Caller) -> Response:
     """Accept many runs; each item is answered by its run or by its problem, in the order given."""
-    if len(body.items) > desk.context.batch_runs:
-        raise PayloadTooLarge(f"a batch has at most {desk.context.batch_runs} runs", code="batch_too_large")
-    prepared = [_item(desk, caller, item) for item in body.items]
-    news = [one for one in prepared if isinstance(one, NewRun)]
-    accepted = desk.batches.submit(news)
-    for new, one in zip(news, accepted, strict=True):
-        if isinstance(one, Accepted) and new.on_busy.stops:
-            _make_way(desk, new, one)
-    answers = iter(accepted)
-    results = [next(answers) if isinstance(one, NewRun) else one for one in prepared]
-    return answer({"items": [_result(index, one) for index, one in enumerate(results)]}, 202)
+    if len(body.items) > state.context.batch_runs:
+        raise PayloadTooLarge(f"a batch has at most {state.context.batch_runs} runs", code="batch_too_large")
+    prepared = [_prepare_batch_item(state, caller, item) for item in body.items]
+    new_runs = [entry for entry in prepared if isinstance(entry, NewRun)]
+    accepted = state.batcher.submit(new_runs)
+    for new_run, entry in zip(new_runs, accepted, strict=True):
+        if isinstance(entry, AcceptedRun) and new_run.on_busy.stops_active_run:
+            _interrupt_active_run(state, new_run, entry)
+    outcomes = iter(accepted)
+    results = [next(outcomes) if isinstance(entry, NewRun) else entry for entry in prepared]
+    return json_response({"items": [_batch_result_document(index, entry) for index, entry in enumerate(results)]}, 202)
 
 
-def _item(desk: ApiState, caller: Principal, item: dict[str, Any]) -> NewRun | RequestError:
+def _prepare_batch_item(state: ApiState, caller: Principal, item: dict[str, Any]) -> NewRun | RequestError:
     try:
         parsed = BatchItem.model_validate(item)
         if parsed.on_busy is OnBusy.STEER:
             return InvalidRequest("a text is said on its own, not in a batch", code="on_busy_unsupported")
-        return _prepare(desk, caller, parsed, parse_session_id(parsed.session_id), parsed.idempotency_key)
+        return _prepare(state, caller, parsed, parse_session_id(parsed.session_id), parsed.idempotency_key)
     except ValidationError as error:
         fault = error.errors(include_input=False, include_url=False)[0]
         return InvalidRequest(f"{'.'.join(map(str, fault['loc']))}: {fault['msg']}")
@@ -149,7 +155,7 @@ def _item(desk: ApiState, caller: Principal, item: dict[str, Any]) -> NewRun | R
         return error
 
 
-def _result(index: int, one: Accepted | RequestError) -> Document:
-    if isinstance(one, RequestError):
-        return {"index": index, "error": problems.member(one)}
-    return {"index": index, **receipt_document(one), "replayed": one.replayed}
+def _batch_result_document(index: int, entry: AcceptedRun | RequestError) -> Document:
+    if isinstance(entry, RequestError):
+        return {"index": index, "error": problems.error_item(entry)}
+    return {"index": index, **receipt_document(entry), "replayed": entry.replayed}

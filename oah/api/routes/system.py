@@ -5,55 +5,55 @@ from __future__ import annotations
 from fastapi import APIRouter
 from starlette.responses import Response
 
-from oah.api.render import answer
-from oah.api.state import Desk
+from oah.api.render import json_response
+from oah.api.state import ApiStateDep
 from oah.errors import OahError
 
 router = APIRouter(tags=["system"])
 
 
 @router.get("/healthz")
-async def healthz(desk: Desk) -> Response:
+async def healthz(api_state: ApiStateDep) -> Response:
     """The process is alive: 503 when a worker inside it is stuck."""
-    stuck = list(desk.context.stuck())
+    stuck = list(api_state.context.stuck())
     if stuck:
-        return answer({"status": "stuck", "reasons": stuck, "version": desk.context.version}, 503)
-    return answer({"status": "ok", "version": desk.context.version})
+        return json_response({"status": "stuck", "reasons": stuck, "version": api_state.context.version}, 503)
+    return json_response({"status": "ok", "version": api_state.context.version})
 
 
 @router.get("/readyz")
-def readyz(desk: Desk) -> Response:
+def readyz(api_state: ApiStateDep) -> Response:
     """Whether the process can serve: every dependency answers, and it does not go away."""
     checks: dict[str, str] = {}
-    for name, check in desk.context.ready.items():
+    for name, check in api_state.context.ready.items():
         try:
             check()
         except OahError as error:
             checks[name] = error.message
         else:
             checks[name] = "ok"
-    for component in desk.components:
+    for component in api_state.components:
         if component.failure is not None:
             checks[component.name] = "has failed"
-    ready = not desk.stopping.is_set() and all(state == "ok" for state in checks.values())
+    ready = not api_state.stopping.is_set() and all(state == "ok" for state in checks.values())
     document = {
         "status": "ready" if ready else "not_ready",
         "code": "ready" if ready else "unavailable",
-        "detail": "ready" if ready else _why(checks, stopping=desk.stopping.is_set()),
-        "draining": desk.stopping.is_set(),
+        "detail": "ready" if ready else _describe_not_ready(checks, stopping=api_state.stopping.is_set()),
+        "draining": api_state.stopping.is_set(),
         "checks": checks,
     }
-    return answer(document, 200) if ready else answer(document, 503, {"retry-after": "1"})
+    return json_response(document, 200) if ready else json_response(document, 503, {"retry-after": "1"})
 
 
-def _why(checks: dict[str, str], *, stopping: bool) -> str:
+def _describe_not_ready(checks: dict[str, str], *, stopping: bool) -> str:
     if stopping:
         return "draining"
     return "; ".join(f"{name}: {state}" for name, state in checks.items() if state != "ok")
 
 
 @router.get("/metrics")
-async def metrics(desk: Desk) -> Response:
+async def metrics(api_state: ApiStateDep) -> Response:
     """Every figure of this process, for Prometheus."""
-    body, content_type = desk.context.exposition()
+    body, content_type = api_state.context.exposition()
     return Response(body, media_type=content_type)

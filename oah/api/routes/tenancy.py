@@ -5,24 +5,24 @@ from __future__ import annotations
 from fastapi import APIRouter
 from starlette.responses import Response
 
-from oah.api.auth import Caller, needs
-from oah.api.render import answer, key_document, page, workspace_document
-from oah.api.schemas import Cursor, Filter, KeyBody, Limit, Named, WorkspaceBody, WorkspaceChanges, key_id
-from oah.api.state import Desk
+from oah.api.auth import Caller, needs_scope
+from oah.api.render import json_response, key_document, page_response, workspace_document
+from oah.api.schemas import Cursor, Filter, KeyBody, Limit, PathId, WorkspaceBody, WorkspaceChanges, key_id
+from oah.api.state import ApiStateDep
 from oah.core.model.workspace import Scope
 from oah.services import keys as keyring
 from oah.services import workspaces
-from oah.services.caps import tell_now
+from oah.services.caps import try_sync_limits
 
 router = APIRouter(prefix="/v1", tags=["tenancy"])
 
 
-@router.post("/workspaces", status_code=201, **needs(Scope.ADMIN))
-def create_workspace(body: WorkspaceBody, desk: Desk, caller: Caller) -> Response:
+@router.post("/workspaces", status_code=201, **needs_scope(Scope.ADMIN))
+def create_workspace(body: WorkspaceBody, state: ApiStateDep, caller: Caller) -> Response:
     """A new workspace."""
-    made = workspaces.create(
-        desk.context.store.access,
-        desk.context.ids,
+    created = workspaces.create(
+        state.context.store.access,
+        state.context.ids,
         body.name,
         weight=body.weight,
         max_active_runs=body.max_active_runs,
@@ -31,76 +31,76 @@ def create_workspace(body: WorkspaceBody, desk: Desk, caller: Caller) -> Respons
         runs_burst=body.runs_burst,
         recovery_strategy=body.recovery_strategy,
         recovery_max_attempts=body.recovery_max_attempts,
-        by=caller.by,
+        by=caller.actor,
     )
-    tell_now(desk.context.store.pauses, desk.context.store.access, desk.context.broker, desk.epoch())
-    return answer(workspace_document(made), 201, {"location": f"/v1/workspaces/{made.id}"})
+    try_sync_limits(state.context.store.pauses, state.context.store.access, state.context.broker, state.epoch())
+    return json_response(workspace_document(created), 201, {"location": f"/v1/workspaces/{created.id}"})
 
 
-@router.get("/workspaces", **needs(Scope.READ))
-def list_workspaces(desk: Desk, caller: Caller, cursor: Cursor = None, limit: Limit = 100) -> Response:
+@router.get("/workspaces", **needs_scope(Scope.READ))
+def list_workspaces(state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Limit = 100) -> Response:
     """The workspaces that the caller sees."""
-    found = desk.context.store.access.workspaces()
-    return page(workspace_document(one) for one in found if caller.workspace_id in (None, one.id))
+    found = state.context.store.access.list_workspaces()
+    return page_response(workspace_document(one) for one in found if caller.workspace_id in (None, one.id))
 
 
-@router.get("/workspaces/{workspace}", **needs(Scope.READ))
-def show_workspace(workspace: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/workspaces/{workspace}", **needs_scope(Scope.READ))
+def show_workspace(workspace: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """One workspace, by id or name."""
-    store = desk.context.store
-    return answer(
-        workspace_document(store.access.workspace(workspaces.resolve(store.access, workspace, caller.workspace_id)))
+    store = state.context.store
+    return json_response(
+        workspace_document(store.access.get_workspace(workspaces.resolve(store.access, workspace, caller.workspace_id)))
     )
 
 
-@router.patch("/workspaces/{workspace}", **needs(Scope.ADMIN))
-def change_workspace(workspace: Named, body: WorkspaceChanges, desk: Desk, caller: Caller) -> Response:
+@router.patch("/workspaces/{workspace}", **needs_scope(Scope.ADMIN))
+def change_workspace(workspace: PathId, body: WorkspaceChanges, state: ApiStateDep, caller: Caller) -> Response:
     """Change weight, caps, the rate of submits, and what it says about recovery."""
-    store = desk.context.store
+    store = state.context.store
     found = workspaces.resolve(store.access, workspace, caller.workspace_id)
     changes = body.model_dump(exclude_unset=True)
-    desk.context.answer_rules(changes.get("answers") or ())
-    changed = workspaces.change(store.access, found, changes, by=caller.by)
-    tell_now(store.pauses, store.access, desk.context.broker, desk.epoch())
-    return answer(workspace_document(changed))
+    state.context.answer_rules(changes.get("answers") or ())
+    changed = workspaces.update(store.access, found, changes, by=caller.actor)
+    try_sync_limits(store.pauses, store.access, state.context.broker, state.epoch())
+    return json_response(workspace_document(changed))
 
 
-@router.post("/keys", status_code=201, **needs(Scope.ADMIN))
-def create_key(body: KeyBody, desk: Desk, caller: Caller) -> Response:
+@router.post("/keys", status_code=201, **needs_scope(Scope.ADMIN))
+def create_key(body: KeyBody, state: ApiStateDep, caller: Caller) -> Response:
     """A new key; its secret is in this answer and nowhere else."""
-    store = desk.context.store
+    store = state.context.store
     scopes = frozenset(body.scopes)
-    named = body.workspace
-    bound = (
+    requested = body.workspace
+    workspace_id = (
         None
-        if named is None and Scope.ADMIN in scopes
-        else workspaces.resolve(store.access, named, caller.workspace_id)
+        if requested is None and Scope.ADMIN in scopes
+        else workspaces.resolve(store.access, requested, caller.workspace_id)
     )
-    made = keyring.create(
+    created = keyring.create(
         store.access,
-        desk.context.ids,
+        state.context.ids,
         name=body.name,
-        workspace_id=bound,
+        workspace_id=workspace_id,
         scopes=scopes,
         expires_at=body.expires_at,
-        by=caller.by,
+        by=caller.actor,
     )
-    return answer({**key_document(made.key), "secret": made.secret}, 201, {"cache-control": "no-store"})
+    return json_response({**key_document(created.key), "secret": created.secret}, 201, {"cache-control": "no-store"})
 
 
-@router.get("/keys", **needs(Scope.ADMIN))
-def list_keys(desk: Desk, caller: Caller, workspace: Filter = None) -> Response:
+@router.get("/keys", **needs_scope(Scope.ADMIN))
+def list_keys(state: ApiStateDep, caller: Caller, workspace: Filter = None) -> Response:
     """Keys without their secrets, revoked ones included."""
-    store = desk.context.store
-    where = (
+    store = state.context.store
+    workspace_id = (
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
     )
-    return page(map(key_document, store.access.keys(where)))
+    return page_response(map(key_document, store.access.list_keys(workspace_id)))
 
 
-@router.delete("/keys/{key}", **needs(Scope.ADMIN))
-def revoke_key(key: Named, desk: Desk, caller: Caller) -> Response:
+@router.delete("/keys/{key}", **needs_scope(Scope.ADMIN))
+def revoke_key(key: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """End a key: here at once, in other processes within two seconds."""
-    revoked = keyring.revoke(desk.context.store.access, key_id(key), by=caller.by)
-    desk.keyring.forget(revoked.id)
-    return answer(key_document(revoked))
+    revoked = keyring.revoke(state.context.store.access, key_id(key), by=caller.actor)
+    state.keyring.evict(revoked.id)
+    return json_response(key_document(revoked))

@@ -8,12 +8,12 @@ from fastapi import APIRouter, Query
 from pydantic import Field
 from starlette.responses import Response
 
-from oah.api.auth import Caller, needs
-from oah.api.render import Document, answer, moment, page, seconds
-from oah.api.schemas import Body, Cursor, Filter, Limit, Named, Number
-from oah.api.state import Desk
+from oah.api.auth import Caller, needs_scope
+from oah.api.render import Document, format_timestamp, json_response, page_response, to_seconds
+from oah.api.schemas import Body, Cursor, Filter, Limit, Number, PathId
+from oah.api.state import ApiStateDep
 from oah.core.model.workspace import Scope
-from oah.ports.webhooks import Delivery, DeliveryState, Webhook
+from oah.ports.webhooks import DeliveryState, Webhook, WebhookDelivery
 from oah.services import webhooks, workspaces
 
 router = APIRouter(prefix="/v1", tags=["webhooks"])
@@ -41,11 +41,11 @@ class WebhookChanges(Body):
     active: bool = True
 
 
-@router.post("/webhooks", status_code=201, **needs(Scope.OPERATE))
-def create_webhook(body: WebhookBody, desk: Desk, caller: Caller) -> Response:
+@router.post("/webhooks", status_code=201, **needs_scope(Scope.OPERATE))
+def create_webhook(body: WebhookBody, api_state: ApiStateDep, caller: Caller) -> Response:
     """A new webhook; its secret is in this answer and nowhere else."""
-    context = desk.context
-    made = webhooks.create(
+    context = api_state.context
+    created = webhooks.create(
         context.store.webhooks,
         context.ids,
         context.webhooks,
@@ -55,93 +55,99 @@ def create_webhook(body: WebhookBody, desk: Desk, caller: Caller) -> Response:
         description=body.description,
         timeout_seconds=body.timeout_seconds,
         secret=body.secret,
-        by=caller.by,
+        by=caller.actor,
     )
-    headers = {"location": f"/v1/webhooks/{made.webhook.id}", "cache-control": "no-store"}
-    return answer({**webhook_document(made.webhook), "secret": made.secret}, 201, headers)
+    headers = {"location": f"/v1/webhooks/{created.webhook.id}", "cache-control": "no-store"}
+    return json_response({**webhook_document(created.webhook), "secret": created.secret}, 201, headers)
 
 
-@router.get("/webhooks", **needs(Scope.OPERATE))
+@router.get("/webhooks", **needs_scope(Scope.OPERATE))
 def list_webhooks(
-    desk: Desk, caller: Caller, workspace: Filter = None, cursor: Cursor = None, limit: Limit = 100
+    api_state: ApiStateDep, caller: Caller, workspace: Filter = None, cursor: Cursor = None, limit: Limit = 100
 ) -> Response:
     """Webhooks, newest first."""
-    store = desk.context.store
-    where = (
+    store = api_state.context.store
+    workspace_id = (
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
     )
-    found = store.webhooks.webhooks(where, cursor=cursor, limit=limit)
-    return page(map(webhook_document, found.items), found.next_cursor)
+    found = store.webhooks.list_webhooks(workspace_id, cursor=cursor, limit=limit)
+    return page_response(map(webhook_document, found.items), found.next_cursor)
 
 
-@router.get("/webhooks/{webhook_id}", **needs(Scope.OPERATE))
-def show_webhook(webhook_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/webhooks/{webhook_id}", **needs_scope(Scope.OPERATE))
+def show_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """One webhook, without its secret."""
-    return answer(webhook_document(desk.context.store.webhooks.webhook(webhook_id, caller.workspace_id)))
+    return json_response(
+        webhook_document(api_state.context.store.webhooks.get_webhook(webhook_id, caller.workspace_id))
+    )
 
 
-@router.patch("/webhooks/{webhook_id}", **needs(Scope.OPERATE))
-def change_webhook(webhook_id: Named, body: WebhookChanges, desk: Desk, caller: Caller) -> Response:
+@router.patch("/webhooks/{webhook_id}", **needs_scope(Scope.OPERATE))
+def change_webhook(webhook_id: PathId, body: WebhookChanges, api_state: ApiStateDep, caller: Caller) -> Response:
     """Change a webhook. Switched on again it begins anew: what is pending is due at once."""
-    context = desk.context
+    context = api_state.context
     changes = body.model_dump(exclude_unset=True)
-    return answer(
+    return json_response(
         webhook_document(
-            webhooks.change(
-                context.store.webhooks, context.webhooks, webhook_id, caller.workspace_id, changes, by=caller.by
+            webhooks.update(
+                context.store.webhooks, context.webhooks, webhook_id, caller.workspace_id, changes, by=caller.actor
             )
         )
     )
 
 
-@router.delete("/webhooks/{webhook_id}", **needs(Scope.OPERATE))
-def delete_webhook(webhook_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.delete("/webhooks/{webhook_id}", **needs_scope(Scope.OPERATE))
+def delete_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Delete a webhook with all its deliveries."""
-    return answer(
-        webhook_document(desk.context.store.webhooks.delete_webhook(webhook_id, caller.workspace_id, by=caller.by))
+    return json_response(
+        webhook_document(
+            api_state.context.store.webhooks.delete_webhook(webhook_id, caller.workspace_id, by=caller.actor)
+        )
     )
 
 
-@router.post("/webhooks/{webhook_id}/test", status_code=202, **needs(Scope.OPERATE))
-def test_webhook(webhook_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.post("/webhooks/{webhook_id}/test", status_code=202, **needs_scope(Scope.OPERATE))
+def test_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Send something now, once: the delivery shows how it went."""
-    context = desk.context
-    made = webhooks.test(context.store.deliveries, context.jobs, webhook_id, caller.workspace_id, by=caller.by)
-    return answer(delivery_document(made), 202)
+    context = api_state.context
+    created = webhooks.send_test(
+        context.store.deliveries, context.jobs, webhook_id, caller.workspace_id, by=caller.actor
+    )
+    return json_response(delivery_document(created), 202)
 
 
-@router.get("/webhooks/{webhook_id}/deliveries", **needs(Scope.OPERATE))
+@router.get("/webhooks/{webhook_id}/deliveries", **needs_scope(Scope.OPERATE))
 def list_deliveries(
-    webhook_id: Named,
-    desk: Desk,
+    webhook_id: PathId,
+    api_state: ApiStateDep,
     caller: Caller,
     state: Annotated[DeliveryState | None, Query()] = None,
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
     """Deliveries with every try, newest first."""
-    found = desk.context.store.deliveries.deliveries(
+    found = api_state.context.store.deliveries.list_deliveries(
         webhook_id, caller.workspace_id, state=state, cursor=cursor, limit=limit
     )
-    return page(map(delivery_document, found.items), found.next_cursor)
+    return page_response(map(delivery_document, found.items), found.next_cursor)
 
 
-@router.get("/webhooks/{webhook_id}/deliveries/{delivery_id}", **needs(Scope.OPERATE))
-def show_delivery(webhook_id: Named, delivery_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.get("/webhooks/{webhook_id}/deliveries/{delivery_id}", **needs_scope(Scope.OPERATE))
+def show_delivery(webhook_id: PathId, delivery_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """One delivery."""
-    return answer(
-        delivery_document(desk.context.store.deliveries.delivery(webhook_id, delivery_id, caller.workspace_id))
+    return json_response(
+        delivery_document(api_state.context.store.deliveries.get_delivery(webhook_id, delivery_id, caller.workspace_id))
     )
 
 
-@router.post("/webhooks/{webhook_id}/deliveries/{delivery_id}/redeliver", status_code=202, **needs(Scope.OPERATE))
-def redeliver(webhook_id: Named, delivery_id: Named, desk: Desk, caller: Caller) -> Response:
+@router.post("/webhooks/{webhook_id}/deliveries/{delivery_id}/redeliver", status_code=202, **needs_scope(Scope.OPERATE))
+def redeliver(webhook_id: PathId, delivery_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
     """Deliver once more, under the same id, whatever became of it before."""
-    context = desk.context
-    again = webhooks.redeliver(
-        context.store.deliveries, context.jobs, webhook_id, delivery_id, caller.workspace_id, by=caller.by
+    context = api_state.context
+    delivery = webhooks.redeliver(
+        context.store.deliveries, context.jobs, webhook_id, delivery_id, caller.workspace_id, by=caller.actor
     )
-    return answer(delivery_document(again), 202)
+    return json_response(delivery_document(delivery), 202)
 
 
 def webhook_document(webhook: Webhook) -> Document:
@@ -152,17 +158,17 @@ def webhook_document(webhook: Webhook) -> Document:
         "url": webhook.url,
         "events": list(webhook.events),
         "description": webhook.description,
-        "timeout_seconds": seconds(webhook.timeout),
+        "timeout_seconds": to_seconds(webhook.timeout),
         "active": webhook.active,
         "off_reason": webhook.off_reason,
         "failures": webhook.failures,
-        "not_before": moment(webhook.not_before),
+        "not_before": format_timestamp(webhook.not_before),
         "created_by": webhook.created_by,
-        "created_at": moment(webhook.created_at),
+        "created_at": format_timestamp(webhook.created_at),
     }
 
 
-def delivery_document(delivery: Delivery) -> Document:
+def delivery_document(delivery: WebhookDelivery) -> Document:
     """A delivery with its log."""
     return {
         "id": delivery.id,
@@ -174,7 +180,7 @@ def delivery_document(delivery: Delivery) -> Document:
         "state": delivery.state,
         "tries": delivery.tries,
         "log": [dict(entry) for entry in delivery.log],
-        "next_at": moment(delivery.next_at) if delivery.state is DeliveryState.PENDING else None,
-        "created_at": moment(delivery.created_at),
-        "ended_at": moment(delivery.ended_at),
+        "next_at": format_timestamp(delivery.next_at) if delivery.state is DeliveryState.PENDING else None,
+        "created_at": format_timestamp(delivery.created_at),
+        "ended_at": format_timestamp(delivery.ended_at),
     }

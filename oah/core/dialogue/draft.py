@@ -5,25 +5,25 @@ from __future__ import annotations
 
 import re
 
-_ENDS = b"\r\n\x03\x04\x15"
+_LINE_RESET_KEYS = b"\r\n\x03\x04\x15"
 """Return, newline, ^C, ^D, ^U: afterwards the line is empty."""
-_BACK = b"\x08\x7f"
-_GIVEN = re.compile(rb"[\r\n\x03]")
+_BACKSPACE_KEYS = b"\x08\x7f"
+_SUBMIT_KEYS = re.compile(rb"[\r\n\x03]")
 
 
-def gives(keys: bytes) -> bool:
+def submits_line(keys: bytes) -> bool:
     """Whether a line-wise program gets something to do by these keys. It asks for the next line when that is done, and
     may throw away what it was sent before."""
-    return _GIVEN.search(keys) is not None
+    return _SUBMIT_KEYS.search(keys) is not None
 
 
-def draft_after(draft: int, data: bytes) -> int:
+def estimate_draft_length(draft: int, data: bytes) -> int:
     """How many characters may stand in the line after these keys; `draft`: before them. Anything that is no known end
     counts, a key for history too."""
     for byte in data:
-        if byte in _ENDS:
+        if byte in _LINE_RESET_KEYS:
             draft = 0
-        elif byte in _BACK:
+        elif byte in _BACKSPACE_KEYS:
             draft = max(draft - 1, 0)
         else:
             draft += 1

@@ -29,7 +29,7 @@ PIECE = 64 * 1024
 MOST_ROWS = 500
 MOST_COLUMNS = 1_000
 
-_HEAD = struct.Struct(">cQ")
+_HEADER = struct.Struct(">cQ")
 _SNAPSHOT, _OUTPUT = b"S", b"O"
 
 
@@ -68,9 +68,9 @@ def encoded(frame: Frame) -> bytes | str:
     """As sent: bytes for a binary frame, text for a JSON one."""
     match frame:
         case Snapshot():
-            return _HEAD.pack(_SNAPSHOT, frame.offset) + frame.paint
+            return _HEADER.pack(_SNAPSHOT, frame.offset) + frame.paint
         case Output():
-            return _HEAD.pack(_OUTPUT, frame.offset) + frame.data
+            return _HEADER.pack(_OUTPUT, frame.offset) + frame.data
         case Note():
             return json.dumps({"type": frame.type, **frame.data})
 
@@ -78,24 +78,24 @@ def encoded(frame: Frame) -> bytes | str:
 def decoded(message: bytes | str) -> Frame | None:
     """None: no frame of ours."""
     if isinstance(message, str):
-        return _note(message)
-    if len(message) < _HEAD.size:
+        return _decode_note(message)
+    if len(message) < _HEADER.size:
         return None
-    kind, offset = _HEAD.unpack_from(message)
-    rest = message[_HEAD.size :]
+    kind, offset = _HEADER.unpack_from(message)
+    rest = message[_HEADER.size :]
     if kind == _SNAPSHOT:
         return Snapshot(offset, rest)
     return Output(offset, rest) if kind == _OUTPUT else None
 
 
-def _note(text: str) -> Note | None:
+def _decode_note(text: str) -> Note | None:
     try:
-        said = json.loads(text)
+        fields = json.loads(text)
     except (ValueError, RecursionError):
         return None
-    if not isinstance(said, dict) or not isinstance(said.get("type"), str):
+    if not isinstance(fields, dict) or not isinstance(fields.get("type"), str):
         return None
-    return Note(said.pop("type"), said)
+    return Note(fields.pop("type"), fields)
 
 
 def size_of(data: Mapping[str, Any]) -> tuple[int, int] | None:

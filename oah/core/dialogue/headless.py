@@ -13,83 +13,85 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-_LOOSE = "{["
+_JSON_OPENERS = "{["
 """First characters of a document that stands among other lines."""
 
 
 @dataclass(frozen=True, slots=True)
-class Condition:
+class PathCondition:
     """`path` is, or begins with, `value`."""
 
     path: tuple[str, ...]
     value: str
     prefix: bool = False
 
-    def holds(self, document: Any) -> bool:
+    def matches(self, document: Any) -> bool:
         """Whether some value there is so."""
-        values = [_text(value) for value in _values(document, self.path)]
+        values = [_to_text(value) for value in _iter_values(document, self.path)]
         return any(value.startswith(self.value) if self.prefix else value == self.value for value in values)
 
 
 @dataclass(frozen=True, slots=True)
-class Spot:
+class JsonSelector:
     """See the module."""
 
     path: tuple[str, ...]
-    conditions: tuple[Condition, ...] = ()
+    conditions: tuple[PathCondition, ...] = ()
 
-    def found(self, documents: Sequence[Any]) -> str | None:
+    def extract(self, documents: Sequence[Any]) -> str | None:
         """The text at this spot; None where there is none."""
         for document in reversed(documents):
-            if all(condition.holds(document) for condition in self.conditions):
-                texts = [_text(value) for value in _values(document, self.path)]
+            if all(condition.matches(document) for condition in self.conditions):
+                texts = [_to_text(value) for value in _iter_values(document, self.path)]
                 if any(texts):
                     return "\n".join(text for text in texts if text)
         return None
 
 
-def spot(text: str) -> Spot | None:
+def parse_selector(text: str) -> JsonSelector | None:
     """From a profile's words; None for none. Raises ValueError."""
     if not text:
         return None
     path, _, rest = text.partition(" if ")
-    return Spot(_path(path), tuple(_condition(part) for part in rest.split(" and ")) if rest else ())
+    return JsonSelector(
+        _parse_path(path), tuple(_parse_condition(part) for part in rest.split(" and ")) if rest else ()
+    )
 
 
-def _condition(text: str) -> Condition:
+def _parse_condition(text: str) -> PathCondition:
     path, equals, value = text.partition("=")
     if not equals:
         raise ValueError(f"condition {text!r}: PATH=VALUE or PATH^=BEGINNING")
     prefix = path.endswith("^")
-    return Condition(_path(path.rstrip("^")), value, prefix)
+    return PathCondition(_parse_path(path.rstrip("^")), value, prefix)
 
 
-def _path(text: str) -> tuple[str, ...]:
+def _parse_path(text: str) -> tuple[str, ...]:
     parts = tuple(text.strip().split("."))
     if not all(parts):
         raise ValueError(f"path {text!r}: keys with dots between them")
     return parts
 
 
-def documents(text: str) -> tuple[Any, ...]:
+def parse_documents(text: str) -> tuple[Any, ...]:
     """All JSON documents of an output: the whole of it, or a line each, or one that begins at a line among others."""
-    whole = _parsed(text)
+    whole = _try_parse_json(text)
     if whole is None:
-        whole = _block(text)
+        whole = _parse_trailing_document(text)
     if whole is None:
-        whole = [found for line in text.splitlines() if (found := _parsed(line)) is not None]
+        whole = [found for line in text.splitlines() if (found := _try_parse_json(line)) is not None]
     return tuple(whole) if isinstance(whole, list) else (whole,)
 
 
-def _block(text: str) -> Any:
+def _parse_trailing_document(text: str) -> Any:
     """A document of several lines after lines that are none."""
     lines = text.splitlines()
-    openings = [at for at, line in enumerate(lines) if line.strip() in tuple(_LOOSE) and line[:1] != " "]
-    return next((found for at in openings[:8] if (found := _parsed("\n".join(lines[at:]))) is not None), None)
+    openings = [at for at, line in enumerate(lines) if line.strip() in tuple(_JSON_OPENERS) and line[:1] != " "]
+    return next((found for at in openings[:8] if (found := _try_parse_json("\n".join(lines[at:]))) is not None), None)
 
 
-def _parsed(text: str) -> Any:
-    if text.lstrip()[:1] not in tuple(_LOOSE):
+def _try_parse_json(text: str) -> Any:
+    if text.lstrip()[:1] not in tuple(_JSON_OPENERS):
         return None
     try:
         return json.loads(text)
@@ -97,17 +99,17 @@ def _parsed(text: str) -> Any:
         return None
 
 
-def _values(value: Any, path: tuple[str, ...]) -> Iterator[Any]:
+def _iter_values(value: Any, path: tuple[str, ...]) -> Iterator[Any]:
     if isinstance(value, list):
         for each in value:
-            yield from _values(each, path)
+            yield from _iter_values(each, path)
     elif not path:
         yield value
     elif isinstance(value, dict) and path[0] in value:
-        yield from _values(value[path[0]], path[1:])
+        yield from _iter_values(value[path[0]], path[1:])
 
 
-def _text(value: Any) -> str:
+def _to_text(value: Any) -> str:
     if value is None:
         return ""
     return value if isinstance(value, str) else json.dumps(value)

@@ -7,21 +7,21 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from oah.core.model.hook import Hook, HookWhen
+from oah.core.model.hook import Hook, HookTrigger
 from oah.errors import InvalidRequest
 
-LONGEST = 3600.0
+MAX_HOOK_TIMEOUT_SECONDS = 3600.0
 """Seconds: what takes longer is no hook, but a run."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}\Z")
 _KEYS = {"name", "when", "command", "url", "timeout_seconds"}
 
 
-def hooks_from(tables: Sequence[Mapping[str, Any]], *, source: str) -> tuple[Hook, ...]:
+def parse_hooks(tables: Sequence[Mapping[str, Any]], *, source: str) -> tuple[Hook, ...]:
     """Raises InvalidRequest `invalid_hook` that says where and why."""
-    return tuple(_hook(table, f"{source}: hook {number}") for number, table in enumerate(tables, 1))
+    return tuple(_parse_hook(table, f"{source}: hook {number}") for number, table in enumerate(tables, 1))
 
 
-def _hook(table: Mapping[str, Any], where: str) -> Hook:
+def _parse_hook(table: Mapping[str, Any], where: str) -> Hook:
     unknown = sorted(set(table) - _KEYS)
     if unknown:
         raise _invalid(where, f"unknown key {unknown[0]!r}")
@@ -33,37 +33,37 @@ def _hook(table: Mapping[str, Any], where: str) -> Hook:
         raise _invalid(where, "one of command and url is needed")
     return Hook(
         name=name,
-        when=_moments(table.get("when"), where),
-        command=() if command is None else _words(command, where),
-        url=None if url is None else _url(url, where),
-        timeout=_timeout(table.get("timeout_seconds", 10), where),
+        when=_parse_triggers(table.get("when"), where),
+        command=() if command is None else _parse_command(command, where),
+        url=None if url is None else _parse_url(url, where),
+        timeout=_parse_timeout(table.get("timeout_seconds", 10), where),
     )
 
 
-def _moments(value: object, where: str) -> frozenset[HookWhen]:
+def _parse_triggers(value: object, where: str) -> frozenset[HookTrigger]:
     given = [value] if isinstance(value, str) else value
-    known = set(HookWhen)
+    known = set(HookTrigger)
     if not isinstance(given, list | tuple) or not given or any(each not in known for each in given):
-        raise _invalid(where, f"when: some of {', '.join(HookWhen)}")
-    return frozenset(HookWhen(each) for each in given)
+        raise _invalid(where, f"when: some of {', '.join(HookTrigger)}")
+    return frozenset(HookTrigger(each) for each in given)
 
 
-def _words(value: object, where: str) -> tuple[str, ...]:
-    fits = isinstance(value, list | tuple) and value and all(isinstance(word, str) and word for word in value)
-    if not fits or not isinstance(value, list | tuple):
+def _parse_command(value: object, where: str) -> tuple[str, ...]:
+    valid = isinstance(value, list | tuple) and value and all(isinstance(word, str) and word for word in value)
+    if not valid or not isinstance(value, list | tuple):
         raise _invalid(where, "command is a list of words, the program first")
     return tuple(value)
 
 
-def _url(value: object, where: str) -> str:
+def _parse_url(value: object, where: str) -> str:
     if not isinstance(value, str) or not value.lower().startswith(("http://", "https://")):
         raise _invalid(where, "url begins with http:// or https://")
     return value
 
 
-def _timeout(value: object, where: str) -> timedelta:
-    if not isinstance(value, int | float) or isinstance(value, bool) or not 0 < value <= LONGEST:
-        raise _invalid(where, f"timeout_seconds is more than 0 and at most {LONGEST:g}")
+def _parse_timeout(value: object, where: str) -> timedelta:
+    if not isinstance(value, int | float) or isinstance(value, bool) or not 0 < value <= MAX_HOOK_TIMEOUT_SECONDS:
+        raise _invalid(where, f"timeout_seconds is more than 0 and at most {MAX_HOOK_TIMEOUT_SECONDS:g}")
     return timedelta(seconds=value)
 
 

@@ -13,29 +13,29 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from oah.core.model.home import HomeMode, HomeRules, is_ref, worktree_of
+from oah.core.model.home import HomeMode, HomeRules, is_valid_git_ref, worktree_from_dict
 from oah.errors import InvalidRequest
 
 LIMITS = ("open_files", "processes", "memory_bytes", "file_bytes", "cpu_seconds", "core_bytes")
 
 
-def home_rules(table: Mapping[str, Any], default: HomeMode) -> HomeRules:
+def parse_home_rules(table: Mapping[str, Any], default: HomeMode) -> HomeRules:
     """From the tables of a profile that was checked."""
     section, resume = table.get("home", {}), table.get("resume", {})
     return HomeRules(
         mode=HomeMode(section.get("mode", default)),
         exclude=tuple(section.get("exclude", ())),
         same_cwd=bool(resume) and not resume.get("any_cwd", False),
-        worktree=worktree_of(table.get("worktree")),
+        worktree=worktree_from_dict(table.get("worktree")),
     )
 
 
-def limits(table: Mapping[str, Any]) -> dict[str, int]:
+def parse_resource_limits(table: Mapping[str, Any]) -> dict[str, int]:
     """Bounds by their names."""
     return {"core_bytes": 0, **table.get("limits", {})}
 
 
-def check_housing(table: Mapping[str, Any], *, source: str) -> None:
+def validate_home_and_limits(table: Mapping[str, Any], *, source: str) -> None:
     """Raises InvalidRequest `invalid_profile` that names file and key."""
     section = table.get("home", {})
     unknown = sorted(set(section) - {"mode", "exclude"})
@@ -62,7 +62,7 @@ def _check_worktree(section: object, source: str) -> None:
     repo, ref = section.get("repo"), section.get("ref", "HEAD")
     if not isinstance(repo, str) or not repo.startswith("/") or "\0" in repo:
         raise _invalid(source, "worktree.repo must be an absolute path")
-    if not isinstance(ref, str) or not is_ref(ref):
+    if not isinstance(ref, str) or not is_valid_git_ref(ref):
         raise _invalid(source, "worktree.ref must name a branch, tag or commit")
 
 

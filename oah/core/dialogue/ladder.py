@@ -6,7 +6,7 @@ from datetime import timedelta
 from enum import IntEnum
 
 
-class Rung(IntEnum):
+class EscalationStep(IntEnum):
     """In the order in which they are tried."""
 
     NONE = 0
@@ -16,12 +16,14 @@ class Rung(IntEnum):
     KILL = 4
 
 
-def due(elapsed: timedelta, *, key: timedelta, interrupt: timedelta, terminate: timedelta) -> Rung:
+def select_escalation_step(
+    elapsed: timedelta, *, key: timedelta, interrupt: timedelta, terminate: timedelta
+) -> EscalationStep:
     """The highest rung that is due this long after the cancel: each grace is the time its rung gets before the next."""
     if elapsed < key:
-        return Rung.KEY
+        return EscalationStep.KEY
     if elapsed < key + interrupt:
-        return Rung.INTERRUPT
+        return EscalationStep.INTERRUPT
     if elapsed < key + interrupt + terminate:
-        return Rung.TERMINATE
-    return Rung.KILL
+        return EscalationStep.TERMINATE
+    return EscalationStep.KILL

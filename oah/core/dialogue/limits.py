@@ -9,7 +9,7 @@ from oah.core.model.timeout import TimeoutReason
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Limits:
+class TurnTimeouts:
     """Of one turn; None: no such limit. ``deadline``: what is left of the run's deadline when the turn begins."""
 
     run: timedelta | None = None
@@ -25,7 +25,7 @@ class Elapsed:
     idle: timedelta
 
 
-def passed(limits: Limits, elapsed: Elapsed) -> TimeoutReason | None:
+def find_expired_timeout(limits: TurnTimeouts, elapsed: Elapsed) -> TimeoutReason | None:
     """The limit that is passed; where several are, the one whose moment came first."""
     overdue = [
         (over, reason)

@@ -17,7 +17,7 @@ _SAFE = re.compile(r"[A-Za-z0-9_.-]+\Z")
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class EndMarker:
     """A turn is over: its status, and what the program says about it."""
 
     status: int
@@ -26,35 +26,35 @@ class Ended:
 
 def begin_pattern(nonce: str, turn: int) -> str:
     """Pattern (RE2 and re) of the marker before the first output of a turn."""
-    return f"\\x1b\\]7337;{_safe(nonce)};{turn};begin\\x07"
+    return f"\\x1b\\]7337;{_escape_nonce(nonce)};{turn};begin\\x07"
 
 
 def end_pattern(nonce: str, turn: int) -> str:
     """Pattern of the marker after the last output of a turn; group 1 the status, group 2 the message in hex."""
-    return f"\\x1b\\]7337;{_safe(nonce)};{turn};([0-9]{{1,3}})(?:;([0-9a-f]*))?\\x07"
+    return f"\\x1b\\]7337;{_escape_nonce(nonce)};{turn};([0-9]{{1,3}})(?:;([0-9a-f]*))?\\x07"
 
 
 def prompt_pattern(nonce: str) -> str:
     """Pattern of any marker that says that the program has read nothing yet of what comes next."""
-    return f"\\x1b\\]7337;{_safe(nonce)};[0-9]+;[0-9]{{1,3}}(?:;[0-9a-f]*)?\\x07"
+    return f"\\x1b\\]7337;{_escape_nonce(nonce)};[0-9]+;[0-9]{{1,3}}(?:;[0-9a-f]*)?\\x07"
 
 
-def ended(status: str, message: str | None) -> Ended:
+def parse_end_marker(status: str, message: str | None) -> EndMarker:
     """From the groups of `end_pattern`."""
     try:
         text = bytes.fromhex(message or "").decode(errors="replace")
     except ValueError:
         text = ""
-    return Ended(int(status), text)
+    return EndMarker(int(status), text)
 
 
-def _safe(nonce: str) -> str:
+def _escape_nonce(nonce: str) -> str:
     if not _SAFE.match(nonce):
         raise ValueError(f"not a nonce: {nonce!r}")
     return re.escape(nonce)
 
 
-def injection(template: str, *, nonce: str, turn: int, status: int, run_id: str, attempt: int) -> str:
+def render_turn_command(template: str, *, nonce: str, turn: int, status: int, run_id: str, attempt: int) -> str:
     """The line to type for this turn. Everything that goes in is a number or a plain name, so nothing needs quoting."""
     run = run_id if _SAFE.match(run_id) else re.sub(r"[^A-Za-z0-9_.-]", "_", run_id) or "_"
     values = {"nonce": nonce, "turn": str(turn), "status": str(status), "run": run, "attempt": str(attempt)}
@@ -64,7 +64,7 @@ def injection(template: str, *, nonce: str, turn: int, status: int, run_id: str,
     return line
 
 
-def input_fault(text: str, *, limit: int) -> tuple[str, str] | None:
+def find_input_error(text: str, *, limit: int) -> tuple[str, str] | None:
     """(code, reason) why an input cannot be given to a program in a terminal, None when it can."""
     position = text.find("\0")
     if position >= 0:

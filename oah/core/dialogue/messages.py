@@ -7,24 +7,24 @@ line itself is seen to.
 
 from __future__ import annotations
 
-from oah.core.dialogue.injection import harmless
+from oah.core.dialogue.injection import sanitize_input
 from oah.core.model.message import Sender
 
-AGAIN = "it may have reached you before"
+REDELIVERY_NOTICE = "it may have reached you before"
 
 
-def spoken(message_id: str, sender: Sender, text: str, *, again: bool = False) -> str:
+def format_agent_message(message_id: str, sender: Sender, text: str, *, again: bool = False) -> str:
     """The whole text. ``again``: an earlier attempt may have given it."""
-    body = harmless(text).rstrip("\n")
+    body = sanitize_input(text).rstrip("\n")
     lines = body.count("\n") + 1 if body else 0
-    said = f"Message {message_id} from {_name(sender)}, {lines} {'line' if lines == 1 else 'lines'}"
-    head = f"{said}; {AGAIN}:" if again else f"{said}:"
+    summary = f"Message {message_id} from {_format_sender(sender)}, {lines} {'line' if lines == 1 else 'lines'}"
+    head = f"{summary}; {REDELIVERY_NOTICE}:" if again else f"{summary}:"
     return f"{head}\n{body}" if body else head
 
 
-def _name(sender: Sender) -> str:
+def _format_sender(sender: Sender) -> str:
     """One line, whatever a name contains."""
     name = f"session {sender.session_id}" if sender.session_id is not None else sender.by or "somebody"
     if sender.run_id is not None:
         name += f" (run {sender.run_id})"
-    return " ".join(harmless(name).split())
+    return " ".join(sanitize_input(name).split())

@@ -18,7 +18,7 @@ class Verdict(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
+class TurnFacts:
     """What was seen. `status`: the turn's own, by its end marker. `exited`: the program ended, with `exit_code` (None
     unknown, -N
     signal N). `killed`: we killed the tree; `empty` says whether that was verified."""
@@ -48,28 +48,28 @@ class Outcome:
     keep_warm: bool = False
 
 
-def judge(facts: Facts, *, failed_code: str = "exit_nonzero") -> Outcome:
+def determine_outcome(facts: TurnFacts, *, failed_code: str = "exit_nonzero") -> Outcome:
     """The first rule that applies: a lost host, an unkillable tree, a timeout, a cancel, a fault of ours, the turn's
     own status, the
     program's exit."""
     if facts.host_lost:
-        return _failed("host_lost", "the process that owns the agent was lost; the agent was killed")
+        return _build_failure("host_lost", "the process that owns the agent was lost; the agent was killed")
     if facts.killed and not facts.empty:
-        return _failed("agent_unkillable", "the agent's processes could not be killed")
+        return _build_failure("agent_unkillable", "the agent's processes could not be killed")
     if facts.timed_out is not None:
         error = facts.timed_out.error
         return Outcome(verdict=Verdict.TIMED_OUT, error_code=error.code, error_message=error.message)
-    if facts.cancelled and not _was_faster(facts):
+    if facts.cancelled and not _finished_before_cancel(facts):
         warm = facts.status is not None and not facts.exited and not facts.killed
         return Outcome(verdict=Verdict.CANCELLED, exit_code=facts.status, keep_warm=warm)
     if facts.fault is not None:
-        return _failed(*facts.fault)
+        return _build_failure(*facts.fault)
     if facts.status is not None and not facts.exited:
-        return _by_status(facts, failed_code)
-    return _by_exit(facts)
+        return _outcome_from_status(facts, failed_code)
+    return _outcome_from_exit(facts)
 
 
-def _was_faster(facts: Facts) -> bool:
+def _finished_before_cancel(facts: TurnFacts) -> bool:
     """A turn that says of itself that all went well while it had been asked by its interrupt key alone was over before
     that: a cancelled run is never one that was executed in full. What is interrupted ends with another status."""
     if facts.killed or facts.signalled:
@@ -77,7 +77,7 @@ def _was_faster(facts: Facts) -> bool:
     return facts.exit_code == 0 if facts.exited else facts.status == 0
 
 
-def _by_status(facts: Facts, failed_code: str) -> Outcome:
+def _outcome_from_status(facts: TurnFacts, failed_code: str) -> Outcome:
     status = facts.status
     if status == 0:
         return Outcome(verdict=Verdict.COMPLETED, exit_code=0, keep_warm=not facts.killed)
@@ -90,16 +90,16 @@ def _by_status(facts: Facts, failed_code: str) -> Outcome:
     )
 
 
-def _by_exit(facts: Facts) -> Outcome:
+def _outcome_from_exit(facts: TurnFacts) -> Outcome:
     code = facts.exit_code
     if not facts.exited or code is None:
-        return _failed("agent_lost", "the agent ended and nobody knows how")
+        return _build_failure("agent_lost", "the agent ended and nobody knows how")
     if code == 0:
         return Outcome(verdict=Verdict.COMPLETED, exit_code=0)
     if code < 0:
-        return _failed("agent_killed", f"the agent was killed by signal {-code}", exit_code=code)
-    return _failed("exit_nonzero", f"exit status {code}", exit_code=code)
+        return _build_failure("agent_killed", f"the agent was killed by signal {-code}", exit_code=code)
+    return _build_failure("exit_nonzero", f"exit status {code}", exit_code=code)
 
 
-def _failed(code: str, message: str, *, exit_code: int | None = None) -> Outcome:
+def _build_failure(code: str, message: str, *, exit_code: int | None = None) -> Outcome:
     return Outcome(verdict=Verdict.FAILED, error_code=code, error_message=message, exit_code=exit_code)

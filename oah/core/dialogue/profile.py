@@ -42,17 +42,17 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Any
 
-from oah.core.dialogue.hooks import hooks_from
-from oah.core.dialogue.housing import check_housing
+from oah.core.dialogue.hooks import parse_hooks
+from oah.core.dialogue.housing import validate_home_and_limits
 from oah.core.model.hook import Hook
-from oah.core.model.retry import NO_WISH, RetryWish, retry_wish
+from oah.core.model.retry import NO_RETRY_OVERRIDES, RetryOptions, parse_retry_options
 from oah.core.model.run import RecoveryStrategy
 from oah.errors import InvalidRequest
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}\Z")
 
 
-HEADLESS = "-headless"
+HEADLESS_SUFFIX = "-headless"
 """After the name of a profile: its program without a screen."""
 
 
@@ -90,7 +90,7 @@ class Profile:
     messages: bool | None = None
     recovery_strategy: RecoveryStrategy | None = None
     recovery_max_attempts: int | None = None
-    retry: RetryWish = NO_WISH
+    retry: RetryOptions = NO_RETRY_OVERRIDES
     answers: tuple[Mapping[str, Any], ...] = ()
     wait: timedelta | None = None
     slot_weight: int = 1
@@ -99,7 +99,7 @@ class Profile:
     source: str = ""
 
     @property
-    def takes_messages(self) -> bool:
+    def accepts_messages(self) -> bool:
         """Whether messages may be given to it: what an interpreter is given it executes."""
         return self.kind not in (Kind.MARKER, Kind.COMMAND) if self.messages is None else self.messages
 
@@ -110,16 +110,16 @@ def parse_profile(text: str, *, source: str) -> Profile:
         table = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise _invalid(source, str(error)) from None
-    return profile_from(table, source=source)
+    return profile_from_table(table, source=source)
 
 
-def profile_from(table: Mapping[str, Any], *, source: str) -> Profile:
+def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
     """One profile from an already parsed table (a file, or a section of `oah.toml`)."""
     unknown = sorted(set(table) - set(_TYPES))
     if unknown:
         raise _invalid(source, f"unknown key {unknown[0]!r}")
     for key, value in table.items():
-        if not _fits(value, _TYPES[key]):
+        if not _has_type(value, _TYPES[key]):
             raise _invalid(source, f"{key} must be a {_TYPES[key]}")
     name, kind = table.get("name", ""), table.get("kind", "")
     if not _NAME.match(name):
@@ -143,42 +143,42 @@ def profile_from(table: Mapping[str, Any], *, source: str) -> Profile:
         )
         if key in table
     }
-    strategy, max_attempts = _recovery(table.get("recovery", {}), source=source)
+    strategy, max_attempts = _parse_recovery(table.get("recovery", {}), source=source)
     profile = Profile(
         name=name,
         kind=Kind(kind),
         argv=tuple(table.get("argv", ())),
         env=dict(table.get("env", {})),
         ready=timedelta(seconds=table.get("ready_seconds", 30)),
-        hooks=hooks_from(table.get("hooks", ()), source=f"profile {source}"),
-        idle=_seconds(table, "idle_timeout_seconds"),
-        interrupt_again=_seconds(table, "interrupt_again_seconds"),
+        hooks=parse_hooks(table.get("hooks", ()), source=f"profile {source}"),
+        idle=_get_duration(table, "idle_timeout_seconds"),
+        interrupt_again=_get_duration(table, "interrupt_again_seconds"),
         answers=tuple(table.get("answers", ())),
-        wait=_seconds(table, "wait_timeout_seconds"),
+        wait=_get_duration(table, "wait_timeout_seconds"),
         recovery_strategy=strategy,
         recovery_max_attempts=max_attempts,
-        retry=_retry(table.get("retry", {}), source=source),
+        retry=_parse_retry(table.get("retry", {}), source=source),
         tables={key: table[key] for key in _SCREEN_TABLES if key in table},
         source=source,
         **plain,
     )
-    _check(profile)
+    _validate_profile(profile)
     return profile
 
 
-def _seconds(table: Mapping[str, Any], key: str) -> timedelta | None:
+def _get_duration(table: Mapping[str, Any], key: str) -> timedelta | None:
     return timedelta(seconds=table[key]) if key in table else None
 
 
-def headless(profile: Profile) -> Profile | None:
+def derive_headless_profile(profile: Profile) -> Profile | None:
     """The same program without its screen, under a name of its own; None when the profile does not say how."""
     section = profile.tables.get("headless")
     if profile.kind is not Kind.SCREEN or not isinstance(section, Mapping):
         return None
-    return replace(profile, name=profile.name + HEADLESS, kind=Kind.HEADLESS, quit="", steer=False)
+    return replace(profile, name=profile.name + HEADLESS_SUFFIX, kind=Kind.HEADLESS, quit="", steer=False)
 
 
-def _recovery(section: Mapping[str, Any], *, source: str) -> tuple[RecoveryStrategy | None, int | None]:
+def _parse_recovery(section: Mapping[str, Any], *, source: str) -> tuple[RecoveryStrategy | None, int | None]:
     """The ``[recovery]`` table."""
     unknown = sorted(set(section) - {"strategy", "max_attempts"})
     if unknown:
@@ -191,10 +191,10 @@ def _recovery(section: Mapping[str, Any], *, source: str) -> tuple[RecoveryStrat
     return None if strategy is None else RecoveryStrategy(strategy), attempts
 
 
-def _retry(section: Mapping[str, Any], *, source: str) -> RetryWish:
+def _parse_retry(section: Mapping[str, Any], *, source: str) -> RetryOptions:
     """The ``[retry]`` table."""
     try:
-        return retry_wish(section)
+        return parse_retry_options(section)
     except InvalidRequest as error:
         raise _invalid(source, error.message) from None
 
@@ -236,7 +236,7 @@ _TYPES = {
 }
 
 
-def _fits(value: object, kind: str) -> bool:
+def _has_type(value: object, kind: str) -> bool:
     match kind:
         case "list of strings":
             return isinstance(value, list) and all(isinstance(entry, str) for entry in value)
@@ -256,8 +256,8 @@ def _fits(value: object, kind: str) -> bool:
             return isinstance(value, str)
 
 
-def _check(profile: Profile) -> None:
-    check_housing(profile.tables, source=profile.source)
+def _validate_profile(profile: Profile) -> None:
+    validate_home_and_limits(profile.tables, source=profile.source)
     if profile.kind is Kind.NOOP:
         return
     if not profile.argv:

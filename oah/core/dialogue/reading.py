@@ -19,7 +19,7 @@ from oah.core.dialogue.screen import Screen
 from oah.core.model.question import Choice, DialogKind, Question
 
 
-class Found(Protocol):
+class PatternMatch(Protocol):
     """A match of a pattern."""
 
     def group(self, number: int, /) -> str | None: ...
@@ -31,10 +31,10 @@ class Pattern(Protocol):
     @property
     def groups(self) -> int: ...
 
-    def search(self, text: str, /) -> Found | None: ...
+    def search(self, text: str, /) -> PatternMatch | None: ...
 
 
-class Condition(StrEnum):
+class ScreenState(StrEnum):
     """What the program is doing, as far as its screen says."""
 
     READY = "ready"
@@ -121,9 +121,9 @@ class Dialog:
     rows: tuple[str, ...] = ()
 
     @property
-    def shape(self) -> ticking.Shape:
+    def fingerprint(self) -> ticking.DialogFingerprint:
         """What it asks, without what ticks."""
-        return ticking.shape(self.rows or self.text.splitlines(), self.choices)
+        return ticking.fingerprint_dialog(self.rows or self.text.splitlines(), self.choices)
 
     @property
     def question(self) -> Question:
@@ -133,71 +133,77 @@ class Dialog:
         )
 
 
-def unknown(screen: Screen) -> Question:
+def build_unknown_question(screen: Screen) -> Question:
     """What somebody is asked about a screen that no rule recognises: to look at it, and to type."""
     return Question(name="unknown", kind=DialogKind.QUESTION, text=screen.text, free=True, whole=False)
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ScreenClassification:
     """The judgement about one screen."""
 
-    condition: Condition
+    condition: ScreenState
     composer: Composer | None = None
     dialog: Dialog | None = None
 
 
-def read(screen: Screen, rules: ScreenRules) -> Reading:
+def classify_screen(screen: Screen, rules: ScreenRules) -> ScreenClassification:
     """Judge one screen."""
     composer = find_composer(screen, rules.composer)
     if composer is None:
-        dialog = next((seen for rule in rules.dialogs if (seen := _dialog(rule, screen, rules.near)) is not None), None)
+        dialog = next(
+            (seen for rule in rules.dialogs if (seen := _match_dialog(rule, screen, rules.near)) is not None), None
+        )
         if dialog is not None:
-            return Reading(Condition.BLOCKED if dialog.kind.blocks else Condition.ASKING, None, dialog)
-    if _busy(screen, rules, composer):
-        return Reading(Condition.WORKING, composer)
+            return ScreenClassification(
+                ScreenState.BLOCKED if dialog.kind.is_blocking else ScreenState.ASKING, None, dialog
+            )
+    if _is_busy(screen, rules, composer):
+        return ScreenClassification(ScreenState.WORKING, composer)
     if composer is not None:
-        return Reading(Condition.READY, composer)
-    return Reading(Condition.UNRECOGNISED)
+        return ScreenClassification(ScreenState.READY, composer)
+    return ScreenClassification(ScreenState.UNRECOGNISED)
 
 
-def stands(asked: Dialog | None, reading: Reading, *, passed: timedelta | None = None) -> bool:
+def is_dialog_still_shown(
+    asked: Dialog | None, reading: ScreenClassification, *, passed: timedelta | None = None
+) -> bool:
     """Whether the screen still asks this; None: what no rule knew. A choice that is marked and not yet taken, a text
     that is being typed, or a clock that goes on changes nothing. `passed`: since it was seen asking this."""
     if asked is None:
-        return reading.condition is Condition.UNRECOGNISED
-    return reading.dialog is not None and asks_the_same(asked, reading.dialog, passed=passed)
+        return reading.condition is ScreenState.UNRECOGNISED
+    return reading.dialog is not None and is_same_dialog(asked, reading.dialog, passed=passed)
 
 
-def asks_the_same(asked: Dialog, now: Dialog, *, passed: timedelta | None = None) -> bool:
+def is_same_dialog(asked: Dialog, now: Dialog, *, passed: timedelta | None = None) -> bool:
     """Whether an answer to the one, seen first, is one to the other, seen so much later."""
     if now.name != asked.name:
         return False
     is_open = asked.free and asked.kind is DialogKind.QUESTION
-    if is_open and ticking.is_typed_into(asked.shape, now.shape, passed=passed):
+    if is_open and ticking.matches_with_typing(asked.fingerprint, now.fingerprint, passed=passed):
         return True
-    return ticking.is_same(asked.shape, now.shape, passed=passed)
+    return ticking.fingerprints_match(asked.fingerprint, now.fingerprint, passed=passed)
 
 
 def find_composer(screen: Screen, rule: ComposerRule) -> Composer | None:
     """The lowest place that the rule describes, if it is near enough to the bottom."""
-    lowest = max(screen.last, screen.row) if rule.at_cursor else screen.last
+    lowest = max(screen.last_nonblank_row, screen.row) if rule.at_cursor else screen.last_nonblank_row
     for first in range(min(lowest, len(screen.lines) - 1), -1, -1):
-        found = _starts(screen, rule, first)
+        found = _match_composer_start(screen, rule, first)
         if found is None:
             continue
-        last = _ends(screen, rule, first)
+        last = _find_composer_end(screen, rule, first)
         if last is None:
             continue
         below = sum(1 for line in screen.lines[last + 1 :] if line.strip())
         if below > rule.footer:
             return None
-        top = _top(screen, rule, first)
-        return Composer(top, last, _draft(screen, rule, top, last))
+        top = _find_composer_top(screen, rule, first)
+        return Composer(top, last, _extract_draft(screen, rule, top, last))
     return None
 
 
-def _starts(screen: Screen, rule: ComposerRule, row: int) -> Found | None:
+def _match_composer_start(screen: Screen, rule: ComposerRule, row: int) -> PatternMatch | None:
     line = screen.lines[row]
     if rule.at_cursor and row != screen.row:
         return None
@@ -208,13 +214,13 @@ def _starts(screen: Screen, rule: ComposerRule, row: int) -> Found | None:
     return rule.start.search(line)
 
 
-def _top(screen: Screen, rule: ComposerRule, first: int) -> int:
+def _find_composer_top(screen: Screen, rule: ComposerRule, first: int) -> int:
     while rule.stacked and first and rule.start.search(screen.lines[first - 1]):
         first -= 1
     return first
 
 
-def _ends(screen: Screen, rule: ComposerRule, first: int) -> int | None:
+def _find_composer_end(screen: Screen, rule: ComposerRule, first: int) -> int | None:
     """The last row of the composer; None where its lower border is missing. Without one it ends before a blank line."""
     if rule.end is None:
         row = first
@@ -227,7 +233,7 @@ def _ends(screen: Screen, rule: ComposerRule, first: int) -> int | None:
     return None
 
 
-def _draft(screen: Screen, rule: ComposerRule, first: int, last: int) -> str:
+def _extract_draft(screen: Screen, rule: ComposerRule, first: int, last: int) -> str:
     lines = []
     for row in range(first, last + 1):
         line = screen.lines[row]
@@ -238,27 +244,27 @@ def _draft(screen: Screen, rule: ComposerRule, first: int, last: int) -> str:
     return "\n".join(line.strip() for line in lines).strip()
 
 
-def _busy(screen: Screen, rules: ScreenRules, composer: Composer | None) -> bool:
+def _is_busy(screen: Screen, rules: ScreenRules, composer: Composer | None) -> bool:
     """What is typed in the composer says nothing about the program."""
     rows = [row for row, line in enumerate(screen.lines) if line.strip()]
     if composer is not None:
         rows = [row for row in rows if not composer.first <= row <= composer.last]
     near = rules.near
     if rules.busy_above is not None:
-        near = rules.busy_above + _STATUS
+        near = rules.busy_above + _STATUS_LINES
         if composer is not None:
             rows = [row for row in rows if row >= composer.first - rules.busy_above]
             near = len(rows)
     return any(pattern.search(screen.lines[row]) for row in rows[max(len(rows) - near, 0) :] for pattern in rules.busy)
 
 
-_STATUS = 3
+_STATUS_LINES = 3
 """Lines of its own that a program may have at the bottom while it shows no composer, besides those above that."""
 
 
 # --- dialogs ---
 
-_BELOW = 4
+_MAX_DIALOG_FOOTER = 4
 """Lines that are not blank below the lower border of a dialog, at most."""
 
 
@@ -271,40 +277,46 @@ class _Region:
     whole: bool = True
 
 
-def _dialog(rule: DialogRule, screen: Screen, near: int) -> Dialog | None:
-    region = _region(rule, screen, near)
+def _match_dialog(rule: DialogRule, screen: Screen, near: int) -> Dialog | None:
+    region = _find_region(rule, screen, near)
     if region is None:
         return None
     lines = [line for line in screen.lines[region.first : region.end] if line.strip()]
     if not all(any(pattern.search(line) for line in lines) for pattern in rule.lines):
         return None
     text = "\n".join(line.strip(_FRAME) for line in lines).strip()
-    still = [line for line in lines if not any(tick.search(line) for tick in rule.ticks)]
-    asking = [any(pattern.search(line) for pattern in rule.lines) for line in still]
+    static_lines = [line for line in lines if not any(tick.search(line) for tick in rule.ticks)]
+    asking = [any(pattern.search(line) for pattern in rule.lines) for line in static_lines]
     rows = tuple(
-        ticking.titled(line.rstrip(_FRAME)) if asks else line.rstrip(_FRAME)
-        for line, asks in zip(still, asking, strict=True)
+        ticking.mark_title_timer(line.rstrip(_FRAME)) if asks else line.rstrip(_FRAME)
+        for line, asks in zip(static_lines, asking, strict=True)
     )
-    return Dialog(rule.name, rule.kind, text, _choices(rule, lines), rule.free, region.whole, rows)
+    return Dialog(rule.name, rule.kind, text, _parse_choices(rule, lines), rule.free, region.whole, rows)
 
 
-def _region(rule: DialogRule, screen: Screen, near: int) -> _Region | None:
+def _find_region(rule: DialogRule, screen: Screen, near: int) -> _Region | None:
     if rule.at_cursor:
-        return _Region(screen.row, screen.row + 1) if screen.last <= screen.row < len(screen.lines) else None
+        return (
+            _Region(screen.row, screen.row + 1) if screen.last_nonblank_row <= screen.row < len(screen.lines) else None
+        )
     if rule.inside is None:
-        return _asked_from(rule, screen, near)
-    bottom = screen.last if rule.end is None else _lowest(rule.end, screen, near=_BELOW + 1)
-    return None if bottom is None else _framed(rule, rule.inside, screen.lines, bottom)
+        return _find_frameless_region(rule, screen, near)
+    bottom = (
+        screen.last_nonblank_row
+        if rule.end is None
+        else _find_lowest_match(rule.end, screen, near=_MAX_DIALOG_FOOTER + 1)
+    )
+    return None if bottom is None else _find_framed_region(rule, rule.inside, screen.lines, bottom)
 
 
-def _asked_from(rule: DialogRule, screen: Screen, near: int) -> _Region | None:
+def _find_frameless_region(rule: DialogRule, screen: Screen, near: int) -> _Region | None:
     """A dialog without a frame: what is above its highest line that asks may be anybody's."""
-    found = [_lowest(pattern, screen, near=near) for pattern in rule.lines]
+    found = [_find_lowest_match(pattern, screen, near=near) for pattern in rule.lines]
     rows = [row for row in found if row is not None]
-    return _Region(min(rows), screen.last + 1) if rows and len(rows) == len(found) else None
+    return _Region(min(rows), screen.last_nonblank_row + 1) if rows and len(rows) == len(found) else None
 
 
-def _framed(rule: DialogRule, inside: Pattern, lines: Sequence[str], bottom: int) -> _Region | None:
+def _find_framed_region(rule: DialogRule, inside: Pattern, lines: Sequence[str], bottom: int) -> _Region | None:
     """Where two lines could be its first, what is between them may be anybody's; where none is, a part of it may have
     scrolled away: then it is not whole."""
     first = bottom if rule.end is not None else bottom + 1
@@ -320,7 +332,7 @@ def _framed(rule: DialogRule, inside: Pattern, lines: Sequence[str], bottom: int
     return _Region(0, bottom + 1, whole=False) if first == 0 else None
 
 
-def _lowest(pattern: Pattern, screen: Screen, *, near: int) -> int | None:
+def _find_lowest_match(pattern: Pattern, screen: Screen, *, near: int) -> int | None:
     """The lowest row that matches, among so many that are not blank."""
     rows = [row for row, line in enumerate(screen.lines) if line.strip()]
     return next((row for row in reversed(rows[-near:]) if pattern.search(screen.lines[row])), None)
@@ -329,7 +341,7 @@ def _lowest(pattern: Pattern, screen: Screen, *, near: int) -> int | None:
 _FRAME = " │╭╮╰╯─┌┐└┘"
 
 
-def _choices(rule: DialogRule, lines: Sequence[str]) -> tuple[Choice, ...]:
+def _parse_choices(rule: DialogRule, lines: Sequence[str]) -> tuple[Choice, ...]:
     """The last list of choices: one that begins anew with the first key is another."""
     choices: list[Choice] = []
     if rule.choice is None:

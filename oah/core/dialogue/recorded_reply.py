@@ -14,75 +14,79 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from oah.core.dialogue.headless import Spot, spot
-from oah.core.dialogue.records import parsed
-from oah.core.dialogue.resuming import REF
-from oah.core.dialogue.screen import folded
+from oah.core.dialogue.headless import JsonSelector, parse_selector
+from oah.core.dialogue.records import parse_transcript_line
+from oah.core.dialogue.resuming import REF_PLACEHOLDER
+from oah.core.dialogue.screen import fold_text
 from oah.errors import InvalidRequest
 
-ALIKE = 40
+SUFFIX_MATCH_LENGTH = 40
 """Folded characters at the end that are enough to know the reply by; a shorter one must be there as a whole."""
-_LINES = 20_000
+_MAX_LINES = 20_000
 """Looked at from the end of a record."""
 
 
 @dataclass(frozen=True, slots=True)
-class RecordedRules:
+class TranscriptReplyRules:
     """See the module."""
 
-    said: Spot
-    told: Spot
+    said: JsonSelector
+    told: JsonSelector
     file: str = ""
 
 
-def reply_in(data: bytes, text: str, shown: str, rules: RecordedRules, *, partial: bool = False) -> str | None:
+def extract_transcript_reply(
+    data: bytes, text: str, shown: str, rules: TranscriptReplyRules, *, partial: bool = False
+) -> str | None:
     """All that was said since `text`, if its end is that of `shown`. `partial`: the first line may be the rest of
     one."""
-    wanted = folded(text)
+    expected = fold_text(text)
     lines = [line for line in data.split(b"\n")[1 if partial else 0 :] if line.strip()]
-    said: list[str] = []
-    for number, line in enumerate(reversed(lines[-_LINES:])):
-        document = parsed(line)
+    parts: list[str] = []
+    for number, line in enumerate(reversed(lines[-_MAX_LINES:])):
+        document = parse_transcript_line(line)
         if document is None:
             if number == 0:
                 continue  # it is being written
             return None
-        told = rules.told.found([document])
-        if told is not None and wanted and folded(told) == wanted:
-            return _agreed(said[::-1], shown)
-        words = rules.said.found([document])
-        if words is not None and words.strip():
-            said.append(words.strip("\n"))
+        user_text = rules.told.extract([document])
+        if user_text is not None and expected and fold_text(user_text) == expected:
+            return _join_if_matching(parts[::-1], shown)
+        agent_text = rules.said.extract([document])
+        if agent_text is not None and agent_text.strip():
+            parts.append(agent_text.strip("\n"))
     return None
 
 
-def _agreed(said: list[str], shown: str) -> str | None:
+def _join_if_matching(said: list[str], shown: str) -> str | None:
     if not said:
         return None
-    last, seen = folded(said[-1]), folded(shown)
-    alike = 0
+    last, seen = fold_text(said[-1]), fold_text(shown)
+    matched = 0
     for one, other in zip(reversed(last), reversed(seen), strict=False):
         if one != other:
             break
-        alike += 1
-    return "\n\n".join(said) if 0 < min(len(last), len(seen), ALIKE) <= alike else None
+        matched += 1
+    return "\n\n".join(said) if 0 < min(len(last), len(seen), SUFFIX_MATCH_LENGTH) <= matched else None
 
 
-def recorded_rules(table: Mapping[str, Any], *, record: str, source: str) -> RecordedRules:
+def parse_transcript_reply_rules(table: Mapping[str, Any], *, record: str, source: str) -> TranscriptReplyRules:
     """From the table. `record`: that of ``[resume]``. Raises InvalidRequest `invalid_profile`."""
     unknown = sorted(set(table) - {"said", "told", "file"})
     if unknown:
         raise _invalid(source, f"unknown key 'record.{unknown[0]}'")
     file = table.get("file", record)
-    if not isinstance(file, str) or file.startswith("/") or ".." in file.split("/") or file.count(REF) != 1:
+    if not isinstance(file, str) or file.startswith("/") or ".." in file.split("/") or file.count(REF_PLACEHOLDER) != 1:
         raise _invalid(source, "record.file must be a glob below HOME with one {ref}")
-    return RecordedRules(_spot(table, "said", source), _spot(table, "told", source), file)
+    return TranscriptReplyRules(
+        _require_selector(table, "said", source), _require_selector(table, "told", source), file
+    )
 
 
-def _spot(table: Mapping[str, Any], key: str, source: str) -> Spot:
+def _require_selector(table: Mapping[str, Any], key: str, source: str) -> JsonSelector:
     text = table.get(key)
     try:
-        found = spot(text) if isinstance(text, str) else None
+        found = parse_selector(text) if isinstance(text, str) else None
     except ValueError as error:
         raise _invalid(source, f"record.{key}: {error}") from None
     if found is None:

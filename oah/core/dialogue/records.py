@@ -18,7 +18,7 @@ _STEP = re.compile(r"(\w+)(?:\[(\w+)=([\w.-]+)\])?\Z")
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class PathSegment:
     """One key of a path; of a list, every entry. ``field``: only entries whose field has this value."""
 
     key: str
@@ -26,20 +26,20 @@ class Step:
     value: str = ""
 
 
-Path = tuple[Step, ...]
+IdPath = tuple[PathSegment, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class RecordRules:
+class TranscriptRules:
     """Where in a line the ids of calls and of their answers are. ``cut``: whether a call without an answer may be cut
     off with all that follows; else such a record is of no use."""
 
-    calls: tuple[Path, ...] = ()
-    answers: tuple[Path, ...] = ()
+    calls: tuple[IdPath, ...] = ()
+    answers: tuple[IdPath, ...] = ()
     cut: bool = False
 
 
-class State(StrEnum):
+class TranscriptState(StrEnum):
     """What a record is good for."""
 
     SOUND = "sound"
@@ -49,88 +49,91 @@ class State(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Judgement:
+class TranscriptValidation:
     """``keep``: how many bytes of what was judged are sound. ``newline``: one is missing after them."""
 
-    state: State
+    state: TranscriptState
     keep: int
     why: str = ""
     newline: bool = False
 
 
-def path_of(text: str) -> Path | None:
+def parse_id_path(text: str) -> IdPath | None:
     """``a.b[type=call].id``; None where it is no path."""
     steps = []
     for part in text.split("."):
         found = _STEP.match(part)
         if found is None:
             return None
-        steps.append(Step(found[1], found[2] or "", found[3] or ""))
+        steps.append(PathSegment(found[1], found[2] or "", found[3] or ""))
     return tuple(steps)
 
 
-def judge(data: bytes, rules: RecordRules, *, partial: bool = False) -> Judgement:
+def validate_transcript(data: bytes, rules: TranscriptRules, *, partial: bool = False) -> TranscriptValidation:
     """The record, or its end: with ``partial`` the first line may be the rest of one."""
-    lines = _lines(data)
+    lines = _split_lines(data)
     if partial and lines:
         lines.pop(0)
     documents: list[tuple[int, Any]] = []
-    for index, (begin, line) in enumerate(lines):
+    for index, (offset, line) in enumerate(lines):
         if not line.strip():
             continue
-        document = parsed(line)
+        document = parse_transcript_line(line)
         if document is not None:
-            documents.append((begin, document))
+            documents.append((offset, document))
         elif index == len(lines) - 1:
-            return _without_calls(documents, rules, end=begin, length=len(data), why="its last line is not whole")
+            return _trim_dangling_calls(
+                documents, rules, end=offset, length=len(data), why="its last line is not whole"
+            )
         else:
-            return Judgement(State.BROKEN, begin, "a line in its middle is not whole")
+            return TranscriptValidation(TranscriptState.BROKEN, offset, "a line in its middle is not whole")
     if not documents:
-        return Judgement(State.BROKEN, 0, "there is nothing in it")
-    return _without_calls(documents, rules, end=len(data), length=len(data), newline=not data.endswith(b"\n"))
+        return TranscriptValidation(TranscriptState.BROKEN, 0, "there is nothing in it")
+    return _trim_dangling_calls(documents, rules, end=len(data), length=len(data), newline=not data.endswith(b"\n"))
 
 
-def _without_calls(
+def _trim_dangling_calls(
     documents: Sequence[tuple[int, Any]],
-    rules: RecordRules,
+    rules: TranscriptRules,
     *,
     end: int,
     length: int,
     why: str = "",
     newline: bool = False,
-) -> Judgement:
+) -> TranscriptValidation:
     """Back to where every call has its answer: what is cut off may have held the answer of an earlier one."""
     found = [
-        (begin, set(_ids(document, rules.calls)), set(_ids(document, rules.answers))) for begin, document in documents
+        (offset, set(_iter_ids(document, rules.calls)), set(_iter_ids(document, rules.answers)))
+        for offset, document in documents
     ]
     keep = end
     while True:
-        answered = {name for begin, _, answers in found if begin < keep for name in answers}
-        loose = [begin for begin, calls, _ in found if begin < keep and calls - answered]
-        if not loose:
+        answered = {name for offset, _, answers in found if offset < keep for name in answers}
+        dangling = [offset for offset, calls, _ in found if offset < keep and calls - answered]
+        if not dangling:
             break
-        keep, why = loose[0], "a call in it was never answered"
+        keep, why = dangling[0], "a call in it was never answered"
         if not rules.cut:
-            return Judgement(State.BROKEN, keep, why)
-    if keep == 0 or not any(begin < keep for begin, _, _ in found):
-        return Judgement(State.BROKEN, 0, why or "there is nothing in it")
+            return TranscriptValidation(TranscriptState.BROKEN, keep, why)
+    if keep == 0 or not any(offset < keep for offset, _, _ in found):
+        return TranscriptValidation(TranscriptState.BROKEN, 0, why or "there is nothing in it")
     missing = newline and keep == length
     if keep < length or missing:
-        return Judgement(State.CUT, keep, why or "its last line has no end", missing)
-    return Judgement(State.SOUND, keep)
+        return TranscriptValidation(TranscriptState.CUT, keep, why or "its last line has no end", missing)
+    return TranscriptValidation(TranscriptState.SOUND, keep)
 
 
-def _lines(data: bytes) -> list[tuple[int, bytes]]:
-    lines, begin = [], 0
-    while begin < len(data):
-        end = data.find(b"\n", begin)
+def _split_lines(data: bytes) -> list[tuple[int, bytes]]:
+    lines, offset = [], 0
+    while offset < len(data):
+        end = data.find(b"\n", offset)
         end = len(data) if end < 0 else end + 1
-        lines.append((begin, data[begin:end]))
-        begin = end
+        lines.append((offset, data[offset:end]))
+        offset = end
     return lines
 
 
-def parsed(line: bytes) -> Any:
+def parse_transcript_line(line: bytes) -> Any:
     """The object of a line of a record; None for what is none."""
     try:
         found = json.loads(line)
@@ -139,15 +142,15 @@ def parsed(line: bytes) -> Any:
     return found if isinstance(found, dict) else None
 
 
-def _ids(document: Any, paths: Sequence[Path]) -> Iterator[str]:
+def _iter_ids(document: Any, paths: Sequence[IdPath]) -> Iterator[str]:
     for path in paths:
-        yield from _at(document, path)
+        yield from _iter_path(document, path)
 
 
-def _at(value: Any, path: Path) -> Iterator[str]:
+def _iter_path(value: Any, path: IdPath) -> Iterator[str]:
     if isinstance(value, list):
         for each in value:
-            yield from _at(each, path)
+            yield from _iter_path(each, path)
     elif not path:
         if isinstance(value, str):
             yield value
@@ -156,4 +159,4 @@ def _at(value: Any, path: Path) -> Iterator[str]:
         if step.field:
             entries = inner if isinstance(inner, list) else [inner]
             inner = [each for each in entries if isinstance(each, dict) and each.get(step.field) == step.value]
-        yield from _at(inner, path[1:])
+        yield from _iter_path(inner, path[1:])

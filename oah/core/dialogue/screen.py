@@ -32,17 +32,17 @@ class Screen:
         return "\n".join(self.lines).rstrip()
 
     @property
-    def last(self) -> int:
+    def last_nonblank_row(self) -> int:
         """Index of the last line that is not blank, -1 when all are."""
         return next((index for index in range(len(self.lines) - 1, -1, -1) if self.lines[index].strip()), -1)
 
-    def since(self, mark: int) -> tuple[str, ...]:
+    def lines_since(self, mark: int) -> tuple[str, ...]:
         """The lines from `mark` on (counted from the first that ever was), as far as they are kept."""
-        gone = min(max(self.scrolled - mark, 0), len(self.above))
-        return (*self.above[len(self.above) - gone :], *self.lines[max(mark - self.scrolled, 0) :])
+        scrollback = min(max(self.scrolled - mark, 0), len(self.above))
+        return (*self.above[len(self.above) - scrollback :], *self.lines[max(mark - self.scrolled, 0) :])
 
 
-def folded(text: str) -> str:
+def fold_text(text: str) -> str:
     """Letters and digits only, without case and compatibility forms: what stays of a text however a program wraps,
     frames and colours it."""
     return "".join(char for char in unicodedata.normalize("NFKC", text).casefold() if char.isalnum())

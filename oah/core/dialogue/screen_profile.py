@@ -29,19 +29,19 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
 
-from oah.core.dialogue.headless import Spot, spot
+from oah.core.dialogue.headless import JsonSelector, parse_selector
 from oah.core.dialogue.injection import InjectionRules
 from oah.core.dialogue.reading import ComposerRule, DialogRule, Pattern, ScreenRules
-from oah.core.dialogue.recorded_reply import RecordedRules, recorded_rules
+from oah.core.dialogue.recorded_reply import TranscriptReplyRules, parse_transcript_reply_rules
 from oah.core.dialogue.reply import ReplyRules
-from oah.core.dialogue.resuming import ResumeRules, resume_rules
+from oah.core.dialogue.resuming import ResumeRules, parse_resume_rules
 from oah.core.dialogue.turn import TurnRules
 from oah.core.model.question import Choice, DialogKind
 from oah.errors import InvalidRequest
 
 Compile = Callable[[str], Pattern]
 
-RELEASE = 60.0
+ASSUME_READY_SECONDS = 60.0
 """Seconds after which a start that no rule recognises counts as ready (a blocked one never does)."""
 
 
@@ -60,9 +60,9 @@ class HeadlessRules:
 
     argv: tuple[str, ...]
     resume: tuple[str, ...] = ()
-    reply: Spot | None = None
-    ref: Spot | None = None
-    error: Spot | None = None
+    reply: JsonSelector | None = None
+    ref: JsonSelector | None = None
+    error: JsonSelector | None = None
     env: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -78,14 +78,14 @@ class ScreenProfile:
     """Dialog name → choice key → what to type."""
     files: tuple[StartFile, ...] = ()
     resume: ResumeRules | None = None
-    recorded: RecordedRules | None = None
+    recorded: TranscriptReplyRules | None = None
     headless: HeadlessRules | None = None
     version_argv: tuple[str, ...] = ()
     versions: tuple[str, ...] = ()
-    release: timedelta = timedelta(seconds=RELEASE)
+    release: timedelta = timedelta(seconds=ASSUME_READY_SECONDS)
 
 
-class _Table:
+class _TableReader:
     """A TOML table that knows where it stands, and what of it was read."""
 
     def __init__(self, table: object, where: str, source: str) -> None:
@@ -93,208 +93,208 @@ class _Table:
             raise _invalid(source, f"{where} must be a table")
         self._table, self.where, self._source = dict(table), where, source
 
-    def take(self, key: str, kind: type | tuple[type, ...], default: Any = None) -> Any:
+    def pop(self, key: str, kind: type | tuple[type, ...], default: Any = None) -> Any:
         value = self._table.pop(key, default)
         if value is not default and (not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool)):
             raise _invalid(self._source, f"{self.where}.{key} has the wrong type")
         return value
 
-    def flag(self, key: str) -> bool:
-        return bool(self.take(key, bool, default=False))
+    def pop_bool(self, key: str) -> bool:
+        return bool(self.pop(key, bool, default=False))
 
-    def texts(self, key: str) -> tuple[str, ...]:
-        value = self.take(key, list, [])
+    def pop_strings(self, key: str) -> tuple[str, ...]:
+        value = self.pop(key, list, [])
         if not all(isinstance(each, str) for each in value):
             raise _invalid(self._source, f"{self.where}.{key} must be a list of strings")
         return tuple(value)
 
-    def words(self, key: str) -> Mapping[str, str]:
-        value = self.take(key, Mapping, {})
+    def pop_string_map(self, key: str) -> Mapping[str, str]:
+        value = self.pop(key, Mapping, {})
         if not all(isinstance(each, str) for each in value.values()):
             raise _invalid(self._source, f"{self.where}.{key} must be a table of strings")
         return dict(value)
 
-    def table(self, key: str) -> _Table:
-        return _Table(self.take(key, Mapping, {}), f"{self.where}.{key}", self._source)
+    def pop_table(self, key: str) -> _TableReader:
+        return _TableReader(self.pop(key, Mapping, {}), f"{self.where}.{key}", self._source)
 
-    def tables(self, key: str) -> list[_Table]:
-        found = self.take(key, list, [])
-        return [_Table(each, f"{self.where}.{key}[{at}]", self._source) for at, each in enumerate(found)]
+    def pop_tables(self, key: str) -> list[_TableReader]:
+        found = self.pop(key, list, [])
+        return [_TableReader(each, f"{self.where}.{key}[{at}]", self._source) for at, each in enumerate(found)]
 
-    def end(self) -> None:
+    def reject_unknown_keys(self) -> None:
         if self._table:
             raise _invalid(self._source, f"unknown key '{self.where}.{min(self._table)}'")
 
-    def missing(self, key: str) -> InvalidRequest:
+    def missing_key_error(self, key: str) -> InvalidRequest:
         return _invalid(self._source, f"{self.where}.{key} is missing")
 
 
-def screen_profile(table: Mapping[str, Any], compile_: Compile, *, source: str) -> ScreenProfile:
+def parse_screen_profile(table: Mapping[str, Any], compile_: Compile, *, source: str) -> ScreenProfile:
     """From the tables of a profile. Raises InvalidRequest `invalid_profile` that names file and key."""
-    top = _Table({key: table[key] for key in _TABLES if key in table}, "profile", source)
-    screen = top.table("screen")
-    patterns = _Patterns(compile_)
-    dialogs = screen.tables("dialogs")
+    top = _TableReader({key: table[key] for key in _TABLES if key in table}, "profile", source)
+    screen = top.pop_table("screen")
+    patterns = _PatternCompiler(compile_)
+    dialogs = screen.pop_tables("dialogs")
     keys: dict[str, Mapping[str, str]] = {}
     rules = ScreenRules(
-        composer=_composer(screen.table("composer"), patterns),
-        busy=patterns.all(screen.texts("busy")),
-        near=screen.take("near", int, 24),
-        busy_above=screen.take("busy_above", int),
-        dialogs=tuple(_dialog(each, patterns, keys) for each in dialogs),
+        composer=_parse_composer(screen.pop_table("composer"), patterns),
+        busy=patterns.compile_all(screen.pop_strings("busy")),
+        near=screen.pop("near", int, 24),
+        busy_above=screen.pop("busy_above", int),
+        dialogs=tuple(_parse_dialog(each, patterns, keys) for each in dialogs),
     )
-    version = top.table("version")
-    resume = resume_rules(top.take("resume", Mapping), compile_, source=source) if "resume" in table else None
+    version = top.pop_table("version")
+    resume = parse_resume_rules(top.pop("resume", Mapping), compile_, source=source) if "resume" in table else None
     found = ScreenProfile(
         screen=rules,
-        injection=_injection(screen.table("submit"), patterns),
-        reply=_reply(screen.table("reply"), patterns),
-        turn=_turn(screen, blind=rules.composer.at_cursor),
+        injection=_parse_injection(screen.pop_table("submit"), patterns),
+        reply=_parse_reply(screen.pop_table("reply"), patterns),
+        turn=_parse_turn(screen, blind=rules.composer.at_cursor),
         keys=keys,
-        files=tuple(_file(each) for each in top.tables("files")),
+        files=tuple(_parse_start_file(each) for each in top.pop_tables("files")),
         resume=resume,
-        recorded=_recorded(top, resume, source) if "record" in table else None,
-        headless=_headless(top.table("headless")) if "headless" in table else None,
-        version_argv=version.texts("argv"),
-        versions=version.texts("known"),
-        release=timedelta(seconds=screen.take("ready_without", (int, float), RELEASE)),
+        recorded=_parse_record(top, resume, source) if "record" in table else None,
+        headless=_parse_headless(top.pop_table("headless")) if "headless" in table else None,
+        version_argv=version.pop_strings("argv"),
+        versions=version.pop_strings("known"),
+        release=timedelta(seconds=screen.pop("ready_without", (int, float), ASSUME_READY_SECONDS)),
     )
     for each in (screen, version, top):
-        each.end()
+        each.reject_unknown_keys()
     return found
 
 
 _TABLES = ("screen", "files", "resume", "record", "headless", "version")
 
 
-def _recorded(top: _Table, resume: ResumeRules | None, source: str) -> RecordedRules:
+def _parse_record(top: _TableReader, resume: ResumeRules | None, source: str) -> TranscriptReplyRules:
     record = "" if resume is None else resume.record
-    return recorded_rules(top.take("record", Mapping), record=record, source=source)
+    return parse_transcript_reply_rules(top.pop("record", Mapping), record=record, source=source)
 
 
 @dataclass(frozen=True, slots=True)
-class _Patterns:
+class _PatternCompiler:
     compile: Compile
 
-    def one(self, text: str) -> Pattern | None:
+    def compile_optional(self, text: str) -> Pattern | None:
         return self.compile(text) if text else None
 
-    def all(self, texts: Sequence[str]) -> tuple[Pattern, ...]:
+    def compile_all(self, texts: Sequence[str]) -> tuple[Pattern, ...]:
         return tuple(self.compile(text) for text in texts)
 
 
-def _composer(table: _Table, patterns: _Patterns) -> ComposerRule:
-    start = patterns.one(table.take("start", str, ""))
+def _parse_composer(table: _TableReader, patterns: _PatternCompiler) -> ComposerRule:
+    start = patterns.compile_optional(table.pop("start", str, ""))
     if start is None:
-        raise table.missing("start")
+        raise table.missing_key_error("start")
     rule = ComposerRule(
         start=start,
-        above=patterns.one(table.take("above", str, "")),
-        end=patterns.one(table.take("end", str, "")),
-        never=patterns.one(table.take("never", str, "")),
-        hints=patterns.all(table.texts("hints")),
-        footer=table.take("footer", int, 4),
-        at_cursor=table.flag("at_cursor"),
-        stacked=table.flag("stacked"),
+        above=patterns.compile_optional(table.pop("above", str, "")),
+        end=patterns.compile_optional(table.pop("end", str, "")),
+        never=patterns.compile_optional(table.pop("never", str, "")),
+        hints=patterns.compile_all(table.pop_strings("hints")),
+        footer=table.pop("footer", int, 4),
+        at_cursor=table.pop_bool("at_cursor"),
+        stacked=table.pop_bool("stacked"),
     )
-    table.end()
+    table.reject_unknown_keys()
     return rule
 
 
-def _dialog(table: _Table, patterns: _Patterns, keys: dict[str, Mapping[str, str]]) -> DialogRule:
-    name = table.take("name", str, "")
-    kind = table.take("kind", str, "question")
+def _parse_dialog(table: _TableReader, patterns: _PatternCompiler, keys: dict[str, Mapping[str, str]]) -> DialogRule:
+    name = table.pop("name", str, "")
+    kind = table.pop("kind", str, "question")
     if not name or kind not in set(DialogKind):
-        raise table.missing("name" if not name else f"kind: one of {', '.join(DialogKind)}")
-    typed = table.table("keys")
-    keys[name] = {key: typed.take(key, str, "") for key in list(typed._table)}
+        raise table.missing_key_error("name" if not name else f"kind: one of {', '.join(DialogKind)}")
+    typed = table.pop_table("keys")
+    keys[name] = {key: typed.pop(key, str, "") for key in list(typed._table)}
     rule = DialogRule(
         name=name,
         kind=DialogKind(kind),
-        lines=patterns.all(table.texts("lines")),
-        choice=patterns.one(table.take("choice", str, "")),
-        offers=tuple(Choice(key, words) for key, words in table.words("offers").items()),
-        free=table.flag("free"),
-        top=patterns.one(table.take("top", str, "")),
-        inside=patterns.one(table.take("inside", str, "")),
-        end=patterns.one(table.take("end", str, "")),
-        at_cursor=table.flag("at_cursor"),
-        ticks=patterns.all(table.texts("ticks")),
+        lines=patterns.compile_all(table.pop_strings("lines")),
+        choice=patterns.compile_optional(table.pop("choice", str, "")),
+        offers=tuple(Choice(key, words) for key, words in table.pop_string_map("offers").items()),
+        free=table.pop_bool("free"),
+        top=patterns.compile_optional(table.pop("top", str, "")),
+        inside=patterns.compile_optional(table.pop("inside", str, "")),
+        end=patterns.compile_optional(table.pop("end", str, "")),
+        at_cursor=table.pop_bool("at_cursor"),
+        ticks=patterns.compile_all(table.pop_strings("ticks")),
     )
     if not rule.lines:
-        raise table.missing("lines")
-    table.end()
+        raise table.missing_key_error("lines")
+    table.reject_unknown_keys()
     return rule
 
 
-def _turn(table: _Table, *, blind: bool) -> TurnRules:
-    unknown = table.take("unknown_seconds", (int, float), 0 if blind else 20)
-    still = table.take("still_seconds", (int, float), 0)
+def _parse_turn(table: _TableReader, *, blind: bool) -> TurnRules:
+    unknown = table.pop("unknown_seconds", (int, float), 0 if blind else 20)
+    still = table.pop("still_seconds", (int, float), 0)
     return TurnRules(
-        settle=timedelta(seconds=table.take("settle_seconds", (int, float), 0.8)),
-        unseen=timedelta(seconds=table.take("unseen_seconds", (int, float), 10)),
+        settle=timedelta(seconds=table.pop("settle_seconds", (int, float), 0.8)),
+        unseen=timedelta(seconds=table.pop("unseen_seconds", (int, float), 10)),
         unknown=timedelta(seconds=unknown) if unknown > 0 else None,
         still=timedelta(seconds=still) if still > 0 else None,
     )
 
 
-def _injection(table: _Table, patterns: _Patterns) -> InjectionRules:
+def _parse_injection(table: _TableReader, patterns: _PatternCompiler) -> InjectionRules:
     rules = InjectionRules(
-        submit=table.take("key", str, "\r").encode(),
-        clear=table.take("clear", str, "\x15").encode(),
-        commands=table.take("commands", str, ""),
-        words=table.texts("words"),
-        guard=table.take("guard", str, ""),
-        multiline=table.flag("multiline"),
-        placeholders=patterns.all(table.texts("placeholders")),
-        blind=table.flag("blind"),
-        window=timedelta(seconds=table.take("window_seconds", (int, float), 5)),
-        patience=timedelta(seconds=table.take("patience_seconds", (int, float), 10)),
+        submit=table.pop("key", str, "\r").encode(),
+        clear=table.pop("clear", str, "\x15").encode(),
+        commands=table.pop("commands", str, ""),
+        words=table.pop_strings("words"),
+        guard=table.pop("guard", str, ""),
+        multiline=table.pop_bool("multiline"),
+        placeholders=patterns.compile_all(table.pop_strings("placeholders")),
+        blind=table.pop_bool("blind"),
+        window=timedelta(seconds=table.pop("window_seconds", (int, float), 5)),
+        patience=timedelta(seconds=table.pop("patience_seconds", (int, float), 10)),
     )
-    table.end()
+    table.reject_unknown_keys()
     return rules
 
 
-def _reply(table: _Table, patterns: _Patterns) -> ReplyRules:
+def _parse_reply(table: _TableReader, patterns: _PatternCompiler) -> ReplyRules:
     rules = ReplyRules(
-        echo=patterns.one(table.take("echo", str, "")),
-        begin=patterns.one(table.take("begin", str, "")),
-        noise=patterns.all(table.texts("noise")),
-        stop=patterns.all(table.texts("stop")),
-        trim=patterns.one(table.take("trim", str, "")),
+        echo=patterns.compile_optional(table.pop("echo", str, "")),
+        begin=patterns.compile_optional(table.pop("begin", str, "")),
+        noise=patterns.compile_all(table.pop_strings("noise")),
+        stop=patterns.compile_all(table.pop_strings("stop")),
+        trim=patterns.compile_optional(table.pop("trim", str, "")),
     )
-    table.end()
+    table.reject_unknown_keys()
     return rules
 
 
-def _file(table: _Table) -> StartFile:
-    path = table.take("path", str, "")
+def _parse_start_file(table: _TableReader) -> StartFile:
+    path = table.pop("path", str, "")
     if not path or path.startswith("/") or ".." in path.split("/"):
-        raise table.missing("path (below HOME)")
-    found = StartFile(path, table.take("text", str, ""))
-    table.end()
+        raise table.missing_key_error("path (below HOME)")
+    found = StartFile(path, table.pop("text", str, ""))
+    table.reject_unknown_keys()
     return found
 
 
-def _spot(table: _Table, key: str) -> Spot | None:
+def _read_selector(table: _TableReader, key: str) -> JsonSelector | None:
     try:
-        return spot(table.take(key, str, ""))
+        return parse_selector(table.pop(key, str, ""))
     except ValueError as error:
-        raise table.missing(f"{key}: {error}") from None
+        raise table.missing_key_error(f"{key}: {error}") from None
 
 
-def _headless(table: _Table) -> HeadlessRules:
+def _parse_headless(table: _TableReader) -> HeadlessRules:
     rules = HeadlessRules(
-        argv=table.texts("argv"),
-        resume=table.texts("resume"),
-        reply=_spot(table, "reply"),
-        ref=_spot(table, "ref"),
-        error=_spot(table, "error"),
-        env=table.words("env"),
+        argv=table.pop_strings("argv"),
+        resume=table.pop_strings("resume"),
+        reply=_read_selector(table, "reply"),
+        ref=_read_selector(table, "ref"),
+        error=_read_selector(table, "error"),
+        env=table.pop_string_map("env"),
     )
     if not rules.argv:
-        raise table.missing("argv")
-    table.end()
+        raise table.missing_key_error("argv")
+    table.reject_unknown_keys()
     return rules
 
 

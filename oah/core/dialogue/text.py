@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-LIMIT = 1024 * 1024
+MAX_RESULT_BYTES = 1024 * 1024
 """UTF-8 bytes of an answer kept in the row; source: the defaults of the protocol."""
 
 # Each alternative is linear: no nested repetition.
@@ -20,7 +20,7 @@ _ESCAPES = re.compile(
 )
 _CONTROLS = {code: None for code in (*range(32), 127) if chr(code) not in "\t\n\r\x1b"}
 _UNFINISHED = re.compile("\x1b(?:\\[[0-?]*[ -/]*|[\\]PX^_][^\x07\x1b]*\x1b?|[ -/]*)?\\Z")
-_HELD = 4096
+_MAX_PENDING_CHARS = 4096
 
 
 def strip_escapes(text: str) -> str:
@@ -28,13 +28,13 @@ def strip_escapes(text: str) -> str:
     gone."""
     if "\x08" in text:
         text = re.sub("[^\n]\x08", "", text)
-    text = _plain(text)
+    text = _strip_controls(text)
     if "\r" not in text:
         return text
     return "\n".join(_last_written(line) if "\r" in line else line for line in text.split("\n"))
 
 
-def _plain(text: str) -> str:
+def _strip_controls(text: str) -> str:
     if "\x1b" in text:
         text = _ESCAPES.sub("", text)
     if not text.isprintable():
@@ -48,35 +48,35 @@ def _last_written(line: str) -> str:
     return parts[-1] if parts else ""
 
 
-class Live:
+class StreamCleaner:
     """Cleans a stream piece by piece for progress events: a sequence or line end that is cut in two is held back."""
 
     def __init__(self) -> None:
-        self._held = ""
+        self._pending = ""
 
     def feed(self, text: str) -> str:
         """What can be shown now."""
-        text = self._held + text
+        text = self._pending + text
         cut = len(text)
-        unfinished = _UNFINISHED.search(text, max(0, cut - _HELD))
+        unfinished = _UNFINISHED.search(text, max(0, cut - _MAX_PENDING_CHARS))
         if unfinished is not None:
             cut = unfinished.start()
         while cut > 0 and text[cut - 1] == "\r":
             cut -= 1
-        if len(text) - cut > _HELD:
+        if len(text) - cut > _MAX_PENDING_CHARS:
             cut = len(text)
-        self._held = text[cut:]
-        return _plain(text[:cut]).replace("\r", "\n")
+        self._pending = text[cut:]
+        return _strip_controls(text[:cut]).replace("\r", "\n")
 
 
-class Answer:
+class BoundedOutput:
     """Collects an answer of any length in bounded memory: the first and the last half of the limit, and how much was
     between.
 
     Cleaning happens once, at the end; a flood costs only slicing.
     """
 
-    def __init__(self, limit: int = LIMIT) -> None:
+    def __init__(self, limit: int = MAX_RESULT_BYTES) -> None:
         self._limit = limit
         self._head: list[str] = []
         self._head_size = 0
@@ -103,7 +103,7 @@ class Answer:
         self._tail, self._tail_size = [kept], len(kept)
 
     @property
-    def whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether nothing was dropped so far."""
         return self.characters == self._head_size + self._tail_size
 
@@ -113,11 +113,11 @@ class Answer:
         head, tail = "".join(self._head), "".join(self._tail)
         dropped = self.characters - len(head) - len(tail)
         if dropped == 0:
-            return bounded(strip_escapes(head + tail), limit=self._limit)
-        return bounded(strip_escapes(head), strip_escapes(tail), dropped=dropped, limit=self._limit)
+            return truncate_middle(strip_escapes(head + tail), limit=self._limit)
+        return truncate_middle(strip_escapes(head), strip_escapes(tail), dropped=dropped, limit=self._limit)
 
 
-def bounded(head: str, tail: str = "", *, dropped: int = 0, limit: int = LIMIT) -> str:
+def truncate_middle(head: str, tail: str = "", *, dropped: int = 0, limit: int = MAX_RESULT_BYTES) -> str:
     """Head and tail together in at most `limit` bytes, cut in the middle at character boundaries."""
     first, last = head.encode(errors="replace"), tail.encode(errors="replace")
     if not dropped and len(first) + len(last) <= limit:

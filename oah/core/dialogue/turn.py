@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import assert_never
 
-from oah.core.dialogue.reading import Condition, Dialog, Reading, asks_the_same
+from oah.core.dialogue.reading import Dialog, ScreenClassification, ScreenState, is_same_dialog
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class TurnRules:
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
+class TurnState:
     """One turn since its submit. Moments are seconds of a monotonic clock. `changed_at`: the last output or key.
     `answered`: the dialog that was answered last."""
 
@@ -42,7 +42,7 @@ class Turn:
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class TrackedDialog:
     """A dialog and the moment since which it has stood, whatever in it ticks. `shown`: since when there has been one of
     its name, whatever else has changed in it."""
 
@@ -50,97 +50,99 @@ class Standing:
     since: float
     shown: float
 
-    def stood(self, now: float, rules: TurnRules) -> float:
+    def stable_seconds(self, now: float, rules: TurnRules) -> float:
         """Seconds for which it has. One that never rests, in a way that nobody knows, counts as well after a while."""
         shown = now - self.shown
         return max(now - self.since, shown if shown >= rules.repeat.total_seconds() else 0.0)
 
 
-def standing(before: Standing | None, dialog: Dialog, *, output_at: float, key_at: float) -> Standing:
+def track_dialog(before: TrackedDialog | None, dialog: Dialog, *, output_at: float, key_at: float) -> TrackedDialog:
     """After another look. `output_at`, `key_at`: the last output and the last key (a dialog after a key is a new
     one)."""
     last = max(output_at, key_at)
     if before is None or before.dialog.name != dialog.name:
-        return Standing(dialog, last, last)
-    is_same = asks_the_same(before.dialog, dialog)
-    return Standing(dialog, max(before.since, key_at) if is_same else last, max(before.shown, key_at))
+        return TrackedDialog(dialog, last, last)
+    is_same = is_same_dialog(before.dialog, dialog)
+    return TrackedDialog(dialog, max(before.since, key_at) if is_same else last, max(before.shown, key_at))
 
 
 @dataclass(frozen=True, slots=True)
-class Going:
+class TurnInProgress:
     """Not over; look again after `seconds` at the latest."""
 
     seconds: float
 
 
 @dataclass(frozen=True, slots=True)
-class Over:
+class TurnFinished:
     """The program waits for the next text."""
 
 
 @dataclass(frozen=True, slots=True)
-class Asks:
+class NeedsAnswer:
     """The program waits for an answer of somebody, or cannot go on. `dialog` None: no rule knows what it shows."""
 
     dialog: Dialog | None
 
 
 @dataclass(frozen=True, slots=True)
-class Unseen:
+class NoActivity:
     """Ready and quiet, but neither work nor an answer was ever seen."""
 
 
-Verdict = Going | Over | Asks | Unseen
+TurnStatus = TurnInProgress | TurnFinished | NeedsAnswer | NoActivity
 
 
-def output(turn: Turn, now: float) -> Turn:
+def record_output(turn: TurnState, now: float) -> TurnState:
     """The program wrote something."""
     return replace(turn, changed_at=max(turn.changed_at, now))
 
 
-def key(turn: Turn, now: float) -> Turn:
+def record_keystroke(turn: TurnState, now: float) -> TurnState:
     """We pressed something: what the screen shows is from before."""
     return replace(turn, changed_at=max(turn.changed_at, now))
 
 
-def replied(turn: Turn, dialog: Dialog | None, now: float) -> Turn:
+def record_answer(turn: TurnState, dialog: Dialog | None, now: float) -> TurnState:
     """Somebody's answer to this dialog was typed."""
-    return replace(key(turn, now), answered=dialog)
+    return replace(record_keystroke(turn, now), answered=dialog)
 
 
-def judge(
-    turn: Turn, reading: Reading, *, answered: bool, now: float, rules: TurnRules, stood: float = 0.0
-) -> tuple[Turn, Verdict]:
+def evaluate_turn(
+    turn: TurnState, reading: ScreenClassification, *, answered: bool, now: float, rules: TurnRules, stood: float = 0.0
+) -> tuple[TurnState, TurnStatus]:
     """What the screen says now. `answered`: a reply stands there that did not before the submit. `stood`: how long the
     dialog has stood, should something in it tick (`Standing`)."""
     quiet = now - turn.changed_at
     match reading.condition:
-        case Condition.WORKING:
-            return replace(turn, worked=True, answered=None), _working(reading, quiet=quiet, rules=rules)
-        case Condition.ASKING | Condition.BLOCKED:
+        case ScreenState.WORKING:
+            return replace(turn, worked=True, answered=None), _evaluate_working(reading, quiet=quiet, rules=rules)
+        case ScreenState.ASKING | ScreenState.BLOCKED:
             assert reading.dialog is not None  # only a dialog makes these
-            again = turn.answered is not None and asks_the_same(turn.answered, reading.dialog)
-            left = (rules.repeat if again else rules.asked).total_seconds() - max(quiet, stood)
-            return turn, Going(left) if left > 0 else Asks(reading.dialog)
-        case Condition.READY:
-            return turn, _ready(turn, reading, answered=answered, quiet=quiet, rules=rules)
-        case Condition.UNRECOGNISED:
+            again = turn.answered is not None and is_same_dialog(turn.answered, reading.dialog)
+            remaining = (rules.repeat if again else rules.asked).total_seconds() - max(quiet, stood)
+            return turn, TurnInProgress(remaining) if remaining > 0 else NeedsAnswer(reading.dialog)
+        case ScreenState.READY:
+            return turn, _evaluate_ready(turn, reading, answered=answered, quiet=quiet, rules=rules)
+        case ScreenState.UNRECOGNISED:
             if rules.unknown is None:
-                return turn, Going(rules.settle.total_seconds())
-            left = rules.unknown.total_seconds() - quiet
-            return turn, Going(left) if left > 0 else Asks(None)
+                return turn, TurnInProgress(rules.settle.total_seconds())
+            remaining = rules.unknown.total_seconds() - quiet
+            return turn, TurnInProgress(remaining) if remaining > 0 else NeedsAnswer(None)
     assert_never(reading.condition)
 
 
-def _working(reading: Reading, *, quiet: float, rules: TurnRules) -> Verdict:
+def _evaluate_working(reading: ScreenClassification, *, quiet: float, rules: TurnRules) -> TurnStatus:
     is_still = rules.still is not None and reading.composer is not None and quiet >= rules.still.total_seconds()
-    return Asks(None) if is_still else Going(rules.settle.total_seconds())
+    return NeedsAnswer(None) if is_still else TurnInProgress(rules.settle.total_seconds())
 
 
-def _ready(turn: Turn, reading: Reading, *, answered: bool, quiet: float, rules: TurnRules) -> Verdict:
-    left = rules.settle.total_seconds() - quiet
-    if left > 0 or reading.composer is None or reading.composer.draft:
-        return Going(max(left, 0.05))
+def _evaluate_ready(
+    turn: TurnState, reading: ScreenClassification, *, answered: bool, quiet: float, rules: TurnRules
+) -> TurnStatus:
+    remaining = rules.settle.total_seconds() - quiet
+    if remaining > 0 or reading.composer is None or reading.composer.draft:
+        return TurnInProgress(max(remaining, 0.05))
     if turn.worked or answered:
-        return Over()
-    return Unseen() if quiet >= rules.unseen.total_seconds() else Going(0.05)
+        return TurnFinished()
+    return NoActivity() if quiet >= rules.unseen.total_seconds() else TurnInProgress(0.05)

@@ -11,23 +11,23 @@ import re
 
 def recording_key(run_id: str, attempt: int) -> str:
     """Of the recording of an attempt."""
-    return f"recordings/{_part(run_id)}/{attempt}.cast"
+    return f"recordings/{_sanitize_segment(run_id)}/{attempt}.cast"
 
 
 def output_key(run_id: str, attempt: int) -> str:
     """Of an answer that is longer than its row takes."""
-    return f"outputs/{_part(run_id)}/{attempt}.txt"
+    return f"outputs/{_sanitize_segment(run_id)}/{attempt}.txt"
 
 
-def prefixes(run_id: str) -> tuple[str, ...]:
+def run_blob_prefixes(run_id: str) -> tuple[str, ...]:
     """Of all keys of a run."""
-    return (f"recordings/{_part(run_id)}/", f"outputs/{_part(run_id)}/")
+    return (f"recordings/{_sanitize_segment(run_id)}/", f"outputs/{_sanitize_segment(run_id)}/")
 
 
-def archives(session_id: str) -> str:
+def home_archive_prefix(session_id: str) -> str:
     """Of all packed homes of a session."""
     return f"homes/{session_id}/"
 
 
-def _part(text: str) -> str:
+def _sanitize_segment(text: str) -> str:
     return re.sub(r"[^A-Za-z0-9_-]", "_", text)[:120] or "_"

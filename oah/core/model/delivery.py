@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 
-class Outcome(StrEnum):
+class InjectionOutcome(StrEnum):
     """What is known of a text that was typed."""
 
     CONFIRMED = "confirmed"

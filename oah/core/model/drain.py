@@ -22,7 +22,7 @@ class AtDeadline(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Drain:
+class DrainOptions:
     """What an operator wishes; None: as the worker's own settings have it.
 
     ``stay``: the worker does not end when it is empty, it stays as it is, taking nothing, until somebody ends it or
@@ -33,20 +33,20 @@ class Drain:
     then: AtDeadline | None = None
     stay: bool = False
 
-    def data(self) -> dict[str, Any]:
+    def to_payload(self) -> dict[str, Any]:
         """As a command carries it."""
-        said: dict[str, Any] = {}
+        payload: dict[str, Any] = {}
         if self.deadline is not None:
-            said["deadline_ms"] = round(self.deadline.total_seconds() * 1000)
+            payload["deadline_ms"] = round(self.deadline.total_seconds() * 1000)
         if self.then is not None:
-            said["then"] = self.then.value
-        return {**said, "stay": True} if self.stay else said
+            payload["then"] = self.then.value
+        return {**payload, "stay": True} if self.stay else payload
 
 
-def drain_from(data: Mapping[str, Any]) -> Drain:
+def parse_drain_options(data: Mapping[str, Any]) -> DrainOptions:
     """What a command carries. A word that this release does not know says nothing."""
     deadline, then = data.get("deadline_ms"), data.get("then")
-    return Drain(
+    return DrainOptions(
         deadline=timedelta(milliseconds=deadline) if isinstance(deadline, int | float) else None,
         then=AtDeadline(then) if then in set(AtDeadline) else None,
         stay=data.get("stay") is True,

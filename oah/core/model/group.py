@@ -29,31 +29,31 @@ class Group:
     def __str__(self) -> str:
         return f"{self.kind} {self.name}" if self.name else str(self.kind)
 
-    def has(self, lane: Lane, workspace_id: WorkspaceId) -> bool:
+    def contains(self, lane: Lane, workspace_id: WorkspaceId) -> bool:
         """Whether a session of that lane and workspace is one of them."""
-        mine = {
+        names = {
             GroupKind.ALL: "",
             GroupKind.WORKSPACE: workspace_id,
             GroupKind.POOL: lane.pool,
             GroupKind.PROFILE: lane.profile,
         }
-        return self.name == mine[self.kind]
+        return self.name == names[self.kind]
 
 
 ALL = Group(GroupKind.ALL)
 
 
-def of_workspace(workspace_id: WorkspaceId) -> Group:
+def group_for_workspace(workspace_id: WorkspaceId) -> Group:
     """Its sessions."""
     return Group(GroupKind.WORKSPACE, workspace_id)
 
 
-def of_profile(name: str) -> Group:
+def group_for_profile(name: str) -> Group:
     """Sessions of every pool whose agent it is."""
     return Group(GroupKind.PROFILE, name)
 
 
-def of_pool(name: str) -> Group:
+def group_for_pool(name: str) -> Group:
     """Sessions of all its profiles."""
     return Group(GroupKind.POOL, name)
 

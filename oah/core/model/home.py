@@ -28,12 +28,12 @@ class Worktree:
     repo: str
     ref: str | None = None
 
-    def document(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, Any]:
         """As it is stored and shown."""
         return {"repo": self.repo} if self.ref is None else {"repo": self.repo, "ref": self.ref}
 
 
-def worktree_of(document: Mapping[str, Any] | None) -> Worktree | None:
+def worktree_from_dict(document: Mapping[str, Any] | None) -> Worktree | None:
     """From what `Worktree.document` made."""
     return Worktree(repo=document["repo"], ref=document.get("ref")) if document else None
 
@@ -41,7 +41,7 @@ def worktree_of(document: Mapping[str, Any] | None) -> Worktree | None:
 _REF = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./+@-]{0,254}\Z")
 
 
-def is_ref(text: str) -> bool:
+def is_valid_git_ref(text: str) -> bool:
     """Whether it can name a commit, and can be no option, range or expression."""
     return _REF.match(text) is not None and ".." not in text and "@{" not in text
 
@@ -75,17 +75,17 @@ class SessionHome:
     bound: bool = True
 
     @property
-    def only_at(self) -> str | None:
+    def pinned_location(self) -> str | None:
         """The place without which the conversation begins anew; None: it goes on anywhere, or is lost."""
         local = self.mode is HomeMode.LOCAL or (self.mode is HomeMode.ARCHIVED and self.archive is None)
         return self.place or None if local and self.bound else None
 
-    def document(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, Any]:
         """As it is stored."""
         return {**asdict(self), "mode": str(self.mode)}
 
 
-def session_home(document: Mapping[str, Any] | None) -> SessionHome | None:
+def session_home_from_dict(document: Mapping[str, Any] | None) -> SessionHome | None:
     """From what `SessionHome.document` made; None where there is none or it is of another kind."""
     if not document:
         return None

@@ -9,7 +9,7 @@ from enum import StrEnum
 from oah.core.model.run import RunStatus
 
 
-class HookWhen(StrEnum):
+class HookTrigger(StrEnum):
     """The moments at which hooks are called."""
 
     BEFORE_RUN = "before_run"
@@ -24,7 +24,7 @@ class HookWhen(StrEnum):
     ON_TIMED_OUT = "on_timed_out"
 
     @classmethod
-    def at_end(cls, status: RunStatus) -> HookWhen | None:
+    def for_status(cls, status: RunStatus) -> HookTrigger | None:
         """The moment of a run that is over; None: it is not."""
         return cls(f"on_{status.value}") if status.terminal else None
 
@@ -34,7 +34,7 @@ class Hook:
     """One of `command` (an argument list, no shell) and `url` (POST of a JSON document) is given."""
 
     name: str
-    when: frozenset[HookWhen]
+    when: frozenset[HookTrigger]
     command: tuple[str, ...] = ()
     url: str | None = None
     timeout: timedelta = timedelta(seconds=10)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from oah.errors import InvalidRequest
 
-NAME = re.compile(r"^[a-z0-9][a-z0-9._-]{0,62}\Z")
+NAME_PATTERN = re.compile(r"^[a-z0-9][a-z0-9._-]{0,62}\Z")
 """Names of pools, profiles and workspaces: what is safe in a Redis key, a path and a label."""
 
 
@@ -25,7 +25,7 @@ class Lane:
     def __str__(self) -> str:
         return f"{self.pool}/{self.profile}@{self.host}" if self.host else f"{self.pool}/{self.profile}"
 
-    def at(self, host: str) -> Lane:
+    def with_host(self, host: str) -> Lane:
         """The same on one host."""
         return Lane(self.pool, self.profile, host)
 
@@ -34,6 +34,11 @@ class Lane:
         """Read ``pool/profile``. Raises InvalidRequest."""
         name, at, host = text.partition("@")
         pool, slash, profile = name.partition("/")
-        if not slash or not NAME.match(pool) or not NAME.match(profile) or (at and not _HOST.match(host)):
+        if (
+            not slash
+            or not NAME_PATTERN.match(pool)
+            or not NAME_PATTERN.match(profile)
+            or (at and not _HOST.match(host))
+        ):
             raise InvalidRequest(f"'{text}' is no lane", hint="a lane is written pool/profile")
         return cls(pool, profile, host)

@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from oah.core.model.ids import MailboxId, SessionId, WorkspaceId
 from oah.errors import InvalidRequest
 
-LONGEST_ADDRESS = 128
+MAX_ADDRESS_LENGTH = 128
 """Characters, as in the published protocol."""
 PRIVATE_PREFIX = "m-"
 SESSION_PREFIX = "ses_"
@@ -46,8 +46,8 @@ class Mailbox:
 
 def require_public_address(address: str) -> None:
     """Whether a name may be chosen for a mailbox. Raises InvalidRequest ``invalid_address`` that says what is wrong."""
-    if not address or len(address) > LONGEST_ADDRESS:
-        raise _invalid(f"an address has 1 to {LONGEST_ADDRESS} characters, this one has {len(address)}")
+    if not address or len(address) > MAX_ADDRESS_LENGTH:
+        raise _invalid(f"an address has 1 to {MAX_ADDRESS_LENGTH} characters, this one has {len(address)}")
     tokens = address.split(".")
     for token in tokens:
         if not _TOKEN.match(token):

@@ -20,12 +20,12 @@ class Priority(IntEnum):
     CRITICAL = 2
 
     @property
-    def word(self) -> str:
+    def label(self) -> str:
         """As subjects, headers and documents have it."""
         return self.name.lower()
 
 
-def priority_of(word: str | None) -> Priority:
+def parse_priority(word: str | None) -> Priority:
     """The priority of a word; None is normal. Raises InvalidRequest."""
     try:
         return Priority.NORMAL if word is None else Priority[word.upper()]

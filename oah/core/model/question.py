@@ -19,7 +19,7 @@ class DialogKind(StrEnum):
     FATAL = "fatal"
 
     @property
-    def blocks(self) -> bool:
+    def is_blocking(self) -> bool:
         """Whether no answer of a user can help: the program is not set up, or cannot go on."""
         return self in (DialogKind.LOGIN, DialogKind.FATAL)
 
@@ -45,25 +45,25 @@ class Question:
     free: bool = False
     whole: bool = True
 
-    def chosen(self, answer: str) -> Choice | None:
+    def match_choice(self, answer: str) -> Choice | None:
         """The choice that an answer means: by its key, else by its words, whatever the case; or the only one that
         begins with these words."""
-        wanted = " ".join(answer.split()).casefold()
+        normalized = " ".join(answer.split()).casefold()
         for choice in self.choices:
-            if wanted == choice.key.casefold():
+            if normalized == choice.key.casefold():
                 return choice
-        said = [(choice, " ".join(choice.words.split()).casefold()) for choice in self.choices]
-        for choice, words in said:
-            if wanted and wanted == words:
+        labels = [(choice, " ".join(choice.words.split()).casefold()) for choice in self.choices]
+        for choice, words in labels:
+            if normalized and normalized == words:
                 return choice
-        begun = [choice for choice, words in said if wanted and words.startswith(wanted)]
-        return begun[0] if len(begun) == 1 else None
+        prefix_matches = [choice for choice, words in labels if normalized and words.startswith(normalized)]
+        return prefix_matches[0] if len(prefix_matches) == 1 else None
 
-    def takes(self, answer: str) -> bool:
+    def accepts(self, answer: str) -> bool:
         """Whether it is an answer at all."""
-        return self.chosen(answer) is not None or (self.free and bool(answer.strip()))
+        return self.match_choice(answer) is not None or (self.free and bool(answer.strip()))
 
-    def document(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, Any]:
         """As it is stored and shown: JSON."""
         choices = [{"key": each.key, "words": each.words} for each in self.choices]
         return {
@@ -75,7 +75,7 @@ class Question:
         }
 
 
-def question_from(document: Mapping[str, Any]) -> Question:
+def question_from_dict(document: Mapping[str, Any]) -> Question:
     """What ``document`` wrote; what a later release adds is not looked at."""
     kind = document.get("kind")
     return Question(

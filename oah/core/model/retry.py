@@ -15,14 +15,14 @@ from typing import Any
 
 from oah.errors import InvalidRequest
 
-MOST_RETRIES = 100
+MAX_RETRIES = 100
 """So many further attempts may be asked for."""
-LONGEST = timedelta(days=7)
+MAX_RETRY_DELAY = timedelta(days=7)
 """The longest pause that may be asked for."""
-MOST_CODES = 64
+MAX_RETRY_CODES = 64
 _CODE = re.compile(r"[a-z0-9][a-z0-9_.-]{0,63}\Z")
 
-NEVER = frozenset(
+NON_RETRYABLE_CODES = frozenset(
     {
         "cancelled",
         "start_timeout",
@@ -37,7 +37,7 @@ NEVER = frozenset(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RetryWish:
+class RetryOptions:
     """None: not said here."""
 
     max_retries: int | None = None
@@ -49,34 +49,34 @@ class RetryWish:
     """Error codes that are retried, instead of the default ones."""
 
 
-NO_WISH = RetryWish()
+NO_RETRY_OVERRIDES = RetryOptions()
 
 
-def retry_wish(words: Mapping[str, Any]) -> RetryWish:
+def parse_retry_options(words: Mapping[str, Any]) -> RetryOptions:
     """The wish in the words of a request body or a TOML table. Raises InvalidRequest, naming the key."""
     unknown = sorted(set(words) - {"max_retries", "initial_seconds", "factor", "max_seconds", "jitter", "on"})
     if unknown:
         raise InvalidRequest(f"retry: unknown key {unknown[0]!r}")
-    longest = LONGEST.total_seconds()
-    return RetryWish(
-        max_retries=_whole(words.get("max_retries")),
-        initial=_duration(_number(words, "initial_seconds", 0, longest)),
-        factor=_number(words, "factor", 1, 1_000),
-        maximum=_duration(_number(words, "max_seconds", 0, longest)),
-        jitter=_number(words, "jitter", 0, 1),
-        on=_codes(words.get("on")),
+    longest = MAX_RETRY_DELAY.total_seconds()
+    return RetryOptions(
+        max_retries=_parse_max_retries(words.get("max_retries")),
+        initial=_to_timedelta(_parse_number(words, "initial_seconds", 0, longest)),
+        factor=_parse_number(words, "factor", 1, 1_000),
+        maximum=_to_timedelta(_parse_number(words, "max_seconds", 0, longest)),
+        jitter=_parse_number(words, "jitter", 0, 1),
+        on=_parse_codes(words.get("on")),
     )
 
 
-def _whole(value: Any) -> int | None:
+def _parse_max_retries(value: Any) -> int | None:
     if value is None:
         return None
-    if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= MOST_RETRIES:
-        raise InvalidRequest(f"max_retries must be 0 to {MOST_RETRIES}")
+    if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= MAX_RETRIES:
+        raise InvalidRequest(f"max_retries must be 0 to {MAX_RETRIES}")
     return value
 
 
-def _number(words: Mapping[str, Any], key: str, least: float, most: float) -> float | None:
+def _parse_number(words: Mapping[str, Any], key: str, least: float, most: float) -> float | None:
     value = words.get(key)
     if value is None:
         return None
@@ -86,18 +86,18 @@ def _number(words: Mapping[str, Any], key: str, least: float, most: float) -> fl
     return float(value)
 
 
-def _duration(seconds: float | None) -> timedelta | None:
+def _to_timedelta(seconds: float | None) -> timedelta | None:
     return None if seconds is None else timedelta(seconds=seconds)
 
 
-def _codes(value: Any) -> frozenset[str] | None:
+def _parse_codes(value: Any) -> frozenset[str] | None:
     if value is None:
         return None
-    if not isinstance(value, list | tuple) or len(value) > MOST_CODES:
-        raise InvalidRequest(f"retry.on must be a list of at most {MOST_CODES} error codes")
+    if not isinstance(value, list | tuple) or len(value) > MAX_RETRY_CODES:
+        raise InvalidRequest(f"retry.on must be a list of at most {MAX_RETRY_CODES} error codes")
     for code in value:
         if not isinstance(code, str) or not _CODE.match(code):
             raise InvalidRequest(f"retry.on: {str(code)[:80]!r} is no error code")
-        if code in NEVER:
+        if code in NON_RETRYABLE_CODES:
             raise InvalidRequest(f"retry.on: {code} is never retried")
     return frozenset(value)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from oah.core.model.drain import Drain
+from oah.core.model.drain import DrainOptions
 from oah.core.model.ids import WorkerId
 
 
@@ -22,7 +22,7 @@ class RolloutState(StrEnum):
     """An operator wanted no more of it."""
 
     @property
-    def open(self) -> bool:
+    def is_active(self) -> bool:
         """Whether it goes on."""
         return self is RolloutState.RUNNING
 
@@ -45,7 +45,7 @@ class Stage(StrEnum):
     """The rollout ended while it drained: the drain was taken back."""
 
     @property
-    def under_way(self) -> bool:
+    def in_progress(self) -> bool:
         """It takes a place in the batch."""
         return self in (Stage.DRAINING, Stage.STARTING, Stage.SETTLING)
 
@@ -78,7 +78,7 @@ class RolloutRules:
     """What was asked for. ``version``: successors must be of this one; None: of any."""
 
     batch: int = 1
-    drain: Drain = field(default_factory=Drain)
+    drain: DrainOptions = field(default_factory=DrainOptions)
     settle: timedelta = timedelta(seconds=5)
     """How long a successor must serve before it counts as healthy."""
     health: timedelta = timedelta(seconds=120)

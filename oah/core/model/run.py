@@ -72,7 +72,7 @@ class OnBusy(StrEnum):
     STEER = "steer"
 
     @property
-    def stops(self) -> bool:
+    def stops_active_run(self) -> bool:
         """The active run is asked to stop, and the new one goes before all others."""
         return self in (OnBusy.INTERRUPT, OnBusy.ROLLBACK)
 
@@ -103,7 +103,7 @@ class StopReason(StrEnum):
     """What it waited for did not come in time."""
 
     @property
-    def of_one_attempt(self) -> bool:
+    def is_attempt_timeout(self) -> bool:
         """A limit asked for it: the run may be tried again."""
         return self in (StopReason.STEP_TIMEOUT, StopReason.MODEL_TIMEOUT, StopReason.WAIT_TIMEOUT)
 
@@ -134,7 +134,7 @@ class StartReason(StrEnum):
     REQUEUED = "requeued"
 
 
-COMMAND = "oah.command"
+COMMAND_METADATA_KEY = "oah.command"
 """In a run's metadata: its text may be a command of the agent's program. Submits set it, and nobody else."""
 
 
@@ -205,9 +205,9 @@ class Run:
     """The owner row's ``seen_at`` while the run is active."""
 
     @property
-    def command(self) -> bool:
+    def allows_command(self) -> bool:
         """Whether its text may be a command of the agent's program; else such a text is refused, or given as a text."""
-        return self.metadata.get(COMMAND) is True
+        return self.metadata.get(COMMAND_METADATA_KEY) is True
 
 
 @dataclass(frozen=True, slots=True)
@@ -271,5 +271,11 @@ class Outcome:
     """The beginning of the answer had scrolled off the program's screen; the end event says so."""
 
 
-PRIORITY = (ReadyClass.RESUME, ReadyClass.INTERACTIVE, ReadyClass.SUBAGENT, ReadyClass.BACKGROUND, ReadyClass.SUSPECT)
+READY_CLASS_ORDER = (
+    ReadyClass.RESUME,
+    ReadyClass.INTERACTIVE,
+    ReadyClass.SUBAGENT,
+    ReadyClass.BACKGROUND,
+    ReadyClass.SUSPECT,
+)
 """Classes from the highest to the lowest."""

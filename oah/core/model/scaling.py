@@ -9,7 +9,7 @@ from oah.core.model.ids import WorkerId
 
 
 @dataclass(frozen=True, slots=True)
-class Going:
+class PendingRemoval:
     """A worker, by its name, that will leave its pool once it is empty."""
 
     since: datetime

@@ -70,10 +70,10 @@ class Firing:
     detail: str | None = None
 
 
-DETAIL_CHARACTERS = 500
+MAX_DETAIL_LENGTH = 500
 
 
-def refused(schedule: Schedule, fire_at: datetime, error: RequestError) -> Firing:
+def build_refused_firing(schedule: Schedule, fire_at: datetime, error: RequestError) -> Firing:
     """Of a run that was not accepted."""
-    detail = f"{error.code}: {error.message}"[:DETAIL_CHARACTERS]
+    detail = f"{error.code}: {error.message}"[:MAX_DETAIL_LENGTH]
     return Firing(schedule_id=schedule.id, fire_at=fire_at, outcome=FiringOutcome.REFUSED, detail=detail)

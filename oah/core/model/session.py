@@ -42,7 +42,7 @@ class HoldReason(StrEnum):
     UNKILLABLE = "unkillable"
 
 
-class Place(StrEnum):
+class Placement(StrEnum):
     """The state of a session in the broker; absent means idle."""
 
     IDLE = "idle"

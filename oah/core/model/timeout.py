@@ -29,10 +29,10 @@ class TimeoutReason(StrEnum):
     @property
     def error(self) -> RunError:
         """As an error of a run."""
-        return RunError(self.value, _SAID[self])
+        return RunError(self.value, _MESSAGES[self])
 
     @classmethod
-    def of_stop(cls, reason: StopReason | None) -> TimeoutReason | None:
+    def from_stop_reason(cls, reason: StopReason | None) -> TimeoutReason | None:
         """The limit behind a stop; None: somebody asked for it."""
         match reason:
             case StopReason.STEP_TIMEOUT:
@@ -45,7 +45,7 @@ class TimeoutReason(StrEnum):
                 return None
 
 
-_SAID = {
+_MESSAGES = {
     TimeoutReason.RUN: "no end within the run's time-out",
     TimeoutReason.DEADLINE: "the run's deadline passed",
     TimeoutReason.START: "not started within its start time-out",

@@ -82,23 +82,23 @@ class WorkerReport:
         return max(self.slots_max, self.slots)
 
     @property
-    def taken(self) -> int:
+    def used_slots(self) -> int:
         """Slots in use."""
         return max(self.weight, self.busy)
 
     @property
-    def takes(self) -> bool:
+    def accepts_runs(self) -> bool:
         """Whether it takes new runs now, should a slot be free."""
         return not (self.cordoned or self.draining or self.pressure) and self.state is not WorkerState.STOPPING
 
     @property
-    def free(self) -> int:
+    def free_slots(self) -> int:
         """Slots for new runs, those included that it would open first."""
-        return max(self.capacity - self.taken, 0) if self.takes else 0
+        return max(self.capacity - self.used_slots, 0) if self.accepts_runs else 0
 
-    def room(self, profile: str) -> int:
+    def free_capacity_for(self, profile: str) -> int:
         """How many more runs of a profile it would take now."""
-        return self.free // self.weights.get(profile, 1)
+        return self.free_slots // self.weights.get(profile, 1)
 
     @property
     def lanes(self) -> tuple[Lane, ...]:

@@ -59,7 +59,7 @@ class ApiKey:
     expires_at: datetime | None = None
     revoked_at: datetime | None = None
 
-    def may(self, scope: Scope) -> bool:
+    def has_scope(self, scope: Scope) -> bool:
         """Whether the key carries ``scope``; every key may read, ``operate`` may run, ``admin`` may all."""
         if Scope.ADMIN in self.scopes or scope is Scope.READ:
             return True

@@ -17,7 +17,7 @@ from oah.errors import InvalidRequest
 Address = IPv4Address | IPv6Address
 Network = IPv4Network | IPv6Network
 
-LONGEST_URL = 2_048
+MAX_URL_LENGTH = 2_048
 PORTS = {"http": 80, "https": 443}
 
 _URL = re.compile(r"^(https?)://([^/?#]*)([/?][^#]*)?\Z", re.IGNORECASE)
@@ -26,7 +26,7 @@ _LABEL = re.compile(r"^[A-Za-z0-9_](?:[A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?\Z")
 _NUMBER = re.compile(r"^(?:[0-9]+|0[xX][0-9A-Fa-f]*)\Z")
 
 
-class Range(StrEnum):
+class AddressRange(StrEnum):
     """What kind of address it is, where it is not a public one."""
 
     PRIVATE = "private"
@@ -40,20 +40,26 @@ class Range(StrEnum):
     MULTICAST = "multicast"
 
 
-_INSIDE = frozenset({Range.PRIVATE, Range.LOOPBACK, Range.SHARED})
-_NEVER = frozenset({Range.UNSPECIFIED, Range.MULTICAST})
+_INTERNAL_RANGES = frozenset({AddressRange.PRIVATE, AddressRange.LOOPBACK, AddressRange.SHARED})
+_FORBIDDEN_RANGES = frozenset({AddressRange.UNSPECIFIED, AddressRange.MULTICAST})
 
-_RANGES: tuple[tuple[Network, Range], ...] = tuple(
+_RANGES: tuple[tuple[Network, AddressRange], ...] = tuple(
     (ip_network(network), kind)
     for kind, networks in (
-        (Range.UNSPECIFIED, ("0.0.0.0/8", "::/128")),
-        (Range.LOOPBACK, ("127.0.0.0/8", "::1/128")),
-        (Range.PRIVATE, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7", "fec0::/10", "64:ff9b:1::/48")),
-        (Range.SHARED, ("100.64.0.0/10",)),
-        (Range.LINK_LOCAL, ("169.254.0.0/16", "fe80::/10")),
-        (Range.MULTICAST, ("224.0.0.0/4", "ff00::/8")),
-        (Range.RESERVED, ("192.0.0.0/24", "192.0.2.0/24", "192.88.99.0/24", "198.18.0.0/15", "198.51.100.0/24")),
-        (Range.RESERVED, ("203.0.113.0/24", "240.0.0.0/4", "2001::/23", "2001:db8::/32", "2002::/16", "3fff::/20")),
+        (AddressRange.UNSPECIFIED, ("0.0.0.0/8", "::/128")),
+        (AddressRange.LOOPBACK, ("127.0.0.0/8", "::1/128")),
+        (
+            AddressRange.PRIVATE,
+            ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7", "fec0::/10", "64:ff9b:1::/48"),
+        ),
+        (AddressRange.SHARED, ("100.64.0.0/10",)),
+        (AddressRange.LINK_LOCAL, ("169.254.0.0/16", "fe80::/10")),
+        (AddressRange.MULTICAST, ("224.0.0.0/4", "ff00::/8")),
+        (AddressRange.RESERVED, ("192.0.0.0/24", "192.0.2.0/24", "192.88.99.0/24", "198.18.0.0/15", "198.51.100.0/24")),
+        (
+            AddressRange.RESERVED,
+            ("203.0.113.0/24", "240.0.0.0/4", "2001::/23", "2001:db8::/32", "2002::/16", "3fff::/20"),
+        ),
     )
     for network in networks
 )
@@ -87,7 +93,7 @@ class Target:
         return host if self.port == PORTS[self.scheme] else f"{host}:{self.port}"
 
 
-def networks(texts: Iterable[str]) -> tuple[Network, ...]:
+def parse_networks(texts: Iterable[str]) -> tuple[Network, ...]:
     """Networks in CIDR form. Raises InvalidRequest."""
     try:
         return tuple(ip_network(text.strip(), strict=False) for text in texts)
@@ -95,9 +101,9 @@ def networks(texts: Iterable[str]) -> tuple[Network, ...]:
         raise InvalidRequest(f"no network: {error}", hint="an address or CIDR form, e.g. 10.1.0.0/16") from error
 
 
-def target(url: str) -> Target:
+def parse_target_url(url: str) -> Target:
     """The URL, taken apart. Raises InvalidRequest for what is no plain http or https URL."""
-    if len(url) > LONGEST_URL or not url.isascii() or not url.isprintable() or " " in url or "\\" in url:
+    if len(url) > MAX_URL_LENGTH or not url.isascii() or not url.isprintable() or " " in url or "\\" in url:
         raise _invalid("a URL has at most 2048 printable ASCII characters without spaces")
     found = _URL.match(url)
     if found is None:
@@ -112,10 +118,10 @@ def target(url: str) -> Target:
     if not 1 <= port <= 65_535:
         raise _invalid("a port is 1 to 65535")
     path = found[3] or "/"
-    return Target(scheme, _host(parts[1], parts[2]), port, path if path.startswith("/") else f"/{path}")
+    return Target(scheme, _parse_host(parts[1], parts[2]), port, path if path.startswith("/") else f"/{path}")
 
 
-def _host(literal: str | None, name: str | None) -> str:
+def _parse_host(literal: str | None, name: str | None) -> str:
     if literal is not None:
         try:
             return str(IPv6Address(literal))
@@ -138,7 +144,7 @@ def _invalid(why: str) -> InvalidRequest:
     return InvalidRequest(f"the URL is not usable: {why}", code="invalid_url")
 
 
-def check(where: Target, rules: Rules) -> None:
+def validate_target(where: Target, rules: Rules) -> None:
     """Refuse what can be seen in the URL itself. Raises InvalidRequest ``address_refused``."""
     host = where.host.removesuffix(".")
     name = "127.0.0.1" if host == "localhost" or host.endswith(".localhost") else host
@@ -146,41 +152,41 @@ def check(where: Target, rules: Rules) -> None:
         ip_address(name)
     except ValueError:
         return  # a name: judged when it is known where it leads
-    why = refusal(name, rules)
-    if why is not None:
+    reason = get_denial_reason(name, rules)
+    if reason is not None:
         raise InvalidRequest(
-            f"{where.host} is refused: {why}",
+            f"{where.host} is refused: {reason}",
             code="address_refused",
             hint="the operator may allow it: OAH_WEBHOOKS__ALLOW_PRIVATE, OAH_WEBHOOKS__ALLOWED_NETWORKS",
         )
 
 
-def refusal(address: str, rules: Rules) -> str | None:
+def get_denial_reason(address: str, rules: Rules) -> str | None:
     """Why a call may not be connected to this address; None: it may. Raises ValueError for what is no address."""
     found = ip_address(address.partition("%")[0])
-    meant = _meant(found)
-    kind = range_of(meant)
+    effective = _unwrap_ipv4(found)
+    kind = classify_address(effective)
     if kind is None:
         return None
-    if kind not in _NEVER:
-        if kind in _INSIDE and rules.allow_private:
+    if kind not in _FORBIDDEN_RANGES:
+        if kind in _INTERNAL_RANGES and rules.allow_private:
             return None
-        if any(each in network for network in rules.allowed for each in (found, meant)):
+        if any(each in network for network in rules.allowed for each in (found, effective)):
             return None
     return f"{found} is a {kind} address"
 
 
-def range_of(address: Address) -> Range | None:
+def classify_address(address: Address) -> AddressRange | None:
     """What kind of address it is; None: a public one."""
     for network, kind in _RANGES:
         if address in network:
             return kind
     if isinstance(address, IPv6Address) and address not in _GLOBAL_V6:
-        return Range.RESERVED
+        return AddressRange.RESERVED
     return None
 
 
-def _meant(address: Address) -> Address:
+def _unwrap_ipv4(address: Address) -> Address:
     """The IPv4 address that an IPv6 address stands for, where it does; else itself."""
     if isinstance(address, IPv4Address) or int(address) <= 1:
         return address

@@ -20,8 +20,8 @@ from oah.errors import InvalidRequest
 
 UNKNOWN = "unknown"
 """The name of a dialog that no rule of its profile knows."""
-MOST_RULES = 100
-MOST_PATTERN = 1_000
+MAX_ANSWER_RULES = 100
+MAX_PATTERN_LENGTH = 1_000
 """Characters of a pattern."""
 _YES = ("yes", "allow", "allow once", "approve", "proceed", "yes, proceed", "yes, allow once", "accept", "y", "ok")
 _NO = ("no", "deny", "reject", "cancel", "don't allow", "do not allow", "n")
@@ -57,13 +57,13 @@ class Rule:
     pattern: Pattern | None = None
     answer: str | None = None
 
-    def fits(self, question: Question) -> bool:
+    def matches(self, question: Question) -> bool:
         """Whether it speaks of this question."""
-        if not self.concerns(question):
+        if not self.applies_to(question):
             return False
         return self.pattern is None or any(self.pattern.search(line) for line in question.text.splitlines())
 
-    def concerns(self, question: Question) -> bool:
+    def applies_to(self, question: Question) -> bool:
         """Whether it does as far as name and kind say."""
         if self.names and question.name not in self.names:
             return False
@@ -84,12 +84,12 @@ ASK_ALWAYS = Rules()
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class AskUser:
     """A person answers."""
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class Approve:
     """It may; ``choice`` is the key of a choice."""
 
     choice: str
@@ -104,88 +104,92 @@ class Deny:
     rule: str
 
 
-Decision = Ask | Answer | Deny
+Decision = AskUser | Approve | Deny
 
 
 def decide(question: Question, rules: Rules) -> Decision:
     """Total: every question gets a decision."""
-    if question.kind.blocks:
-        return Ask()
-    concerned = [rule for rule in (*rules.workspace, *rules.profile) if rule.concerns(question)]
-    if not question.whole and any(rule.pattern is not None for rule in concerned):
-        return Ask()
-    fitting = [rule for rule in concerned if rule.fits(question)]
-    denying = [rule for rule in fitting if rule.action is Action.DENY]
-    if not fitting:
-        return Ask()
-    rule = (denying or fitting)[0]
-    choice = None if rule.action is Action.ASK else _choice(question, rule)
+    if question.kind.is_blocking:
+        return AskUser()
+    applicable = [rule for rule in (*rules.workspace, *rules.profile) if rule.applies_to(question)]
+    if not question.whole and any(rule.pattern is not None for rule in applicable):
+        return AskUser()
+    matching = [rule for rule in applicable if rule.matches(question)]
+    denying = [rule for rule in matching if rule.action is Action.DENY]
+    if not matching:
+        return AskUser()
+    rule = (denying or matching)[0]
+    choice = None if rule.action is Action.ASK else _select_choice(question, rule)
     if choice is None:
-        return Ask()
-    return Deny(choice.key, rule.name) if rule.action is Action.DENY else Answer(choice.key, rule.name)
+        return AskUser()
+    return Deny(choice.key, rule.name) if rule.action is Action.DENY else Approve(choice.key, rule.name)
 
 
-def _choice(question: Question, rule: Rule) -> Choice | None:
+def _select_choice(question: Question, rule: Rule) -> Choice | None:
     if rule.answer is not None:
-        return question.chosen(rule.answer)
+        return question.match_choice(rule.answer)
     plain = _NO if rule.action is Action.DENY else _YES
-    found = [choice for choice in question.choices if _folded(choice.words) in plain]
+    found = [choice for choice in question.choices if _normalize_label(choice.words) in plain]
     if not found and rule.action is Action.DENY:  # "No, and tell the agent what to do differently (esc)"
-        found = [choice for choice in question.choices if _folded(choice.words).split(",")[0].split(" (")[0] in plain]
+        found = [
+            choice
+            for choice in question.choices
+            if _normalize_label(choice.words).split(",")[0].split(" (")[0] in plain
+        ]
     return found[0] if len(found) == 1 else None
 
 
-def _folded(words: str) -> str:
+def _normalize_label(words: str) -> str:
     return " ".join(words.split()).casefold().rstrip(".!")
 
 
 _KEYS = {"action", "name", "names", "kinds", "matches", "answer"}
 
 
-def rules_from(tables: Sequence[Mapping[str, Any]], compile_: Compile, *, source: str) -> tuple[Rule, ...]:
+def parse_answer_rules(tables: Sequence[Mapping[str, Any]], compile_: Compile, *, source: str) -> tuple[Rule, ...]:
     """Rules as a profile's ``[[answers]]`` or a workspace's ``answers`` say them. Raises InvalidRequest
     ``invalid_answers`` that names the rule."""
-    if len(tables) > MOST_RULES:
-        raise _invalid(source, f"at most {MOST_RULES} rules")
-    return tuple(_rule(table, compile_, f"{source} {n}") for n, table in enumerate(tables, 1))
+    if len(tables) > MAX_ANSWER_RULES:
+        raise _invalid(source, f"at most {MAX_ANSWER_RULES} rules")
+    return tuple(_parse_rule(table, compile_, f"{source} {n}") for n, table in enumerate(tables, 1))
 
 
-def _rule(table: Mapping[str, Any], compile_: Compile, source: str) -> Rule:
+def _parse_rule(table: Mapping[str, Any], compile_: Compile, source: str) -> Rule:
     if not isinstance(table, Mapping):
         raise _invalid(source, "a rule is a table")
     unknown = sorted(set(table) - _KEYS)
     if unknown:
         raise _invalid(source, f"unknown key {unknown[0]!r}")
-    action, kinds = table.get("action"), _texts(table, "kinds", source)
+    action, kinds = table.get("action"), _get_strings(table, "kinds", source)
     if action not in set(Action):
         raise _invalid(source, f"action: one of {', '.join(Action)}")
-    wrong = [kind for kind in kinds if kind not in set(DialogKind)]
-    if wrong:
-        raise _invalid(source, f"kind {wrong[0]!r}: one of {', '.join(DialogKind)}")
-    names = _texts(table, "names", source)
-    matches = _text(table, "matches", source)
+    invalid_kinds = [kind for kind in kinds if kind not in set(DialogKind)]
+    if invalid_kinds:
+        raise _invalid(source, f"kind {invalid_kinds[0]!r}: one of {', '.join(DialogKind)}")
+    names = _get_strings(table, "names", source)
+    matches = _get_string(table, "matches", source)
     if not (names or kinds or matches is not None):
         raise _invalid(source, "a rule says for which questions it is: names, kinds or matches")
     return Rule(
         action=Action(action),
-        name=_text(table, "name", source) or source,
+        name=_get_string(table, "name", source) or source,
         names=names,
         kinds=tuple(DialogKind(kind) for kind in kinds),
         pattern=None if matches is None else compile_(matches),
-        answer=_text(table, "answer", source),
+        answer=_get_string(table, "answer", source),
     )
 
 
-def _text(table: Mapping[str, Any], key: str, source: str) -> str | None:
+def _get_string(table: Mapping[str, Any], key: str, source: str) -> str | None:
     value = table.get(key)
     if value is None:
         return None
-    if not isinstance(value, str) or not 0 < len(value) <= MOST_PATTERN:
-        raise _invalid(source, f"{key} is a text of 1 to {MOST_PATTERN} characters")
+    if not isinstance(value, str) or not 0 < len(value) <= MAX_PATTERN_LENGTH:
+        raise _invalid(source, f"{key} is a text of 1 to {MAX_PATTERN_LENGTH} characters")
     return value
 
 
-def _texts(table: Mapping[str, Any], key: str, source: str) -> tuple[str, ...]:
+def _get_strings(table: Mapping[str, Any], key: str, source: str) -> tuple[str, ...]:
     value = table.get(key, ())
     if not isinstance(value, list | tuple) or not all(isinstance(each, str) and each for each in value):
         raise _invalid(source, f"{key} is a list of texts")

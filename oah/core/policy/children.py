@@ -19,12 +19,12 @@ from oah.core.model.session import EnvValue, Session
 from oah.errors import Conflict, Forbidden, LimitReached, RequestError
 
 ANY = "*"
-DEEPEST = 64
+MAX_TREE_DEPTH = 64
 """No tree may be allowed to be deeper: above a run nobody looks further than this."""
 
 
 @dataclass(frozen=True, slots=True)
-class Bounds:
+class ChildBounds:
     """How far a tree grows that agents make. ``depth``: runs above the lowest; ``live``: children of one run that are
     queued or active at once; ``in_all``: children of one run, and sessions that it opens."""
 
@@ -34,7 +34,7 @@ class Bounds:
 
 
 @dataclass(frozen=True, slots=True)
-class Reach:
+class ChildAllowlist:
     """Agents and pools of children besides those of the parent's own session; ``*``: any."""
 
     agents: frozenset[str] = frozenset()
@@ -57,7 +57,7 @@ class Reach:
 
 
 @dataclass(frozen=True, slots=True)
-class Family:
+class ParentCounts:
     """A run that is to have one child more. ``depth``: how many runs are above it."""
 
     depth: int
@@ -65,7 +65,7 @@ class Family:
     in_all: int
 
 
-def refusal(family: Family, bounds: Bounds) -> RequestError | None:
+def find_child_limit_error(family: ParentCounts, bounds: ChildBounds) -> RequestError | None:
     """Why it gets no further child; None: it does."""
     if family.depth + 1 > bounds.depth:
         return Conflict(
@@ -82,7 +82,7 @@ def refusal(family: Family, bounds: Bounds) -> RequestError | None:
     return None
 
 
-def parent_of(asked: str | None, own: RunId) -> RunId:
+def resolve_parent(asked: str | None, own: RunId) -> RunId:
     """The parent of what its agent starts is the run itself. Raises Forbidden (``not_its_child``)."""
     if asked is not None and asked != own:
         raise Forbidden(
@@ -91,7 +91,7 @@ def parent_of(asked: str | None, own: RunId) -> RunId:
     return own
 
 
-def check_run(run_class: RunClass, on_busy: OnBusy) -> None:
+def validate_child_run(run_class: RunClass, on_busy: OnBusy) -> None:
     """Of a run that an agent starts. Raises Forbidden (``child_class``, ``child_steer``)."""
     if run_class is not RunClass.SUBAGENT:
         raise Forbidden(f"what an agent starts is of class {RunClass.SUBAGENT}", code="child_class")
@@ -99,7 +99,7 @@ def check_run(run_class: RunClass, on_busy: OnBusy) -> None:
         raise Forbidden("the key of a run says nothing into another's turn", code="child_steer", hint="enqueue it")
 
 
-def may_enter(session: Session, own: Session, run_id: RunId) -> bool:
+def can_submit_to(session: Session, own: Session, run_id: RunId) -> bool:
     """Whether the run's agent may give work to this session; what it may not see it is told nothing of.
 
     Raises Conflict (``own_session``): there a child would wait for the end of its parent, which waits for the child.
@@ -113,7 +113,7 @@ def may_enter(session: Session, own: Session, run_id: RunId) -> bool:
     return session.parent_run_id == run_id
 
 
-def check_surroundings(
+def validate_child_session(
     env: Mapping[str, EnvValue], worktree: Worktree | None, own: Session, *, wake: WakeMode = WakeMode.LAZY
 ) -> None:
     """Of a session that an agent opens: nothing comes in that its own has not, and messages start nothing there: what
@@ -122,9 +122,9 @@ def check_surroundings(
         raise Forbidden(
             "messages start no agent in a session that an agent opens", code="child_wake", hint="submit runs"
         )
-    has = {value["secret"] for value in own.env.values() if not isinstance(value, str)}
+    parent_secrets = {value["secret"] for value in own.env.values() if not isinstance(value, str)}
     for value in env.values():
-        if not isinstance(value, str) and value["secret"] not in has:
+        if not isinstance(value, str) and value["secret"] not in parent_secrets:
             raise Forbidden(f"its own session was not given the secret {value['secret']}", code="child_secret")
     if worktree is not None and not has_repository(worktree, own):
         raise Forbidden("its own session is no worktree of that repository", code="child_worktree")

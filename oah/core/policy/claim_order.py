@@ -39,7 +39,7 @@ class View:
 
 
 @cache
-def turns(rules: Rules) -> tuple[ReadyClass, ...]:
+def build_class_cycle(rules: Rules) -> tuple[ReadyClass, ...]:
     """One cycle of first looks, evenly spread (each step the class that is furthest behind its share)."""
     weights = {
         ReadyClass.INTERACTIVE: rules.interactive,
@@ -59,11 +59,11 @@ def turns(rules: Rules) -> tuple[ReadyClass, ...]:
     return tuple(cycle)
 
 
-def order(view: View, rules: Rules, *, counter: int) -> Order:
+def build_claim_order(view: View, rules: Rules, *, counter: int) -> Order:
     """The (lane, class) pairs of claim number `counter`, first look first. Empty without lanes."""
     if not view.lanes:
         return ()
-    cycle = turns(rules)
+    cycle = build_class_cycle(rules)
     first = cycle[counter % len(cycle)]
     classes = [ReadyClass.RESUME, first]
     for ready_class in (ReadyClass.INTERACTIVE, ReadyClass.SUBAGENT, ReadyClass.BACKGROUND, ReadyClass.SUSPECT):
@@ -73,10 +73,10 @@ def order(view: View, rules: Rules, *, counter: int) -> Order:
         classes.remove(ReadyClass.SUSPECT)
     if view.idle <= rules.subagent_reserve:
         classes = [ReadyClass.RESUME, ReadyClass.SUBAGENT]
-    lanes = _turned(view.lanes, counter // len(cycle) + counter % len(cycle))
+    lanes = _rotate(view.lanes, counter // len(cycle) + counter % len(cycle))
     return tuple((lane, ready_class) for ready_class in classes for lane in lanes)
 
 
-def _turned(lanes: Sequence[Lane], by: int) -> Sequence[Lane]:
+def _rotate(lanes: Sequence[Lane], by: int) -> Sequence[Lane]:
     start = by % len(lanes)
     return (*lanes[start:], *lanes[:start])

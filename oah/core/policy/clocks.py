@@ -21,7 +21,7 @@ class Rules:
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ClockSample:
     """One reading of a server's clock (seconds), taken between two readings of CLOCK_BOOTTIME (seconds)."""
 
     before: float
@@ -29,11 +29,11 @@ class Reading:
     after: float
 
     @property
-    def width(self) -> float:
+    def uncertainty(self) -> float:
         """Seconds of uncertainty."""
         return self.after - self.before
 
-    def step_from(self, earlier: Reading) -> float:
+    def drift_since(self, earlier: ClockSample) -> float:
         """Seconds that the clock has certainly moved against boottime since `earlier`; 0 if nothing is proven."""
         low = (self.clock - self.after) - (earlier.clock - earlier.before)
         high = (self.clock - self.before) - (earlier.clock - earlier.after)
@@ -43,10 +43,10 @@ class Reading:
 
 
 @dataclass(frozen=True, slots=True)
-class Watch:
+class ClockState:
     """What a leader remembers of one clock. Make a new one at every beginning of leadership."""
 
-    samples: tuple[Reading, ...] = ()
+    samples: tuple[ClockSample, ...] = ()
     hold_until: float = 0.0
     """CLOCK_BOOTTIME in seconds."""
     last_step: float = 0.0
@@ -57,20 +57,20 @@ class Watch:
         return self.blurred or boottime < self.hold_until
 
 
-def begin(boottime: float, rules: Rules) -> Watch:
+def create_clock_state(boottime: float, rules: Rules) -> ClockState:
     """A new leader knows no baseline: its first lease is a hold."""
-    return Watch(hold_until=boottime + rules.lease.total_seconds())
+    return ClockState(hold_until=boottime + rules.lease.total_seconds())
 
 
-def watch(seen: Watch, reading: Reading, rules: Rules) -> Watch:
+def record_clock_sample(seen: ClockState, reading: ClockSample, rules: Rules) -> ClockState:
     """The watch after one more reading."""
-    if reading.width > rules.margin.total_seconds() / 2:
-        return Watch(seen.samples, seen.hold_until, seen.last_step, blurred=True)
-    steps = [reading.step_from(earlier) for earlier in seen.samples]
+    if reading.uncertainty > rules.margin.total_seconds() / 2:
+        return ClockState(seen.samples, seen.hold_until, seen.last_step, blurred=True)
+    steps = [reading.drift_since(earlier) for earlier in seen.samples]
     step = max(steps, key=abs, default=0.0)
     oldest = reading.before - rules.lease.total_seconds()
     recent = tuple(sample for sample in seen.samples if sample.before >= oldest)
     if abs(step) > rules.margin.total_seconds():
         hold = reading.after + rules.lease.total_seconds()
-        return Watch((reading,), max(hold, seen.hold_until), step)
-    return Watch((*recent, reading), seen.hold_until, seen.last_step)
+        return ClockState((reading,), max(hold, seen.hold_until), step)
+    return ClockState((*recent, reading), seen.hold_until, seen.last_step)

@@ -13,7 +13,7 @@ from oah.core.model.epoch import EpochState, EpochView
 from oah.core.model.ids import EpochId
 
 
-class Suspicion(StrEnum):
+class EpochMismatch(StrEnum):
     """Why an epoch is not believed; the label of `oah_epochs_minted_total`."""
 
     FIRST = "first"
@@ -42,22 +42,22 @@ class Unfinished:
 class Suspect:
     """The leader mints a new epoch over `seen`."""
 
-    why: Suspicion
+    why: EpochMismatch
 
 
 Decision = Trusted | Unfinished | Suspect
 
 
-def judge(view: EpochView, newest: EpochId | None, *, known: bool) -> Decision:
+def evaluate_epoch(view: EpochView, newest: EpochId | None, *, known: bool) -> Decision:
     """Compare what the broker says with the `newest` id of SQL; `known`: SQL has the broker's id among all it had."""
     if newest is None:
-        return Suspect(Suspicion.FIRST)
+        return Suspect(EpochMismatch.FIRST)
     if view.id is None:
-        return Suspect(Suspicion.MISSING)
+        return Suspect(EpochMismatch.MISSING)
     if view.id != newest:
-        return Suspect(Suspicion.OLDER if known else Suspicion.UNKNOWN)
+        return Suspect(EpochMismatch.OLDER if known else EpochMismatch.UNKNOWN)
     if view.run_id is not None and view.server_run_id is not None and view.run_id != view.server_run_id:
-        return Suspect(Suspicion.SERVER_CHANGED)
+        return Suspect(EpochMismatch.SERVER_CHANGED)
     if view.state is not EpochState.OPEN:
         return Unfinished()
     return Trusted()

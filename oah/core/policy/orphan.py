@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.session import Place
+from oah.core.model.session import Placement
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ class View:
     """
 
     mark_age: timedelta
-    place: Place
+    place: Placement
     same_token: bool
     life: timedelta | None
     open_for: timedelta | None
@@ -59,10 +59,10 @@ class Wait:
 Decision = Orphan | Restore | Wait
 
 
-def judge(view: View, rules: Rules) -> Decision:
+def evaluate_owner(view: View, rules: Rules) -> Decision:
     """The decision about one owner row. A lease in another's name does not witness for this one."""
-    mine = view.place in (Place.LEASED, Place.PARKED) and view.same_token
-    if mine and view.life is not None and view.life > timedelta(0):
+    holds_lease = view.place in (Placement.LEASED, Placement.PARKED) and view.same_token
+    if holds_lease and view.life is not None and view.life > timedelta(0):
         return Wait("leased")
     if view.mark_age < rules.lease:
         return Restore(rules.lease - view.mark_age)

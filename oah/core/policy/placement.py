@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.run import ReadyClass
-from oah.core.model.session import HoldReason, Place
+from oah.core.model.session import HoldReason, Placement
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +23,7 @@ class View:
     eligible: ReadyClass | None
     holds: tuple[HoldReason, ...]
     mark_age: timedelta | None
-    place: Place
+    place: Placement
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,13 +53,13 @@ class PutLeased:
 Decision = InPlace | PutReady | PutHeld | PutLeased
 
 
-def judge(view: View, rules: Rules) -> Decision:
+def evaluate_placement(view: View, rules: Rules) -> Decision:
     """Compare. An owner comes before holds, holds before eligible runs.
 
     A lease in another's name is a claim in flight or one that will pass: starting and the sweep see to it. An owner
     row whose mark is stale is recovery's, not ours.
     """
-    leased = view.place in (Place.LEASED, Place.PARKED)
+    leased = view.place in (Placement.LEASED, Placement.PARKED)
     if view.mark_age is not None:
         if leased or view.mark_age >= rules.lease:
             return InPlace()
@@ -67,7 +67,7 @@ def judge(view: View, rules: Rules) -> Decision:
     if leased:
         return InPlace()
     if view.holds:
-        return InPlace() if view.place is Place.HELD else PutHeld()
-    if view.eligible is not None and view.place is not Place.READY:
+        return InPlace() if view.place is Placement.HELD else PutHeld()
+    if view.eligible is not None and view.place is not Placement.READY:
         return PutReady(view.eligible)
     return InPlace()

@@ -29,7 +29,7 @@ class Usage:
     load: float | None = None
     disk: float | None = None
 
-    def of(self, resource: Resource) -> float | None:
+    def get(self, resource: Resource) -> float | None:
         """One figure."""
         return {Resource.MEMORY: self.memory, Resource.LOAD: self.load, Resource.DISK: self.disk}[resource]
 
@@ -65,21 +65,21 @@ class Pressure:
         return tuple(str(resource) for resource in Resource if resource in self.since)
 
 
-def judge(usage: Usage, rules: Rules, before: Pressure, *, now: float) -> Pressure:
+def evaluate_pressure(usage: Usage, rules: Rules, before: Pressure, *, now: float) -> Pressure:
     """The pressure now. A figure that cannot be measured (any more) is none."""
     since: dict[Resource, float] = {}
     for resource in Resource:
-        begun = before.since.get(resource)
-        if _pressed(usage.of(resource), rules.threshold(resource), rules, begun=begun, now=now):
-            since[resource] = now if begun is None else begun
+        started_at = before.since.get(resource)
+        if _is_under_pressure(usage.get(resource), rules.threshold(resource), rules, begun=started_at, now=now):
+            since[resource] = now if started_at is None else started_at
     return Pressure(since)
 
 
-def _pressed(figure: float | None, threshold: float, rules: Rules, *, begun: float | None, now: float) -> bool:
-    if figure is None or threshold <= 0:
+def _is_under_pressure(value: float | None, threshold: float, rules: Rules, *, begun: float | None, now: float) -> bool:
+    if value is None or threshold <= 0:
         return False
     if begun is None:
-        return figure >= threshold
+        return value >= threshold
     if now - begun < rules.hold.total_seconds():
         return True
-    return figure >= threshold * (1 - rules.hysteresis)
+    return value >= threshold * (1 - rules.hysteresis)

@@ -10,23 +10,23 @@ from collections.abc import Iterable, Mapping
 from datetime import timedelta
 
 GROWTH = 1.1
-FIRST = 0.001
+FIRST_BUCKET_SECONDS = 0.001
 """Seconds of the upper edge of bucket 0."""
-LAST = 250
+LAST_BUCKET = 250
 """The last bucket: longer than twenty months."""
 
 Buckets = Mapping[int, int]
 """Bucket → how many."""
 
 
-def bucket(seconds: float) -> int:
+def bucket_index(seconds: float) -> int:
     """Where a duration belongs; negative ones are none."""
-    if seconds <= FIRST:
+    if seconds <= FIRST_BUCKET_SECONDS:
         return 0
-    return min(LAST, math.ceil(math.log(seconds / FIRST, GROWTH) - 1e-9))
+    return min(LAST_BUCKET, math.ceil(math.log(seconds / FIRST_BUCKET_SECONDS, GROWTH) - 1e-9))
 
 
-def merged(parts: Iterable[Buckets]) -> dict[int, int]:
+def merge_histograms(parts: Iterable[Buckets]) -> dict[int, int]:
     """All together."""
     total: Counter[int] = Counter()
     for part in parts:
@@ -44,9 +44,9 @@ def quantile(buckets: Buckets, share: float) -> timedelta | None:
         seen += buckets[number]
         if seen >= rank:
             break
-    return timedelta(seconds=_middle(number))
+    return timedelta(seconds=_bucket_midpoint(number))
 
 
-def _middle(number: int) -> float:
+def _bucket_midpoint(number: int) -> float:
     """Of its edges, so that it is as wrong above as below."""
-    return FIRST if number == 0 else FIRST * 2 * GROWTH**number / (GROWTH + 1)
+    return FIRST_BUCKET_SECONDS if number == 0 else FIRST_BUCKET_SECONDS * 2 * GROWTH**number / (GROWTH + 1)

@@ -21,12 +21,12 @@ class Rate:
     burst: int
 
     @property
-    def every_us(self) -> int:
+    def interval_us(self) -> int:
         """Microseconds from one run to the next."""
         return max(MINUTE_US // self.per_minute, 1)
 
 
-def rate_of(per_minute: int | None, burst: int | None) -> Rate | None:
+def build_rate(per_minute: int | None, burst: int | None) -> Rate | None:
     """Of a workspace; a limit without a burst lets a minute's worth in at once. None: no limit."""
     if per_minute is None:
         return None
@@ -49,8 +49,8 @@ class Refused:
 
 def admit(full_at: int, rate: Rate, *, now_us: int) -> Admitted | Refused:
     """One more run. ``full_at``: what was remembered, 0 at first."""
-    ahead = min(max(full_at, now_us), now_us + rate.burst * rate.every_us)
-    spare = now_us + (rate.burst - 1) * rate.every_us
+    ahead = min(max(full_at, now_us), now_us + rate.burst * rate.interval_us)
+    spare = now_us + (rate.burst - 1) * rate.interval_us
     if ahead > spare:
         return Refused(timedelta(microseconds=ahead - spare))
-    return Admitted(ahead + rate.every_us)
+    return Admitted(ahead + rate.interval_us)

@@ -7,7 +7,7 @@ from datetime import timedelta
 from enum import StrEnum
 
 from oah.core.model.ids import ClaimToken
-from oah.core.model.session import Place
+from oah.core.model.session import Placement
 
 
 class Fault(StrEnum):
@@ -35,7 +35,7 @@ class Fault(StrEnum):
     """It is ready, and in one index of several: counted and never taken, or the other way round."""
 
 
-WORDS = {
+FAULT_DESCRIPTIONS = {
     Fault.NO_PLACE: "session(s) with eligible runs have no place in the broker",
     Fault.READY_WHILE_OWNED: "owned session(s) are offered to everybody",
     Fault.OWNER_WITHOUT_LEASE: "session(s) have an owner in SQL and no lease",
@@ -48,49 +48,51 @@ WORDS = {
     Fault.TORN: "ready session(s) stand in one index of several",
 }
 
-LEADERS = frozenset({Fault.READY_WHILE_OWNED, Fault.OWNER_WITHOUT_LEASE, Fault.LEASE_WITHOUT_OWNER, Fault.STALE_OWNER})
+LEADER_ONLY_FAULTS = frozenset(
+    {Fault.READY_WHILE_OWNED, Fault.OWNER_WITHOUT_LEASE, Fault.LEASE_WITHOUT_OWNER, Fault.STALE_OWNER}
+)
 """What only the leader puts right, who judges owners."""
 
 
 @dataclass(frozen=True, slots=True)
-class Owned:
+class OwnershipView:
     """A session with an owner row. `token` None: the broker has no lease."""
 
     mark_age: timedelta
     owner: ClaimToken
-    place: Place
+    place: Placement
     token: ClaimToken | None
 
 
-def of_owner(seen: Owned, *, lease: timedelta) -> Fault | None:
+def find_owner_fault(seen: OwnershipView, *, lease: timedelta) -> Fault | None:
     """An owner row against the broker's view of its session."""
     if seen.mark_age > lease:
         return Fault.STALE_OWNER
     match seen.place:
-        case Place.LEASED | Place.PARKED:
+        case Placement.LEASED | Placement.PARKED:
             return None if seen.token == seen.owner else Fault.OWNER_WITHOUT_LEASE
-        case Place.READY:
+        case Placement.READY:
             return Fault.READY_WHILE_OWNED
         case _:
             return Fault.OWNER_WITHOUT_LEASE
 
 
-def of_queued(place: Place, *, held: bool, eligible: bool) -> Fault | None:
+def find_queued_fault(place: Placement, *, held: bool, eligible: bool) -> Fault | None:
     """A session with queued runs and no owner against the broker's view of it."""
     if held:
-        return Fault.READY_WHILE_HELD if place is Place.READY else None
+        return Fault.READY_WHILE_HELD if place is Placement.READY else None
     if not eligible:
         return None
     match place:
-        case Place.IDLE:
+        case Placement.IDLE:
             return Fault.NO_PLACE
-        case Place.LEASED | Place.PARKED:
+        case Placement.LEASED | Placement.PARKED:
             return Fault.LEASE_WITHOUT_OWNER
         case _:
             return None
 
 
-def of_ready(*, known: bool, eligible: bool, held: bool, owned: bool) -> Fault | None:
+def find_ready_fault(*, known: bool, eligible: bool, held: bool, owned: bool) -> Fault | None:
     """A session that the broker offers against SQL."""
     if not known:
         return Fault.FOREIGN

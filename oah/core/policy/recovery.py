@@ -45,17 +45,17 @@ class Override:
     max_attempts: int | None = None
 
 
-SAYS_NOTHING = Override()
+NO_OVERRIDE = Override()
 
 
-def override(strategy: str | None, max_attempts: int | None) -> Override:
+def parse_override(strategy: str | None, max_attempts: int | None) -> Override:
     """What a row says. A strategy that this release does not know says nothing."""
     known = Strategy(strategy) if strategy in set(Strategy) else None
     return Override(known, max_attempts)
 
 
 @dataclass(frozen=True, slots=True)
-class Resolved:
+class ResolvedRecoveryRules:
     """The rules for one run, and which source each of the two members comes from."""
 
     rules: Rules
@@ -63,7 +63,7 @@ class Resolved:
     max_attempts_from: Source
 
     @property
-    def policy_from(self) -> Mapping[str, str]:
+    def sources(self) -> Mapping[str, str]:
         """As the run's recovery record has it."""
         return {"strategy": self.strategy_from.value, "max_attempts": self.max_attempts_from.value}
 
@@ -71,24 +71,24 @@ class Resolved:
 def resolve(
     deployment: Rules,
     *,
-    run: Override = SAYS_NOTHING,
-    profile: Override = SAYS_NOTHING,
-    workspace: Override = SAYS_NOTHING,
-) -> Resolved:
+    run: Override = NO_OVERRIDE,
+    profile: Override = NO_OVERRIDE,
+    workspace: Override = NO_OVERRIDE,
+) -> ResolvedRecoveryRules:
     """Run over profile over workspace over deployment, for each member by itself.
 
     A profile that the decider does not know says nothing: it judges by what it knows, and a run that is queued again
     stays in its lane, where only workers that do know the profile take it.
     """
-    asked = ((Source.RUN, run), (Source.PROFILE, profile), (Source.WORKSPACE, workspace))
+    layers = ((Source.RUN, run), (Source.PROFILE, profile), (Source.WORKSPACE, workspace))
     strategy, strategy_from = deployment.strategy, Source.DEPLOYMENT
     attempts, attempts_from = deployment.max_attempts, Source.DEPLOYMENT
-    for source, says in reversed(asked):
-        if says.strategy is not None:
-            strategy, strategy_from = says.strategy, source
-        if says.max_attempts is not None:
-            attempts, attempts_from = says.max_attempts, source
-    return Resolved(Rules(strategy, attempts), strategy_from, attempts_from)
+    for source, layer in reversed(layers):
+        if layer.strategy is not None:
+            strategy, strategy_from = layer.strategy, source
+        if layer.max_attempts is not None:
+            attempts, attempts_from = layer.max_attempts, source
+    return ResolvedRecoveryRules(Rules(strategy, attempts), strategy_from, attempts_from)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,15 +11,15 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
 
-KEYS_LEAST = timedelta(hours=24)
+MIN_IDEMPOTENCY_RETENTION = timedelta(hours=24)
 """An idempotency key is good for at least so long: the outside interface says so."""
 
 
-_BEFORE = 0.9
+_HOME_RETENTION_FRACTION = 0.9
 """A home goes when so much of its session's own time is over, at the latest."""
 
 
-class Aged(StrEnum):
+class RetentionKind(StrEnum):
     """What ages out; the label of the metric."""
 
     DEAD_LETTERS = "dead_letters"
@@ -53,52 +53,52 @@ class Rules:
     audit: timedelta | None = timedelta(days=90)
     jobs: timedelta | None = timedelta(days=7)
     webhook_deliveries: timedelta | None = timedelta(days=14)
-    idempotency_keys: timedelta = KEYS_LEAST
+    idempotency_keys: timedelta = MIN_IDEMPOTENCY_RETENTION
     workers: timedelta | None = timedelta(days=30)
     scale_decisions: timedelta | None = timedelta(days=14)
 
 
 @dataclass(frozen=True, slots=True)
-class Due:
+class PruneStep:
     """What is older than ``age`` goes."""
 
-    what: Aged
+    what: RetentionKind
     age: timedelta
 
 
-def plan(rules: Rules) -> tuple[Due, ...]:
+def plan_pruning(rules: Rules) -> tuple[PruneStep, ...]:
     """In the order in which they may go. A closed session goes when its last run could have gone."""
-    keys = max(rules.idempotency_keys, KEYS_LEAST)
-    runs = _runs_age(rules)
+    keys = max(rules.idempotency_keys, MIN_IDEMPOTENCY_RETENTION)
+    runs = _get_run_retention(rules)
     ages = {
         # A dead letter keeps its run: first the letter, then what it was about.
-        Aged.DEAD_LETTERS: rules.dead_letters,
-        Aged.IDEMPOTENCY_KEYS: keys,
-        Aged.EVENTS: _shorter(rules.events, runs),
-        Aged.RECORDINGS: _shorter(rules.recordings, runs),
-        Aged.HOMES: homes_age(rules),
-        Aged.RUNS: runs,
-        Aged.MESSAGES: _shorter(rules.events, runs),
-        Aged.SESSIONS: runs,
-        Aged.AUDIT: rules.audit,
-        Aged.JOBS: rules.jobs,
-        Aged.ROLLOUTS: rules.jobs,
-        Aged.WEBHOOK_DELIVERIES: rules.webhook_deliveries,
-        Aged.COMMANDS: rules.workers,
-        Aged.WORKERS: rules.workers,
-        Aged.SCALE_DECISIONS: rules.scale_decisions,
+        RetentionKind.DEAD_LETTERS: rules.dead_letters,
+        RetentionKind.IDEMPOTENCY_KEYS: keys,
+        RetentionKind.EVENTS: _shorter(rules.events, runs),
+        RetentionKind.RECORDINGS: _shorter(rules.recordings, runs),
+        RetentionKind.HOMES: get_home_retention(rules),
+        RetentionKind.RUNS: runs,
+        RetentionKind.MESSAGES: _shorter(rules.events, runs),
+        RetentionKind.SESSIONS: runs,
+        RetentionKind.AUDIT: rules.audit,
+        RetentionKind.JOBS: rules.jobs,
+        RetentionKind.ROLLOUTS: rules.jobs,
+        RetentionKind.WEBHOOK_DELIVERIES: rules.webhook_deliveries,
+        RetentionKind.COMMANDS: rules.workers,
+        RetentionKind.WORKERS: rules.workers,
+        RetentionKind.SCALE_DECISIONS: rules.scale_decisions,
     }
-    return tuple(Due(what, age) for what, age in ages.items() if age is not None)
+    return tuple(PruneStep(what, age) for what, age in ages.items() if age is not None)
 
 
-def homes_age(rules: Rules) -> timedelta | None:
+def get_home_retention(rules: Rules) -> timedelta | None:
     """After the end of the session; before its row goes, which says that it has ended."""
-    runs = _runs_age(rules)
-    return _shorter(rules.homes, None if runs is None else runs * _BEFORE)
+    runs = _get_run_retention(rules)
+    return _shorter(rules.homes, None if runs is None else runs * _HOME_RETENTION_FRACTION)
 
 
-def _runs_age(rules: Rules) -> timedelta | None:
-    return None if rules.runs is None else max(rules.runs, rules.idempotency_keys, KEYS_LEAST)
+def _get_run_retention(rules: Rules) -> timedelta | None:
+    return None if rules.runs is None else max(rules.runs, rules.idempotency_keys, MIN_IDEMPOTENCY_RETENTION)
 
 
 def _shorter(one: timedelta | None, other: timedelta | None) -> timedelta | None:

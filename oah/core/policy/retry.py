@@ -16,14 +16,14 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import TypeVar
 
-from oah.core.model.retry import MOST_RETRIES, NEVER, RetryWish
+from oah.core.model.retry import MAX_RETRIES, NON_RETRYABLE_CODES, RetryOptions
 from oah.core.model.run import RunStatus
 from oah.core.model.timeout import TimeoutReason
 
 T = TypeVar("T")
-IF_NAMED = frozenset(
+OPT_IN_RETRY_CODES = frozenset(
     {
-        *(reason.value for reason in TimeoutReason if reason.value not in NEVER),
+        *(reason.value for reason in TimeoutReason if reason.value not in NON_RETRYABLE_CODES),
         "spawn_too_large",
         "input_too_large",
         "input_rejected",
@@ -92,55 +92,55 @@ def decide(view: View, rules: Rules, *, chance: float) -> Decision:
         return GiveUp(Reason.STOPPED)
     if view.status not in (RunStatus.FAILED, RunStatus.TIMED_OUT):
         return GiveUp(Reason.NOT_FAILED)
-    if not retryable(view.error_code, rules):
+    if not is_retryable(view.error_code, rules):
         return GiveUp(Reason.NOT_RETRYABLE)
-    if view.failed_attempts >= min(rules.max_retries, MOST_RETRIES):
+    if view.failed_attempts >= min(rules.max_retries, MAX_RETRIES):
         return GiveUp(Reason.SPENT)
-    delay = pause(view.failed_attempts, rules, chance=chance)
+    delay = compute_retry_delay(view.failed_attempts, rules, chance=chance)
     if view.left is not None and delay >= view.left:
         return GiveUp(Reason.DEADLINE)
     return Retry(delay)
 
 
-def retryable(code: str | None, rules: Rules) -> bool:
+def is_retryable(code: str | None, rules: Rules) -> bool:
     """Whether an error of this code is worth another attempt. An outcome without a code says nothing, so it is not."""
-    if code is None or code in NEVER:
+    if code is None or code in NON_RETRYABLE_CODES:
         return False
     if rules.on is not None:
         return code in rules.on
-    return code not in IF_NAMED
+    return code not in OPT_IN_RETRY_CODES
 
 
-def pause(failed_attempts: int, rules: Rules, *, chance: float) -> timedelta:
+def compute_retry_delay(failed_attempts: int, rules: Rules, *, chance: float) -> timedelta:
     """The pause after so many failed attempts and one more: never longer than the maximum, shortened by chance."""
-    most = rules.maximum.total_seconds()
+    max_delay = rules.maximum.total_seconds()
     first = rules.initial.total_seconds()
     try:
-        full = min(most, first * rules.factor**failed_attempts)
+        full = min(max_delay, first * rules.factor**failed_attempts)
     except OverflowError:
-        full = most
+        full = max_delay
     return timedelta(seconds=full * (1 - rules.jitter * min(max(chance, 0.0), 1.0)))
 
 
-def merged(rules: Rules, *wishes: RetryWish) -> Rules:
+def apply_retry_options(rules: Rules, *overrides: RetryOptions) -> Rules:
     """Rules with wishes on top, the last one the strongest."""
-    for wish in wishes:
+    for override in overrides:
         rules = Rules(
-            max_retries=_said(wish.max_retries, rules.max_retries),
-            initial=_said(wish.initial, rules.initial),
-            factor=_said(wish.factor, rules.factor),
-            maximum=_said(wish.maximum, rules.maximum),
-            jitter=_said(wish.jitter, rules.jitter),
-            on=_said(wish.on, rules.on),
+            max_retries=_or_default(override.max_retries, rules.max_retries),
+            initial=_or_default(override.initial, rules.initial),
+            factor=_or_default(override.factor, rules.factor),
+            maximum=_or_default(override.maximum, rules.maximum),
+            jitter=_or_default(override.jitter, rules.jitter),
+            on=_or_default(override.on, rules.on),
         )
     return rules
 
 
-def _said(wish: T | None, else_: T) -> T:
+def _or_default(wish: T | None, else_: T) -> T:
     return else_ if wish is None else wish
 
 
-LABELS = frozenset(
+ERROR_CODE_LABELS = frozenset(
     {
         "exit_nonzero",
         "agent_exited",
@@ -161,6 +161,6 @@ LABELS = frozenset(
 """Error codes as a closed set, for a metric; a profile's own code is `other`."""
 
 
-def label(code: str | None) -> str:
+def error_code_label(code: str | None) -> str:
     """The value of the metric's label."""
-    return code if code in LABELS else "other"
+    return code if code in ERROR_CODE_LABELS else "other"

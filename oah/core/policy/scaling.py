@@ -102,41 +102,43 @@ class Decision:
     pressures: Mapping[str, int] = field(default_factory=dict)
 
 
-MOST_MORE_BY_WAITING = 0.5
+MAX_WAIT_GROWTH_RATIO = 0.5
 """Waiting times add at most this part of the size at once: they follow a change late, so a large answer overshoots."""
 
 
 def decide(signals: Signals, rules: Rules, *, current: int, history: History, now: float) -> Decision:
     """The size that is wanted. `current`: what the target is asked for already, units on their way in included and
     units on their way out (draining) not. `now`: seconds of the clock that `history` was written by."""
-    history = _anchored(history, now)
-    pressures = _pressures(signals, rules, current=current, history=history, now=now)
-    suggested = _bounded(max(pressures.values(), default=0), rules)
-    desired, reason, after = _damped(signals, rules, current, suggested, history, now)
-    if desired > current and (suggested > _bounded(_counted(pressures), rules) or _regretted(history, rules, now)):
+    history = _clamp_timestamps(history, now)
+    pressures = _compute_pressures(signals, rules, current=current, history=history, now=now)
+    suggested = _clamp_size(max(pressures.values(), default=0), rules)
+    desired, reason, after = _stabilize(signals, rules, current, suggested, history, now)
+    if desired > current and (
+        suggested > _clamp_size(_size_from_counts(pressures), rules) or _recently_scaled_down(history, rules, now)
+    ):
         after = replace(after, strained=now)
     return Decision(desired, suggested, reason, replace(after, started=True), pressures)
 
 
-def _bounded(units: int, rules: Rules) -> int:
+def _clamp_size(units: int, rules: Rules) -> int:
     return min(max(units, rules.minimum), rules.maximum)
 
 
-def _counted(pressures: Mapping[str, int]) -> int:
+def _size_from_counts(pressures: Mapping[str, int]) -> int:
     return max(units for name, units in pressures.items() if name not in ("ageing", "wait"))
 
 
-def _regretted(history: History, rules: Rules, now: float) -> bool:
+def _recently_scaled_down(history: History, rules: Rules, now: float) -> bool:
     """The change before this growth was a shrink, not long ago."""
     shrunk = history.last_change is not None and history.last_change != history.last_up
-    return shrunk and not _over(history.last_change, rules.memory, now)
+    return shrunk and not _has_elapsed(history.last_change, rules.memory, now)
 
 
-def _anchored(history: History, now: float) -> History:
+def _clamp_timestamps(history: History, now: float) -> History:
     """A clock that went back (another process's) holds nothing for longer than one cooldown."""
 
-    def at_most(moment: float | None) -> float | None:
-        return None if moment is None else min(moment, now)
+    def at_most(timestamp: float | None) -> float | None:
+        return None if timestamp is None else min(timestamp, now)
 
     return replace(
         history,
@@ -146,7 +148,7 @@ def _anchored(history: History, now: float) -> History:
     )
 
 
-def _pressures(signals: Signals, rules: Rules, *, current: int, history: History, now: float) -> dict[str, int]:
+def _compute_pressures(signals: Signals, rules: Rules, *, current: int, history: History, now: float) -> dict[str, int]:
     """Each reason for a size by its name, in units."""
     demand = signals.ready + signals.running
     units = {
@@ -159,23 +161,25 @@ def _pressures(signals: Signals, rules: Rules, *, current: int, history: History
         units["subagent"] = math.ceil((signals.running + rules.subagent_reserve) / rules.slots_per_unit)
     unserved = signals.ready - signals.starting * rules.slots_per_unit  # those on their way will take the rest
     if signals.sure and unserved > 0 and _busy_ratio(signals, rules) >= rules.busy_ratio:
-        units |= _waiting_times(signals, rules, current)
-    if not _over(history.strained, rules.memory, now) and rules.busy_ratio > 0:
-        roomy = math.ceil(signals.running / (rules.slots_per_unit * rules.busy_ratio))
-        units["memory"] = min(current, roomy)
+        units |= _compute_wait_pressures(signals, rules, current)
+    if not _has_elapsed(history.strained, rules.memory, now) and rules.busy_ratio > 0:
+        with_headroom = math.ceil(signals.running / (rules.slots_per_unit * rules.busy_ratio))
+        units["memory"] = min(current, with_headroom)
     return units
 
 
-def _waiting_times(signals: Signals, rules: Rules, current: int) -> dict[str, int]:
+def _compute_wait_pressures(signals: Signals, rules: Rules, current: int) -> dict[str, int]:
     """Only while somebody waits now: the percentile alone is of the last minutes and outlives its cause."""
     units = {}
     if signals.oldest_wait >= rules.oldest_wait:
         units["ageing"] = current + 1
     target = rules.target_wait
     if target and signals.wait_p95 is not None and signals.wait_p95 > target and signals.oldest_wait > target:
-        more = math.ceil(current * min(signals.wait_p95 / target - 1, MOST_MORE_BY_WAITING))
-        one_each = math.ceil((signals.ready + signals.running) / rules.slots_per_unit)  # slots beyond that serve nobody
-        units["wait"] = current + max(1, min(more, one_each - current))
+        more = math.ceil(current * min(signals.wait_p95 / target - 1, MAX_WAIT_GROWTH_RATIO))
+        max_useful = math.ceil(
+            (signals.ready + signals.running) / rules.slots_per_unit
+        )  # slots beyond that serve nobody
+        units["wait"] = current + max(1, min(more, max_useful - current))
     return units
 
 
@@ -185,44 +189,44 @@ def _busy_ratio(signals: Signals, rules: Rules) -> float:
     return min(signals.running, signals.slots - signals.idle_slots) / capacity if capacity > 0 else 0.0
 
 
-def _over(since: float | None, duration: timedelta, now: float) -> bool:
+def _has_elapsed(since: float | None, duration: timedelta, now: float) -> bool:
     return since is None or now - since >= duration.total_seconds()
 
 
-def _damped(
+def _stabilize(
     signals: Signals, rules: Rules, current: int, suggested: int, history: History, now: float
 ) -> tuple[int, Reason, History]:
-    lately = (*history.lately, suggested)[-max(1, rules.down_window) :] if signals.sure else ()
-    seen = replace(history, above=history.above + 1 if suggested > current else 0, lately=lately)
-    grown = replace(seen, above=0, last_up=now, last_change=now)
+    recent = (*history.lately, suggested)[-max(1, rules.down_window) :] if signals.sure else ()
+    updated = replace(history, above=history.above + 1 if suggested > current else 0, lately=recent)
+    grown = replace(updated, above=0, last_up=now, last_change=now)
     if current < rules.minimum:
         return suggested, Reason.BOUNDS, grown
     if suggested > current:
-        hold = _holds_growth(rules, current, seen, now)
-        return (current, hold, seen) if hold else (suggested, _growth(history), grown)
+        hold = _find_scale_up_hold(rules, current, updated, now)
+        return (current, hold, updated) if hold else (suggested, _scale_up_reason(history), grown)
     if suggested == current:
-        return current, Reason.STEADY, seen
+        return current, Reason.STEADY, updated
     if current > rules.maximum and signals.sure:
-        return rules.maximum, Reason.BOUNDS, replace(seen, last_change=now)
-    hold = _holds_shrink(signals, rules, current, seen, now)
-    return (current, hold, seen) if hold else (max(lately), Reason.SCALE_DOWN, replace(seen, last_change=now))
+        return rules.maximum, Reason.BOUNDS, replace(updated, last_change=now)
+    hold = _find_scale_down_hold(signals, rules, current, updated, now)
+    return (current, hold, updated) if hold else (max(recent), Reason.SCALE_DOWN, replace(updated, last_change=now))
 
 
-def _growth(history: History) -> Reason:
+def _scale_up_reason(history: History) -> Reason:
     return Reason.SCALE_UP if history.started else Reason.STARTUP
 
 
-def _holds_growth(rules: Rules, current: int, seen: History, now: float) -> Reason | None:
+def _find_scale_up_hold(rules: Rules, current: int, seen: History, now: float) -> Reason | None:
     if not seen.started:
         return None
     if seen.above < rules.up_window and current > 0:  # with nobody there to serve it, one sample is enough
         return Reason.WINDOW_HOLD
-    return None if _over(seen.last_up, rules.up_cooldown, now) else Reason.COOLDOWN_HOLD
+    return None if _has_elapsed(seen.last_up, rules.up_cooldown, now) else Reason.COOLDOWN_HOLD
 
 
-def _holds_shrink(signals: Signals, rules: Rules, current: int, seen: History, now: float) -> Reason | None:
+def _find_scale_down_hold(signals: Signals, rules: Rules, current: int, seen: History, now: float) -> Reason | None:
     if not signals.sure:
         return Reason.BLIND_HOLD
     if len(seen.lately) < rules.down_window or max(seen.lately) >= current:
         return Reason.WINDOW_HOLD
-    return None if _over(seen.last_change, rules.down_cooldown, now) else Reason.COOLDOWN_HOLD
+    return None if _has_elapsed(seen.last_change, rules.down_cooldown, now) else Reason.COOLDOWN_HOLD

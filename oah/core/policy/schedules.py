@@ -34,7 +34,7 @@ class View:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class FiringPlan:
     """`missed`: the first fire time that nobody met, None: none was. `fire`: the one that becomes a run. `skip`: the
     one that does not, because of its predecessor. `cancel`: the predecessor is asked to stop first."""
 
@@ -44,13 +44,13 @@ class Plan:
     cancel: bool = False
 
 
-def plan(view: View, rules: Rules) -> Plan:
+def plan_firing(view: View, rules: Rules) -> FiringPlan:
     """Judge a schedule that is due."""
     late = view.now - view.latest > rules.catch_up
     missed = view.due if late or view.latest > view.due else None
     if late:
-        return Plan(missed=missed)
+        return FiringPlan(missed=missed)
     busy = view.previous is not None and not view.previous.terminal
     if busy and view.overlap is Overlap.SKIP:
-        return Plan(missed=missed, skip=view.latest)
-    return Plan(missed=missed, fire=view.latest, cancel=busy and view.overlap is Overlap.CANCEL_PREVIOUS)
+        return FiringPlan(missed=missed, skip=view.latest)
+    return FiringPlan(missed=missed, fire=view.latest, cancel=busy and view.overlap is Overlap.CANCEL_PREVIOUS)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import IntEnum
 
-from oah.core.model.scaling import Going
+from oah.core.model.scaling import PendingRemoval
 from oah.core.model.worker import WorkerReport
 
 
@@ -32,11 +32,11 @@ class Member:
     name: str
     report: WorkerReport | None = None
     silent: timedelta = timedelta(0)
-    going: Going | None = None
+    going: PendingRemoval | None = None
     chosen: timedelta = timedelta(0)
 
     @property
-    def stays_out(self) -> bool:
+    def is_unschedulable(self) -> bool:
         """It takes nothing new."""
         return self.report is not None and (self.report.cordoned or self.report.draining)
 
@@ -59,34 +59,34 @@ class _Rank(IntEnum):
     BUSY = 6
 
 
-def order(members: Sequence[Member], rules: Rules) -> list[str]:
+def rank_for_removal(members: Sequence[Member], rules: Rules) -> list[str]:
     """Names, whoever had best go first. Those of whom nothing is known yet are not among them. Of a rank: fewest busy
     slots, fewest parked sessions, youngest."""
     known = [(rank, member) for member in members if (rank := _rank(member, rules)) is not None]
-    return [member.name for _, member in sorted(known, key=lambda each: (each[0], *_weight(each[1])))]
+    return [member.name for _, member in sorted(known, key=lambda each: (each[0], *_tiebreak_key(each[1])))]
 
 
-def may_go(member: Member, rules: Rules, *, owns: bool, works: bool) -> bool:
+def can_remove(member: Member, rules: Rules, *, owns: bool, works: bool) -> bool:
     """Whether it is empty. `owns`: the store knows of sessions that its incarnation has; `works`: of runs among them.
     Parked agents without a run are no work: they end, their sessions go on elsewhere."""
     if member.going is None:
         return False
     if member.report is None:
         return member.silent >= rules.missing and not owns
-    return member.stays_out and member.idle and not works
+    return member.is_unschedulable and member.idle and not works
 
 
 def _rank(member: Member, rules: Rules) -> _Rank | None:
     if member.going is not None:
-        return _of_going(member, member.going, rules)
+        return _rank_pending_removal(member, member.going, rules)
     if member.report is None:
         return _Rank.SICK if member.silent >= rules.missing else None
-    if member.stays_out:
+    if member.is_unschedulable:
         return _Rank.OUT
     return _Rank.IDLE if member.idle else _Rank.BUSY
 
 
-def _of_going(member: Member, going: Going, rules: Rules) -> _Rank:
+def _rank_pending_removal(member: Member, going: PendingRemoval, rules: Rules) -> _Rank:
     if going.removing:
         return _Rank.REMOVING
     if member.report is not None and not member.idle and member.chosen >= rules.patience:
@@ -94,8 +94,8 @@ def _of_going(member: Member, going: Going, rules: Rules) -> _Rank:
     return _Rank.GOING
 
 
-def _weight(member: Member) -> tuple[int, int, float, str]:
+def _tiebreak_key(member: Member) -> tuple[int, int, float, str]:
     report = member.report
     if report is None:
         return 0, 0, 0.0, member.name
-    return report.taken, report.parked, -report.started_at.timestamp(), member.name
+    return report.used_slots, report.parked, -report.started_at.timestamp(), member.name

@@ -9,34 +9,36 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from oah.core.model.delivery import Outcome
+from oah.core.model.delivery import InjectionOutcome
 
-FLOOR = timedelta(milliseconds=100)
-LADDER = tuple(timedelta(milliseconds=each) for each in (100, 200, 500, 1_000, 2_000, 5_000))
+MIN_INPUT_DELAY = timedelta(milliseconds=100)
+FAILURE_DELAYS = tuple(timedelta(milliseconds=each) for each in (100, 200, 500, 1_000, 2_000, 5_000))
 """Delay after the first, second, … failure in a row; the last for all further ones."""
 
-STREAK = 3
+CONFIRMATIONS_TO_HALVE = 3
 """Confirmations in a row that halve the delay."""
 
 
 @dataclass(frozen=True, slots=True)
-class Throttle:
+class InputBackoff:
     """The state of one agent."""
 
-    delay: timedelta = FLOOR
+    delay: timedelta = MIN_INPUT_DELAY
     confirmed: int = 0
     failed: int = 0
 
 
-def after(throttle: Throttle, outcome: Outcome) -> Throttle:
+def update_backoff(backoff: InputBackoff, outcome: InjectionOutcome) -> InputBackoff:
     """The state after one more delivery."""
     match outcome:
-        case Outcome.CONFIRMED:
-            confirmed = throttle.confirmed + 1
-            delay = max(throttle.delay / 2, FLOOR) if confirmed % STREAK == 0 else throttle.delay
-            return Throttle(delay, confirmed, 0)
-        case Outcome.FAILED:
-            failed = throttle.failed + 1
-            return Throttle(LADDER[min(failed, len(LADDER)) - 1], 0, failed)
-        case Outcome.UNVERIFIED:
-            return replace(throttle, confirmed=0)
+        case InjectionOutcome.CONFIRMED:
+            confirmed = backoff.confirmed + 1
+            delay = (
+                max(backoff.delay / 2, MIN_INPUT_DELAY) if confirmed % CONFIRMATIONS_TO_HALVE == 0 else backoff.delay
+            )
+            return InputBackoff(delay, confirmed, 0)
+        case InjectionOutcome.FAILED:
+            failed = backoff.failed + 1
+            return InputBackoff(FAILURE_DELAYS[min(failed, len(FAILURE_DELAYS)) - 1], 0, failed)
+        case InjectionOutcome.UNVERIFIED:
+            return replace(backoff, confirmed=0)

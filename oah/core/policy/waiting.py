@@ -21,7 +21,7 @@ from oah.core.model.run import RunStatus
 from oah.core.model.session import HoldReason
 from oah.core.model.worker import WorkerReport, WorkerState
 
-MOST_TOLD = 5
+MAX_WITHDRAWAL_REASONS = 5
 """Different reasons of workers that are told."""
 
 
@@ -75,7 +75,7 @@ class WaitReason:
 
 
 @dataclass(frozen=True, slots=True)
-class Before:
+class BlockingRun:
     """The run that has to end first."""
 
     run_id: RunId
@@ -83,7 +83,7 @@ class Before:
 
 
 @dataclass(frozen=True, slots=True)
-class Cap:
+class CapUsage:
     """How many runs of a group (its workspace, its profile, all) hold a slot, and how many may."""
 
     active: int
@@ -103,68 +103,72 @@ class View:
     failed_attempts: int = 0
     recovery_attempts: int = 0
     holds: Mapping[HoldReason, datetime | None] = field(default_factory=dict)
-    before: Before | None = None
+    before: BlockingRun | None = None
     pause: Pause | None = None
-    caps: Sequence[Cap] = ()
+    caps: Sequence[CapUsage] = ()
     workers: Sequence[WorkerReport] = ()
     broker_away: bool = False
     rebuilding: bool = False
     leader: bool = True
 
 
-def withdrawn(workers: Sequence[WorkerReport], lane: Lane) -> dict[str, int]:
+def count_withdrawals(workers: Sequence[WorkerReport], lane: Lane) -> dict[str, int]:
     """Why live workers of the lane's pool have withdrawn its profile → how many of them, the most frequent first."""
     pool = (w for w in workers if w.pool == lane.pool and w.state is not WorkerState.STOPPING)
-    return dict(Counter(w.withdrawn[lane.profile] for w in pool if lane.profile in w.withdrawn).most_common(MOST_TOLD))
+    return dict(
+        Counter(w.withdrawn[lane.profile] for w in pool if lane.profile in w.withdrawn).most_common(
+            MAX_WITHDRAWAL_REASONS
+        )
+    )
 
 
-def why_withdrawn(reasons: Mapping[str, int]) -> str:
+def format_withdrawals(reasons: Mapping[str, int]) -> str:
     """As the end of a sentence; empty when nobody has withdrawn it."""
     return "".join(f"; {count} withdrew it: {reason}" for reason, count in reasons.items())
 
 
-def why(view: View) -> WaitReason | None:
+def find_wait_reason(view: View) -> WaitReason | None:
     """The reason; None for a run that does not wait."""
     if view.status is RunStatus.WAITING_TOOL:
         return WaitReason(WaitCode.WAITING_INPUT, "waits for an answer to the agent")
     if view.status is not RunStatus.QUEUED:
         return None
-    return _of_run(view) or _paused(view) or _of_dispatch(view) or _of_workers(view)
+    return _check_run(view) or _check_pause(view) or _check_broker(view) or _check_workers(view)
 
 
-def _of_run(view: View) -> WaitReason | None:
+def _check_run(view: View) -> WaitReason | None:
     """Its own time, its session, its place."""
-    facts: dict[str, Any]
+    data: dict[str, Any]
     if view.deferred:
         until = view.due_at.isoformat() if view.due_at else "a later time"
         if view.retried:
-            facts = {"until": view.due_at, "failed_attempts": view.failed_attempts}
-            return WaitReason(WaitCode.RETRY_BACKOFF, f"is tried again at {until}", facts)
+            data = {"until": view.due_at, "failed_attempts": view.failed_attempts}
+            return WaitReason(WaitCode.RETRY_BACKOFF, f"is tried again at {until}", data)
         return WaitReason(WaitCode.DELAYED, f"delayed until {until}", {"until": view.due_at})
     if view.holds:
         held = sorted(view.holds.items())
-        words = ", ".join(f"{reason} until {end.isoformat()}" if end else str(reason) for reason, end in held)
+        text = ", ".join(f"{reason} until {end.isoformat()}" if end else str(reason) for reason, end in held)
         ends = [end for _, end in held]
         until_all = None if None in ends else max(end for end in ends if end is not None)
-        facts = {"reasons": {str(reason): end for reason, end in held}, "until": until_all}
-        return WaitReason(WaitCode.SESSION_HELD, f"session held: {words}", facts)
+        data = {"reasons": {str(reason): end for reason, end in held}, "until": until_all}
+        return WaitReason(WaitCode.SESSION_HELD, f"session held: {text}", data)
     if view.before is not None:
         run_id, status = view.before.run_id, view.before.status
-        facts = {"run_id": run_id, "status": status}
-        return WaitReason(WaitCode.BEHIND_RUN, f"behind run {run_id} ({status})", facts)
+        data = {"run_id": run_id, "status": status}
+        return WaitReason(WaitCode.BEHIND_RUN, f"behind run {run_id} ({status})", data)
     return None
 
 
-def _paused(view: View) -> WaitReason | None:
+def _check_pause(view: View) -> WaitReason | None:
     if view.pause is None:
         return None
     group, pause = view.pause.group, view.pause
-    facts = {"kind": str(group.kind), "name": group.name, "by": pause.by, "since": pause.at, "reason": pause.reason}
-    words = f"{group} is paused" if group.name else "everything is paused"
-    return WaitReason(WaitCode.PAUSED, f"{words}: {pause.reason}" if pause.reason else words, facts)
+    data = {"kind": str(group.kind), "name": group.name, "by": pause.by, "since": pause.at, "reason": pause.reason}
+    text = f"{group} is paused" if group.name else "everything is paused"
+    return WaitReason(WaitCode.PAUSED, f"{text}: {pause.reason}" if pause.reason else text, data)
 
 
-def _of_dispatch(view: View) -> WaitReason | None:
+def _check_broker(view: View) -> WaitReason | None:
     if view.broker_away:
         return WaitReason(WaitCode.BROKER_AWAY, "the broker does not answer; dispatch goes on when it does")
     if view.rebuilding:
@@ -172,46 +176,44 @@ def _of_dispatch(view: View) -> WaitReason | None:
     return None
 
 
-def _at_cap(cap: Cap, lane: Lane) -> WaitReason:
-    facts: dict[str, Any] = {"active": cap.active, "max_active_runs": cap.most}
+def _build_cap_reason(cap: CapUsage, lane: Lane) -> WaitReason:
+    data: dict[str, Any] = {"active": cap.active, "max_active_runs": cap.most}
     if cap.group is GroupKind.WORKSPACE:
-        return WaitReason(WaitCode.WORKSPACE_CAP, f"{cap.active} runs of its workspace run, no more may", facts)
+        return WaitReason(WaitCode.WORKSPACE_CAP, f"{cap.active} runs of its workspace run, no more may", data)
     if cap.group is GroupKind.PROFILE:
-        facts = {"profile": lane.profile, **facts}
-        return WaitReason(WaitCode.PROFILE_CAP, f"{cap.active} runs of {lane.profile} run, no more may", facts)
-    return WaitReason(WaitCode.GLOBAL_CAP, f"{cap.active} runs run, no more may", facts)
+        data = {"profile": lane.profile, **data}
+        return WaitReason(WaitCode.PROFILE_CAP, f"{cap.active} runs of {lane.profile} run, no more may", data)
+    return WaitReason(WaitCode.GLOBAL_CAP, f"{cap.active} runs run, no more may", data)
 
 
-def _under_pressure(workers: Sequence[WorkerReport], lane: Lane) -> WaitReason:
+def _build_pressure_reason(workers: Sequence[WorkerReport], lane: Lane) -> WaitReason:
     resources = sorted({resource for worker in workers for resource in worker.pressure})
-    facts = {"lane": str(lane), "workers": len(workers), "resources": resources}
-    words = f"every worker of lane {lane} is short of {', '.join(resources)} and takes nothing meanwhile"
-    return WaitReason(WaitCode.PRESSURE, words, facts)
+    data = {"lane": str(lane), "workers": len(workers), "resources": resources}
+    text = f"every worker of lane {lane} is short of {', '.join(resources)} and takes nothing meanwhile"
+    return WaitReason(WaitCode.PRESSURE, text, data)
 
 
-def _of_workers(view: View) -> WaitReason:
+def _check_workers(view: View) -> WaitReason:
     """Who could take it, and whether anybody may and can now."""
-    facts: dict[str, Any]
+    data: dict[str, Any]
     serving = [w for w in view.workers if view.lane in w.lanes and w.state is not WorkerState.STOPPING]
-    taking = [w for w in serving if not (w.cordoned or w.draining)]
-    if not taking:
-        lane, reasons = str(view.lane), withdrawn(view.workers, view.lane)
-        words = (
-            f"every worker of lane {lane} is cordoned or drains" if serving else f"no live worker serves lane {lane}"
-        )
-        facts = {"lane": lane, "workers": len(serving), "withdrawn": reasons}
-        return WaitReason(WaitCode.NO_WORKER, f"{words}{why_withdrawn(reasons)}", facts)
+    accepting = [w for w in serving if not (w.cordoned or w.draining)]
+    if not accepting:
+        lane, reasons = str(view.lane), count_withdrawals(view.workers, view.lane)
+        text = f"every worker of lane {lane} is cordoned or drains" if serving else f"no live worker serves lane {lane}"
+        data = {"lane": lane, "workers": len(serving), "withdrawn": reasons}
+        return WaitReason(WaitCode.NO_WORKER, f"{text}{format_withdrawals(reasons)}", data)
     full = next((cap for cap in view.caps if cap.active >= cap.most), None)
     if full is not None:
-        return _at_cap(full, view.lane)
-    calm = [w for w in taking if not w.pressure]
-    if not calm:
-        return _under_pressure(taking, view.lane)
+        return _build_cap_reason(full, view.lane)
+    healthy = [w for w in accepting if not w.pressure]
+    if not healthy:
+        return _build_pressure_reason(accepting, view.lane)
     suspect = view.recovery_attempts > 0
-    if suspect or all(w.room(view.lane.profile) == 0 for w in calm):
-        words = "waits for a worker that holds no other recovered run" if suspect else "waits for a free slot"
-        facts = {"workers": len(taking), "slots": sum(w.capacity for w in taking), "suspect": suspect}
-        return WaitReason(WaitCode.NO_FREE_SLOT, words, facts)
+    if suspect or all(w.free_capacity_for(view.lane.profile) == 0 for w in healthy):
+        text = "waits for a worker that holds no other recovered run" if suspect else "waits for a free slot"
+        data = {"workers": len(accepting), "slots": sum(w.capacity for w in accepting), "suspect": suspect}
+        return WaitReason(WaitCode.NO_FREE_SLOT, text, data)
     if not view.leader:
         return WaitReason(WaitCode.NO_LEADER, "nobody leads; a free slot will take it all the same if Redis has it")
     return WaitReason(WaitCode.DISPATCHING, "about to be taken")

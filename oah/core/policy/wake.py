@@ -51,7 +51,7 @@ class View:
     pause_left: timedelta = timedelta(0)
 
 
-class WhyNot(StrEnum):
+class WakeSkipReason(StrEnum):
     """Why no wake is made now; what happens next instead."""
 
     NOTHING_WAITS = "nothing_waits"
@@ -73,42 +73,42 @@ class Wake:
 
 
 @dataclass(frozen=True, slots=True)
-class NotNow:
+class SkipWake:
     """Make none."""
 
-    why: WhyNot
+    why: WakeSkipReason
 
 
 @dataclass(frozen=True, slots=True)
-class Lost:
+class Undeliverable:
     """They can never be delivered: they are dead."""
 
     code: str
 
 
-Decision = Wake | NotNow | Lost
+Decision = Wake | SkipWake | Undeliverable
 
 
 def decide(view: View) -> Decision:
     """What is to be done about the messages that wait."""
     if view.waiting <= 0:
-        return NotNow(WhyNot.NOTHING_WAITS)
+        return SkipWake(WakeSkipReason.NOTHING_WAITS)
     if not view.is_open:
-        return Lost(SESSION_CLOSED)
+        return Undeliverable(SESSION_CLOSED)
     if view.had_turns and not view.alive and not view.resumable:
-        return Lost(UNRECOVERABLE)
+        return Undeliverable(UNRECOVERABLE)
     if view.under_way:
-        return NotNow(WhyNot.UNDER_WAY)
+        return SkipWake(WakeSkipReason.UNDER_WAY)
     if view.run_next:
-        return NotNow(WhyNot.RUN_NEXT)
+        return SkipWake(WakeSkipReason.RUN_NEXT)
     if view.alive:
         # At once for who sends; again and again not: somebody may be typing to it, for as long as he likes.
         return Wake(max(view.pause_left, timedelta(0)) if view.repeated else timedelta(0))
     if view.mode is WakeMode.LAZY:
-        return NotNow(WhyNot.LAZY)
-    return NotNow(WhyNot.STOPPED) if view.stopped else Wake(max(view.pause_left, timedelta(0)))
+        return SkipWake(WakeSkipReason.LAZY)
+    return SkipWake(WakeSkipReason.STOPPED) if view.stopped else Wake(max(view.pause_left, timedelta(0)))
 
 
-def stops(failures: int, rules: Rules) -> bool:
+def should_disable_wakes(failures: int, rules: Rules) -> bool:
     """Whether so many failed wakes in a row are enough."""
     return failures >= rules.failures

@@ -14,12 +14,12 @@ from typing import Any
 from oah.core.model.event import EventType
 from oah.errors import InvalidRequest
 
-TEST = "webhook.test"
+TEST_EVENT = "webhook.test"
 """The type of a delivery that was asked for to see whether it arrives; tried once."""
 
-ENDS = (EventType.RUN_COMPLETED, EventType.RUN_FAILED, EventType.RUN_CANCELLED, EventType.RUN_TIMED_OUT)
-OFFERED: tuple[EventType, ...] = (
-    *ENDS,
+RUN_END_EVENTS = (EventType.RUN_COMPLETED, EventType.RUN_FAILED, EventType.RUN_CANCELLED, EventType.RUN_TIMED_OUT)
+WEBHOOK_EVENTS: tuple[EventType, ...] = (
+    *RUN_END_EVENTS,
     EventType.RUN_QUARANTINED,
     EventType.RUN_RECOVERED,
     EventType.RUN_RETRYING,
@@ -30,34 +30,34 @@ OFFERED: tuple[EventType, ...] = (
     EventType.DEAD_LETTER_PURGED,
 )
 """Not what happens many times in a run: that is what event streams are for."""
-GROUPS = ("run.*", "dead_letter.*")
-DEFAULT: tuple[str, ...] = (*ENDS, EventType.RUN_QUARANTINED, "dead_letter.*")
+EVENT_GROUPS = ("run.*", "dead_letter.*")
+DEFAULT_EVENTS: tuple[str, ...] = (*RUN_END_EVENTS, EventType.RUN_QUARANTINED, "dead_letter.*")
 
-_OFFERED = frozenset(OFFERED)
+_WEBHOOK_EVENT_SET = frozenset(WEBHOOK_EVENTS)
 OUTBOX = "outbox"
 """The kind of dead letters that webhooks themselves leave."""
 
 
-def subscription(events: Iterable[str] | None) -> tuple[str, ...]:
+def validate_subscription(events: Iterable[str] | None) -> tuple[str, ...]:
     """Types and groups, each once, in the order given; the default for None. Raises InvalidRequest."""
     if events is None:
-        return tuple(str(event) for event in DEFAULT)
-    wanted = tuple(dict.fromkeys(str(event) for event in events))
-    if not wanted:
+        return tuple(str(event) for event in DEFAULT_EVENTS)
+    requested = tuple(dict.fromkeys(str(event) for event in events))
+    if not requested:
         raise InvalidRequest("a webhook needs an event", hint=_hint())
-    for event in wanted:
-        if event not in _OFFERED and event not in GROUPS:
+    for event in requested:
+        if event not in _WEBHOOK_EVENT_SET and event not in EVENT_GROUPS:
             raise InvalidRequest(f"webhooks cannot ask for '{event[:80]}'", code="unknown_event", hint=_hint())
-    return wanted
+    return requested
 
 
 def _hint() -> str:
-    return f"one of {', '.join((*GROUPS, *OFFERED))}"
+    return f"one of {', '.join((*EVENT_GROUPS, *WEBHOOK_EVENTS))}"
 
 
-def told(kind: str, data: Mapping[str, Any]) -> bool:
+def is_webhook_event(kind: str, data: Mapping[str, Any]) -> bool:
     """Whether webhooks may hear of such an event. What they could not deliver they would hear of for ever."""
-    return kind in _OFFERED and not (kind.startswith("dead_letter.") and data.get("kind") == OUTBOX)
+    return kind in _WEBHOOK_EVENT_SET and not (kind.startswith("dead_letter.") and data.get("kind") == OUTBOX)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,24 +84,24 @@ class Delivered:
 
 
 @dataclass(frozen=True, slots=True)
-class Again:
+class RetryDelivery:
     """Try again after so long."""
 
     after: timedelta
 
 
 @dataclass(frozen=True, slots=True)
-class GivenUp:
+class AbandonDelivery:
     """It is not tried any more by itself. ``gone``: the receiver wants nothing of this webhook any more."""
 
     code: str
     gone: bool = False
 
 
-Verdict = Delivered | Again | GivenUp
+DeliveryDecision = Delivered | RetryDelivery | AbandonDelivery
 
 
-def judge(
+def evaluate_delivery(
     status: int | None,
     *,
     tries: int,
@@ -109,20 +109,20 @@ def judge(
     retry_after: timedelta | None,
     chance: float,
     rules: Rules,
-) -> Verdict:
+) -> DeliveryDecision:
     """What follows from a try. ``status``: of the answer, None where there was none; ``tries``: how many there were,
     this one included; ``chance`` in [0, 1)."""
     if status is not None and 200 <= status < 300:
         return Delivered()
     if status == 410:
-        return GivenUp("gone", gone=True)
+        return AbandonDelivery("gone", gone=True)
     if testing or tries >= rules.tries:
-        return GivenUp("test_failed" if testing else "exhausted")
-    grown = min(rules.first.total_seconds() * rules.factor ** (tries - 1), rules.longest.total_seconds())
-    wait = timedelta(seconds=grown * (1 - rules.jitter * chance))
-    return Again(max(wait, min(retry_after or timedelta(0), rules.longest_asked)))
+        return AbandonDelivery("test_failed" if testing else "exhausted")
+    backoff = min(rules.first.total_seconds() * rules.factor ** (tries - 1), rules.longest.total_seconds())
+    wait = timedelta(seconds=backoff * (1 - rules.jitter * chance))
+    return RetryDelivery(max(wait, min(retry_after or timedelta(0), rules.longest_asked)))
 
 
-def pause(failed_rounds: int, rules: Rules) -> timedelta:
+def compute_endpoint_backoff(failed_rounds: int, rules: Rules) -> timedelta:
     """How long a webhook is left alone after so many (≥ 1) rounds in a row that all failed."""
     return min(rules.pause * (1 << min(failed_rounds - 1, 20)), rules.longest_pause)

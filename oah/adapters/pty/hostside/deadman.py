@@ -25,13 +25,13 @@ class Deadman:
         self.deadlines: dict[str, float] = {}
         self.frozen_since: float | None = None
         self._thaw_after = 0.0
-        self._last, self._used, self._sleep = now, used, 0.0
+        self._last, self._cpu_time, self._sleep = now, used, 0.0
 
     def add(self, agent_id: str, deadline: float) -> None:
         """A new tree."""
         self.deadlines[agent_id] = deadline
 
-    def forget(self, agent_id: str) -> None:
+    def remove(self, agent_id: str) -> None:
         """A tree that is being killed, or is gone."""
         self.deadlines.pop(agent_id, None)
 
@@ -40,19 +40,19 @@ class Deadman:
         if agent_id in self.deadlines:
             self.deadlines[agent_id] = max(self.deadlines[agent_id], deadline)
 
-    def sleeping(self, now: float) -> float:
+    def plan_sleep(self, now: float) -> float:
         """How long to sleep now, in seconds: to the next decision, at most a tick."""
         due = [self.frozen_since + self.margin] if self.frozen_since is not None else []
         if self.enabled:
             due.extend(self.deadlines.values())
-        self._sleep = max(0.0, min([TICK, *(moment - now for moment in due)]))
+        self._sleep = max(0.0, min([TICK, *(timestamp - now for timestamp in due)]))
         return self._sleep
 
-    def late(self, now: float, used: float) -> float:
+    def measure_stall(self, now: float, used: float) -> float:
         """Seconds by which this reading is too late, 0 when in time. Called before each decision. `used`: own
         processor time."""
-        gap = now - self._last - self._sleep - (used - self._used)
-        self._last, self._used, self._sleep = now, used, 0.0
+        gap = now - self._last - self._sleep - (used - self._cpu_time)
+        self._last, self._cpu_time, self._sleep = now, used, 0.0
         return gap if self.enabled and gap > self.margin / 2 else 0.0
 
     def freeze(self, now: float) -> None:
@@ -61,7 +61,7 @@ class Deadman:
         if self.frozen_since is None:
             self.frozen_since = now
 
-    def marked(self, begun: float, now: float) -> bool:
+    def try_thaw(self, begun: float, now: float) -> bool:
         """A mark begun then was heard now: whether the frozen trees may go on."""
         if self.frozen_since is None or begun <= self._thaw_after or now > self.frozen_since + self.margin:
             return False

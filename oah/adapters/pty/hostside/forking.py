@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 PR_SET_PDEATHSIG, PR_SET_DUMPABLE, PR_SET_CHILD_SUBREAPER, PR_SET_NO_NEW_PRIVS = 1, 4, 36, 38
 IGNORED_BY_HOST = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGTSTP)
 _ALSO_RESET = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGCHLD, signal.SIGTTIN, signal.SIGTTOU, signal.SIGQUIT)
-_TO_DEFAULT = (*IGNORED_BY_HOST, *_ALSO_RESET)
+_SIGNALS_TO_RESET = (*IGNORED_BY_HOST, *_ALSO_RESET)
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -37,7 +37,7 @@ def prctl(option: int, value: int) -> None:
         raise OSError(ctypes.get_errno(), f"prctl({option})")
 
 
-class Forked:
+class ForkedChild:
     """A child on its way to exec: `errors` reads b'' when exec succeeded, else a marshalled (step, errno)."""
 
     __slots__ = ("errors", "master", "pid")
@@ -46,7 +46,7 @@ class Forked:
         self.pid, self.master, self.errors = pid, master, errors
 
 
-def fork_in_terminal(spec: dict[str, Any], tag: int) -> Forked:
+def fork_in_terminal(spec: dict[str, Any], tag: int) -> ForkedChild:
     """Fork; does not wait for exec. Raises OSError when there is no terminal, descriptor or process left."""
     host = os.getpid()
     master, slave = os.openpty()
@@ -60,23 +60,23 @@ def fork_in_terminal(spec: dict[str, Any], tag: int) -> Forked:
         os.close(master)
         os.close(slave)
         raise
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
         pid = os.fork()
         if pid == 0:
-            _become(spec, tag, host, slave, writer)
+            _run_child(spec, tag, host, slave, writer)
     except OSError:
         os.close(master)
         os.close(reader)
         raise
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
         os.close(slave)
         os.close(writer)
-    return Forked(pid, master, reader)
+    return ForkedChild(pid, master, reader)
 
 
-def _become(spec: dict[str, Any], tag: int, host: int, slave: int, writer: int) -> None:
+def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, writer: int) -> None:
     """The child. Never returns."""
     step = "terminal"
     try:
@@ -84,12 +84,12 @@ def _become(spec: dict[str, Any], tag: int, host: int, slave: int, writer: int) 
         fcntl.ioctl(slave, termios.TIOCSCTTY, 0)
         for number in (0, 1, 2):
             os.dup2(slave, number, inheritable=True)
-        for signum in _TO_DEFAULT:
+        for signum in _SIGNALS_TO_RESET:
             signal.signal(signum, signal.SIG_DFL)
-        _carry(tag)
+        _set_tag(tag)
         os.umask(0o022)
         step = "limits"
-        _bound(spec.get("limits") or {})
+        _apply_limits(spec.get("limits") or {})
         step = "user"
         _change_user(spec["uid"], spec["gid"])
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -124,7 +124,7 @@ def _execute(argv: list[str], env: dict[str, str]) -> None:
     raise failure
 
 
-def _carry(tag: int) -> None:
+def _set_tag(tag: int) -> None:
     """Put the tag on. Inside another agent that carries a lower one it cannot be raised: ancestry and environment must
     do."""
     if tag:
@@ -144,12 +144,12 @@ _LIMITS = {
 }
 
 
-def _bound(limits: dict[str, int]) -> None:
+def _apply_limits(limits: dict[str, int]) -> None:
     """Soft and hard, never above what this process has itself: only root could raise it. Raises OSError, ValueError."""
     for name, value in limits.items():
         hard = resource.getrlimit(_LIMITS[name])[1]
-        most = value if hard == resource.RLIM_INFINITY else min(value, hard)
-        resource.setrlimit(_LIMITS[name], (most, most))
+        capped = value if hard == resource.RLIM_INFINITY else min(value, hard)
+        resource.setrlimit(_LIMITS[name], (capped, capped))
 
 
 def _change_user(uid: int | None, gid: int | None) -> None:

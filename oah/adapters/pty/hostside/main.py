@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
 UNKILLABLE_AFTER = 30.0
 _MAX_MESSAGE = 524288
-_REAPED_PER_TURN = 64
-_LOGS_KEPT = 1000
+_REAP_BATCH_SIZE = 64
+_OUTBOX_LIMIT = 1000
 
 
 def boottime() -> float:
@@ -44,7 +44,7 @@ def boottime() -> float:
 class Agent:
     """One tree and where it stands: starting (errors pipe open), living, or dying (cause set)."""
 
-    def __init__(self, agent_id: str, number: int, forked: forking.Forked, tag: int) -> None:
+    def __init__(self, agent_id: str, number: int, forked: forking.ForkedChild, tag: int) -> None:
         self.agent_id, self.number, self.forked = agent_id, number, forked
         self.tree = tree.Tree(forked.pid, tree.start_time(forked.pid), tag)
         self.starting = True
@@ -63,7 +63,7 @@ class Host:
         self.deadman = Deadman(margin=margin, now=boottime(), used=time.process_time(), enabled=enabled)
         self.scanner = tree.Scanner(os.getsid(0))
         self.agents: dict[str, Agent] = {}
-        self.by_errors: dict[int, Agent] = {}
+        self.by_error_fd: dict[int, Agent] = {}
         self.outbox: list[tuple[tuple[Any, ...], int | None]] = []
         self.handlers: dict[str, Callable[..., None]] = {
             "spawn": self.spawn,
@@ -74,7 +74,7 @@ class Host:
             "stop": self.stop,
         }
         self.orphaned = False  # the worker is gone
-        self.ending = False  # orphaned, or told to stop: kill all, then leave
+        self.stopping = False  # orphaned, or told to stop: kill all, then leave
         self.poller = select.epoll()
         self.poller.register(sock.fileno(), select.EPOLLIN)
         if self.worker_fd >= 0:
@@ -87,68 +87,68 @@ class Host:
     # -- the loop ---------------------------------------------------------------------------------------------------
 
     def run(self) -> None:
-        self.say(("ready", os.getpid()))
+        self.send(("ready", os.getpid()))
         if not self.deadman.enabled:
-            self.say(
+            self.send(
                 ("log", "THE DEADMAN IS OFF: agents outlive their deadlines; only a test that must fail does this")
             )
         retry = 0.001
-        while not (self.ending and self._nothing_left()):
+        while not (self.stopping and self._can_exit()):
             dying = [agent for agent in self.agents.values() if agent.cause is not None]
-            pause = self.deadman.sleeping(boottime())
+            pause = self.deadman.plan_sleep(boottime())
             ready = self.poller.poll(min(pause, retry) if dying else pause)
-            self.look()
+            self.enforce_deadlines()
             for fd, _ in ready:
-                self.serve(fd)
-                self.look()
-            self.bury()
+                self.handle_event(fd)
+                self.enforce_deadlines()
+            self.kill_scheduled()
             retry = min(retry * 2, 0.1) if dying and not ready else 0.001
             self.flush()
 
-    def _nothing_left(self) -> bool:
+    def _can_exit(self) -> bool:
         if not self.agents:
             return not self.outbox or self.orphaned
         overdue = boottime() - UNKILLABLE_AFTER
         return all(agent.cause is not None and agent.dying_since < overdue for agent in self.agents.values())
 
-    def look(self) -> float:
+    def enforce_deadlines(self) -> float:
         """Read the clock, before any decision: freeze when late, condemn what is overdue."""
         now = boottime()
-        late = self.deadman.late(now, time.process_time())
+        late = self.deadman.measure_stall(now, time.process_time())
         if late:
             tree.freeze([agent.tree for agent in self.agents.values() if agent.cause is None], self.scanner)
             self.deadman.freeze(now)
-            self.say(("frozen", now, late))
+            self.send(("frozen", now, late))
         for agent_id, cause in self.deadman.overdue(now):
-            self.condemn(self.agents[agent_id], cause)
+            self.schedule_kill(self.agents[agent_id], cause)
         return now
 
-    def serve(self, fd: int) -> None:
+    def handle_event(self, fd: int) -> None:
         if fd == self.sock.fileno():
-            self.hear()
+            self.read_messages()
         elif fd == self.worker_fd:
             self.poller.unregister(fd)
-            self.widow()
+            self.handle_worker_exit()
         elif fd == self.wake_reader:
             os.read(fd, 4096)
             self.reap()
-        elif fd in self.by_errors:
-            self.started(self.by_errors[fd])
+        elif fd in self.by_error_fd:
+            self.finish_spawn(self.by_error_fd[fd])
 
-    def widow(self) -> None:
+    def handle_worker_exit(self) -> None:
         """The worker is gone."""
         if self.orphaned:
             return
-        self.orphaned = self.ending = True
+        self.orphaned = self.stopping = True
         try:
             self.poller.unregister(self.sock.fileno())
         except (OSError, ValueError):
             pass
-        self.condemn_all("deadline")
+        self.schedule_kill_all("deadline")
 
     # -- what the worker says ---------------------------------------------------------------------------------------
 
-    def hear(self) -> None:
+    def read_messages(self) -> None:
         for _ in range(64):
             try:
                 data = self.sock.recv(_MAX_MESSAGE)
@@ -157,50 +157,50 @@ class Host:
             except OSError:
                 data = b""
             if not data:
-                self.widow()
+                self.handle_worker_exit()
                 return
-            self.obey(marshal.loads(data))
-            self.look()
+            self.dispatch(marshal.loads(data))
+            self.enforce_deadlines()
 
-    def obey(self, message: tuple[Any, ...]) -> None:
+    def dispatch(self, message: tuple[Any, ...]) -> None:
         kind, *arguments = message
         self.handlers[kind](*arguments)
 
     def extend(self, number: int, deadlines: dict[str, float]) -> None:
         for agent_id, deadline in deadlines.items():
             self.deadman.extend(agent_id, deadline)
-        self.say(("ack", number))
+        self.send(("ack", number))
 
     def mark(self, number: int, begun: float) -> None:
-        if self.deadman.marked(begun, boottime()):
+        if self.deadman.try_thaw(begun, boottime()):
             tree.thaw([agent.tree for agent in self.agents.values() if agent.cause is None])
-            self.say(("thawed",))
-        self.say(("ack", number))
+            self.send(("thawed",))
+        self.send(("ack", number))
 
     def kill(self, agent_id: str) -> None:
         if agent_id in self.agents:
-            self.condemn(self.agents[agent_id], "killed")
+            self.schedule_kill(self.agents[agent_id], "killed")
 
     def stop(self) -> None:
-        self.ending = True
-        self.condemn_all("killed")
+        self.stopping = True
+        self.schedule_kill_all("killed")
 
     def spawn(self, number: int, spec: dict[str, Any]) -> None:
-        if self.ending or (self.deadman.enabled and spec["deadline"] <= boottime()):
-            self.say(("refused", number, "deadline", 0))
+        if self.stopping or (self.deadman.enabled and spec["deadline"] <= boottime()):
+            self.send(("refused", number, "deadline", 0))
             return
         try:
             forked = forking.fork_in_terminal(spec, spec["tag"])
         except OSError as error:
-            self.say(("refused", number, "fork", error.errno or 0))
+            self.send(("refused", number, "fork", error.errno or 0))
             return
         agent = Agent(spec["agent_id"], number, forked, spec["tag"])
         self.agents[agent.agent_id] = agent
         self.deadman.add(agent.agent_id, spec["deadline"])
-        self.by_errors[forked.errors] = agent
+        self.by_error_fd[forked.errors] = agent
         self.poller.register(forked.errors, select.EPOLLIN)
 
-    def started(self, agent: Agent) -> None:
+    def finish_spawn(self, agent: Agent) -> None:
         """The errors pipe ended (exec succeeded, or the child was killed before) or says why exec failed."""
         errors = agent.forked.errors
         try:
@@ -210,22 +210,22 @@ class Host:
         # Another child that has not come to its exec yet may hold a copy: closed only, the pipe would go on to be
         # reported under a number that is somebody else's by then.
         self.poller.unregister(errors)
-        del self.by_errors[errors]
+        del self.by_error_fd[errors]
         os.close(errors)
         agent.starting = False
         if not error:
-            self.say(("spawned", agent.number, agent.forked.pid, agent.tree.start), agent.forked.master)
+            self.send(("spawned", agent.number, agent.forked.pid, agent.tree.start), agent.forked.master)
             return
         os.close(agent.forked.master)
         agent.reported = True
         step, errno = marshal.loads(error)
-        self.say(("refused", agent.number, step, errno))
-        self.condemn(agent, "refused")
+        self.send(("refused", agent.number, step, errno))
+        self.schedule_kill(agent, "refused")
 
     def signal(self, number: int, agent_id: str, signum: int, group: int) -> None:
-        self.say(("signalled", number, self.deliver(agent_id, signum, group)))
+        self.send(("signalled", number, self.send_signal(agent_id, signum, group)))
 
-    def deliver(self, agent_id: str, signum: int, group: int) -> bool:
+    def send_signal(self, agent_id: str, signum: int, group: int) -> bool:
         """To the terminal's foreground group, as the worker read it; to the root when that is gone. The root is not
         reaped yet, so neither number can be anybody else's."""
         agent = self.agents.get(agent_id)
@@ -237,28 +237,28 @@ class Host:
             else:
                 os.kill(agent.forked.pid, signum)
         except OSError:
-            return tree.send(agent.forked.pid, signum)
+            return tree.send_signal(agent.forked.pid, signum)
         return True
 
     # -- death ------------------------------------------------------------------------------------------------------
 
-    def condemn_all(self, cause: str) -> None:
+    def schedule_kill_all(self, cause: str) -> None:
         for agent in list(self.agents.values()):
-            self.condemn(agent, cause)
+            self.schedule_kill(agent, cause)
 
-    def condemn(self, agent: Agent, cause: str) -> None:
+    def schedule_kill(self, agent: Agent, cause: str) -> None:
         """This tree dies; the rounds follow in `bury`, all trees together. The root is stopped at once."""
         if agent.cause is None:
             agent.cause = cause
             agent.dying_since = boottime()
-            self.deadman.forget(agent.agent_id)
+            self.deadman.remove(agent.agent_id)
             if agent.status is None:
-                tree.send(agent.forked.pid, signal.SIGSTOP)
+                tree.send_signal(agent.forked.pid, signal.SIGSTOP)
 
     def reap(self) -> None:
         """Wait for what has died, bounded per turn. A root's end condemns the rest of its tree."""
         roots = {agent.forked.pid: agent for agent in self.agents.values() if agent.status is None}
-        for _ in range(_REAPED_PER_TURN):
+        for _ in range(_REAP_BATCH_SIZE):
             try:
                 pid, status = os.waitpid(-1, os.WNOHANG)
             except ChildProcessError:
@@ -268,35 +268,35 @@ class Host:
             agent = roots.pop(pid, None)
             if agent is not None:
                 agent.status = status
-                self.condemn(agent, "exited")
+                self.schedule_kill(agent, "exited")
 
-    def bury(self) -> None:
+    def kill_scheduled(self) -> None:
         """One round over all dying trees; report those that are empty, or cannot be emptied."""
         self.reap()
         dying = [agent for agent in self.agents.values() if agent.cause is not None]
         if not dying:
             return
-        alone = len(dying) == len(self.agents)
-        tree.kill_round([agent.tree for agent in dying], self.scanner, orphans_of=os.getpid() if alone else 0)
+        all_dying = len(dying) == len(self.agents)
+        tree.kill_round([agent.tree for agent in dying], self.scanner, orphans_of=os.getpid() if all_dying else 0)
         self.reap()
         now = boottime()
         for agent in dying:
             done = agent.tree.empty and agent.status is not None and not agent.starting
             if done or (now - agent.dying_since > UNKILLABLE_AFTER and not agent.reported):
-                self.report(agent, empty=done)
+                self.report_exit(agent, empty=done)
             if done:
                 del self.agents[agent.agent_id]
 
-    def report(self, agent: Agent, *, empty: bool) -> None:
+    def report_exit(self, agent: Agent, *, empty: bool) -> None:
         if not agent.reported:
             agent.reported = True
-            self.say(("exit", agent.agent_id, agent.cause, agent.status, empty))
+            self.send(("exit", agent.agent_id, agent.cause, agent.status, empty))
         elif empty:
-            self.say(("emptied", agent.agent_id))
+            self.send(("emptied", agent.agent_id))
 
     # -- what the host says -----------------------------------------------------------------------------------------
 
-    def say(self, message: tuple[Any, ...], fd: int | None = None) -> None:
+    def send(self, message: tuple[Any, ...], fd: int | None = None) -> None:
         """Never blocks. What the worker does not read waits here; acknowledgements and logs are dropped before
         anything else."""
         if self.orphaned:
@@ -304,20 +304,20 @@ class Host:
                 os.close(fd)
             return
         self.outbox.append((message, fd))
-        if len(self.outbox) > _LOGS_KEPT:
+        if len(self.outbox) > _OUTBOX_LIMIT:
             self.outbox = [entry for entry in self.outbox if entry[0][0] not in ("ack", "log")]
         self.flush()
 
     def flush(self) -> None:
         while self.outbox:
             message, fd = self.outbox[0]
-            passed = [] if fd is None else [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [fd]))]
+            ancillary = [] if fd is None else [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [fd]))]
             try:
-                self.sock.sendmsg([marshal.dumps(message)], passed)
+                self.sock.sendmsg([marshal.dumps(message)], ancillary)
             except BlockingIOError:
                 return
             except OSError:
-                self.widow()
+                self.handle_worker_exit()
             self.outbox.pop(0)
             if fd is not None:
                 os.close(fd)

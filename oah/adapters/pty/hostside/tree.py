@@ -80,7 +80,7 @@ def start_time(pid: int) -> int:
     return process.start if process else 0
 
 
-def send(pid: int, signum: int) -> bool:
+def send_signal(pid: int, signum: int) -> bool:
     """Signal one process; False when it is gone or not ours."""
     try:
         os.kill(pid, signum)
@@ -96,7 +96,7 @@ class Scanner:
         self.own_session = own_session
         self._tags: dict[tuple[int, int], int] = {}
 
-    def table(self) -> dict[int, Process]:
+    def read_processes(self) -> dict[int, Process]:
         """All processes by pid."""
         found: dict[int, Process] = {}
         for name in os.listdir("/proc"):
@@ -111,7 +111,7 @@ class Scanner:
         key = (process.pid, process.start)
         tag = self._tags.get(key)
         if tag is None:
-            tag = _limit_of(process.pid) or _environ_tag_of(process.pid)
+            tag = _read_rlimit_tag(process.pid) or _read_environ_tag(process.pid)
             self._tags[key] = tag
         return tag
 
@@ -121,10 +121,10 @@ class Scanner:
 
         `orphans_of`: children of this process that belong to no tree are given to the first one.
         """
-        table = self.table()
+        table = self.read_processes()
         self._tags = {key: tag for key, tag in self._tags.items() if key[0] in table and table[key[0]].start == key[1]}
-        owner = self._seeds(table, trees, orphans_of=orphans_of, stop=stop)
-        self._close(table, owner, stop=stop)
+        owner = self._find_direct_members(table, trees, orphans_of=orphans_of, stop=stop)
+        self._add_related_members(table, owner, stop=stop)
         found: dict[int, list[Process]] = {index: [] for index in range(len(trees))}
         for pid, index in owner.items():
             found[index].append(table[pid])
@@ -133,7 +133,9 @@ class Scanner:
             tree.sessions = {process.sid for process in found[index]} - {self.own_session, 0}
         return found
 
-    def _seeds(self, table: dict[int, Process], trees: list[Tree], *, orphans_of: int, stop: bool) -> dict[int, int]:
+    def _find_direct_members(
+        self, table: dict[int, Process], trees: list[Tree], *, orphans_of: int, stop: bool
+    ) -> dict[int, int]:
         by_tag = {tree.tag: index for index, tree in enumerate(trees) if tree.tag and not tree.block}
         by_block = {tree.tag // TAG_BLOCK: index for index, tree in enumerate(trees) if tree.block}
         by_session = {sid: index for index, tree in enumerate(trees) for sid in tree.sessions}
@@ -150,37 +152,37 @@ class Scanner:
                 if index is None and orphans_of and process.ppid == orphans_of:
                     index = 0
             if index is not None and pid != own:
-                _take(owner, process, index, stop=stop)
+                _add_member(owner, process, index, stop=stop)
         return owner
 
-    def _close(self, table: dict[int, Process], owner: dict[int, int], *, stop: bool) -> None:
+    def _add_related_members(self, table: dict[int, Process], owner: dict[int, int], *, stop: bool) -> None:
         """Add children and fellow session members of members until nobody is added."""
         children: dict[int, list[Process]] = {}
-        fellows: dict[int, list[Process]] = {}
+        session_peers: dict[int, list[Process]] = {}
         for process in table.values():
             children.setdefault(process.ppid, []).append(process)
-            fellows.setdefault(process.sid, []).append(process)
+            session_peers.setdefault(process.sid, []).append(process)
         own = os.getpid()
         work = list(owner)
         while work:
             pid = work.pop()
             member = table[pid]
-            near = children.get(pid, [])
+            related = children.get(pid, [])
             if member.sid not in (self.own_session, 0):
-                near = near + fellows.get(member.sid, [])
-            for process in near:
+                related = related + session_peers.get(member.sid, [])
+            for process in related:
                 if process.pid not in owner and process.pid != own:
-                    _take(owner, process, owner[pid], stop=stop)
+                    _add_member(owner, process, owner[pid], stop=stop)
                     work.append(process.pid)
 
 
-def _take(owner: dict[int, int], process: Process, index: int, *, stop: bool) -> None:
+def _add_member(owner: dict[int, int], process: Process, index: int, *, stop: bool) -> None:
     owner[process.pid] = index
     if stop and process.alive:
-        send(process.pid, signal.SIGSTOP)
+        send_signal(process.pid, signal.SIGSTOP)
 
 
-def _limit_of(pid: int) -> int:
+def _read_rlimit_tag(pid: int) -> int:
     try:
         limit = resource.prlimit(pid, RLIMIT_LOCKS)[1]
     except PermissionError:
@@ -202,7 +204,7 @@ def _limit_from_proc(pid: int) -> int:
     return 0
 
 
-def _environ_tag_of(pid: int) -> int:
+def _read_environ_tag(pid: int) -> int:
     try:
         with open(f"/proc/{pid}/environ", "rb", buffering=0) as file:
             environ = file.read(_ENVIRON_READ)
@@ -224,7 +226,7 @@ def freeze(trees: list[Tree], scanner: Scanner, *, rounds: int = 3) -> None:
     for tree in trees:
         process = read_process(tree.pid)
         running = process is not None and process.start == tree.start and not process.stopped
-        if running and not tree.frozen and send(tree.pid, signal.SIGSTOP):
+        if running and not tree.frozen and send_signal(tree.pid, signal.SIGSTOP):
             tree.frozen.append((tree.pid, tree.start))
     for _ in range(rounds):
         found = scanner.members(trees)
@@ -236,15 +238,15 @@ def freeze(trees: list[Tree], scanner: Scanner, *, rounds: int = 3) -> None:
 def _freeze_one(tree: Tree, members: list[Process]) -> int:
     done = set(tree.frozen)
     count = 0
-    for process in _top_down(members):
+    for process in _sort_parents_first(members):
         fresh = process.alive and not process.stopped and (process.pid, process.start) not in done
-        if fresh and send(process.pid, signal.SIGSTOP):
+        if fresh and send_signal(process.pid, signal.SIGSTOP):
             tree.frozen.append((process.pid, process.start))
             count += 1
     return count
 
 
-def _top_down(members: list[Process]) -> list[Process]:
+def _sort_parents_first(members: list[Process]) -> list[Process]:
     """Parents before children."""
     by_pid = {process.pid: process for process in members}
 
@@ -263,9 +265,9 @@ def thaw(trees: list[Tree]) -> None:
     for tree in trees:
         order: dict[int, int] = dict(tree.frozen)
         members = [process for pid in order if (process := read_process(pid)) is not None]
-        for process in reversed(_top_down(members)):
+        for process in reversed(_sort_parents_first(members)):
             if process.start == order[process.pid]:
-                send(process.pid, signal.SIGCONT)
+                send_signal(process.pid, signal.SIGCONT)
         tree.frozen = []
 
 
@@ -276,13 +278,13 @@ def kill_round(trees: list[Tree], scanner: Scanner, *, orphans_of: int = 0) -> i
     """
     for tree in trees:
         if tree.pid and start_time(tree.pid) == tree.start:
-            send(tree.pid, signal.SIGSTOP)
+            send_signal(tree.pid, signal.SIGSTOP)
     found = scanner.members(trees, orphans_of=orphans_of, stop=True)
     alive = 0
     for index, tree in enumerate(trees):
         living = [process for process in found[index] if process.alive]
         for process in living:
-            send(process.pid, signal.SIGKILL)
+            send_signal(process.pid, signal.SIGKILL)
         tree.empty_scans = 0 if living else tree.empty_scans + 1
         alive += len(living)
     return alive

@@ -18,22 +18,22 @@ from psycopg.abc import PQGen
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.types.string import TextLoader
 
-from oah.adapters.sql.database import Marked, Signal
-from oah.adapters.sql.faults import translated
+from oah.adapters.sql.database import MarkedOwners, RunSignal
+from oah.adapters.sql.faults import translate_sql_errors
 from oah.errors import InvalidRequest, Unavailable
 
 RV = TypeVar("RV")
 
 CONNECT_SECONDS = 2
-ANSWER = timedelta(seconds=15)
+RESPONSE_TIMEOUT = timedelta(seconds=15)
 """The client's limit for one answer; the server's own limits are shorter, so it decides while it can."""
-SERVER = {
+SERVER_SETTINGS = {
     "timezone": "UTC",
     "statement_timeout": "10s",
     "lock_timeout": "8s",
     "idle_in_transaction_session_timeout": "5s",
 }
-DISPATCH = {
+PLANNER_SETTINGS = {
     "enable_seqscan": "off",
     "enable_hashjoin": "off",
     "enable_mergejoin": "off",
@@ -42,7 +42,7 @@ DISPATCH = {
     "jit": "off",
     "plan_cache_mode": "force_generic_plan",
 }
-LIVENESS = {
+KEEPALIVE_SETTINGS = {
     "keepalives_idle": 10,
     "keepalives_interval": 3,
     "keepalives_count": 3,
@@ -77,7 +77,7 @@ WHERE r.claim_token = c.token
 class BoundedConnection(psycopg.Connection[Any]):
     """A connection that gives up, and closes itself, when an answer does not come in time."""
 
-    answer_within: float = ANSWER.total_seconds()
+    answer_within: float = RESPONSE_TIMEOUT.total_seconds()
 
     def wait(self, gen: PQGen[RV], interval: float = 0.1, timeout: float | None = None) -> RV:
         """As the parent, within ``answer_within`` seconds. Raises OperationalError."""
@@ -105,23 +105,23 @@ class Connector:
         parameters: dict[str, Any] = {
             "connect_timeout": CONNECT_SECONDS,
             "application_name": "oah",
-            **LIVENESS,
+            **KEEPALIVE_SETTINGS,
             **self._info,
             "options": options,
         }
         return BoundedConnection.connect(**parameters, autocommit=autocommit, prepare_threshold=prepare)
 
-    def ordinary(self) -> BoundedConnection:
+    def open_default(self) -> BoundedConnection:
         """For SQLAlchemy Core: nothing is prepared, for a kept plan would be one for the sizes of yesterday."""
-        return self.open(SERVER, prepare=None)
+        return self.open(SERVER_SETTINGS, prepare=None)
 
-    def dispatch(self) -> BoundedConnection:
+    def open_hot(self) -> BoundedConnection:
         """For the hot statements."""
-        connection = self.open({**SERVER, **DISPATCH}, prepare=0)
+        connection = self.open({**SERVER_SETTINGS, **PLANNER_SETTINGS}, prepare=0)
         connection.adapters.register_loader("jsonb", TextLoader)  # mostly empty: ``rows.py`` parses what is not
         return connection
 
-    def unlimited(self) -> BoundedConnection:
+    def open_for_migration(self) -> BoundedConnection:
         """For migrations: as long as it takes."""
         connection = self.open({"timezone": "UTC", "statement_timeout": "0", "lock_timeout": "0"})
         connection.answer_within = timedelta(days=1).total_seconds()
@@ -141,16 +141,16 @@ class MarkConnection:
         self._connection: BoundedConnection | None = None
         self._limit_ms = 0
 
-    def mark(self, worker: str, table: Sequence[tuple[str, str]], timeout: timedelta) -> Marked:
+    def mark(self, worker: str, table: Sequence[tuple[str, str]], timeout: timedelta) -> MarkedOwners:
         """Raises Unavailable when it cannot be done within ``timeout``."""
         deadline = time.monotonic() + timeout.total_seconds()
         if not self._lock.acquire(timeout=timeout.total_seconds()):
             raise Unavailable("the mark's connection is busy")
         try:
-            with translated():
-                return self._marked(worker, table, lambda: deadline - time.monotonic(), timeout)
+            with translate_sql_errors():
+                return self._mark_owners(worker, table, lambda: deadline - time.monotonic(), timeout)
         except BaseException:
-            self._drop()
+            self._disconnect()
             raise
         finally:
             self._lock.release()
@@ -158,12 +158,12 @@ class MarkConnection:
     def close(self) -> None:
         """Close it."""
         with self._lock:
-            self._drop()
+            self._disconnect()
 
-    def _marked(
+    def _mark_owners(
         self, worker: str, table: Sequence[tuple[str, str]], left: Callable[[], float], timeout: timedelta
-    ) -> Marked:
-        connection = self._ready(timeout, left())
+    ) -> MarkedOwners:
+        connection = self._ensure_connection(timeout, left())
         arguments = {"sessions": [s for s, _ in table], "tokens": [t for _, t in table], "worker": worker}
 
         def execute(statement: str, given: dict[str, Any]) -> psycopg.Cursor[Any]:
@@ -176,21 +176,21 @@ class MarkConnection:
         unread: frozenset[str] = frozenset()
         rest = [pair for pair in table if pair[0] not in marked]
         for n, (session, token) in enumerate(rest):
-            one = {"session": session, "token": token, "worker": worker}
+            row_arguments = {"session": session, "token": token, "worker": worker}
             try:
-                found = execute(MARK_ONE, one).rowcount
+                found = execute(MARK_ONE, row_arguments).rowcount
             except psycopg.errors.LockNotAvailable:
                 # Somebody keeps it: those above are confirmed, or gone, of these nothing is known.
                 unread = frozenset(s for s, _ in rest[n:])
                 break
             if found:
                 marked.add(session)
-        return Marked(marked, list(map(Signal._make, execute(SIGNALS, arguments).fetchall())), unread)
+        return MarkedOwners(marked, list(map(RunSignal._make, execute(SIGNALS, arguments).fetchall())), unread)
 
-    def _ready(self, timeout: timedelta, left: float) -> BoundedConnection:
+    def _ensure_connection(self, timeout: timedelta, left: float) -> BoundedConnection:
         limit_ms = max(1, timeout // timedelta(milliseconds=1))
         if self._connection is None or self._connection.closed:
-            self._connection = self._connector.open({"timezone": "UTC", **DISPATCH}, autocommit=True, prepare=0)
+            self._connection = self._connector.open({"timezone": "UTC", **PLANNER_SETTINGS}, autocommit=True, prepare=0)
             self._limit_ms = 0
         self._connection.answer_within = max(0.001, left)
         if self._limit_ms != limit_ms:
@@ -200,7 +200,7 @@ class MarkConnection:
             self._limit_ms = limit_ms
         return self._connection
 
-    def _drop(self) -> None:
+    def _disconnect(self) -> None:
         if self._connection is not None:
             self._connection.close()
         self._connection = None

@@ -12,14 +12,14 @@ from psycopg import Cursor
 from sqlalchemy import Connection, PoolProxiedConnection, create_engine, text
 from sqlalchemy.pool import NullPool, QueuePool
 
-from oah.adapters.sql.database import Database, Marked, committed
-from oah.adapters.sql.faults import translate, translated
+from oah.adapters.sql.database import Database, MarkedOwners, commit_or_raise
+from oah.adapters.sql.faults import translate_sql_error, translate_sql_errors
 from oah.adapters.sql.postgres.connections import BoundedConnection, Connector, MarkConnection
 from oah.adapters.sql.postgres.execution import PostgresExecution
 from oah.adapters.sql.postgres.outbox import PostgresOutbox
 from oah.adapters.sql.postgres.submit import PostgresSubmit
 
-PARTS = 8
+COUNTER_SHARDS = 8
 MIGRATION_LOCK = 0x0A4_5C4E
 """Key of the advisory lock under which migrations run."""
 
@@ -39,61 +39,61 @@ class PostgresDatabase(Database):
 
     def __init__(self, url: str, *, pool: int = 8) -> None:
         self.url = url
-        self.part = os.getpid() % PARTS
+        self.part = os.getpid() % COUNTER_SHARDS
         connector = Connector(url)
         scheme = "postgresql+psycopg://"
-        self._dispatch = create_engine(
-            scheme, creator=connector.dispatch, poolclass=QueuePool, pool_size=pool, max_overflow=0, pool_timeout=10
+        self._hot_engine = create_engine(
+            scheme, creator=connector.open_hot, poolclass=QueuePool, pool_size=pool, max_overflow=0, pool_timeout=10
         )
-        self._ordinary = create_engine(
+        self._default_engine = create_engine(
             scheme,
-            creator=connector.ordinary,
+            creator=connector.open_default,
             poolclass=QueuePool,
             pool_size=pool,
             max_overflow=0,
             pool_timeout=10,
             pool_pre_ping=True,
         )
-        self._unlimited = create_engine(scheme, creator=connector.unlimited, poolclass=NullPool)
-        self._mark = MarkConnection(connector)
+        self._migration_engine = create_engine(scheme, creator=connector.open_for_migration, poolclass=NullPool)
+        self._mark_connection = MarkConnection(connector)
 
     @contextmanager
     def hot(self) -> Iterator[PostgresStatements]:
         """On the raw connection: SQLAlchemy's execution costs more than the statements of a small batch."""
-        with translated():
-            proxied = self._dispatch.raw_connection()
+        with translate_sql_errors():
+            proxied = self._hot_engine.raw_connection()
         connection = proxied.driver_connection
         assert isinstance(connection, BoundedConnection)  # our creator made it
         try:
             yield PostgresStatements(connection.cursor(), self.part)
-            committed(connection.commit, lambda: connection.closed)
+            commit_or_raise(connection.commit, lambda: connection.closed)
         except BaseException as error:
-            self._abandon(proxied, connection)
-            ours = translate(error)
-            if ours is error:
+            self._roll_back(proxied, connection)
+            mapped = translate_sql_error(error)
+            if mapped is error:
                 raise
-            raise ours from error
+            raise mapped from error
         finally:
             proxied.close()
 
-    def _abandon(self, proxied: PoolProxiedConnection, connection: BoundedConnection) -> None:
+    def _roll_back(self, proxied: PoolProxiedConnection, connection: BoundedConnection) -> None:
         with suppress(Exception):
             connection.rollback()
         if connection.closed:
             proxied.invalidate()
-            self._dispatch.dispose()  # its siblings lost the same server
+            self._hot_engine.dispose()  # its siblings lost the same server
 
     @contextmanager
     def write(self) -> Iterator[Connection]:
         """A transaction of SQLAlchemy Core."""
-        with translated(), self._ordinary.connect() as connection:
+        with translate_sql_errors(), self._default_engine.connect() as connection:
             yield connection
-            committed(connection.commit, lambda: connection.invalidated or _closed(connection))
+            commit_or_raise(connection.commit, lambda: connection.invalidated or _is_closed(connection))
 
     @contextmanager
     def read(self) -> Iterator[Connection]:
         """Read committed: one statement is one snapshot."""
-        with translated(), self._ordinary.connect() as connection:
+        with translate_sql_errors(), self._default_engine.connect() as connection:
             connection.begin()
             yield connection
 
@@ -105,23 +105,23 @@ class PostgresDatabase(Database):
             connection.begin()
         return PostgresStatements(driver.cursor(), self.part)
 
-    def by_index(self, connection: Connection) -> None:
+    def prefer_index_scans(self, connection: Connection) -> None:
         """Until the transaction ends."""
         connection.exec_driver_sql("SET LOCAL enable_seqscan = off; SET LOCAL enable_sort = off; SET LOCAL jit = off")
 
-    def mark(self, worker: str, table: Sequence[tuple[str, str]], *, timeout: timedelta) -> Marked:
+    def mark(self, worker: str, table: Sequence[tuple[str, str]], *, timeout: timedelta) -> MarkedOwners:
         """See MarkConnection."""
-        return self._mark.mark(worker, table, timeout)
+        return self._mark_connection.mark(worker, table, timeout)
 
     @contextmanager
-    def migrating(self) -> Iterator[Connection]:
+    def migration_transaction(self) -> Iterator[Connection]:
         """Under an advisory lock that ends with the transaction."""
-        with translated(), self._unlimited.connect() as connection:
+        with translate_sql_errors(), self._migration_engine.connect() as connection:
             connection.execute(text("SELECT pg_advisory_xact_lock(:key)"), {"key": MIGRATION_LOCK})
             yield connection
-            committed(connection.commit, lambda: _closed(connection))
+            commit_or_raise(connection.commit, lambda: _is_closed(connection))
 
-    def facts(self) -> dict[str, str]:
+    def describe(self) -> dict[str, str]:
         """Version and durability."""
         with self.read() as connection:
             names = ("server_version", "fsync", "synchronous_commit", "max_connections")
@@ -130,12 +130,12 @@ class PostgresDatabase(Database):
 
     def close(self) -> None:
         """Close every connection."""
-        self._mark.close()
-        self._dispatch.dispose()
-        self._ordinary.dispose()
+        self._mark_connection.close()
+        self._hot_engine.dispose()
+        self._default_engine.dispose()
 
 
-def _closed(connection: Connection) -> bool:
+def _is_closed(connection: Connection) -> bool:
     try:
         driver = connection.connection.driver_connection
     except Exception:  # noqa: BLE001 - a connection that cannot be looked at is broken

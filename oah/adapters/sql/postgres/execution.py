@@ -14,14 +14,22 @@ from typing import Any
 
 from psycopg import Cursor
 
-from oah.adapters.sql.rows import RUN_COLUMNS, SESSION_COLUMNS, listed
-from oah.adapters.sql.statements import ClaimRow, FencedRow, Look, OutputRow, SettleRow, StartRow, look_of
-from oah.adapters.sql.tables import LIMIT_OF_ONE_ATTEMPT
+from oah.adapters.sql.rows import RUN_COLUMNS, SESSION_COLUMNS, join_columns
+from oah.adapters.sql.statements import (
+    ClaimRow,
+    FencedRow,
+    OutputRow,
+    SessionQueueState,
+    SettleRow,
+    StartRow,
+    build_queue_state,
+)
+from oah.adapters.sql.tables import IS_ATTEMPT_TIMEOUT
 from oah.ports.store import RunFence
 
 LOCK_ONLY = "SELECT id FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE"
 LOCK = f"""
-SELECT {listed(SESSION_COLUMNS)}, EXISTS (SELECT FROM pauses) FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id
+SELECT {join_columns(SESSION_COLUMNS)}, EXISTS (SELECT FROM pauses) FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id
 FOR NO KEY UPDATE
 """
 PAUSES = "SELECT kind, subject FROM pauses"
@@ -43,7 +51,7 @@ p AS MATERIALIZED (SELECT * FROM v WHERE id IS NOT NULL AND a_id IS NULL AND (o_
 st AS (UPDATE runs r SET status = 'running', attempt = r.attempt + 1, worker_id = %(worker)s, claim_token = p.token,
     started_at = clock_timestamp(), ended_at = NULL, dispatched_epoch = %(epoch)s
   FROM p WHERE r.id = ANY(ARRAY(SELECT id FROM p)) AND r.id = p.id AND r.status = p.status AND r.deferred = p.deferred
-  RETURNING {listed(RUN_COLUMNS, "r.")}, p.queued_reason AS reason),
+  RETURNING {join_columns(RUN_COLUMNS, "r.")}, p.queued_reason AS reason),
 sq AS (UPDATE sessions s SET event_seq = s.event_seq + 1, queued_count = s.queued_count - 1
   FROM st WHERE s.id = ANY(%(sessions)s::text[]) AND s.id = st.session_id RETURNING s.id, s.event_seq),
 wc AS (INSERT INTO workspace_counters (workspace_id, part, queued)
@@ -61,7 +69,7 @@ ow AS (INSERT INTO session_owners (session_id, worker_id, claim_token, parked, s
     SET worker_id = excluded.worker_id, claim_token = excluded.claim_token, parked = false, seen_at = excluded.seen_at)
 SELECT v.session_id, coalesce(v.o_worker, v.a_worker), coalesce(v.o_token, v.a_token), coalesce(v.parked, false),
   (extract(epoch FROM clock_timestamp() - coalesce(v.seen_at, v.a_since)) * 1000000)::bigint,
-  v.a_id IS NOT NULL, v.id, coalesce(sq.event_seq, 0), st.reason, {listed(RUN_COLUMNS, "st.")}
+  v.a_id IS NOT NULL, v.id, coalesce(sq.event_seq, 0), st.reason, {join_columns(RUN_COLUMNS, "st.")}
 FROM v LEFT JOIN st ON st.session_id = v.session_id LEFT JOIN sq ON sq.id = v.session_id
 """
 
@@ -111,19 +119,19 @@ SELECT up.n, up.status, sq.event_seq, up.voided FROM up JOIN sq ON sq.id = up.se
 """
 
 # Nobody wants it to end, at most a limit of the attempt that is over.
-_GOES_ON = f"(r.cancel_requested_at IS NULL OR r.{LIMIT_OF_ONE_ATTEMPT})"
+_SHOULD_REQUEUE = f"(r.cancel_requested_at IS NULL OR r.{IS_ATTEMPT_TIMEOUT})"
 
 RELEASE = f"""
 WITH c AS MATERIALIZED (SELECT * FROM unnest(%(session_id)s::text[], %(run_id)s::text[], %(attempt)s::int[],
     %(token)s::text[]) WITH ORDINALITY AS c(session_id, run_id, attempt, token, n)),
 {_FENCED},
 up AS (UPDATE runs r SET
-    status = CASE WHEN {_GOES_ON} THEN 'queued' ELSE 'cancelled' END,
-    ended_at = CASE WHEN {_GOES_ON} THEN NULL ELSE clock_timestamp() END,
-    started_at = CASE WHEN {_GOES_ON} THEN NULL ELSE r.started_at END,
-    cancel_requested_at = CASE WHEN {_GOES_ON} THEN NULL ELSE r.cancel_requested_at END,
-    cancel_requested_by = CASE WHEN {_GOES_ON} THEN NULL ELSE r.cancel_requested_by END,
-    stop_reason = CASE WHEN {_GOES_ON} THEN NULL ELSE r.stop_reason END,
+    status = CASE WHEN {_SHOULD_REQUEUE} THEN 'queued' ELSE 'cancelled' END,
+    ended_at = CASE WHEN {_SHOULD_REQUEUE} THEN NULL ELSE clock_timestamp() END,
+    started_at = CASE WHEN {_SHOULD_REQUEUE} THEN NULL ELSE r.started_at END,
+    cancel_requested_at = CASE WHEN {_SHOULD_REQUEUE} THEN NULL ELSE r.cancel_requested_at END,
+    cancel_requested_by = CASE WHEN {_SHOULD_REQUEUE} THEN NULL ELSE r.cancel_requested_by END,
+    stop_reason = CASE WHEN {_SHOULD_REQUEUE} THEN NULL ELSE r.stop_reason END,
     worker_id = NULL, claim_token = NULL, queued_reason = 'released', dispatched_epoch = ''
   FROM p WHERE r.id = ANY(%(run_id)s::text[]) AND r.id = p.run_id AND r.attempt = p.attempt AND r.status = p.was
   RETURNING p.n, p.token, r.id, r.session_id, r.workspace_id, r.attempt, r.status, r.cancel_requested_by,
@@ -167,7 +175,7 @@ ev AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, 
 SELECT o.n, sq.base + o.i FROM o JOIN sq ON sq.id = o.session_id
 """
 
-LOOK = """
+QUEUE_STATE = """
 SELECT s.id, CASE WHEN f.recovery_attempts >= 1 THEN 'suspect' ELSE h.class END, s.held, s.holds,
   (extract(epoch FROM clock_timestamp()) * 1000000)::bigint, s.event_seq, coalesce(f.priority, 0)
 FROM sessions s
@@ -184,7 +192,7 @@ SELECT a.session_id FROM unnest(%(sessions)s::text[]) AS c(id) CROSS JOIN LATERA
 """
 
 # A run that somebody else is changing is skipped: it is about to start or to end, or the relay says it once more.
-HEARD = """
+MARK_ENQUEUED = """
 UPDATE runs r SET dispatched_epoch = %(epoch)s
 FROM (SELECT id, status FROM runs WHERE id = ANY(%(runs)s) ORDER BY id FOR NO KEY UPDATE SKIP LOCKED) h
 WHERE r.id = ANY(%(runs)s) AND r.id = h.id AND h.status = 'queued' AND r.dispatched_epoch <> %(epoch)s
@@ -192,7 +200,7 @@ WHERE r.id = ANY(%(runs)s) AND r.id = h.id AND h.status = 'queued' AND r.dispatc
 
 HOLD = "UPDATE sessions SET holds = %(holds)s::jsonb, held = %(held)s WHERE id = %(session)s"
 
-READ_RUNS = f"SELECT {listed(RUN_COLUMNS)} FROM runs WHERE id = ANY(%(runs)s)"
+READ_RUNS = f"SELECT {join_columns(RUN_COLUMNS)} FROM runs WHERE id = ANY(%(runs)s)"
 
 DROP_OWNERS = """
 DELETE FROM session_owners o USING unnest(%(sessions)s::text[], %(tokens)s::text[]) AS c(session_id, token)
@@ -216,7 +224,7 @@ class PostgresExecution:
         self._any_paused = any(row[-1] for row in rows)
         return {row[0]: row[:-1] for row in rows}
 
-    def pauses(self) -> list[tuple[str, str]]:
+    def read_pauses(self) -> list[tuple[str, str]]:
         """Asked for only where the lock has seen that there are any."""
         return self._cursor.execute(PAUSES).fetchall() if self._any_paused else []
 
@@ -241,7 +249,7 @@ class PostgresExecution:
     def settle(self, rows: Sequence[SettleRow]) -> list[FencedRow]:
         """Terminal under the fence; in the order given."""
         arguments = dict(zip(SettleRow._fields, map(list, zip(*rows, strict=True)), strict=True))
-        return self._fenced(SETTLE, arguments, len(rows))
+        return self._execute_fenced(SETTLE, arguments, len(rows))
 
     def release(self, fences: Sequence[RunFence]) -> list[FencedRow]:
         """Back to queued under the fence (or cancelled, when that was asked); in the order given."""
@@ -252,9 +260,9 @@ class PostgresExecution:
             "token": [fence.token for fence in fences],
             "part": self._part,
         }
-        return self._fenced(RELEASE, arguments, len(fences))
+        return self._execute_fenced(RELEASE, arguments, len(fences))
 
-    def output(self, rows: Sequence[OutputRow]) -> list[int | None]:
+    def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]:
         """Events under the fence; their numbers in the order given, None where refused."""
         arguments = dict(zip(OutputRow._fields, map(list, zip(*rows, strict=True)), strict=True))
         numbers: list[int | None] = [None] * len(rows)
@@ -262,20 +270,20 @@ class PostgresExecution:
             numbers[n - 1] = number
         return numbers
 
-    def look(self, sessions: Sequence[str]) -> dict[str, Look]:
+    def read_queue_states(self, sessions: Sequence[str]) -> dict[str, SessionQueueState]:
         """A few index probes per session."""
-        rows = self._cursor.execute(LOOK, {"sessions": list(sessions)}).fetchall()
-        return {row[0]: look_of(*row[1:]) for row in rows}
+        rows = self._cursor.execute(QUEUE_STATE, {"sessions": list(sessions)}).fetchall()
+        return {row[0]: build_queue_state(*row[1:]) for row in rows}
 
     def active_sessions(self, sessions: Sequence[str]) -> set[str]:
         """Those with an active run."""
         return {row[0] for row in self._cursor.execute(ACTIVE_SESSIONS, {"sessions": list(sessions)})}
 
-    def heard(self, runs: Sequence[str], epoch: str) -> None:
+    def mark_enqueued(self, runs: Sequence[str], epoch: str) -> None:
         """Waits for nobody."""
-        self._cursor.execute(HEARD, {"runs": list(runs), "epoch": epoch})
+        self._cursor.execute(MARK_ENQUEUED, {"runs": list(runs), "epoch": epoch})
 
-    def hold(self, session: str, holds: Mapping[str, int | None]) -> None:
+    def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
         """Under the session's lock."""
         arguments = {"session": session, "holds": json.dumps(holds), "held": 1 if holds else 0}
         self._cursor.execute(HOLD, arguments)
@@ -289,8 +297,8 @@ class PostgresExecution:
         arguments = {"sessions": [s for s, _ in sessions], "tokens": [t for _, t in sessions], "worker": worker}
         return {row[0] for row in self._cursor.execute(DROP_OWNERS, arguments)}
 
-    def _fenced(self, statement: str, arguments: dict[str, Any], count: int) -> list[FencedRow]:
-        answers = [FencedRow(None, 0)] * count
+    def _execute_fenced(self, statement: str, arguments: dict[str, Any], count: int) -> list[FencedRow]:
+        results = [FencedRow(None, 0)] * count
         for n, status, number, voided in self._cursor.execute(statement, arguments):
-            answers[n - 1] = FencedRow(status, number, voided)
-        return answers
+            results[n - 1] = FencedRow(status, number, voided)
+        return results

@@ -9,7 +9,7 @@ from psycopg import Cursor
 
 # The uncorrelated sub-select is evaluated once, first, and gates the rest. The joins are LATERAL for the reason given
 # in execution.py.
-TELL = """
+ENQUEUE_DELIVERIES = """
 INSERT INTO webhook_deliveries (id, webhook_id, workspace_id, session_id, number, type, run_id, next_at, created_at)
 SELECT 'whd_' || left(replace(gen_random_uuid()::text, '-', ''), 26), w.id, w.workspace_id, e.session_id, e.number,
   e.type, e.run_id, clock_timestamp(), clock_timestamp()
@@ -30,9 +30,9 @@ class PostgresOutbox:
 
     _cursor: Cursor[Any]
 
-    def tell_webhooks(self, events: Sequence[tuple[str, int]]) -> None:
+    def enqueue_webhook_deliveries(self, events: Sequence[tuple[str, int]]) -> None:
         """A delivery for each webhook that asked for one of these events."""
         if not events:
             return
         arguments = {"sessions": [session for session, _ in events], "numbers": [number for _, number in events]}
-        self._cursor.execute(TELL, arguments)
+        self._cursor.execute(ENQUEUE_DELIVERIES, arguments)

@@ -7,21 +7,29 @@ from typing import Any
 
 from psycopg import Cursor
 
-from oah.adapters.sql.rows import SESSION_COLUMNS, listed, session_of
-from oah.adapters.sql.statements import ActiveRow, CommandRow, Inserted, KeyRow, ParentRow, RunRow, SubmitSession
-from oah.adapters.sql.tables import CHILD, LIMIT_OF_ONE_ATTEMPT, LIVE_CHILD
-from oah.core.policy.children import DEEPEST
-from oah.core.policy.rate import rate_of
+from oah.adapters.sql.rows import SESSION_COLUMNS, join_columns, session_from_row
+from oah.adapters.sql.statements import (
+    ActiveRow,
+    CommandRow,
+    IdempotencyKeyRow,
+    InsertedRun,
+    ParentRow,
+    RunRow,
+    SubmitSession,
+)
+from oah.adapters.sql.tables import CHILD, IS_ATTEMPT_TIMEOUT, LIVE_CHILD
+from oah.core.policy.children import MAX_TREE_DEPTH
+from oah.core.policy.rate import build_rate
 
 LOCK_FOR_SUBMIT = f"""
-SELECT {listed(SESSION_COLUMNS, "s.")}, s.next_position, s.front_position,
+SELECT {join_columns(SESSION_COLUMNS, "s.")}, s.next_position, s.front_position,
   (SELECT ARRAY[w.max_queued_runs, w.runs_per_minute, w.runs_burst] FROM workspaces w WHERE w.id = s.workspace_id),
   (SELECT coalesce(sum(k.queued), 0)::bigint FROM workspace_counters k WHERE k.workspace_id = s.workspace_id)
 FROM sessions s WHERE s.id = ANY(%(sessions)s) ORDER BY s.id FOR NO KEY UPDATE OF s
 """
 
 # Rows go in in the order of the keys, so that two batches with the same keys wait for each other in one order.
-TAKE_KEYS = """
+RESERVE_KEYS = """
 INSERT INTO idempotency_keys (workspace_id, key, request_hash, run_id, created_at)
 SELECT c.workspace_id, c.key, c.request_hash, c.run_id, clock_timestamp()
 FROM unnest(%(workspaces)s::text[], %(keys)s::text[], %(hashes)s::text[], %(runs)s::text[])
@@ -29,7 +37,7 @@ FROM unnest(%(workspaces)s::text[], %(keys)s::text[], %(hashes)s::text[], %(runs
 ON CONFLICT (workspace_id, key) DO NOTHING RETURNING workspace_id, key
 """
 
-TAKEN_KEYS = """
+EXISTING_KEYS = """
 SELECT k.workspace_id, k.key, k.request_hash, k.run_id
 FROM unnest(%(workspaces)s::text[], %(keys)s::text[]) AS c(workspace_id, key)
 JOIN idempotency_keys k ON k.workspace_id = c.workspace_id AND k.key = c.key
@@ -40,7 +48,7 @@ DELETE FROM idempotency_keys k USING unnest(%(workspaces)s::text[], %(keys)s::te
 WHERE k.workspace_id = c.workspace_id AND k.key = c.key
 """
 
-MAKE_RATES = """
+ENSURE_RATES = """
 INSERT INTO workspace_rates (workspace_id) SELECT c.id FROM unnest(%(workspaces)s::text[]) AS c(id) ORDER BY c.id
 ON CONFLICT (workspace_id) DO NOTHING
 """
@@ -57,14 +65,14 @@ WHERE r.workspace_id = ANY(%(workspaces)s) AND r.workspace_id = c.id
 
 # Forms as execution.py has them: whenever the plan was made, a step up is a probe, and a count has an index of its own.
 # What is nobody's child is below whose agent has opened its session.
-OPENER = "(SELECT parent_run_id FROM sessions WHERE id = {}.session_id)"
+SESSION_PARENT = "(SELECT parent_run_id FROM sessions WHERE id = {}.session_id)"
 PARENTS = f"""
 SELECT r.id, r.attempt, r.claim_token, r.status IN ('running', 'waiting_tool'), r.cancel_requested_at IS NOT NULL,
   (WITH RECURSIVE above(parent, depth) AS (
-    SELECT coalesce(r.parent_run_id, {OPENER.format("r")}), 0
-    UNION ALL SELECT coalesce(p.parent_run_id, {OPENER.format("p")}), a.depth + 1 FROM above a
+    SELECT coalesce(r.parent_run_id, {SESSION_PARENT.format("r")}), 0
+    UNION ALL SELECT coalesce(p.parent_run_id, {SESSION_PARENT.format("p")}), a.depth + 1 FROM above a
       CROSS JOIN LATERAL (SELECT parent_run_id, session_id FROM runs WHERE id = a.parent LIMIT 1) p
-      WHERE a.depth < {DEEPEST}
+      WHERE a.depth < {MAX_TREE_DEPTH}
   ) SELECT max(depth) FROM above),
   (SELECT count(*) FROM runs c WHERE c.parent_run_id = r.id AND {LIVE_CHILD}),
   (SELECT count(*) FROM runs c WHERE c.parent_run_id = r.id AND {CHILD}),
@@ -111,7 +119,7 @@ WHERE session_id = %(session)s AND status IN ('running', 'waiting_tool') LIMIT 1
 """
 
 STOP_RUN = f"""
-WITH was AS MATERIALIZED (SELECT cancel_requested_at IS NULL OR {LIMIT_OF_ONE_ATTEMPT} AS free
+WITH was AS MATERIALIZED (SELECT cancel_requested_at IS NULL OR {IS_ATTEMPT_TIMEOUT} AS free
   FROM runs WHERE id = %(run)s)
 UPDATE runs SET cancel_requested_at = coalesce(cancel_requested_at, clock_timestamp()),
   cancel_requested_by = CASE WHEN was.free THEN %(by)s ELSE cancel_requested_by END,
@@ -119,7 +127,7 @@ UPDATE runs SET cancel_requested_at = coalesce(cancel_requested_at, clock_timest
 FROM was WHERE id = %(run)s
 """
 
-TELL = """
+APPEND_EVENT = """
 WITH s AS (UPDATE sessions SET event_seq = event_seq + 1 WHERE id = %(session)s)
 INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
 VALUES (%(session)s, %(number)s, %(run)s, %(attempt)s, %(kind)s, %(data)s::jsonb, clock_timestamp())
@@ -131,7 +139,7 @@ VALUES (%(worker_id)s, %(kind)s, %(given_by)s, %(run_id)s, %(attempt)s, %(data)s
   clock_timestamp())
 """
 
-STEERED = """
+STEER_TARGETS = """
 SELECT request_id, run_id FROM worker_commands WHERE request_id = ANY(%(requests)s) AND request_id IS NOT NULL
 """
 
@@ -147,7 +155,7 @@ class PostgresSubmit:
         found: dict[str, SubmitSession] = {}
         width = len(SESSION_COLUMNS)
         for row in self._cursor.execute(LOCK_FOR_SUBMIT, {"sessions": list(sessions)}):
-            session = session_of(row[:width])
+            session = session_from_row(row[:width])
             position, front, (cap, per_minute, burst), queued = row[width:]
             found[session.id] = SubmitSession(
                 session,
@@ -157,11 +165,11 @@ class PostgresSubmit:
                 session.queued_count,
                 session.event_seq,
                 front,
-                rate_of(per_minute, burst),
+                build_rate(per_minute, burst),
             )
         return found
 
-    def take_keys(self, keys: Sequence[KeyRow]) -> dict[tuple[str, str], KeyRow]:
+    def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
         """Insert, waiting for whoever inserts the same; then read what was there first, with a new snapshot."""
         arguments = {
             "workspaces": [key.workspace_id for key in keys],
@@ -169,31 +177,31 @@ class PostgresSubmit:
             "hashes": [key.request_hash for key in keys],
             "runs": [key.run_id for key in keys],
         }
-        ours = set(self._cursor.execute(TAKE_KEYS, arguments).fetchall())
-        others = [key for key in keys if (key.workspace_id, key.key) not in ours]
-        if not others:
+        reserved = set(self._cursor.execute(RESERVE_KEYS, arguments).fetchall())
+        existing = [key for key in keys if (key.workspace_id, key.key) not in reserved]
+        if not existing:
             return {}
-        wanted = {"workspaces": [key.workspace_id for key in others], "keys": [key.key for key in others]}
-        rows = self._cursor.execute(TAKEN_KEYS, wanted).fetchall()
-        return {(row[0], row[1]): KeyRow(*row) for row in rows}
+        parameters = {"workspaces": [key.workspace_id for key in existing], "keys": [key.key for key in existing]}
+        rows = self._cursor.execute(EXISTING_KEYS, parameters).fetchall()
+        return {(row[0], row[1]): IdempotencyKeyRow(*row) for row in rows}
 
-    def drop_keys(self, keys: Sequence[KeyRow]) -> None:
+    def release_keys(self, keys: Sequence[IdempotencyKeyRow]) -> None:
         """Give back keys whose run was refused."""
-        wanted = {"workspaces": [key.workspace_id for key in keys], "keys": [key.key for key in keys]}
-        self._cursor.execute(DROP_KEYS, wanted)
+        parameters = {"workspaces": [key.workspace_id for key in keys], "keys": [key.key for key in keys]}
+        self._cursor.execute(DROP_KEYS, parameters)
 
     def lock_rates(self, workspaces: Sequence[str]) -> tuple[dict[str, int], int]:
         """In the order of their ids: after sessions and keys, before counters, like every submit."""
-        wanted = {"workspaces": list(workspaces)}
-        self._cursor.execute(MAKE_RATES, wanted)
-        ahead = dict(self._cursor.execute(LOCK_RATES, wanted).fetchall())
-        return ahead, self._cursor.execute(CLOCK).fetchall()[0][0]
+        parameters = {"workspaces": list(workspaces)}
+        self._cursor.execute(ENSURE_RATES, parameters)
+        full_at = dict(self._cursor.execute(LOCK_RATES, parameters).fetchall())
+        return full_at, self._cursor.execute(CLOCK).fetchall()[0][0]
 
-    def save_rates(self, ahead: Mapping[str, int]) -> None:
+    def save_rates(self, full_at: Mapping[str, int]) -> None:
         """Under their locks."""
-        self._cursor.execute(SAVE_RATES, {"workspaces": list(ahead), "ahead": list(ahead.values())})
+        self._cursor.execute(SAVE_RATES, {"workspaces": list(full_at), "ahead": list(full_at.values())})
 
-    def parents(self, runs: Sequence[str]) -> dict[str, ParentRow]:
+    def read_parents(self, runs: Sequence[str]) -> dict[str, ParentRow]:
         """With a snapshot of after the locks."""
         rows = self._cursor.execute(PARENTS, {"runs": list(runs)}).fetchall()
         return {row[0]: ParentRow(*row[1:]) for row in rows}
@@ -207,25 +215,25 @@ class PostgresSubmit:
         """Under the session's lock."""
         self._cursor.execute(STOP_RUN, {"run": run, "by": by, "reason": reason, "void": void})
 
-    def tell(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
+    def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
         """Under the session's lock."""
         names = ("session", "number", "run", "attempt", "kind", "data")
-        self._cursor.execute(TELL, dict(zip(names, (session, number, run, attempt, kind, data), strict=True)))
+        self._cursor.execute(APPEND_EVENT, dict(zip(names, (session, number, run, attempt, kind, data), strict=True)))
 
-    def put_command(self, command: CommandRow) -> None:
+    def insert_command(self, command: CommandRow) -> None:
         """The worker is told to look by others."""
         self._cursor.execute(PUT_COMMAND, command._asdict())
 
-    def steered(self, requests: Sequence[str]) -> dict[str, str]:
+    def find_steer_targets(self, requests: Sequence[str]) -> dict[str, str]:
         """By the index of requests."""
-        return dict(self._cursor.execute(STEERED, {"requests": list(requests)}).fetchall())
+        return dict(self._cursor.execute(STEER_TARGETS, {"requests": list(requests)}).fetchall())
 
-    def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, Inserted]:
+    def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, InsertedRun]:
         """Runs, their events, the sessions' counters and the workspaces' in one statement."""
         arguments: dict[str, Any] = dict(zip(RunRow._fields, map(list, zip(*runs, strict=True)), strict=True))
         arguments["part"] = self._part
         rows = self._cursor.execute(INSERT, arguments).fetchall()
         return {
-            run_id: Inserted(created, due, due - created if deferred else None, start_by)
+            run_id: InsertedRun(created, due, due - created if deferred else None, start_by)
             for run_id, created, due, deferred, start_by in rows
         }

@@ -15,7 +15,7 @@ from random import uniform
 
 from oah.errors import Broken, InvalidRequest, Unavailable
 
-OLDEST = (3, 35, 0)
+MIN_SQLITE_VERSION = (3, 35, 0)
 """The first SQLite with RETURNING."""
 NETWORK_FILE_SYSTEMS = frozenset(
     {
@@ -41,8 +41,8 @@ def database_path(url: str) -> Path:
 
 def check_library() -> None:
     """Raises Broken for a SQLite library that is too old."""
-    if sqlite3.sqlite_version_info < OLDEST:
-        needed = ".".join(map(str, OLDEST))
+    if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:
+        needed = ".".join(map(str, MIN_SQLITE_VERSION))
         raise Broken(f"SQLite {sqlite3.sqlite_version} is too old: {needed} or newer is needed")
 
 
@@ -74,12 +74,12 @@ def now_us() -> int:
     return time.time_ns() // 1000
 
 
-def opened(path: Path, *, read_only: bool = False) -> sqlite3.Connection:
+def open_connection(path: Path, *, read_only: bool = False) -> sqlite3.Connection:
     """A connection without implicit transactions."""
     connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False, cached_statements=256)
     try:
         connection.create_function("now_us", 0, now_us)
-        _patiently(connection, "PRAGMA journal_mode=WAL", time.monotonic() + BUSY_SECONDS)
+        _execute_with_busy_retry(connection, "PRAGMA journal_mode=WAL", time.monotonic() + BUSY_SECONDS)
         connection.execute("PRAGMA synchronous=FULL")
         connection.execute("PRAGMA foreign_keys=ON")
         if read_only:
@@ -93,7 +93,7 @@ def opened(path: Path, *, read_only: bool = False) -> sqlite3.Connection:
 
 def begin_immediate(connection: sqlite3.Connection, seconds: float = BUSY_SECONDS) -> None:
     """Take the write lock. Raises Unavailable when others keep it longer than ``seconds``."""
-    _patiently(connection, "BEGIN IMMEDIATE", time.monotonic() + seconds)
+    _execute_with_busy_retry(connection, "BEGIN IMMEDIATE", time.monotonic() + seconds)
 
 
 def is_busy(error: sqlite3.OperationalError) -> bool:
@@ -101,7 +101,7 @@ def is_busy(error: sqlite3.OperationalError) -> bool:
     return (error.sqlite_errorcode & 0xFF) == sqlite3.SQLITE_BUSY
 
 
-def _patiently(connection: sqlite3.Connection, statement: str, deadline: float) -> None:
+def _execute_with_busy_retry(connection: sqlite3.Connection, statement: str, deadline: float) -> None:
     while True:
         try:
             connection.execute(statement)
@@ -114,7 +114,7 @@ def _patiently(connection: sqlite3.Connection, statement: str, deadline: float) 
         time.sleep(uniform(*RETRY_SECONDS))
 
 
-def make_place(path: Path) -> None:
+def create_parent_directory(path: Path) -> None:
     """Create the directory of the file, private to its user."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)

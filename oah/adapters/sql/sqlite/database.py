@@ -14,16 +14,16 @@ from typing import Any
 from sqlalchemy import Connection, create_engine, event
 from sqlalchemy.pool import QueuePool
 
-from oah.adapters.sql.database import Database, Marked, Signal, committed
-from oah.adapters.sql.faults import translate, translated
+from oah.adapters.sql.database import Database, MarkedOwners, RunSignal, commit_or_raise
+from oah.adapters.sql.faults import translate_sql_error, translate_sql_errors
 from oah.adapters.sql.sqlite.connections import (
     BUSY_SECONDS,
     begin_immediate,
     check_file_system,
     check_library,
+    create_parent_directory,
     database_path,
-    make_place,
-    opened,
+    open_connection,
 )
 from oah.adapters.sql.sqlite.execution import SqliteExecution
 from oah.adapters.sql.sqlite.outbox import SqliteOutbox
@@ -60,10 +60,10 @@ class SqliteDatabase(Database):
         self.path = database_path(url)
         check_library()
         check_file_system(self.path)
-        make_place(self.path)
+        create_parent_directory(self.path)
         self._writer = create_engine(
             "sqlite+pysqlite://",
-            creator=lambda: opened(self.path),
+            creator=lambda: open_connection(self.path),
             poolclass=QueuePool,
             pool_size=1,
             max_overflow=0,
@@ -72,7 +72,7 @@ class SqliteDatabase(Database):
         event.listen(self._writer, "begin", _begin)
         self._readers = create_engine(
             "sqlite+pysqlite://",
-            creator=lambda: opened(self.path, read_only=True),
+            creator=lambda: open_connection(self.path, read_only=True),
             poolclass=QueuePool,
             pool_size=pool,
             max_overflow=0,
@@ -85,38 +85,38 @@ class SqliteDatabase(Database):
     @contextmanager
     def hot(self) -> Iterator[SqliteStatements]:
         """On the writer's raw connection."""
-        with translated():
+        with translate_sql_errors():
             proxied = self._writer.raw_connection()
         connection = proxied.driver_connection
         assert isinstance(connection, sqlite3.Connection)  # our creator made it
         try:
             begin_immediate(connection)
             yield SqliteStatements(connection.cursor())
-            committed(lambda: connection.execute("COMMIT"), lambda: not connection.in_transaction)
+            commit_or_raise(lambda: connection.execute("COMMIT"), lambda: not connection.in_transaction)
         except BaseException as error:
             with suppress(sqlite3.Error):
                 if connection.in_transaction:
                     connection.execute("ROLLBACK")
-            ours = translate(error)
-            if ours is error:
+            mapped = translate_sql_error(error)
+            if mapped is error:
                 raise
-            raise ours from error
+            raise mapped from error
         finally:
             proxied.close()
 
     @contextmanager
     def write(self) -> Iterator[Connection]:
         """A transaction of SQLAlchemy Core on the writer."""
-        with translated(), self._writer.connect() as connection:
+        with translate_sql_errors(), self._writer.connect() as connection:
             connection.begin()
             driver: Any = connection.connection.driver_connection
             yield connection
-            committed(connection.commit, lambda: not driver.in_transaction)
+            commit_or_raise(connection.commit, lambda: not driver.in_transaction)
 
     @contextmanager
     def read(self) -> Iterator[Connection]:
         """A snapshot beside the writer."""
-        with translated(), self._readers.connect() as connection:
+        with translate_sql_errors(), self._readers.connect() as connection:
             yield connection
 
     def statements(self, connection: Connection) -> SqliteStatements:
@@ -125,32 +125,32 @@ class SqliteDatabase(Database):
         assert isinstance(driver, sqlite3.Connection)  # our creator made it
         return SqliteStatements(driver.cursor())
 
-    def by_index(self, connection: Connection) -> None:
+    def prefer_index_scans(self, connection: Connection) -> None:
         """It does by itself."""
 
-    def mark(self, worker: str, table: Sequence[tuple[str, str]], *, timeout: timedelta) -> Marked:
+    def mark(self, worker: str, table: Sequence[tuple[str, str]], *, timeout: timedelta) -> MarkedOwners:
         """On a connection of its own: it waits for no queue of this process."""
         deadline = time.monotonic() + timeout.total_seconds()
         if not self._mark_lock.acquire(timeout=timeout.total_seconds()):
             raise Unavailable("the mark's connection is busy")
         try:
-            with translated():
+            with translate_sql_errors():
                 if self._mark_connection is None:
-                    self._mark_connection = opened(self.path)
-                return _marked(self._mark_connection, worker, table, deadline)
+                    self._mark_connection = open_connection(self.path)
+                return _mark_owners(self._mark_connection, worker, table, deadline)
         except BaseException:
-            self._drop_mark()
+            self._close_mark_connection()
             raise
         finally:
             self._mark_lock.release()
 
-    def _drop_mark(self) -> None:
+    def _close_mark_connection(self) -> None:
         if self._mark_connection is not None:
             self._mark_connection.close()
         self._mark_connection = None
 
     @contextmanager
-    def migrating(self) -> Iterator[Connection]:
+    def migration_transaction(self) -> Iterator[Connection]:
         """Under a lock file: a process that starts beside another waits until the schema is there."""
         lock = self.path.with_name(self.path.name + ".migrate")
         try:
@@ -162,7 +162,7 @@ class SqliteDatabase(Database):
             with self.write() as connection:
                 yield connection
 
-    def facts(self) -> dict[str, str]:
+    def describe(self) -> dict[str, str]:
         """Version and durability."""
         with self.read() as connection:
             journal = str(connection.exec_driver_sql("PRAGMA journal_mode").scalar())
@@ -178,7 +178,7 @@ class SqliteDatabase(Database):
     def close(self) -> None:
         """Close every connection."""
         with self._mark_lock:
-            self._drop_mark()
+            self._close_mark_connection()
         self._readers.dispose()
         self._writer.dispose()
 
@@ -188,14 +188,16 @@ def _begin(connection: Connection) -> None:
     begin_immediate(driver)
 
 
-def _marked(connection: sqlite3.Connection, worker: str, table: Sequence[tuple[str, str]], deadline: float) -> Marked:
+def _mark_owners(
+    connection: sqlite3.Connection, worker: str, table: Sequence[tuple[str, str]], deadline: float
+) -> MarkedOwners:
     begin_immediate(connection, max(0.0, deadline - time.monotonic()))
     try:
         marked = {s for s, t in table if connection.execute(MARK, (s, t, worker)).rowcount}
-        signals = [Signal._make(row) for s, t in table for row in connection.execute(SIGNALS, (s, t))]
+        signals = [RunSignal._make(row) for s, t in table for row in connection.execute(SIGNALS, (s, t))]
         connection.execute("COMMIT")
     except BaseException:
         if connection.in_transaction:
             connection.execute("ROLLBACK")
         raise
-    return Marked(marked, signals)
+    return MarkedOwners(marked, signals)

@@ -7,40 +7,48 @@ import sqlite3
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from oah.adapters.sql.rows import RUN_COLUMNS, SESSION_COLUMNS, listed
+from oah.adapters.sql.rows import RUN_COLUMNS, SESSION_COLUMNS, join_columns
 from oah.adapters.sql.sqlite.connections import now_us
 from oah.adapters.sql.sqlite.submit import COUNT_WORKSPACE
-from oah.adapters.sql.statements import ClaimRow, FencedRow, Look, OutputRow, SettleRow, StartRow, look_of
-from oah.adapters.sql.tables import LIMITS_OF_ONE_ATTEMPT
+from oah.adapters.sql.statements import (
+    ClaimRow,
+    FencedRow,
+    OutputRow,
+    SessionQueueState,
+    SettleRow,
+    StartRow,
+    build_queue_state,
+)
+from oah.adapters.sql.tables import ATTEMPT_TIMEOUT_REASONS
 from oah.ports.store import RunFence
 
-SESSION = f"SELECT {listed(SESSION_COLUMNS)} FROM sessions WHERE id = ?"
+SESSION = f"SELECT {join_columns(SESSION_COLUMNS)} FROM sessions WHERE id = ?"
 OWNER = "SELECT worker_id, claim_token, parked, now_us() - seen_at FROM session_owners WHERE session_id = ?"
 ACTIVE = """
 SELECT worker_id, claim_token, now_us() - started_at FROM runs
 WHERE session_id = ? AND status IN ('running', 'waiting_tool')
 """
-FIRST = """
+FIRST_ELIGIBLE = """
 SELECT id, recovery_attempts, queued_reason, priority FROM runs
 WHERE session_id = ? AND status = 'queued' AND NOT deferred ORDER BY position LIMIT 1
 """
-HIGHEST = """
+HIGHEST_CLASS = """
 SELECT class FROM runs WHERE session_id = ? AND status = 'queued' AND deferred = 0 ORDER BY class_rank LIMIT 1
 """
 START = f"""
 UPDATE runs SET status = 'running', attempt = attempt + 1, worker_id = ?, claim_token = ?, started_at = ?,
   ended_at = NULL, dispatched_epoch = ?
-WHERE id = ? AND status = 'queued' RETURNING {listed(RUN_COLUMNS)}
+WHERE id = ? AND status = 'queued' RETURNING {join_columns(RUN_COLUMNS)}
 """
 ATTEMPT = """
 INSERT INTO run_attempts (run_id, attempt, reason, worker_id, claim_token, started_at) VALUES (?, ?, ?, ?, ?, ?)
 """
-OWN = """
+UPSERT_OWNER = """
 INSERT INTO session_owners (session_id, worker_id, claim_token, parked, seen_at) VALUES (?, ?, ?, 0, ?)
 ON CONFLICT (session_id) DO UPDATE SET worker_id = excluded.worker_id, claim_token = excluded.claim_token, parked = 0,
   seen_at = excluded.seen_at
 """
-NUMBER = """
+NEXT_EVENT_NUMBER = """
 UPDATE sessions SET event_seq = event_seq + 1, queued_count = queued_count + ? WHERE id = ?
 RETURNING event_seq, workspace_id
 """
@@ -66,14 +74,14 @@ CANCEL = "UPDATE runs SET status = 'cancelled', ended_at = ?, worker_id = NULL, 
 CLOSE = """
 UPDATE sessions SET state = 'closed', closed_at = ? WHERE id = ? AND state = 'closing' AND queued_count = 0
 """
-REMEMBER = "UPDATE sessions SET session_ref = coalesce(?, session_ref), home = coalesce(?, home) WHERE id = ?"
-DISOWN = "DELETE FROM session_owners WHERE session_id = ? AND claim_token = ?"
+SAVE_RESUME_STATE = "UPDATE sessions SET session_ref = coalesce(?, session_ref), home = coalesce(?, home) WHERE id = ?"
+DELETE_OWNER = "DELETE FROM session_owners WHERE session_id = ? AND claim_token = ?"
 PARK = "UPDATE session_owners SET parked = 1 WHERE session_id = ? AND claim_token = ?"
-LOOK = "SELECT held, holds, event_seq FROM sessions WHERE id = ?"
-HEARD = "UPDATE runs SET dispatched_epoch = ? WHERE id = ? AND status = 'queued' AND dispatched_epoch <> ?"
+QUEUE_STATE = "SELECT held, holds, event_seq FROM sessions WHERE id = ?"
+MARK_ENQUEUED = "UPDATE runs SET dispatched_epoch = ? WHERE id = ? AND status = 'queued' AND dispatched_epoch <> ?"
 PAUSES = "SELECT kind, subject FROM pauses"
 HOLD = "UPDATE sessions SET holds = ?, held = ? WHERE id = ?"
-READ_RUN = f"SELECT {listed(RUN_COLUMNS)} FROM runs WHERE id = ?"
+READ_RUN = f"SELECT {join_columns(RUN_COLUMNS)} FROM runs WHERE id = ?"
 DROP_OWNER = """
 DELETE FROM session_owners WHERE session_id = ? AND claim_token = ? AND worker_id = ?
   AND NOT EXISTS (SELECT 1 FROM runs a WHERE a.session_id = session_owners.session_id
@@ -81,7 +89,7 @@ DELETE FROM session_owners WHERE session_id = ? AND claim_token = ? AND worker_i
 """
 
 
-class _Stop(NamedTuple):
+class _StopState(NamedTuple):
     """What the row of an active run says about its end."""
 
     asked: bool
@@ -102,10 +110,10 @@ class SqliteExecution:
 
     def lock(self, sessions: Sequence[str]) -> dict[str, Sequence[Any]]:
         """The transaction has the lock already."""
-        rows = (self._one(SESSION, session) for session in sessions)
+        rows = (self._fetch_one(SESSION, session) for session in sessions)
         return {row[0]: row for row in rows if row is not None}
 
-    def pauses(self) -> list[tuple[str, str]]:
+    def read_pauses(self) -> list[tuple[str, str]]:
         """Few, and mostly none."""
         return self._cursor.execute(PAUSES).fetchall()
 
@@ -117,16 +125,16 @@ class SqliteExecution:
         return [self._start(worker, epoch, claim) for claim in claims]
 
     def _start(self, worker: str, epoch: str, claim: ClaimRow) -> StartRow:
-        owner = self._one(OWNER, claim.session_id)
-        active = self._one(ACTIVE, claim.session_id)
-        first = self._one(FIRST, claim.session_id)
-        seen = owner or ((active[0], active[1], False, active[2]) if active else (None, None, False, None))
-        refused = StartRow(
+        owner = self._fetch_one(OWNER, claim.session_id)
+        active = self._fetch_one(ACTIVE, claim.session_id)
+        first = self._fetch_one(FIRST_ELIGIBLE, claim.session_id)
+        owner_fields = owner or ((active[0], active[1], False, active[2]) if active else (None, None, False, None))
+        not_started = StartRow(
             session_id=claim.session_id,
-            owner_worker=seen[0],
-            owner_token=seen[1],
-            owner_parked=bool(seen[2]),
-            owner_age_us=seen[3],
+            owner_worker=owner_fields[0],
+            owner_token=owner_fields[1],
+            owner_parked=bool(owner_fields[2]),
+            owner_age_us=owner_fields[3],
             active=active is not None,
             first_run=first and first[0],
             number=0,
@@ -134,26 +142,26 @@ class SqliteExecution:
             run=None,
         )
         if claim.held or active is not None or first is None or (owner is not None and owner[1] != claim.token):
-            return refused
+            return not_started
         run_id, recoveries, reason, _ = first
         if recoveries and not claim.suspect_place:
-            return refused
+            return not_started
         now = now_us()
         run = self._cursor.execute(START, (worker, claim.token, now, epoch, run_id)).fetchall()[0]
         attempt = run[RUN_COLUMNS.index("attempt")]
-        number = self._numbered(claim.session_id, -1)
+        number = self._allocate_event_number(claim.session_id, -1)
         data = {"worker_id": worker, "reason": reason}
-        self._event(claim.session_id, number, run_id, attempt, "run.started", data, now)
+        self._insert_event(claim.session_id, number, run_id, attempt, "run.started", data, now)
         self._cursor.execute(ATTEMPT, (run_id, attempt, reason, worker, claim.token, now))
-        self._cursor.execute(OWN, (claim.session_id, worker, claim.token, now))
-        return refused._replace(number=number, reason=reason, run=run)
+        self._cursor.execute(UPSERT_OWNER, (claim.session_id, worker, claim.token, now))
+        return not_started._replace(number=number, reason=reason, run=run)
 
     def settle(self, rows: Sequence[SettleRow]) -> list[FencedRow]:
         """Terminal under the fence; in the order given."""
         return [self._settle(row) for row in rows]
 
     def _settle(self, row: SettleRow) -> FencedRow:
-        stop = self._fence(row.run_id, row.session_id, row.attempt, row.token)
+        stop = self._check_fence(row.run_id, row.session_id, row.attempt, row.token)
         if stop is None:
             return FencedRow(None, 0)
         now = now_us()
@@ -166,14 +174,14 @@ class SqliteExecution:
                 row.run_id,
             ),
         )  # fmt: skip
-        number = self._numbered(row.session_id, 0)
+        number = self._allocate_event_number(row.session_id, 0)
         data = row.data if row.status != "cancelled" else json.dumps({**json.loads(row.data), **stop.data})
         self._cursor.execute(EVENT, (row.session_id, number, row.run_id, row.attempt, f"run.{row.status}", data, now))
         ended = (now, row.status, row.agent, row.recording_blob, row.agent_reason, row.home_mode)
         self._cursor.execute(END_ATTEMPT, (*ended, row.run_id, row.attempt))
         if row.session_ref is not None or row.home is not None:
-            self._cursor.execute(REMEMBER, (row.session_ref, row.home, row.session_id))
-        self._cursor.execute(PARK if row.keep_owner else DISOWN, (row.session_id, row.token))
+            self._cursor.execute(SAVE_RESUME_STATE, (row.session_ref, row.home, row.session_id))
+        self._cursor.execute(PARK if row.keep_owner else DELETE_OWNER, (row.session_id, row.token))
         self._cursor.execute(CLOSE, (now, row.session_id))
         return FencedRow(row.status, number, stop.voided)
 
@@ -182,90 +190,90 @@ class SqliteExecution:
         return [self._release(fence) for fence in fences]
 
     def _release(self, fence: RunFence) -> FencedRow:
-        stop = self._fence(fence.run_id, fence.session_id, fence.attempt, fence.token)
+        stop = self._check_fence(fence.run_id, fence.session_id, fence.attempt, fence.token)
         if stop is None:
             return FencedRow(None, 0)
-        now, cancelled = now_us(), stop.asked and stop.reason not in LIMITS_OF_ONE_ATTEMPT
+        now, cancelled = now_us(), stop.asked and stop.reason not in ATTEMPT_TIMEOUT_REASONS
         if cancelled:
             self._cursor.execute(CANCEL, (now, fence.run_id))
         else:
             self._cursor.execute(RELEASE, (fence.run_id,))
         outcome = "cancelled" if cancelled else "released"
-        number = self._numbered(fence.session_id, 0 if cancelled else 1)
+        number = self._allocate_event_number(fence.session_id, 0 if cancelled else 1)
         data = stop.data if cancelled else {}
-        self._event(fence.session_id, number, fence.run_id, fence.attempt, f"run.{outcome}", data, now)
+        self._insert_event(fence.session_id, number, fence.run_id, fence.attempt, f"run.{outcome}", data, now)
         self._cursor.execute(END_ATTEMPT, (now, outcome, None, None, None, None, fence.run_id, fence.attempt))
-        self._cursor.execute(DISOWN, (fence.session_id, fence.token))
+        self._cursor.execute(DELETE_OWNER, (fence.session_id, fence.token))
         self._cursor.execute(CLOSE, (now, fence.session_id))
         return FencedRow("cancelled" if cancelled else "queued", number, stop.voided)
 
-    def output(self, rows: Sequence[OutputRow]) -> list[int | None]:
+    def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]:
         """Events under the fence; their numbers in the order given, None where refused."""
         numbers: list[int | None] = []
         for row in rows:
-            if self._fence(row.run_id, row.session_id, row.attempt, row.token) is None:
+            if self._check_fence(row.run_id, row.session_id, row.attempt, row.token) is None:
                 numbers.append(None)
                 continue
-            number = self._numbered(row.session_id, 0)
+            number = self._allocate_event_number(row.session_id, 0)
             values = (row.session_id, number, row.run_id, row.attempt, "run.output", row.data, now_us())
             self._cursor.execute(EVENT, values)
             numbers.append(number)
         return numbers
 
-    def look(self, sessions: Sequence[str]) -> dict[str, Look]:
+    def read_queue_states(self, sessions: Sequence[str]) -> dict[str, SessionQueueState]:
         """A few index probes per session."""
-        looks = {}
+        queue_states = {}
         for session in sessions:
-            row = self._one(LOOK, session)
+            row = self._fetch_one(QUEUE_STATE, session)
             if row is not None:
-                waiting, priority = self._waiting(session)
-                looks[session] = look_of(waiting, row[0], row[1], now_us(), row[2], priority)
-        return looks
+                waiting, priority = self._read_class_and_priority(session)
+                queue_states[session] = build_queue_state(waiting, row[0], row[1], now_us(), row[2], priority)
+        return queue_states
 
-    def _waiting(self, session: str) -> tuple[str | None, int]:
+    def _read_class_and_priority(self, session: str) -> tuple[str | None, int]:
         """The highest class that waits, and the priority of what is first."""
-        first = self._one(FIRST, session)
+        first = self._fetch_one(FIRST_ELIGIBLE, session)
         if first is None:
             return None, 0
-        return "suspect" if first[1] else str(self._one(HIGHEST, session)[0]), first[3]
+        return "suspect" if first[1] else str(self._fetch_one(HIGHEST_CLASS, session)[0]), first[3]
 
     def active_sessions(self, sessions: Sequence[str]) -> set[str]:
         """Those with an active run."""
-        return {session for session in sessions if self._one(ACTIVE, session) is not None}
+        return {session for session in sessions if self._fetch_one(ACTIVE, session) is not None}
 
-    def heard(self, runs: Sequence[str], epoch: str) -> None:
+    def mark_enqueued(self, runs: Sequence[str], epoch: str) -> None:
         """Only what is still queued."""
-        self._cursor.executemany(HEARD, [(epoch, run, epoch) for run in runs])
+        self._cursor.executemany(MARK_ENQUEUED, [(epoch, run, epoch) for run in runs])
 
-    def hold(self, session: str, holds: Mapping[str, int | None]) -> None:
+    def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
         """Under the write lock."""
         self._cursor.execute(HOLD, (json.dumps(holds), 1 if holds else 0, session))
 
     def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
         """By their keys."""
-        rows = (self._one(READ_RUN, run) for run in runs)
+        rows = (self._fetch_one(READ_RUN, run) for run in runs)
         return {row[0]: row for row in rows if row is not None}
 
     def drop_owners(self, worker: str, sessions: Sequence[tuple[str, str]]) -> set[str]:
         """Owner rows that nothing runs behind."""
         return {s for s, token in sessions if self._cursor.execute(DROP_OWNER, (s, token, worker)).rowcount}
 
-    def _one(self, statement: str, session: str) -> Any:
+    def _fetch_one(self, statement: str, session: str) -> Any:
         return self._cursor.execute(statement, (session,)).fetchone()
 
-    def _fence(self, run_id: str, session_id: str, attempt: int, token: str) -> _Stop | None:
+    def _check_fence(self, run_id: str, session_id: str, attempt: int, token: str) -> _StopState | None:
         """None: refused. Else whether the run was asked to stop, by whom, and why."""
         row = self._cursor.execute(FENCED, (run_id, session_id, attempt, token)).fetchone()
-        return None if row is None else _Stop(bool(row[0]), row[1], row[2], bool(row[3]))
+        return None if row is None else _StopState(bool(row[0]), row[1], row[2], bool(row[3]))
 
-    def _numbered(self, session: str, queued: int) -> int:
+    def _allocate_event_number(self, session: str, queued: int) -> int:
         """The next event number of the session, while its count of queued runs changes by ``queued``."""
-        number, workspace = self._cursor.execute(NUMBER, (queued, session)).fetchall()[0]
+        number, workspace = self._cursor.execute(NEXT_EVENT_NUMBER, (queued, session)).fetchall()[0]
         if queued:
             self._cursor.execute(COUNT_WORKSPACE, (workspace, queued))
         return int(number)
 
-    def _event(
+    def _insert_event(
         self, session: str, number: int, run: str, attempt: int, kind: str, data: dict[str, Any], at: int
     ) -> None:
         self._cursor.execute(EVENT, (session, number, run, attempt, kind, json.dumps(data), at))

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 from oah.adapters.sql.sqlite.connections import now_us
 
-ANY = "SELECT 1 FROM webhooks WHERE active LIMIT 1"
-TELL = """
+ANY_ACTIVE_WEBHOOK = "SELECT 1 FROM webhooks WHERE active LIMIT 1"
+ENQUEUE_DELIVERIES = """
 INSERT INTO webhook_deliveries (id, webhook_id, workspace_id, session_id, number, type, run_id, next_at, created_at)
 SELECT 'whd_' || lower(hex(randomblob(13))), w.id, w.workspace_id, e.session_id, e.number, e.type, e.run_id, ?1, ?1
 FROM run_events e JOIN sessions s ON s.id = e.session_id JOIN webhooks w ON w.workspace_id = s.workspace_id
@@ -23,8 +23,8 @@ class SqliteOutbox:
 
     _cursor: sqlite3.Cursor
 
-    def tell_webhooks(self, events: Sequence[tuple[str, int]]) -> None:
+    def enqueue_webhook_deliveries(self, events: Sequence[tuple[str, int]]) -> None:
         """A delivery for each webhook that asked for one of these events."""
-        if events and self._cursor.execute(ANY).fetchone() is not None:
+        if events and self._cursor.execute(ANY_ACTIVE_WEBHOOK).fetchone() is not None:
             now = now_us()
-            self._cursor.executemany(TELL, [(now, session, number) for session, number in events])
+            self._cursor.executemany(ENQUEUE_DELIVERIES, [(now, session, number) for session, number in events])

@@ -8,24 +8,32 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 
 from oah.adapters.sql.columns import from_us, to_us
-from oah.adapters.sql.rows import SESSION_COLUMNS, listed, session_of
+from oah.adapters.sql.rows import SESSION_COLUMNS, join_columns, session_from_row
 from oah.adapters.sql.sqlite.connections import now_us
-from oah.adapters.sql.statements import ActiveRow, CommandRow, Inserted, KeyRow, ParentRow, RunRow, SubmitSession
-from oah.adapters.sql.tables import LIMIT_OF_ONE_ATTEMPT
-from oah.core.policy.children import DEEPEST
-from oah.core.policy.rate import rate_of
+from oah.adapters.sql.statements import (
+    ActiveRow,
+    CommandRow,
+    IdempotencyKeyRow,
+    InsertedRun,
+    ParentRow,
+    RunRow,
+    SubmitSession,
+)
+from oah.adapters.sql.tables import IS_ATTEMPT_TIMEOUT
+from oah.core.policy.children import MAX_TREE_DEPTH
+from oah.core.policy.rate import build_rate
 
 SESSION = f"""
-SELECT {listed(SESSION_COLUMNS, "s.")}, s.next_position, s.front_position, w.max_queued_runs,
+SELECT {join_columns(SESSION_COLUMNS, "s.")}, s.next_position, s.front_position, w.max_queued_runs,
   w.runs_per_minute, w.runs_burst,
   (SELECT coalesce(sum(k.queued), 0) FROM workspace_counters k WHERE k.workspace_id = s.workspace_id)
 FROM sessions s JOIN workspaces w ON w.id = s.workspace_id WHERE s.id = ?
 """
-TAKE_KEY = """
+RESERVE_KEY = """
 INSERT INTO idempotency_keys (workspace_id, key, request_hash, run_id, created_at) VALUES (?, ?, ?, ?, now_us())
 ON CONFLICT (workspace_id, key) DO NOTHING
 """
-TAKEN_KEY = "SELECT workspace_id, key, request_hash, run_id FROM idempotency_keys WHERE workspace_id = ? AND key = ?"
+EXISTING_KEY = "SELECT workspace_id, key, request_hash, run_id FROM idempotency_keys WHERE workspace_id = ? AND key = ?"
 RATE = "SELECT full_at FROM workspace_rates WHERE workspace_id = ?"
 SAVE_RATE = """
 INSERT INTO workspace_rates (workspace_id, full_at) VALUES (?, ?)
@@ -53,13 +61,13 @@ ON CONFLICT (workspace_id, part) DO UPDATE SET queued = queued + excluded.queued
 
 
 # What is nobody's child is below whose agent has opened its session.
-OPENER = "(SELECT parent_run_id FROM sessions WHERE id = {}.session_id)"
+SESSION_PARENT = "(SELECT parent_run_id FROM sessions WHERE id = {}.session_id)"
 PARENT = f"""
 SELECT r.id, r.attempt, r.claim_token, r.status IN ('running', 'waiting_tool'), r.cancel_requested_at IS NOT NULL,
   (WITH RECURSIVE above(parent, depth) AS (
-    SELECT coalesce(r.parent_run_id, {OPENER.format("r")}), 0
-    UNION ALL SELECT coalesce(p.parent_run_id, {OPENER.format("p")}), a.depth + 1
-      FROM above a JOIN runs p ON p.id = a.parent WHERE a.depth < {DEEPEST}
+    SELECT coalesce(r.parent_run_id, {SESSION_PARENT.format("r")}), 0
+    UNION ALL SELECT coalesce(p.parent_run_id, {SESSION_PARENT.format("p")}), a.depth + 1
+      FROM above a JOIN runs p ON p.id = a.parent WHERE a.depth < {MAX_TREE_DEPTH}
   ) SELECT max(depth) FROM above),
   (SELECT count(*) FROM runs c WHERE c.parent_run_id = r.id AND c.status IN ('queued', 'running', 'waiting_tool')),
   (SELECT count(*) FROM runs c WHERE c.parent_run_id = r.id),
@@ -72,21 +80,21 @@ WHERE session_id = ? AND status IN ('running', 'waiting_tool')
 """
 STOP_RUN = f"""
 UPDATE runs SET cancel_requested_at = coalesce(cancel_requested_at, now_us()),
-  cancel_requested_by = CASE WHEN cancel_requested_at IS NULL OR {LIMIT_OF_ONE_ATTEMPT}
+  cancel_requested_by = CASE WHEN cancel_requested_at IS NULL OR {IS_ATTEMPT_TIMEOUT}
     THEN ? ELSE cancel_requested_by END,
-  stop_reason = CASE WHEN cancel_requested_at IS NULL OR {LIMIT_OF_ONE_ATTEMPT}
+  stop_reason = CASE WHEN cancel_requested_at IS NULL OR {IS_ATTEMPT_TIMEOUT}
     THEN ? ELSE stop_reason END, voided = voided OR ?
 WHERE id = ?
 """
 COUNT_EVENT = "UPDATE sessions SET event_seq = event_seq + 1 WHERE id = ?"
-TELL = """
+APPEND_EVENT = """
 INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at) VALUES (?, ?, ?, ?, ?, ?, now_us())
 """
 PUT_COMMAND = """
 INSERT INTO worker_commands (worker_id, kind, given_by, run_id, attempt, data, request_id, at)
 VALUES (?, ?, ?, ?, ?, ?, ?, now_us())
 """
-STEERED = "SELECT run_id FROM worker_commands WHERE request_id = ?"
+STEER_TARGET = "SELECT run_id FROM worker_commands WHERE request_id = ?"
 
 
 class SqliteSubmit:
@@ -98,10 +106,10 @@ class SqliteSubmit:
         """The transaction has the lock already."""
         found: dict[str, SubmitSession] = {}
         width = len(SESSION_COLUMNS)
-        for wanted in sessions:
-            row = self._cursor.execute(SESSION, (wanted,)).fetchone()
+        for session_id in sessions:
+            row = self._cursor.execute(SESSION, (session_id,)).fetchone()
             if row is not None:
-                session = session_of(row[:width])
+                session = session_from_row(row[:width])
                 position, front, cap, per_minute, burst, queued = row[width:]
                 found[session.id] = SubmitSession(
                     session,
@@ -111,20 +119,20 @@ class SqliteSubmit:
                     session.queued_count,
                     session.event_seq,
                     front,
-                    rate_of(per_minute, burst),
+                    build_rate(per_minute, burst),
                 )
         return found
 
-    def take_keys(self, keys: Sequence[KeyRow]) -> dict[tuple[str, str], KeyRow]:
+    def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
         """Insert or read."""
-        taken = {}
+        existing = {}
         for key in keys:
-            if not self._cursor.execute(TAKE_KEY, key).rowcount:
-                row = self._cursor.execute(TAKEN_KEY, key[:2]).fetchone()
-                taken[(key.workspace_id, key.key)] = KeyRow(*row)
-        return taken
+            if not self._cursor.execute(RESERVE_KEY, key).rowcount:
+                row = self._cursor.execute(EXISTING_KEY, key[:2]).fetchone()
+                existing[(key.workspace_id, key.key)] = IdempotencyKeyRow(*row)
+        return existing
 
-    def drop_keys(self, keys: Sequence[KeyRow]) -> None:
+    def release_keys(self, keys: Sequence[IdempotencyKeyRow]) -> None:
         """Give back keys whose run was refused."""
         self._cursor.executemany(DROP_KEY, [key[:2] for key in keys])
 
@@ -133,11 +141,11 @@ class SqliteSubmit:
         rows = ((name, self._cursor.execute(RATE, (name,)).fetchone()) for name in workspaces)
         return {name: 0 if row is None else row[0] for name, row in rows}, now_us()
 
-    def save_rates(self, ahead: Mapping[str, int]) -> None:
+    def save_rates(self, full_at: Mapping[str, int]) -> None:
         """Under the write lock."""
-        self._cursor.executemany(SAVE_RATE, list(ahead.items()))
+        self._cursor.executemany(SAVE_RATE, list(full_at.items()))
 
-    def parents(self, runs: Sequence[str]) -> dict[str, ParentRow]:
+    def read_parents(self, runs: Sequence[str]) -> dict[str, ParentRow]:
         """The transaction has the lock already."""
         rows = [self._cursor.execute(PARENT, (run,)).fetchone() for run in runs]
         return {row[0]: ParentRow(row[1], row[2], bool(row[3]), bool(row[4]), *row[5:]) for row in rows if row}
@@ -153,32 +161,32 @@ class SqliteSubmit:
         """Under the write lock."""
         self._cursor.execute(STOP_RUN, (by, reason, void, run))
 
-    def tell(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
+    def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
         """Under the write lock."""
         self._cursor.execute(COUNT_EVENT, (session,))
-        self._cursor.execute(TELL, (session, number, run, attempt, kind, data))
+        self._cursor.execute(APPEND_EVENT, (session, number, run, attempt, kind, data))
 
-    def put_command(self, command: CommandRow) -> None:
+    def insert_command(self, command: CommandRow) -> None:
         """The worker is told to look by others."""
         self._cursor.execute(PUT_COMMAND, command)
 
-    def steered(self, requests: Sequence[str]) -> dict[str, str]:
+    def find_steer_targets(self, requests: Sequence[str]) -> dict[str, str]:
         """By the index of requests."""
-        found = ((request, self._cursor.execute(STEERED, (request,)).fetchone()) for request in requests)
+        found = ((request, self._cursor.execute(STEER_TARGET, (request,)).fetchone()) for request in requests)
         return {request: row[0] for request, row in found if row is not None}
 
-    def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, Inserted]:
+    def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, InsertedRun]:
         """Runs, events, counters."""
         now = now_us()
-        answers = {run.id: self._insert(run, now) for run in runs}
+        results = {run.id: self._insert(run, now) for run in runs}
         for session, count in Counter(run.session_id for run in runs).items():
             front = sum(run.front for run in runs if run.session_id == session)
             self._cursor.execute(COUNT_SESSION, (count - front, front, count, count, session))
         for workspace, count in Counter(run.workspace_id for run in runs).items():
             self._cursor.execute(COUNT_WORKSPACE, (workspace, count))
-        return answers
+        return results
 
-    def _insert(self, run: RunRow, now: int) -> Inserted:
+    def _insert(self, run: RunRow, now: int) -> InsertedRun:
         due = None
         if run.due_at is not None:
             due = to_us(run.due_at)
@@ -198,6 +206,6 @@ class SqliteSubmit:
         )  # fmt: skip
         self._cursor.execute(INSERT_EVENT, (run.session_id, run.number, run.id, run.data, now))
         due_in = timedelta(microseconds=due - now) if deferred and due is not None else None
-        return Inserted(
+        return InsertedRun(
             from_us(now), None if due is None else from_us(due), due_in, None if start_by is None else from_us(start_by)
         )
