@@ -1,24 +1,11 @@
-"""The exception tree, sorted by what the catcher should do.
+"""OAH's exceptions, grouped by how the caller should handle them.
 
-::
-
-    OahError                  code, retryable, hint
-    ├── RequestError          the caller can fix it: HTTP 4xx, exit 2, 3 or 4
-    │   ├── InvalidRequest    malformed or impossible input (400, 422)
-    │   ├── Unauthorized      no key or an unknown one (401)
-    │   ├── Forbidden         a key without the scope (403)
-    │   ├── NotFound          no such thing in this workspace (404)
-    │   ├── Conflict          the state does not allow it (409)
-    │   ├── PayloadTooLarge   (413)
-    │   └── LimitReached      a queue, a quota or a rate is full (429)
-    ├── LeaseError            we lost the right to act: stop, write nothing
-    │   ├── EpochMismatch     Redis speaks of another epoch: read it again from SQL
-    │   └── Rebuilding        the shard is being rebuilt: wait, claim nothing
-    ├── AgentError            what the agent did: it fails the run, the worker goes on
-    ├── Unavailable           a dependency is away: the loop retries
-    │   ├── InDoubt           a commit may or may not have happened: read under the lock
-    │   └── Backpressure      a store refuses growth (over maxmemory): later
-    └── Broken                a bug: crash the component
+Base classes, all derived from `OahError`:
+    RequestError: Correct the request. Maps to HTTP 4xx and to exit code 2, 3 or 4.
+    LeaseError: Stop and write nothing, because the lease or epoch is no longer valid.
+    AgentError: Fail the run. The worker continues.
+    Unavailable: Retry later, because a dependency is unavailable.
+    Broken: Crash the component, because this is a bug.
 """
 
 from __future__ import annotations
@@ -27,10 +14,12 @@ from datetime import timedelta
 
 
 class OahError(Exception):
-    """Base of every error that OAH raises on purpose.
+    """Base class for all OAH errors.
 
-    ``code`` is stable and machine readable, ``retryable`` says whether the same call may succeed later,
-    ``hint`` tells a person what to do.
+    Attributes:
+        code: Stable, machine-readable error code.
+        retryable: Whether the same call may succeed later.
+        hint: Suggested fix for the user, if any.
     """
 
     code = "error"
@@ -45,47 +34,47 @@ class OahError(Exception):
 
 
 class RequestError(OahError):
-    """The caller can fix it."""
+    """Base class for errors that the caller can correct."""
 
     code = "invalid_request"
 
 
 class InvalidRequest(RequestError):
-    """Malformed or impossible input."""
+    """The input is malformed or invalid (HTTP 400 or 422)."""
 
 
 class Unauthorized(RequestError):
-    """No key, or a key that is unknown or revoked."""
+    """The API key is missing, unknown or revoked (HTTP 401)."""
 
     code = "unauthorized"
 
 
 class Forbidden(RequestError):
-    """The key lacks the scope, or what is asked for is not for it."""
+    """The API key lacks the required scope or access to the resource (HTTP 403)."""
 
     code = "forbidden"
 
 
 class NotFound(RequestError):
-    """No such thing in the caller's workspace."""
+    """The resource does not exist in the caller's workspace (HTTP 404)."""
 
     code = "not_found"
 
 
 class Conflict(RequestError):
-    """The state of the thing does not allow the request."""
+    """The resource's current state does not allow the request (HTTP 409)."""
 
     code = "conflict"
 
 
 class PayloadTooLarge(RequestError):
-    """More bytes than the limit allows."""
+    """The payload exceeds a size limit (HTTP 413)."""
 
     code = "payload_too_large"
 
 
 class LimitReached(RequestError):
-    """A queue or a quota is full, or a rate is exceeded. ``retry_after``: when it is worth to ask again, if known."""
+    """A queue, quota or rate limit was reached (HTTP 429). `retry_after` is the suggested delay, if known."""
 
     code = "queue_full"
     retryable = True
@@ -103,13 +92,16 @@ class LimitReached(RequestError):
 
 
 class LeaseError(OahError):
-    """We lost the right to act: stop and write nothing."""
+    """The caller no longer holds the lease, and must stop without writing."""
 
     code = "lease_lost"
 
 
 class EpochMismatch(LeaseError):
-    """Redis speaks of another epoch than the caller. Neither a confirmation nor a loss of any lease."""
+    """The caller's epoch differs from the one in Redis and must be reloaded from SQL.
+
+    This neither confirms nor revokes any lease.
+    """
 
     code = "epoch_mismatch"
     retryable = True
@@ -123,13 +115,13 @@ class Rebuilding(LeaseError):
 
 
 class AgentError(OahError):
-    """What the agent did, or could not do. It fails the run; the worker goes on."""
+    """The agent failed. The run fails and the worker continues."""
 
     code = "agent_error"
 
 
 class Unavailable(OahError):
-    """A dependency is away. ``retry_after`` is a suggestion for the caller."""
+    """A dependency is unavailable. `retry_after` is the suggested delay before retrying."""
 
     code = "unavailable"
     retryable = True
@@ -147,18 +139,18 @@ class Unavailable(OahError):
 
 
 class InDoubt(Unavailable):
-    """The connection broke at COMMIT: it may have happened. Read the rows under their lock before acting."""
+    """The connection failed during COMMIT, so the result is unknown. Read the rows under their locks before acting."""
 
     code = "in_doubt"
 
 
 class Backpressure(Unavailable):
-    """A store refuses to grow (Redis over maxmemory). The relay repeats it later."""
+    """Redis rejected a write because it is over maxmemory. The relay enqueues affected runs later."""
 
     code = "backpressure"
 
 
 class Broken(OahError):
-    """A bug or a corrupted state. The component that meets it must crash, loudly."""
+    """A bug or corrupted state was detected. The component must crash."""
 
     code = "broken"

@@ -1,1 +1,4 @@
-"""One home per outside thing; foreign exceptions become ours at this rim. Adapters do not import each other."""
+"""Adapters for external systems and libraries, one package each.
+
+Each adapter translates library exceptions into OAH errors. Adapters do not import each other.
+"""

@@ -1,4 +1,4 @@
-"""The HTTP process: app, schemas, auth, problems (RFC 9457), streams (SSE).
+"""The HTTP API process: routes, authentication, RFC 9457 errors and event streams.
 
-Calls services in a thread pool and decides nothing. What judges belongs to core/policy, what acts to services.
+Routes call `oah.services` in a thread pool. Validation and decision rules belong in `oah.core.policy`.
 """

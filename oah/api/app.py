@@ -1,4 +1,4 @@
-"""The application: routes, their guards, and the threads that live as long as it does."""
+"""Build the FastAPI application with its routes, middleware and background threads."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ ROUTERS = (
 
 
 def create_app(context: ApiContext) -> FastAPI:
-    """The HTTP interface over what bootstrap put together. Its state is `app.state.oah` (an ApiState)."""
+    """Create the application. Its `ApiState` is available as `app.state.oah`."""
     state = ApiState(context)
 
     @asynccontextmanager
@@ -92,7 +92,7 @@ def create_app(context: ApiContext) -> FastAPI:
     problems.install(app)
     for router in ROUTERS:
         app.include_router(router)
-    # The last added is the outermost: measure, authenticate, then bound the body.
+    # Middleware runs in reverse order of registration: metrics, authentication, then the body limit.
     app.add_middleware(BodyLimit, limit=context.body_bytes)
     app.add_middleware(AuthMiddleware, mode=context.auth, keyring=state.keyring)
     app.add_middleware(MetricsMiddleware, telemetry=context.telemetry, clock=context.clock)

@@ -1,7 +1,7 @@
-"""Who calls, and what that key may do.
+"""Authenticate requests and enforce key scopes.
 
-Every path below `/v1` is authenticated before anything of the request is parsed. A key is bound to one workspace; only
-`admin` sees all. What belongs to another workspace answers exactly as what does not exist.
+Every request under `/v1` is authenticated before it is parsed. A key is bound to one workspace unless it has the
+`admin` scope. Resources in other workspaces are reported as not found.
 """
 
 from __future__ import annotations
@@ -29,20 +29,25 @@ from oah.services import keys, run_keys
 from oah.settings import AuthMode
 
 KEY_CACHE_SECONDS = 2.0
-"""How long a key is believed without asking SQL: a key revoked in another process works that much longer."""
+"""How long a key is cached. A key revoked in another process remains usable for this long."""
 MAX_CACHED_KEYS = 10_000
 KEY_CHECK_SECONDS = 2.0
-"""Seconds after which those who stay (viewers, streams) have their keys looked at again."""
+"""Interval between key checks on long-lived connections, such as terminals and event streams."""
 
 PROTECTED_PREFIX = "/v1"
 NO_WORKSPACE = WorkspaceId("-")
-"""No workspace has this id."""
+"""Sentinel ID that matches no workspace."""
 
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """The caller. `workspace_id` None: all workspaces. `fence`: the agent of that attempt, by the key of its run; it
-    sees no workspace at all. `digest`: of its key's secret, to ask again."""
+    """The authenticated caller.
+
+    Attributes:
+        key: The API key, or None for a run key or when authentication is off.
+        fence: The attempt that a run key belongs to. A run key has no workspace access.
+        digest: Digest of the key's secret, used to revalidate it.
+    """
 
     key: ApiKey | None
     fence: RunFence | None = None
@@ -50,25 +55,25 @@ class Principal:
 
     @property
     def workspace_id(self) -> WorkspaceId | None:
-        """The only workspace this caller sees; None: all."""
+        """The workspace that the caller is restricted to, or None if unrestricted."""
         if self.fence is not None:
             return NO_WORKSPACE
         return self.key.workspace_id if self.key else None
 
     @property
     def actor(self) -> str:
-        """Who it is, for audit and notes."""
+        """The caller's identity in audit records and notes."""
         if self.fence is not None:
             return f"run:{self.fence.run_id}"
         return f"key:{self.key.id}" if self.key else "local"
 
     @property
     def admin(self) -> bool:
-        """Whether it sees every workspace."""
+        """Whether the caller can access every workspace."""
         return self.workspace_id is None
 
     def has_scope(self, scope: KeyScope) -> bool:
-        """Whether the key carries the scope; the key of a run carries none."""
+        """Return whether the caller has the scope. Run keys have no scopes."""
         return self.fence is None and self._key_has_scope(scope)
 
     def _key_has_scope(self, scope: KeyScope) -> bool:
@@ -76,7 +81,7 @@ class Principal:
 
 
 class Keyring:
-    """Keys as seen lately, by digest: a request costs no look into SQL."""
+    """Cache of recently used API keys by digest, which avoids one SQL query per request."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
@@ -84,7 +89,7 @@ class Keyring:
         self._cache: dict[str, tuple[ApiKey, float]] = {}
 
     def get_cached(self, secret: str) -> ApiKey | None:
-        """The key if it was looked up a moment ago. Raises Unauthorized when it has expired meanwhile."""
+        """Return the cached key, or None on a miss. Raises `Unauthorized` if the key has expired."""
         return (
             self._get_cached_by_digest(keys.digest(secret))
             if len(secret) <= keys.MAX_KEY_LENGTH and secret.isascii()
@@ -98,13 +103,13 @@ class Keyring:
         return keys.require_valid(self._context.clock, found[0])
 
     def look_up(self, secret: str) -> ApiKey:
-        """Ask SQL. Raises Unauthorized, Unavailable."""
+        """Load a key from SQL and cache it. Raises `Unauthorized` or `Unavailable`."""
         return self._cache_key(
             keys.digest(secret), keys.authenticate(self._context.store.access, self._context.clock, secret)
         )
 
     def check(self, digest: str) -> None:
-        """Whether a key that was good still is, for those who stay for long. Raises Unauthorized, Unavailable."""
+        """Check that a previously accepted key is still valid. Raises `Unauthorized` or `Unavailable`."""
         if self._get_cached_by_digest(digest) is None:
             self._cache_key(digest, keys.authenticate_digest(self._context.store.access, self._context.clock, digest))
 
@@ -116,18 +121,20 @@ class Keyring:
         return key
 
     def resolve_run_key(self, secret: str) -> RunFence:
-        """The attempt that a run's key speaks for; asked of SQL each time, for it ends with the attempt. Raises
-        Unauthorized, Unavailable."""
+        """Return the fence of the attempt that a run key belongs to.
+
+        Run keys are never cached because they expire with their attempt. Raises `Unauthorized` or `Unavailable`.
+        """
         return run_keys.authenticate_run_key(self._context.store.steps, secret)
 
     def evict(self, key_id: KeyId) -> None:
-        """A key was revoked here: at once."""
+        """Evict a revoked key, so that this process rejects it immediately."""
         with self._lock:
             self._cache = {digest: seen for digest, seen in self._cache.items() if seen[0].id != key_id}
 
 
 class AuthMiddleware:
-    """ASGI: puts a Principal into the request's state, or answers 401."""
+    """ASGI middleware that stores the `Principal` in the request state or responds with 401."""
 
     def __init__(self, app: ASGIApp, *, mode: AuthMode, keyring: Keyring) -> None:
         self._app = app
@@ -165,8 +172,10 @@ class AuthMiddleware:
 
 
 def _read_auth_headers(scope: Scope) -> dict[bytes, bytes]:
-    """The headers. A browser cannot set any on a WebSocket: there the key may stand among the subprotocols, never in
-    the address, which lands in logs."""
+    """Return the request headers, including a bearer key passed as a WebSocket subprotocol.
+
+    Browsers cannot set WebSocket headers. Keys are never read from the URL because URLs get logged.
+    """
     headers = dict(scope["headers"])
     if scope["type"] == "websocket" and b"authorization" not in headers:
         for offered in scope.get("subprotocols", ()):
@@ -176,20 +185,23 @@ def _read_auth_headers(scope: Scope) -> dict[bytes, bytes]:
 
 
 def require_same_origin(connection: HTTPConnection, mode: AuthMode) -> None:
-    """Without keys any page in a browser of this machine could open a WebSocket: only our own may. Raises Forbidden."""
+    """Raise `Forbidden` for a cross-origin request when authentication is off.
+
+    Otherwise any page in a local browser could open a WebSocket to the API.
+    """
     origin = connection.headers.get("origin")
     if mode is AuthMode.OFF and origin is not None and urlsplit(origin).netloc != connection.headers.get("host"):
         raise Forbidden("without keys no pages of other origins are served", hint="OAH_AUTH=keys")
 
 
 def _require_loopback_host(host: str) -> None:
-    """Without keys only this machine is served: a page in a browser must not reach us under a foreign name."""
+    """Raise `Forbidden` unless the Host header is a loopback name, to prevent DNS rebinding."""
     if not is_loopback(host.rpartition("]")[0].removeprefix("[") if host.startswith("[") else host.partition(":")[0]):
         raise Forbidden("without keys only loopback names are served", hint="use http://127.0.0.1, or OAH_AUTH=keys")
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a host name or address is this machine's own."""
+    """Return whether the host is `localhost` or a loopback address."""
     if host == "localhost":
         return True
     try:
@@ -199,7 +211,7 @@ def is_loopback(host: str) -> bool:
 
 
 async def get_principal(request: Request) -> Principal:
-    """The caller, as the middleware found it."""
+    """Return the caller that the middleware authenticated."""
     return cast(Principal, request.state.principal)
 
 
@@ -215,13 +227,13 @@ class _ScopeGuard:
 
 
 def require_scope(caller: Principal, scope: KeyScope) -> None:
-    """For what only one form of a call needs. Raises Forbidden."""
+    """Raise `Forbidden` unless the caller has the scope."""
     if not caller.has_scope(scope):
         raise Forbidden(f"the key has no scope '{scope}'", hint="ask an admin for a key that has it")
 
 
 def needs_scope(scope: KeyScope) -> dict[str, Any]:
-    """Arguments of a route: the scope it asks for, also said in the OpenAPI document."""
+    """Return route arguments that require a scope and declare it in the OpenAPI document."""
     return {"dependencies": [Depends(_ScopeGuard(scope))], "openapi_extra": {"x-oah-scope": str(scope)}}
 
 
@@ -234,7 +246,7 @@ class _OwnRunGuard:
 
 
 def needs_run_access() -> dict[str, Any]:
-    """Arguments of a route inside a run: the key of that run opens it, and any key that may run."""
+    """Return route arguments that require the run's own key or a key with the `run` scope."""
     extra = {"x-oah-scope": str(KeyScope.RUN), "x-oah-run-key": True}
     return {"dependencies": [Depends(_OwnRunGuard())], "openapi_extra": extra}
 
@@ -249,13 +261,19 @@ class _ScopeOrRunKeyGuard:
 
 
 def needs_mailbox_access(scope: KeyScope) -> dict[str, Any]:
-    """Arguments of a route about mailboxes: the scope opens it, and the key of a run, in its session's workspace."""
+    """Return arguments for a mailbox route, which requires the scope or a run key.
+
+    A run key is limited to its session's workspace.
+    """
     return _needs_scope_or_run_key(scope)
 
 
 def needs_scope_or_parent(scope: KeyScope) -> dict[str, Any]:
-    """Arguments of a route about runs and sessions: the scope opens it, and the key of a run for its children. What it
-    answers about must come from `oah.api.family`."""
+    """Return arguments for a run or session route, which requires the scope or a run key.
+
+    The route must load its resources through `oah.api.dependencies.run_scope`, which limits a run key to the run's
+    children.
+    """
     return _needs_scope_or_run_key(scope)
 
 

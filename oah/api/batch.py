@@ -1,4 +1,4 @@
-"""Group commit of concurrent submits (``runtime/batches.py``): whoever is let in tells the broker's ear afterwards."""
+"""Commit concurrent submits in shared transactions, using `oah.runtime.group_commit`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ Commit = Callable[[Sequence[NewRun]], list[AcceptedRun | RequestError]]
 
 
 class SubmitBatcher:
-    """Shared by all request threads. `most`: runs of one transaction (a single caller may bring more)."""
+    """Group commit for submits, shared by all request threads.
+
+    Accepted runs are passed to a callback after each commit. Batches are limited in size, but a single caller's runs
+    may exceed the limit.
+    """
 
     def __init__(
         self,
@@ -30,16 +34,19 @@ class SubmitBatcher:
 
     @property
     def waiting(self) -> int:
-        """Callers whose batch has not begun."""
+        """Number of callers whose batch has not started."""
         return self._batches.waiting
 
     @property
     def busy(self) -> bool:
-        """Whether somebody commits now."""
+        """Whether a commit is in progress."""
         return self._batches.busy
 
     def submit(self, runs: Sequence[NewRun]) -> list[AcceptedRun | RequestError]:
-        """Answers in the order given, after COMMIT. Raises Unavailable, InDoubt: nothing is known to be accepted."""
+        """Commit the runs and return their results in input order.
+
+        Raises `Unavailable` or `InDoubt`, in which case no run is known to be accepted.
+        """
         return self._batches(runs)
 
     def _commit_batch(self, runs: Sequence[NewRun]) -> list[AcceptedRun | RequestError]:

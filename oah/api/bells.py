@@ -1,7 +1,7 @@
-"""Who is to look when something happens in a mailbox: every reader has a bell, and nobody waits in a thread.
+"""Wake mailbox readers in the event loop when a mailbox changes.
 
-The watch (``runtime/mail_watch.py``) calls from whatever thread it has; here it becomes the ringing of bells in the
-event loop. A bell says that something may be new, never what: who hears it reads the store.
+Callbacks from `oah.runtime.mailbox_watcher` arrive on any thread and set one signal per reader, so waiting readers use
+no threads. A signal carries no data: the reader must query the store.
 """
 
 from __future__ import annotations
@@ -17,34 +17,33 @@ from oah.ports.telemetry import Telemetry
 from oah.runtime.mail_watch import MailboxWatcher
 
 MAX_READERS = 5_000
-"""Streams and waiting receives of one process."""
+"""Maximum number of subscriptions and long-polling receives per process."""
 MAX_READERS_PER_KEY = 1_000
-"""Of one key."""
 MAX_READERS_PER_RUN = 32
-"""Of the agent of one attempt."""
+"""Maximum number of concurrent readers that use one attempt's run key."""
 
 
 class ReaderSignal:
-    """One reader's."""
+    """Wake-up signal for one mailbox reader."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
 
     def notify(self) -> None:
-        """Something may be new."""
+        """Signal that the mailbox may have changed."""
         self._event.set()
 
     @property
     def is_set(self) -> bool:
-        """Whether it rang since ``hush``."""
+        """Whether the signal has been set since it was last cleared."""
         return self._event.is_set()
 
     def clear(self) -> None:
-        """Before the store is read: what happens from now on rings again."""
+        """Clear the signal. Call this before reading the store, so that no change is missed."""
         self._event.clear()
 
     async def wait(self, timeout: float) -> bool:
-        """Whether it rings within ``timeout`` seconds."""
+        """Wait up to `timeout` seconds and return whether the signal was set."""
         try:
             await asyncio.wait_for(self._event.wait(), timeout)
         except TimeoutError:
@@ -53,8 +52,10 @@ class ReaderSignal:
 
 
 class GroupPollState:
-    """The receives of one group that wait for one mailbox. They look one after the other, and when one has found
-    nothing since it rang last, the others need not look."""
+    """State shared by the receives of one group that wait on one mailbox.
+
+    They poll one at a time. Once one finds no message, the others skip polling until the next notification.
+    """
 
     def __init__(self) -> None:
         self.lock = asyncio.Lock()
@@ -62,8 +63,10 @@ class GroupPollState:
 
 
 class WatchedMailbox:
-    """One mailbox that somebody reads. ``turn`` grows with every ringing: two readers that stand at the same place and
-    have heard the same may share what one of them read."""
+    """A mailbox with at least one reader.
+
+    `version` increases with each notification. Readers at the same position and version can share a query.
+    """
 
     def __init__(self) -> None:
         self.signals: set[ReaderSignal] = set()
@@ -72,14 +75,14 @@ class WatchedMailbox:
         self.unwatch: Callable[[], None] = lambda: None
 
     def notify_all(self) -> None:
-        """All of its bells."""
+        """Increment the version and wake every reader."""
         self.version += 1
         for signal in self.signals:
             signal.notify()
 
 
 class MailboxNotifier:
-    """All of the process. Everything but ``close`` happens in the event loop given to ``attach``."""
+    """Registry of the process's mailbox readers. Only `close` may be called from outside the event loop."""
 
     def __init__(self, watch: MailboxWatcher, telemetry: Telemetry) -> None:
         self._watch = watch
@@ -90,11 +93,11 @@ class MailboxNotifier:
         self.closing = False
 
     def attach(self, loop: asyncio.AbstractEventLoop) -> None:
-        """The loop that readers live in."""
+        """Set the event loop that readers run in."""
         self._loop = loop
 
     def close(self) -> None:
-        """The process goes away: every reader looks, and ends. From any thread, repeatable."""
+        """Wake all readers so that they exit. Thread-safe and idempotent."""
         self.closing = True
         self._call_in_loop(self._notify_all)
 
@@ -102,7 +105,7 @@ class MailboxNotifier:
     def register_reader(
         self, mailbox_id: MailboxId, by: str, *, most: int
     ) -> Iterator[tuple[WatchedMailbox, ReaderSignal]]:
-        """A bell for as long as the block lasts. Raises LimitReached ``too_many_readers``, Unavailable."""
+        """Register a reader for the duration of the block. Raises the same errors as `check_capacity`."""
         self.check_capacity(by, most=most)
         self._readers[by] = self._readers.get(by, 0) + 1
         signal = ReaderSignal()
@@ -125,7 +128,12 @@ class MailboxNotifier:
             self._update_gauge()
 
     def check_capacity(self, by: str, *, most: int) -> None:
-        """Whether one more may read. Raises as ``reader``."""
+        """Check that the caller may open another reader.
+
+        Raises:
+            LimitReached: `too_many_readers` if the caller is at its limit.
+            Unavailable: If the process is at its limit or is shutting down.
+        """
         if self.closing:
             raise Unavailable("this process goes away", hint="connect again")
         if sum(self._readers.values()) >= MAX_READERS:
@@ -139,7 +147,7 @@ class MailboxNotifier:
         self._telemetry.gauge("oah_mail_readers", sum(self._readers.values()))
 
     def _on_change(self, mailbox_id: MailboxId, _: MailboxHead) -> None:
-        """From the watch, in any thread."""
+        """Forward a watcher notification from any thread to the event loop."""
         self._call_in_loop(self._notify, mailbox_id)
 
     def _notify(self, mailbox_id: MailboxId) -> None:
@@ -158,4 +166,4 @@ class MailboxNotifier:
         try:
             loop.call_soon_threadsafe(function, *args)
         except RuntimeError:
-            return  # the loop has ended, and its readers with it
+            return  # The loop is closed, so no readers remain.

@@ -1,4 +1,4 @@
-"""Request bodies are bounded while they are read: what is too large is refused without being kept."""
+"""Enforce the request size limit while the body is being read."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from oah.api import problems
 
 
 class BodyLimit:
-    """Reads a body up to `limit` bytes, then hands it on; more is answered with 413.
+    """ASGI middleware that buffers a body of up to `limit` bytes and responds with 413 to larger ones.
 
-    The server discards what the client still sends after the answer, so that the client can read it.
+    The server discards the rest of a rejected body so that the client can read the response.
     """
 
     def __init__(self, app: ASGIApp, *, limit: int) -> None:

@@ -1,4 +1,4 @@
-"""What bootstrap hands to the HTTP process, and what the process itself keeps beside it."""
+"""Dependencies and settings that bootstrap passes to the API process."""
 
 from __future__ import annotations
 
@@ -26,13 +26,19 @@ from oah.settings import AuthMode
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApiContext:
-    """Ports, facts of the settings, and questions that other parts of the process answer.
+    """Ports, settings and callbacks used by the API.
 
-    `epoch`: the epoch the process believes in; None, or a LeaseError, before the first. `profiles`: agents that this
-    installation knows. `exposition`: `/metrics` as bytes and content type. `ready`: name → check of a dependency that
-    raises Unavailable (or any OahError) while it is away. `local_workers`: ids of workers inside this process.
-    `keep_alive`: pause between comments on idle streams. `lines`: how workers' terminals are reached. `written`: a
-    recording as plain text. `post` and `watch`: mailboxes, and what happens in those that are read here.
+    Attributes:
+        epoch: Returns the process's current epoch. Before the first, returns None or raises `LeaseError`.
+        profiles: Returns the names of the installed agent profiles.
+        exposition: Returns the body and content type for `/metrics`.
+        post: The mailbox service.
+        watch: Reports changes to the mailboxes that this process reads.
+        ready: Readiness checks by name. Each raises an `OahError` while its dependency is unavailable.
+        local_workers: Returns the IDs of the embedded workers.
+        keep_alive: Interval between comments on idle streams.
+        lines: Opens connections to terminals on workers.
+        written: Converts a recording to plain text.
     """
 
     store: Store
@@ -61,13 +67,13 @@ class ApiContext:
     lines: WorkerConnector = field(default_factory=NullWorkerConnector)
     written: Callable[[Iterable[bytes]], Iterator[bytes]] = iter
     answer_rules: Callable[[Sequence[Mapping[str, Any]]], object] = lambda tables: None
-    """Raises InvalidRequest for rules about questions that a worker could not read."""
+    """Validates auto-answer rules, raising `InvalidRequest` if a worker could not parse them."""
     stuck: Callable[[], Sequence[str]] = list
-    """Why this process is better started again: the claim loop of a worker inside it does not move."""
+    """Returns reasons to restart the process, such as an embedded worker's stalled claim loop."""
     weigh: Callable[[str], int] = lambda profile: 1
-    """Slots that a run of a profile takes."""
+    """Returns the number of slots that a run of the profile occupies."""
     children: Kin = field(default_factory=Kin)
-    """What agents may start by themselves."""
+    """Limits on the child runs and sessions that agents may create."""
     subagent_reserve: int = 1
-    """Slots that are wanted free while runs of subagents wait."""
+    """Target number of free slots while subagent runs are waiting."""
     version: str = "0"

@@ -1,4 +1,4 @@
-"""Counting rows for many who ask: one thread counts, the others wait for what it finds."""
+"""Share queue counts and broker queries between request threads."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oah.services.sparing import AdaptiveCache
 
 
 class QueueCountCache:
-    """Any thread."""
+    """Thread-safe cache of queue counts for all workspaces."""
 
     def __init__(self, context: ApiContext) -> None:
         self._lock = threading.Lock()
@@ -19,6 +19,6 @@ class QueueCountCache:
         )
 
     def __call__(self) -> QueueCounts:
-        """Of all workspaces; a little old where counting takes long. Raises Unavailable."""
+        """Return the counts, which may be slightly stale if counting is slow. Raises `Unavailable`."""
         with self._lock:
             return self._counts()

@@ -1,7 +1,7 @@
-"""What the key of a run opens besides that run: its children, and the sessions that its agent has opened for them.
+"""Resolve runs and sessions for callers that may be using a run key.
 
-Everything else is to it as what does not exist. A route that does not ask here finds nothing for such a key: the
-workspace of a run's key is none.
+A run key can access the run's children and the sessions it created for them. Other resources are reported as not found.
+A run key matches no workspace, so a route that bypasses these helpers finds nothing.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from oah.services import children
 
 
 def get_run_lineage(state: ApiState, fence: RunFence) -> children.ParentScope:
-    """The run and what is below it. Raises NotFound, Unavailable."""
+    """Load the run's lineage, which gives access to its children. Raises `NotFound` or `Unavailable`."""
     return children.load_parent_scope(state.context.store, fence, state.context.children)
 
 
 def get_visible_run(state: ApiState, caller: Principal, run_id: str) -> Run:
-    """A run that the caller may see. Raises NotFound."""
+    """Return a run that the caller can access, or raise `NotFound`."""
     store = state.context.store
     if caller.fence is not None:
         return children.get_child_run(store.runs, caller.fence.run_id, RunId(run_id))
@@ -29,12 +29,15 @@ def get_visible_run(state: ApiState, caller: Principal, run_id: str) -> Run:
 
 
 def resolve_run_workspace(state: ApiState, caller: Principal, run_id: str) -> WorkspaceId | None:
-    """The workspace in which a run is looked for; of an agent's child its own. None: all. Raises NotFound."""
+    """Return the workspace in which to look up a run, or None for all workspaces.
+
+    For a run key this is the child run's workspace. Raises `NotFound` if the run is not its child.
+    """
     return caller.workspace_id if caller.fence is None else get_visible_run(state, caller, run_id).workspace_id
 
 
 def get_visible_session(state: ApiState, caller: Principal, session_id: str) -> Session:
-    """A session that the caller may see. Raises NotFound."""
+    """Return a session that the caller can access, or raise `NotFound`."""
     if caller.fence is not None:
         return get_run_lineage(state, caller.fence).session(SessionId(session_id))
     return state.context.store.sessions.get_session(SessionId(session_id), caller.workspace_id)

@@ -1,4 +1,4 @@
-"""The admin key of a lone API on this machine: made at the first start, kept in a file that only its user can read."""
+"""Create the local admin key on first start and store it in an owner-only file."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ ADMIN_KEY_FILENAME = "admin.key"
 
 
 def ensure_admin_key(store: AccessStore, clock: Clock, ids: Ids, data_dir: Path) -> Path | None:
-    """`<data>/admin.key` with a key that the store knows; None when keys exist and the file was never made here.
+    """Return the path of a valid `admin.key` file, creating the key if the store has none.
 
-    A file whose key the store does not know (another database) is replaced only if the store has no keys at all. The
-    directory must exist. Raises Unavailable.
+    Returns None if the store has keys but the file is missing or invalid. The data directory must exist. Raises
+    `Unavailable`.
     """
     path = data_dir / ADMIN_KEY_FILENAME
     if _contains_valid_key(store, clock, path):
@@ -45,7 +45,7 @@ def _contains_valid_key(store: AccessStore, clock: Clock, path: Path) -> bool:
 
 
 def _write(path: Path, secret: str) -> None:
-    """In one step: who reads it finds all of it or the old one. mkstemp makes it 0600 from the start."""
+    """Write the secret atomically. `mkstemp` creates the file with mode 0600."""
     handle, temporary = tempfile.mkstemp(dir=path.parent, prefix=".admin-key-")
     with os.fdopen(handle, "w", encoding="ascii") as file:
         file.write(secret + "\n")

@@ -1,7 +1,8 @@
-"""Lets the broker hear of committed runs, behind the answers: no caller waits for Redis.
+"""Enqueue committed runs in the background, so that submit responses never wait for Redis.
 
-Best effort by design. When the broker is away, slow or full, what waits here is dropped: the relay finds the same runs
-in SQL. What was heard is marked in SQL in groups, once a second at most; a start that comes first marks it too.
+Enqueueing is best effort. If the broker is unavailable, slow or full, pending runs are dropped here and the relay later
+finds them in SQL. Enqueued runs are marked in SQL in batches, after one second or when the batch is full. Starting a
+run also marks it.
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ log = logging.getLogger(__name__)
 BATCH_SIZE = 500
 MAX_PENDING = 20_000
 FLUSH_AFTER = timedelta(seconds=1)
-"""Half of the age at which the relay takes a run for unheard (dispatch.md, Submit)."""
+"""Half the age at which the relay enqueues an unmarked run again."""
 
 
 class Enqueuer(ThreadComponent):
-    """One thread between COMMIT and the broker."""
+    """Background thread that enqueues committed runs in the broker."""
 
     def __init__(self, store: Store, broker: Broker, clock: Clock, epoch: Callable[[], EpochId | None]) -> None:
         super().__init__("api-hearing")
@@ -38,17 +39,17 @@ class Enqueuer(ThreadComponent):
         self._clock = clock
         self._epoch = epoch
         self._last_epoch: EpochId | None = None
-        """Under which the broker took runs last: after a new epoch the process need not be told."""
+        """Epoch of the last successful enqueue, which lets this thread follow epoch changes by itself."""
         self._changed = threading.Condition()
         self._pending: deque[AcceptedRun] = deque()
         self._unmarked: list[RunId] = []
         self._unmarked_epoch: EpochId | None = None
         self._unmarked_since = 0.0
         self.dropped = 0
-        """Runs left to the relay because the broker did not take them."""
+        """Number of runs left to the relay because they could not be enqueued."""
 
     def put(self, accepted: Sequence[AcceptedRun]) -> None:
-        """Runs to hear of. Never blocks; what is too much is left to the relay."""
+        """Add runs without blocking. On overflow, the oldest are left to the relay."""
         with self._changed:
             self._pending.extend(item for item in accepted if not item.replayed)
             while len(self._pending) > MAX_PENDING:
@@ -57,12 +58,12 @@ class Enqueuer(ThreadComponent):
             self._changed.notify()
 
     def interrupt(self) -> None:
-        """Wake the thread: it flushes and ends."""
+        """Wake the thread so that it can flush and exit."""
         with self._changed:
             self._changed.notify()
 
     def run(self) -> None:
-        """Hear, collect, flush, until stopped; then once more."""
+        """Enqueue and mark runs until stopped, then process one final batch."""
         self.mark_started()
         while not self.stopping.is_set():
             self._enqueue(self._take_batch())
@@ -114,4 +115,4 @@ class Enqueuer(ThreadComponent):
         try:
             self._store.submissions.mark_enqueued(run_ids, epoch_id)
         except Unavailable:
-            return  # unmarked runs are heard again by the relay: harmless
+            return  # The relay enqueues unmarked runs again, which is harmless.

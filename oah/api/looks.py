@@ -1,4 +1,4 @@
-"""Looks at the broker for those who ask why runs wait: no request thread waits for one that is known to be away."""
+"""Share queue counts and broker queries between request threads."""
 
 from __future__ import annotations
 
@@ -9,8 +9,11 @@ from oah.services.explain import DispatchState, read_dispatch_state
 
 
 class DispatchStateReader:
-    """``dispatch`` for many threads: while the broker is away one of them tries whether it is back, and the others do
-    not wait for that. Each would wait as long as a connection may take, until no thread were left for anything else."""
+    """Thread-safe reader of the broker's dispatch state, used to explain why runs are waiting.
+
+    While the broker is unavailable, one thread probes it and the others return immediately. Otherwise connection
+    timeouts could exhaust the request thread pool.
+    """
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -18,7 +21,7 @@ class DispatchStateReader:
         self._unavailable = self._probing = False
 
     def __call__(self) -> DispatchState:
-        """One look."""
+        """Return the dispatch state, or a result that marks the broker as unavailable."""
         with self._lock:
             if self._unavailable and self._probing:
                 return DispatchState(away=True)

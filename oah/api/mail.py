@@ -1,7 +1,7 @@
-"""What the routes of mailboxes share: whose mailbox is spoken of, and what an agent may do with it.
+"""Resolve mailboxes and check access to them.
 
-The address is the key of a mailbox: who knows it may send, read and take. A session's mailbox is for its own agent: in
-the eyes of other agents it can be sent to and nothing else.
+Within a workspace, knowing an address is enough to send, read and receive. Session mailboxes are the exception: agents
+of other sessions can only send to them.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from oah.services import workspaces
 
 
 def _validate_address(text: str) -> str:
-    """What cannot be an address is the address of nothing."""
+    """Validate a mailbox address, reporting a malformed one as not found."""
     if not 0 < len(text) <= MAX_ADDRESS_LENGTH or not all(c.isascii() and (c.isalnum() or c in "._-") for c in text):
         raise NotFound("there is no mailbox of that address", code="mailbox_not_found")
     return text
@@ -33,11 +33,11 @@ def _validate_address(text: str) -> str:
 
 Address = Annotated[str, Path(), AfterValidator(_validate_address)]
 WorkspaceParam = Filter
-"""Name or id; only a key of all workspaces needs it."""
+"""Workspace name or ID. Only needed with a key that can access all workspaces."""
 
 
 def resolve_caller_workspace(state: ApiState, caller: Principal, named: str | None) -> WorkspaceId:
-    """The workspace whose mailboxes are meant. Raises NotFound."""
+    """Return the workspace that a mailbox request applies to. Raises `NotFound`."""
     own = caller.workspace_id
     if caller.fence is not None:
         own = state.get_session_workspace(caller.fence.session_id)
@@ -45,7 +45,7 @@ def resolve_caller_workspace(state: ApiState, caller: Principal, named: str | No
 
 
 def get_readable_mailbox(state: ApiState, caller: Principal, named: str | None, address: str) -> Mailbox:
-    """A mailbox that the caller may read. Raises NotFound."""
+    """Return a mailbox that the caller may read, or raise `NotFound`."""
     mailbox = state.context.post.mailbox(resolve_caller_workspace(state, caller, named), address)
     fence = caller.fence
     if fence is not None and mailbox.session_id is not None and mailbox.session_id != fence.session_id:
@@ -54,7 +54,7 @@ def get_readable_mailbox(state: ApiState, caller: Principal, named: str | None, 
 
 
 def build_sender(caller: Principal) -> Sender:
-    """Who sends, as far as we know it ourselves."""
+    """Build the sender identity from the authenticated caller."""
     fence = caller.fence
     return (
         Sender(by=caller.actor)
@@ -64,7 +64,7 @@ def build_sender(caller: Principal) -> Sender:
 
 
 def build_access_check(state: ApiState, caller: Principal) -> AccessCheck:
-    """Asked while somebody reads on and on."""
+    """Return a callback that revalidates the caller during a long-lived read."""
     fence, store = caller.fence, state.context.store
     if fence is not None:
         return allow_while_active(lambda: store.steps.get_active_fence(fence.run_id) == fence)
@@ -72,10 +72,10 @@ def build_access_check(state: ApiState, caller: Principal) -> AccessCheck:
 
 
 def get_reader_limit(caller: Principal) -> int:
-    """How many streams and waiting receives the caller may have at once."""
+    """Return the caller's limit on concurrent subscriptions and long-polling receives."""
     return MAX_READERS_PER_KEY if caller.fence is None else MAX_READERS_PER_RUN
 
 
 def qualify_holder(workspace_id: WorkspaceId, name: str) -> str:
-    """A member's name as leases have it: one workspace's members are not another's."""
+    """Prefix a lease holder's name with its workspace, so that names cannot collide across workspaces."""
     return f"{workspace_id}/{name}"

@@ -1,6 +1,6 @@
-"""Mailboxes and messages as JSON, as frames of a stream, and as plain bytes with headers.
+"""Serialize mailboxes and messages as JSON, SSE frames or raw responses.
 
-A payload is bytes. In JSON it is ``payload`` where it is UTF-8, else ``payload_base64``: exactly one of the two.
+In JSON, a payload appears as `payload` if it is valid UTF-8 and as `payload_base64` otherwise.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ MAX_POSITION_DIGITS = 18
 
 
 def mailbox_document(mailbox: Mailbox) -> Document:
-    """A mailbox. ``messages`` is the last count."""
+    """Serialize a mailbox. `messages` is the most recently recorded count."""
     return {
         "id": mailbox.id,
         "address": mailbox.address,
@@ -41,7 +41,7 @@ def mailbox_document(mailbox: Mailbox) -> Document:
 
 
 def sent_document(address: str, sent: SendReceipt) -> Document:
-    """What became of a send."""
+    """Serialize the result of a send."""
     return {
         "id": sent.message_id,
         "address": address,
@@ -52,7 +52,7 @@ def sent_document(address: str, sent: SendReceipt) -> Document:
 
 
 def message_metadata_document(message: Message) -> Document:
-    """A message without its payload."""
+    """Serialize a message without its payload."""
     return {
         "id": message.id,
         "seq": message.seq,
@@ -68,12 +68,12 @@ def message_metadata_document(message: Message) -> Document:
 
 
 def message_document(message: Message) -> Document:
-    """A message, whole."""
+    """Serialize a message with its payload."""
     return {**message_metadata_document(message), **_encode_payload(message.payload)}
 
 
 def leased_document(leased: LeasedMessage) -> Document:
-    """A message in a member's hands."""
+    """Serialize a message with its lease."""
     return {"lease_id": leased.lease_id, "attempt": leased.attempt, **message_document(leased.message)}
 
 
@@ -85,7 +85,7 @@ def _encode_payload(payload: bytes) -> Document:
 
 
 def parse_header_lines(lines: bytes) -> dict[str, list[str]]:
-    """Header lines by name, each with all its values."""
+    """Parse stored header lines into lists of values by name."""
     found: dict[str, list[str]] = {}
     for line in lines.decode("utf-8", "replace").split("\r\n"):
         name, colon, value = line.partition(":")
@@ -95,7 +95,7 @@ def parse_header_lines(lines: bytes) -> dict[str, list[str]]:
 
 
 def payload_response(message: Message, leased: LeasedMessage | None = None) -> Response:
-    """The payload as it was sent; what is known about it stands in headers."""
+    """Build a response with the raw payload as its body and the message metadata in headers."""
     metadata: Mapping[str, str | None] = {
         "oah-message-id": message.id,
         "oah-seq": str(message.seq),
@@ -112,7 +112,7 @@ def payload_response(message: Message, leased: LeasedMessage | None = None) -> R
 
 
 def trace_document(trace: MessageTrace) -> Document:
-    """Where a message has been."""
+    """Serialize a message's delivery history."""
     agent = trace.for_agent
     return {
         "id": trace.id,
@@ -129,13 +129,15 @@ def trace_document(trace: MessageTrace) -> Document:
 
 
 def encode_position(mailbox_id: MailboxId, had: Watermarks) -> str:
-    """Where a reader stands, as the ``id`` of a stream: the mailbox's life, then the number had of each priority."""
+    """Encode a reader's position as an SSE ID: the mailbox ID, then the watermark of each priority."""
     return ".".join([mailbox_id, *(str(had.had.get(priority, 0)) for priority in Priority)])
 
 
 def parse_position(text: str | None, mailbox_id: MailboxId) -> Watermarks | None:
-    """The watermarks of a position; none had where it speaks of an earlier mailbox of that address. None: it is no
-    position."""
+    """Parse a position into watermarks, or return None if it is malformed.
+
+    A position from an earlier mailbox at the same address yields empty watermarks.
+    """
     if text is None or not text.strip():
         return Watermarks()
     parts = text.strip().split(".")
@@ -150,11 +152,11 @@ def parse_position(text: str | None, mailbox_id: MailboxId) -> Watermarks | None
 
 
 def message_frame(mailbox_id: MailboxId, message: Message, had: Watermarks) -> bytes:
-    """A message as an event of a stream."""
+    """Encode a message as an SSE event."""
     return encode_sse_frame("message", message_document(message), id_=encode_position(mailbox_id, had))
 
 
 def encode_sse_frame(name: str, document: Document, *, id_: str | None = None) -> bytes:
-    """An event of a stream. Without an id the reader's position stays."""
+    """Encode an SSE event. An event without an ID leaves the reader's position unchanged."""
     id_line = b"" if id_ is None else b"id: %s\n" % id_.encode()
     return b"event: %s\n%sdata: %s\n\n" % (name.encode(), id_line, json_bytes(document))

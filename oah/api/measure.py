@@ -1,4 +1,4 @@
-"""Counts requests by route template, and times those that are not streams."""
+"""Record request counts by route template, and latency for non-streaming routes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ STREAMING_SUFFIXES = ("/events", "/subscribe", "/receive")
 
 
 class MetricsMiddleware:
-    """ASGI: the outermost layer, so that refusals are counted too."""
+    """ASGI middleware for request metrics. It is outermost so that it also counts rejected requests."""
 
     def __init__(self, app: ASGIApp, *, telemetry: Telemetry, clock: Clock) -> None:
         self._app = app

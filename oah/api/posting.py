@@ -1,6 +1,6 @@
-"""A message as it comes in: JSON, or the payload itself as the body with everything else in headers.
+"""Parse messages sent as JSON, or as a raw body with options in headers.
 
-Whatever is not declared as JSON is a payload, byte by byte, so that ``curl --data-binary @file`` sends a file.
+Any body not declared as JSON is the payload itself, so `curl --data-binary @file` sends a file.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ MESSAGE_HEADER_PREFIX = "oah-header-"
 IDEMPOTENCY_HEADER = "idempotency-key"
 
 _HEADER_NAME = re.compile(r"[!-9;-~]{1,256}\Z")
-"""Printable ASCII but the colon."""
+"""Valid header names: printable ASCII without spaces or colons."""
 
 
 class MessageBody(Body):
-    """POST /mailboxes/{address}/messages as JSON. Exactly one of ``payload`` (text) and ``payload_base64``."""
+    """A message to send. Set exactly one of `payload` (text) and `payload_base64`."""
 
     payload: str | None = None
     payload_base64: str | None = None
@@ -47,7 +47,7 @@ class MessageBody(Body):
 
 
 def openapi_request_body() -> dict[str, Any]:
-    """What the OpenAPI document says of it."""
+    """Return the OpenAPI request body for the send route."""
     return {
         "required": True,
         "content": {
@@ -58,14 +58,14 @@ def openapi_request_body() -> dict[str, Any]:
 
 
 def is_json_request(request: Request) -> bool:
-    """Whether the body says of itself that it is JSON."""
+    """Return whether the request's content type is JSON."""
     return request.headers.get("content-type", "").partition(";")[0].strip().lower() == JSON
 
 
 async def parse_message_request(
     request: Request, workspace_id: WorkspaceId, address: str, sender: Sender
 ) -> OutgoingMessage:
-    """The message of a request. Raises InvalidRequest, RequestValidationError."""
+    """Parse the message in a request. Raises `InvalidRequest` or `RequestValidationError`."""
     raw = await request.body()
     headers = {name: _decode_header_value(value) for name, value in request.headers.items()}
     if is_json_request(request):
@@ -96,7 +96,7 @@ async def parse_message_request(
 
 
 def to_timedelta(value: float | None, what: str) -> timedelta | None:
-    """A duration of so many seconds. Raises InvalidRequest."""
+    """Convert seconds to a timedelta. Raises `InvalidRequest` if the value is out of range."""
     if value is None:
         return None
     try:
@@ -106,7 +106,7 @@ def to_timedelta(value: float | None, what: str) -> timedelta | None:
 
 
 def encode_header_lines(values: Mapping[str, str | list[str]]) -> bytes:
-    """Headers as they are stored: ``Name: value`` lines. Raises InvalidRequest."""
+    """Encode headers as `Name: value` lines for storage. Raises `InvalidRequest`."""
     lines = []
     for name, each in values.items():
         if not _HEADER_NAME.match(name):
@@ -141,7 +141,7 @@ def _decode_payload(body: MessageBody) -> bytes:
 
 
 def _decode_header_value(value: str) -> str:
-    """Headers come as Latin-1 and are mostly meant as UTF-8."""
+    """Reinterpret a Latin-1 header value as UTF-8 where possible."""
     try:
         return value.encode("latin-1").decode("utf-8")
     except UnicodeDecodeError:
@@ -153,7 +153,7 @@ def _is_message_header(name: str) -> bool:
 
 
 def _parse_option_headers(headers: Mapping[str, str]) -> MessageBody:
-    """The options of a raw body. A header that looks like one and is none is a typo. Raises InvalidRequest."""
+    """Parse the options of a raw message. An unknown `OAH-` header raises `InvalidRequest`, to catch typos."""
     known = {"priority", "ttl-seconds", "delay-seconds", "key", "tags"}
     found = {name[len(OPTION_PREFIX) :]: value for name, value in headers.items() if name.startswith(OPTION_PREFIX)}
     unknown = {name for name in found if name not in known and not name.startswith("header-")}

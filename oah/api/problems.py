@@ -1,4 +1,4 @@
-"""Problem details (RFC 9457) with a stable `code`, for every answer that is not a success."""
+"""Render error responses as RFC 9457 problem details with a stable `code`."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _CODE = {400: "invalid_request", 404: "not_found", 405: "method_not_allowed", 41
 def document(
     status: int, code: str, detail: str, *, hint: str | None = None, errors: Sequence[Mapping[str, Any]] = ()
 ) -> dict[str, Any]:
-    """The members of a problem."""
+    """Build a problem document."""
     problem: dict[str, Any] = {
         "type": f"urn:oah:problem:{code}",
         "title": HTTPStatus(status).phrase,
@@ -70,24 +70,24 @@ def response(
     errors: Sequence[Mapping[str, Any]] = (),
     headers: Mapping[str, str] | None = None,
 ) -> Response:
-    """A problem as an answer. ASCII only: it may quote text that has no UTF-8."""
+    """Build a problem response. The JSON is ASCII-escaped because it may quote lone surrogates."""
     body = json.dumps(document(status, code, detail, hint=hint, errors=errors)).encode()
     return Response(body, status, dict(headers or {}), MEDIA_TYPE)
 
 
 def status_of(error: OahError) -> int:
-    """The HTTP status of an error of ours."""
+    """Return the HTTP status for an error."""
     return next((status for kind, status in _STATUS if isinstance(error, kind)), 500)
 
 
 def error_response(error: OahError) -> Response:
-    """An error of ours as an answer."""
+    """Convert an error to a problem response."""
     status = status_of(error)
     return response(status, error.code, error.message, hint=error.hint, headers=_headers(error))
 
 
 def error_item(error: OahError) -> dict[str, Any]:
-    """An error of ours as a member of an answer about many things."""
+    """Convert an error to a problem document for one item of a batch response."""
     problem = document(status_of(error), error.code, error.message, hint=error.hint)
     if isinstance(error, LimitReached) and error.retry_after is not None:
         problem["retry_after_seconds"] = error.retry_after.total_seconds()
@@ -109,7 +109,7 @@ def _headers(error: OahError) -> dict[str, str]:
 
 
 def _validation_response(error: RequestValidationError) -> Response:
-    """Which fields are wrong and why, without repeating what was sent."""
+    """Build a 422 response that lists invalid fields without echoing their values."""
     faults = [
         {"field": ".".join(str(part) for part in fault["loc"]), "message": str(fault["msg"])}
         for fault in error.errors()[:20]
@@ -119,7 +119,7 @@ def _validation_response(error: RequestValidationError) -> Response:
 
 
 def install(app: FastAPI) -> None:
-    """Answer every failure of the app with a problem."""
+    """Register handlers that turn every exception into a problem response."""
 
     @app.exception_handler(OahError)
     async def _ours(_: Request, error: OahError) -> Response:

@@ -1,4 +1,4 @@
-"""Nouns as the JSON documents of the HTTP interface. Moments are RFC 3339 in UTC, durations seconds."""
+"""Serialize domain objects for HTTP responses. Timestamps are RFC 3339 in UTC; durations are seconds."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Document = dict[str, Any]
 
 
 def json_bytes(document: object) -> bytes:
-    """Compact JSON in UTF-8; text that has no UTF-8 is escaped instead of failing the answer."""
+    """Encode compact UTF-8 JSON, falling back to ASCII escapes if the text has lone surrogates."""
     try:
         return json.dumps(document, ensure_ascii=False, separators=(",", ":"), default=_json_default).encode()
     except UnicodeEncodeError:
@@ -49,27 +49,27 @@ def _json_default(value: object) -> object:
 
 
 def json_response(document: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
-    """A document as an answer."""
+    """Build a JSON response."""
     return Response(json_bytes(document), status, dict(headers or {}), "application/json")
 
 
 def page_response(items: Iterable[Document], next_cursor: str | None = None) -> Response:
-    """A list as an answer."""
+    """Build a paginated list response."""
     return json_response({"items": list(items), "next_cursor": next_cursor})
 
 
 def format_timestamp(value: datetime | None) -> str | None:
-    """RFC 3339, UTC, microseconds."""
+    """Format a timestamp as RFC 3339 in UTC, with microseconds."""
     return None if value is None else value.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
 def to_seconds(value: timedelta | None) -> float | None:
-    """A duration as a number of seconds."""
+    """Convert an optional duration to seconds."""
     return None if value is None else value.total_seconds()
 
 
 def session_document(session: Session) -> Document:
-    """A session. Names of its environment are shown, values are not: they may be secrets."""
+    """Serialize a session. Environment values are omitted because they may be secrets."""
     return {
         "id": session.id,
         "workspace_id": session.workspace_id,
@@ -97,7 +97,7 @@ def session_document(session: Session) -> Document:
 
 
 def wake_document(session: Session) -> Document:
-    """Whether a message starts its agent, and what stands against it."""
+    """Serialize a session's wake mode and wake backoff state."""
     return {
         "mode": session.wake,
         "run_id": session.wake_run_id,
@@ -108,7 +108,7 @@ def wake_document(session: Session) -> Document:
 
 
 def wait_document(reason: WaitReason | None) -> Document | None:
-    """Why a run waits: code, words, and the facts of the code; None for one that does not wait."""
+    """Serialize a wait reason, or return None if the run is not waiting."""
     if reason is None:
         return None
     details = {name: _format_nested_timestamps(value) for name, value in reason.data.items()}
@@ -122,7 +122,7 @@ def _format_nested_timestamps(value: object) -> object:
 
 
 def question_document(step: Step | None) -> Document | None:
-    """What the program of a run asks: the question's number, text and choices; None when nothing is asked."""
+    """Serialize the agent's pending question, or return None if there is none."""
     if step is None:
         return None
     return {
@@ -135,13 +135,13 @@ def question_document(step: Step | None) -> Document | None:
 
 
 def receipt_document(accepted: AcceptedRun) -> Document:
-    """What a submit or a requeue is answered with."""
+    """Serialize the result of a submit or requeue."""
     run = accepted.run
     return {"id": run.id, "session_id": run.session_id, "status": run.status, "position": run.position}
 
 
 def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bool = False) -> Document:
-    """A run. ``excerpt``: in a list, where inputs are cut."""
+    """Serialize a run. With `excerpt`, long input is truncated for use in lists."""
     truncated = excerpt and len(run.input) > INPUT_EXCERPT_CHARS
     return {
         "id": run.id,
@@ -190,22 +190,22 @@ def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bo
 
 
 def next_attempt_at(run: Run) -> datetime | None:
-    """When the retry of a run is due that waits for one."""
+    """Return when the run's retry is due, or None if it is not waiting for one."""
     waits = run.status is RunStatus.QUEUED and run.failed_attempts > 0
     return run.due_at if waits and run.due_at is not None and run.due_at > run.queued_at else None
 
 
 def error_document(run: Run) -> Document | None:
-    """Why a run did not complete."""
+    """Serialize the run's error, if any."""
     return None if run.error is None else {"code": run.error.code, "message": run.error.message}
 
 
 def recovery_document(run: Run) -> Document | None:
-    """What recovery did with a run; None when it never had to."""
+    """Serialize the run's recovery history, or return None if it has none."""
     if run.recovery is None and run.recovery_state is None:
         return None
     recorded = dict(run.recovery or {})
-    earlier = recorded.get("total") or {}  # of the lives before the last manual requeue
+    earlier = recorded.get("total") or {}  # Totals from before the last manual requeue.
     now = {"recovery_attempts": run.recovery_attempts, "failed_attempts": run.failed_attempts}
     return {
         **recorded,
@@ -216,7 +216,7 @@ def recovery_document(run: Run) -> Document | None:
 
 
 def attempt_document(attempt: Attempt) -> Document:
-    """One execution of a run."""
+    """Serialize an attempt."""
     return {
         "run_id": attempt.run_id,
         "attempt": attempt.attempt,
@@ -233,7 +233,7 @@ def attempt_document(attempt: Attempt) -> Document:
 
 
 def step_document(step: Step, run: Run | None = None) -> Document:
-    """Something that was done to a run or in it. ``run``: as it is now; a step that it has left behind is abandoned."""
+    """Serialize a step. It is reported as abandoned if it is unfinished and its attempt of `run` has ended."""
     return {
         "run_id": step.run_id,
         "number": step.number,
@@ -258,7 +258,7 @@ def _get_step_state(step: Step, run: Run | None) -> str:
 
 
 def event_document(event: Event) -> Document:
-    """One event; ``number`` is the session's sequence."""
+    """Serialize an event. `number` is its sequence number within the session."""
     return {
         "session_id": event.session_id,
         "number": event.number,
@@ -271,7 +271,7 @@ def event_document(event: Event) -> Document:
 
 
 def worker_document(worker: WorkerReport, *, sessions: bool) -> Document:
-    """A worker by its own report. ``sessions``: whether the caller may see what it executes."""
+    """Serialize a worker's report, including its sessions only if `sessions` is true."""
     return {
         "id": worker.id,
         "name": worker.name,
@@ -306,12 +306,12 @@ def worker_document(worker: WorkerReport, *, sessions: bool) -> Document:
 
 
 def cordon_document(cordon: Cordon) -> Document:
-    """A cordon that an operator wants kept. ``until`` null: until somebody uncordons it."""
+    """Serialize a persistent cordon. `until` is null if it never expires."""
     return {"by": cordon.by, "at": format_timestamp(cordon.at), "until": format_timestamp(cordon.until)}
 
 
 def workspace_document(workspace: Workspace) -> Document:
-    """A workspace."""
+    """Serialize a workspace."""
     return {
         "id": workspace.id,
         "name": workspace.name,
@@ -329,7 +329,7 @@ def workspace_document(workspace: Workspace) -> Document:
 
 
 def key_document(key: ApiKey) -> Document:
-    """A key without its secret."""
+    """Serialize an API key without its secret."""
     return {
         "id": key.id,
         "name": key.name,
@@ -342,7 +342,7 @@ def key_document(key: ApiKey) -> Document:
 
 
 def recovery_overview_document(overview: RecoveryOverview) -> Document:
-    """What recovery did; the counts are exact."""
+    """Serialize recovery statistics. The counts are exact."""
     stats = overview.figures
     return {
         "counts": {str(state): count for state, count in stats.counts.items()},

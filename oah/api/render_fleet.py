@@ -1,4 +1,4 @@
-"""Queue and pools as the JSON documents of the HTTP interface."""
+"""Serialize queue, pool and scaling state for HTTP responses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from oah.services.signals import PoolView
 
 
 def queue_document(snapshot: QueueSnapshot) -> Document:
-    """The health snapshot; the camelCase names are those of the outside interface."""
+    """Serialize the queue health snapshot. The camelCase names are part of the public API."""
     stats, counts = snapshot.figures, snapshot.counts
     return {
         "readySessionCount": snapshot.ready_session_count,
@@ -78,7 +78,7 @@ def _to_milliseconds(value: timedelta | None) -> int | None:
 
 
 def pool_document(snapshot: PoolSnapshot) -> Document:
-    """A pool, without its workers and decisions. What waits and runs counts as the slots that it takes."""
+    """Serialize a pool without its workers and decisions. Load is measured in slots."""
     view, workers = snapshot.view, snapshot.workers
     signals = view.signals
     return {
@@ -106,7 +106,7 @@ def pool_document(snapshot: PoolSnapshot) -> Document:
 
 
 def pool_metric_document(view: PoolView) -> Document:
-    """What an autoscaler reads; `value` is what it scales by."""
+    """Serialize the pool metric for an autoscaler, which scales on `value`."""
     signals = view.signals
     return {
         "pool": view.pool,
@@ -119,7 +119,7 @@ def pool_metric_document(view: PoolView) -> Document:
 
 
 def scale_decision_document(decision: ScaleDecision) -> Document:
-    """A decision of scaling with what it was shown and what came of it."""
+    """Serialize a scaling decision with its inputs and outcome."""
     return {
         "id": decision.id,
         "at": format_timestamp(decision.at),

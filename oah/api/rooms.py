@@ -1,8 +1,8 @@
-"""One connection to a worker for each terminal that somebody watches, whatever the number of viewers.
+"""Share one worker connection between all viewers of a terminal.
 
-A room holds the terminal's last bytes and one snapshot; a viewer is a number, the offset up to which it was sent
-everything. Nobody waits for anybody: the room reads on while a viewer is slow, and a viewer that has fallen too far
-behind starts again from a snapshot. Everything happens in the event loop, so nothing here needs a lock.
+Each fanout holds a snapshot and a buffer of recent output, and each viewer tracks its own offset. Slow viewers never
+block the fanout: one that falls too far behind restarts from a snapshot. All of this runs in the event loop and needs
+no locks.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from oah.services.attach import locate_terminal
 log = logging.getLogger(__name__)
 
 RECONNECT_SECONDS = 0.5
-"""Seconds between looks for the terminal of a session that has none."""
+"""Interval between connection attempts while a session has no terminal."""
 MAX_VIEWERS = 1_000
 RETAINED_NOTE_TYPES = ("size", "bound", "writer")
 
 
 class TerminalFanout:
-    """The terminal of one session, as long as somebody watches."""
+    """Buffered terminal output of one session, kept while the session has viewers."""
 
     def __init__(self, context: ApiContext, session_id: SessionId) -> None:
         self._context = context
@@ -38,9 +38,9 @@ class TerminalFanout:
         self.buffer = RingBuffer()
         self.snapshot: Snapshot | None = None
         self.notes: dict[str, Note] = {}
-        """The latest of each kind that describes the terminal as it is."""
+        """The latest note of each type that describes the terminal's state."""
         self.generation = 0
-        """Grows with every terminal that the session gets; offsets of one say nothing about another's."""
+        """Incremented for each terminal connection. Offsets are only comparable within a generation."""
         self.connected = False
         self._connection: WorkerConnection | None = None
         self._snapshot_requested = False
@@ -48,23 +48,23 @@ class TerminalFanout:
 
     @property
     def bound(self) -> tuple[str | None, int]:
-        """Which run and attempt the terminal is at."""
+        """The run ID and attempt that the terminal is bound to."""
         note = self.notes.get("bound")
         return (None, 0) if note is None else (note.data.get("run_id"), int(note.data.get("attempt") or 0))
 
     @property
     def bound_since(self) -> int:
-        """The offset from which on it is."""
+        """The output offset at which the current binding began."""
         note = self.notes.get("bound")
         return 0 if note is None else int(note.data.get("offset") or 0)
 
     def wake(self) -> None:
-        """Make every viewer look."""
+        """Wake every viewer."""
         for viewer in self.viewers:
             viewer.set()
 
     async def request_snapshot(self) -> None:
-        """A fresh snapshot, once for all who need one."""
+        """Request a snapshot unless a request is already pending."""
         connection = self._connection
         if connection is None or self._snapshot_requested:
             return
@@ -72,10 +72,10 @@ class TerminalFanout:
         try:
             await connection.send_note("snapshot", {})
         except Unavailable:
-            return  # the line has ended, and everything begins anew
+            return  # The connection has closed; the next one starts with a snapshot.
 
     async def run(self) -> None:
-        """Until it is cancelled: nobody watches any more."""
+        """Follow the session's terminal, reconnecting until cancelled."""
         while True:
             try:
                 endpoint = await run_in_threadpool(
@@ -117,7 +117,7 @@ class TerminalFanout:
 
 
 class FanoutRegistry:
-    """All rooms of the process. ``close`` may be called from any thread."""
+    """Registry of the process's terminal fanouts. Only `close` is thread-safe."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
@@ -127,25 +127,25 @@ class FanoutRegistry:
         self.closing = False
 
     def attach(self, loop: asyncio.AbstractEventLoop) -> None:
-        """The loop that rooms live in."""
+        """Set the event loop that fanouts run in."""
         self._loop = loop
 
     def close(self) -> None:
-        """End all of them; viewers come back elsewhere. Repeatable."""
+        """Disconnect all viewers so that they reconnect to another process. Idempotent."""
         self.closing = True
         if self._loop is None:
             return
         try:
             self._loop.call_soon_threadsafe(self._wake_all)
         except RuntimeError:
-            return  # the loop has ended, and its rooms with it
+            return  # The loop is closed, so no fanouts remain.
 
     def _wake_all(self) -> None:
         for fanout in self._fanouts.values():
             fanout.wake()
 
     def add_viewer(self, session_id: SessionId) -> tuple[TerminalFanout, asyncio.Event]:
-        """A place in the session's room, and what is set when something happens there. Raises Unavailable."""
+        """Register a viewer and return the session's fanout and a wake-up event. Raises `Unavailable`."""
         if self.closing:
             raise Unavailable("this process goes away", hint="connect again")
         if self._viewers["read"] >= MAX_VIEWERS:
@@ -160,7 +160,7 @@ class FanoutRegistry:
         return fanout, viewer
 
     def remove_viewer(self, fanout: TerminalFanout, viewer: asyncio.Event) -> None:
-        """The last one turns the light off."""
+        """Unregister a viewer, and stop the fanout if it was the last one."""
         fanout.viewers.discard(viewer)
         self.adjust_viewer_count("read", -1)
         if not fanout.viewers and self._fanouts.get(fanout.session_id) is fanout:
@@ -169,6 +169,6 @@ class FanoutRegistry:
                 fanout.task.cancel()
 
     def adjust_viewer_count(self, kind: str, change: int) -> None:
-        """Viewers and writers, for the gauge."""
+        """Adjust the gauge of `read` or `write` viewers."""
         self._viewers[kind] += change
         self._context.telemetry.gauge("oah_viewers", self._viewers[kind], kind=kind)

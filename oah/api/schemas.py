@@ -1,4 +1,4 @@
-"""Shapes of request bodies and of what stands in paths and queries. Types here, judgements in core/policy/admission."""
+"""Schemas for request bodies and parameters. Admission rules are in `oah.core.policy.admission`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _CURSOR = re.compile(r"^[\x21-\x7e]{1,512}\Z")
 
 
 def _validate_id(text: str) -> str:
-    """What cannot be an id is the id of nothing."""
+    """Validate an ID, reporting a malformed one as not found."""
     if not _ID.match(text):
         raise NotFound("there is nothing of that id")
     return text
@@ -49,27 +49,27 @@ Number = Annotated[float, Field(allow_inf_nan=False)]
 
 
 class Body(BaseModel):
-    """Base of all bodies: unknown members are faults, so that a typo is seen."""
+    """Base class for request bodies. Unknown fields are rejected, to catch typos."""
 
     model_config = ConfigDict(extra="forbid", populate_by_name=False)
 
 
 class SecretRef(BaseModel):
-    """A value that is looked up when the agent starts."""
+    """A reference to a secret, resolved when the agent starts."""
 
     model_config = ConfigDict(extra="forbid")
     secret: str
 
 
 class WorktreeBody(Body):
-    """A working directory that is a git worktree of a repository which the workers have."""
+    """A git worktree to use as the working directory. The repository must exist on the workers."""
 
     repo: str
     ref: str | None = None
 
 
 class SessionBody(Body):
-    """POST /sessions. ``agent`` and ``pool``: with the key of a run those of its own session when left out."""
+    """A session to create. With a run key, `agent` and `pool` default to those of the run's session."""
 
     agent: str | None = None
     pool: str | None = None
@@ -84,7 +84,7 @@ class SessionBody(Body):
 
 
 class SessionChanges(Body):
-    """PATCH /sessions/{id}; what is absent stays."""
+    """Changes to a session. Omitted fields are unchanged."""
 
     title: str | None = None
     labels: dict[str, str] = Field(default_factory=dict)
@@ -93,7 +93,7 @@ class SessionChanges(Body):
 
 
 class RetryBody(Body):
-    """How a failed attempt is repeated; what is absent is the profile's."""
+    """Retry policy for failed attempts. Omitted fields come from the profile."""
 
     initial_seconds: Number | None = Field(default=None, gt=0)
     factor: Number | None = Field(default=None, ge=1)
@@ -103,18 +103,18 @@ class RetryBody(Body):
 
 
 class RecoveryBody(Body):
-    """What recovery may do with the run; what is absent is the profile's, workspace's or deployment's."""
+    """Recovery policy for a run. Omitted fields come from the profile, workspace or deployment."""
 
     strategy: Strategy | None = None
     max_attempts: int | None = Field(default=None, ge=0, le=1_000)
 
 
 class RunBody(Body):
-    """POST /sessions/{id}/runs"""
+    """A run to submit."""
 
     input: str
     run_class: RunClass | None = Field(default=None, alias="class")
-    """None: interactive, subagent for a child."""
+    """Defaults to `interactive`, or to `subagent` for a child run."""
     delay_seconds: Number | None = None
     run_at: AwareDatetime | None = None
     timeout_seconds: Number | None = None
@@ -123,20 +123,20 @@ class RunBody(Body):
     idle_timeout_seconds: Number | None = None
     step_timeout_seconds: Number | None = None
     max_retries: int | None = None
-    """None: the profile's."""
+    """Defaults to the profile's value."""
     retry: RetryBody | None = None
     recovery: RecoveryBody | None = None
     order: OrderMode = OrderMode.STRICT
     priority: int = 0
-    """Higher ones start first among runs of their class and workspace; -100 to 100."""
+    """From -100 to 100. Higher values start first within the same class and workspace."""
     on_busy: OnBusy = OnBusy.ENQUEUE
     parent_run_id: str | None = None
     command: bool = False
-    """Its text may be a command of the agent's program; otherwise such a text is refused."""
+    """Allow the input to be a command of the agent program. Such input is otherwise rejected."""
     metadata: dict[str, Any] = Field(default_factory=dict)
 
     def to_request(self, session_id: str, key: str | None) -> SubmitRequest:
-        """The wish as the service takes it. Raises NotFound for a parent that cannot be a run's id."""
+        """Convert to a submit request. Raises `NotFound` if the parent run ID is malformed."""
         return SubmitRequest(
             session_id=SessionId(session_id),
             input=self.input,
@@ -170,33 +170,33 @@ class BatchItem(RunBody):
 
 
 class BatchBody(Body):
-    """POST /runs:batch; each item is judged by itself."""
+    """A batch of runs to submit. Each item is validated separately."""
 
     items: list[dict[str, Any]]
 
 
 class CancelBody(Body):
-    """POST /runs/{id}/cancel; without a body the agent gets the graces of the worker's ladder."""
+    """Options for cancelling a run. By default, the worker's signal escalation sets the grace periods."""
 
     grace_seconds: Number | None = Field(default=None, ge=0, le=3600)
     force: bool = False
 
     @property
     def kill_after(self) -> timedelta | None:
-        """How long after the cancel the agent is killed, whatever the ladder says."""
+        """Time from cancellation until the agent is killed, overriding the signal escalation."""
         if self.force:
             return timedelta(0)
         return None if self.grace_seconds is None else timedelta(seconds=self.grace_seconds)
 
 
 class CordonBody(Body):
-    """POST /workers/{id}/cordon and /pools/{pool}/cordon; without a body until somebody uncordons it."""
+    """Options for cordoning a worker or pool. By default, the cordon never expires."""
 
     for_seconds: Number | None = Field(default=None, gt=0, le=2_592_000)
 
 
 class DrainBody(Body):
-    """POST /workers/{id}/drain and /pools/{pool}/drain; without a body as the worker's settings have it."""
+    """Options for draining a worker or pool. Defaults come from the worker's settings."""
 
     deadline_seconds: Number | None = Field(default=None, ge=0, le=604_800)
     then: AtDeadline | None = None
@@ -204,26 +204,26 @@ class DrainBody(Body):
 
     @property
     def drain(self) -> DrainOptions:
-        """What is wished."""
+        """The request as drain options."""
         seconds = self.deadline_seconds
         return DrainOptions(None if seconds is None else timedelta(seconds=seconds), self.then, self.stay)
 
 
 class RunChanges(Body):
-    """PATCH /runs/{id}"""
+    """A new operator note for a run."""
 
     note: str
 
 
 class InputBody(Body):
-    """POST /runs/{id}/input. ``question``: the number of the question that is meant; without it the one that stands."""
+    """Input for a waiting run. `question` is the number of the question to answer, by default the pending one."""
 
     input: str
     question: int | None = Field(default=None, ge=1, le=2**31 - 1)
 
 
 class WorkspaceBody(Body):
-    """POST /workspaces"""
+    """A workspace to create."""
 
     name: str
     weight: int = 1
@@ -236,7 +236,10 @@ class WorkspaceBody(Body):
 
 
 class WorkspaceChanges(Body):
-    """PATCH /workspaces/{id}; what is absent stays, null lifts a cap or a rate or leaves recovery to the deployment."""
+    """Changes to a workspace.
+
+    Omitted fields are unchanged. Null removes a limit or restores the deployment's recovery setting.
+    """
 
     weight: int = 1
     max_active_runs: int | None = None
@@ -250,7 +253,7 @@ class WorkspaceChanges(Body):
 
 
 class KeyBody(Body):
-    """POST /keys"""
+    """An API key to create."""
 
     name: str
     workspace: str | None = None
@@ -259,10 +262,10 @@ class KeyBody(Body):
 
 
 def session_id(text: str) -> SessionId:
-    """A session's id from a body. Raises NotFound."""
+    """Parse a session ID from a request body. Raises `NotFound` if it is malformed."""
     return SessionId(_validate_id(text))
 
 
 def key_id(text: str) -> KeyId:
-    """A key's id from a path."""
+    """Convert a path parameter to a key ID."""
     return KeyId(text)

@@ -1,7 +1,7 @@
-"""The HTTP server as a component: a thread of its own, in a main process as well as inside another program.
+"""Run the HTTP server in its own thread, standalone or embedded in another program.
 
-The port is bound before the thread starts, so that a port that is taken is an error of the caller and port 0 can be
-read. Stopping ends event streams first, answers what is in flight within the grace, then closes.
+The port is bound before the thread starts, so the caller sees bind errors and can read an ephemeral port. Shutdown ends
+event streams first, then gives in-flight requests the grace period to finish.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from oah.settings import AuthMode
 BACKLOG = 2048
 
 _SUPPRESSED_LOG_PREFIXES = ("ASGI callable returned without completing handshake", "connection ", '%s - "WebSocket %s"')
-"""What uvicorn says of WebSockets, one that was answered with a problem included."""
+"""Prefixes of uvicorn's routine WebSocket log messages, including those for rejected handshakes."""
 
 
 def _should_log(record: logging.LogRecord) -> bool:
@@ -34,7 +34,7 @@ logging.getLogger("uvicorn.error").addFilter(_should_log)
 
 
 class Server(ThreadComponent):
-    """Serves one app. `bind` (or `start`) takes the port; `port` and `url` are known from then on."""
+    """HTTP server component. `port` and `url` are known after `bind` or `start`."""
 
     def __init__(self, app: FastAPI, *, host: str = "127.0.0.1", port: int = 0) -> None:
         super().__init__("api-server")
@@ -50,12 +50,12 @@ class Server(ThreadComponent):
             )
 
     def bind(self) -> None:
-        """Take the port. Repeatable. Raises Unavailable when it cannot be had."""
+        """Bind the port unless it is already bound. Raises `Unavailable` on failure."""
         if self._socket is not None:
             return
         family = socket.AF_INET6 if ":" in self._host else socket.AF_INET
-        # The protocol is named because asyncio sets TCP_NODELAY only on sockets that name it: without it every answer
-        # (head and body are two writes) waits 40 ms for the client's delayed acknowledgement.
+        # asyncio sets TCP_NODELAY only if the socket's protocol is explicit. Without it, each response waits 40 ms for
+        # the client's delayed ACK, because headers and body are separate writes.
         listener = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         try:
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -73,18 +73,18 @@ class Server(ThreadComponent):
 
     @property
     def port(self) -> int:
-        """The port in use; binds it if need be."""
+        """The listening port. Reading it binds the socket if necessary."""
         self.bind()
         return int(self._socket.getsockname()[1]) if self._socket is not None else self._requested_port
 
     @property
     def url(self) -> str:
-        """Where it is reached from this machine."""
+        """The base URL for clients on this machine."""
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(self._host, self._host)
         return f"http://[{host}]:{self.port}" if ":" in host else f"http://{host}:{self.port}"
 
     def start(self) -> None:
-        """Bind, then serve in a thread. Raises Unavailable."""
+        """Bind the port and start the server thread. Raises `Unavailable`."""
         self.bind()
         super().start()
 
@@ -112,7 +112,7 @@ class Server(ThreadComponent):
             raise Unavailable("the HTTP server did not start; its log says more", code="api_not_started")
 
     def interrupt(self) -> None:
-        """End streams, refuse new requests, finish those in flight."""
+        """Close streams, reject new requests and let in-flight requests finish."""
         self._state.drain()
         server = self._server
         if server is not None:
@@ -121,14 +121,14 @@ class Server(ThreadComponent):
 
 
 class _Uvicorn(uvicorn.Server):
-    """Says when it serves, and leaves signals to whoever owns the process."""
+    """A uvicorn server that reports readiness and leaves signal handling to the host process."""
 
     def __init__(self, config: uvicorn.Config, component: Server) -> None:
         super().__init__(config)
         self._component = component
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        """As uvicorn does, then tell the component."""
+        """Start the server and mark the component as serving."""
         await super().startup(sockets)
         if self.started:
             self._component.mark_started()

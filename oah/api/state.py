@@ -1,4 +1,4 @@
-"""What the HTTP process keeps between requests, and how a route gets at it."""
+"""State shared between requests, and the dependency that gives routes access to it."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ from oah.services.submit import commit
 
 MAX_CACHED_SESSIONS = 50_000
 MAILBOX_POLL_TIMEOUT = timedelta(seconds=1)
-"""How long one wait for news of mailboxes may be: this long the end of the process may be held up."""
+"""Maximum duration of one wait for mailbox changes. Shutdown can be delayed by this long."""
 MAX_CONCURRENT_STEERS = 16
-"""Of the forty threads that answer requests (anyio's default)."""
+"""How many of the 40 request threads (anyio's default) may wait for steering results."""
 
 
 class ApiState:
-    """Batches, keys, streams and the threads behind them."""
+    """The API process's caches, submit batcher, streams and background threads."""
 
     def __init__(self, context: ApiContext) -> None:
         self.context = context
@@ -48,7 +48,7 @@ class ApiState:
         self.mailbox_notifier = MailboxNotifier(context.watch, context.telemetry)
         self.subscriptions = MailboxSubscriptions(context.post, context.clock, self.mailbox_notifier)
         self.components: tuple[ThreadComponent, ...] = (self.enqueuer, self.streams.tailer, self._build_mailbox_loop())
-        """Threads behind the requests; one that has failed makes the process unready."""
+        """Background threads. The readiness check fails if any of them has failed."""
         self.batcher = SubmitBatcher(self._commit, committed=self._on_committed, telemetry=context.telemetry)
         self.stopping = threading.Event()
         self.read_dispatch_state = DispatchStateReader(context.broker)
@@ -67,9 +67,9 @@ class ApiState:
 
     @contextmanager
     def reserve_steer(self) -> Iterator[None]:
-        """While a request thread waits for a worker's answer: few enough at once to leave threads for all others.
+        """Reserve capacity to wait for a worker, so that steering cannot exhaust the request threads.
 
-        Raises Unavailable.
+        Raises `Unavailable` if too many requests are already waiting.
         """
         if not self._steers.acquire(blocking=False):
             raise Unavailable("too many texts wait for their workers", retry_after=timedelta(seconds=2))
@@ -88,7 +88,7 @@ class ApiState:
         return Loop("api-mail", step, interval=MAILBOX_POLL_TIMEOUT, clock=context.clock, telemetry=context.telemetry)
 
     def get_session_workspace(self, session_id: SessionId) -> WorkspaceId:
-        """A session's workspace, which never changes. Raises NotFound, Unavailable."""
+        """Return a session's workspace ID, cached because it never changes. Raises `NotFound` or `Unavailable`."""
         found = self._workspaces.get(session_id)
         if found is None:
             found = self.context.store.sessions.get_session(session_id, None).workspace_id
@@ -98,19 +98,22 @@ class ApiState:
         return found
 
     def epoch(self) -> EpochId | None:
-        """The epoch of SQL, for the rare calls that cannot wait for a repair; None before the first, or SQL is away."""
+        """Read the epoch from SQL, for calls that cannot wait for reconciliation.
+
+        Returns None if there is no epoch yet or SQL is unavailable.
+        """
         try:
             return self.context.store.recovery.current_epoch()
         except Unavailable:
             return None
 
     def start(self) -> None:
-        """Start the threads."""
+        """Start the background threads."""
         for component in self.components:
             component.start()
 
     def drain(self) -> None:
-        """Say that this process goes away, and end its streams. From any thread."""
+        """Mark the process as stopping and close its streams. Thread-safe."""
         self.stopping.set()
         self.streams.close()
         self.fanouts.close()
@@ -118,7 +121,7 @@ class ApiState:
         self.waiters.release()
 
     def stop(self) -> None:
-        """End the threads; what was accepted last is still heard of."""
+        """Stop the background threads, letting the enqueuer send its final batch."""
         self.drain()
         for component in self.components:
             component.stop(timedelta(seconds=2))
@@ -127,7 +130,7 @@ class ApiState:
 
 
 async def get_api_state(request: Request) -> ApiState:
-    """The process's state, for a route."""
+    """Return the application's shared state."""
     return cast(ApiState, request.app.state.oah)
 
 

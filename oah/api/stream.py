@@ -1,8 +1,7 @@
-"""Event streams (SSE): what is in SQL first, then what the tailer brings; no gap, no repeat.
+"""Stream events over SSE without gaps or duplicates: first from SQL, then from the tailer.
 
-A stream owns one number: the last event of its session that it has dealt with. A tailed event at or below it is old;
-one that does not follow it directly, or a feed that ran over, sends the stream back to SQL. Everything but the reading
-happens in the event loop, so nothing here needs a lock.
+Each stream tracks the last event number it processed and ignores events up to that number. After a gap or a buffer
+overflow, it catches up from SQL again. Everything except SQL reads runs in the event loop and needs no locks.
 """
 
 from __future__ import annotations
@@ -27,14 +26,14 @@ from oah.services import stream
 from oah.services.stream import StreamSource
 
 MAX_BUFFERED_EVENTS = 1_000
-"""Events a slow reader may be behind before it is sent back to SQL."""
+"""Number of events that a reader may fall behind before it must catch up from SQL."""
 
 RUN_END_EVENTS = frozenset(kind.value for kind in EventType if kind.ends_run)
 RUN_RESUME_EVENTS = frozenset({EventType.RUN_QUEUED.value, EventType.RUN_STARTED.value})
 
 
 class EventBuffer:
-    """What the tailer brought for one stream."""
+    """Bounded buffer of tailed events for one stream."""
 
     def __init__(self) -> None:
         self._events: deque[Event] = deque()
@@ -42,7 +41,7 @@ class EventBuffer:
         self.overrun = False
 
     def push(self, event: Event) -> None:
-        """One more event; a full feed is emptied and marked."""
+        """Append an event. A full buffer is cleared and marked as overrun."""
         if len(self._events) >= MAX_BUFFERED_EVENTS:
             self._events.clear()
             self.overrun = True
@@ -51,16 +50,16 @@ class EventBuffer:
         self._changed.set()
 
     def wake(self) -> None:
-        """Make a waiting reader look."""
+        """Wake the waiting reader."""
         self._changed.set()
 
     def restart(self) -> None:
-        """The reader goes back to SQL and needs nothing of what is here."""
+        """Reset the buffer before the reader catches up from SQL."""
         self._events.clear()
         self.overrun = False
 
     async def take(self, timeout: float) -> list[Event]:
-        """What there is; empty when `timeout` seconds passed without anything."""
+        """Remove and return the buffered events, waiting up to `timeout` seconds for the first."""
         if not self._events and not self.overrun:
             self._changed.clear()
             try:
@@ -73,7 +72,7 @@ class EventBuffer:
 
 
 class EventStreams:
-    """All streams of the process. `open` and `close` end in the event loop given to `attach`."""
+    """Registry of the process's event streams, which run in the loop passed to `attach`."""
 
     def __init__(self, context: ApiContext, waiters: EventWaiters | None = None) -> None:
         self._context = context
@@ -85,11 +84,11 @@ class EventStreams:
         self.closing = False
 
     def attach(self, loop: asyncio.AbstractEventLoop) -> None:
-        """The loop that streams live in. Before the tailer starts."""
+        """Set the event loop. Call this before starting the tailer."""
         self._loop = loop
 
     def close(self) -> None:
-        """End all streams; clients connect again elsewhere. From any thread, repeatable."""
+        """End all streams so that clients reconnect to another process. Thread-safe and idempotent."""
         self.closing = True
         self._call_in_loop(self._wake_all)
 
@@ -100,7 +99,7 @@ class EventStreams:
         try:
             loop.call_soon_threadsafe(function, *args)
         except RuntimeError:
-            return  # the loop has ended, and its streams with it
+            return  # The loop is closed, so no streams remain.
 
     def _wake_all(self) -> None:
         for buffers in self._buffers.values():
@@ -117,14 +116,14 @@ class EventStreams:
                 buffer.push(event)
 
     def subscribe(self, session_id: SessionId, position: int) -> tuple[EventBuffer, int]:
-        """A feed, and the number after which it begins."""
+        """Return a new buffer for the session and the event number after which it starts."""
         buffer = EventBuffer()
         self._buffers.setdefault(session_id, set()).add(buffer)
         self._update_gauge()
         return buffer, self.tailer.tail(session_id, position)
 
     def unsubscribe(self, session_id: SessionId, buffer: EventBuffer) -> None:
-        """The stream has ended."""
+        """Remove the buffer of a stream that has ended."""
         buffers = self._buffers.get(session_id, set())
         buffers.discard(buffer)
         if not buffers:
@@ -137,8 +136,10 @@ class EventStreams:
 
     @contextmanager
     def reserve_stream(self, by: str | None) -> Iterator[None]:
-        """A stream of the agent of a run for as long as the block lasts, from before it is looked for; None: of
-        somebody else. Raises LimitReached ``too_many_readers``."""
+        """Count a stream against a run key's limit for the duration of the block.
+
+        Pass None for other callers, which have no limit. Raises `LimitReached` (`too_many_readers`).
+        """
         if by is None:
             yield
             return
@@ -157,7 +158,7 @@ class EventStreams:
                 del self._streams_per_run[by]
 
     def open(self, target: StreamSource, *, after: int | None, keep_alive: timedelta) -> AsyncGenerator[bytes, None]:
-        """The bytes of one stream."""
+        """Return the SSE frames of a new stream."""
         return _Stream(self, self._context, target, after, keep_alive).frames()
 
 
@@ -177,7 +178,7 @@ class _Stream:
         self._ended = False
 
     async def frames(self) -> AsyncGenerator[bytes, None]:
-        """Everything until the run's end, the client's or ours."""
+        """Yield frames until the run ends, the client disconnects or the process stops."""
         yield b"retry: 1000\n: connected\n\n"
         try:
             async for frame in self._reset():
@@ -188,7 +189,7 @@ class _Stream:
                 async for frame in self._follow_live():
                     yield frame
         except (Unavailable, NotFound):
-            return  # the client comes back with its Last-Event-ID, and is then told why
+            return  # The client gets the error when it reconnects with Last-Event-ID.
         finally:
             if self._buffer is not None:
                 self._streams.unsubscribe(self._target.session_id, self._buffer)
@@ -202,7 +203,7 @@ class _Stream:
             yield _encode_frame("reset", lost, {"type": "reset", "number": lost})
 
     async def _catch_up(self) -> AsyncIterator[bytes]:
-        """What SQL has beyond our number, then a place behind the tailer."""
+        """Yield missed events from SQL until the stream has caught up with the tailer."""
         while not self._finished:
             target = self._target
             async for part in self._read_pages():
@@ -228,7 +229,7 @@ class _Stream:
                 return
 
     async def _follow_live(self) -> AsyncIterator[bytes]:
-        """What the tailer brings, until there is a hole; comments while there is nothing."""
+        """Yield tailed events until a gap occurs, and keep-alive comments while idle."""
         buffer = self._buffer
         while buffer is not None and not self._finished:
             events = await buffer.take(self._keep_alive_seconds)
@@ -242,7 +243,7 @@ class _Stream:
                 yield b": keep-alive\n\n"
 
     def _render_consecutive(self, events: Sequence[Event], buffer: EventBuffer) -> Iterator[bytes]:
-        """Those that follow what was sent, one by one; a hole marks the feed."""
+        """Render consecutive events, marking the buffer as overrun at the first gap."""
         for event in events:
             if self._ended or event.number <= self._last:
                 continue
@@ -276,7 +277,7 @@ class _Stream:
             if event.type in RUN_END_EVENTS:
                 self._ended = True
             elif event.type in RUN_RESUME_EVENTS:
-                self._ended = False  # read from SQL: the run had ended and was requeued since
+                self._ended = False  # The run was requeued after its terminal event.
         return _encode_frame(event.type, event.number, event_document(event))
 
 

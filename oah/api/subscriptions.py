@@ -1,9 +1,10 @@
-"""Readers of mailboxes: streams that get all of one, and receives that wait for the next message of a group.
+"""Mailbox subscriptions and long-polling queue group receives.
 
-A stream owns its watermarks: per priority the number up to which it has sent everything. It asks the store for what is
-beyond them, sends that, and sleeps until its bell rings; so a message is never sent twice and none is left out, however
-often the bell rings or does not. What it holds of a slow client's is one small batch, looked up anew when it has grown
-old or when something happened meanwhile: what has expired or was deleted is not sent, what is more urgent comes first.
+A subscription keeps a watermark per priority, sends the messages above it, and waits for a notification. Lost or
+repeated notifications therefore cause no gaps or duplicates.
+
+Only one small batch is buffered per client. It is read again when it gets stale or the mailbox changes, so that expired
+and deleted messages are skipped and urgent ones go first.
 """
 
 from __future__ import annotations
@@ -28,29 +29,29 @@ from oah.services.post import MailboxService
 BATCH_SIZE = 32
 BATCH_BYTES = 1_048_576
 STALE_SECONDS = 1.0
-"""Seconds after which what was read is asked for again instead of being sent."""
+"""Age at which a batch is read again instead of being sent."""
 STALE_AFTER_CHANGE_SECONDS = 0.05
-"""The same once something has happened meanwhile: not at once, or a busy mailbox would be read for each message."""
+"""The same limit after a notification. Zero would make a busy mailbox cost one query per message."""
 ACCESS_CHECK_SECONDS = 5.0
-"""Seconds that a permission to read is believed: a key may be revoked, an agent's ends with its attempt."""
+"""Interval between access checks. Keys can be revoked, and run keys expire with their attempt."""
 SUBSCRIPTION_POLL_SECONDS = 60.0
-"""Seconds after which a stream reads the store without having heard of anything."""
+"""Interval at which a subscription polls the store when no notification arrives."""
 RECEIVE_POLL_SECONDS = 5.0
-"""Seconds after which a receive looks without having heard of anything."""
+"""Interval at which a receive polls the store when no notification arrives."""
 
 AccessCheck = Callable[[], None]
-"""Raises Unauthorized when the caller may not read any more."""
+"""Callback that raises `Unauthorized` once the caller has lost access."""
 SharedReadKey = tuple[MailboxId, int, tuple[tuple[Priority, int], ...], tuple[Priority, ...]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MailboxReadOptions:
-    """Who reads what, and from where on."""
+    """The caller, mailbox and starting position of a read."""
 
     mailbox: Mailbox
     by: str
     most: int
-    """Readers that the caller may have at once."""
+    """The caller's limit on concurrent readers."""
     had: Watermarks
     priorities: tuple[Priority, ...]
     keep_alive: timedelta
@@ -58,7 +59,7 @@ class MailboxReadOptions:
 
 
 class MailboxSubscriptions:
-    """All streams of the process. In the event loop only."""
+    """The process's mailbox subscriptions. Use only from the event loop."""
 
     def __init__(self, post: MailboxService, clock: Clock, notifier: MailboxNotifier) -> None:
         self._mailboxes = post
@@ -67,14 +68,16 @@ class MailboxSubscriptions:
         self._reads: dict[SharedReadKey, asyncio.Task[list[Message]]] = {}
 
     def open(self, options: MailboxReadOptions) -> AsyncIterator[bytes]:
-        """The bytes of one stream, which ends when its mailbox does."""
+        """Return the SSE frames of a new subscription, which ends when its mailbox is gone."""
         return _Stream(self, options).frames()
 
     async def read(
         self, mailbox_id: MailboxId, turn: int, had: Watermarks, priorities: tuple[Priority, ...]
     ) -> list[Message]:
-        """What comes next; readers that stand at the same place and have heard the same share one look. Raises
-        NotFound when the mailbox is gone, Unavailable."""
+        """Read the next batch. Readers at the same position and mailbox version share one query.
+
+        Raises `NotFound` if the mailbox is gone, or `Unavailable`.
+        """
         key = (mailbox_id, turn, tuple(sorted(had.had.items())), priorities)
         task = self._reads.get(key)
         if task is None:
@@ -86,7 +89,7 @@ class MailboxSubscriptions:
     def _on_read_done(self, key: SharedReadKey, done: asyncio.Task[list[Message]]) -> None:
         self._reads.pop(key, None)
         if not done.cancelled():
-            done.exception()  # seen, also where every reader has left meanwhile
+            done.exception()  # Mark the exception as retrieved, in case all readers have left.
 
     def _read_batch(self, mailbox_id: MailboxId, had: Watermarks, priorities: Sequence[Priority]) -> list[Message]:
         return self._mailboxes.read_messages(
@@ -95,7 +98,7 @@ class MailboxSubscriptions:
 
 
 class _Stream:
-    """One client's."""
+    """One client's subscription."""
 
     def __init__(self, subscriptions: MailboxSubscriptions, options: MailboxReadOptions) -> None:
         self._subscriptions = subscriptions
@@ -106,7 +109,7 @@ class _Stream:
         self._access_checked_at = self._last_sent_at = subscriptions.clock.monotonic()
 
     async def frames(self) -> AsyncIterator[bytes]:
-        """Everything until the mailbox's end, the client's or ours."""
+        """Yield frames until the mailbox is gone, the client disconnects or the process stops."""
         yield b"retry: 1000\n: connected\n\n"
         options, notifier = self._options, self._subscriptions.notifier
         try:
@@ -125,10 +128,10 @@ class _Stream:
                 "gone", {"address": options.mailbox.address, "code": error.code, "message": error.message}
             )
         except (Unavailable, RequestError):
-            return  # the client comes back with its Last-Event-ID, and is then told why
+            return  # The client gets the error when it reconnects with Last-Event-ID.
 
     async def _idle(self, signal: ReaderSignal) -> AsyncIterator[bytes]:
-        """Comments until the bell rings, or it is time to look without having heard anything."""
+        """Yield keep-alive comments until a notification arrives or the next poll is due."""
         now = self._subscriptions.clock.monotonic
         until = now() + SUBSCRIPTION_POLL_SECONDS
         while not await signal.wait(max(0.0, min(self._last_sent_at + self._keep_alive_seconds, until) - now())):
@@ -139,7 +142,7 @@ class _Stream:
             yield b": keep-alive\n\n"
 
     async def _stream_batch(self, box: WatchedMailbox, signal: ReaderSignal) -> AsyncIterator[bytes]:
-        """One batch, as far as nothing happens meanwhile."""
+        """Yield one batch of messages, stopping early if it becomes stale."""
         await self._check_access()
         signal.clear()
         messages = await self._subscriptions.read(self._id, box.version, self._watermarks, self._options.priorities)
@@ -154,7 +157,7 @@ class _Stream:
             yield message_frame(self._id, message, self._watermarks)
 
     async def _check_access(self) -> None:
-        """Whether the caller may still read. Raises Unauthorized."""
+        """Revalidate the caller if a check is due. Raises `Unauthorized`."""
         now = self._subscriptions.clock.monotonic()
         if now - self._access_checked_at >= ACCESS_CHECK_SECONDS:
             await run_in_threadpool(self._options.allowed)
@@ -162,7 +165,7 @@ class _Stream:
 
 
 class LongPollReceive:
-    """One receive that waits for a message of a group."""
+    """A receive that waits for a queue group's next message."""
 
     def __init__(self, notifier: MailboxNotifier, clock: Clock, options: MailboxReadOptions, group: str) -> None:
         self._notifier = notifier
@@ -173,8 +176,10 @@ class LongPollReceive:
     async def wait_for_messages(
         self, take: Callable[[], list[LeasedMessage]], *, wait: timedelta, hung_up: Callable[[], Awaitable[object]]
     ) -> list[LeasedMessage]:
-        """What ``take`` gives as soon as it gives something, at the latest after ``wait``. ``hung_up`` returns when
-        the caller has: nothing is taken for it then. Raises what ``take`` raises, Unauthorized."""
+        """Call `take` until it returns messages, `wait` elapses or the client disconnects.
+
+        Raises `Unauthorized`, or any error from `take`.
+        """
         options, notifier = self._options, self._notifier
         end = self._clock.monotonic() + wait.total_seconds()
         with notifier.register_reader(options.mailbox.id, options.by, most=options.most) as (watched, signal):
@@ -202,7 +207,7 @@ class LongPollReceive:
         *,
         believe: bool,
     ) -> list[LeasedMessage]:
-        """``believe``: what another one of the group has just found out need not be found out again."""
+        """Try to lease messages, optionally trusting another member's empty result for this mailbox version."""
         async with share.lock:
             version = box.version
             if gone.done() or (believe and share.empty_at_version == version):
@@ -216,11 +221,11 @@ class LongPollReceive:
 
 
 def allow_always() -> None:
-    """Where no keys are asked for, everybody may read until it hangs up."""
+    """Allow access unconditionally. Used when authentication is off."""
 
 
 def allow_while_active(still: Callable[[], bool]) -> AccessCheck:
-    """An agent may read as long as its attempt lasts."""
+    """Return an access check that passes while the agent's attempt is active."""
 
     def allowed() -> None:
         if not still():

@@ -1,7 +1,7 @@
-"""One reader of new events for all streams of the process.
+"""Read new events once for all streams in the process.
 
-It reads SQL when the broker hints at a watched session, and for all watched sessions every second: hints make it quick,
-the second makes it certain. A stream that nobody feeds costs one probe of an index a second, and no thread.
+Broker hints trigger an immediate SQL query, and a poll every second covers lost hints. An idle stream costs one index
+probe per second and no thread.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ POLL_INTERVAL = timedelta(seconds=1)
 WAKEUP_SESSION_ID = SessionId("-")
 EVENTS_PER_QUERY = 1_000
 SESSIONS_PER_QUERY = 2_000
-"""Two parameters each: well below what either database takes in a statement."""
+"""Each session uses two bind parameters, so this is well below the limit of either database."""
 
 Deliver = Callable[[Sequence[Event]], None]
 
 
 class EventTailer(ThreadComponent):
-    """Delivers the events of watched sessions in order, from the tailer's thread."""
+    """Background thread that delivers the events of watched sessions in order."""
 
     def __init__(self, store: EventStore, broker: Broker, clock: Clock, deliver: Deliver) -> None:
         super().__init__("api-tailer")
@@ -44,14 +44,16 @@ class EventTailer(ThreadComponent):
         self._readers: Counter[SessionId] = Counter()
 
     def tail(self, session_id: SessionId, position: int) -> int:
-        """Deliver this session's events; the number after which they will come (`position` for a new one). Each call
-        needs a `leave` of its own."""
+        """Watch a session and return the event number after which delivery starts.
+
+        That number is `position` unless the session is already watched. Pair each call with `unwatch`.
+        """
         with self._lock:
             self._readers[session_id] += 1
             return self._cursors.setdefault(session_id, position)
 
     def unwatch(self, session_id: SessionId) -> None:
-        """One reader less; without any the session is not read any more."""
+        """Remove one reader, and stop polling the session if it was the last."""
         with self._lock:
             self._readers[session_id] -= 1
             if self._readers[session_id] <= 0:
@@ -59,12 +61,12 @@ class EventTailer(ThreadComponent):
                 self._cursors.pop(session_id, None)
 
     def interrupt(self) -> None:
-        """A hint of our own ends the wait for hints."""
+        """Publish a dummy hint to unblock the thread."""
         with suppress(Unavailable, LeaseError):
             self._broker.publish_event_hints([(WAKEUP_SESSION_ID, 0)])
 
     def run(self) -> None:
-        """Until stopped. The absence of either store is waited out; streams then know less, never wrong things."""
+        """Deliver events until stopped. An outage of SQL or Redis only delays them."""
         self.mark_started()
         last = self._clock.monotonic()
         while not self.stopping.is_set():
@@ -94,7 +96,7 @@ class EventTailer(ThreadComponent):
                 return
 
     def _read_batch(self, cursors: dict[SessionId, int]) -> dict[SessionId, int]:
-        """One statement; the cursors of sessions that may have more, having got all of their share."""
+        """Deliver the results of one query and return the cursors of sessions that may have more events."""
         events = self._store.list_events_since(cursors, limit=EVENTS_PER_QUERY)
         if not events:
             return {}

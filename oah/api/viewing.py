@@ -1,7 +1,7 @@
-"""One viewer of a terminal: what it is shown, what it types, and how it ends.
+"""Serve one WebSocket viewer of a terminal.
 
-A viewer of a run sees the terminal while it is at that run's attempt, follows it to the next attempt wherever that is,
-and ends with the run. A viewer of a session stays until it goes.
+A run viewer follows the run across attempts and workers, and ends with the run. A session viewer stays until it
+disconnects or the session closes.
 """
 
 from __future__ import annotations
@@ -28,21 +28,26 @@ from oah.services.attach import locate_terminal
 
 CLOSE_NORMAL, CLOSE_UNAVAILABLE, CLOSE_RESTARTING = 1000, 4503, 1012
 REVOKED, NO_TERMINAL, WRITER_PRESENT = 4401, 4404, 4409
-"""Close codes: those of HTTP with a 4 before them."""
+"""Application close codes are 4000 plus the matching HTTP status."""
 NO_TERMINAL_TIMEOUT_LEASES = 3
-"""So many leases an active run may be without a terminal: its worker was lost and recovery takes its time."""
+"""Lease periods that an active run may go without a terminal, which allows time for recovery."""
 STATUS_POLL_SECONDS = 2.0
-"""Seconds between looks into SQL while a run shows no terminal."""
+"""Interval between SQL status checks while there is no terminal."""
 INITIAL_POLL_SECONDS = 0.2
-"""And at first: a run's end is recorded a moment after its terminal has gone."""
+"""Initial interval between checks. A run's end is recorded shortly after its terminal closes."""
 MIN_SNAPSHOT_INTERVAL = 0.2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ViewerOptions:
-    """Who wants to see what. ``run`` None: the session. ``write``: its keys are typed, ``takeover``: even if somebody
-    else is typing. ``check``: raises Unauthorized once the caller's key is revoked or has expired; None: there is
-    none."""
+    """The target and permissions of a viewer.
+
+    Attributes:
+        run: The run to follow, or None to follow the session.
+        write: Whether to forward the viewer's keystrokes.
+        takeover: Whether to replace the current writer.
+        check: Raises `Unauthorized` once the key is revoked or expired. None if there is no key.
+    """
 
     run: Run | None
     workspace_id: WorkspaceId
@@ -52,13 +57,13 @@ class ViewerOptions:
     check: Callable[[], None] | None = None
 
 
-class _ViewerClosed(Exception):  # an end is no error
+class _ViewerClosed(Exception):  # Used for control flow, including normal closes.
     def __init__(self, code: int, reason: str, **data: Any) -> None:
         self.code, self.reason, self.data = code, reason, data
 
 
 class TerminalViewer:
-    """``run`` until it ends."""
+    """Relay output and input between a terminal and one WebSocket."""
 
     def __init__(
         self,
@@ -85,7 +90,7 @@ class TerminalViewer:
         self._write_connection: WorkerConnection | None = None
 
     async def run(self) -> None:
-        """The whole conversation after the handshake."""
+        """Serve the accepted WebSocket until it closes."""
         tasks = [asyncio.create_task(self._send_output()), asyncio.create_task(self._receive_input())]
         if self._options.write:
             tasks.append(asyncio.create_task(self._maintain_write_lease()))
@@ -118,7 +123,7 @@ class TerminalViewer:
             await asyncio.wait_for(self._socket.close(over.code, over.reason[:100]), 2)
 
     async def _monitor_key(self, check: Callable[[], None]) -> None:
-        """As long as the key may: a store that is away ends nothing."""
+        """Close the viewer when its key becomes invalid. A store outage does not close it."""
         while True:
             await asyncio.sleep(KEY_CHECK_SECONDS)
             try:
@@ -128,7 +133,7 @@ class TerminalViewer:
             except Unavailable:
                 continue
 
-    # -- what it is shown -------------------------------------------------------------------------------------------
+    # Output
 
     async def _send_output(self) -> None:
         while True:
@@ -150,7 +155,7 @@ class TerminalViewer:
 
     @property
     def _has_terminal(self) -> bool:
-        """Whether there is something to see for this one."""
+        """Whether there is a terminal to show to this viewer."""
         fanout, run = self._fanout, self._options.run
         if not fanout.connected:
             return False
@@ -158,17 +163,17 @@ class TerminalViewer:
 
     @property
     def _is_bound_elsewhere(self) -> bool:
-        """Whether the terminal is at another run by now, though not all of this one's output was sent."""
+        """Whether the terminal is no longer bound to the viewer's run."""
         return self._options.run is not None and self._fanout.bound[0] != self._options.run.id
 
     @property
     def _is_behind(self) -> bool:
-        """The terminal has left the run, and not all of the run's output was sent."""
+        """Whether output from before the terminal's current binding remains to be sent."""
         fanout = self._fanout
         return self._generation == fanout.generation and self._offset is not None and self._offset < fanout.bound_since
 
     def _next_frame(self) -> Frame | None:
-        """The next frame to send, an empty Output when there is nothing new. None: a snapshot is on its way."""
+        """Return the next frame, an empty `Output` if there is no new data, or None while awaiting a snapshot."""
         fanout = self._fanout
         if self._generation != fanout.generation:
             self._generation, self._offset = fanout.generation, None
@@ -198,7 +203,7 @@ class TerminalViewer:
                 await self._send(note)
 
     async def _wait_for_terminal(self) -> None:
-        """Nothing to see: is it over, or will there be something again?"""
+        """Wait for a terminal, checking whether the run or session has ended."""
         now = asyncio.get_running_loop().time()
         if self._no_terminal_since is None:
             self._no_terminal_since, self._checked_at = now, float("-inf")
@@ -234,7 +239,7 @@ class TerminalViewer:
             error = None if run.error is None else run.error.code
             raise _ViewerClosed(CLOSE_NORMAL, f"the run is {run.status}", status=run.status.value, error=error)
         if not run.status.active:
-            self._no_terminal_since = None  # it waits for its turn, however long
+            self._no_terminal_since = None  # A queued run may wait indefinitely.
         elif waited_seconds > self._context.lease.total_seconds() * NO_TERMINAL_TIMEOUT_LEASES:
             raise _ViewerClosed(NO_TERMINAL, "the run shows no terminal: its worker is gone, or its agent has none")
         await self._send_waiting_note(run.status.value, run.attempt)
@@ -250,7 +255,7 @@ class TerminalViewer:
             await asyncio.wait_for(self._wakeup.wait(), seconds)
 
     async def _send(self, frame: Frame) -> None:
-        """Waits while the viewer does not read; nobody else does."""
+        """Send a frame. Backpressure blocks only this viewer."""
         message = encoded(frame)
         async with self._send_lock:
             if isinstance(message, bytes):
@@ -258,7 +263,7 @@ class TerminalViewer:
             else:
                 await self._socket.send_text(message)
 
-    # -- what it says -----------------------------------------------------------------------------------------------
+    # Input
 
     async def _receive_input(self) -> None:
         while True:
@@ -298,11 +303,11 @@ class TerminalViewer:
     async def _refuse(self, code: str, message: str) -> None:
         await self._send(Note("refused", {"code": code, "message": message}))
 
-    # -- the writer's lease -----------------------------------------------------------------------------------------
+    # Write lease
 
     async def _maintain_write_lease(self) -> None:
-        """Keep the lease, on whichever worker the terminal is, until somebody takes over."""
-        takeover = self._options.takeover  # once: who comes back after its line broke takes nothing from anybody
+        """Hold the write lease, following the terminal across workers, until another viewer takes over."""
+        takeover = self._options.takeover  # Applies only once, so a reconnect never displaces a writer.
         while True:
             while not self._has_terminal:
                 await asyncio.sleep(0.1)
@@ -330,7 +335,7 @@ class TerminalViewer:
             yield connection
 
     async def _hold_write_lease(self, connection: WorkerConnection) -> bool:
-        """Whether somebody has taken over; else the line broke."""
+        """Hold the lease. Return True after a takeover, or False if the connection closed."""
         first = await connection.receive()
         if not isinstance(first, Note) or first.type != "granted":
             raise Conflict("somebody else is typing there", code="writer_present")

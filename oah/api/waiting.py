@@ -1,4 +1,4 @@
-"""Request threads that wait for one event of a session: they hear of it from the tailer, nobody polls for them."""
+"""Let request threads wait for a session event from the tailer without polling."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from oah.core.model.ids import SessionId
 
 
 class EventWaiter:
-    """One thread's wait."""
+    """One thread's wait for a matching event."""
 
     def __init__(self, session_id: SessionId, wanted: Callable[[Event], bool]) -> None:
         self.session_id = session_id
@@ -20,16 +20,16 @@ class EventWaiter:
         self._notified = threading.Event()
 
     def notify(self) -> None:
-        """It is there."""
+        """Wake the waiting thread."""
         self._notified.set()
 
     def wait(self, timeout: timedelta) -> bool:
-        """Whether it came in time."""
+        """Return whether the waiter was notified before the timeout."""
         return self._notified.wait(timeout.total_seconds())
 
 
 class EventWaiters:
-    """All of the process. Thread safe."""
+    """Thread-safe registry of the process's event waiters."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -37,7 +37,7 @@ class EventWaiters:
 
     @contextmanager
     def register(self, session_id: SessionId, wanted: Callable[[Event], bool]) -> Iterator[EventWaiter]:
-        """A waiter that hears of events from now on."""
+        """Register a waiter for the duration of the block."""
         waiter = EventWaiter(session_id, wanted)
         with self._lock:
             self._waiters.add(waiter)
@@ -48,7 +48,7 @@ class EventWaiters:
                 self._waiters.discard(waiter)
 
     def notify(self, events: Sequence[Event]) -> None:
-        """From the tailer's thread."""
+        """Wake the waiters that match any of the events. Called from the tailer thread."""
         with self._lock:
             waiters = list(self._waiters)
         for waiter in waiters:
@@ -56,7 +56,7 @@ class EventWaiters:
                 waiter.notify()
 
     def release(self) -> None:
-        """The process ends: nobody waits any longer."""
+        """Wake all waiters at shutdown."""
         with self._lock:
             for waiter in self._waiters:
                 waiter.notify()

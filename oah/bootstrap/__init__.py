@@ -1,5 +1,5 @@
-"""The composition root: settings → adapters → services → components. The only package that knows all.
+"""Composition root that builds adapters, services and components from settings.
 
-One module a program, so that a worker does not load an HTTP framework. Nothing here decides anything but what is
-plugged into what.
+This package contains only wiring. Each program has its own module so that, for example, a worker does not import the
+HTTP framework.
 """

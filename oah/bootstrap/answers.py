@@ -1,4 +1,4 @@
-"""Who answers for people, as profiles, workspaces and settings say it: handed to workers and to the API."""
+"""Build auto-answer rules and question timeouts from profiles, workspaces and settings."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from oah.settings import Settings
 log = logging.getLogger(__name__)
 
 CACHE_TTL_SECONDS = 5.0
-"""Seconds for which the rules of the workspaces are believed; then they are read again."""
+"""Seconds to cache workspace auto-answer rules."""
 
 
 def compile_workspace_rules(tables: Sequence[Mapping[str, Any]]) -> tuple[Rule, ...]:
-    """Rules of a workspace, compiled. Raises InvalidRequest ``invalid_answers``."""
+    """Compile a workspace's auto-answer rules. Raises InvalidRequest `invalid_answers`."""
     try:
         return parse_answer_rules(tables, compile_re2, source="workspace")
     except InvalidRequest as error:
@@ -32,23 +32,23 @@ def compile_workspace_rules(tables: Sequence[Mapping[str, Any]]) -> tuple[Rule, 
 
 
 def compile_profile_rules(catalogue: Mapping[str, Profile]) -> Callable[[str], tuple[Rule, ...]]:
-    """Those of each profile. Raises InvalidRequest: a profile that cannot be read is a fault at the start."""
+    """Compile all profiles' rules and return a lookup by name. Invalid rules raise InvalidRequest at startup."""
     rules = {name: parse_answer_rules(profile.answers, compile_re2, source=name) for name, profile in catalogue.items()}
     return lambda profile: rules.get(profile, ())
 
 
 def build_wait_timeouts(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], timedelta]:
-    """How long a question stands: as its profile says, else the deployment."""
+    """Return a lookup of question timeouts by profile, falling back to the deployment's default."""
     default = timedelta(seconds=settings.worker.wait_timeout_seconds)
     by_profile = {name: profile.wait for name, profile in catalogue.items() if profile.wait is not None}
     return lambda profile: by_profile.get(profile, default)
 
 
 class WorkspaceRuleCache:
-    """The rules of all workspaces, read again when they are older than ``KNOWN_FOR``.
+    """Cache of all workspaces' auto-answer rules.
 
-    Slots ask and never wait for SQL longer than one read in so many seconds. While SQL is away nothing is answered by
-    a rule that was not read lately: a person is asked.
+    Slot threads wait for at most one SQL read per `CACHE_TTL_SECONDS`. If a reload fails, the stale rules are
+    discarded, and questions that they would have answered go to a person.
     """
 
     def __init__(self, store: AccessStore, clock: Clock) -> None:
@@ -59,7 +59,7 @@ class WorkspaceRuleCache:
         self._rules: dict[WorkspaceId, tuple[Rule, ...]] = {}
 
     def __call__(self, workspace_id: WorkspaceId) -> tuple[Rule, ...]:
-        """Of one workspace."""
+        """Return a workspace's rules, reloading the cache if it has expired."""
         with self._lock:
             now = self._clock.monotonic()
             if self._read_at is None or now - self._read_at > CACHE_TTL_SECONDS:

@@ -1,4 +1,4 @@
-"""``oah-api``: with workers and the leader's duties inside, or alone."""
+"""Assemble `oah-api`, optionally with embedded workers and a controller."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ log = logging.getLogger(__name__)
 
 
 def run_api(settings: Settings, *, api_only: bool) -> int:
-    """``oah-api``: with workers and the leader's duties inside unless ``api_only``. Returns the exit code."""
+    """Run `oah-api` and return its exit code. Embeds workers and a controller unless `api_only` is set."""
     if api_only:
         require_redis_server(settings, "oah-api --api-only")
     resources = open_resources(settings, process="api")
@@ -74,7 +74,7 @@ def run_api(settings: Settings, *, api_only: bool) -> int:
 
 
 def _create_worker_endpoint(resources: ProcessResources) -> PrivateEndpoint:
-    """Of a worker inside this process: the API reaches it like any other."""
+    """Create a loopback endpoint so that the API reaches an embedded worker like any other."""
     return PrivateEndpoint(resources, host="127.0.0.1", port=0, reasons=list)
 
 
@@ -130,7 +130,7 @@ def _build_api_context(
 
 
 def _check_started(startup_gate: StartupGate) -> None:
-    """The schema is there, the first key is written, what runs beside the API has been started."""
+    """Raise Unavailable until the schema is migrated, the admin key exists and embedded components have started."""
     if not startup_gate.prepared:
         raise Unavailable("still starting")
 

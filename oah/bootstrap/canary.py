@@ -1,6 +1,7 @@
-"""Tries an agent program as a worker would use it: found, of a known version, started, ready, spoken to, left.
+"""Smoke-test an agent program by driving it as a worker would.
 
-A bird in a mine: an update of the program that its profile does not fit is to be found here, not in somebody's run.
+The check locates the program, checks its version, starts it, optionally sends prompts and closes it. This catches
+program updates that break a profile before they affect real runs.
 """
 
 from __future__ import annotations
@@ -30,13 +31,13 @@ from oah.errors import OahError
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
 ADAPTER_MISMATCH = "adapter_mismatch"
-"""The program does not do what its profile says."""
+"""Error code for a program that does not behave as its profile describes."""
 
 CHECK_PROMPTS = (
     "Answer with the one word PERIWINKLE and nothing else.",
     "Which one word did you just answer? Only the word.",
 )
-"""Harmless, cheap, and the second shows whether it is one conversation."""
+"""Cheap, harmless prompts. The reply to the second shows whether the agent kept its context."""
 
 _MISMATCH_CODES = frozenset({"agent_not_ready", "delivery_failed", "delivery_unconfirmed", "no_reply"})
 _CLOSE_GRACE = timedelta(seconds=5)
@@ -45,7 +46,10 @@ _BASE_LIFETIME = timedelta(minutes=5)
 
 @dataclass(kw_only=True)
 class AgentCheckReport:
-    """What was found. `fault`: a stable name, None when all is well; `reason` says more, `screen` shows it."""
+    """Result of an agent check.
+
+    `fault` is a stable error code, or None on success; `reason` and `screen` give details.
+    """
 
     profile: str
     kind: str
@@ -62,8 +66,14 @@ class AgentCheckReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentCheckOptions:
-    """`env`: as a session's. `home`: None for one that is thrown away. `converse`: two turns, which need a model.
-    `patience`: for the start, and for each turn."""
+    """Options for an agent check.
+
+    Attributes:
+        env: Additional environment variables, as for a session.
+        home: The agent's home directory, or None for a temporary one.
+        converse: Run two turns, which requires access to a model.
+        patience: Timeout for startup and for each turn.
+    """
 
     path: str
     env: Mapping[str, str] = field(default_factory=dict)
@@ -73,7 +83,7 @@ class AgentCheckOptions:
 
 
 def run_agent_check(profile: Profile, options: AgentCheckOptions) -> AgentCheckReport:
-    """The whole trial. Nothing of it stays but what the program wrote into a given home."""
+    """Check an agent against its profile. Only files written to a caller-supplied home remain afterwards."""
     path = options.env.get("PATH", options.path)
     program_info = VersionProbe(path).probe(profile)
     report = AgentCheckReport(
@@ -94,7 +104,7 @@ def run_agent_check(profile: Profile, options: AgentCheckOptions) -> AgentCheckR
 
 @contextlib.contextmanager
 def _open_checker(profile: Profile, options: AgentCheckOptions, path: str) -> Iterator[_AgentChecker]:
-    """A PTY host and everything below one directory, gone afterwards."""
+    """Yield a checker with its own PTY host and temporary directory, and clean both up on exit."""
     with tempfile.TemporaryDirectory(prefix="oah-c-", ignore_cleanup_errors=True) as name:
         directory = Path(name)
         host = PtyHostClient(state_dir=directory / "host", worker_id="canary", margin=timedelta(seconds=5))
@@ -115,14 +125,14 @@ def _open_checker(profile: Profile, options: AgentCheckOptions, path: str) -> It
 
 
 class _AgentChecker:
-    """One trial."""
+    """Drives an agent through one check."""
 
     def __init__(self, agents: PtyAgentFactory, profile: Profile, options: AgentCheckOptions, directory: Path) -> None:
         self._agents, self._profile, self._options, self._directory = agents, profile, options, directory
         self._session_ref: str | None = None
 
     def run(self, report: AgentCheckReport) -> None:
-        """Start it; talk, if that is wished; leave."""
+        """Start the agent, send the prompts if requested and close it, recording the results in `report`."""
         agent: PtyDriver | None = None
         try:
             started_at = time.monotonic()
@@ -169,7 +179,7 @@ class _AgentChecker:
         )
 
     def _check_startup_screen(self, agent: PtyDriver, report: AgentCheckReport) -> None:
-        """A start that was let through is not yet one that was understood."""
+        """Report a fault if the startup screen matches no profile rule or shows a dialog."""
         if not isinstance(agent, ScreenAgent):
             return
         reading = agent.screen.classify()
@@ -211,7 +221,7 @@ def _check_turn_result(result: TurnResult, report: AgentCheckReport) -> None:
 
 
 class _NullTurnControl:
-    """ports.agent.TurnControl of somebody who only waits."""
+    """A `TurnControl` that never cancels a turn or answers a question."""
 
     def cancel_requested(self) -> bool:
         return False

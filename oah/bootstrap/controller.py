@@ -1,4 +1,4 @@
-"""``oah-controller``, and the leader's duties inside an API."""
+"""Assemble a controller, either as `oah-controller` or embedded in the API."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from oah.settings import Settings
 def build_controller(
     resources: ProcessResources, *, endpoint: ProbeConfig | None, jobs: JobQueue
 ) -> Sequence[Component]:
-    """The components of a controller."""
+    """Build the controller's components, including its job runners."""
     rules = build_controller_config(resources.settings, resources.recovery_overrides())
     context = ControllerContext(
         store=resources.store,
@@ -51,7 +51,7 @@ def build_controller(
 
 
 def run_controller(settings: Settings) -> int:
-    """``oah-controller``. Returns the exit code."""
+    """Run `oah-controller` and return its exit code."""
     require_redis_server(settings, "oah-controller")
     resources = open_resources(settings, process="controller")
     section = settings.controller

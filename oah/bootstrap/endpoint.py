@@ -1,4 +1,4 @@
-"""The private endpoint of a worker: of a process of its own, and of one inside an API."""
+"""Assemble the private endpoint of a standalone or embedded worker."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _WILDCARD_HOSTS = ("0.0.0.0", "::", "")
 
 
 class PrivateEndpoint:
-    """The component, the terminals that it shows, and the token that it wants to hear."""
+    """A worker's endpoint server, with its terminal registry and bearer token."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class PrivateEndpoint:
         )
 
     def address(self) -> str | None:
-        """``host:port`` for the registry, once it listens."""
+        """Return the `host:port` to advertise in the registry, or None before the server is listening."""
         bound = self.component.address
         if bound is None:
             return None
@@ -53,7 +53,7 @@ class PrivateEndpoint:
 
 
 def _resolve_local_address() -> str:
-    """Of this machine or pod, as its own name resolves."""
+    """Return the IP address of this host or pod, or its host name if that does not resolve."""
     name = socket.gethostname()
     try:
         return socket.gethostbyname(name)

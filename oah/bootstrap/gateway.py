@@ -1,4 +1,4 @@
-"""``oah-gateway``: mailboxes for clients that speak NATS."""
+"""Assemble `oah-gateway`, which serves mailboxes over the NATS protocol."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from oah.settings import AuthMode, Settings
 
 
 def run_gateway(settings: Settings) -> int:
-    """``oah-gateway``. Returns the exit code."""
+    """Run `oah-gateway` and return its exit code."""
     require_redis_server(settings, "oah-gateway")
     config = build_gateway_config(settings)
     listener, tls = bind(config), tls_context(config)
@@ -53,7 +53,7 @@ def run_gateway(settings: Settings) -> int:
 def build_gateway(
     resources: ProcessResources, rules: GatewayConfig, listener: socket.socket, tls: ssl.SSLContext | None
 ) -> Sequence[Component]:
-    """The components of a gateway: who watches the mailboxes, and the server. Raises NotFound for a workspace."""
+    """Build the mailbox watcher loop and gateway server. Raises NotFound if the workspace does not exist."""
     rules = replace(rules, workspace=resources.store.access.get_workspace(rules.workspace).id)
     mailbox_service, watcher = build_messaging(resources)
     block = BrokerOptions().longest_block
@@ -80,7 +80,7 @@ def build_gateway(
 
 
 def build_gateway_config(settings: Settings) -> GatewayConfig:
-    """What the settings say of it."""
+    """Build the gateway configuration from settings."""
     section = settings.gateway
     local = settings.auth is AuthMode.OFF or is_loopback(section.host)
     return GatewayConfig(
@@ -106,7 +106,7 @@ def build_gateway_config(settings: Settings) -> GatewayConfig:
 
 
 def _to_semver(version: str) -> str:
-    """Three numbers: clients compare it with those of NATS servers, and some read nothing else."""
+    """Reduce a version to `major.minor.patch`, the only form that some NATS clients can parse and compare."""
     numbers = [part for part in version.split("+", maxsplit=1)[0].split(".") if part.isdigit()]
     return ".".join([*numbers, "0", "0", "0"][:3])
 

@@ -1,4 +1,4 @@
-"""Agents are not trusted: what keeps them from the files and the memory of the processes that drive them."""
+"""Protect the files and memory of OAH processes from untrusted agents."""
 
 from __future__ import annotations
 
@@ -12,37 +12,41 @@ from oah.adapters.system.secrets import pop_env_secrets
 from oah.settings import Settings
 
 TRAVERSE_ONLY_MODE = 0o711
-"""Others may pass through a directory, but neither list nor read it."""
+"""Directory mode that lets other users traverse a directory but not list it."""
 
 
 def secure_data_dir(settings: Settings) -> None:
-    """What this process writes is its user's alone; the data directory is 0700.
+    """Set a private umask and restrict the data directory to mode 0700.
 
-    Where agents run as another user they may pass through it, to their home and scratch directory below.
+    If agents run as another user, the mode is 0711 so that they can reach their home and scratch directories.
     """
     os.umask(0o077)
     settings.data_dir.mkdir(parents=True, exist_ok=True)
     mode = 0o700 if settings.worker.agent_uid is None else TRAVERSE_ONLY_MODE
-    # A directory of somebody else (a mounted volume) stays as it is; `oah doctor` says what is wrong with it.
+    # A directory owned by another user, such as a mounted volume, is left unchanged. `oah doctor` reports it.
     with contextlib.suppress(PermissionError):
         settings.data_dir.chmod(mode)
 
 
 SECRET_ENV_VARS = ("OAH_DATABASE_URL", "OAH_REDIS_URL", "OAH_JOBS_REDIS_URL", "OAH_API_KEY")
-"""Settings that name passwords and keys; once read they leave the environment, which children inherit."""
+"""Variables that hold credentials. They are removed once read so that child processes do not inherit them."""
 
 
 def forget_secrets() -> dict[str, str]:
-    """After the settings were read; the secrets that agents may be given. What /proc shows of the start is closed by
-    `shield_worker`."""
+    """Remove secrets from the environment and return those intended for agents.
+
+    Call after loading settings. The initial environment stays visible in /proc until `harden_worker` is called.
+    """
     for name in SECRET_ENV_VARS:
         os.environ.pop(name, None)
     return pop_env_secrets(os.environ)
 
 
 def harden_worker(settings: Settings, directory: Path) -> None:
-    """For a process that drives agents: no core dump, nothing of it in /proc for others; agents of another user find
-    the way to what is theirs. `directory`: the worker's own, below the data directory."""
+    """Disable core dumps and deny other processes access to this process through /proc.
+
+    If agents run as another user, also let them traverse the homes directory and the worker's own `directory`.
+    """
     if sys.platform == "linux":
         make_undumpable()
     if settings.worker.agent_uid is None:

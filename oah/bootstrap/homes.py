@@ -1,4 +1,4 @@
-"""Where homes and working directories of sessions lie, and who takes away what is left of them."""
+"""Configure session home and working directories, and their cleanup."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from oah.settings import Settings
 
 
 def build_home_directories(settings: Settings) -> HomeDirectories:
-    """As every process of a deployment has them, each on its own host."""
+    """Build this host's directory configuration from settings."""
     section = settings.worker
     return HomeDirectories(
         own=settings.data_dir / "homes",
@@ -36,7 +36,7 @@ def build_home_directories(settings: Settings) -> HomeDirectories:
 
 
 def build_local_home_cleanup(resources: ProcessResources) -> HomeCleanup:
-    """What is this host's own: for its workers."""
+    """Build the cleanup service that workers run for host-local directories."""
     directories = build_home_directories(resources.settings)
     cleaner = DirectoryCleanup(directories.own, directories.work, directories.worktrees)
     return HomeCleanup(
@@ -48,7 +48,7 @@ def build_local_home_cleanup(resources: ProcessResources) -> HomeCleanup:
 
 
 def build_shared_home_cleanup(resources: ProcessResources) -> HomeCleanup | None:
-    """What all hosts have: for the leader, if it has it as well."""
+    """Build the leader's cleanup service for shared directories, or return None if none are configured."""
     directories = build_home_directories(resources.settings)
     if directories.shared is None or directories.shared_work is None:
         return None

@@ -1,7 +1,7 @@
-"""Maintenance jobs: which tasks there are, who performs them, and the process that does.
+"""Register background tasks and assemble the processes that run them.
 
-A new kind of job is a line of ``works``; a new task (a row kind of its own, with its own handler) is a line of
-``handlers`` and, so that a loss of the queue loses nothing, one of ``lost``.
+Add a new kind of job to `build_job_kinds`. Add a task with its own table and handler to `build_task_handlers`, and also
+to `build_pending_queries` so that it survives the loss of the queue.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ log = logging.getLogger(__name__)
 
 
 def build_job_kinds(resources: ProcessResources) -> ChunkHandlers:
-    """Kind of job → what does one chunk of it."""
+    """Map each job kind to the function that processes one chunk of it."""
     epoch = resources.store.recovery.current_epoch
     dead_letter_jobs = {
         action.value: redrive.build_job_handler(resources.store, resources.broker, action, epoch=epoch)
@@ -51,7 +51,7 @@ def build_job_kinds(resources: ProcessResources) -> ChunkHandlers:
 
 
 def build_task_handlers(resources: ProcessResources, *, going_on: Callable[[], bool]) -> TaskHandlers:
-    """Task → who performs it for one row."""
+    """Map each task name to the handler that processes one row."""
     run_job = RunJob(
         resources.store.jobs,
         build_job_kinds(resources),
@@ -65,7 +65,7 @@ def build_task_handlers(resources: ProcessResources, *, going_on: Callable[[], b
 
 
 def build_pending_queries(resources: ProcessResources) -> Mapping[str, StalledQuery]:
-    """Task → open rows that nobody has been seen to work on; the leader lets the queue hear of them again."""
+    """Map each task name to a query for unfinished, inactive rows, which the leader re-enqueues."""
     stale = job_stale_timeout(resources.settings)
     return {
         TASK: lambda: resources.store.jobs.list_stale_jobs(stale_for=stale, limit=REENQUEUE_LIMIT),
@@ -74,16 +74,16 @@ def build_pending_queries(resources: ProcessResources) -> Mapping[str, StalledQu
 
 
 REENQUEUE_LIMIT = 1_000
-"""Rows of a kind that the leader tells of in one pass."""
+"""Maximum number of rows per task that the leader re-enqueues in one pass."""
 
 
 def job_stale_timeout(settings: Settings) -> timedelta:
-    """How long a job's silent holder is believed. A chunk takes a second; a lease says how patient this place is."""
+    """Return the inactivity after which a job can be taken over: half a lease. A chunk takes about a second."""
     return settings.lease / 2
 
 
 def create_job_queue(resources: ProcessResources) -> JobQueue:
-    """Where this process tells of tasks. One a process: the inline one is also who performs them."""
+    """Create the job queue. Call once per process, because an inline queue also executes its tasks."""
     settings = resources.settings
     if settings.jobs_inline:
         return InlineJobQueue(resources.clock)
@@ -91,12 +91,12 @@ def create_job_queue(resources: ProcessResources) -> JobQueue:
 
 
 def build_job_reenqueuer(resources: ProcessResources, queue: JobQueue) -> ReenqueueStalled:
-    """The leader's duty."""
+    """Build the leader task that re-enqueues lost jobs and deliveries."""
     return ReenqueueStalled(queue, build_pending_queries(resources))
 
 
 def build_job_runners(resources: ProcessResources, queue: JobQueue) -> Sequence[Component]:
-    """Who performs tasks beside a controller or the leader's duties of an API: child processes, or a thread."""
+    """Build the components that execute tasks: a thread for an inline queue, or else child processes."""
     if isinstance(queue, InlineJobQueue):
         return [_build_inline_runner(resources, queue)]
     return [
@@ -124,7 +124,7 @@ def _child_command(lifeline: int) -> Sequence[str]:
 
 
 def _child_environment(settings: Settings) -> Mapping[str, str]:
-    """This process's, with the secrets that it has forgotten."""
+    """Return the environment for a job process, restoring the connection URLs removed at startup."""
     overrides = {
         "OAH_DATABASE_URL": settings.database,
         "OAH_REDIS_URL": settings.broker,
@@ -136,7 +136,7 @@ def _child_environment(settings: Settings) -> Mapping[str, str]:
 
 
 def run_job_worker(settings: Settings) -> int:
-    """``oah job run``: performs tasks until it is told to stop. Returns the exit code."""
+    """Run `oah job run` until stopped, and return its exit code."""
     from oah.adapters.rq.worker import perform_tasks
 
     resources = open_resources(settings, process="jobs")
@@ -174,8 +174,10 @@ def _create_rq_queue(settings: Settings) -> RqJobQueue:
 def run_requeue_directly(
     store: Store, where: RequeueFilter, *, by: str, reason: str | None, seen: Callable[[Job], None]
 ) -> Job:
-    """A requeue job asked for and done by this process (``--direct``); ``seen`` is told how far it came. Should this
-    process die, the leader has the job gone on with."""
+    """Create and run a requeue job in this process, for `--direct`.
+
+    Progress is reported to `on_progress`. If this process dies, the leader re-enqueues the job.
+    """
     clock, ids = SystemClock(), SystemIds()
     job = requeue.create_requeue_job(store, NullJobQueue(), ids, workspace_id=None, where=where, by=by, reason=reason)
 

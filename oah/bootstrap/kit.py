@@ -1,4 +1,4 @@
-"""What every program is made of: the opened adapters, and how a group of components is run."""
+"""Open the adapters that every OAH process needs, and run its components."""
 
 from __future__ import annotations
 
@@ -42,11 +42,11 @@ from oah.settings import Settings
 
 log = logging.getLogger(__name__)
 PROFILES_DIR = "agents.d"
-"""Below the data directory: further profiles as TOML."""
+"""Subdirectory of the data directory that holds additional TOML profiles."""
 
 
 def oah_version() -> str:
-    """The installed version."""
+    """Return the installed version, or "0" if the package is not installed."""
     try:
         return version("oah")
     except PackageNotFoundError:
@@ -55,7 +55,7 @@ def oah_version() -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessResources:
-    """The opened adapters of one process, and what everything else is made of."""
+    """The adapters and shared services of one process."""
 
     settings: Settings
     telemetry: PrometheusTelemetry
@@ -71,18 +71,18 @@ class ProcessResources:
 
     @property
     def placement(self) -> SessionPlacement:
-        """Where sessions belong in the broker."""
+        """The service that places sessions in the broker."""
         return SessionPlacement(self.store, self.broker)
 
     def epoch_or_none(self) -> EpochId | None:
-        """The epoch believed in; None: unknown now. What the broker does not hear of meanwhile, the relay tells it."""
+        """Return the current epoch, or None if it is unavailable. The relay enqueues runs submitted meanwhile."""
         try:
             return self.epochs.current()
         except OahError:
             return None
 
     def build_recovery(self) -> RecoverOwners:
-        """Recovery under the deployment's policy, and that of the profiles known here."""
+        """Build the recovery service from the deployment's policy and local profile overrides."""
         rules, profiles = build_recovery_rules(self.settings), self.recovery_overrides()
         return RecoverOwners(
             self.store.owners,
@@ -96,31 +96,34 @@ class ProcessResources:
         )
 
     def recovery_overrides(self) -> dict[str, recovery.Override]:
-        """What the profiles known here say about recovery."""
+        """Load the recovery overrides of the local profiles."""
         return load_recovery_overrides(self.settings.data_dir / PROFILES_DIR)
 
     def slot_weights(self) -> Callable[[str], int]:
-        """Slots that a run of a profile takes, as far as the profiles are known here."""
+        """Return a lookup of slots per run for the local profiles."""
         return load_slot_weights(self.settings.data_dir / PROFILES_DIR)
 
     @property
     def host_affinity(self) -> HostAffinity:
-        """Who asks about hosts of local homes."""
+        """The service that checks the hosts of sessions with local homes."""
         return HostAffinity(self.store.conversations, self.broker, timedelta(seconds=self.settings.home_wait_seconds))
 
     def promote(self) -> None:
-        """What an ear does when nobody ticks: promotion, and the wake tokens with it."""
+        """Promote due runs and push wake tokens. A worker's listener calls this when no leader is ticking."""
         PromoteRuns(self.store.queues, self.placement, self.host_affinity)(self.epochs.current())
 
     def close(self) -> None:
-        """Close the stores."""
+        """Close the broker and database connections."""
         for adapter in (self.witness_broker, self.broker, self.store):
             adapter.close()
 
 
 def load_recovery_overrides(directory: Path) -> dict[str, recovery.Override]:
-    """What the profiles say about recovery, where they say anything. A catalogue that cannot be read says nothing:
-    whoever recovers does not need it, whoever drives agents refuses to start over it."""
+    """Load the recovery overrides of the profiles that define any.
+
+    If the profiles are invalid, logs a warning and returns no overrides. Recovery can proceed without them, whereas a
+    worker refuses to start.
+    """
     try:
         profiles = load_profiles(directory)
     except InvalidRequest as error:
@@ -131,8 +134,7 @@ def load_recovery_overrides(directory: Path) -> dict[str, recovery.Override]:
 
 
 def load_slot_weights(directory: Path) -> Callable[[str], int]:
-    """What the profiles say about slots. With a catalogue that cannot be read every run counts as one: whoever only
-    counts does not need it."""
+    """Return a lookup of slots per run by profile. If the profiles are invalid, every run counts as one slot."""
     try:
         catalogue = load_profiles(directory)
     except InvalidRequest as error:
@@ -143,23 +145,23 @@ def load_slot_weights(directory: Path) -> Callable[[str], int]:
 
 
 def system_ids() -> Ids:
-    """Where new names come from."""
+    """Create the system ID generator."""
     return SystemIds()
 
 
 def open_database(settings: Settings) -> Store:
-    """The store alone (``--direct``)."""
+    """Open only the store, for `--direct` commands."""
     secure_data_dir(settings)
     return open_store(settings.database)
 
 
 def open_broker(settings: Settings) -> Broker:
-    """The broker alone (``--direct``)."""
+    """Open only the broker, for `--direct` commands."""
     return _create_brokers(settings, None)[0]
 
 
 def open_resources(settings: Settings, *, process: str) -> ProcessResources:
-    """Open the adapters. Nothing is contacted yet that may be away: that is retried by who needs it."""
+    """Configure logging and open the adapters. Connections are lazy, and their users retry on failure."""
     configure(process=process, level=settings.log_level, form=settings.log_format)
     secrets = WorkerSecrets(settings.secrets_dir, forget_secrets())
     secure_data_dir(settings)
@@ -183,12 +185,12 @@ def open_resources(settings: Settings, *, process: str) -> ProcessResources:
 
 
 def _create_brokers(settings: Settings, telemetry: PrometheusTelemetry | None) -> tuple[Broker, Broker]:
-    """The broker, and one with the witness's own connection and time-out: at most half a period."""
+    """Create the main broker client and a separate one for lease renewal, which times out after half a period."""
     section = settings.redis
     server = open_server(settings.broker, data_dir=settings.data_dir, binary=section.server)
     options = BrokerOptions(
         connect_timeout=timedelta(seconds=section.connect_timeout_seconds),
-        # A lost answer is noticed within a period, a lost wake-up within two: what it was about waits for somebody.
+        # Detect a lost reply within one renewal period and a lost wake-up within two, since work is waiting on them.
         answer_timeout=min(timedelta(seconds=section.answer_timeout_seconds), settings.period),
         submit_timeout=timedelta(seconds=section.submit_timeout_seconds),
         longest_block=min(BrokerOptions().longest_block, settings.period),

@@ -1,4 +1,4 @@
-"""What of a cluster the settings ask for: nothing of it is imported otherwise."""
+"""Build the Kubernetes adapters, importing them only if the settings require them."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ if TYPE_CHECKING:
 
 
 def open_election(settings: Settings, clock: Clock, *, broker: Election, hasty: Election) -> Election:
-    """Where leaders are elected. `hasty`: the broker with short time-outs, to announce the winner of another election.
+    """Return the configured election backend. Raises InvalidRequest.
 
-    Raises InvalidRequest."""
+    `mirror` is a broker client with short timeouts, used to publish the winner of a Kubernetes election.
+    """
     if settings.controller.election == "redis":
         return broker
     cluster = open_cluster(settings)
@@ -32,7 +33,7 @@ def open_election(settings: Settings, clock: Clock, *, broker: Election, hasty: 
 
 
 def build_kubernetes_target(settings: Settings, stopping: threading.Event | None = None) -> ScaleTarget:
-    """The workload that is scaled. `stopping` ends its pauses. Raises InvalidRequest."""
+    """Build the scale target for the configured workload. `stopping` interrupts its waits. Raises InvalidRequest."""
     cluster = open_cluster(settings)
     from oah.adapters.kubernetes.target import KubernetesTarget
 
@@ -42,7 +43,7 @@ def build_kubernetes_target(settings: Settings, stopping: threading.Event | None
 
 
 def open_cluster(settings: Settings) -> KubernetesClient:
-    """The API server. Raises InvalidRequest when there is no way to it, or the extra is not installed."""
+    """Create a Kubernetes client. Raises InvalidRequest if it is not configured or the extra is not installed."""
     try:
         from oah.adapters.kubernetes.cluster import ClusterOptions, KubernetesClient
     except ModuleNotFoundError as error:
@@ -66,7 +67,7 @@ def open_cluster(settings: Settings) -> KubernetesClient:
 
 
 def cluster_facts(settings: Settings) -> ClusterDiagnostics:
-    """For `oah doctor`. Raises InvalidRequest, Unavailable."""
+    """Collect cluster diagnostics for `oah doctor`. Raises InvalidRequest or Unavailable."""
     cluster = open_cluster(settings)
     from oah.adapters.kubernetes.facts import collect_cluster_diagnostics
 
@@ -85,7 +86,7 @@ def cluster_facts(settings: Settings) -> ClusterDiagnostics:
 
 
 def apply_pool_overrides(section: KubernetesSettings, own: PoolScaleSettings) -> KubernetesSettings:
-    """The section with what is different for a pool."""
+    """Return the Kubernetes settings with a pool's overrides applied."""
     overrides: dict[str, str | None] = {"kind": own.kind or section.kind}
     if own.workload or own.selector:
         overrides |= {"workload": own.workload, "selector": own.selector}
@@ -93,7 +94,7 @@ def apply_pool_overrides(section: KubernetesSettings, own: PoolScaleSettings) ->
 
 
 def build_workload_selector(section: KubernetesSettings) -> WorkloadSelector:
-    """Which workload is scaled. Raises InvalidRequest."""
+    """Build the workload selector. Raises InvalidRequest unless exactly one of name and selector is set."""
     if (section.workload is None) == (section.selector is None):
         raise InvalidRequest(
             "which workload is scaled? A name or a selector is needed, and not both",

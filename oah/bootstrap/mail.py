@@ -1,4 +1,4 @@
-"""The post of a process, and its watch over the mailboxes that somebody reads here."""
+"""Assemble a process's mailbox service and mailbox watcher."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from oah.settings import Settings
 
 
 def build_mailbox_rules(settings: Settings) -> MailRules:
-    """What the settings say of mailboxes."""
+    """Build the mailbox limits and defaults from settings."""
     mail = settings.mail
     return MailRules(
         default_ttl=timedelta(seconds=mail.default_ttl_seconds) if mail.default_ttl_seconds else None,
@@ -33,7 +33,7 @@ def build_mailbox_rules(settings: Settings) -> MailRules:
 
 
 def build_messaging(resources: ProcessResources) -> tuple[MailboxService, MailboxWatcher]:
-    """One of each per process. Somebody has to call ``MailWatch.step`` again and again."""
+    """Build the process's mailbox service and watcher. The caller must run the watcher's `step` in a loop."""
     watcher = MailboxWatcher(resources.store.mailboxes, resources.broker, resources.clock)
     mailbox_service = MailboxService(
         resources.store,
@@ -49,7 +49,7 @@ def build_messaging(resources: ProcessResources) -> tuple[MailboxService, Mailbo
 
 
 def build_agent_notifier(resources: ProcessResources) -> AgentNotifier:
-    """What follows a message for an agent."""
+    """Build the service that enqueues wakes and notifies workers after a message is sent to an agent."""
 
     def epoch() -> EpochId | None:
         try:

@@ -1,4 +1,4 @@
-"""Pruning by hand, without a leader."""
+"""Assemble the retention service for manual pruning without a leader."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from oah.settings import Settings
 
 @contextmanager
 def open_pruner(settings: Settings) -> Iterator[RetentionPruner]:
-    """Whole laps under the deployment's rules. With ``memory://`` nobody says which workers live: their rows stay."""
+    """Yield a pruner that runs complete scans with the deployment's retention settings.
+
+    With `memory://`, live workers cannot be identified, so worker rows are kept.
+    """
     with ExitStack() as stack:
         store = stack.enter_context(closing(open_database(settings)))
         broker = None if settings.in_process else stack.enter_context(closing(open_broker(settings)))

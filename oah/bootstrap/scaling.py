@@ -1,4 +1,4 @@
-"""Who scales which pool by which rules, as the settings have it."""
+"""Build each pool's autoscaler from settings."""
 
 from __future__ import annotations
 
@@ -21,8 +21,10 @@ from oah.settings import PoolScaleSettings, Settings
 
 
 def build_autoscalers(resources: ProcessResources, *, trust: timedelta) -> list[Autoscaler]:
-    """One for each pool. ``trust``: for how long what has vanished is not believed to be gone. Raises
-    InvalidRequest."""
+    """Build one autoscaler per pool. Raises InvalidRequest.
+
+    `trust` is how long to wait before treating data missing from the broker as really gone.
+    """
     return [
         Autoscaler(
             store=resources.store,
@@ -47,13 +49,13 @@ def build_autoscalers(resources: ProcessResources, *, trust: timedelta) -> list[
 
 
 def _capped_slot_weights(resources: ProcessResources, own: PoolScaleSettings) -> Callable[[str], int]:
-    """No agent takes more slots than its worker has, also while there is no worker that says so."""
+    """Return a lookup of slot weights, capped at the configured slots per worker even if no worker is running."""
     slots, slot_weight = own.slots or resources.settings.worker.slots, resources.slot_weights()
     return lambda profile: min(slot_weight(profile), slots)
 
 
 def resolve_scaled_pools(settings: Settings) -> dict[str, PoolScaleSettings]:
-    """By name. Raises InvalidRequest."""
+    """Return the scaled pools by name. Raises InvalidRequest unless Kubernetes pools have distinct workloads."""
     section = settings.scale
     pools = section.pools or {section.pool: PoolScaleSettings()}
     pools_with_workload = [
@@ -80,7 +82,7 @@ def resolve_scaled_pools(settings: Settings) -> dict[str, PoolScaleSettings]:
 
 
 def build_scale_target(settings: Settings, pool: str, own: PoolScaleSettings) -> ScaleTarget | None:
-    """Of a pool; None: nobody acts. Raises InvalidRequest."""
+    """Build a pool's scale target, or return None in advisory mode. Raises InvalidRequest."""
     match settings.scale.target:
         case "processes":
             return ProcessTarget(PoolStateFile(settings.data_dir, pool))
@@ -92,7 +94,7 @@ def build_scale_target(settings: Settings, pool: str, own: PoolScaleSettings) ->
 
 
 def build_scale_rules(settings: Settings, pool: str, own: PoolScaleSettings) -> ScaleRules:
-    """The section's, with what is different for the pool."""
+    """Build a pool's scaling rules from the `scale` settings and the pool's overrides."""
     section = settings.scale
     overrides = {name: value for name, value in own.model_dump().items() if value is not None}
     slots = own.slots or settings.worker.slots

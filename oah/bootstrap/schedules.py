@@ -1,4 +1,4 @@
-"""Schedules: who fires them."""
+"""Assemble the cron scheduler."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from oah.services.schedules import ScheduleService
 
 
 def build_scheduler(resources: ProcessResources) -> CronScheduler:
-    """The leader's duty."""
+    """Build the leader task that fires due schedules."""
     limits = resources.settings.limits
     service = ScheduleService(
         store=resources.store,

@@ -1,4 +1,4 @@
-"""Webhooks: where they may go, and who delivers them."""
+"""Assemble webhook delivery and the egress policy for outbound HTTP."""
 
 from __future__ import annotations
 
@@ -15,23 +15,23 @@ from oah.settings import Settings
 
 
 def build_egress_rules(settings: Settings) -> addresses.Rules:
-    """Where this deployment may call to. Raises InvalidRequest for what is no network."""
+    """Build the egress policy. Raises InvalidRequest for an invalid network address."""
     section = settings.webhooks
     return addresses.Rules(section.allow_private, addresses.parse_networks(section.allowed_networks))
 
 
 def create_http_sender(settings: Settings) -> HttpSender:
-    """Calls to where users want them."""
+    """Create an HTTP client for user-supplied URLs that enforces the egress policy."""
     return HttpCoreSender(build_egress_rules(settings))
 
 
 def build_webhook_limits(settings: Settings) -> Limits:
-    """What a webhook may be."""
+    """Build the address and timeout limits for webhooks."""
     return Limits(build_egress_rules(settings), timedelta(seconds=settings.webhooks.timeout_seconds))
 
 
 def build_webhook_handler(resources: ProcessResources, *, going_on: Callable[[], bool]) -> DeliverWebhook:
-    """The handler of the task."""
+    """Build the handler for webhook delivery tasks."""
     section = resources.settings.webhooks
     rules = webhooks.Rules(
         tries=section.tries,

@@ -1,4 +1,4 @@
-"""``oah-worker``, and the workers inside an API."""
+"""Assemble a worker, either as `oah-worker` or embedded in the API."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ from oah.worker.identity import Identity, reserve_name
 from oah.worker.worker import Worker
 
 PROFILE_CHECK_TIMEOUT = timedelta(seconds=5)
-"""Longest that looking for the programs of profiles may hold up a worker's start."""
+"""Maximum time that checking agent programs may delay worker startup."""
 
 _log = logging.getLogger(__name__)
 
@@ -64,9 +64,11 @@ def build_worker(
     api_url: Callable[[], str | None] | None = None,
     on_drain: Callable[[], None] | None = None,
 ) -> Worker:
-    """A worker under the next free name. ``on_drain`` None: it lives inside a process that does not end by its drain.
+    """Build a worker under the configured name or the next free one.
 
-    Raises Conflict when the name asked for is taken."""
+    Omit `on_drain` for an embedded worker, whose process keeps running after a drain. Raises Conflict if the configured
+    name is taken.
+    """
     settings = resources.settings
     section = settings.worker
     identity = reserve_name(settings.data_dir, section.name or socket.gethostname(), exact=section.name is not None)
@@ -162,7 +164,10 @@ def build_worker(
 def find_unusable_profiles(
     settings: Settings, catalogue: Mapping[str, Profile], profiles: Sequence[str]
 ) -> Mapping[str, str]:
-    """Which of these are not served, and why: better here than in the runs of users. Logged; takes seconds at most."""
+    """Log and return the profiles that this worker cannot serve, with the reason for each.
+
+    Checking at startup takes a few seconds at most, and keeps these problems from failing users' runs.
+    """
     check_mode = settings.worker.check_profiles
     if check_mode == "off":
         return {}
@@ -182,7 +187,7 @@ def find_unusable_profiles(
 
 
 def build_retry_rules(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], retry.Rules]:
-    """The deployment's rules with what each profile wishes on top."""
+    """Return a lookup of retry rules by profile, with profile options overriding the deployment's."""
     section = settings.retry
     deployment = retry.Rules(
         max_retries=section.max_retries,
@@ -196,7 +201,7 @@ def build_retry_rules(settings: Settings, catalogue: Mapping[str, Profile]) -> C
 
 
 def build_pressure_rules(section: PressureSettings) -> pressure.Rules:
-    """The thresholds of a deployment."""
+    """Build the resource-pressure thresholds from settings."""
     return pressure.Rules(
         memory=section.memory,
         load=section.load,
@@ -212,7 +217,7 @@ def _build_message_support(catalogue: Mapping[str, Profile]) -> Callable[[str], 
 
 
 def _build_hooks(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], tuple[Hook, ...]]:
-    """Those of the deployment, then those of the profile. Raises InvalidRequest `invalid_hook`."""
+    """Return a lookup of hooks by profile, with deployment hooks first. Raises InvalidRequest `invalid_hook`."""
     tables = [hook.model_dump(exclude_none=True) for hook in settings.hooks]
     global_hooks = parse_hooks(tables, source="settings")
     profile_hooks = {name: profile.hooks for name, profile in catalogue.items()}
@@ -220,7 +225,7 @@ def _build_hooks(settings: Settings, catalogue: Mapping[str, Profile]) -> Callab
 
 
 def _find_profiles_missing_shared_home(settings: Settings, profiles: Sequence[Profile]) -> dict[str, str]:
-    """Those whose homes are shared, where no directory is."""
+    """Return the profiles that need shared homes, with a reason, if no shared directory is configured."""
     if settings.homes_dir is not None:
         return {}
     default = HomeMode(settings.homes_mode)
@@ -264,7 +269,7 @@ def _build_agent_factory(
 
 
 def run_worker(settings: Settings) -> int:
-    """``oah-worker``. Returns the exit code."""
+    """Run `oah-worker` and return its exit code."""
     require_redis_server(settings, "oah-worker")
     resources = open_resources(settings, process="worker")
     section = settings.worker
@@ -284,7 +289,7 @@ def run_worker(settings: Settings) -> int:
 
 
 def _keep_running() -> None:
-    """Drained, it takes nothing any more."""
+    """Leave the process running after an embedded worker has drained."""
 
 
 def _request_stop(group: ComponentGroup) -> None:

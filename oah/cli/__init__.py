@@ -1,2 +1,5 @@
-"""The click commands. They talk to the API through oah.client; only `--direct` and the long-lived processes open the
-stores themselves."""
+"""The `oah` command-line interface, built with click.
+
+Commands call the API through `oah.client`. Only `--direct`, `oah db` and the server processes open the database or
+Redis.
+"""

@@ -1,4 +1,4 @@
-"""``oah agent``: the programs that can be driven, and whether their profiles are right."""
+"""`oah agent`: list and check agent profiles."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PROFILES_DIR = "agents.d"
 
 @click.group()
 def agent() -> None:
-    """The programs that can be driven."""
+    """List and check agent profiles."""
 
 
 @agent.command("list")
@@ -34,7 +34,7 @@ def agent() -> None:
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, here: bool, as_json: bool) -> None:
-    """Agents known to the API, and how many workers serve each."""
+    """List agents and how many workers serve each."""
     if here:
         _list_local_profiles(connection, as_json=as_json)
         return
@@ -64,12 +64,15 @@ def check(
     timeout: float,
     as_json: bool,
 ) -> None:
-    """Whether agents can be used on this machine.
+    """Check that agents can run on this machine.
 
-    A FILE is a profile that is only read. A NAME is tried: its program is found, asked for its version, started in a
-    new home, must be ready, and leaves; with --converse it is talked to. Without any, all profiles of the package and
-    agents.d are read and their programs looked for; it is no failure that this machine lacks a program that only the
-    package speaks of. `adapter_mismatch` says that the program does not do what its profile says.
+    A FILE is validated as a profile but not started. For a NAME, the program is located, asked for its version, started
+    in a new home and stopped once it is ready. With --converse, it also runs two turns.
+
+    Without arguments, all built-in profiles and those in agents.d are validated and their programs located. A missing
+    program is then not a failure for a built-in profile.
+
+    `adapter_mismatch` means that the program does not behave as its profile describes.
     """
     directory = connection.settings.data_dir / PROFILES_DIR
     files = [Path(name) for name in names if Path(name).is_file()]
@@ -167,7 +170,7 @@ def _check_profile_file(path: Path) -> dict[str, Any]:
 
 
 def _profile_document(profile: Profile) -> dict[str, Any]:
-    """A profile, with a fault when its program is not on this machine."""
+    """Describe a profile, reporting a fault if its program is not on the PATH."""
     program = profile.argv[0] if profile.argv else None
     missing = program is not None and not program.startswith("{") and shutil.which(program) is None
     return {

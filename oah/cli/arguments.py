@@ -1,4 +1,4 @@
-"""Types of arguments and options that several commands share."""
+"""Parameter types and options shared by several commands."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ _PART = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d)")
 
 
 class Duration(click.ParamType[float]):
-    """``90``, ``90s``, ``5m``, ``1h30m``: seconds as a float."""
+    """A duration such as `90`, `90s`, `5m` or `1h30m`."""
 
     name = "duration"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Seconds; fails with the forms that are understood."""
+        """Parse a duration into seconds."""
         if isinstance(value, (int, float)):
             return float(value)
         text = str(value).strip().lower()
@@ -35,12 +35,12 @@ class Duration(click.ParamType[float]):
 
 
 class Pair(click.ParamType[tuple[str, str]]):
-    """``NAME=VALUE``."""
+    """A `NAME=VALUE` pair."""
 
     name = "name=value"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, str]:
-        """The two parts; the value may hold further ``=``."""
+        """Split the value at the first `=`."""
         if isinstance(value, tuple):
             return value
         name, separator, rest = str(value).partition("=")
@@ -50,12 +50,12 @@ class Pair(click.ParamType[tuple[str, str]]):
 
 
 class Worktree(click.ParamType[dict[str, str]]):
-    """``REPO[@REF]``; an ``@`` within the path needs a REF behind it."""
+    """A `REPO[@REF]` value. REF is required if the repository path contains `@`."""
 
     name = "repo[@ref]"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> dict[str, str]:
-        """As the interface takes it."""
+        """Parse the value into the API's worktree object."""
         if isinstance(value, dict):
             return value
         repo, at, ref = str(value).rpartition("@")
@@ -74,7 +74,7 @@ workspace_option = click.option("--workspace", help="Name or id; only a key of a
 
 
 def read_text(text: str) -> str:
-    """The text given, or standard input for ``-`` (bytes that are not UTF-8 are a usage error)."""
+    """Return the text, or read standard input for `-`. Invalid UTF-8 is a usage error."""
     if text != "-":
         return text
     raw = sys.stdin.buffer.read()
@@ -85,5 +85,5 @@ def read_text(text: str) -> str:
 
 
 def omit_unset(**values: Any) -> dict[str, Any]:
-    """Only the arguments that were given: what is left out keeps the callee's default."""
+    """Drop unset arguments so that the callee's defaults apply."""
     return {name: value for name, value in values.items() if value is not None and value not in ((), {})}

@@ -1,8 +1,7 @@
-"""``oah run attach``, ``oah session attach``: a live terminal in this one.
+"""`oah run attach` and `oah session attach`: show an agent's live terminal.
 
-What the program sends is cleaned: modes that would change this terminal's mouse, focus and paste are left out. A window
-that is smaller than the program's screen shows a part of it, without colours; one that writes gives its own size to the
-program. Ctrl-] detaches.
+Escape sequences that change mouse, focus or paste modes are filtered out. A window smaller than the agent's screen
+shows a cropped view without colours. In write mode, the agent's terminal is resized to fit the window. Ctrl-] detaches.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ _INTERRUPT = b"\x03"
 RECONNECT_SECONDS = 15.0
 _REDRAW_SECONDS = 0.25
 _DEFAULT_SIZE = 24, 80
-"""Rows and columns of a window that does not say how large it is."""
+"""Rows and columns to assume if the window size is unknown."""
 _ENTER = "\x1b[?1049h\x1b[2J\x1b[H"
 _LEAVE = "\x1b[?6l\x1b[4l\x1b[r\x1b[m\x1b[?7h\x1b[?25h\x1b[?1049l"
 _RECONNECT_CODES, _NO_TERMINAL, _WRITER_PRESENT = (1001, 1006, 1012), 4404, 4409
@@ -69,7 +68,10 @@ def attach_run(
     once: bool,
     as_json: bool,
 ) -> None:
-    """Watch the terminal of a run until it ends. Ctrl-] detaches; the run goes on."""
+    """Attach to a run's terminal until the run ends.
+
+    Press Ctrl-] to detach without stopping the run.
+    """
     ctx.exit(_attach(connection.client, {"run_id": run_id}, write=write, takeover=takeover, once=once, as_json=as_json))
 
 
@@ -92,7 +94,10 @@ def attach_session(
     once: bool,
     as_json: bool,
 ) -> None:
-    """Watch the terminal of a session, from run to run. Ctrl-] detaches."""
+    """Attach to a session's terminal across runs.
+
+    Press Ctrl-] to detach.
+    """
     target = {"session_id": session_id}
     ctx.exit(_attach(connection.client, target, write=write, takeover=takeover, once=once, as_json=as_json))
 
@@ -132,7 +137,7 @@ def _report_close(code: int | None, reason: str, status: str | None) -> Exit:
 
 @contextmanager
 def _raw_terminal() -> Iterator[None]:
-    """Keys come at once and unseen, the screen is our own; both are given back whatever happens."""
+    """Switch to raw mode and the alternate screen, and restore both on exit."""
     stdin = sys.stdin.fileno() if sys.stdin.isatty() else None
     before = None if stdin is None else termios.tcgetattr(stdin)
     previous_handler = signal.signal(signal.SIGTERM, _raise_interrupt)
@@ -149,7 +154,7 @@ def _raw_terminal() -> Iterator[None]:
 
 
 def _window_size() -> tuple[int, int]:
-    """Rows and columns of the window itself: LINES and COLUMNS of the environment stay behind when it changes."""
+    """Query the window's rows and columns. LINES and COLUMNS are ignored because they go stale on resize."""
     try:
         found = os.get_terminal_size(sys.stdout.fileno())
     except (OSError, ValueError):
@@ -162,14 +167,14 @@ def _raise_interrupt(number: int, frame: object) -> None:
 
 
 class Viewer:
-    """``run`` until it is detached (None) or ended (a close code)."""
+    """Display a remote terminal in the local one."""
 
     def __init__(self, client: Client, what: dict[str, str], *, write: bool, takeover: bool) -> None:
         self._client = client
         self._target = what
         self._write, self._takeover = write, takeover
         self.status: str | None = None
-        """Of the run, when it ended meanwhile."""
+        """The run's final status, if it ended while attached."""
         self._detached = threading.Event()
         self._granted = False
         self._terminal: Terminal | None = None
@@ -182,7 +187,10 @@ class Viewer:
         self._dirty = False
 
     def run(self) -> tuple[int | None, str]:
-        """Reconnects while an API process restarts."""
+        """Display the terminal, reconnecting across API restarts.
+
+        Returns the close code and reason. The code is None if the user detached.
+        """
         if sys.stdin.isatty():
             threading.Thread(target=self._read_keys, name="keys", daemon=True).start()
         lost_at: float | None = None
@@ -216,7 +224,7 @@ class Viewer:
         return None, ""
 
     def _read_keys(self) -> None:
-        """Read keys in a thread of its own; without ``--write`` they only detach."""
+        """Forward keystrokes from a background thread. Without `--write`, keys can only detach."""
         while not self._detached.is_set():
             keys = os.read(sys.stdin.fileno(), 4096)
             before, found, _ = keys.partition(DETACH)
@@ -224,14 +232,14 @@ class Viewer:
                 try:
                     self._terminal.type(before)
                 except OahError:
-                    pass  # it is being connected again, and what was typed is lost with the screen
+                    pass  # Input typed during a reconnect is dropped.
             if not keys or found or (not self._write and _INTERRUPT in keys):
                 self._detached.set()
 
-    # -- what is shown ----------------------------------------------------------------------------------------------
+    # Rendering
 
     def _sync_window_size(self, terminal: Terminal) -> None:
-        """A window that has another size shows everything anew; a writer's is the program's size."""
+        """Redraw if the window size changed, and resize the remote terminal if this viewer is the writer."""
         window = _window_size()
         if window == self._window:
             return
@@ -257,7 +265,7 @@ class Viewer:
                 self._handle_note(terminal, frame)
 
     def _paint(self, data: bytes, on_screen_switch: Callable[[], None]) -> None:
-        """`switched`: what to do when the program goes to its other screen, which is not kept here."""
+        """Render output. Call `on_screen_switch` if the agent switches screens, since the other is not kept here."""
         pieces = self._cleaner.feed(data)
         if not self._fits:
             self._dirty = True
@@ -294,14 +302,14 @@ class Viewer:
                 pass
 
     def _show_notice(self, text: str) -> None:
-        """In the last line of the window, where the program's screen leaves it free."""
+        """Show a notice on the window's last line, unless the agent's screen uses that line."""
         self._notice = text
         rows, columns = self._window
         if rows > self._size[0]:
             write_text(f"\x1b7\x1b[{rows};1H\x1b[0;7m{text[: columns - 1].ljust(columns - 1)}\x1b[m\x1b8")
 
     def _draw_cropped(self) -> None:
-        """The part of a larger screen that holds the cursor."""
+        """Draw the region of an oversized screen that contains the cursor."""
         self._dirty, self._drawn_at = False, time.monotonic()
         try:
             screen = self._client.screen(**self._target)

@@ -1,4 +1,8 @@
-"""SQL against Redis: what SQL says must run or wait, and whether the broker knows it (invariant I11)."""
+"""Check that Redis is consistent with SQL.
+
+Every session with an eligible run must be ready, leased, parked or held, and in at most one ready set. A session with a
+valid owner must be leased or parked for that owner.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ _MAX_LISTED = 5
 
 @dataclass(frozen=True, slots=True)
 class ConsistencyReport:
-    """What was looked at, and the faults that were there twice."""
+    """Counts of the scanned items, and the faults confirmed by a second check."""
 
     epoch: EpochId | None
     queued: int = 0
@@ -30,7 +34,7 @@ class ConsistencyReport:
     faults: dict[Fault, tuple[SessionId, ...]] = field(default_factory=dict)
 
     def findings(self) -> Iterator[Finding]:
-        """As doctor tells it."""
+        """Yield the report as `oah doctor` findings."""
         scanned = f"{self.queued} session(s) with queued runs, {self.owners} owner(s), {self.entries} ready entries"
         yield ok("audit", f"{scanned} looked at")
         for fault, sessions in self.faults.items():
@@ -45,7 +49,7 @@ class ConsistencyReport:
 def check_consistency(
     store: Store, broker: Broker, *, lease: timedelta, pause: Callable[[float], None]
 ) -> ConsistencyReport:
-    """The whole walk. Raises Unavailable, EpochMismatch (a rebuild began meanwhile)."""
+    """Run a full consistency scan. Raises `Unavailable`, or `EpochMismatch` if a rebuild starts meanwhile."""
     epoch = store.recovery.current_epoch()
     if epoch is None:
         return ConsistencyReport(None)
@@ -60,7 +64,7 @@ def check_consistency(
 
 
 def check_epoch(store: Store, broker: Broker) -> Iterator[Finding]:
-    """Whether both stores speak of the same epoch."""
+    """Check that SQL and Redis have the same epoch."""
     expected, view = store.recovery.current_epoch(), broker.read_epoch()
     if expected is None:
         yield warn(

@@ -1,4 +1,4 @@
-"""``oah audit``: who did what, when and why."""
+"""`oah audit`: inspect the audit log."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _COLUMNS = (
 
 @click.group()
 def audit() -> None:
-    """Who did what, when and why."""
+    """Inspect the audit log."""
 
 
 @audit.command("list")
@@ -35,7 +35,7 @@ def audit() -> None:
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, since: float | None, limit: int, as_json: bool, **options: Any) -> None:
-    """Deeds, newest first."""
+    """List audit records, newest first."""
     cutoff = None if since is None else datetime.now(UTC) - timedelta(seconds=since)
     found = connection.client.audit(since=cutoff, limit=limit + 1, **omit_unset(**options))
     print_list(found, _COLUMNS, as_json=as_json, limit=limit)

@@ -1,4 +1,4 @@
-"""What the demo shows: a live table on a terminal, plain lines elsewhere, and the summary at the end."""
+"""Display the demo's progress and final summary."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _NOW_WIDTH = 34
 
 
 class DemoDisplay:
-    """Shows a story while it happens. A context manager: the live table is taken down at the end."""
+    """Context manager that shows a live table on a terminal, or plain lines otherwise."""
 
     def __init__(self, out: TextIO) -> None:
         from rich.console import Console
@@ -55,7 +55,7 @@ class DemoDisplay:
             self._live.__exit__(*exc)
 
     def show(self, state: DemoState, message: str | None) -> None:
-        """The story as it is now; ``news`` is a line worth keeping."""
+        """Display the current state, adding `message` to the log if given."""
         elapsed = time.monotonic() - self._started_at
         if message is not None:
             self._messages = [*self._messages, f"{elapsed:5.1f} s  {message}"][-_MAX_MESSAGES:]
@@ -95,7 +95,7 @@ class DemoDisplay:
 
 
 def format_summary(state: DemoState, *, took: float) -> Iterator[str]:
-    """Counts, waits, and where the recordings lie."""
+    """Yield summary lines with run counts, wait times and the location of the recordings."""
     counts = state.counts()
     yield ""
     yield f"{len(state.runs)} runs in {len(state.sessions)} sessions: " + (
@@ -118,7 +118,7 @@ def format_summary(state: DemoState, *, took: float) -> Iterator[str]:
 
 
 def _wait_seconds(run: Any) -> float:
-    """From the run's creation to its (last) start."""
+    """Return the seconds between a run's creation and its latest start."""
     return max(0.0, (_parse_timestamp(run["started_at"]) - _parse_timestamp(run["created_at"])).total_seconds())
 
 

@@ -1,8 +1,7 @@
-"""``python -m oah.cli.child FD COMMAND …``: an ``oah`` process that ends when its parent does.
+"""Run an `oah` command that exits with its parent: `python -m oah.cli.child FD COMMAND ...`.
 
-``FD`` is the reading end of a pipe whose writing end only the parent holds: at its end the parent is gone, however it
-died, and the child gets SIGTERM, as from the parent itself. Works without the help of the kernel's parent-death
-signal, which is bound to a thread.
+`FD` is the read end of a pipe whose write end only the parent holds. At EOF the parent is gone, and the child sends
+itself SIGTERM. The kernel's parent-death signal is unsuitable because it is tied to a thread.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ def _end_with_parent(fd: int) -> None:
 
 
 def main() -> None:
-    """Watch the pipe and become the command."""
+    """Start watching the parent's pipe, then run the command."""
     fd = int(sys.argv[1])
-    # Nobody whom this process starts shall hold the pipe.
+    # Subprocesses must not inherit the pipe.
     os.set_inheritable(fd, False)  # noqa: FBT003  # the standard library takes it by position
     threading.Thread(target=_end_with_parent, args=(fd,), name="parent-watch", daemon=True).start()
     from oah.cli.main import oah

@@ -1,7 +1,7 @@
-"""Child processes of a supervisor on this machine: start, read, signal, reap.
+"""Start, signal and reap supervised processes, and collect their output.
 
-Each child leads a session of its own, so that the terminal's Ctrl-C reaches the supervisor alone; each ends when the
-supervisor dies (`oah.cli.child`). Nothing here decides when to restart: that is `oah.cli.fleet`.
+Each child has its own process session, so Ctrl-C reaches only the supervisor. Children exit when the supervisor dies
+(see `oah.cli.child`). The restart policy is in `oah.cli.supervisor.stack`.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from pathlib import Path
 from typing import IO, Protocol
 
 LAST_LINES = 40
-"""Lines of a child that are kept for the moment of its death."""
+"""Number of output lines kept for reporting a child's exit."""
 
 LineSink = Callable[[str, str], None]
-"""Receives (name of the child, one line of its output). Called from the reading threads."""
+"""Callback that receives a child's name and one output line. Called from reader threads."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChildSpec:
-    """What to start: a name for people, arguments of ``oah``, the whole environment."""
+    """A child's display name, `oah` arguments and complete environment."""
 
     name: str
     command: Sequence[str]
@@ -36,7 +36,7 @@ class ChildSpec:
 
 
 class ProcessHandle(Protocol):
-    """What is used of a process that was started; `subprocess.Popen` has it."""
+    """The subset of `subprocess.Popen` that the supervisor uses."""
 
     @property
     def pid(self) -> int: ...
@@ -48,16 +48,16 @@ class ProcessHandle(Protocol):
 
 
 class ProcessStarter(Protocol):
-    """How a child comes to be: `oah.cli.child` with these words, in a session of its own, its output in a pipe.
+    """Starts `oah.cli.child` in a new process session with piped output.
 
-    ``lifeline`` is the descriptor that it must inherit and watch; the caller closes its own copy.
+    The child must inherit and watch the `lifeline` descriptor. The caller closes its own copy.
     """
 
     def __call__(self, words: Sequence[str], *, lifeline: int, env: Mapping[str, str], cwd: Path) -> ProcessHandle: ...
 
 
 def spawn_child(words: Sequence[str], *, lifeline: int, env: Mapping[str, str], cwd: Path) -> subprocess.Popen[bytes]:
-    """A fresh interpreter. Raises OSError when it cannot be started."""
+    """Start a child in a new interpreter. Raises `OSError` on failure."""
     return subprocess.Popen(
         [sys.executable, "-m", "oah.cli.child", str(lifeline), *words],
         stdin=subprocess.DEVNULL,
@@ -71,13 +71,13 @@ def spawn_child(words: Sequence[str], *, lifeline: int, env: Mapping[str, str], 
 
 
 class SupervisedProcess:
-    """One child over its restarts. Not for two threads at once, but for the reading thread it starts itself."""
+    """A restartable child process with an output reader thread. Not thread-safe."""
 
     def __init__(self, spec: ChildSpec, *, sink: LineSink, cwd: Path, starter: ProcessStarter = spawn_child) -> None:
         self.spec = spec
         self.starts = 0
         self.started_at = 0.0
-        """Monotonic moment of the last start."""
+        """Monotonic time of the latest start."""
         self.last_lines: deque[str] = deque(maxlen=LAST_LINES)
         self._sink = sink
         self._cwd = cwd
@@ -88,26 +88,26 @@ class SupervisedProcess:
 
     @property
     def name(self) -> str:
-        """The name given."""
+        """The child's display name."""
         return self.spec.name
 
     @property
     def pid(self) -> int | None:
-        """The process id of the last start; None before the first."""
+        """The latest process ID, or None if the child was never started."""
         return self._process.pid if self._process is not None else None
 
     @property
     def exit_code(self) -> int | None:
-        """None while it runs (or was never started); negative for a signal. Reaps."""
+        """The exit code (negative for a signal), or None if running or never started. Reaps the process."""
         return self._process.poll() if self._process is not None else None
 
     @property
     def running(self) -> bool:
-        """Whether it lives."""
+        """Whether the process is running."""
         return self._process is not None and self._process.poll() is None
 
     def start(self) -> None:
-        """Start it (again). The caller has seen the last one end."""
+        """Start or restart the process. It must not be running."""
         assert not self.running, f"{self.name} runs already"
         self._drop_lifeline()
         self.last_lines.clear()
@@ -133,13 +133,13 @@ class SupervisedProcess:
                 self._sink(self.name, line)
 
     def signal(self, number: signal.Signals) -> None:
-        """Send a signal to the process itself (never its group: agents have their own way to end)."""
+        """Signal the process but not its group, because agents are shut down separately."""
         if self._process is not None and self._process.poll() is None:
             with contextlib.suppress(ProcessLookupError):
                 self._process.send_signal(number)
 
     def wait(self, timeout: float) -> int | None:
-        """Its exit code, or None when it still lives after ``timeout`` seconds."""
+        """Return the exit code, or None if the process is still running after `timeout` seconds."""
         if self._process is None:
             return None
         try:
@@ -147,12 +147,12 @@ class SupervisedProcess:
         except subprocess.TimeoutExpired:
             return None
         if self._reader is not None:
-            # A grandchild may hold the pipe open for ever; what the child said is read by then.
+            # A grandchild may keep the pipe open, so wait only long enough to read the child's own output.
             self._reader.join(timeout=0.5)
         return code
 
     def close(self) -> None:
-        """Let go of what belongs to the last start; ends the child if it lives."""
+        """Close the lifeline pipe, which makes a running child exit."""
         self._drop_lifeline()
 
     def _drop_lifeline(self) -> None:

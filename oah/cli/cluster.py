@@ -1,4 +1,4 @@
-"""What ``oah doctor`` judges of a Kubernetes cluster: pure functions from what was read to findings."""
+"""Pure functions that turn Kubernetes cluster state into `oah doctor` findings."""
 
 from __future__ import annotations
 
@@ -14,18 +14,21 @@ if TYPE_CHECKING:
     from oah.settings import Settings
 
 AFTER_DRAIN_SECONDS = 30
-"""What a worker needs behind its drain at most: claims under way 5, outcomes 10, hooks 5, threads 3, agents that are
-killed. At its end Kubernetes kills everything: nothing is lost by it, but runs are recovered that could have ended."""
+"""Time that a worker may need after draining: 5 s for in-flight claims, 10 s for outcomes, 5 s for hooks, 3 s for
+threads, and the rest to kill agents.
+
+Killing it earlier loses no data but causes avoidable recoveries.
+"""
 
 _DRAIN_GRACE_ENV = "OAH_WORKER__DRAIN_GRACE_SECONDS"
 _DRAIN_THEN_ENV = "OAH_WORKER__DRAIN_THEN"
 _WORKER_NAME_ENV = "OAH_WORKER__NAME"
 _DEFAULT_GRACE = 30
-"""Of Kubernetes."""
+"""The Kubernetes default for `terminationGracePeriodSeconds`."""
 
 
 def check_election(settings: Settings) -> Iterator[Finding]:
-    """Whether requests that hang leave a leader its lease."""
+    """Check that the leader lease can outlast two request timeouts."""
     section, timeout = settings.controller, settings.kubernetes.timeout_seconds
     if section.election == "kubernetes" and section.leader_renew_seconds + 2 * timeout > section.leader_lease_seconds:
         yield warn(
@@ -37,7 +40,7 @@ def check_election(settings: Settings) -> Iterator[Finding]:
 
 
 def check_cluster(facts: ClusterDiagnostics, settings: Settings) -> Iterator[Finding]:
-    """Rights, the Lease, and every workload that is scaled."""
+    """Check RBAC permissions, the leader Lease and every scaled workload."""
     yield ok("kubernetes", f"namespace {facts.namespace} at {facts.server}")
     for right in facts.missing:
         yield fail("rbac", f"no right to {right}", "the role of the controller; see docs/explanation/kubernetes.md")
@@ -50,7 +53,7 @@ def check_cluster(facts: ClusterDiagnostics, settings: Settings) -> Iterator[Fin
 
 
 def check_workload(facts: WorkloadDiagnostics, settings: Settings) -> Iterator[Finding]:
-    """One that is scaled."""
+    """Check one scaled workload."""
     check = f"workload_{facts.pool}"
     if facts.trouble is not None or facts.template is None:
         yield fail(check, str(facts.trouble), "OAH_KUBERNETES__WORKLOAD, OAH_KUBERNETES__KIND")
@@ -61,8 +64,10 @@ def check_workload(facts: WorkloadDiagnostics, settings: Settings) -> Iterator[F
 
 
 def check_pod_template(template: Mapping[str, Any], *, drain: float, then: str) -> Iterator[Finding]:
-    """The specification of a worker's pods: time to stop, its name, no token for agents. ``drain`` and ``then``: of
-    workers that are not told in the template itself."""
+    """Check a worker pod template's grace period, worker name and service account token.
+
+    `drain` and `then` are the defaults to use if the template does not set them.
+    """
     container = _find_worker_container(template.get("containers") or ())
     env = {str(each.get("name")): each for each in container.get("env") or ()}
     seconds = env.get(_DRAIN_GRACE_ENV, {}).get("value")
@@ -117,7 +122,7 @@ def _find_worker_container(containers: Sequence[Mapping[str, Any]]) -> Mapping[s
 
 
 def _estimate_pre_stop_seconds(hook: Mapping[str, Any]) -> float:
-    """Seconds that it takes, as far as it says: ``sleep: {seconds: N}``, or a command that sleeps."""
+    """Estimate a preStop hook's duration from its `sleep` action or `sleep` commands."""
     if hook.get("sleep"):
         return float(hook["sleep"].get("seconds") or 0)
     command = " ".join(str(each) for each in (hook.get("exec") or {}).get("command") or ())

@@ -1,4 +1,4 @@
-"""``oah completion``: completion of commands and options for the shells."""
+"""`oah completion`: generate shell completion scripts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from click.shell_completion import get_completion_class
 @click.argument("shell", metavar="SHELL", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
 def completion(ctx: click.Context, /, shell: str) -> None:
-    """Print the script that completes oah in SHELL: eval "$(oah completion bash)"."""
+    """Print the completion script for SHELL.
+
+    Example: eval "$(oah completion bash)"
+    """
     kind = get_completion_class(shell)
     if kind is None:
         raise click.UsageError(f"this click knows no completion for {shell}")

@@ -1,4 +1,4 @@
-"""``oah config show``: what is in force, where it comes from, without secrets."""
+"""`oah config show`: display effective settings and their sources, with secrets masked."""
 
 from __future__ import annotations
 
@@ -23,31 +23,31 @@ _MASK = "***"
 _URL_SECRET = re.compile(r"(?P<head>[a-z0-9+.-]+://[^/@\s]*?):(?P<secret>[^@\s]*)@", re.IGNORECASE)
 _QUERY_SECRET = re.compile(r"(?P<name>[?&](?:password|secret|token|key)=)[^&\s]*", re.IGNORECASE)
 NOT_SETTINGS = frozenset({"OAH_CONFIG"})
-"""Names with our prefix that are read elsewhere than in the settings."""
+"""`OAH_` variables that are valid but are not settings."""
 
 
 @dataclass(frozen=True, slots=True)
 class EffectiveSetting:
-    """One setting as it is in force."""
+    """A setting's effective value and its source."""
 
     name: str
     value: Any
     source: str
-    """``environment``, ``oah.toml`` (the file's name) or ``default``."""
+    """`environment`, `default`, or the name of the configuration file."""
 
 
 def mask_url(url: str) -> str:
-    """A URL without the password in it."""
+    """Mask the password and secret query parameters in a URL."""
     return _QUERY_SECRET.sub(rf"\g<name>{_MASK}", _URL_SECRET.sub(rf"\g<head>:{_MASK}@", url))
 
 
 def config_file() -> Path:
-    """The file that ``OAH_CONFIG`` names, else ``oah.toml`` here."""
+    """Return the path in `OAH_CONFIG`, or `oah.toml` in the current directory."""
     return Path(os.environ.get("OAH_CONFIG", "oah.toml"))
 
 
 def iter_effective_settings(settings: Settings, environment: Mapping[str, str]) -> Iterator[EffectiveSetting]:
-    """Every setting with its source, in the order of the sections."""
+    """Yield every setting with its source, in declaration order."""
     path = config_file()
     try:
         in_file = tomllib.loads(path.read_text(encoding="utf-8"))
@@ -111,7 +111,7 @@ def _in_environment(where: tuple[str, ...], environment: Mapping[str, str]) -> b
 
 
 def find_unknown_variables(settings: Settings, environment: Mapping[str, str]) -> list[str]:
-    """Names with our prefix in the environment that mean nothing: probably a typing error."""
+    """Return unrecognized `OAH_` environment variables, which are probably typos."""
     known = set(NOT_SETTINGS)
     for key_path, _ in _iter_fields(settings):
         known |= {env_name(key_path[:depth]) for depth in range(1, len(key_path) + 1)}
@@ -120,13 +120,16 @@ def find_unknown_variables(settings: Settings, environment: Mapping[str, str]) -
 
 @click.group()
 def config() -> None:
-    """The settings in force."""
+    """Inspect the configuration."""
 
 
 @config.command()
 @json_option
 def show(*, as_json: bool) -> None:
-    """Effective values and their source; secrets are masked."""
+    """Show effective settings and their sources.
+
+    Secrets are masked.
+    """
     settings = load_settings()
     items = [
         {"name": item.name, "env": env_name(tuple(item.name.split("."))), "value": item.value, "source": item.source}

@@ -1,8 +1,8 @@
-"""How a command reaches the API, and with which settings.
+"""Resolve the settings, API URL and key for a command.
 
-The address is ``--url``, else ``OAH_API_URL``, else ``oah.toml``, else this machine. The key is ``OAH_API_KEY``, else,
-inside a run, the key of that run (``OAH_RUN_KEY``), else, for an API on this machine only, the admin key that
-``oah up`` or ``oah-api`` left below the data directory: a key of this machine is never sent to another one.
+The URL comes from `--url`, `OAH_API_URL` or `oah.toml`, in that order, and defaults to this machine. The key comes from
+`OAH_API_KEY`, then `OAH_RUN_KEY`, then the admin key file in the data directory. The key in that file is only sent to a
+local API.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 
 ADMIN_KEY_FILE = "admin.key"
 RETRIES = 3
-"""About half a second: a person waits in front of it; scripts have exit code 5 and their own patience."""
+"""About half a second in total, to keep commands responsive. Scripts can retry on exit code 5."""
 _LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 
 
 def load_settings(**overrides: Any) -> Settings:
-    """Read the settings; arguments that are None do not override. Raises InvalidRequest naming each bad value."""
+    """Load settings, ignoring overrides that are None. Raises `InvalidRequest` naming each invalid setting."""
     from oah.settings import Settings
 
     try:
@@ -43,13 +43,13 @@ def load_settings(**overrides: Any) -> Settings:
 
 
 def _drop_unset(overrides: Mapping[str, Any]) -> dict[str, Any]:
-    """Without what is None or an empty section."""
+    """Remove None values and empty sections recursively."""
     nested = {k: _drop_unset(v) if isinstance(v, Mapping) else v for k, v in overrides.items()}
     return {name: value for name, value in nested.items() if value is not None and value != {}}
 
 
 def _format_validation_errors(error: ValueError) -> str:
-    """pydantic's list of faults in one line, without the values (one of them may be a secret)."""
+    """Format validation errors on one line, omitting the values because they may be secrets."""
     faults = getattr(error, "errors", None)
     if faults is None:
         return str(error)
@@ -57,17 +57,17 @@ def _format_validation_errors(error: ValueError) -> str:
 
 
 def env_name(path: tuple[Any, ...]) -> str:
-    """The environment variable of a setting: ``("worker", "slots")`` → ``OAH_WORKER__SLOTS``."""
+    """Return a setting's environment variable, such as `OAH_WORKER__SLOTS` for `("worker", "slots")`."""
     return "OAH_" + "__".join(str(part).upper() for part in path)
 
 
 def is_local(url: str) -> bool:
-    """Whether a URL names this machine."""
+    """Return whether the URL has a loopback host."""
     return (urlsplit(url).hostname or "") in _LOOPBACK
 
 
 def resolve_api_key(settings: Settings, url: str) -> str | None:
-    """The key for that API (see the module's docstring); None when there is none."""
+    """Return the key to use for the API at `url`, or None if there is none."""
     if settings.api_key is not None:
         return settings.api_key.get_secret_value()
     run_key = os.environ.get("OAH_RUN_KEY")
@@ -79,7 +79,7 @@ def resolve_api_key(settings: Settings, url: str) -> str | None:
 
 
 def read_admin_key(data_dir: Path) -> str | None:
-    """The key that an API on this machine wrote for its own user; None when there is none to read."""
+    """Return the local admin key, or None if its file is empty or unreadable."""
     try:
         text = (data_dir / ADMIN_KEY_FILE).read_text(encoding="utf-8").strip()
     except OSError:
@@ -88,7 +88,7 @@ def read_admin_key(data_dir: Path) -> str | None:
 
 
 class Connection:
-    """What the top command hands to the others: settings and client, each made when first asked for."""
+    """Lazily created settings and API client, shared by all subcommands."""
 
     def __init__(
         self,
@@ -100,7 +100,7 @@ class Connection:
         self._open_client = open_client or _open_client
 
     def override_url(self, url: str | None) -> None:
-        """Use another address than the settings name."""
+        """Override the configured API URL, unless `url` is None."""
         if url is not None:
             self._url = url
 
@@ -119,7 +119,7 @@ class Connection:
 
     @cached_property
     def client(self) -> Client:
-        """The client; closed with the command."""
+        """The API client, which is closed when the command ends."""
         client = self._open_client(self.url, resolve_api_key(self.settings, self.url))
         context = click.get_current_context(silent=True)
         if context is not None:
@@ -137,5 +137,5 @@ pass_connection = click.make_pass_decorator(Connection, ensure=True)
 
 
 def get_cli_actor() -> str:
-    """Who acts in ``--direct`` mode, for the audit."""
+    """Return the actor name for audit records in `--direct` mode."""
     return f"cli:{os.environ.get('USER') or os.getuid()}"

@@ -1,4 +1,4 @@
-"""``oah controller``: who leads, what it decided, and the process itself."""
+"""`oah controller`: run and inspect the controller."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _RECOVERY_COLUMNS = (
 
 @click.group()
 def controller() -> None:
-    """The controller: who leads, what it decided, and the process itself."""
+    """Run and inspect the controller."""
 
 
 controller.add_command(controller_run)
@@ -47,7 +47,7 @@ controller.add_command(controller_run)
 @json_option
 @pass_connection
 def show(connection: Connection, /, *, as_json: bool) -> None:
-    """Who leads, and the epoch that both stores believe in."""
+    """Show the leader and the current epoch."""
     print_item(connection.client.controller(), as_json=as_json)
 
 
@@ -62,7 +62,7 @@ def show(connection: Connection, /, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def decisions(connection: Connection, /, *, pool: str | None, at: str | None, limit: int, as_json: bool) -> None:
-    """What was decided about the sizes of pools and why, newest first."""
+    """List scaling decisions, newest first."""
     if at is not None:
         print_list(_fetch_recovery_decisions(connection, at), _RECOVERY_COLUMNS, as_json=as_json, limit=limit)
         return
@@ -71,7 +71,7 @@ def decisions(connection: Connection, /, *, pool: str | None, at: str | None, li
 
 
 def _fetch_recovery_decisions(connection: Connection, at: str) -> list[Any]:
-    """``:PORT`` is of this machine, ``:`` the endpoint of the settings."""
+    """Fetch a controller's recovery decisions. A missing host or port in `at` comes from the settings."""
     section = connection.settings.controller
     host, _, port = at.rpartition(":")
     if not host:

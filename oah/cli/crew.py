@@ -1,7 +1,7 @@
-"""Workers of this machine as their roster has them: `oah up --workers MIN..MAX` and `oah worker supervise`.
+"""Supervise a scalable pool of local workers, for `oah up --workers MIN..MAX` and `oah worker supervise`.
 
-A controller that leads writes the roster (`OAH_SCALE__TARGET=processes`); here it is followed. Whoever leads may come
-and go: the workers stay. They end with their supervisor, each after its drain.
+With `OAH_SCALE__TARGET=processes`, the leader writes the desired workers to a state file, which this module applies.
+Workers survive leader changes. They drain and exit when their supervisor stops.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class WorkerRange:
-    """How many workers: from ``least`` to ``most``."""
+    """Minimum and maximum number of workers."""
 
     least: int
     most: int
 
     @property
     def elastic(self) -> bool:
-        """Whether somebody is to decide."""
+        """Whether the range leaves room for autoscaling."""
         return self.least != self.most
 
 
 class WorkerRangeParam(click.ParamType[WorkerRange]):
-    """``N`` or ``MIN..MAX``."""
+    """A worker count, given as `N` or `MIN..MAX`."""
 
     name = "N|MIN..MAX"
 
@@ -47,7 +47,7 @@ class WorkerRangeParam(click.ParamType[WorkerRange]):
         self._maximum = most
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> WorkerRange:
-        """Fails with what is wrong."""
+        """Parse and validate the range."""
         if isinstance(value, WorkerRange):
             return value
         least, dots, most = str(value).partition("..")
@@ -61,7 +61,7 @@ class WorkerRangeParam(click.ParamType[WorkerRange]):
 
 
 def build_scaling_env(workers: WorkerRange, settings: Settings) -> dict[str, str]:
-    """What a controller has to be told so that it scales workers of this machine."""
+    """Return the environment variables that make a controller scale local workers."""
     return {
         "OAH_SCALE__TARGET": "processes",
         "OAH_SCALE__POOL": settings.worker.pool,
@@ -71,7 +71,10 @@ def build_scaling_env(workers: WorkerRange, settings: Settings) -> dict[str, str
 
 
 class LocalWorkerPool:
-    """Follows the roster; for the supervising thread. Raises Conflict where another follows it."""
+    """Keep local workers in sync with the state file.
+
+    Use only from the supervisor thread. The constructor raises `Conflict` if another supervisor owns the file.
+    """
 
     def __init__(
         self, stack: LocalStack, state_file: PoolStateFile, say: Callable[[str], None], *, count: int, prefix: str
@@ -83,7 +86,7 @@ class LocalWorkerPool:
         self._recorded_pids: dict[str, int] = {}
 
     def __call__(self) -> None:
-        """One look."""
+        """Start or stop workers to match the state file, and record their process IDs."""
         before, self._desired = self._desired, self._state_file.read().members
         for how, names in (
             ("more", [name for name in self._desired if name not in before]),
@@ -98,18 +101,18 @@ class LocalWorkerPool:
             self._recorded_pids = pids
 
     def close(self) -> None:
-        """Nobody follows it any more."""
+        """Release the state file."""
         self._state_file.close()
 
 
 @dataclass(frozen=True, slots=True)
 class _WorkersOnlyPlan(StackPlan):
-    """Nothing but workers: API, controller and stores are elsewhere."""
+    """A plan with workers only. The API, controller and stores run elsewhere."""
 
     prefix: str = "worker"
 
     def environment(self) -> dict[str, str]:
-        """What is said of the API is its own."""
+        """Return the child environment, with API settings inherited from this process."""
         env = StackPlan.environment(self)
         for name in ("OAH_API_HOST", "OAH_API_PORT", "OAH_API_URL"):
             del env[name]
@@ -126,10 +129,11 @@ class _WorkersOnlyPlan(StackPlan):
 @click.option("--slots", type=click.IntRange(1, 512), help="Runs at once per worker.")
 @click.pass_context
 def supervise(ctx: click.Context, /, *, workers: int, slots: int | None, **options: Any) -> None:
-    """Workers of one pool on this machine, as many as a controller wants.
+    """Supervise an autoscaled pool of local workers.
 
-    The controller scales by OAH_SCALE__TARGET=processes and shares this data directory. What crashes is started again;
-    Ctrl-C drains all."""
+    The controller must use OAH_SCALE__TARGET=processes and share this data directory. Crashed workers are restarted.
+    Ctrl-C drains all workers.
+    """
     settings = load_settings(worker=options)
     prefix = settings.worker.name or socket.gethostname()
     plan = _WorkersOnlyPlan(

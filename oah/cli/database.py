@@ -1,4 +1,7 @@
-"""``oah db``: the database itself. Always direct: an API of another release may be running."""
+"""`oah db`: migrate and prune the database.
+
+These commands connect directly because the running API may be a different release.
+"""
 
 from __future__ import annotations
 
@@ -12,13 +15,16 @@ from oah.cli.output import emit_json, json_option, print_item
 
 @click.group()
 def db() -> None:
-    """The database: its schema, and letting go of what has aged out."""
+    """Migrate and prune the database."""
 
 
 @db.command()
 @json_option
 def upgrade(*, as_json: bool) -> None:
-    """Bring the schema to this release's; changes nothing when it is there already."""
+    """Migrate the schema to this release's version.
+
+    Does nothing if the schema is up to date.
+    """
     settings = load_settings()
     with direct_store(settings) as store:
         store.migrate()
@@ -28,7 +34,7 @@ def upgrade(*, as_json: bool) -> None:
 @db.command()
 @json_option
 def current(*, as_json: bool) -> None:
-    """Which schema the database has, and which this release wants."""
+    """Show the current and required schema versions."""
     settings = load_settings()
     with direct_store(settings) as store:
         store.check()
@@ -39,9 +45,10 @@ def current(*, as_json: bool) -> None:
 @click.option("--dry-run", is_flag=True, help="Only count what would go.")
 @json_option
 def prune(*, dry_run: bool, as_json: bool) -> None:
-    """Delete what has aged out by the settings of `retention`; the leader does the same all the time.
+    """Delete data that is past its retention period.
 
-    A dry run counts what is old enough; what something else still needs may be among it.
+    The leader also does this continuously, using the `retention` settings. A dry run counts all data that is old
+    enough, including some that may still be needed and would be kept.
     """
     from oah.bootstrap.pruning import open_pruner
 

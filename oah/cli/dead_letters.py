@@ -1,4 +1,4 @@
-"""``oah dead-letter`` and ``oah quarantine``: what failed finally, and what to do about it at 3 a.m."""
+"""`oah dead-letter` and `oah quarantine`: inspect and resolve permanent failures."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ _QUARANTINE_COLUMNS = (
     ("INPUT", field("input")),
 )
 _MAX_PREVIEW_ITEMS = 20
-"""Letters that a confirmation names one by one."""
+"""Maximum number of dead letters listed in a confirmation prompt."""
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
 def _filter_options(command: F) -> F:
-    """The options that choose letters."""
+    """Add the dead letter filter options to a command."""
     for option in (
         click.option("--since", type=DURATION, help="Only those that died within this time: 90m, 24h."),
         click.option("--code", help="Only this code, e.g. worker_lost."),
@@ -62,7 +62,10 @@ def _build_filter(options: dict[str, Any]) -> dict[str, Any]:
 
 @click.group("dead-letter")
 def dead_letter() -> None:
-    """What failed finally: quarantined runs, deliveries given up, values nobody could read."""
+    """Inspect, redrive and purge dead letters.
+
+    Dead letters record quarantined runs, abandoned deliveries and unreadable values.
+    """
 
 
 @dead_letter.command("list")
@@ -74,7 +77,7 @@ def dead_letter() -> None:
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, state: str, limit: int, as_json: bool, **options: Any) -> None:
-    """Dead letters, those that died last first."""
+    """List dead letters, most recent failure first."""
     selection = _build_filter(options) | ({} if state == "all" else {"state": state})
     print_list(connection.client.dead_letters(limit=limit + 1, **selection), _COLUMNS, as_json=as_json, limit=limit)
 
@@ -84,7 +87,7 @@ def list_(connection: Connection, /, *, state: str, limit: int, as_json: bool, *
 @json_option
 @pass_connection
 def show(connection: Connection, /, letter: str, *, as_json: bool) -> None:
-    """One letter, whole: its payload is what failed, as it was."""
+    """Show a dead letter with its original payload."""
     print_item(connection.client.dead_letter(letter), as_json=as_json)
 
 
@@ -109,7 +112,10 @@ def redrive(
     as_json: bool,
     **options: Any,
 ) -> None:
-    """Let what they are about go on: a run is queued again as itself. Exit 4 when one was refused."""
+    """Send dead letters for processing again.
+
+    A run is requeued under its original ID. Exits with 4 if any dead letter is refused.
+    """
     selection = _build_selection(letters, options, everything=everything)
     client = connection.client
     if not (letters or dry_run or yes):
@@ -142,7 +148,11 @@ def purge(
     as_json: bool,
     **options: Any,
 ) -> None:
-    """Delete letters for good; what they were about stays as it is. Asks first. Exit 4 when one was refused."""
+    """Delete dead letters permanently.
+
+    Asks for confirmation. The runs and messages they refer to are unchanged. Exits with 4 if any dead letter is
+    refused.
+    """
     selection = _build_selection(letters, options, everything=everything)
     if selection["ids"] is None:
         selection |= {"everything": True} | ({} if state == "all" else {"state": state})
@@ -162,7 +172,7 @@ def _build_selection(letters: Sequence[str], options: dict[str, Any], *, everyth
 
 
 def _confirm(verb: str, preview: Document) -> None:
-    """Ask, on stderr, with what would happen; what is refused anyway is not asked about."""
+    """Ask for confirmation on stderr, leaving out items that would be refused."""
     affected = [item for item in preview["items"] if item["error"] is None]
     for item in affected[:_MAX_PREVIEW_ITEMS]:
         click.echo(f"{verb} {format_cell(item['id'])} ({format_cell(item['kind'])})", err=True)
@@ -199,7 +209,10 @@ def _print_results(done: Document) -> None:
 
 @click.group()
 def quarantine() -> None:
-    """Runs that lost their workers too often: they wait for an operator."""
+    """Inspect quarantined runs.
+
+    A run is quarantined when it exhausts its recovery attempts, and then needs an operator's decision.
+    """
 
 
 @quarantine.command("list")
@@ -209,7 +222,7 @@ def quarantine() -> None:
 @json_option
 @pass_connection
 def list_quarantined(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
-    """Quarantined runs, newest first, with what was noted about them."""
+    """List quarantined runs and their notes, newest first."""
     selection = omit_unset(**options) | {"recovery_state": "quarantined"}
     print_list(connection.client.runs(limit=limit + 1, **selection), _QUARANTINE_COLUMNS, as_json=as_json, limit=limit)
 
@@ -220,5 +233,5 @@ def list_quarantined(connection: Connection, /, *, limit: int, as_json: bool, **
 @json_option
 @pass_connection
 def note(connection: Connection, /, run_id: str, text: str, *, as_json: bool) -> None:
-    """Leave a note on a run, for whoever looks next."""
+    """Set the operator note on a run."""
     print_item(connection.client.note(run_id, text), as_json=as_json, skip=("input",))

@@ -1,9 +1,10 @@
-"""``python -m oah.cli.demo``: the main job on this machine, with a worker killed while it works.
+"""`python -m oah.cli.demo`: demonstrate recovery from a worker crash.
 
-A private server, SQLite, an API, a controller and two workers start as processes; sessions of ``shell`` and
-``python`` get some twenty runs; one worker is killed with SIGKILL while it drives a run of ours, which recovery gives
-to the other. Exit 0 only if every run completed and the killed one really was recovered. The data directory is kept
-and named, so that the recordings can be played.
+The demo starts an embedded Redis server, an API, a controller and two workers on SQLite, and submits about twenty
+`shell` and `python` runs. It kills one worker with SIGKILL during a run, which the other worker then takes over.
+
+It exits with 0 only if every run completes and the interrupted run was recovered. The data directory is kept so that
+the recordings can be played.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from oah.client import Client, SubmitItem
 
 LEASE_SECONDS = 6
-"""The least that is allowed: recovery of a lost worker takes a lease and a bit."""
+"""The minimum allowed lease. Recovery takes slightly longer than one lease period."""
 WORKERS = 2
 SLOTS = 3
 START_SECONDS = 45.0
@@ -39,7 +40,7 @@ KILL_AFTER_SECONDS = 1.0
 VICTIM_INPUT = "for i in $(seq 1 30); do echo working $i; sleep 0.2; done; echo survived"
 _STEPS = "for i in 1 2 3; do echo step $i; sleep 0.3; done"
 SHELL_INPUTS = ("pwd; uname -s", _STEPS, "echo $((1 + 2 + 3 + 4 + 5))")
-# None needs what an earlier one left in the interpreter: the killed worker may have had this session too.
+# These inputs share no interpreter state, because the killed worker may also own a Python session.
 PYTHON_INPUTS = ("print('the answer is', 6 * 7)", "import time; time.sleep(0.5)", "print(sum(range(10**6)))")
 
 MessageSink = Callable[[str], None]
@@ -47,7 +48,7 @@ Json = Mapping[str, Any]
 
 
 def demo_plan(data_dir: Path) -> StackPlan:
-    """The system of the demo. Nothing of the caller's own OAH settings reaches it."""
+    """Build the demo's process plan, isolated from the user's OAH settings."""
     env = {
         "OAH_LEASE_SECONDS": str(LEASE_SECONDS),
         "OAH_DATABASE_URL": f"sqlite:///{data_dir / 'oah.db'}",
@@ -60,14 +61,14 @@ def demo_plan(data_dir: Path) -> StackPlan:
 
 
 class FileLogSink:
-    """Lines of the children go to a file; the screen belongs to the board."""
+    """Write child output to a file, leaving the screen to the demo display."""
 
     def __init__(self, path: Path) -> None:
         self._file = path.open("a", encoding="utf-8")
         self._lock = threading.Lock()
 
     def __call__(self, name: str, line: str) -> None:
-        """One line of a child."""
+        """Append one line of a child's output."""
         with self._lock:
             self._file.write(f"{name} | {line}\n")
             self._file.flush()
@@ -82,7 +83,10 @@ def _wait(probe: Callable[[], bool], *, within: float, what: str) -> None:
 
 
 def submit_all(client: Client, state: DemoState) -> None:
-    """Four sessions of shell and two of python, and all their runs in one batch. The victim is first in its session."""
+    """Create four shell and two Python sessions and submit their runs in one batch.
+
+    The run to be interrupted is the first in its session.
+    """
     batch: list[SubmitItem] = []
     for agent, inputs, sessions in (("shell", SHELL_INPUTS, 4), ("python", PYTHON_INPUTS, 2)):
         for number in range(1, sessions + 1):
@@ -99,14 +103,14 @@ def submit_all(client: Client, state: DemoState) -> None:
 
 
 def refresh_runs(client: Client, state: DemoState) -> None:
-    """Read all runs once."""
+    """Refresh the state of all demo runs."""
     for run in client.runs(limit=len(state.runs) + 1):
         if run["id"] in set(state.runs):
             state.seen[run["id"]] = run
 
 
 def advance_scenario(stack: LocalStack, client: Client, state: DemoState, say: MessageSink) -> None:
-    """Kill the worker once it works on the victim; start it again once the victim is in other hands."""
+    """Kill the worker that executes the target run, and restart it once the run is recovered."""
     victim = state.seen.get(state.victim)
     if victim is None:
         return
@@ -122,7 +126,7 @@ def advance_scenario(stack: LocalStack, client: Client, state: DemoState, say: M
 
 
 def _kill_worker(stack: LocalStack, client: Client, state: DemoState, victim: Json, say: MessageSink) -> None:
-    """A second after it was first seen running: then the kill hits work, not a start."""
+    """Kill the worker once the run has been running for a second, so that it is past startup."""
     if victim["status"] != "running" or not victim.get("worker_id"):
         return
     if state.working_since is None:
@@ -138,7 +142,7 @@ def _kill_worker(stack: LocalStack, client: Client, state: DemoState, victim: Js
 
 
 def find_failures(client: Client, state: DemoState) -> list[str]:
-    """What is not as it should be; empty when the demo succeeded."""
+    """Return the demo's failures, or an empty list if it succeeded."""
     failures = [
         f"{run['id']} {run['status']} {(run.get('error') or {}).get('message', '')}".strip()
         for run in state.seen.values()
@@ -157,7 +161,7 @@ def find_failures(client: Client, state: DemoState) -> list[str]:
 
 
 def run_demo(stack: LocalStack, state: DemoState, show: Callable[[DemoState, str | None], None]) -> list[str]:
-    """The whole demo; returns what went wrong."""
+    """Run the demo and return its failures."""
     from oah.client import Client
 
     stack.start()
@@ -187,7 +191,7 @@ class DemoCommand(OneLineErrors):
 @click.option("--data-dir", type=click.Path(file_okay=False, path_type=Path), help="Kept; a new temporary one else.")
 @click.pass_context
 def demo(ctx: click.Context, /, *, data_dir: Path | None) -> None:
-    """The main job on this machine: queues, terminals, a worker killed, its run recovered."""
+    """Run a local demo that recovers from a worker crash."""
     from oah.cli.board import DemoDisplay, format_summary
 
     started_at = time.monotonic()

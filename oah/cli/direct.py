@@ -1,5 +1,4 @@
-"""``--direct``: the stores themselves, without an API in between. For the first key, and for days when the API is
-what is broken."""
+"""Open the database and Redis for `--direct`, which is used to create the first key or when the API is down."""
 
 from __future__ import annotations
 
@@ -21,7 +20,7 @@ direct_option = click.option("--direct", is_flag=True, help="Speak to database a
 
 @contextmanager
 def direct_store(settings: Settings) -> Iterator[Store]:
-    """The database. Raises Unavailable."""
+    """Open the database for the duration of the block. Raises `Unavailable`."""
     from oah.bootstrap.kit import open_database
 
     settings.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -34,7 +33,10 @@ def direct_store(settings: Settings) -> Iterator[Store]:
 
 @contextmanager
 def direct_broker(settings: Settings) -> Iterator[Broker]:
-    """The broker. Raises Unavailable; InvalidRequest for one that lives inside another process."""
+    """Open the broker for the duration of the block.
+
+    Raises `Unavailable`, or `InvalidRequest` for `memory://`, which exists only inside the API process.
+    """
     if settings.in_process:
         raise InvalidRequest(
             "memory:// lives inside the API's process and cannot be reached from here",

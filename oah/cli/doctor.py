@@ -1,8 +1,7 @@
-"""``oah doctor``: is this deployment as it should be? Exit 1 when something is wrong.
+"""`oah doctor`: check a deployment for problems.
 
-Without ``--direct`` it asks the API: does it answer, is it ready, does anybody lead and work. With it, database and
-Redis themselves: versions, eviction, durability, clocks, and the audit of SQL against Redis; and the cluster, where a
-controller needs one.
+By default it asks the API about readiness, the leader, workers and queues. With `--direct` it checks the database and
+Redis for versions, eviction, durability, clocks and consistency, and the Kubernetes cluster if one is used.
 """
 
 from __future__ import annotations
@@ -53,7 +52,10 @@ if TYPE_CHECKING:
 @pass_connection
 @click.pass_context
 def doctor(ctx: click.Context, connection: Connection, /, *, direct: bool, as_json: bool) -> None:
-    """Is this deployment as it should be? Exit 1 when something is wrong."""
+    """Check the deployment for problems.
+
+    Exits with 1 if any check reports an error.
+    """
     settings = connection.settings
     findings = [*check_settings(settings, find_unknown_variables(settings, os.environ)), *check_platform(settings)]
     findings += check_election(settings)
@@ -74,7 +76,7 @@ def _print_finding(finding: Finding) -> None:
 
 
 def run_check(check: str, look: Callable[[], Iterator[Finding]]) -> list[Finding]:
-    """The findings of one look; an error of ours becomes a finding, so that the others are still made."""
+    """Run one check, turning an `OahError` into a finding so that the other checks still run."""
     found: list[Finding] = []
     try:
         found.extend(look())
@@ -83,11 +85,11 @@ def run_check(check: str, look: Callable[[], Iterator[Finding]]) -> list[Finding
     return found
 
 
-# --- through the API ------------------------------------------------------------------------------------------------
+# Checks through the API
 
 
 def examine_api(connection: Connection) -> list[Finding]:
-    """What an API can say of the deployment."""
+    """Run the checks that use the API."""
     client = connection.client
 
     def alive() -> Iterator[Finding]:
@@ -120,7 +122,7 @@ def examine_api(connection: Connection) -> list[Finding]:
 
 
 def check_workers(workers: list[dict[str, Any]]) -> Iterator[Finding]:
-    """Whether anybody can take runs, and whether all are of this release."""
+    """Check that workers can take runs and that all use this release."""
     accepting = [worker for worker in workers if not (worker.get("cordoned") or worker.get("draining"))]
     if not workers:
         yield fail("workers", "no worker reports: runs wait", "start oah-worker")
@@ -135,7 +137,7 @@ def check_workers(workers: list[dict[str, Any]]) -> Iterator[Finding]:
 
 
 def check_cordons(cordons: list[dict[str, Any]]) -> Iterator[Finding]:
-    """Who was cordoned by name: one that is forgotten is found when a worker of that name comes back."""
+    """Report cordons, warning about those that would block a successor of an exited worker."""
     for alive in (True, False):
         names = [f"{each['name']} on {each['host']}" for each in cordons if bool(each.get("alive")) is alive]
         if not names:
@@ -151,7 +153,7 @@ def check_cordons(cordons: list[dict[str, Any]]) -> Iterator[Finding]:
 
 
 def _check_capacity(accepting: list[dict[str, Any]], workers: int) -> Iterator[Finding]:
-    """Slots of those that take runs, and whose machines are short of something."""
+    """Report the available slots and any workers under resource pressure."""
     under_pressure = [worker for worker in accepting if worker.get("pressure")]
     healthy = [worker for worker in accepting if not worker.get("pressure")]
     slots = sum(int(worker.get("slots_max") or worker.get("slots") or 0) for worker in healthy)
@@ -165,7 +167,7 @@ def _check_capacity(accepting: list[dict[str, Any]], workers: int) -> Iterator[F
 
 
 def check_leader(controller: dict[str, Any]) -> Iterator[Finding]:
-    """Whether anybody recovers lost runs."""
+    """Check that there is a leader to recover lost runs."""
     leader = controller.get("leader")
     if leader:
         yield ok("leader", str(leader))
@@ -174,7 +176,7 @@ def check_leader(controller: dict[str, Any]) -> Iterator[Finding]:
 
 
 def check_queue(queue: dict[str, Any]) -> Iterator[Finding]:
-    """Whether what waits can be taken."""
+    """Check that live workers can claim the ready sessions."""
     waiting, schedulable = queue.get("uniqueReadySessionCount") or 0, queue.get("readySessionCount") or 0
     if waiting > schedulable:
         yield warn(
@@ -189,11 +191,11 @@ def check_queue(queue: dict[str, Any]) -> Iterator[Finding]:
         yield warn("stale_ready", f"{stale} session(s) are ready with nothing to start", "normal for a moment")
 
 
-# --- the stores themselves ------------------------------------------------------------------------------------------
+# Direct checks of the database and Redis
 
 
 def examine_stores(settings: Settings) -> list[Finding]:
-    """Database, broker, clocks, audit."""
+    """Check the database, the broker, their clocks and their consistency."""
     found: list[Finding] = []
 
     def database() -> Iterator[Finding]:
@@ -208,7 +210,7 @@ def examine_stores(settings: Settings) -> list[Finding]:
 
 
 def examine_cluster(settings: Settings) -> list[Finding]:
-    """The cluster that controllers are elected or scale in; nothing where none does."""
+    """Check the Kubernetes cluster if it is used for leader election or scaling."""
     from oah.bootstrap.kubernetes import cluster_facts
 
     if settings.controller.election != "kubernetes" and settings.scale.target != "kubernetes":
@@ -244,7 +246,7 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
 
 
 def check_poison(broker: Broker) -> Iterator[Finding]:
-    """Values in Redis that were not ours."""
+    """Report unreadable Redis values that were set aside."""
     found = broker.peek_poison()
     if found:
         names = ", ".join(sorted({key for key, _ in found})[:5])
@@ -254,7 +256,7 @@ def check_poison(broker: Broker) -> Iterator[Finding]:
 
 
 def examine_clocks(store: Store, broker: Broker, *, margin: float) -> Iterator[Finding]:
-    """Offsets of the servers' clocks from ours, and whether one steps while we look."""
+    """Measure the servers' clock offsets and detect jumps during the measurement."""
     sources: dict[str, Callable[[], float]] = {"database": store.now, "redis": broker.now}
     first = {name: _measure_offset(read) for name, read in sources.items()}
     readings = [_read_clock(name, read) for name, read in sources.items()]
@@ -270,14 +272,14 @@ def _read_clock(name: str, read: Callable[[], float]) -> ClockReading:
 
 
 def _measure_offset(read: Callable[[], float]) -> tuple[float, float]:
-    """Bounds of (server clock - CLOCK_BOOTTIME)."""
+    """Return lower and upper bounds on the server's clock minus CLOCK_BOOTTIME."""
     before = _boottime()
     timestamp = read()
     return timestamp - _boottime(), timestamp - before
 
 
 def _estimate_jump(first: tuple[float, float], last: tuple[float, float]) -> float:
-    """How far the second offset certainly lies beside the first."""
+    """Return the smallest clock jump that explains two offset intervals."""
     if last[0] > first[1]:
         return last[0] - first[1]
     return min(last[1] - first[0], 0.0)

@@ -1,4 +1,4 @@
-"""Reading a process's own small HTTP endpoint (readiness, a controller's pages), past any proxy of the environment."""
+"""Query a process's health and status endpoints, bypassing any configured proxy."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from typing import Any
 from oah.errors import Broken, Unavailable
 
 _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-"""These are processes of this deployment: a proxy for the wide world does not know them."""
+"""These endpoints are internal to the deployment, so an outbound proxy may not reach them."""
 
 
 def responds_ok(url: str, *, timeout: float) -> bool:
-    """Whether a GET is answered with success."""
+    """Return whether a GET request returns 200."""
     try:
         with _DIRECT.open(url, timeout=timeout) as response:
             return bool(response.status == 200)
@@ -23,7 +23,7 @@ def responds_ok(url: str, *, timeout: float) -> bool:
 
 
 def fetch_json(url: str, *, timeout: float, hint: str) -> Any:
-    """The JSON document there. Raises Unavailable with ``hint`` when nobody answers, Broken when it is none."""
+    """Fetch a JSON document. Raises `Unavailable` if the request fails, or `Broken` if the body is not JSON."""
     try:
         with _DIRECT.open(url, timeout=timeout) as response:
             return json.loads(response.read())

@@ -1,7 +1,7 @@
-"""How a command fails: one line on stderr with a hint, and an exit code that a script can act on.
+"""Report command failures as one line on stderr and an exit code.
 
-Exit codes are part of the outside interface: 0 done, 1 the asked-for thing failed, 2 usage or bad input, 3 not found,
-4 conflict or refused, 5 server unavailable. An interrupted command exits 130, as shells expect.
+Exit codes are a public interface: 0 success, 1 operation failed, 2 invalid usage or input, 3 not found, 4 conflict or
+refused, 5 server unavailable, and 130 interrupted.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from oah.errors import (
 
 
 class Exit(IntEnum):
-    """Exit codes of every command."""
+    """Exit codes shared by all commands."""
 
     DONE = 0
     FAILED = 1
@@ -48,7 +48,7 @@ _EXIT_CODES: tuple[tuple[tuple[type[OahError], ...], Exit], ...] = (
 
 
 def exit_code(error: OahError) -> Exit:
-    """The exit code for an error of ours; what nobody foresaw is 1."""
+    """Return the exit code for an error, defaulting to 1."""
     for kinds, code in _EXIT_CODES:
         if isinstance(error, kinds):
             return code
@@ -56,12 +56,12 @@ def exit_code(error: OahError) -> Exit:
 
 
 def one_line(text: str) -> str:
-    """Text fit for one line of a terminal: no line breaks, no control characters."""
+    """Replace line breaks and control characters with spaces."""
     return "".join(c if c.isprintable() else " " for c in " ".join(text.split()))
 
 
 def print_error(message: str, *, hint: str | None = None) -> None:
-    """Say on stderr, in one line, what is wrong and what to do."""
+    """Print an error and an optional hint as one line on stderr."""
     line = f"error: {one_line(message)}"
     if hint:
         line += f" (hint: {one_line(hint)})"
@@ -74,14 +74,14 @@ def _print_usage_error(error: click.ClickException) -> None:
 
 
 class OutputClosed(Exception):
-    """Whoever reads our output (`head`, a pager) has seen enough."""
+    """The process reading stdout, such as `head` or a pager, closed the pipe."""
 
 
 class OneLineErrors(click.Command):
-    """Mixed into the top command of each entry point: turns exceptions into a line and an exit code."""
+    """Mixin for top-level commands that turns exceptions into an error line and an exit code."""
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command. A closed pipe is hidden from click, which would exit 1 for it."""
+        """Run the command, hiding a broken pipe from click, which would exit with 1."""
         try:
             return super().invoke(ctx)
         except BrokenPipeError as error:
@@ -96,7 +96,7 @@ class OneLineErrors(click.Command):
         windows_expand_args: bool = True,  # noqa: FBT001, FBT002
         **extra: Any,
     ) -> Any:
-        """Run the command; with ``standalone_mode`` (the default) leave by ``sys.exit``."""
+        """Run the command, and call `sys.exit` if `standalone_mode` is true."""
         if not standalone_mode:
             return super().main(args, prog_name, complete_var, standalone_mode=False, **extra)
         sys.exit(self._run_handling_errors(args, prog_name, complete_var, **extra))
@@ -119,7 +119,7 @@ class OneLineErrors(click.Command):
         except (click.Abort, KeyboardInterrupt):
             return Exit.INTERRUPTED
         except (BrokenPipeError, OutputClosed):
-            # Keep the interpreter from complaining when it flushes.
+            # Avoid a second error when the interpreter flushes stdout at exit.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             return Exit.DONE
         except OSError as error:

@@ -1,4 +1,4 @@
-"""What ``oah doctor`` judges: pure functions from what was read to findings."""
+"""Pure functions that turn settings and server information into `oah doctor` findings."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _CLOCKS_WARN_AT_SECONDS = 1.0
 
 
 class Level(StrEnum):
-    """How bad it is. Only an error makes doctor exit 1."""
+    """Severity of a finding. Only errors make `oah doctor` exit with 1."""
 
     OK = "ok"
     WARNING = "warning"
@@ -28,7 +28,7 @@ class Level(StrEnum):
 
 
 class FindingDocument(TypedDict):
-    """A finding under ``--json``."""
+    """The JSON form of a finding."""
 
     check: str
     level: str
@@ -38,7 +38,7 @@ class FindingDocument(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing looked at. ``check`` is a stable name."""
+    """The result of one check. `check` is a stable identifier."""
 
     check: str
     level: Level
@@ -46,30 +46,30 @@ class Finding:
     hint: str | None = None
 
     def document(self) -> FindingDocument:
-        """As ``--json`` shows it."""
+        """Serialize the finding for `--json`."""
         return {"check": self.check, "level": str(self.level), "message": self.message, "hint": self.hint}
 
 
 def ok(check: str, message: str) -> Finding:
-    """Nothing to complain about."""
+    """Create a passing finding."""
     return Finding(check, Level.OK, message)
 
 
 def warn(check: str, message: str, hint: str | None = None) -> Finding:
-    """It works, but not as somebody may expect."""
+    """Create a warning about behaviour that works but may be unexpected."""
     return Finding(check, Level.WARNING, message, hint)
 
 
 def fail(check: str, message: str, hint: str | None = None) -> Finding:
-    """It does not work, or a guarantee is gone."""
+    """Create an error finding for a malfunction or a broken guarantee."""
     return Finding(check, Level.ERROR, message, hint)
 
 
-# --- settings -------------------------------------------------------------------------------------------------------
+# Settings
 
 
 def check_settings(settings: Settings, unknown: Sequence[str]) -> Iterator[Finding]:
-    """Settings that contradict each other, each by itself legal."""
+    """Check for conflicting settings and unknown variables."""
     found = [*_check_storage_settings(settings), *_check_policy_settings(settings), *_check_timing_settings(settings)]
     found += [
         warn("settings", f"{name} means nothing", "a typing error? oah config show lists the names") for name in unknown
@@ -148,7 +148,7 @@ def _check_timing_settings(settings: Settings) -> Iterator[Finding]:
 
 
 def check_platform(settings: Settings) -> Iterator[Finding]:
-    """This machine: what the platform lacks, who may read the data directory."""
+    """Check platform support and the data directory's permissions."""
     if sys.platform != "linux":
         yield warn(
             "platform",
@@ -169,11 +169,11 @@ def check_platform(settings: Settings) -> Iterator[Finding]:
         yield ok("data_dir", str(directory))
 
 
-# --- broker ---------------------------------------------------------------------------------------------------------
+# Broker and database
 
 
 def check_broker(facts: Mapping[str, str]) -> Iterator[Finding]:
-    """What the Redis or Valkey server says of itself (names as INFO has them)."""
+    """Check the Redis or Valkey server, given the fields of its INFO reply."""
     version = facts.get("valkey_version") or facts.get("redis_version") or "unknown"
     yield ok(
         "broker_version", f"{'valkey' if 'valkey_version' in facts else 'redis'} {version} at {facts.get('address')}"
@@ -197,7 +197,7 @@ def check_broker(facts: Mapping[str, str]) -> Iterator[Finding]:
 
 
 def check_store(facts: Mapping[str, str]) -> Iterator[Finding]:
-    """What the database says of itself."""
+    """Report the database version and check its durability settings."""
     yield ok("database", f"{facts.get('dialect')} {facts.get('server_version', '')}".strip())
     if facts.get("dialect") == "postgresql":
         off = [f"{name}=off" for name in ("fsync", "synchronous_commit") if facts.get(name) == "off"]
@@ -232,12 +232,12 @@ def _parse_number(text: str | None) -> float:
         return 0.0
 
 
-# --- clocks ---------------------------------------------------------------------------------------------------------
+# Clocks
 
 
 @dataclass(frozen=True, slots=True)
 class ClockReading:
-    """A server's clock read between two readings of our own wall clock (seconds)."""
+    """A server timestamp taken between two local wall clock readings, all in seconds."""
 
     name: str
     before: float
@@ -246,16 +246,17 @@ class ClockReading:
 
     @property
     def offset(self) -> float:
-        """Seconds that the server is certainly ahead (negative: behind); 0 while nothing is proven."""
+        """The smallest offset in seconds that fits the readings. Positive if the server is ahead."""
         if self.clock > self.after:
             return self.clock - self.after
         return min(self.clock - self.before, 0.0)
 
 
 def check_clocks(readings: Sequence[ClockReading], *, steps: Mapping[str, float], margin: float) -> Iterator[Finding]:
-    """Offsets do no harm (times cross as durations) but confuse people; a step against CLOCK_BOOTTIME does.
+    """Report clock jumps as errors and large offsets as warnings.
 
-    ``steps``: how far each server's clock has certainly moved against ours while doctor looked.
+    Offsets are confusing but harmless, because processes exchange durations. `steps` holds the minimum jump of each
+    server's clock against CLOCK_BOOTTIME during the check.
     """
     for reading in readings:
         step = steps.get(reading.name, 0.0)

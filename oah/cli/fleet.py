@@ -1,8 +1,7 @@
-"""The whole system on this machine, as child processes: API, controller, gateway, workers.
+"""Run the API, controller, gateway and workers as local child processes.
 
-Used by ``oah up`` and the demo, and by the test kit. The broker is the private server of ``embedded://`` unless the
-settings name a real Redis; children find each other through the data directory and that server alone, as processes on
-different machines would through PostgreSQL and Redis.
+Used by `oah up`, the demo and the test kit. The broker is an `embedded://` server unless Redis is configured. Children
+coordinate only through the data directory and the broker, as separate machines would through PostgreSQL and Redis.
 """
 
 from __future__ import annotations
@@ -29,22 +28,22 @@ API = "api"
 CONTROLLER = "controller"
 GATEWAY = "gateway"
 WORKER = "worker"
-"""What the names of workers begin with."""
+"""Prefix of worker names."""
 EMBEDDED_URL = "embedded://"
 
 INITIAL_BACKOFF_SECONDS = 0.5
 MAX_BACKOFF_SECONDS = 30.0
 ADMIN_KEY_WAIT_SECONDS = 5.0
-"""How long a ready API may take to write its admin key, if it is going to."""
+"""How long to wait for the admin key file once the API is ready."""
 DRAINED_SECONDS = 1.0
-"""A child that lived this long and ended with 0 was drained: the next one starts at once."""
+"""A child that exits with 0 after this much uptime counts as drained and restarts immediately."""
 BACKOFF_RESET_SECONDS = 30.0
-"""A child that lived this long is not in a row of deaths."""
+"""Uptime after which a child's restart backoff is reset."""
 
 
 @dataclass(frozen=True, slots=True)
 class StackPlan:
-    """What to run. ``env`` is added to the environment of every child."""
+    """The processes to run. `env` is added to every child's environment."""
 
     data_dir: Path
     workers: int = 2
@@ -54,21 +53,21 @@ class StackPlan:
     redis_url: str = EMBEDDED_URL
     controller: bool = True
     gateway_port: int | None = None
-    """Of the NATS front of the mailboxes; None: there is none."""
+    """Port of the NATS gateway, or None to run without one."""
     api_with_workers: bool = False
-    """One API process with its worker inside, no further children: the smallest system."""
+    """Run only one API process with an embedded worker."""
     clean: bool = False
-    """Nothing of this environment's own OAH settings or ``oah.toml`` reaches the children."""
+    """Hide the parent's `OAH_` variables and `oah.toml` from the children."""
     env: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def url(self) -> str:
-        """Where the API answers."""
-        host = "127.0.0.1" if self.host in ("0.0.0.0", "::") else self.host  # compared, not bound
+        """The API's base URL."""
+        host = "127.0.0.1" if self.host in ("0.0.0.0", "::") else self.host
         return f"http://{f'[{host}]' if ':' in host else host}:{self.port}"
 
     def environment(self) -> dict[str, str]:
-        """The whole environment of every child."""
+        """Return the complete environment for a child."""
         inherited = {name: value for name, value in os.environ.items() if not (self.clean and name.startswith("OAH_"))}
         overrides = {
             "OAH_DATA_DIR": str(self.data_dir),
@@ -87,7 +86,7 @@ class StackPlan:
         return {**inherited, **overrides, **self.env}
 
     def specs(self) -> Iterator[ChildSpec]:
-        """The children, in the order of their start."""
+        """Yield the child specifications in start order."""
         env = self.environment()
         yield ChildSpec(API, ["api"] if self.api_with_workers else ["api", "--api-only"], env)
         if self.api_with_workers:
@@ -100,20 +99,23 @@ class StackPlan:
             yield self.worker(worker_name(number))
 
     def worker(self, name: str) -> ChildSpec:
-        """The worker of this name."""
+        """Return the specification of a named worker."""
         return ChildSpec(name, ["worker", "run", "--name", name], self.environment())
 
 
 def worker_name(number: int) -> str:
-    """Name of the n-th worker (from 1); it survives restarts, so that a restarted one cleans up after itself."""
+    """Return the name of a worker, numbered from 1.
+
+    Names are stable so that a restarted worker can clean up after its predecessor.
+    """
     return f"{WORKER}-{number}"
 
 
 def plan_from_settings(settings: Settings, *, workers: int, slots: int | None, gateway: bool = True) -> StackPlan:
-    """The plan for ``oah up``: the settings' database and directory, a private server unless a Redis is named.
+    """Build the plan for `oah up`, using an embedded server unless Redis is configured.
 
-    The ports of health and metrics are of no importance here: when another system on this machine has one, any other is
-    taken."""
+    Health and metrics ports that are already in use are replaced by ephemeral ports.
+    """
     probes = {
         "OAH_CONTROLLER__PORT": (settings.controller.host, settings.controller.port),
         "OAH_GATEWAY__PROBE_PORT": (settings.gateway.host, settings.gateway.probe_port),
@@ -139,7 +141,7 @@ def _is_port_in_use(host: str, port: int) -> bool:
 
 
 def free_port(host: str = "127.0.0.1") -> int:
-    """A port that is free now. Somebody else may take it before we do: the caller sees its child fail then."""
+    """Return a currently free port. Another process may still take it before the child binds it."""
     with socket.socket() as probe:
         probe.bind((host, 0))
         port: int = probe.getsockname()[1]
@@ -147,7 +149,7 @@ def free_port(host: str = "127.0.0.1") -> int:
 
 
 def require_port(host: str, port: int, *, hint: str = "another oah up? else choose one with --port") -> None:
-    """Raises Conflict when the port is taken."""
+    """Raise `Conflict` if the port cannot be bound."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -163,7 +165,7 @@ def require_port(host: str, port: int, *, hint: str = "another oah up? else choo
 
 @dataclass(slots=True)
 class _RestartState:
-    """Deaths of one child in a row, and when it may start again."""
+    """A child's number of consecutive exits and its next restart time."""
 
     in_a_row: int = 0
     restart_at: float | None = None
@@ -171,7 +173,7 @@ class _RestartState:
 
 @dataclass(frozen=True, slots=True)
 class ChildExit:
-    """A child that ended without being asked to."""
+    """A child exit that the supervisor did not request."""
 
     name: str
     exit_code: int
@@ -181,7 +183,7 @@ class ChildExit:
 
 
 class LocalStack:
-    """Children of one plan. All methods are for one thread; output arrives on others through ``sink``."""
+    """The supervised processes of one plan. Not thread-safe; `sink` is called from reader threads."""
 
     def __init__(
         self,
@@ -207,7 +209,7 @@ class LocalStack:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Names of all children, in the order of their start."""
+        """Names of all children, in start order."""
         return tuple(self._children)
 
     @property
@@ -216,7 +218,7 @@ class LocalStack:
         return tuple(name for name in self._children if name not in (API, CONTROLLER, GATEWAY))
 
     def worker_pids(self) -> dict[str, int]:
-        """Those that live, the leaving ones included."""
+        """Return the process IDs of running workers, including those that are stopping."""
         pids = {name: self._children[name].pid for name in self.worker_names if self._children[name].running}
         return {name: pid for name, pid in pids.items() if pid is not None}
 
@@ -227,14 +229,16 @@ class LocalStack:
             self.start_one(name)
 
     def start_one(self, name: str) -> None:
-        """Start a child (again) that does not run."""
+        """Start a child that is not running."""
         self._desired.add(name)
         self._restarts[name].restart_at = None
         self._children[name].start()
 
     def want_workers(self, names: Sequence[str]) -> None:
-        """Let there be these workers and no others. Those that are too many are asked to end, and do so at their own
-        pace; a name that is still leaving is free once its process has ended."""
+        """Start and stop workers to match `names`.
+
+        Surplus workers get SIGTERM and drain in the background. A name can be reused once its process has exited.
+        """
         for name in [each for each in self._stopping if not self._children[each].running]:
             self._stopping.discard(name)
             self._children[name].wait(1)
@@ -252,9 +256,10 @@ class LocalStack:
                 self.start_one(name)
 
     def ready(self) -> bool:
-        """Whether the API says that it is ready (its store and broker answer) and has left its admin key.
+        """Return whether the API is ready and has written its admin key.
 
-        A database that has keys already gets no further one: then the file is waited for a few seconds only."""
+        The wait for the key is limited to a few seconds, because none is created if the database already has keys.
+        """
         if not self._is_api_ready():
             return False
         self._api_ready_at = self._api_ready_at if self._api_ready_at is not None else self._clock()
@@ -269,7 +274,7 @@ class LocalStack:
         return responds_ok(f"{self.plan.url}/readyz", timeout=2)
 
     def wait_ready(self, *, within: float, every: float = 0.05) -> None:
-        """Block until the API is ready. Raises Unavailable when a needed child died or time is up."""
+        """Block until the API is ready. Raises `Unavailable` on timeout or if a child exits."""
         deadline = self._clock() + within
         while not self.ready():
             dead = [name for name in sorted(self._desired) if self[name].exit_code is not None]
@@ -286,7 +291,7 @@ class LocalStack:
             time.sleep(every)
 
     def kill(self, name: str, number: signal.Signals = signal.SIGKILL) -> int:
-        """End a child by a signal and do not restart it; its pid. For tests and demonstrations."""
+        """Signal a child, disable its restart and return its process ID. For tests and demos."""
         child = self._children[name]
         pid = child.pid
         assert pid is not None, f"{name} was never started"
@@ -295,8 +300,10 @@ class LocalStack:
         return pid
 
     def restart_dead(self) -> list[ChildExit]:
-        """One look of the supervisor: which children have died since the last, and restart those whose time has
-        come (after 0.5 s, doubled at each further death in a row)."""
+        """Restart the children that are due and return the exits detected since the last call.
+
+        The restart delay starts at 0.5 seconds and doubles with each consecutive exit.
+        """
         now = self._clock()
         exits = []
         for name in sorted(self._desired):
@@ -320,18 +327,21 @@ class LocalStack:
         return ChildExit(child.name, code if code is not None else 0, restart.in_a_row, delay, tuple(child.last_lines))
 
     def terminate(self) -> None:
-        """Ask every child to end. The first time gracefully; workers take a second as "now"."""
+        """Send SIGTERM to every child. Workers drain on the first signal and stop immediately on the second."""
         self._desired.clear()
         for child in self._children.values():
             child.signal(signal.SIGTERM)
 
     def running(self) -> list[str]:
-        """Names of children that live."""
+        """Return the names of the running children."""
         return [name for name, child in self._children.items() if child.running]
 
     def stop(self, *, grace: float, hurry: Callable[[], bool] = lambda: False, every: float = 0.05) -> list[str]:
-        """End all: SIGTERM and up to ``grace`` seconds; then (or when ``hurry`` says so) SIGTERM again, and SIGKILL
-        two seconds later. Then the private server, if nobody else uses it. Returns who had to be killed."""
+        """Stop all children and return the names of those that had to be killed.
+
+        Sends SIGTERM and waits for `grace` seconds or until `hurry` returns true. Remaining children get a second
+        SIGTERM, then SIGKILL two seconds later. The embedded server is stopped if no other process uses it.
+        """
         self.terminate()
         deadline = self._clock() + grace
         while self.running() and self._clock() < deadline and not hurry():
@@ -355,7 +365,7 @@ class LocalStack:
 
 
 def describe_exit(code: int | None) -> str:
-    """An exit code for people: ``exit 1`` or ``SIGKILL``."""
+    """Format an exit code, for example as `exit 1` or `SIGKILL`."""
     if code is None:
         return "no exit code"
     if code >= 0:
@@ -367,12 +377,12 @@ def describe_exit(code: int | None) -> str:
 
 
 def key_path(data_dir: Path) -> Path:
-    """Where the API leaves the admin key for the user of this machine."""
+    """Return the path of the local admin key file."""
     return data_dir / ADMIN_KEY_FILE
 
 
 def shell_hint(plan: StackPlan) -> str:
-    """What to type in another terminal to speak to this system."""
+    """Return the shell command that points the CLI at this stack."""
     default = Path.cwd() / ".oah"
     data_dir_export = "" if plan.data_dir == default else f" OAH_DATA_DIR={plan.data_dir}"
     return f"export OAH_API_URL={plan.url}{data_dir_export}"

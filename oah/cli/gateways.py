@@ -1,4 +1,4 @@
-"""``oah gateway``: the NATS front of the mailboxes, and whether one answers."""
+"""`oah gateway`: run and check the NATS gateway."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _MAX_LINE_BYTES = 65_536
 
 @click.group()
 def gateway() -> None:
-    """The gateway: NATS clients reach mailboxes through it."""
+    """Run and check the NATS mailbox gateway."""
 
 
 gateway.add_command(gateway_run)
@@ -34,7 +34,10 @@ gateway.add_command(gateway_run)
 @click.option("--timeout", type=click.FloatRange(0.1, 60), default=3.0, show_default=True, help="Seconds.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 def check(*, at: str | None, timeout: float, as_json: bool) -> None:
-    """Whether a gateway answers: connects as a client does, with the token or user of the settings."""
+    """Check that a gateway accepts connections.
+
+    Connects as a NATS client with the configured token or user.
+    """
     settings = load_settings()
     host, _, port = (at or f"{settings.gateway.host}:{settings.gateway_listens_at}").rpartition(":")
     try:
@@ -45,7 +48,7 @@ def check(*, at: str | None, timeout: float, as_json: bool) -> None:
 
 
 def _handshake(host: str, port: int, settings: Settings, timeout: float) -> dict[str, Any]:
-    """INFO, CONNECT, PING, PONG. Raises OSError, ValueError."""
+    """Perform the NATS INFO, CONNECT, PING and PONG exchange. Raises `OSError` or `ValueError`."""
     section, options = settings.gateway, {"verbose": False, "pedantic": False, "lang": "oah", "version": "1"}
     if section.token is not None:
         options["auth_token"] = section.token.get_secret_value()

@@ -1,4 +1,4 @@
-"""``oah run input`` and ``oah run steps``: speak to a run that waits, and see what a run does."""
+"""Commands for a run's input, steps and child waits."""
 
 from __future__ import annotations
 
@@ -27,10 +27,9 @@ def give_input(
     question: int | None,
     as_json: bool,
 ) -> None:
-    """Answer a run that waits.
+    """Send input to a waiting run.
 
-    With TEXT (or - for standard input) or --choice the run goes on; without them its question is shown, with what would
-    be an answer.
+    Pass TEXT, - for standard input, or --choice. Without any of these, the pending question and its choices are shown.
     """
     if text is not None and choice is not None:
         raise click.UsageError("TEXT and --choice exclude each other")
@@ -46,7 +45,7 @@ def give_input(
 
 
 def _show_question(run: Document, *, as_json: bool) -> None:
-    """What is asked, as a person reads it. Raises Conflict where nothing is."""
+    """Print the run's question or wait reason. Raises `Conflict` if the run is not waiting."""
     question, reason = run.get("question"), run.get("wait_reason") or {}
     if run["status"] != "waiting_tool":
         raise Conflict(f"the run is {run['status']}, it does not wait for input", code="run_not_waiting")
@@ -59,7 +58,7 @@ def _show_question(run: Document, *, as_json: bool) -> None:
 
 
 def format_question(question: Document) -> list[str]:
-    """The dialog's lines, then each choice with its key."""
+    """Format a question's text, followed by its choices and their keys."""
     lines = [format_cell(line) for line in str(question.get("text") or "").splitlines() if line.strip()]
     heading = f"question {question['number']} ({question['kind']})"
     until = f", until {question['deadline']}" if question.get("deadline") else ""
@@ -72,11 +71,11 @@ def format_question(question: Document) -> list[str]:
 @click.command("wait-children")
 @click.option("--timeout", type=DURATION, help="End this run (wait_timeout) when they take longer.")
 def wait_children(*, timeout: float | None) -> None:
-    """Inside a run: wait until the runs that it has started (with --parent, parent_run_id) have ended.
+    """Wait for the current run's children to finish.
 
-    The slot of the run is free meanwhile, so that they can have it.
+    Use this inside a run. The run lends out its slot while it waits, so that its children can use it.
     """
-    from oah.client import OwnRun  # takes longer to load than all of the help
+    from oah.client import OwnRun  # Imported here to keep --help fast.
 
     with OwnRun() as run:
         run.wait_for_children(timeout=timeout)
@@ -87,7 +86,7 @@ def wait_children(*, timeout: float | None) -> None:
 @json_option
 @pass_connection
 def steps(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
-    """What a run did in steps, and what was done to it."""
+    """List a run's steps, including system steps."""
     columns = (
         ("STEP", field("number")),
         ("ATTEMPT", field("attempt")),

@@ -1,4 +1,4 @@
-"""``oah job``: maintenance jobs, and the process that performs them."""
+"""`oah job`: manage and execute maintenance jobs."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _ITEM_COLUMNS = (("NUMBER", field("number")), ("SUBJECT", field("subject")), ("O
 
 @click.group()
 def job() -> None:
-    """Maintenance jobs: what runs, how far it came, what came of it."""
+    """Manage maintenance jobs."""
 
 
 @job.command("list")
@@ -44,7 +44,7 @@ def job() -> None:
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
-    """Jobs, newest first."""
+    """List jobs, newest first."""
     print_list(connection.client.jobs(limit=limit + 1, **omit_unset(**options)), _COLUMNS, as_json=as_json, limit=limit)
 
 
@@ -55,7 +55,7 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
 @json_option
 @pass_connection
 def show(connection: Connection, /, job_id: str, *, items: bool, limit: int, as_json: bool) -> None:
-    """One job."""
+    """Show a job."""
     if items:
         print_list(connection.client.job_items(job_id, limit=limit + 1), _ITEM_COLUMNS, as_json=as_json, limit=limit)
         return
@@ -73,7 +73,10 @@ def show(connection: Connection, /, job_id: str, *, items: bool, limit: int, as_
 @pass_connection
 @click.pass_context
 def wait(ctx: click.Context, connection: Connection, /, job_id: str, *, timeout: float | None, as_json: bool) -> None:
-    """Wait for the end of a job; exit 1 unless it completed and did all of it."""
+    """Wait for a job to finish.
+
+    Exits with 1 unless the job completes and every item succeeds.
+    """
     ctx.exit(follow_job(connection, job_id, timeout=timeout, as_json=as_json))
 
 
@@ -82,7 +85,10 @@ def wait(ctx: click.Context, connection: Connection, /, job_id: str, *, timeout:
 @json_option
 @pass_connection
 def cancel(connection: Connection, /, job_id: str, *, as_json: bool) -> None:
-    """End a job after the chunk at hand; what it did stays done."""
+    """Cancel a job after its current chunk.
+
+    Completed work is not undone.
+    """
     ended = connection.client.cancel_job(job_id)
     if as_json:
         emit_json(ended)
@@ -93,7 +99,10 @@ def cancel(connection: Connection, /, job_id: str, *, as_json: bool) -> None:
 @job.command("run", cls=ServeCommand)
 @click.pass_context
 def run_(ctx: click.Context, /) -> None:
-    """Perform jobs until stopped; a controller starts this by itself."""
+    """Execute jobs until stopped.
+
+    A controller starts this process automatically.
+    """
     with pause_gc():
         settings = load_settings()
         from oah.bootstrap.jobs import run_job_worker
@@ -102,7 +111,7 @@ def run_(ctx: click.Context, /) -> None:
 
 
 def follow_job(connection: Connection, job_id: str, *, timeout: float | None = None, as_json: bool) -> Exit:
-    """Wait for a job with its progress on stderr, then say what came of it."""
+    """Wait for a job, showing progress on stderr, and report its result."""
     try:
         with job_progress_bar(job_id) as advance:
             ended = connection.client.wait_job(job_id, timeout=timeout, on_progress=advance)
@@ -116,7 +125,7 @@ def follow_job(connection: Connection, job_id: str, *, timeout: float | None = N
 
 
 def report_job_result(ended: Document, *, as_json: bool) -> Exit:
-    """What came of a job; 0 when it completed and nothing was left undone."""
+    """Print a job's result and return the exit code, which is 0 only if it completed without failed items."""
     if as_json:
         emit_json(ended)
     else:
@@ -131,7 +140,7 @@ def report_job_result(ended: Document, *, as_json: bool) -> Exit:
 
 @contextmanager
 def job_progress_bar(title: str) -> Iterator[Callable[[Document], None]]:
-    """A bar on a terminal's stderr, nothing elsewhere; give it the job each time it was looked at."""
+    """Yield a callback that updates a progress bar from a job. The bar is shown only if stderr is a terminal."""
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 

@@ -1,4 +1,4 @@
-"""``oah key``: bearer keys. A secret is printed once, when its key is made."""
+"""`oah key`: manage API keys."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _COLUMNS = (
 
 @click.group()
 def key() -> None:
-    """Bearer keys: who may do what."""
+    """Manage API keys."""
 
 
 @key.command()
@@ -53,9 +53,10 @@ def create(
     direct: bool,
     as_json: bool,
 ) -> None:
-    """Make a key and print its secret, which is shown here and nowhere else.
+    """Create an API key and print its secret.
 
-    A key with scope admin sees every workspace; every other key belongs to one ("default" when left out).
+    The secret is shown only once. A key with the admin scope can access every workspace. Other keys belong to one
+    workspace, which is "default" unless specified.
     """
     expires_at = None if expires_in is None else datetime.now(UTC) + timedelta(seconds=expires_in)
     options = omit_unset(name=name, workspace=workspace, expires_at=expires_at, scopes=scopes or ("read", "run"))
@@ -79,7 +80,7 @@ def create(
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, workspace: str | None, direct: bool, as_json: bool) -> None:
-    """Keys without their secrets."""
+    """List API keys without their secrets."""
     if direct:
         with direct_store(connection.settings) as store:
             scope = None if workspace is None else store.access.get_workspace(workspace).id
@@ -95,7 +96,7 @@ def list_(connection: Connection, /, *, workspace: str | None, direct: bool, as_
 @json_option
 @pass_connection
 def revoke(connection: Connection, /, key_id: str, *, direct: bool, as_json: bool) -> None:
-    """End a key at once."""
+    """Revoke an API key."""
     if direct:
         from oah.core.model.ids import KeyId
         from oah.services import keys

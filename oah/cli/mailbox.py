@@ -1,4 +1,4 @@
-"""``oah mailbox``: make mailboxes, send to them, read them, and share their messages out among workers."""
+"""`oah mailbox` and `oah message`: manage mailboxes, and send, receive and trace messages."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ output_option = click.option(
 
 @click.group()
 def mailbox() -> None:
-    """Inboxes that outlive who reads them: send now, read later."""
+    """Manage mailboxes and their messages."""
 
 
 @mailbox.command()
@@ -63,10 +63,10 @@ def mailbox() -> None:
 @json_option
 @pass_connection
 def create(connection: Connection, /, address: str | None, *, as_json: bool, **options: Any) -> None:
-    """Make a mailbox and print its address.
+    """Create a mailbox and print its address.
 
-    With ADDRESS it is public: others know the name and find it in the list. Without, its address is secret: who knows
-    it may read and write. One that is there already stays as it is.
+    With ADDRESS, the mailbox is public and appears in listings. Otherwise it gets a secret address, which is enough to
+    read from and send to it. An existing mailbox is left unchanged.
     """
     created = connection.client.create_mailbox(address, **omit_unset(**options))
     if as_json:
@@ -84,7 +84,7 @@ def create(connection: Connection, /, address: str | None, *, as_json: bool, **o
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, private: bool, workspace: str | None, limit: int, as_json: bool) -> None:
-    """Public mailboxes, by address."""
+    """List public mailboxes by address."""
     found = connection.client.mailboxes(private=private, limit=limit + 1, **omit_unset(workspace=workspace))
     print_list(found, _COLUMNS, as_json=as_json, limit=limit)
 
@@ -95,7 +95,7 @@ def list_(connection: Connection, /, *, private: bool, workspace: str | None, li
 @json_option
 @pass_connection
 def show(connection: Connection, /, address: str, *, workspace: str | None, as_json: bool) -> None:
-    """One mailbox."""
+    """Show a mailbox."""
     print_item(connection.client.mailbox(address, **omit_unset(workspace=workspace)), as_json=as_json)
 
 
@@ -124,7 +124,10 @@ def send(
     as_json: bool,
     **options: Any,
 ) -> None:
-    """Send TEXT, a file, or with - standard input as it comes, byte by byte."""
+    """Send a message to a mailbox.
+
+    The payload is TEXT, a file, or standard input for -. Its bytes are sent unchanged.
+    """
     if (text is None) == (path is None):
         raise click.UsageError("give TEXT (or - for standard input), or --file")
     message_headers: dict[str, list[str]] = {}
@@ -146,7 +149,7 @@ def _read_payload(text: str | None, path: Path | None) -> bytes:
         return path.read_bytes()
     if text == "-":
         return sys.stdin.buffer.read()
-    return (text or "").encode("utf-8", "surrogateescape")  # as the shell had it
+    return (text or "").encode("utf-8", "surrogateescape")  # Restore the argument's original bytes.
 
 
 @mailbox.command()
@@ -172,9 +175,9 @@ def read(
     workspace: str | None,
     as_json: bool,
 ) -> None:
-    """List the messages, in the order in which they are read; with SEQ print one message's payload, byte by byte.
+    """Read messages without consuming them.
 
-    Nothing changes by it: messages stay until they expire, are acknowledged or deleted.
+    Lists the messages in delivery order. With SEQ, prints that message's raw payload.
     """
     client = connection.client
     if seq is None:
@@ -209,10 +212,10 @@ def receive(
     workspace: str | None,
     as_json: bool,
 ) -> None:
-    """Take the next message of a group and print its payload; its lease goes to standard error.
+    """Lease a group's next message and print its payload.
 
-    Acknowledge it with `oah mailbox ack LEASE` (or --ack) before the lease ends, or another member gets it.
-    Exit code 1 when there is none.
+    The lease ID goes to standard error. Acknowledge it with `oah mailbox ack LEASE` or --ack before it expires, or the
+    message is redelivered. Exits with 1 if there is no message.
     """
     client, scope = connection.client, omit_unset(workspace=workspace)
     found = client.receive_messages(address, group=group, wait=wait, **scope)
@@ -251,10 +254,13 @@ def watch(
     workspace: str | None,
     as_json: bool,
 ) -> None:
-    """Print what is there, then each message as it comes, until the mailbox is gone. Every watcher gets all."""
+    """Print existing messages and follow new ones.
+
+    Every watcher gets every message. Stops when the mailbox expires or is deleted.
+    """
     options = omit_unset(priorities=list(priorities) or None, after=after, timeout=timeout, workspace=workspace)
     client = connection.client
-    client.mailbox(address, **omit_unset(workspace=workspace))  # what is wrong is said before the time is up
+    client.mailbox(address, **omit_unset(workspace=workspace))  # Report errors before the timeout can hide them.
     try:
         for message in client.subscribe(address, **options):
             if as_json:
@@ -273,7 +279,10 @@ def watch(
 @json_option
 @pass_connection
 def ack(connection: Connection, /, lease: str, *, as_json: bool) -> None:
-    """The message of LEASE is done with. Exit code 3 or 4 when the lease was over: another member may have it now."""
+    """Acknowledge a leased message.
+
+    Exits with 3 or 4 if the lease has ended, in which case another member may have the message.
+    """
     _print_result(connection.client.ack_message(lease), f"{lease} acknowledged", as_json=as_json)
 
 
@@ -283,7 +292,7 @@ def ack(connection: Connection, /, lease: str, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def nack(connection: Connection, /, lease: str, *, delay: float | None, as_json: bool) -> None:
-    """Give the message of LEASE back, for the next member of the group."""
+    """Return a leased message to its group."""
     _print_result(
         connection.client.nack_message(lease, **omit_unset(delay=delay)), f"{lease} given back", as_json=as_json
     )
@@ -308,7 +317,10 @@ def delete(
     workspace: str | None,
     as_json: bool,
 ) -> None:
-    """Delete the message SEQ; without SEQ the mailbox, after a question. Exit code 3 when there was none."""
+    """Delete a message or a mailbox.
+
+    Without SEQ, deletes the mailbox after confirmation. Exits with 3 if the target does not exist.
+    """
     client, scope = connection.client, omit_unset(workspace=workspace)
     if seq is not None:
         deleted = client.delete_message(address, seq, **scope)
@@ -330,7 +342,7 @@ def delete(
 @json_option
 @pass_connection
 def purge(connection: Connection, /, address: str, *, yes: bool, workspace: str | None, as_json: bool) -> None:
-    """Delete all messages; the mailbox stays."""
+    """Delete all messages but keep the mailbox."""
     client, scope = connection.client, omit_unset(workspace=workspace)
     if not yes:
         count = client.mailbox(address, **scope)["messages"]
@@ -347,7 +359,7 @@ def _print_result(document: Mapping[str, Any], words: str, *, as_json: bool) -> 
 
 
 def _write_message(message: Document, output: Path | None, *, as_json: bool) -> None:
-    """A payload, to where it was asked for."""
+    """Write a message to the output file or stdout."""
     if output is not None:
         output.write_bytes(message["payload"])
     if as_json:
@@ -357,7 +369,7 @@ def _write_message(message: Document, output: Path | None, *, as_json: bool) -> 
 
 
 def _message_document(message: Document) -> Document:
-    """A message as JSON has it: text where the payload is text, else base64."""
+    """Convert a message for JSON output, with its payload as UTF-8 text or base64."""
     import base64
 
     payload: bytes = message["payload"]

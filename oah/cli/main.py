@@ -1,7 +1,6 @@
-"""Entry points of the five console scripts, and the tree of commands.
+"""The command tree and the entry points of the five console scripts.
 
-Command modules import click and each other only; a command imports the client, the settings or an adapter when it
-runs, so that ``oah --help`` and completion stay quick.
+Commands import the client, settings and adapters only when they run, to keep `oah --help` and completion fast.
 """
 
 from __future__ import annotations
@@ -50,10 +49,13 @@ class Root(OneLineErrors, click.Group):
 @click.option("--url", help="Address of the API; OAH_API_URL when left out.")
 @click.pass_context
 def oah(ctx: click.Context, /, *, url: str | None) -> None:
-    """Session queues, workers and terminals for agent runs.
+    """Queue and run CLI agents on a pool of workers.
 
-    The API's address is OAH_API_URL, the key OAH_API_KEY; on the machine of `oah up` the key is found below the data
-    directory. Exit codes: 0 done, 1 it failed, 2 bad input, 3 not found, 4 conflict or refused, 5 server unavailable.
+    Set the API address with OAH_API_URL and the key with OAH_API_KEY. On a machine running `oah up`, the key is read
+    from the data directory.
+
+    Exit codes: 0 success, 1 operation failed, 2 invalid input, 3 not found, 4 conflict or refused, 5 server
+    unavailable.
     """
     ctx.ensure_object(Connection).override_url(url)
 
@@ -103,25 +105,25 @@ for command in (
 
 
 def main() -> None:
-    """``oah``."""
+    """Run the `oah` console script."""
     oah.main(prog_name="oah")
 
 
 def api() -> None:
-    """``oah-api``."""
+    """Run the `oah-api` console script."""
     api_run.main(prog_name="oah-api")
 
 
 def worker() -> None:
-    """``oah-worker``."""
+    """Run the `oah-worker` console script."""
     worker_run.main(prog_name="oah-worker")
 
 
 def controller() -> None:
-    """``oah-controller``."""
+    """Run the `oah-controller` console script."""
     controller_run.main(prog_name="oah-controller")
 
 
 def gateway() -> None:
-    """``oah-gateway``."""
+    """Run the `oah-gateway` console script."""
     gateway_run.main(prog_name="oah-gateway")

@@ -1,4 +1,4 @@
-"""``oah message``: what became of a message, wherever it was sent."""
+"""`oah message`: trace message delivery."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oah.cli.output import emit_json, format_cell, json_option
 
 @click.group()
 def message() -> None:
-    """Messages, wherever they are."""
+    """Trace message delivery."""
 
 
 @message.command()
@@ -18,7 +18,7 @@ def message() -> None:
 @json_option
 @pass_connection
 def trace(connection: Connection, /, message_id: str, *, as_json: bool) -> None:
-    """Where a message has been: every hop with its time."""
+    """Show a message's delivery history with timestamps."""
     found = connection.client.trace_message(message_id)
     if as_json:
         emit_json(found)

@@ -1,7 +1,7 @@
-"""What commands print: one JSON document, or plain columns that survive a pipe.
+"""Format command output as JSON or as pipe-friendly columns.
 
-Text that came from outside (titles, inputs, names) loses its control characters here, so that nobody's session title
-writes escape sequences into an operator's terminal.
+Control characters are removed from table cells, so that user-supplied text cannot inject escape sequences into an
+operator's terminal.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print one JS
 
 
 def to_jsonable(value: Any) -> Any:
-    """A value as JSON knows it: dataclasses become objects, moments RFC 3339, durations seconds."""
+    """Convert a value for JSON: dataclasses to objects, datetimes to RFC 3339 and durations to seconds."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {f.name: to_jsonable(getattr(value, f.name)) for f in dataclasses.fields(value)}
     if isinstance(value, Mapping):
@@ -55,13 +55,13 @@ def to_jsonable(value: Any) -> Any:
 
 
 def emit_json(value: Any, *, indent: int | None = 2) -> None:
-    """Print one document. A lone surrogate becomes its JSON escape, whatever the terminal's encoding is."""
+    """Print a JSON document, escaping lone surrogates regardless of the terminal's encoding."""
     text = json.dumps(to_jsonable(value), ensure_ascii=False, indent=indent)
     write_text(text + "\n", errors="backslashreplace")
 
 
 def write_text(text: str, *, errors: str = "replace") -> None:
-    """Write text to stdout as UTF-8; what cannot be encoded is replaced, never an exception."""
+    """Write text to stdout as UTF-8, replacing characters that cannot be encoded."""
     stream = getattr(sys.stdout, "buffer", None)
     if stream is None:
         sys.stdout.write(text)
@@ -73,14 +73,14 @@ def write_text(text: str, *, errors: str = "replace") -> None:
 
 
 def write_bytes(data: bytes) -> None:
-    """Write bytes to stdout as they are."""
+    """Write raw bytes to stdout."""
     sys.stdout.flush()
     sys.stdout.buffer.write(data)
     sys.stdout.buffer.flush()
 
 
 def format_cell(value: Any, *, width: int | None = None) -> str:
-    """One printable line for a table; ``width`` cuts it with an ellipsis."""
+    """Format a value as one printable line, truncated with an ellipsis if it exceeds `width`."""
     if value is None or value == "":
         return "-"
     if isinstance(value, bool):
@@ -96,7 +96,7 @@ def format_cell(value: Any, *, width: int | None = None) -> str:
 
 
 def format_age(timestamp: Any, *, now: datetime | None = None) -> str:
-    """How long ago an RFC 3339 moment was: ``12s``, ``3m``, ``5h``, ``2d``."""
+    """Format the time since a timestamp, for example as `12s`, `3m`, `5h` or `2d`."""
     if not timestamp:
         return "-"
     then = (
@@ -106,7 +106,7 @@ def format_age(timestamp: Any, *, now: datetime | None = None) -> str:
 
 
 def format_duration(seconds: float) -> str:
-    """A duration in its largest unit."""
+    """Format a duration in the largest suitable unit."""
     seconds = max(0.0, seconds)
     if seconds < 10:
         return f"{seconds:.1f}s"
@@ -120,12 +120,12 @@ Column = tuple[str, Callable[[Document], Any]]
 
 
 def version_cell(worker: Document) -> str:
-    """Of another release than the API's: the upgrade is not over."""
+    """Format a worker's version, flagging it if it differs from the API's."""
     return f"{worker.get('version')} (not the API's)" if worker.get("version_skew") else str(worker.get("version"))
 
 
 def slots_cell(worker: Document) -> str:
-    """Slots in use of those open, and how many it may open: ``3/4 of 8``; in brackets what its runs weigh."""
+    """Format busy, open and maximum slots as `3/4 of 8`, with the run weight in parentheses if it differs."""
     busy, slots, maximum = worker.get("busy") or 0, worker.get("slots") or 0, worker.get("slots_max") or 0
     weight = worker.get("weight") or busy
     taken = f"{busy}" if weight == busy else f"{busy} ({weight})"
@@ -133,12 +133,12 @@ def slots_cell(worker: Document) -> str:
 
 
 def pressure_cell(worker: Document) -> str:
-    """Which resources are under pressure."""
+    """Format the resources under pressure on a worker."""
     return ",".join(str(each) for each in worker.get("pressure") or ()) or "-"
 
 
 def seconds_cell(name: str) -> Callable[[Document], Any]:
-    """Reads a duration of a document, in a unit that shows something of it."""
+    """Return a column getter that formats a duration field."""
 
     def pick(item: Document) -> str | None:
         seconds = item.get(name)
@@ -150,12 +150,12 @@ def seconds_cell(name: str) -> Callable[[Document], Any]:
 
 
 def field(name: str) -> Callable[[Document], Any]:
-    """Reads one name of a document."""
+    """Return a column getter for a field."""
     return lambda item: item.get(name)
 
 
 def print_table(items: Iterable[Document], columns: Sequence[Column]) -> None:
-    """Aligned columns with a head line. States are coloured on a terminal."""
+    """Print aligned columns with a header. Statuses are coloured on a terminal."""
     rows = [[format_cell(pick(item), width=60) for _, pick in columns] for item in items]
     headers = [title for title, _ in columns]
     widths = [
@@ -173,7 +173,7 @@ def _colour_cell(value: str, width: int) -> str:
 
 
 def print_fields(item: Document, *, skip: Sequence[str] = ()) -> None:
-    """One name and value a line; nested documents are flattened with dots, absent values left out."""
+    """Print one field per line, flattening nested names with dots and omitting nulls."""
     lines = [(name, value) for name, value in _flatten(item) if name not in skip and value is not None]
     width = max((len(name) for name, _ in lines), default=0)
     for name, value in lines:
@@ -193,8 +193,10 @@ def _flatten(item: Document, prefix: str = "") -> Iterable[tuple[str, Any]]:
 def print_list(
     items: Sequence[Document], columns: Sequence[Column], *, as_json: bool, limit: int | None = None
 ) -> None:
-    """A list: as ``{items, more}``, or as columns. A caller with a ``limit`` asks for one item more than that, which
-    is how we know that there are more."""
+    """Print items as a table or as `{items, more}` JSON.
+
+    With `limit`, the caller should fetch one extra item so that truncation can be detected.
+    """
     more = limit is not None and len(items) > limit
     shown = items[:limit] if more else items
     if as_json:
@@ -206,7 +208,7 @@ def print_list(
 
 
 def print_item(item: Document, *, as_json: bool, skip: Sequence[str] = ()) -> None:
-    """One thing: as JSON, or as lines."""
+    """Print one item as JSON or as one field per line."""
     if as_json:
         emit_json(item)
     else:

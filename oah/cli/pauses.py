@@ -1,4 +1,4 @@
-"""``oah pause``, ``oah resume``, ``oah pauses`` and ``oah cap``: what takes no new runs, or only so many at once."""
+"""Commands for pauses and concurrency caps: `oah pause`, `resume`, `pauses` and `cap`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ def _validate_target(kind: str, name: str | None) -> None:
 @json_option
 @pass_connection
 def pause(connection: Connection, /, kind: str, name: str | None, *, reason: str | None, as_json: bool) -> None:
-    """Start no run of a KIND: workspace, pool, profile, session, or all (no NAME); what runs goes on."""
+    """Stop starting new runs.
+
+    KIND is workspace, pool, profile, session or all. NAME is required except for all. Active runs continue.
+    """
     _validate_target(kind, name)
     if kind == "session":
         if reason is not None:
@@ -53,7 +56,10 @@ def pause(connection: Connection, /, kind: str, name: str | None, *, reason: str
 @json_option
 @pass_connection
 def resume(connection: Connection, /, kind: str, name: str | None, *, as_json: bool) -> None:
-    """Undo a pause; KIND and NAME as there."""
+    """Start runs again after a pause.
+
+    KIND and NAME are the same as for `oah pause`.
+    """
     _validate_target(kind, name)
     client = connection.client
     result = client.resume_session(name or "") if kind == "session" else client.resume(kind, name)
@@ -66,20 +72,26 @@ def resume(connection: Connection, /, kind: str, name: str | None, *, as_json: b
 @json_option
 @pass_connection
 def pauses(connection: Connection, /, *, as_json: bool) -> None:
-    """Workspaces, pools and profiles that are paused. (Sessions: oah session list.)"""
+    """List paused workspaces, pools and profiles.
+
+    For paused sessions, use `oah session list`.
+    """
     print_list(connection.client.pauses(), _PAUSE_COLUMNS, as_json=as_json)
 
 
 @click.group()
 def cap() -> None:
-    """How many runs of a profile, or of all, may run at once."""
+    """Manage limits on concurrent runs."""
 
 
 @cap.command("list")
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, as_json: bool) -> None:
-    """Caps that stand. (A workspace's: oah workspace list.)"""
+    """List profile and global caps.
+
+    For workspace caps, use `oah workspace list`.
+    """
     print_list(connection.client.caps(), _CAP_COLUMNS, as_json=as_json)
 
 
@@ -89,7 +101,10 @@ def list_(connection: Connection, /, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def set_(connection: Connection, /, kind: str, name_and_most: tuple[str, ...], *, as_json: bool) -> None:
-    """So many runs at once, of a profile, a workspace, all: `oah cap set profile shell 20`, `oah cap set all 200`."""
+    """Set or remove a limit on concurrent runs.
+
+    KIND is profile, workspace or all. Examples: `oah cap set profile shell 20`, `oah cap set all 200`.
+    """
     *names, word = name_and_most or ("",)
     if len(names) != (kind != "all"):
         raise click.UsageError("oah cap set all RUNS" if kind == "all" else f"oah cap set {kind} NAME RUNS")

@@ -1,4 +1,4 @@
-"""``oah pool``: how much waits and runs in each pool, and what could take it."""
+"""`oah pool`: inspect pool load and capacity."""
 
 from __future__ import annotations
 
@@ -58,14 +58,17 @@ _DECISION_COLUMNS = (
 
 @click.group()
 def pool() -> None:
-    """Pools: how much waits and runs in each, and what could take it."""
+    """Inspect pool load and capacity."""
 
 
 @pool.command("list")
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, as_json: bool) -> None:
-    """Pools in which anything waits, runs or serves. What waits and runs counts as the slots that it takes."""
+    """List pools that have work or workers.
+
+    Load is measured in slots.
+    """
     print_list(connection.client.pools(), POOL_COLUMNS, as_json=as_json)
 
 
@@ -74,7 +77,7 @@ def list_(connection: Connection, /, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
-    """One pool: its workers, and the last decisions about its size, newest first."""
+    """Show a pool's workers and recent scaling decisions."""
     found = connection.client.pool(name)
     if as_json:
         emit_json(found)
@@ -91,9 +94,11 @@ def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def metric(connection: Connection, /, name: str, *, as_json: bool) -> None:
-    """The number that an autoscaler divides by the slots of a replica: what waits for a slot and what runs in one.
+    """Print a pool's load for an autoscaler.
 
-    Exit 5 while it could be too little."""
+    The load is ready plus running work, in slots. Divide it by the slots per replica. Exits with 5 if the value might
+    be too low.
+    """
     found = connection.client.pool_metric(name)
     if as_json:
         emit_json(found)

@@ -1,6 +1,6 @@
-"""The long-lived processes: ``oah api``, ``oah worker run``, ``oah controller run``, ``oah gateway run``.
+"""Commands that run the API, worker, controller and gateway.
 
-They block until the process has ended; the exit code is the process's own.
+Each blocks until its server stops and exits with that server's exit code.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _PORT = click.IntRange(0, 65535)
 
 
 class ServeCommand(OneLineErrors):
-    """A command that is also a console script of its own."""
+    """A command that can also be a standalone console script."""
 
 
 @click.command("api", cls=ServeCommand)
@@ -26,7 +26,10 @@ class ServeCommand(OneLineErrors):
 @click.option("--port", "api_port", type=_PORT, help="Port to bind; 8787 when nothing says otherwise.")
 @click.pass_context
 def api_run(ctx: click.Context, /, *, api_only: bool, **options: Any) -> None:
-    """The API, by default with a worker and the leader's duties inside."""
+    """Run the HTTP API.
+
+    By default, the process also runs an embedded worker and the leader's tasks.
+    """
     with pause_gc():
         settings = load_settings(**options)
         from oah.bootstrap.api import run_api
@@ -41,7 +44,7 @@ def api_run(ctx: click.Context, /, *, api_only: bool, **options: Any) -> None:
 @click.option("--name", help="Its name on this host; the host's name when nothing says otherwise.")
 @click.pass_context
 def worker_run(ctx: click.Context, /, **options: Any) -> None:
-    """A worker: claims sessions and drives their agents."""
+    """Run a worker that claims sessions and executes runs."""
     with pause_gc():
         settings = load_settings(worker=options)
         from oah.bootstrap.worker import run_worker
@@ -52,7 +55,10 @@ def worker_run(ctx: click.Context, /, **options: Any) -> None:
 @click.command("run", cls=ServeCommand)
 @click.pass_context
 def controller_run(ctx: click.Context, /) -> None:
-    """A controller: recovers, reconciles and relays while it leads."""
+    """Run a controller.
+
+    While it is the leader, it recovers lost runs, reconciles Redis with SQL and relays committed runs.
+    """
     with pause_gc():
         settings = load_settings()
         from oah.bootstrap.controller import run_controller
@@ -65,7 +71,7 @@ def controller_run(ctx: click.Context, /) -> None:
 @click.option("--port", "gateway_port", type=_PORT, help="Port to bind; 4222 when nothing says otherwise.")
 @click.pass_context
 def gateway_run(ctx: click.Context, /, *, host: str | None, gateway_port: int | None) -> None:
-    """The gateway: NATS clients reach mailboxes through it."""
+    """Run the gateway that serves mailboxes over NATS."""
     with pause_gc():
         settings = load_settings(gateway={"host": host}, gateway_port=gateway_port)
         from oah.bootstrap.gateway import run_gateway

@@ -1,4 +1,4 @@
-"""``oah queue``: what waits, why, and putting the broker right where SQL says otherwise."""
+"""`oah queue`: inspect queues and repair the broker from SQL."""
 
 from __future__ import annotations
 
@@ -52,14 +52,17 @@ _LANE_COLUMNS = (
 
 @click.group()
 def queue() -> None:
-    """What waits, and why."""
+    """Inspect and repair queues."""
 
 
 @queue.command()
 @json_option
 @pass_connection
 def stats(connection: Connection, /, *, as_json: bool) -> None:
-    """The health snapshot: ready and locked sessions, ages, slots, waiting times; by lane, and by pool."""
+    """Show queue health by lane and pool.
+
+    Includes ready and locked sessions, slots and wait times.
+    """
     found = connection.client.queue()
     if as_json:
         emit_json(found)
@@ -77,7 +80,7 @@ def stats(connection: Connection, /, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def inspect(connection: Connection, /, session_id: str, *, direct: bool, as_json: bool) -> None:
-    """A session, its owner in SQL, its place in the broker, its runs in order and why they wait."""
+    """Show a session's owner, broker state and queued runs."""
     if direct:
         document = _inspect_directly(connection.settings, session_id)
     else:
@@ -93,7 +96,7 @@ def inspect(connection: Connection, /, session_id: str, *, direct: bool, as_json
 
 
 def _fetch_placement(client: Client, session_id: str) -> dict[str, Any]:
-    """Its owner and its place; not for a key that may only read."""
+    """Fetch a session's owner and broker placement, or return an empty dict if the key lacks access."""
     try:
         placement = client.queue_session(session_id)
     except Forbidden:
@@ -128,11 +131,12 @@ def _inspect_directly(settings: Settings, session_id: str) -> dict[str, Any]:
 def repair(
     ctx: click.Context, connection: Connection, /, *, dry_run: bool, reconcile: bool, direct: bool, as_json: bool
 ) -> None:
-    """Compare SQL with the broker and put right what differs: sessions that were forgotten get their place again,
-    entries of the ready sets that nothing confirms go.
+    """Repair differences between SQL and the broker.
 
-    The leader does the same all the time; this is for who cannot wait, or with --direct for days without one. What is
-    wrong with owners is the leader's alone. Exit 1 when faults are left.
+    Restores missing sessions and removes stale ready-set entries. The leader does this continuously; use this command
+    to repair immediately, or with --direct when there is no leader.
+
+    Only the leader repairs ownership faults. Exits with 1 if faults remain.
     """
     if dry_run and reconcile:
         raise click.UsageError("--dry-run changes nothing: leave --reconcile out")
@@ -180,7 +184,7 @@ def _scan_directly(settings: Settings, *, dry_run: bool, reconcile: bool) -> Ite
 
 
 class _RepairSummary:
-    """Pages, added up."""
+    """Totals across the pages of a repair scan."""
 
     def __init__(self) -> None:
         self.scanned: Counter[str] = Counter()
@@ -188,7 +192,7 @@ class _RepairSummary:
         self.repaired: set[str] = set()
 
     def add(self, page: Document) -> None:
-        """One more."""
+        """Add one page to the totals."""
         self.scanned[str(page["part"])] += page["looked"]
         for fault, names in page["faults"].items():
             known = self.faults.setdefault(fault, [])
@@ -196,7 +200,7 @@ class _RepairSummary:
         self.repaired |= set(page["repaired"])
 
     def find_unrepaired(self) -> set[str]:
-        """What was not put right."""
+        """Return the sessions that still have faults."""
         from oah.core.policy.ready_faults import LEADER_ONLY_FAULTS
 
         return {
@@ -207,7 +211,7 @@ class _RepairSummary:
         }
 
     def document(self, left: set[str]) -> Document:
-        """All of it."""
+        """Serialize the totals for `--json`."""
         return {
             "queued_sessions": self.scanned["sessions"],
             "owners": self.scanned["owners"],
@@ -218,7 +222,7 @@ class _RepairSummary:
         }
 
     def format_lines(self) -> Iterator[str]:
-        """For people."""
+        """Yield the totals as lines of text."""
         from oah.core.policy.ready_faults import FAULT_DESCRIPTIONS, Fault
 
         sessions, owners, entries = (self.scanned[part] for part in ("sessions", "owners", "ready"))

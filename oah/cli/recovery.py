@@ -1,4 +1,4 @@
-"""``oah recovery``: what became of runs whose workers were lost."""
+"""`oah recovery`: report on runs that lost their worker."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _COLUMNS = (
 @json_option
 @pass_connection
 def recovery(connection: Connection, /, *, as_json: bool) -> None:
-    """What recovery did: counts, main reasons, the newest quarantined runs."""
+    """Show recovery statistics and quarantined runs."""
     found = connection.client.recovery()
     if as_json:
         emit_json(found)

@@ -1,4 +1,4 @@
-"""``oah requeue``: ended runs wait again, by id or by what a filter finds."""
+"""`oah requeue`: requeue finished runs by ID or by filter."""
 
 from __future__ import annotations
 
@@ -64,10 +64,10 @@ def requeue(
     as_json: bool,
     **options: Any,
 ) -> None:
-    """Put ended runs back to queued: by id, or all that the options find.
+    """Requeue finished runs by ID or by filter.
 
-    Each becomes eligible now, at the end of its session's queue, with its counters anew; runs of one session keep
-    their order. Exit 1 when one could not be put back.
+    Each run goes to the end of its session's queue with its retry and recovery counters reset. Runs of the same session
+    keep their order. Exits with 1 if any run could not be requeued.
     """
     filters = _collect_filters(**options)
     if bool(run_ids) == bool(filters):
@@ -134,7 +134,7 @@ def _print_preview(found: Document) -> None:
 
 
 def _confirm(found: Document) -> bool:
-    """Ask on stderr, so that stdout stays the answer."""
+    """Ask for confirmation on stderr, leaving stdout for the result."""
     for item in found["sample"][:5]:
         error = (item.get("error") or {}).get("code")
         click.echo(format_cell(f"  {item['id']} {item['status']} {error or ''}"), err=True)
@@ -146,32 +146,32 @@ def _format_sample_note(found: Document) -> str:
 
 
 class _ApiBackend:
-    """Through the API."""
+    """Requeue runs through the API."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._client = connection.client
 
     def requeue_one(self, run_id: str, *, reason: str | None) -> Document:
-        """Raises NotFound, Conflict."""
+        """Requeue one run. Raises `NotFound` or `Conflict`."""
         return self._client.requeue(run_id, reason=reason)
 
     def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> Document:
-        """Answered one by one, or a job."""
+        """Requeue runs by ID and return individual results or a job."""
         return self._client.requeue_many(run_ids, dry_run=dry_run, reason=reason)
 
     def preview(self, which: dict[str, Any]) -> Document:
-        """How many, and the first of them."""
+        """Return the number of matching runs and a sample."""
         return self._client.requeue_many(filter=which, dry_run=True)
 
     def requeue_matching(self, which: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
-        """As a job."""
+        """Start a job that requeues the matching runs."""
         return self.report_job(
             self._client.requeue_many(filter=which, reason=reason)["job"], wait=wait, as_json=as_json
         )
 
     def report_job(self, asked: Document, *, wait: bool, as_json: bool) -> Exit:
-        """Wait for it, or say its name."""
+        """Wait for the job or print its ID."""
         if wait:
             return follow_job(self._connection, asked["id"], as_json=as_json)
         if as_json:
@@ -183,14 +183,17 @@ class _ApiBackend:
 
 
 class _DirectBackend:
-    """In the database, without an API. A job is done here and now: its row is the same, and so is its result. What the
-    broker does not hear of, the leader's relay lets it hear."""
+    """Requeue runs directly in the database.
+
+    Jobs run synchronously in this process and are recorded like any other job. The leader's relay then enqueues the
+    runs in the broker.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
 
     def requeue_one(self, run_id: str, *, reason: str | None) -> Document:
-        """Raises NotFound, Conflict."""
+        """Requeue one run. Raises `NotFound` or `Conflict`."""
         from oah.core.model.ids import RunId
 
         with direct_store(self._settings) as store:
@@ -198,7 +201,7 @@ class _DirectBackend:
         return {"id": run.id, "session_id": run.session_id, "status": run.status, "position": run.position}
 
     def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> Document:
-        """Here and now."""
+        """Requeue runs by ID and return individual results."""
         from oah.core.model.ids import RunId
         from oah.ports.requeue import RequeueOutcome, RequeueResult
         from oah.services.requeue import REQUEUE_BATCH_SIZE
@@ -222,7 +225,7 @@ class _DirectBackend:
         return {"dry_run": dry_run, "total": total, "items": items, "job": None}
 
     def preview(self, which: dict[str, Any]) -> Document:
-        """How many, and the first of them."""
+        """Return the number of matching runs and a sample."""
         with direct_store(self._settings) as store:
             found = store.requeues.count_requeue(_build_store_filter(store, which))
         return {
@@ -233,7 +236,7 @@ class _DirectBackend:
         }
 
     def requeue_matching(self, which: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
-        """Done when this returns, whether it was to be waited for or not."""
+        """Requeue the matching runs synchronously, regardless of `wait`."""
         from oah.bootstrap.jobs import run_requeue_directly
 
         with direct_store(self._settings) as store, job_progress_bar("requeue") as advance:

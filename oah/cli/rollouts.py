@@ -1,4 +1,4 @@
-"""``oah rollout``: rolling restarts of a pool."""
+"""`oah rollout`: manage rolling restarts."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def _format_version_change(before: Any, after: Any) -> str:
 
 @click.group()
 def rollout() -> None:
-    """Rolling restarts: a pool's workers one batch after the other, each only when the last ones are healthy."""
+    """Manage rolling restarts of worker pools."""
 
 
 @rollout.command()
@@ -58,7 +58,10 @@ def rollout() -> None:
 def restart(
     ctx: click.Context, connection: Connection, /, pool: str, *, wait: bool, as_json: bool, **options: Any
 ) -> None:
-    """Drain every worker of POOL and wait until its supervisor has started it again, a batch at a time."""
+    """Restart the workers of POOL in batches.
+
+    Each worker drains and must be restarted by its supervisor. The next batch begins once the successors are healthy.
+    """
     started = connection.client.restart_pool(pool, **omit_unset(**options))
     if wait:
         ctx.exit(_follow(connection, started["id"], timeout=None, as_json=as_json))
@@ -74,7 +77,7 @@ def restart(
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, pool: str | None, limit: int, as_json: bool) -> None:
-    """Rolling restarts, newest first."""
+    """List rollouts, newest first."""
     print_list(connection.client.rollouts(limit=limit + 1, pool=pool), _COLUMNS, as_json=as_json, limit=limit)
 
 
@@ -83,7 +86,7 @@ def list_(connection: Connection, /, *, pool: str | None, limit: int, as_json: b
 @json_option
 @pass_connection
 def status(connection: Connection, /, rollout_id: str, *, as_json: bool) -> None:
-    """Where it stands, worker by worker."""
+    """Show a rollout's progress for each worker."""
     found = connection.client.rollout(rollout_id)
     if as_json:
         emit_json(found)
@@ -102,7 +105,10 @@ def status(connection: Connection, /, rollout_id: str, *, as_json: bool) -> None
 def wait(
     ctx: click.Context, connection: Connection, /, rollout_id: str, *, timeout: float | None, as_json: bool
 ) -> None:
-    """Wait for its end; exit 1 unless it completed."""
+    """Wait for a rollout to finish.
+
+    Exits with 1 unless it completes.
+    """
     ctx.exit(_follow(connection, rollout_id, timeout=timeout, as_json=as_json))
 
 
@@ -111,7 +117,10 @@ def wait(
 @json_option
 @pass_connection
 def abort(connection: Connection, /, rollout_id: str, *, as_json: bool) -> None:
-    """No more of it: workers that drain serve again, those not restarted yet never are."""
+    """Abort a rollout.
+
+    Draining workers return to service and no more workers are restarted.
+    """
     ended = connection.client.abort_rollout(rollout_id)
     if as_json:
         emit_json(ended)
@@ -136,7 +145,7 @@ def _follow(connection: Connection, rollout_id: str, *, timeout: float | None, a
 
 
 def _build_progress_printer() -> Callable[[Document], None]:
-    """Each change of a worker's stage, on stderr."""
+    """Return a callback that prints each worker's stage changes to stderr."""
     last: dict[str, str] = {}
 
     def told(found: Document) -> None:

@@ -1,4 +1,4 @@
-"""``oah run``: pieces of work for a session."""
+"""`oah run`: submit, inspect and control runs."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ ORDERS = ("strict", "skip_failed")
 ON_BUSY = ("enqueue", "reject", "interrupt", "rollback", "steer")
 
 _LOG_READ_SECONDS = 1.0
-"""How long `logs` without `--follow` listens to a run that is still active."""
+"""How long `logs` reads from an unfinished run when `--follow` is not set."""
 
 _COLUMNS = (
     ("RUN", field("id")),
@@ -55,7 +55,7 @@ _COLUMNS = (
 
 @click.group()
 def run() -> None:
-    """Pieces of work for a session."""
+    """Submit, inspect and control runs."""
 
 
 run.add_command(cancel)
@@ -105,7 +105,10 @@ def submit(
     as_json: bool,
     **options: Any,
 ) -> None:
-    """Give a session work (TEXT, or - for standard input) and print the run's id."""
+    """Submit a run to a session and print its ID.
+
+    Pass the input as TEXT, or - to read standard input.
+    """
     if follow and as_json:
         raise click.UsageError("--follow and --json exclude each other; use --wait --json")
     client = connection.client
@@ -133,14 +136,14 @@ def submit(
 
 
 def _pop_retry_options(options: dict[str, Any]) -> Document:
-    """Takes the options about retries out, as the document of the interface."""
+    """Pop the retry options and return them in the API's format."""
     names = {"initial_seconds": "retry_initial", "factor": "retry_factor", "max_seconds": "retry_max"}
     on = list(options.pop("retry_on"))
     return omit_unset(**{field: options.pop(option) for field, option in names.items()}, on=on or None)
 
 
 def _pop_recovery_options(options: dict[str, Any]) -> Document:
-    """Takes the options about recovery out, as the document of the interface."""
+    """Pop the recovery options and return them in the API's format."""
     strategy, attempts = options.pop("recovery_strategy"), options.pop("recovery_max_attempts")
     return omit_unset(strategy=strategy, max_attempts=attempts)
 
@@ -150,7 +153,7 @@ def _ensure_newline(text: str) -> str:
 
 
 def _report_outcome(ended: Document) -> Exit:
-    """0 for a completed run; else say why not and 1."""
+    """Return 0 for a completed run. Otherwise print the reason and return 1."""
     if ended["status"] == "completed":
         return Exit.DONE
     error = ended.get("error") or {}
@@ -162,7 +165,7 @@ def _report_outcome(ended: Document) -> Exit:
 
 
 def _print_output(events: Iterable[Event]) -> None:
-    """Output of a run as it comes. A later attempt is announced on stderr: its output starts anew."""
+    """Print output events, announcing on stderr when a new attempt restarts the output."""
     for event in events:
         if event.type == "run.output":
             write_text(str(event.data.get("text", "")))
@@ -182,7 +185,10 @@ def _print_output(events: Iterable[Event]) -> None:
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
-    """Runs, newest first; inside a run its children."""
+    """List runs, newest first.
+
+    Inside a run, lists only that run's children.
+    """
     print_list(connection.client.runs(limit=limit + 1, **omit_unset(**options)), _COLUMNS, as_json=as_json, limit=limit)
 
 
@@ -191,7 +197,7 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
 @json_option
 @pass_connection
 def show(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
-    """One run."""
+    """Show a run."""
     found = connection.client.run(run_id)
     if not as_json and found.get("next_attempt_at"):
         found["retry"] = f"{found['failed_attempts']} of {found['max_retries']} at {found['next_attempt_at']}"
@@ -211,7 +217,7 @@ def show(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Events as JSON: one document, with --follow one a line.")
 @pass_connection
 def logs(connection: Connection, /, run_id: str, *, follow: bool, events: bool, after: int, as_json: bool) -> None:
-    """What a run has said, or with --events what has happened to it."""
+    """Print a run's output or events."""
     client = connection.client
     stream = client.stream(run_id, after=after) if follow else _read_existing_events(client, run_id, after=after)
     if as_json and follow:
@@ -227,8 +233,7 @@ def logs(connection: Connection, /, run_id: str, *, follow: bool, events: bool, 
 
 
 def _read_existing_events(client: Client, run_id: str, *, after: int) -> Iterator[Event]:
-    """Events up to now. The stream of a run that has ended ends by itself; that of another is left when it is silent
-    for a moment."""
+    """Yield the events so far. The stream of an unfinished run is cut off after a short timeout."""
     ended = client.run(run_id)["status"] in TERMINAL
     try:
         yield from client.stream(run_id, after=after, timeout=None if ended else _LOG_READ_SECONDS)
@@ -247,7 +252,10 @@ def _format_event(event: Event) -> str:
 @pass_connection
 @click.pass_context
 def wait(ctx: click.Context, connection: Connection, /, run_id: str, *, as_json: bool) -> None:
-    """Wait for the end of a run; exit 1 unless it completed."""
+    """Wait for a run to finish.
+
+    Exits with 1 unless it completes.
+    """
     ended = connection.client.wait(run_id)
     if as_json:
         emit_json(ended)
@@ -261,7 +269,7 @@ def wait(ctx: click.Context, connection: Connection, /, run_id: str, *, as_json:
 @json_option
 @pass_connection
 def result(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
-    """The answer of a run that has ended."""
+    """Print the result of a finished run."""
     response = connection.client.result(run_id)
     if as_json:
         emit_json(response)
@@ -274,7 +282,7 @@ def result(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def attempts(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
-    """Every start of a run: why, where, how it ended."""
+    """List a run's attempts and their outcomes."""
     columns = (
         ("ATTEMPT", field("attempt")),
         ("REASON", field("reason")),
@@ -296,7 +304,10 @@ def attempts(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
 @click.option("--text", is_flag=True, help="What it showed, as plain text.")
 @pass_connection
 def recording(connection: Connection, /, run_id: str, *, attempt: int | None, output: str | None, text: bool) -> None:
-    """The terminal of an attempt, as asciicast v2 (asciinema play FILE)."""
+    """Download an attempt's terminal recording.
+
+    The format is asciicast v2. Play it with `asciinema play FILE`.
+    """
     cast: bytes = connection.client.recording(run_id, text=text, **omit_unset(attempt=attempt))
     if output is None:
         sys.stdout.buffer.write(cast)
@@ -311,7 +322,10 @@ def recording(connection: Connection, /, run_id: str, *, attempt: int | None, ou
 @json_option
 @pass_connection
 def requeue(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
-    """Put an ended run back to queued: it becomes eligible now, its counters restart."""
+    """Requeue a finished run.
+
+    Its retry and recovery counters are reset.
+    """
     _report(connection.client.requeue(run_id), as_json=as_json)
 
 

@@ -1,4 +1,4 @@
-"""``oah schedule``: runs that time submits."""
+"""`oah schedule`: manage cron schedules."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _CLASSES = click.Choice(["interactive", "subagent", "background"])
 
 @click.group()
 def schedule() -> None:
-    """Runs that time submits (cron)."""
+    """Manage cron schedules."""
 
 
 @schedule.command()
@@ -69,9 +69,10 @@ def create(
     as_json: bool,
     **options: Any,
 ) -> None:
-    """Make a schedule NAME that submits INPUT (- for standard input) at the times of CRON.
+    """Create a schedule that submits INPUT at CRON times.
 
-    CRON has five fields, or six with seconds in front: "*/5 9-17 * * MON-FRI"; also @hourly, @daily, @weekly, @monthly.
+    Pass - as INPUT to read standard input. CRON has five fields, as in "*/5 9-17 * * MON-FRI", or six with seconds
+    first. @hourly, @daily, @weekly and @monthly are also accepted.
     """
     if (session_id is None) == (agent is None):
         raise click.UsageError("say --session SESSION, or --agent AGENT for a session of its own for each run")
@@ -97,7 +98,7 @@ def create(
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, workspace: str | None, limit: int, as_json: bool) -> None:
-    """Schedules and when they fire next."""
+    """List schedules and their next fire times."""
     print_list(connection.client.schedules(limit=limit, **omit_unset(workspace=workspace)), _COLUMNS, as_json=as_json)
 
 
@@ -106,7 +107,7 @@ def list_(connection: Connection, /, *, workspace: str | None, limit: int, as_js
 @json_option
 @pass_connection
 def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
-    """One schedule, by name or id."""
+    """Show a schedule by name or ID."""
     print_item(connection.client.schedule(name), as_json=as_json)
 
 
@@ -123,7 +124,7 @@ def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
 def update(
     connection: Connection, /, name: str, *, renamed: str | None, text: str | None, as_json: bool, **options: Any
 ) -> None:
-    """Change a schedule."""
+    """Update a schedule."""
     changes = omit_unset(name=renamed, **options)
     if text is not None:
         changes["run"] = {**connection.client.schedule(name)["run"], "input": read_text(text)}
@@ -137,7 +138,7 @@ def update(
 @json_option
 @pass_connection
 def pause(connection: Connection, /, name: str, *, as_json: bool) -> None:
-    """Let it fire no more until it is resumed."""
+    """Pause a schedule."""
     _print_result(connection.client.update_schedule(name, paused=True), "is paused", as_json=as_json)
 
 
@@ -146,7 +147,7 @@ def pause(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def resume(connection: Connection, /, name: str, *, as_json: bool) -> None:
-    """Let it fire again, at its next time from now on."""
+    """Resume a schedule from its next fire time."""
     changed = connection.client.update_schedule(name, paused=False)
     _print_result(changed, f"fires next at {changed['next_at']}", as_json=as_json)
 
@@ -156,7 +157,7 @@ def resume(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def delete(connection: Connection, /, name: str, *, as_json: bool) -> None:
-    """Delete a schedule; its runs stay."""
+    """Delete a schedule but keep its runs."""
     _print_result(connection.client.delete_schedule(name), "is deleted", as_json=as_json)
 
 
@@ -165,7 +166,10 @@ def delete(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def trigger(connection: Connection, /, name: str, *, as_json: bool) -> None:
-    """Make its run now, besides its times; prints the run's id."""
+    """Submit a schedule's run now and print the run ID.
+
+    The regular fire times are unaffected.
+    """
     firing = connection.client.trigger_schedule(name)
     if as_json:
         emit_json(firing)
@@ -179,7 +183,7 @@ def trigger(connection: Connection, /, name: str, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def firings(connection: Connection, /, name: str, *, limit: int, as_json: bool) -> None:
-    """What came of its fire times, newest first."""
+    """List a schedule's firings, newest first."""
     print_list(connection.client.schedule_firings(name, limit=limit), _FIRING_COLUMNS, as_json=as_json)
 
 
@@ -190,7 +194,7 @@ def firings(connection: Connection, /, name: str, *, limit: int, as_json: bool) 
 @json_option
 @pass_connection
 def preview(connection: Connection, /, cron: str, *, timezone: str | None, count: int, as_json: bool) -> None:
-    """When CRON would fire next, and what it says in words."""
+    """Describe CRON and list its next fire times."""
     found = connection.client.preview_schedule(cron, count=count, **omit_unset(timezone=timezone))
     if as_json:
         emit_json(found)

@@ -1,4 +1,4 @@
-"""``oah session send``, ``messages``, ``wake``: words for an agent that may sleep."""
+"""Commands for sending messages to a session's agent and waking it."""
 
 from __future__ import annotations
 
@@ -38,7 +38,10 @@ _MESSAGE_COLUMNS = (
 def send(
     connection: Connection, /, session_id: str, *, text: str, mode: str | None, as_json: bool, **options: Any
 ) -> None:
-    """Give a session's agent a message: at its next boundary, unless asked otherwise."""
+    """Send a message to a session's agent.
+
+    By default, it is delivered at the next turn boundary.
+    """
     sent = connection.client.send_to_session(session_id, read_text(text), **omit_unset(mode=mode, **options))
     if as_json:
         emit_json(sent)
@@ -54,7 +57,7 @@ def send(
 @json_option
 @pass_connection
 def messages(connection: Connection, /, session_id: str, *, limit: int, as_json: bool, **options: Any) -> None:
-    """Messages for a session's agent, newest first."""
+    """List a session's messages, newest first."""
     found = connection.client.session_messages(session_id, limit=limit + 1, **omit_unset(**options))
     print_list(found, _MESSAGE_COLUMNS, as_json=as_json, limit=limit)
 
@@ -64,7 +67,10 @@ def messages(connection: Connection, /, session_id: str, *, limit: int, as_json:
 @json_option
 @pass_connection
 def wake(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
-    """Start the agent for the messages that wait, whatever failed before."""
+    """Start a session's agent to deliver pending messages.
+
+    Earlier wake failures are ignored.
+    """
     woken = connection.client.wake_session(session_id)
     if as_json:
         emit_json(woken)

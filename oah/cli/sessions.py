@@ -1,4 +1,4 @@
-"""``oah session``: conversations with agents."""
+"""`oah session`: manage sessions and send messages to their agents."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _COLUMNS = (
 
 @click.group()
 def session() -> None:
-    """Conversations with agents."""
+    """Manage agent sessions."""
 
 
 session.add_command(attach_session)
@@ -62,7 +62,10 @@ def create(
     as_json: bool,
     **options: Any,
 ) -> None:
-    """Open a session and print its id. Inside a run it is for children of that run."""
+    """Create a session and print its ID.
+
+    Inside a run, the session is for that run's children.
+    """
     values = {**dict(env), **{variable: {"secret": name} for variable, name in secret}}
     options["worktree"] = worktree
     created = connection.client.create_session(agent, **omit_unset(env=values, labels=dict(label), **options))
@@ -79,7 +82,7 @@ def create(
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
-    """Sessions, newest first."""
+    """List sessions, newest first."""
     print_list(
         connection.client.sessions(limit=limit + 1, **omit_unset(**options)), _COLUMNS, as_json=as_json, limit=limit
     )
@@ -90,7 +93,7 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
 @json_option
 @pass_connection
 def show(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
-    """One session."""
+    """Show a session."""
     print_item(connection.client.session(session_id), as_json=as_json)
 
 
@@ -99,7 +102,7 @@ def show(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def queue(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
-    """Active and queued runs of a session, in the order in which they run."""
+    """List active and queued runs in execution order."""
     columns = (
         ("RUN", field("id")),
         ("STATUS", field("status")),
@@ -117,7 +120,7 @@ def queue(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def close(connection: Connection, /, session_id: str, *, cancel: bool, as_json: bool) -> None:
-    """Take no more runs and end the agent."""
+    """Close a session and stop its agent."""
     _report(connection.client.close_session(session_id, cancel=cancel), as_json=as_json)
 
 
@@ -126,7 +129,10 @@ def close(connection: Connection, /, session_id: str, *, cancel: bool, as_json: 
 @json_option
 @pass_connection
 def pause(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
-    """Start no further run until resumed; an active one goes on."""
+    """Stop starting runs in a session.
+
+    An active run continues.
+    """
     _report(connection.client.pause_session(session_id), as_json=as_json)
 
 
@@ -136,7 +142,7 @@ def pause(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def resume(connection: Connection, /, session_id: str, *, unkillable: bool, as_json: bool) -> None:
-    """Let a paused session start its runs again."""
+    """Resume a paused session."""
     _report(connection.client.resume_session(session_id, **omit_unset(unkillable=unkillable or None)), as_json=as_json)
 
 
@@ -149,5 +155,5 @@ def _report(item: Any, *, as_json: bool) -> None:
 
 
 def _get_hold_reasons(item: Document) -> list[str]:
-    """Why no run of the session may start."""
+    """Return the reasons why the session is held."""
     return [str(hold["reason"]) for hold in item.get("holds") or ()]

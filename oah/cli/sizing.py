@@ -1,4 +1,4 @@
-"""What ``oah doctor`` says of the sizes of pools: from the last decision of each to findings."""
+"""Turn scaling decisions into `oah doctor` findings."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ _HINT = "oah controller decisions"
 _MAXIMUM_HINT = "OAH_SCALE__MAXIMUM"
 
 SLOW_DRAIN_THRESHOLD = timedelta(hours=1)
-"""A drain that takes longer is worth a word: by default nothing bounds it."""
+"""Drain duration that triggers a warning. By default, scale-down drains have no deadline."""
 
 
 def check_scaling(
     pools: Sequence[Mapping[str, Any]], decisions: Sequence[Mapping[str, Any]], *, now: datetime | None = None
 ) -> Iterator[Finding]:
-    """Of each pool the newest of ``decisions``, which are the newest first."""
+    """Check each pool's latest scaling decision. `decisions` must be ordered newest first."""
     ready = {pool["pool"]: int(pool.get("ready") or 0) for pool in pools}
     last: dict[str, Mapping[str, Any]] = {}
     for each in decisions:

@@ -1,4 +1,4 @@
-"""One ``oah up`` for a data directory: two would start the same workers for ever."""
+"""Allow only one `oah up` per data directory, since two would keep restarting the same workers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ LOCK_FILENAME = "up.lock"
 
 @contextmanager
 def instance_lock(data_dir: Path) -> Iterator[None]:
-    """Hold the directory for this process; however it ends, it lets go. Raises Conflict ``already_up``."""
+    """Lock the data directory until the block or the process ends. Raises `Conflict` (`already_up`)."""
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     descriptor = os.open(data_dir / LOCK_FILENAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:

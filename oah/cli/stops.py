@@ -1,4 +1,4 @@
-"""``oah run cancel`` and ``oah run steer``: what is done to work that has begun."""
+"""Commands for cancelling and steering runs."""
 
 from __future__ import annotations
 
@@ -28,9 +28,10 @@ def cancel(
     grace: float | None,
     as_json: bool,
 ) -> None:
-    """Take runs out of the queue, or end them where they run; their children go with them.
+    """Cancel runs and their children.
 
-    Says per run what the cancel found: removed (it will not run), signalled (its worker ends it), too_late.
+    Prints a result for each run: removed (it will not start), signalled (its worker will stop it) or too_late (it has
+    already finished).
     """
     if force and grace is not None:
         raise click.UsageError("--force and --grace exclude each other")
@@ -64,10 +65,12 @@ def cancel(
 @json_option
 @pass_connection
 def steer(connection: Connection, /, session_id: str, text: str, *, idempotency_key: str | None, as_json: bool) -> None:
-    """Say TEXT (or - for standard input) to a session's agent while it works.
+    """Send text to an agent while it is working.
 
-    Prints the run and what became of it: delivered (its terminal has shown the text), unverified (typed, not proved),
-    or queued (nothing was active any more: the text became a run). Exit 4 where the agent takes no text.
+    Pass TEXT, or - to read standard input. Prints the run ID and the result: delivered (the text appeared in the
+    terminal), unverified (typed but not confirmed) or queued (no run was active, so the text became a new run).
+
+    Exits with 4 if the agent does not support steering.
     """
     response = connection.client.steer(session_id, read_text(text), idempotency_key=idempotency_key)
     emit_json(response) if as_json else click.echo(f"{response['id']} {response['delivery']}")

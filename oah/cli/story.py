@@ -1,4 +1,4 @@
-"""What has happened in a demo so far: its board shows it, its verdict is drawn from it."""
+"""Track the progress of the demo."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ TERMINAL_STATUSES = frozenset({"completed", "failed", "cancelled", "timed_out"})
 
 @dataclass(slots=True)
 class DemoState:
-    """What has happened so far; the board shows it, the verdict is drawn from it."""
+    """Demo progress, used for the display and the final checks."""
 
     data_dir: Path
     sessions: dict[str, str] = field(default_factory=dict)
-    """Session → its agent."""
+    """Agent profile by session ID."""
     runs: list[str] = field(default_factory=list)
     victim: str = ""
     working_since: float | None = None
-    """When the victim was first seen running (monotonic)."""
+    """Monotonic time at which the target run was first seen running."""
     killed_worker: str | None = None
     """Name of the worker that was killed."""
     killed_id: str | None = None
-    """Its id (this incarnation) in the registry."""
+    """Registry ID of the killed worker process."""
     killed_at: float = 0.0
     recovered_after: float | None = None
     """Seconds from the kill to the start of the next attempt."""
     restarted: bool = False
     seen: dict[str, Json] = field(default_factory=dict)
-    """Run → its document as last read."""
+    """Latest run document by run ID."""
 
     def counts(self) -> dict[str, int]:
-        """Runs by status."""
+        """Count the runs by status."""
         counts: dict[str, int] = {}
         for run in self.seen.values():
             counts[run["status"]] = counts.get(run["status"], 0) + 1
@@ -43,7 +43,7 @@ class DemoState:
 
     @property
     def is_complete(self) -> bool:
-        """Whether nothing more will happen: all ended, and who was killed was started again."""
+        """Whether all runs have finished and any killed worker has been restarted."""
         return self.finished and (self.restarted or self.killed_worker is None)
 
     @property

@@ -1,4 +1,4 @@
-"""What ``oah doctor`` says of things that have not moved: from the diagnosis document to findings with names."""
+"""Turn the diagnosis of stalled work into `oah doctor` findings."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _ERROR_MESSAGES = {
 
 
 def check_diagnosis(document: Mapping[str, Any]) -> Iterator[Finding]:
-    """A finding per kind, naming the first few of it; one that all moves when it does."""
+    """Yield one finding with examples for each kind of stall, or a passing finding if there are none."""
     truncated = set(document.get("truncated") or ())
     found = []
     for name, (message, hint) in _ERROR_MESSAGES.items():

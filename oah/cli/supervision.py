@@ -1,4 +1,4 @@
-"""Supervising children in a terminal: their lines merged, deaths told, signals counted."""
+"""Merge child output, report child exits and count shutdown signals for a supervisor."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _COLOURS = ("cyan", "green", "yellow", "magenta", "blue", "bright_cyan", "bright
 
 
 class LogOutput:
-    """Prints lines of many children, one at a time, each with its coloured name."""
+    """Thread-safe printer that prefixes each line with the child's coloured name."""
 
     def __init__(self, *, names: tuple[str, ...]) -> None:
         self._width = max(len(name) for name in names)
@@ -27,7 +27,7 @@ class LogOutput:
         self._lock = threading.Lock()
 
     def __call__(self, name: str, line: str) -> None:
-        """One line of a child."""
+        """Print one line of a child's output."""
         with self._lock:
             if name not in self._colour:
                 self._colour[name] = next(self._colours)
@@ -35,21 +35,21 @@ class LogOutput:
             click.echo(prefix + line)
 
     def log(self, text: str, *, bold: bool = False) -> None:
-        """A line of the supervisor's own."""
+        """Print a message from the supervisor."""
         prefix = click.style(f"{'up'.ljust(self._width)} | ", bold=True)
         with self._lock:
             click.echo(prefix + (click.style(text, bold=True) if bold else text))
 
 
 class InterruptCounter:
-    """Counts SIGINT and SIGTERM and wakes whoever waits."""
+    """Count SIGINT and SIGTERM signals and wake the supervisor loop."""
 
     def __init__(self) -> None:
         self.count = 0
         self._signalled = threading.Event()
 
     def install(self) -> None:
-        """Take both signals; from the main thread."""
+        """Install the signal handlers. Must be called from the main thread."""
         signal.signal(signal.SIGINT, self._handle_signal)
         signal.signal(signal.SIGTERM, self._handle_signal)
 
@@ -58,12 +58,12 @@ class InterruptCounter:
         self._signalled.set()
 
     def wait(self, seconds: float) -> None:
-        """Wait, but not beyond the first signal."""
+        """Wait up to `seconds`, returning early once a signal has arrived."""
         self._signalled.wait(seconds)
 
 
 def report_child_exit(child_exit: ChildExit, lines: LogOutput) -> None:
-    """A death, and the last lines of one that dies again and again."""
+    """Report a child's exit, with its last output lines if it keeps exiting."""
     lines.log(
         f"{child_exit.name} ended with {describe_exit(child_exit.exit_code)}; starting it again in {child_exit.restart_in:g} s"
         + (f" (death {child_exit.in_a_row} in a row)" if child_exit.in_a_row > 1 else "")
@@ -75,7 +75,7 @@ def report_child_exit(child_exit: ChildExit, lines: LogOutput) -> None:
 
 
 def stop_stack(stack: LocalStack, lines: LogOutput, interrupts: InterruptCounter, *, grace: float) -> None:
-    """End all, at once when asked once more."""
+    """Stop all children. A further signal skips the grace period."""
     seen = max(1, interrupts.count)
     lines.log("stopping: " + ", ".join(stack.running()))
     killed = stack.stop(grace=grace, hurry=lambda: interrupts.count > seen)

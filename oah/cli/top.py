@@ -1,4 +1,4 @@
-"""``oah top``: workers, queue and runs, live."""
+"""`oah top`: show a live dashboard of workers, queues and runs."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ _POOL_COLUMN_NAMES = ("POOL", "LOAD", "READY", "RUNNING", "WAITING", "SLOTS", "I
 @click.option("--once", is_flag=True, help="One look, then leave.")
 @pass_connection
 def top(connection: Connection, /, *, every: float, once: bool) -> None:
-    """Workers, queue and runs, live; Ctrl-C leaves."""
+    """Show workers, queues and runs live.
+
+    Press Ctrl-C to exit.
+    """
     from rich.console import Console
     from rich.live import Live
 
@@ -48,7 +51,7 @@ def top(connection: Connection, /, *, every: float, once: bool) -> None:
 
 
 def _render_dashboard_or_error(client: Client) -> RenderableType:
-    """An API that is away for a moment is no reason to leave."""
+    """Render the dashboard, or an error message while the API is unavailable."""
     from rich.text import Text
 
     try:
@@ -58,7 +61,7 @@ def _render_dashboard_or_error(client: Client) -> RenderableType:
 
 
 def render_dashboard(client: Client) -> RenderableType:
-    """One picture."""
+    """Fetch the current state and render the dashboard."""
     from rich.console import Group
     from rich.text import Text
 
@@ -82,7 +85,7 @@ def _format_milliseconds(value: Any) -> str:
 
 
 def _create_table(title: str) -> Table:
-    """Without lines: all columns fit into a terminal of 80."""
+    """Create a borderless table, so that all columns fit in 80 characters."""
     from rich.table import Table
 
     return Table(title=title, title_justify="left", box=None, pad_edge=False, padding=(0, 2, 0, 0))

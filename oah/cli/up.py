@@ -1,7 +1,7 @@
-"""``oah up``: the whole system on this machine for development, in one terminal.
+"""`oah up`: run a complete development stack in one terminal.
 
-The parent supervises: it merges the children's lines, restarts what crashes, and is the only one whom the terminal's
-Ctrl-C reaches. The first Ctrl-C lets runs finish or go back to their queue, the second ends at once.
+The supervisor merges child output, restarts crashed children and is the only process that receives Ctrl-C. The first
+Ctrl-C lets runs finish or return to their queues. The second stops immediately.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 _GATEWAY_HINT = "a NATS server, another oah up? choose one with --gateway-port, or go without: --no-gateway"
 _MAX_STARTUP_FAILURES = 3
-"""Deaths in a row of one child before the system was ever ready: then it is not going to be."""
+"""Number of consecutive exits of one child after which startup is abandoned."""
 
 
 @click.command()
@@ -43,14 +43,17 @@ _MAX_STARTUP_FAILURES = 3
 @click.option("--gateway-port", type=click.IntRange(1, 65535), help="Port for NATS clients; 4222 when left out.")
 @click.pass_context
 def up(ctx: click.Context, /, *, workers: WorkerRange, slots: int | None, gateway: bool, **options: Any) -> None:
-    """The whole system on this machine: server, API, controller, gateway, workers; Ctrl-C stops all."""
+    """Run a complete OAH stack on this machine.
+
+    Starts the broker, API, controller, gateway and workers. Ctrl-C stops them all.
+    """
     settings = load_settings(**options)
     with instance_lock(settings.data_dir):
         ctx.exit(_run(settings, workers=workers, slots=slots, gateway=gateway))
 
 
 def _run(settings: Settings, *, workers: WorkerRange, slots: int | None, gateway: bool) -> Exit:
-    """The exit code, once all has ended."""
+    """Run the stack until it stops and return the exit code."""
     require_port(settings.api_host, settings.api_port)
     if gateway:
         require_port(settings.gateway.host, settings.gateway_listens_at, hint=_GATEWAY_HINT)
@@ -77,7 +80,7 @@ def _run(settings: Settings, *, workers: WorkerRange, slots: int | None, gateway
 def _supervise(
     stack: LocalStack, lines: LogOutput, interrupts: InterruptCounter, worker_pool: LocalWorkerPool | None
 ) -> Exit:
-    """Until somebody interrupts, or the system turns out not to come up."""
+    """Supervise the children until interrupted or until startup fails."""
     ready = False
     while not interrupts.count:
         for child_exit in stack.restart_dead():
@@ -94,7 +97,7 @@ def _supervise(
 
 
 def check_startup_failure(child_exit: ChildExit) -> Exit | None:
-    """What to end with because of a child that has never been up; None: it may come up yet. Complains."""
+    """Report a fatal startup failure and return its exit code, or return None to keep retrying."""
     if child_exit.exit_code == Exit.USAGE:
         print_error(f"{child_exit.name} cannot run with these settings", hint="its last lines are above")
         return Exit.USAGE

@@ -1,4 +1,4 @@
-"""``oah webhook``: tell other systems of what ended."""
+"""`oah webhook`: manage webhooks and their deliveries."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from oah.cli.output import emit_json, field, format_age, json_option, print_item
 
 
 def _format_last_attempt(delivery: Mapping[str, Any]) -> str:
-    """How the last try went."""
+    """Format the result of a delivery's latest attempt."""
     log = delivery.get("log") or [{}]
     entry = log[-1]
     return str(entry.get("error") or entry.get("status") or entry.get("outcome") or "")
@@ -43,7 +43,7 @@ _POLL_SECONDS = 0.2
 
 @click.group()
 def webhook() -> None:
-    """Tell other systems of runs that ended."""
+    """Manage webhooks and their deliveries."""
 
 
 @webhook.command()
@@ -67,7 +67,10 @@ def create(
     workspace: str | None,
     as_json: bool,
 ) -> None:
-    """Make a webhook and print its secret, which is shown here and nowhere else."""
+    """Create a webhook and print its secret.
+
+    The secret is shown only once.
+    """
     options = omit_unset(
         description=description, timeout=timeout, secret=secret, workspace=workspace, events=events or None
     )
@@ -84,7 +87,7 @@ def create(
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, workspace: str | None, as_json: bool) -> None:
-    """Webhooks without their secrets."""
+    """List webhooks without their secrets."""
     print_list(connection.client.webhooks(**omit_unset(workspace=workspace)), _COLUMNS, as_json=as_json)
 
 
@@ -93,7 +96,7 @@ def list_(connection: Connection, /, *, workspace: str | None, as_json: bool) ->
 @json_option
 @pass_connection
 def show(connection: Connection, /, webhook_id: str, *, as_json: bool) -> None:
-    """One webhook."""
+    """Show a webhook."""
     print_item(connection.client.webhook(webhook_id), as_json=as_json)
 
 
@@ -117,7 +120,10 @@ def update(
     as_json: bool,
     **options: Any,
 ) -> None:
-    """Change a webhook; switched on again it delivers what is pending."""
+    """Update a webhook.
+
+    Reactivating it resumes its pending deliveries.
+    """
     changes = omit_unset(timeout_seconds=timeout, events=list(events) or None, **options)
     if not changes:
         raise click.UsageError("say what is to change")
@@ -143,7 +149,10 @@ def delete(connection: Connection, /, webhook_id: str, *, as_json: bool) -> None
 @json_option
 @pass_connection
 def test(connection: Connection, /, webhook_id: str, *, no_wait: bool, as_json: bool) -> None:
-    """Send something now and say how it went; exit code 1 when it was not taken."""
+    """Send a test event and report the result.
+
+    Exits with 1 if the event is not delivered.
+    """
     client = connection.client
     delivery = client.test_webhook(webhook_id)
     wait_seconds = client.webhook(webhook_id)["timeout_seconds"] + 30
@@ -166,7 +175,7 @@ def test(connection: Connection, /, webhook_id: str, *, no_wait: bool, as_json: 
 @json_option
 @pass_connection
 def deliveries(connection: Connection, /, webhook_id: str, *, state: str | None, limit: int, as_json: bool) -> None:
-    """What it was told, newest first, with every try."""
+    """List a webhook's deliveries, newest first."""
     found = connection.client.webhook_deliveries(webhook_id, limit=limit + 1, **omit_unset(state=state))
     print_list(found, _DELIVERY_COLUMNS, as_json=as_json, limit=limit)
 
@@ -177,7 +186,7 @@ def deliveries(connection: Connection, /, webhook_id: str, *, state: str | None,
 @json_option
 @pass_connection
 def redeliver(connection: Connection, /, webhook_id: str, delivery_id: str, *, as_json: bool) -> None:
-    """Deliver once more, under the same id."""
+    """Send a delivery again under the same ID."""
     delivery = connection.client.redeliver(webhook_id, delivery_id)
     if as_json:
         emit_json(delivery)

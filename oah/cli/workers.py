@@ -1,4 +1,4 @@
-"""``oah worker``: who runs the agents, and the worker process itself."""
+"""`oah worker`: run and manage workers."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from oah.cli.processes import worker_run
 
 
 def _cordon_cell(worker: Mapping[str, Any]) -> Any:
-    """By whom and for how long, where an operator wants it kept."""
+    """Format a worker's cordon status, with the operator and expiry if it is persistent."""
     persistent = worker.get("cordon")
     return worker.get("cordoned") if not persistent else _format_cordon(persistent)
 
@@ -65,13 +65,13 @@ _F = TypeVar("_F", bound=Callable[..., Any])
 
 
 def _worker_selector(command: _F) -> _F:
-    """Workers by id or name, or all of a pool."""
+    """Add parameters that select workers by ID, name or pool."""
     option = click.option("--pool", help="Every worker of this pool that is alive now.")
     return option(click.argument("worker_ids", metavar="[WORKER]...", nargs=-1)(command))
 
 
 def drain_options(command: _F) -> _F:
-    """How long runs may go on, and what then."""
+    """Add the `--deadline` and `--then` options."""
     deadline = click.option(
         "--deadline",
         "deadline_seconds",
@@ -88,7 +88,7 @@ def drain_options(command: _F) -> _F:
 
 @click.group()
 def worker() -> None:
-    """Workers: who runs the agents."""
+    """Run and manage workers."""
 
 
 worker.add_command(worker_run)
@@ -99,7 +99,7 @@ worker.add_command(supervise)
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, as_json: bool) -> None:
-    """Workers that report, with slots and figures."""
+    """List live workers with their slot and resource usage."""
     print_list(connection.client.workers(), _COLUMNS, as_json=as_json)
 
 
@@ -108,7 +108,7 @@ def list_(connection: Connection, /, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def show(connection: Connection, /, worker_id: str, *, as_json: bool) -> None:
-    """One worker."""
+    """Show a worker."""
     print_item(connection.client.worker(worker_id), as_json=as_json)
 
 
@@ -126,7 +126,10 @@ def cordon(
     *,
     as_json: bool,
 ) -> None:
-    """Take no new runs, in this life and the next ones of that name."""
+    """Stop workers from taking new runs.
+
+    The cordon survives restarts under the same name.
+    """
     client = connection.client
     for_worker, for_pool = (
         partial(client.cordon, for_seconds=for_seconds),
@@ -139,7 +142,7 @@ def cordon(
 @json_option
 @pass_connection
 def cordons(connection: Connection, /, *, as_json: bool) -> None:
-    """Workers that are cordoned by name, also those that are gone."""
+    """List cordons, including those of exited workers."""
     print_list(connection.client.cordons(), _CORDON_COLUMNS, as_json=as_json)
 
 
@@ -148,7 +151,10 @@ def cordons(connection: Connection, /, *, as_json: bool) -> None:
 @json_option
 @pass_connection
 def uncordon(connection: Connection, /, worker_ids: tuple[str, ...], pool: str | None, *, as_json: bool) -> None:
-    """Take runs again, also who comes after a worker that is gone; ends a drain that has not ended the worker yet."""
+    """Let workers take new runs again.
+
+    Also cancels a drain in progress and removes the cordon of a worker that has exited.
+    """
     client = connection.client
     _send_command(worker_ids, pool, "uncordon", client.uncordon, client.uncordon_pool, as_json=as_json)
 
@@ -163,7 +169,10 @@ def uncordon(connection: Connection, /, worker_ids: tuple[str, ...], pool: str |
 def drain(
     connection: Connection, /, worker_ids: tuple[str, ...], pool: str | None, *, wait: bool, as_json: bool, **wish: Any
 ) -> None:
-    """Finish current runs, then stop; of --pool all at once (one batch after the other: oah rollout restart)."""
+    """Let workers finish their current runs and stop.
+
+    With --pool, all workers drain at once. Use `oah rollout restart` to drain in batches.
+    """
     client = connection.client
     for_worker, for_pool = partial(client.drain, **wish), partial(client.drain_pool, **wish)
     target_ids = _send_command(worker_ids, pool, "drain", for_worker, for_pool, as_json=as_json)
@@ -180,7 +189,7 @@ def _send_command(
     *,
     as_json: bool,
 ) -> list[str]:
-    """One answer each; several as a list. The ids of those who were told."""
+    """Send a command to workers or a pool, print the responses and return the affected worker IDs."""
     if bool(worker_ids) == (pool is not None):
         raise click.UsageError("say which workers, or --pool POOL")
     if pool is not None:

@@ -1,4 +1,4 @@
-"""``oah workspace``: boundaries of keys, quotas and fairness."""
+"""`oah workspace`: manage workspaces, which scope keys, quotas and fairness."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ _COLUMNS = (
 
 @click.group()
 def workspace() -> None:
-    """Boundaries of keys, quotas and fairness."""
+    """Manage workspaces and their quotas."""
 
 
 @workspace.command("list")
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, as_json: bool) -> None:
-    """Workspaces that the key may see."""
+    """List the workspaces that the key can access."""
     print_list(connection.client.workspaces(), _COLUMNS, as_json=as_json)
 
 
@@ -50,7 +50,7 @@ _STRATEGIES = ("fail", "requeue_running", "requeue_all")
 @json_option
 @pass_connection
 def create(connection: Connection, /, name: str, *, as_json: bool, **options: Any) -> None:
-    """Make a workspace and print its id."""
+    """Create a workspace and print its ID."""
     created = connection.client.create_workspace(name, **omit_unset(**options))
     if as_json:
         emit_json(created)
@@ -63,7 +63,7 @@ def create(connection: Connection, /, name: str, *, as_json: bool, **options: An
 @json_option
 @pass_connection
 def show(connection: Connection, /, workspace: str, *, as_json: bool) -> None:
-    """One workspace, by id or name."""
+    """Show a workspace by ID or name."""
     found = connection.client.workspace(workspace)
     print_item(found, as_json=as_json)
 
@@ -79,14 +79,14 @@ def _load_answer_rules(file: Any) -> list[Any]:
 
 
 class _OrNone(click.ParamType[object]):
-    """A value of another type, or the word ``none``: what was said is taken back."""
+    """Wrap a parameter type so that it also accepts `none`, which clears the setting."""
 
     def __init__(self, inner: click.ParamType[Any]) -> None:
         self.inner = inner
         self.name = f"{inner.name}|none"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> object:
-        """The value, or ``TAKEN_BACK``."""
+        """Return the converted value, or `CLEARED` for `none`."""
         if value in ("none", CLEARED):
             return CLEARED
         if isinstance(self.inner, click.IntRange) and not str(value).lstrip("+-").isdigit():
@@ -94,7 +94,7 @@ class _OrNone(click.ParamType[object]):
         return self.inner.convert(value, param, ctx)
 
     def get_metavar(self, param: click.Parameter, ctx: click.Context) -> str:
-        """As the help shows it."""
+        """Return the placeholder shown in help output."""
         if isinstance(self.inner, click.IntRange):
             return "N|none"
         return f"{self.inner.get_metavar(param, ctx) or self.inner.name.upper()}|none"
@@ -134,7 +134,7 @@ CLEARED = object()
 @json_option
 @pass_connection
 def update(connection: Connection, /, workspace: str, *, as_json: bool, **options: Any) -> None:
-    """Change weight, caps, the rate of submits, or what becomes of runs whose worker is lost."""
+    """Update a workspace's weight, limits or policies."""
     file = options.pop("answers")
     if file not in (None, CLEARED):
         options["answers"] = _load_answer_rules(file)

@@ -1,6 +1,7 @@
-"""The Python SDK that users import: `Client` (submit, wait, stream, cancel). Always sends idempotency keys.
+"""The Python SDK for submitting, monitoring and managing agent runs.
 
-Answers are the JSON documents of the HTTP interface as plain dicts; errors are those of `oah.errors`.
+Start with `Client`. Methods return the API's JSON documents as dicts and raise errors from `oah.errors`. Submits always
+carry an idempotency key, so automatic retries cannot duplicate a run.
 """
 
 from oah.client.client import Client, Event, SubmitItem

@@ -1,4 +1,4 @@
-"""Messages for the agents of sessions: sent, looked at, acknowledged; agents woken."""
+"""Send and acknowledge session messages, and wake agents."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oah.client.transport import Json
 
 
 class AgentMessageCalls(ClientBase):
-    """The client's part that speaks to agents."""
+    """Client methods for messages to a session's agent."""
 
     def send_to_session(
         self,
@@ -24,9 +24,25 @@ class AgentMessageCalls(ClientBase):
         callback: str | None = None,
         idempotency_key: str | None = None,
     ) -> Json:
-        """A message for the session's agent; ``state`` and ``outcome`` say how far it has come. ``mode``: ``wait`` (at
-        the next boundary), ``steer`` (into the live turn), ``run`` (as a run). ``callback``: a webhook that is told of
-        each later change. Raises Conflict ``session_closed``, LimitReached ``mailbox_full``."""
+        """Send a message to a session's agent.
+
+        Args:
+            session_id: ID of the session.
+            text: Message text.
+            mode: `wait` for the next turn boundary (default), `steer` into the active turn, or `run` as a run.
+            priority: `normal` (default), `urgent` or `critical`.
+            ttl: Time until the message expires, as seconds or a timedelta.
+            delay: Time before the message can be delivered, as seconds or a timedelta.
+            callback: ID of a webhook to notify of later state changes.
+            idempotency_key: Key that makes repeated requests return the first result. Generated if omitted.
+
+        Returns:
+            The message, with its delivery `state` and `outcome`.
+
+        Raises:
+            Conflict: `session_closed` if the session is closed.
+            LimitReached: `mailbox_full` if the session's mailbox is full.
+        """
         body = omit_none(
             text=text,
             mode=mode,
@@ -39,23 +55,69 @@ class AgentMessageCalls(ClientBase):
         return self._request("POST", f"/v1/sessions/{quote_id(session_id)}/messages", body=body, headers=headers)
 
     def session_messages(self, session_id: str, *, state: str | None = None, limit: int | None = None) -> list[Json]:
-        """Newest first, without their texts."""
+        """List a session's messages.
+
+        Args:
+            session_id: ID of the session.
+            state: Only include messages in this state.
+            limit: Maximum number of results. Defaults to all.
+
+        Returns:
+            The messages without their text, newest first.
+        """
         return self._list(f"/v1/sessions/{quote_id(session_id)}/messages", omit_none(state=state), limit=limit)
 
     def session_message(self, session_id: str, message_id: str) -> Json:
-        """One, whole. Raises NotFound."""
+        """Get a session message.
+
+        Args:
+            session_id: ID of the session.
+            message_id: ID of the message.
+
+        Returns:
+            The message with its text.
+
+        Raises:
+            NotFound: If the session or message does not exist.
+        """
         return self._request("GET", f"/v1/sessions/{quote_id(session_id)}/messages/{quote_id(message_id)}")
 
     def message_cursors(self, session_id: str) -> Json:
-        """How far they have come: ``received``, ``acked``, ``last``."""
+        """Get the delivery progress of a session's messages.
+
+        Args:
+            session_id: ID of the session.
+
+        Returns:
+            The `received`, `acked` and `last` sequence numbers.
+        """
         page = self._request("GET", f"/v1/sessions/{quote_id(session_id)}/messages", params={"limit": 1})
         cursors: Json = page["cursors"]
         return cursors
 
     def ack_session_messages(self, session_id: str, up_to: int) -> Json:
-        """By the agent itself, with the key of its run: it has everything up to this number."""
+        """Acknowledge delivered messages. The agent calls this with its run key.
+
+        Args:
+            session_id: ID of the session.
+            up_to: Highest sequence number to acknowledge.
+
+        Returns:
+            The updated `received`, `acked` and `last` sequence numbers.
+        """
         return self._request("POST", f"/v1/sessions/{quote_id(session_id)}/messages/ack", body={"up_to": up_to})
 
     def wake_session(self, session_id: str) -> Json:
-        """Start the agent for the messages that wait, whatever failed before. Raises NotFound, Conflict."""
+        """Start a session's agent to deliver pending messages, even if earlier wakes failed.
+
+        Args:
+            session_id: ID of the session.
+
+        Returns:
+            The `run_id` of the wake, or the reason in `why_not` if none was started.
+
+        Raises:
+            NotFound: If the session does not exist.
+            Conflict: If the session's state does not allow a wake.
+        """
         return self._request("POST", f"/v1/sessions/{quote_id(session_id)}/wake", body={})

@@ -1,4 +1,4 @@
-"""What the parts of the client share: one document, a whole list, a path segment, fields that were given."""
+"""Request, pagination and encoding helpers for the client."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ PAGE_SIZE = 200
 
 
 class ClientBase:
-    """Base of the client's parts: calls over one transport."""
+    """Base class for client mixins that share one transport."""
 
     _api: Transport
 
@@ -35,22 +35,22 @@ class ClientBase:
 
 
 def quote_id(text: str) -> str:
-    """One path segment: an id from outside must not lead elsewhere. An empty one would name the collection."""
+    """Escape an ID as one URL path segment. Raises `NotFound` for values that would address another path."""
     if text in ("", ".", ".."):
         raise NotFound(f"{text!r} is no id")
     return quote(text, safe="")
 
 
 def omit_none(**fields: Any) -> Json:
-    """Without what is None."""
+    """Return the fields that are not None."""
     return {name: value for name, value in fields.items() if value is not None}
 
 
 def to_seconds(value: timedelta | float | None) -> float | None:
-    """A duration as the interface has it."""
+    """Convert a duration to seconds."""
     return value.total_seconds() if isinstance(value, timedelta) else value
 
 
 def format_timestamp(value: datetime | None) -> str | None:
-    """A moment as the interface has it."""
+    """Format a datetime as RFC 3339. A naive value is treated as local time."""
     return None if value is None else value.astimezone().isoformat()

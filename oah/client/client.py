@@ -1,34 +1,10 @@
-"""The synchronous client: one method per thing the HTTP interface does.
+"""The synchronous client for the OAH HTTP API.
 
-``Client(url, key)`` is safe to use from many threads; a context manager closes it. Documents are dicts as the HTTP
-reference names them. Lists come as whole lists (pages are followed) unless ``limit`` is given.
+Methods return the documents described in docs/reference/http.md as dicts. List methods follow pagination to the end
+unless `limit` is given.
 
-Sessions:   create_session, sessions, session, update_session, close_session, session_queue, pause_session,
-            resume_session
-Runs:       submit, submit_many, run, runs, wait, stream, cancel, requeue, note, result, output,
-            attempts, recording
-Inside:     steps, send_input, begin_step, end_step, report_progress, begin_wait, resume_run
-Terminals:  screen, attach
-Fleet:      workers, worker, cordon, cordons, uncordon, drain, wait_drained, cordon_pool, uncordon_pool, drain_pool,
-            restart_pool, rollouts, rollout, abort_rollout, wait_rollout, queue, queue_session,
-            queue_faults, repair_queue, pools, pool, pool_metric, recovery,
-            diagnosis, controller, agents
-Governance: pauses, pause, resume, caps, set_cap
-Tenancy:    workspaces, workspace, create_workspace, update_workspace, keys, create_key, revoke_key
-Webhooks:   create_webhook, webhooks, webhook, update_webhook, delete_webhook, test_webhook, webhook_deliveries,
-            webhook_delivery, redeliver
-Schedules:  create_schedule, schedules, schedule, update_schedule, delete_schedule, trigger_schedule,
-            schedule_firings, preview_schedule
-Jobs:       requeue_many, jobs, job, job_items, wait_job, cancel_job, audit
-Mailboxes:  create_mailbox, mailboxes, mailbox, delete_mailbox, send_message, messages, message, delete_message,
-            purge_mailbox, subscribe, receive_messages, ack_message, nack_message, extend_leases, trace_message
-Agents' messages: send_to_session, session_messages, session_message, message_cursors, ack_session_messages,
-            wake_session
-Dead letters: dead_letters, dead_letter, redrive, purge
-Health:     health, ready, metrics
-
-Errors are those of ``oah.errors``: RequestError and its kinds for what the caller can fix, Unavailable when the API or
-its database did not answer after all retries. ``wait`` raises TimeoutError when its time is up; the run goes on.
+Any request can raise an error from `oah.errors`: a `RequestError` for a problem that the caller can fix, or
+`Unavailable` if the API or its database is still unreachable after all retries.
 """
 
 from __future__ import annotations
@@ -64,7 +40,10 @@ TERMINAL = frozenset({"completed", "failed", "cancelled", "timed_out"})
 
 
 class SubmitItem(TypedDict, total=False):
-    """One item of ``submit_many``; ``session_id`` and ``input`` are required, a missing key is generated."""
+    """One run for `Client.submit_many`.
+
+    `session_id` and `input` are required. An idempotency key is generated if omitted.
+    """
 
     session_id: str
     input: str
@@ -90,7 +69,15 @@ class Client(
     PauseCalls,
     PoolCalls,
 ):
-    """A connection to one API. ``timeout`` (seconds) bounds each answer, ``retries`` how often a call is repeated."""
+    """A thread-safe client for one OAH API. Use it as a context manager to close its connections.
+
+    Args:
+        url: Base URL of the API.
+        key: API key or run key.
+        timeout: Timeout of each request, in seconds.
+        retries: Maximum number of retries per request.
+        transport: Custom httpx transport, for example in tests.
+    """
 
     def __init__(
         self,
@@ -115,7 +102,7 @@ class Client(
         """Close the connections."""
         self._api.close()
 
-    # --- sessions ---------------------------------------------------------------------------------------------------
+    # Sessions
 
     def create_session(
         self,
@@ -132,12 +119,29 @@ class Client(
         wake: str | None = None,
         idempotency_key: str | None = None,
     ) -> Json:
-        """A new conversation with ``agent``; in ``env`` a secret of the workers is ``{"secret": NAME}``; ``worktree``:
-        ``{"repo": PATH, "ref": BRANCH}``; ``wake``: whether a message starts the agent (``eager``, ``lazy``). Raises
-        InvalidRequest ``unknown_agent``.
+        """Create a session.
 
-        With the key of a run it is for children of that run: ``agent`` and ``pool`` are its own when left out, and
-        ``idempotency_key`` (of a run only) finds the session that the run has opened under it before."""
+        With a run key, the session is for that run's children, and `agent` and `pool` default to those of the run.
+
+        Args:
+            agent: Name of the agent profile.
+            pool: Worker pool that serves the session.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+            title: Display title.
+            cwd: Working directory of the agent.
+            worktree: Git worktree to work in, as `{"repo": PATH, "ref": BRANCH}`.
+            env: Environment variables. Use `{"secret": NAME}` for a secret that the worker resolves.
+            labels: Labels for the session.
+            metadata: JSON data to store with the session.
+            wake: `eager` to start the agent when a message arrives, or `lazy` (default).
+            idempotency_key: For run keys only. Repeating it returns the session that the run created earlier.
+
+        Returns:
+            The session.
+
+        Raises:
+            InvalidRequest: `unknown_agent` if the profile does not exist.
+        """
         body = omit_none(agent=agent, pool=pool, workspace=workspace, title=title, cwd=cwd, worktree=worktree, env=env)
         body |= omit_none(labels=labels, metadata=metadata, wake=wake)
         headers = None if idempotency_key is None else {"idempotency-key": idempotency_key}
@@ -146,36 +150,96 @@ class Client(
     def sessions(
         self, *, workspace: str | None = None, state: str | None = None, limit: int | None = None
     ) -> list[Json]:
-        """Sessions, newest first."""
+        """List sessions.
+
+        Args:
+            workspace: Only include this workspace, by name or ID.
+            state: `open`, `closing` or `closed`. Defaults to all.
+            limit: Maximum number of results. Defaults to all.
+
+        Returns:
+            The sessions, newest first.
+        """
         return self._list("/v1/sessions", {"workspace": workspace, "state": state}, limit=limit)
 
     def session(self, session_id: str) -> Json:
-        """One session. Raises NotFound."""
+        """Get a session.
+
+        Args:
+            session_id: ID of the session.
+
+        Returns:
+            The session.
+
+        Raises:
+            NotFound: If the session does not exist.
+        """
         return self._request("GET", f"/v1/sessions/{quote_id(session_id)}")
 
     def update_session(self, session_id: str, **changes: Any) -> Json:
-        """Change ``title``, ``labels``, ``metadata``, ``wake``."""
+        """Update a session.
+
+        Args:
+            session_id: ID of the session.
+            **changes: New values for `title`, `labels`, `metadata` or `wake`.
+
+        Returns:
+            The updated session.
+        """
         return self._request("PATCH", f"/v1/sessions/{quote_id(session_id)}", body=changes)
 
     def close_session(self, session_id: str, *, cancel: bool = False) -> Json:
-        """Take no more runs. Raises Conflict while a run is active, unless ``cancel``."""
+        """Close a session to new runs.
+
+        Args:
+            session_id: ID of the session.
+            cancel: Cancel its active and queued runs.
+
+        Returns:
+            The updated session.
+
+        Raises:
+            Conflict: If a run is active and `cancel` is false.
+        """
         params = {"cancel": "true"} if cancel else None
         return self._request("DELETE", f"/v1/sessions/{quote_id(session_id)}", params=params)
 
     def session_queue(self, session_id: str) -> list[Json]:
-        """Queued and active runs in the order in which they will run."""
+        """List a session's active and queued runs.
+
+        Args:
+            session_id: ID of the session.
+
+        Returns:
+            Up to 200 runs in execution order, with their wait reasons.
+        """
         return self._list(f"/v1/sessions/{quote_id(session_id)}/queue", {})
 
     def pause_session(self, session_id: str) -> Json:
-        """Start no further run until ``resume_session``."""
+        """Stop starting runs in a session until `resume_session` is called.
+
+        Args:
+            session_id: ID of the session.
+
+        Returns:
+            The updated session.
+        """
         return self._request("POST", f"/v1/sessions/{quote_id(session_id)}/pause")
 
     def resume_session(self, session_id: str, *, unkillable: bool = False) -> Json:
-        """Undo ``pause_session``; ``unkillable``: also the hold for a process that could not be killed."""
+        """Resume a paused session.
+
+        Args:
+            session_id: ID of the session.
+            unkillable: Also clear the hold for a process that could not be killed. Requires the `operate` scope.
+
+        Returns:
+            The updated session.
+        """
         params = {"unkillable": "true"} if unkillable else None
         return self._request("POST", f"/v1/sessions/{quote_id(session_id)}/resume", params=params)
 
-    # --- runs -------------------------------------------------------------------------------------------------------
+    # Runs
 
     def submit(
         self,
@@ -201,24 +265,44 @@ class Client(
         metadata: Mapping[str, Any] | None = None,
         idempotency_key: str | None = None,
     ) -> Json:
-        """Accept a run; when this returns, its row is committed. ``{id, status, position, replayed}``.
+        """Submit a run to a session.
 
-        ``timeout``: of one attempt, ``deadline``: of all of it, ``start_timeout``: until its first start,
-        ``idle_timeout``: without progress, ``step_timeout``: of a step that names none of its own.
+        The run is committed when this method returns. Durations are given as seconds or a timedelta.
 
-        ``max_retries``: further attempts after failed ones (left out: what the agent's profile says), ``retry``: their
-        pauses (``initial_seconds``, ``factor``, ``max_seconds``, ``jitter``) and error codes (``on``), ``order``: the
-        session waits meanwhile (``strict``) or goes on (``skip_failed``). ``priority`` (-100 to 100): higher ones start
-        first among runs of their class and workspace; the order within a session stays.
+        Args:
+            session_id: ID of the session.
+            input: Text to send to the agent.
+            run_class: `interactive` (default), `subagent` (default for child runs) or `background`.
+            delay: Time to wait before the run becomes eligible.
+            run_at: Earliest time at which the run may start.
+            timeout: Maximum duration of one attempt.
+            deadline: Time by which the run must finish, including retries.
+            start_timeout: Maximum wait before the first attempt starts.
+            idle_timeout: Maximum time without progress.
+            step_timeout: Maximum duration of a step that sets no timeout itself.
+            max_retries: Number of retries after failed attempts. Defaults to the profile's value.
+            retry: Backoff (`initial_seconds`, `factor`, `max_seconds`, `jitter`) and error codes to retry (`on`).
+            order: Whether later runs wait for a retry (`strict`) or go ahead (`skip_failed`).
+            priority: From -100 to 100. Higher values start first within a class and workspace. The order within a
+                session is unchanged.
+            recovery: `strategy` and `max_attempts` to apply if the worker is lost. Defaults come from the profile,
+                workspace or deployment.
+            on_busy: `enqueue` (default), `reject`, `interrupt`, `rollback` or `steer`.
+            parent_run_id: ID of the parent run.
+            command: Allow an agent command such as `/compact`. Otherwise such input fails the run with
+                `command_refused` or is sent as plain text.
+            metadata: JSON data to store with the run.
+            idempotency_key: Key that makes repeated requests return the first result. Generated if omitted.
 
-        ``recovery``: what becomes of it when its worker is lost (``strategy``, ``max_attempts``); what is left out the
-        profile, the workspace or the deployment says.
+        Returns:
+            The run's `id`, `session_id`, `status` and `position`, and whether the request was `replayed`.
 
-        ``command``: the text may be a command of the agent's program (``/compact``); without it such a text fails the
-        run with ``command_refused``, or arrives as a text.
-
-        Repeats after a lost answer find the same run, by the key given or one made here. Raises Conflict
-        (``session_busy``, ``idempotency_conflict``), LimitReached, NotFound, InvalidRequest, PayloadTooLarge.
+        Raises:
+            Conflict: `session_busy` or `idempotency_conflict`.
+            LimitReached: If a quota or rate limit is exceeded.
+            NotFound: If the session does not exist.
+            InvalidRequest: If an argument is invalid.
+            PayloadTooLarge: If the input is too large.
         """
         fields: Json = {"class": run_class, "delay_seconds": to_seconds(delay), "run_at": format_timestamp(run_at)}
         body = omit_none(
@@ -244,24 +328,63 @@ class Client(
         return {**response.json(), "replayed": response.headers.get("idempotent-replayed") == "true"}
 
     def submit_many(self, items: Sequence[SubmitItem]) -> list[Json]:
-        """Up to 1,000 runs at once; per item the run, or ``{"error": problem}``. Order inside a session is kept."""
+        """Submit a batch of runs, preserving their order within each session.
+
+        Args:
+            items: Up to 1,000 runs.
+
+        Returns:
+            The accepted run or `{"error": problem}` for each item, in order.
+
+        Raises:
+            PayloadTooLarge: If the batch is too large.
+        """
         body = {"items": [_encode_submit_item(item) for item in items]}
         results: list[Json] = self._api.json("POST", "/v1/runs:batch", body=body)["items"]
         return results
 
     def run(self, run_id: str) -> Json:
-        """One run. Raises NotFound."""
+        """Get a run.
+
+        Args:
+            run_id: ID of the run.
+
+        Returns:
+            The run, with its wait reason and pending question.
+
+        Raises:
+            NotFound: If the run does not exist.
+        """
         return self._request("GET", f"/v1/runs/{quote_id(run_id)}")
 
     def runs(self, *, limit: int | None = None, **filters: Any) -> list[Json]:
-        """Runs, newest first. Filters: status, workspace, session, parent, error_code, recovery_state, run_class,
-        created_after."""
+        """List runs.
+
+        Args:
+            limit: Maximum number of results. Defaults to all.
+            **filters: Any of `status`, `workspace`, `session`, `parent`, `error_code`, `recovery_state`, `run_class`
+                and `created_after`.
+
+        Returns:
+            The runs, newest first.
+        """
         if "run_class" in filters:
             filters["class"] = filters.pop("run_class")
         return self._list("/v1/runs", filters, limit=limit)
 
     def wait(self, run_id: str, *, timeout: timedelta | float | None = None) -> Json:
-        """The run once it is terminal. Raises TimeoutError; the run goes on then."""
+        """Wait for a run to finish.
+
+        Args:
+            run_id: ID of the run.
+            timeout: Maximum wait, as seconds or a timedelta. Defaults to no limit.
+
+        Returns:
+            The finished run, whether or not it succeeded.
+
+        Raises:
+            TimeoutError: If the timeout expires. The run continues.
+        """
         deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
         run = self.run(run_id)
         last = None
@@ -280,10 +403,22 @@ class Client(
         after: int | None = None,
         timeout: timedelta | float | None = None,
     ) -> Iterator[Event]:
-        """Events of a run (ends after its terminal event) or of a session (never ends), from ``after`` on.
+        """Stream the events of a run or session.
 
-        Reconnects by itself and goes on where it was, without gap or repeat. An event of type ``reset`` says that
-        older ones are gone. Raises TimeoutError, NotFound.
+        The stream reconnects automatically, without gaps or duplicates. A `reset` event means that earlier events were
+        deleted.
+
+        Args:
+            id: ID of the run or session.
+            after: Event number to resume after.
+            timeout: Maximum duration of the stream, as seconds or a timedelta.
+
+        Returns:
+            An iterator of events. It ends after a run's terminal event, and never for a session.
+
+        Raises:
+            NotFound: If the run or session does not exist.
+            TimeoutError: If the timeout expires.
         """
         deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
         if id.startswith("ses"):
@@ -291,79 +426,177 @@ class Client(
         return follow_events(self._api, _run_events_path(id), after=after, deadline=deadline, ends=RUN_END_EVENTS)
 
     def steer(self, session_id: str, text: str, *, idempotency_key: str | None = None) -> Json:
-        """Say a text into the session's live run; a run of its own where nothing is active.
+        """Send text to a session's active run, or submit it as a new run if none is active.
 
-        ``delivery``: ``delivered`` (its terminal has shown the text), ``unverified`` (typed, not proved) or ``queued``
-        (it became the run ``id``). Raises Conflict ``steer_unsupported``, Unavailable when the worker is silent.
+        Args:
+            session_id: ID of the session.
+            text: Text to send to the agent.
+            idempotency_key: Key that makes repeated requests return the first result. Generated if omitted.
+
+        Returns:
+            The run's `id` and the `delivery`: `delivered` (seen in the terminal), `unverified` (typed but not
+                confirmed) or `queued` (submitted as a new run).
+
+        Raises:
+            Conflict: `steer_unsupported` if the agent cannot be steered.
+            Unavailable: If the worker does not respond.
         """
         return self.submit(session_id, text, on_busy="steer", idempotency_key=idempotency_key)
 
     def cancel(self, run_id: str, *, grace: timedelta | float | None = None, force: bool = False) -> Json:
-        """Ask for the end of a run: a queued one is cancelled at once, an active one by its worker; its children too.
+        """Cancel a run and its children.
 
-        ``result``: ``removed``, ``signalled`` or ``too_late``. ``grace``: when its agent is killed should it not have
-        ended by then; ``force``: at once. Left out: after the graces of the worker's ladder.
+        A queued run is cancelled immediately. An active run is stopped by its worker.
+
+        Args:
+            run_id: ID of the run.
+            grace: Time until the agent is killed. Defaults to the worker's signal escalation.
+            force: Kill the agent immediately.
+
+        Returns:
+            The run's `id` and `status`, and a `result` of `removed`, `signalled` or `too_late`.
         """
         body = omit_none(grace_seconds=to_seconds(grace), force=force or None)
         return self._request("POST", f"/v1/runs/{quote_id(run_id)}/cancel", body=body or None)
 
     def note(self, run_id: str, note: str) -> Json:
-        """Write an operator's note on a run."""
+        """Set the operator note on a run.
+
+        Args:
+            run_id: ID of the run.
+            note: Text of the note.
+
+        Returns:
+            The updated run.
+        """
         return self._request("PATCH", f"/v1/runs/{quote_id(run_id)}", body={"note": note})
 
     def result(self, run_id: str) -> Json:
-        """``{status, output, exit_code, error}``; ``output`` is the agent's answer as text."""
+        """Get a run's result.
+
+        Args:
+            run_id: ID of the run.
+
+        Returns:
+            The `status`, `output` text, `exit_code` and `error`.
+        """
         return self._request("GET", f"/v1/runs/{quote_id(run_id)}/result")
 
     def output(self, run_id: str) -> str:
-        """The whole answer, also where ``result`` shows only a part of it. Raises NotFound ``no_output``."""
+        """Get a run's full output, even if `result` returns only part of it.
+
+        Args:
+            run_id: ID of the run.
+
+        Returns:
+            The output text.
+
+        Raises:
+            NotFound: `no_output` if the run has no output yet.
+        """
         return self._api.call("GET", f"/v1/runs/{quote_id(run_id)}/output").text
 
     def attempts(self, run_id: str) -> list[Json]:
-        """Every execution of the run, and why it was started."""
+        """List a run's attempts.
+
+        Args:
+            run_id: ID of the run.
+
+        Returns:
+            The attempts, each with the reason it was started and its outcome.
+        """
         return self._list(f"/v1/runs/{quote_id(run_id)}/attempts", {})
 
     def recording(self, run_id: str, *, attempt: int | None = None, text: bool = False) -> bytes:
-        """The asciicast of an attempt (the last one by default), or what it showed as plain text. Raises NotFound
-        ``no_recording``."""
+        """Download an attempt's terminal recording.
+
+        Args:
+            run_id: ID of the run.
+            attempt: Attempt number. Defaults to the latest recorded attempt.
+            text: Return plain text instead of asciicast v2.
+
+        Returns:
+            The recording.
+
+        Raises:
+            NotFound: `no_recording` if there is no recording yet.
+        """
         params = {"attempt": attempt, "format": "text" if text else None}
         return self._api.call("GET", f"/v1/runs/{quote_id(run_id)}/transcript", params=params).content
 
-    # --- fleet ------------------------------------------------------------------------------------------------------
+    # Fleet
 
     def recovery(self) -> Json:
-        """What recovery did: counts, quarantine, latest times, main reasons."""
+        """Get recovery statistics.
+
+        Returns:
+            Counts, quarantined runs, the latest recovery times and the most common reasons.
+        """
         return self._request("GET", "/v1/recovery")
 
     def diagnosis(self, *, waiting_seconds: float | None = None, limit: int | None = None) -> Json:
-        """What has not moved for too long: silent owners, unheeded cancels, unkillable sessions, runs that wait."""
+        """Find stalled work.
+
+        Args:
+            waiting_seconds: Minimum wait for a run to be reported.
+            limit: Maximum number of items per category.
+
+        Returns:
+            Unresponsive owners, overdue cancellations, sessions with unkillable processes and waiting runs.
+        """
         return self._request("GET", "/v1/diagnosis", params=omit_none(waiting_seconds=waiting_seconds, limit=limit))
 
     def controller(self) -> Json:
-        """Leader and epoch."""
+        """Get the controller's status.
+
+        Returns:
+            The current `leader` and `epoch`.
+        """
         return self._request("GET", "/v1/controller")
 
     def agents(self) -> list[Json]:
-        """Agent programs that sessions may be created for."""
+        """List the agent profiles available for new sessions.
+
+        Returns:
+            The `name` of each profile and its number of live `workers`.
+        """
         return self._list("/v1/agents", {})
 
-    # --- health -----------------------------------------------------------------------------------------------------
+    # Health
 
     def health(self) -> Json:
-        """The process is alive."""
+        """Check that the API process is alive.
+
+        Returns:
+            The `status` and `version`.
+
+        Raises:
+            Unavailable: If the process is unreachable or stuck.
+        """
         return self._request("GET", "/healthz")
 
     def ready(self) -> Json:
-        """The process can serve. Raises Unavailable otherwise."""
+        """Check that the API can serve requests.
+
+        Returns:
+            The `status` and the results of the dependency `checks`.
+
+        Raises:
+            Unavailable: If the API is not ready.
+        """
         return self._request("GET", "/readyz")
 
     def metrics(self) -> str:
-        """The exposition for Prometheus."""
+        """Get the API process's metrics.
+
+        Returns:
+            The metrics in Prometheus text format.
+        """
         return self._api.call("GET", "/metrics").text
 
 
 def new_idempotency_key() -> str:
-    """An idempotency key."""
+    """Generate a random idempotency key."""
     return uuid.uuid4().hex
 
 

@@ -1,4 +1,4 @@
-"""Workers, and what an operator tells them."""
+"""Inspect, cordon, drain and restart workers."""
 
 from __future__ import annotations
 
@@ -12,40 +12,84 @@ from oah.errors import Conflict
 
 POLL_SECONDS = 0.5
 MISSING_WORKER_SECONDS = 15.0
-"""A worker that was at work and reports no more is believed to be gone after this: a broker that was restarted has
-forgotten everybody, until their next reports."""
+"""How long a busy worker must be missing before it counts as exited.
+
+After a broker restart, all workers are missing until their next heartbeat.
+"""
 
 
 class WorkerCalls(ClientBase):
-    """Who runs the agents, and who shall."""
+    """Client methods for workers and rollouts."""
 
     def workers(self) -> list[Json]:
-        """Workers that are alive by their own report."""
+        """List live workers.
+
+        Returns:
+            The latest report of each worker with a recent heartbeat.
+        """
         return self._list("/v1/workers", {})
 
     def worker(self, worker_id: str) -> Json:
-        """One worker by id or name. Raises NotFound."""
+        """Get a worker.
+
+        Args:
+            worker_id: ID or name of the worker.
+
+        Returns:
+            The worker's latest report.
+
+        Raises:
+            NotFound: If the worker does not exist.
+        """
         return self._request("GET", f"/v1/workers/{quote_id(worker_id)}")
 
     def cordon(self, worker_id: str, *, for_seconds: float | None = None) -> Json:
-        """Take no new runs, in this life and the next ones of that name; until it is uncordoned, or for so long."""
+        """Stop a worker from taking new runs, including after restarts under the same name.
+
+        Args:
+            worker_id: ID or name of the worker.
+            for_seconds: Duration of the cordon. By default, it lasts until `uncordon`.
+
+        Returns:
+            The worker's `id` and `name`, and the accepted `command`.
+        """
         return self._request(
             "POST", f"/v1/workers/{quote_id(worker_id)}/cordon", body=omit_none(for_seconds=for_seconds) or None
         )
 
     def cordons(self) -> list[Json]:
-        """What is cordoned so, also of workers that are gone."""
+        """List cordons.
+
+        Returns:
+            All operator cordons, including those of workers that have exited.
+        """
         return self._list("/v1/cordons", {})
 
     def uncordon(self, worker_id: str) -> Json:
-        """Undo ``cordon``, also of a worker that is gone; and a drain that has not ended the worker."""
+        """Remove a worker's cordon, even if it has exited, and cancel any drain in progress.
+
+        Args:
+            worker_id: ID or name of the worker.
+
+        Returns:
+            The worker's `id` and `name`, and the accepted `command`.
+        """
         return self._request("POST", f"/v1/workers/{quote_id(worker_id)}/uncordon")
 
     def drain(
         self, worker_id: str, *, deadline_seconds: float | None = None, then: str | None = None, stay: bool = False
     ) -> Json:
-        """Finish current runs, then stop. ``then``: what becomes of runs at the deadline: ``wait``, ``requeue``,
-        ``fail``; ``stay``: take nothing, and do not stop."""
+        """Ask a worker to finish its current runs and stop.
+
+        Args:
+            worker_id: ID or name of the worker.
+            deadline_seconds: Time allowed for runs to finish. Defaults to the worker's setting.
+            then: Action for unfinished runs at the deadline: `wait`, `requeue` or `fail`.
+            stay: Keep the process running after it has drained.
+
+        Returns:
+            The worker's `id` and `name`, and the accepted `command`.
+        """
         return self._request(
             "POST",
             f"/v1/workers/{quote_id(worker_id)}/drain",
@@ -53,7 +97,16 @@ class WorkerCalls(ClientBase):
         )
 
     def wait_drained(self, worker_ids: Iterable[str], *, timeout: timedelta | float | None = None) -> None:
-        """Until these are gone or empty. Raises Conflict ``drain_taken_back``, TimeoutError; they drain on then."""
+        """Wait until the workers have drained or exited.
+
+        Args:
+            worker_ids: IDs of the workers.
+            timeout: Maximum wait, as seconds or a timedelta. Defaults to no limit.
+
+        Raises:
+            Conflict: `drain_taken_back` if a drain was cancelled.
+            TimeoutError: If the timeout expires. The workers keep draining.
+        """
         remaining, draining = set(worker_ids), set[str]()
         seen: dict[str, tuple[float, Json]] = {}
         deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
@@ -81,29 +134,75 @@ class WorkerCalls(ClientBase):
             time.sleep(POLL_SECONDS)
 
     def cordon_pool(self, pool: str, *, for_seconds: float | None = None) -> Json:
-        """All its workers that are alive now. Raises NotFound."""
+        """Cordon every live worker in a pool.
+
+        Args:
+            pool: Name of the pool.
+            for_seconds: Duration of the cordons. By default, they last until removed.
+
+        Returns:
+            The `pool` and the IDs of the affected `workers`.
+
+        Raises:
+            NotFound: If the pool has no live workers.
+        """
         return self._request(
             "POST", f"/v1/pools/{quote_id(pool)}/cordon", body=omit_none(for_seconds=for_seconds) or None
         )
 
     def uncordon_pool(self, pool: str) -> Json:
-        """All its workers."""
+        """Uncordon every worker in a pool.
+
+        Args:
+            pool: Name of the pool.
+
+        Returns:
+            The IDs of the affected live `workers` and the names of those that are `gone`.
+        """
         return self._request("POST", f"/v1/pools/{quote_id(pool)}/uncordon")
 
     def drain_pool(
         self, pool: str, *, deadline_seconds: float | None = None, then: str | None = None, stay: bool = False
     ) -> Json:
-        """All its workers, at once."""
+        """Drain all workers in a pool at once.
+
+        Args:
+            pool: Name of the pool.
+            deadline_seconds: Time allowed for runs to finish. Defaults to the worker's setting.
+            then: Action for unfinished runs at the deadline: `wait`, `requeue` or `fail`.
+            stay: Keep the processes running after they have drained.
+
+        Returns:
+            The `pool` and the IDs of the affected `workers`.
+        """
         return self._request(
             "POST", f"/v1/pools/{quote_id(pool)}/drain", body=_build_drain_body(deadline_seconds, then, stay=stay)
         )
 
     def rollouts(self, *, limit: int | None = None, pool: str | None = None) -> list[Json]:
-        """Rolling restarts, newest first."""
+        """List rollouts.
+
+        Args:
+            limit: Maximum number of results. Defaults to all.
+            pool: Only include this pool.
+
+        Returns:
+            The rollouts, newest first.
+        """
         return self._list("/v1/rollouts", {"pool": pool}, limit=limit)
 
     def rollout(self, rollout_id: str) -> Json:
-        """Where each of its workers stands. Raises NotFound."""
+        """Get a rollout.
+
+        Args:
+            rollout_id: ID of the rollout.
+
+        Returns:
+            The rollout, with the stage of each worker.
+
+        Raises:
+            NotFound: If the rollout does not exist.
+        """
         return self._request("GET", f"/v1/rollouts/{quote_id(rollout_id)}")
 
     def restart_pool(
@@ -118,7 +217,25 @@ class WorkerCalls(ClientBase):
         version: str | None = None,
         reason: str | None = None,
     ) -> Json:
-        """Restart the workers of a pool, ``batch`` at a time. Raises NotFound, Conflict ``rollout_open``."""
+        """Start a rolling restart of a pool.
+
+        Args:
+            pool: Name of the pool.
+            batch: Number of workers to restart at once. Defaults to 1.
+            deadline_seconds: Time allowed for runs to finish. Defaults to the worker's setting.
+            then: Action for unfinished runs at the deadline: `wait`, `requeue` or `fail`.
+            settle_seconds: How long a successor must stay healthy. Defaults to 5.
+            health_seconds: Maximum wait for a healthy successor. Defaults to 120.
+            version: Version that the successors must run.
+            reason: Reason to record with the rollout.
+
+        Returns:
+            The new rollout.
+
+        Raises:
+            NotFound: If the pool has no live workers.
+            Conflict: `rollout_open` if the pool already has a rollout in progress.
+        """
         body = omit_none(
             pool=pool,
             batch=batch,
@@ -132,7 +249,18 @@ class WorkerCalls(ClientBase):
         return self._request("POST", "/v1/rollouts", body=body, once=True)
 
     def abort_rollout(self, rollout_id: str) -> Json:
-        """Who drains serves again. Raises NotFound, Conflict ``rollout_ended``."""
+        """Abort a rollout and return its draining workers to service.
+
+        Args:
+            rollout_id: ID of the rollout.
+
+        Returns:
+            The aborted rollout.
+
+        Raises:
+            NotFound: If the rollout does not exist.
+            Conflict: `rollout_ended` if it has already finished.
+        """
         return self._request("POST", f"/v1/rollouts/{quote_id(rollout_id)}/abort")
 
     def wait_rollout(
@@ -142,7 +270,19 @@ class WorkerCalls(ClientBase):
         timeout: timedelta | float | None = None,
         on_progress: Callable[[Json], None] = lambda _: None,
     ) -> Json:
-        """The rollout once it has ended; ``on_progress`` sees each look. Raises TimeoutError; it goes on then."""
+        """Wait for a rollout to finish.
+
+        Args:
+            rollout_id: ID of the rollout.
+            timeout: Maximum wait, as seconds or a timedelta. Defaults to no limit.
+            on_progress: Called with the rollout after each poll.
+
+        Returns:
+            The finished rollout.
+
+        Raises:
+            TimeoutError: If the timeout expires. The rollout continues.
+        """
         deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
         while True:
             found = self.rollout(rollout_id)

@@ -1,4 +1,4 @@
-"""Inside a run: what the run says of itself, and what is said to one that waits."""
+"""Report steps, progress and waits, and send input to waiting runs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from oah.client.transport import Json
 
 
 class StepCalls(ClientBase):
-    """The client's part that speaks of and to a run that is under way."""
+    """Client methods for interacting with an active run."""
 
     def begin_step(
         self,
@@ -22,20 +22,53 @@ class StepCalls(ClientBase):
         timeout: timedelta | float | None = None,
         data: Mapping[str, Any] | None = None,
     ) -> Json:
-        """A step begins (``kind``: tool, model, step); its ``number`` is in the answer. ``timeout``: past it the run
-        ends as ``step_timeout`` or ``model_timeout``; None: as the run says. Raises Conflict ``run_not_active``."""
+        """Record the start of a step.
+
+        Args:
+            run_id: ID of the run.
+            name: Name of the step.
+            kind: `tool`, `model` or `step`.
+            timeout: Time after which the run ends with `step_timeout` or `model_timeout`. Defaults to the run's
+                setting.
+            data: JSON data to store with the step.
+
+        Returns:
+            The step, with the `number` to pass to `end_step`.
+
+        Raises:
+            Conflict: `run_not_active` if the run is not active.
+        """
         body = omit_none(name=name, kind=kind, timeout_seconds=to_seconds(timeout), data=data)
         return self._request("POST", _steps_path(run_id), body={"state": "started", **body}, once=True)
 
     def end_step(
         self, run_id: str, number: int, *, failed: bool = False, data: Mapping[str, Any] | None = None
     ) -> Json:
-        """A step has ended; the first end stays."""
+        """Record the end of a step. Repeated calls keep the first outcome.
+
+        Args:
+            run_id: ID of the run.
+            number: Step number from `begin_step`.
+            failed: Whether the step failed.
+            data: JSON data to store with the step.
+
+        Returns:
+            The finished step.
+        """
         body = omit_none(number=number, failed=failed, data=data)
         return self._request("POST", _steps_path(run_id), body={"state": "finished", **body})
 
     def report_progress(self, run_id: str, text: str | None = None, *, percent: float | None = None) -> Json:
-        """A sign of life, for the idle time-out, and an event unless the last was a moment ago."""
+        """Report progress and reset the run's idle timeout.
+
+        Args:
+            run_id: ID of the run.
+            text: Description of the progress.
+            percent: Percentage completed.
+
+        Returns:
+            The run's `status` and the `event` number, which is None if the event was rate-limited.
+        """
         return self._request(
             "POST", f"/v1/runs/{quote_id(run_id)}/progress", body=omit_none(text=text, percent=percent)
         )
@@ -48,29 +81,62 @@ class StepCalls(ClientBase):
         timeout: timedelta | float | None = None,
         children: bool = False,
     ) -> Json:
-        """The run waits for a person or for something outside (``waiting_tool``); ``children``: for its child runs,
-        without a slot, and not at all where none of them lives."""
+        """Put a run into `waiting_tool` until it gets input or is resumed.
+
+        Args:
+            run_id: ID of the run.
+            reason: Reason for the wait. Required unless `children` is true.
+            timeout: Maximum duration of the wait, as seconds or a timedelta.
+            children: Lend out the slot and wait for child runs. There is no wait if all have finished.
+
+        Returns:
+            The run's `id`, `session_id`, `status` and `attempt`.
+        """
         body = omit_none(reason=reason, timeout_seconds=to_seconds(timeout), children=children or None)
         return self._request("POST", f"/v1/runs/{quote_id(run_id)}/wait", body=body)
 
     def resume_run(self, run_id: str) -> Json:
-        """What the run waited for is over."""
+        """End a run's wait.
+
+        Args:
+            run_id: ID of the run.
+
+        Returns:
+            The run's `id`, `session_id`, `status` and `attempt`.
+        """
         return self._request("POST", f"/v1/runs/{quote_id(run_id)}/resume")
 
     def send_input(self, run_id: str, text: str, *, question: int | None = None) -> Json:
-        """Answer a run that waits: ``{status, delivery, question}``. What its program asks (``run(…)["question"]``) is
-        answered by the key or the words of a choice, or by any text where it takes that: ``accepted``, the run goes on
-        when a slot is free. ``question``: its number, so that no other one is answered. What the run itself waits for
-        is ``delivered`` or ``unverified``.
+        """Send input to a waiting run.
 
-        Raises InvalidRequest ``answer_unfit`` (the hint lists the choices), Conflict ``run_not_waiting``,
-        ``question_over``, ``already_answered``, Unavailable ``worker_silent`` (nothing was said).
+        An answer to the run's `question` is `accepted`, and the run resumes when a slot is free. Input for a wait that
+        the run declared itself is typed immediately, and is `delivered` or `unverified`.
+
+        Args:
+            run_id: ID of the run.
+            text: A choice's key or label, or free text where that is allowed.
+            question: Number of the question, to avoid answering a different one.
+
+        Returns:
+            The run's `status`, the `delivery` result and the `question` number.
+
+        Raises:
+            InvalidRequest: `answer_unfit` if the text is not a valid answer. The hint lists the choices.
+            Conflict: `run_not_waiting`, `question_over` or `already_answered`.
+            Unavailable: `worker_silent` if the worker did not respond. No input was sent.
         """
         body = {"input": text} if question is None else {"input": text, "question": question}
         return self._request("POST", f"/v1/runs/{quote_id(run_id)}/input", body=body, once=True)
 
     def steps(self, run_id: str) -> list[Json]:
-        """What the run did in steps, and what was done to it, in order."""
+        """List a run's steps.
+
+        Args:
+            run_id: ID of the run.
+
+        Returns:
+            The steps in order, including system steps.
+        """
         return self._list(_steps_path(run_id), {})
 
 

@@ -1,4 +1,4 @@
-"""Dead letters: what failed finally, looked at, redriven, purged."""
+"""List, redrive and purge dead letters."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from oah.client.transport import Json
 
 
 class DeadLetterCalls(ClientBase):
-    """The client's part that speaks of dead letters."""
+    """Client methods for dead letters."""
 
     def dead_letters(
         self,
@@ -24,11 +24,34 @@ class DeadLetterCalls(ClientBase):
         state: str | None = None,
         limit: int | None = None,
     ) -> list[Json]:
-        """Without their payloads, those that died last first. ``state``: ``dead`` or ``redriven``; None: both."""
+        """List dead letters.
+
+        Args:
+            workspace: Only include this workspace, by name or ID.
+            kind: Only include this kind of dead letter.
+            session: Only include this session ID.
+            code: Only include this error code.
+            since: Only include failures since this time.
+            state: `dead` or `redriven`. Defaults to both.
+            limit: Maximum number of results. Defaults to all.
+
+        Returns:
+            The dead letters without their payloads, most recent failure first.
+        """
         return self._list("/v1/dead-letters", _build_filter(workspace, kind, session, code, since, state), limit=limit)
 
     def dead_letter(self, letter_id: str) -> Json:
-        """One letter, whole. Raises NotFound."""
+        """Get a dead letter.
+
+        Args:
+            letter_id: ID of the dead letter.
+
+        Returns:
+            The dead letter with its payload.
+
+        Raises:
+            NotFound: If the dead letter does not exist.
+        """
         return self._request("GET", f"/v1/dead-letters/{quote_id(letter_id)}")
 
     def redrive(
@@ -42,9 +65,21 @@ class DeadLetterCalls(ClientBase):
         since: datetime | None = None,
         dry_run: bool = False,
     ) -> Json:
-        """Let what they are about go on: those with these ``ids``, or all dead ones that the filter finds.
+        """Send dead letters for processing again.
 
-        ``{items: [{id, outcome, run_id, error}], done, failed, job, more}``; ``job`` when there are many."""
+        Args:
+            ids: IDs to redrive, ignoring the filters. If omitted, all matches in state `dead` are redriven.
+            workspace: Only include this workspace, by name or ID.
+            kind: Only include this kind of dead letter.
+            session: Only include this session ID.
+            code: Only include this error code.
+            since: Only include failures since this time.
+            dry_run: Preview the result without changing anything.
+
+        Returns:
+            `items` (each with `id`, `outcome`, `run_id` and `error`), `done`, `failed` and `more`. Large requests
+                return a `job`.
+        """
         filters = _build_filter(workspace, kind, session, code, since, None)
         body = {"ids": list(ids)} if ids is not None else {"filter": filters}
         return self._request("POST", "/v1/dead-letters/redrive", body={**body, "dry_run": dry_run}, once=True)
@@ -62,8 +97,25 @@ class DeadLetterCalls(ClientBase):
         everything: bool = False,
         dry_run: bool = False,
     ) -> Json:
-        """Delete letters: those with these ``ids``, or all that the filter finds (``everything`` for one that
-        restricts nothing). The same answer as ``redrive``."""
+        """Delete dead letters permanently.
+
+        Args:
+            ids: IDs to delete. Cannot be combined with filters.
+            workspace: Only include this workspace, by name or ID.
+            kind: Only include this kind of dead letter.
+            session: Only include this session ID.
+            code: Only include this error code.
+            since: Only include failures since this time.
+            state: `dead` or `redriven`. Defaults to both.
+            everything: Allow deletion without IDs or filters.
+            dry_run: Preview the result without changing anything.
+
+        Returns:
+            The same fields as `redrive`.
+
+        Raises:
+            InvalidRequest: If there is no selection, or both IDs and filters are given.
+        """
         filters = _build_filter(workspace, kind, session, code, since, state)
         params: dict[str, Any] = {**filters, **omit_none(id=None if ids is None else list(ids))}
         params |= {"all": "true"} if everything else {}

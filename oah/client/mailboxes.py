@@ -1,6 +1,6 @@
-"""Mailboxes: made, sent to, read, subscribed to, and shared out among the members of a group.
+"""Manage mailboxes, and send, subscribe to and receive messages.
 
-Payloads are bytes: in every document that has one, ``payload`` is ``bytes``, whatever the JSON had.
+A returned message's `payload` is always `bytes`, however it was encoded in JSON.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from oah.client.transport import Json
 from oah.errors import NotFound
 
 GONE_EVENT = "gone"
-"""The last event of a subscription: its mailbox has expired or was deleted."""
+"""The final event of a subscription, sent when its mailbox expires or is deleted."""
 MAX_POLL_SECONDS = 20.0
-"""Seconds that one request of a longer wait takes."""
+"""Maximum duration of one long-poll request. Longer waits use several requests."""
 
 
 class MailboxCalls(ClientBase):
-    """The client's part that speaks of mailboxes. ``workspace``: only a key of all workspaces needs it."""
+    """Client methods for mailboxes."""
 
     def create_mailbox(
         self,
@@ -35,30 +35,74 @@ class MailboxCalls(ClientBase):
         description: str | None = None,
         workspace: str | None = None,
     ) -> Json:
-        """A mailbox under a name that others know, or, without ``address``, a private one with an address that nobody
-        can guess. Idempotent: ``new`` says whether it was made now; the first ``ttl`` stands. Raises InvalidRequest
-        ``invalid_address``, LimitReached."""
+        """Create a mailbox. An existing mailbox is returned unchanged and keeps its TTL.
+
+        Args:
+            address: Public address. If omitted, the mailbox is private and gets an unguessable address.
+            ttl: Lifetime of the mailbox, as seconds or a timedelta.
+            description: Purpose of the mailbox.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Returns:
+            The mailbox, with `new` set if this call created it.
+
+        Raises:
+            InvalidRequest: `invalid_address` if the address is malformed.
+            LimitReached: If the mailbox limit is reached.
+        """
         body = omit_none(address=address, ttl_seconds=to_seconds(ttl), description=description)
-        # A private one that is made twice is one that nobody knows of.
+        # Retrying without an address could leave an orphaned private mailbox.
         return self._request(
             "POST", "/v1/mailboxes", body=body, params=omit_none(workspace=workspace), once=address is None
         )
 
     def mailboxes(self, *, private: bool = False, workspace: str | None = None, limit: int | None = None) -> list[Json]:
-        """By address. ``private``: those with secret addresses and those of sessions, too (scope ``operate``)."""
+        """List mailboxes.
+
+        Args:
+            private: Include private and session mailboxes. Requires the `operate` scope.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+            limit: Maximum number of results. Defaults to all.
+
+        Returns:
+            The mailboxes, ordered by address.
+        """
         params = omit_none(workspace=workspace, private="true" if private else None)
         return self._list("/v1/mailboxes", params, limit=limit)
 
     def mailbox(self, address: str, *, workspace: str | None = None) -> Json:
-        """One mailbox. Raises NotFound ``mailbox_not_found``, ``mailbox_expired``."""
+        """Get a mailbox.
+
+        Args:
+            address: Address of the mailbox.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Returns:
+            The mailbox.
+
+        Raises:
+            NotFound: `mailbox_not_found` or `mailbox_expired`.
+        """
         return self._request("GET", _mailbox_path(address), params=omit_none(workspace=workspace))
 
     def delete_mailbox(self, address: str, *, workspace: str | None = None) -> bool:
-        """With its messages; whether there was one. Raises Conflict for a session's."""
+        """Delete a mailbox and its messages.
+
+        Args:
+            address: Address of the mailbox.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Returns:
+            True once the mailbox is deleted.
+
+        Raises:
+            NotFound: If the mailbox does not exist.
+            Conflict: If it is a session mailbox.
+        """
         params = omit_none(workspace=workspace)
         return bool(self._request("DELETE", _mailbox_path(address), params=params)["deleted"])
 
-    # --- messages ---------------------------------------------------------------------------------------------------
+    # Messages
 
     def send_message(
         self,
@@ -74,10 +118,28 @@ class MailboxCalls(ClientBase):
         idempotency_key: str | None = None,
         workspace: str | None = None,
     ) -> Json:
-        """Store a message: ``{id, seq, duplicate, …}``; ``seq`` is None while it is delayed. ``priority``: normal,
-        urgent or critical. ``key``: an older message of the same key goes. Repeats after lost answers find the first
-        message, by the ``idempotency_key`` given or one made here. Raises NotFound, LimitReached ``mailbox_full``,
-        PayloadTooLarge."""
+        """Send a message to a mailbox.
+
+        Args:
+            address: Address of the mailbox.
+            payload: Message body. Text is encoded as UTF-8.
+            priority: `normal` (default), `urgent` or `critical`.
+            headers: Message headers, each with one or more values.
+            ttl: Time until the message expires, as seconds or a timedelta.
+            delay: Time until the message becomes visible, as seconds or a timedelta.
+            key: Replace any older message that has this key.
+            tags: Tags to filter listings by.
+            idempotency_key: Key that makes repeated requests return the first result. Generated if omitted.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Returns:
+            The message's `id` and `seq`, and whether it was a `duplicate`. `seq` is None while it is delayed.
+
+        Raises:
+            NotFound: If the mailbox does not exist.
+            LimitReached: `mailbox_full` if the mailbox is full.
+            PayloadTooLarge: If the payload is too large.
+        """
         body = omit_none(
             payload=payload if isinstance(payload, str) else None,
             payload_base64=None if isinstance(payload, str) else base64.b64encode(payload).decode(),
@@ -107,26 +169,67 @@ class MailboxCalls(ClientBase):
         workspace: str | None = None,
         limit: int | None = None,
     ) -> list[Json]:
-        """What is in it, in the order in which it would be read, without payloads; it disturbs nobody."""
+        """List messages without consuming them.
+
+        Args:
+            address: Address of the mailbox.
+            key: Only include messages with this key.
+            tag: Only include messages with this tag.
+            since: Only include messages sent since this time.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+            limit: Maximum number of results. Defaults to all.
+
+        Returns:
+            The messages without their payloads, in delivery order.
+        """
         params = omit_none(key=key, tag=tag, since=format_timestamp(since), workspace=workspace)
         return self._list(f"{_mailbox_path(address)}/messages", params, limit=limit)
 
     def message(self, address: str, seq: int, *, workspace: str | None = None) -> Json:
-        """One message, whole; it stays. Raises NotFound."""
+        """Get a message without consuming it.
+
+        Args:
+            address: Address of the mailbox.
+            seq: Sequence number of the message.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Returns:
+            The message with its payload.
+
+        Raises:
+            NotFound: If the mailbox or message does not exist.
+        """
         path = f"{_mailbox_path(address)}/messages/{int(seq)}"
         return decode_payload(self._request("GET", path, params=omit_none(workspace=workspace)))
 
     def delete_message(self, address: str, seq: int, *, workspace: str | None = None) -> bool:
-        """Whether something was deleted."""
+        """Delete a message for all readers.
+
+        Args:
+            address: Address of the mailbox.
+            seq: Sequence number of the message.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Returns:
+            Whether the message existed.
+        """
         path = f"{_mailbox_path(address)}/messages/{int(seq)}"
         return bool(self._request("DELETE", path, params=omit_none(workspace=workspace))["deleted"])
 
     def purge_mailbox(self, address: str, *, workspace: str | None = None) -> int:
-        """Delete all messages; how many there were."""
+        """Delete all messages but keep the mailbox.
+
+        Args:
+            address: Address of the mailbox.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Returns:
+            The number of messages deleted.
+        """
         response = self._request("DELETE", f"{_mailbox_path(address)}/messages", params=omit_none(workspace=workspace))
         return int(response["deleted"])
 
-    # --- reading ----------------------------------------------------------------------------------------------------
+    # Subscriptions and queue groups
 
     def subscribe(
         self,
@@ -137,11 +240,23 @@ class MailboxCalls(ClientBase):
         timeout: timedelta | float | None = None,
         workspace: str | None = None,
     ) -> Iterator[Json]:
-        """Every message that is there, then each new one as it comes, without gap or repeat; every subscriber gets
-        all. Ends when the mailbox is gone.
+        """Stream existing and new messages until the mailbox expires or is deleted.
 
-        Reconnects by itself. ``after``: the ``position`` of a message, to go on after it. Raises TimeoutError,
-        NotFound when there is no such mailbox to begin with.
+        Every subscriber gets every message. The stream reconnects automatically, without gaps or duplicates.
+
+        Args:
+            address: Address of the mailbox.
+            priorities: Only include these priorities.
+            after: The `position` of the message to resume after.
+            timeout: Maximum duration of the stream, as seconds or a timedelta.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Yields:
+            Each message with its payload and `position`.
+
+        Raises:
+            NotFound: If the mailbox does not exist when the stream starts.
+            TimeoutError: If the timeout expires.
         """
         deadline = None if timeout is None else time.monotonic() + (to_seconds(timeout) or 0.0)
         params = omit_none(priority=list(priorities) if priorities else None, workspace=workspace)
@@ -174,9 +289,21 @@ class MailboxCalls(ClientBase):
         holder: str | None = None,
         workspace: str | None = None,
     ) -> list[Json]:
-        """The next messages that nobody else of ``group`` has, each under a lease: ``ack`` it (or delete the message)
-        before ``lease_seconds`` have passed, or another member gets it. Waits up to ``wait`` for one; else empty.
-        ``holder``: a name of your own, to prolong all its leases with ``extend_leases``."""
+        """Lease the next available messages for a queue group.
+
+        Acknowledge or delete each message before its lease expires, or it is redelivered.
+
+        Args:
+            address: Address of the mailbox.
+            group: Name of the queue group.
+            limit: Maximum number of messages, up to 100.
+            wait: Maximum wait for the first message, as seconds or a timedelta.
+            holder: Name of this member, for use with `extend_leases`.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Returns:
+            The messages, each with a `lease_id`, or an empty list if none arrived in time.
+        """
         end = time.monotonic() + (to_seconds(wait) or 0.0)
         while True:
             remaining = max(0.0, end - time.monotonic())
@@ -193,22 +320,62 @@ class MailboxCalls(ClientBase):
                 return [decode_payload(item) for item in response["items"]]
 
     def ack_message(self, lease_id: str) -> Json:
-        """The group is done with it. Raises Conflict ``lease_over``, NotFound ``lease_not_found``: somebody else may
-        have it by now."""
+        """Acknowledge a leased message for its group.
+
+        Args:
+            lease_id: Lease ID from `receive_messages`.
+
+        Returns:
+            The `lease_id`, the mailbox `address` and how the lease was `settled`.
+
+        Raises:
+            Conflict: `lease_over` if the lease has ended. Another member may have the message.
+            NotFound: `lease_not_found` if the lease no longer exists.
+        """
         return self._request("POST", f"/v1/mailboxes/leases/{quote_id(lease_id)}/ack")
 
     def nack_message(self, lease_id: str, *, delay: timedelta | float | None = None) -> Json:
-        """Give it back, for the next member, after ``delay``. Raises as ``ack_message``."""
+        """Return a leased message to its group for redelivery.
+
+        Args:
+            lease_id: Lease ID from `receive_messages`.
+            delay: Time before redelivery, as seconds or a timedelta.
+
+        Returns:
+            The `lease_id`, the mailbox `address` and how the lease was `settled`.
+
+        Raises:
+            Conflict: `lease_over` if the lease has ended.
+            NotFound: `lease_not_found` if the lease no longer exists.
+        """
         body = omit_none(delay_seconds=to_seconds(delay)) or None
         return self._request("POST", f"/v1/mailboxes/leases/{quote_id(lease_id)}/nack", body=body)
 
     def extend_leases(self, holder: str, *, workspace: str | None = None) -> int:
-        """What ``holder`` holds is its for another ``lease_seconds``; how many there are."""
+        """Renew all of a holder's leases for another lease period.
+
+        Args:
+            holder: The name passed to `receive_messages`.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+
+        Returns:
+            The number of leases renewed.
+        """
         body, params = {"holder": holder}, omit_none(workspace=workspace)
         return int(self._request("POST", "/v1/mailboxes/leases/extend", body=body, params=params)["extended"])
 
     def trace_message(self, message_id: str) -> Json:
-        """Where a message has been, with the time of every hop. Raises NotFound."""
+        """Get a message's delivery history.
+
+        Args:
+            message_id: ID of the message.
+
+        Returns:
+            The timestamped `hops` and the message's state in its queue `groups`.
+
+        Raises:
+            NotFound: If the message does not exist.
+        """
         return self._request("GET", f"/v1/messages/{quote_id(message_id)}/trace")
 
 
@@ -216,7 +383,7 @@ _END_EVENTS = frozenset({GONE_EVENT})
 
 
 def decode_payload(document: Mapping[str, Any]) -> Json:
-    """A message's document with its payload as bytes, whichever way JSON had it."""
+    """Return a copy of a message with its payload decoded to bytes."""
     found: Json = dict(document)
     encoded = found.pop("payload_base64", None)
     if encoded is not None:

@@ -1,4 +1,4 @@
-"""For the program that is the agent of a run: its own run, by what its environment says."""
+"""Let an agent program interact with the run that it is executing."""
 
 from __future__ import annotations
 
@@ -16,27 +16,35 @@ from oah.client.transport import Json
 from oah.errors import InvalidRequest
 
 POLL_SECONDS = 0.5
-"""Seconds between two looks at whether a run still waits for its children."""
+"""Interval between checks of whether the run is still waiting for its children."""
 
 
 class OwnRun:
-    """For the program that is the agent: its own run, by what its environment says. A context manager closes it.
+    """The current run, for use inside an agent program.
 
-    ::
+    It is configured from `OAH_API_URL`, `OAH_RUN_KEY` and `OAH_RUN_ID`. Use it as a context manager::
 
         with OwnRun() as run:
             with run.step("bash", kind="tool", timeout=60):
                 ...
-            run.wait("may I push?")
+            run.wait("May I push?")
             answer = input()
-            review = run.submit("review it", idempotency_key="review")
+            review = run.submit("Review the change", idempotency_key="review")
             run.wait_for_children()
             print(run.client.result(review["id"])["output"])
-            run.mail.send_message("team.reviews", "it is pushed")
+            run.mail.send_message("team.reviews", "Change pushed")
     """
 
     def __init__(self, environment: Mapping[str, str] | None = None, *, timeout: float = 30.0) -> None:
-        """``environment``: in place of the process's. Raises InvalidRequest outside a run."""
+        """Create a client for the current run.
+
+        Args:
+            environment: Variables to use instead of `os.environ`.
+            timeout: Timeout of each request, in seconds.
+
+        Raises:
+            InvalidRequest: `not_inside_a_run` if a required variable is missing.
+        """
         env = os.environ if environment is None else environment
         try:
             url, key, self.run_id = env["OAH_API_URL"], env["OAH_RUN_KEY"], env["OAH_RUN_ID"]
@@ -45,9 +53,9 @@ class OwnRun:
                 f"this is not inside a run: {error.args[0]} is not set", code="not_inside_a_run"
             ) from None
         self.client = Client(url, key, timeout=timeout)
-        """What the key of the run opens: this run, its children, mailboxes."""
+        """Client that uses the run key, with access to this run, its children and mailboxes."""
         self.mail: MailboxCalls = self.client
-        """Mailboxes of the session's workspace, as ``Client`` has them, with the key of the run."""
+        """The client's mailbox methods, limited to the session's workspace."""
 
     def __enter__(self) -> OwnRun:
         return self
@@ -70,7 +78,17 @@ class OwnRun:
         timeout: timedelta | float | None = None,
         data: Mapping[str, Any] | None = None,
     ) -> Iterator[dict[str, Any]]:
-        """A step around a block; what is put into the dict it gives is told at its end. An exception fails it."""
+        """Record a block as a step. An exception marks the step as failed.
+
+        Args:
+            name: Name of the step.
+            kind: `tool`, `model` or `step`.
+            timeout: Maximum duration of the step, as seconds or a timedelta.
+            data: JSON data to record at the start.
+
+        Yields:
+            A dict whose contents are recorded when the step ends.
+        """
         number = self.client.begin_step(self.run_id, name, kind=kind, timeout=timeout, data=data)["number"]
         result_data: dict[str, Any] = {}
         try:
@@ -81,22 +99,44 @@ class OwnRun:
         self.client.end_step(self.run_id, number, data=result_data)
 
     def progress(self, text: str | None = None, *, percent: float | None = None) -> None:
-        """A sign of life."""
+        """Report progress and reset the idle timeout.
+
+        Args:
+            text: Description of the progress.
+            percent: Percentage completed.
+        """
         self.client.report_progress(self.run_id, text, percent=percent)
 
     def wait(self, reason: str, *, timeout: timedelta | float | None = None) -> None:
-        """The run waits from now on; whoever answers (``send_input``) types into this program's terminal."""
+        """Mark the run as waiting for input, without blocking.
+
+        Input sent with `Client.send_input` is typed into this program's terminal.
+
+        Args:
+            reason: Reason for the wait.
+            timeout: Maximum duration of the wait, as seconds or a timedelta.
+        """
         self.client.begin_wait(self.run_id, reason, timeout=timeout)
 
     def submit(
         self, text: str, *, session_id: str | None = None, idempotency_key: str | None = None, **more: Any
     ) -> Json:
-        """Start a child of this run: as ``Client.submit``, in a new session unless one is given that this run has
-        opened (``run.client.create_session``). Under the same ``idempotency_key`` a later attempt finds the child that
-        an earlier one has started. ``agent``, ``pool``, ``cwd``, ``env``: of the new session.
+        """Submit a child run.
 
-        Raises Forbidden (``child_agent``, ``child_pool``), Conflict (``tree_too_deep``, ``too_many_children``,
-        ``attempt_over``, ``run_stopping``), LimitReached (``too_many_live_children``).
+        Args:
+            text: Input for the child.
+            session_id: A session created with `run.client.create_session`. Defaults to a new session.
+            idempotency_key: Lets a later attempt find the child that an earlier attempt submitted.
+            **more: `agent`, `pool`, `cwd`, `env` and `title` for a new session, and options of `Client.submit`.
+
+        Returns:
+            The accepted run, as from `Client.submit`.
+
+        Raises:
+            Forbidden: `child_agent` or `child_pool` if that agent or pool is not allowed.
+            Conflict: `tree_too_deep`, `too_many_children`, `attempt_over` or `run_stopping`.
+            LimitReached: `too_many_live_children`.
+            InvalidRequest: If session options are combined with `session_id`.
         """
         session_options = {name: more.pop(name) for name in ("agent", "pool", "cwd", "env", "title") if name in more}
         if session_id is None:
@@ -106,15 +146,22 @@ class OwnRun:
         return self.client.submit(session_id, text, idempotency_key=idempotency_key, **more)
 
     def children(self) -> list[Json]:
-        """Runs that this one has started, in any of its attempts, newest first."""
+        """List this run's children.
+
+        Returns:
+            The child runs from all attempts, newest first.
+        """
         return self.client.runs()
 
     def wait_for_children(self, *, timeout: timedelta | float | None = None) -> None:
-        """Returns when no run with this one as its parent lives any more and this run has a slot again; its slot is
-        free meanwhile. ``timeout``: after it the run ends (``wait_timeout``)."""
+        """Lend out this run's slot, and block until all children have finished and it has a slot again.
+
+        Args:
+            timeout: Time after which this run ends with `wait_timeout`, as seconds or a timedelta.
+        """
         while self.client.begin_wait(self.run_id, timeout=timeout, children=True)["status"] == "waiting_tool":
             time.sleep(POLL_SECONDS)
 
     def resume(self) -> None:
-        """What it waited for came otherwise."""
+        """End the current wait without receiving input."""
         self.client.resume_run(self.run_id)

@@ -1,4 +1,4 @@
-"""Pauses and caps."""
+"""Manage pauses and concurrency caps."""
 
 from __future__ import annotations
 
@@ -7,26 +7,64 @@ from oah.client.transport import Json
 
 
 class PauseCalls(ClientBase):
-    """What takes no new runs, or only so many. ``kind``: ``workspace``, ``pool``, ``profile``, ``all``."""
+    """Client methods for pauses and concurrency caps."""
 
     def pauses(self) -> list[Json]:
-        """What is paused."""
+        """List pauses.
+
+        Returns:
+            The pauses visible to this key, excluding paused sessions.
+        """
         return self._list("/v1/pauses", {})
 
     def pause(self, kind: str, name: str | None = None, *, reason: str | None = None) -> Json:
-        """Start no run of it; what runs goes on. Raises NotFound, Forbidden."""
+        """Stop starting runs in a group. Active runs continue.
+
+        Args:
+            kind: `workspace`, `pool`, `profile` or `all`.
+            name: Name of the workspace, pool or profile.
+            reason: Reason to show for the waiting runs.
+
+        Returns:
+            The pause.
+
+        Raises:
+            NotFound: If the workspace does not exist.
+            Forbidden: If the key may not pause this group.
+        """
         return self._request("POST", "/v1/pauses", body=omit_none(kind=kind, name=name, reason=reason))
 
     def resume(self, kind: str, name: str | None = None) -> Json:
-        """Undo ``pause``."""
+        """Resume a paused group.
+
+        Args:
+            kind: `workspace`, `pool`, `profile` or `all`.
+            name: Name of the workspace, pool or profile.
+
+        Returns:
+            The group's `kind` and `name`, and whether it `was_paused`.
+        """
         return self._request("POST", "/v1/pauses/resume", body=omit_none(kind=kind, name=name))
 
     def caps(self) -> list[Json]:
-        """Caps of profiles and of all."""
+        """List concurrency caps.
+
+        Returns:
+            The profile and global caps, or an empty list for a key bound to one workspace.
+        """
         return self._list("/v1/caps", {})
 
     def set_cap(self, kind: str, name: str | None = None, *, max_active_runs: int | None) -> Json:
-        """Of ``profile`` or ``all``; None lifts it. A workspace's: ``update_workspace``."""
+        """Set a profile or global concurrency cap. For a workspace, use `update_workspace`.
+
+        Args:
+            kind: `profile` or `all`.
+            name: Name of the profile.
+            max_active_runs: Maximum number of runs that hold a slot, or None to remove the cap.
+
+        Returns:
+            The updated cap.
+        """
         return self._request(
             "PUT", "/v1/caps", body={**omit_none(kind=kind, name=name), "max_active_runs": max_active_runs}
         )

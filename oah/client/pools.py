@@ -1,4 +1,4 @@
-"""Queue and pools, and who scales them."""
+"""Inspect queues, pools and scaling decisions, and repair queues."""
 
 from __future__ import annotations
 
@@ -9,34 +9,84 @@ from oah.client.transport import Json
 
 
 class PoolCalls(ClientBase):
-    """What waits, and what could take it."""
+    """Client methods for queues and pools."""
 
     def queue(self) -> Json:
-        """The health snapshot of queue and fleet, camelCase."""
+        """Get queue and worker health.
+
+        Returns:
+            The health snapshot, with camelCase field names.
+        """
         return self._request("GET", "/v1/queue")
 
     def pools(self) -> list[Json]:
-        """Pools in which anything waits, runs or serves."""
+        """List pools.
+
+        Returns:
+            The load and capacity of each pool that has work or workers.
+        """
         return self._list("/v1/pools", {})
 
     def pool(self, name: str) -> Json:
-        """One pool with its ``members`` and the last ``decisions`` about its size. Raises NotFound."""
+        """Get a pool.
+
+        Args:
+            name: Name of the pool.
+
+        Returns:
+            The pool with its `members` and recent scaling `decisions`.
+
+        Raises:
+            NotFound: If the pool does not exist.
+        """
         return self._request("GET", f"/v1/pools/{quote_id(name)}")
 
     def pool_metric(self, name: str) -> Json:
-        """What an autoscaler reads: ``value``. Raises Unavailable while it could be too little."""
+        """Get a pool's load for an autoscaler.
+
+        Args:
+            name: Name of the pool.
+
+        Returns:
+            The metric, whose `value` is ready plus running work in slots.
+
+        Raises:
+            Unavailable: If the value might be too low.
+        """
         return self._request("GET", f"/v1/pools/{quote_id(name)}/metric")
 
     def scale_decisions(self, *, pool: str | None = None, limit: int | None = None) -> list[Json]:
-        """What was decided about the sizes of pools, newest first."""
+        """List scaling decisions.
+
+        Args:
+            pool: Only include this pool.
+            limit: Maximum number of results. Defaults to all.
+
+        Returns:
+            The decisions, newest first.
+        """
         return self._list("/v1/controller/decisions", {"pool": pool}, limit=limit)
 
     def queue_session(self, session_id: str) -> Json:
-        """Where both stores have a session: ``owner`` in SQL, place in the ``broker``. Raises NotFound."""
+        """Get a session's dispatch state.
+
+        Args:
+            session_id: ID of the session.
+
+        Returns:
+            Its `owner` in SQL and its placement in the `broker`.
+
+        Raises:
+            NotFound: If the session does not exist.
+        """
         return self._request("GET", f"/v1/queue/sessions/{quote_id(session_id)}")
 
     def queue_faults(self) -> Iterator[Json]:
-        """Page after page of what SQL and the broker say differently; nothing is changed."""
+        """Scan for inconsistencies between SQL and the broker without repairing them.
+
+        Yields:
+            Each page of the scan, with its `faults`.
+        """
         cursor: str | None = None
         while True:
             page = self._request("GET", "/v1/queue/faults", params={"cursor": cursor})
@@ -46,8 +96,17 @@ class PoolCalls(ClientBase):
                 return
 
     def repair_queue(self, *, reconcile: bool = False) -> Iterator[Json]:
-        """The same pages, each with what was put right. ``reconcile``: the broker is told once more of every session
-        with queued runs. Raises Unavailable while the queues are being rebuilt."""
+        """Repair inconsistencies between SQL and the broker as the result is iterated.
+
+        Args:
+            reconcile: Send every session with queued runs to the broker again.
+
+        Yields:
+            Each page of the scan, with its `faults` and the `repaired` sessions.
+
+        Raises:
+            Unavailable: While the queues are being rebuilt.
+        """
         cursor: str | None = None
         while True:
             page = self._request("POST", "/v1/queue/repair", body=omit_none(cursor=cursor, reconcile=reconcile or None))

@@ -1,4 +1,4 @@
-"""Schedules: runs that time submits."""
+"""Manage cron schedules."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oah.client.transport import Json
 
 
 class ScheduleCalls(ClientBase):
-    """The client's part that speaks of schedules."""
+    """Client methods for cron schedules."""
 
     def create_schedule(
         self,
@@ -25,9 +25,26 @@ class ScheduleCalls(ClientBase):
         workspace: str | None = None,
         paused: bool | None = None,
     ) -> Json:
-        """A new schedule. ``run``: members of a submit (``input`` at least); one of ``session_id`` and ``session``
-        (``agent`` at least: each run gets a session of its own). ``overlap``: ``skip`` (default), ``queue``,
-        ``cancel_previous``. Raises InvalidRequest (``invalid_cron``, ``unknown_timezone``), Conflict ``name_taken``."""
+        """Create a schedule. Pass exactly one of `session_id` and `session`.
+
+        Args:
+            name: Name of the schedule.
+            cron: Cron expression with five fields, or six with seconds first.
+            run: Submit fields for each run. `input` is required.
+            session_id: Existing session that receives every run.
+            session: Fields for a new session per run. `agent` is required.
+            timezone: IANA time zone. Defaults to UTC.
+            overlap: Action if the previous run is unfinished: `skip` (default), `queue` or `cancel_previous`.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+            paused: Create the schedule paused.
+
+        Returns:
+            The new schedule.
+
+        Raises:
+            InvalidRequest: `invalid_cron` or `unknown_timezone`.
+            Conflict: `name_taken` if the name is in use.
+        """
         body = omit_none(
             name=name,
             cron=cron,
@@ -42,31 +59,88 @@ class ScheduleCalls(ClientBase):
         return self._request("POST", "/v1/schedules", body=body, once=True)
 
     def schedules(self, *, workspace: str | None = None, limit: int | None = None) -> list[Json]:
-        """Newest first."""
+        """List schedules.
+
+        Args:
+            workspace: Only include this workspace, by name or ID.
+            limit: Maximum number of results. Defaults to all.
+
+        Returns:
+            The schedules, newest first.
+        """
         return self._list("/v1/schedules", {"workspace": workspace}, limit=limit)
 
     def schedule(self, schedule: str) -> Json:
-        """One, by id or name. Raises NotFound."""
+        """Get a schedule.
+
+        Args:
+            schedule: ID or name of the schedule.
+
+        Returns:
+            The schedule.
+
+        Raises:
+            NotFound: If the schedule does not exist.
+        """
         return self._request("GET", _schedule_path(schedule))
 
     def update_schedule(self, schedule: str, **changes: Any) -> Json:
-        """``name, cron, timezone, overlap, session_id, session, run, paused``."""
+        """Update a schedule.
+
+        Args:
+            schedule: ID or name of the schedule.
+            **changes: Any of `name`, `cron`, `timezone`, `overlap`, `session_id`, `session`, `run` and `paused`.
+
+        Returns:
+            The updated schedule.
+        """
         return self._request("PATCH", _schedule_path(schedule), body=changes)
 
     def delete_schedule(self, schedule: str) -> Json:
-        """Its runs stay."""
+        """Delete a schedule but keep its runs.
+
+        Args:
+            schedule: ID or name of the schedule.
+
+        Returns:
+            The deleted schedule.
+        """
         return self._request("DELETE", _schedule_path(schedule), once=True)
 
     def trigger_schedule(self, schedule: str) -> Json:
-        """Make its run now, besides its times; the firing."""
+        """Submit a schedule's run now, in addition to its regular fire times.
+
+        Args:
+            schedule: ID or name of the schedule.
+
+        Returns:
+            The firing, with its `outcome` and `run_id`.
+        """
         return self._request("POST", f"{_schedule_path(schedule)}/trigger", once=True)
 
     def schedule_firings(self, schedule: str, *, limit: int | None = None) -> list[Json]:
-        """What came of its fire times, newest first."""
+        """List a schedule's firings.
+
+        Args:
+            schedule: ID or name of the schedule.
+            limit: Maximum number of results. At most 200 are returned.
+
+        Returns:
+            The firings with their outcomes, newest first.
+        """
         return self._list(f"{_schedule_path(schedule)}/firings", {}, limit=limit)
 
     def preview_schedule(self, cron: str, *, timezone: str | None = None, count: int | None = None) -> Json:
-        """``times`` at which it would fire next, and what it says in words (``told``)."""
+        """Preview a cron expression without creating a schedule.
+
+        Args:
+            cron: Cron expression.
+            timezone: IANA time zone. Defaults to UTC.
+            count: Number of fire times, up to 100. Defaults to 5.
+
+        Returns:
+            The next fire `times`, and a description of the expression in `told`.
+        """
         return self._request("POST", "/v1/schedules:preview", body=omit_none(cron=cron, timezone=timezone, count=count))
 
 

@@ -1,4 +1,4 @@
-"""Following an event stream: parse, reconnect, go on after the last number."""
+"""Parse SSE streams and resume them after a disconnect."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from oah.client.transport import Transport, compute_retry_delay
 from oah.errors import Unavailable
 
 READ_TIMEOUT = 45.0
-"""Three keep-alives of the server (15 s each) without a byte: the connection is dead."""
+"""Seconds of silence after which a connection counts as dead: three missed 15-second keep-alives."""
 
 MAX_RECONNECTS = 20
-"""Fruitless connections in a row before the stream gives up: about a minute and a half."""
+"""Consecutive connections without an event before the stream gives up, about 90 seconds in total."""
 
 RUN_END_EVENTS = frozenset({"run.completed", "run.failed", "run.cancelled", "run.timed_out"})
 RESET = "reset"
@@ -23,7 +23,10 @@ RESET = "reset"
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One event; ``number`` is the session's sequence. Type ``reset``: events up to ``number`` are gone."""
+    """A run or session event.
+
+    `number` is its sequence number within the session. The type `reset` means that events up to `number` were deleted.
+    """
 
     number: int
     type: str
@@ -37,9 +40,10 @@ class Event:
 def follow_events(
     api: Transport, path: str, *, after: int | None, deadline: float | None, ends: frozenset[str] = frozenset()
 ) -> Iterator[Event]:
-    """Events from ``after`` on. Reconnects until the server closes after an event of ``ends``, or has nothing more.
+    """Stream the events after `after`, reconnecting as needed.
 
-    ``deadline`` by time.monotonic(). Raises TimeoutError, Unavailable after many fruitless connections, NotFound.
+    The stream ends when the server returns 204 or closes after an event type in `ends`. `deadline` is a
+    `time.monotonic` value. Raises `TimeoutError`, `NotFound`, or `Unavailable` after repeated connection failures.
     """
     frames = follow_frames(api, path, after=None if after is None else str(after), deadline=deadline, ends=ends)
     return (_decode_event(frame) for frame in frames)
@@ -47,7 +51,7 @@ def follow_events(
 
 @dataclass(frozen=True, slots=True)
 class SseFrame:
-    """One frame of a stream. ``id``: where to go on after it."""
+    """An SSE frame. `id` is the position from which to resume after it."""
 
     name: str
     id: str
@@ -63,7 +67,7 @@ def follow_frames(
     ends: frozenset[str],
     params: Mapping[str, Any] | None = None,
 ) -> Iterator[SseFrame]:
-    """Frames after the position ``after``. As ``follow``."""
+    """Yield raw frames after a position, reconnecting as described in `follow_events`."""
     last, name = after, ""
     empty_connections = 0
     while True:
@@ -89,7 +93,7 @@ def follow_frames(
 
 
 class _StreamExhausted(Exception):
-    """204: everything was sent in an earlier connection."""
+    """The server returned 204 because all events were already sent."""
 
 
 def _clamp_to_deadline(seconds: float, deadline: float | None) -> float:
@@ -104,9 +108,9 @@ def _check_deadline(deadline: float | None) -> None:
 def _read(
     api: Transport, path: str, last: str | None, deadline: float | None, asked: Mapping[str, Any]
 ) -> Iterator[SseFrame]:
-    """The frames of one connection."""
+    """Yield the frames of one connection."""
     timeout, params = READ_TIMEOUT, dict(asked)
-    if deadline is not None:  # a comment a second, so that the deadline is met on an idle stream
+    if deadline is not None:  # Request frequent keep-alives so that an idle stream meets the deadline.
         timeout, params["keep_alive"] = min(READ_TIMEOUT, max(0.05, deadline - time.monotonic())), 1
     with api.stream_lines(path, params=params, last_event_id=last, read_timeout=timeout) as lines:
         if lines is None:

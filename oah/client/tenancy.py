@@ -1,4 +1,4 @@
-"""Workspaces and keys."""
+"""Manage workspaces and API keys."""
 
 from __future__ import annotations
 
@@ -11,14 +11,28 @@ from oah.client.transport import Json
 
 
 class AccessCalls(ClientBase):
-    """Who may do what, and how much."""
+    """Client methods for workspaces and API keys."""
 
     def workspaces(self) -> list[Json]:
-        """The workspaces this key sees."""
+        """List workspaces.
+
+        Returns:
+            The workspaces that this key can access.
+        """
         return self._list("/v1/workspaces", {})
 
     def workspace(self, id_or_name: str) -> Json:
-        """One workspace. Raises NotFound."""
+        """Get a workspace.
+
+        Args:
+            id_or_name: ID or name of the workspace.
+
+        Returns:
+            The workspace.
+
+        Raises:
+            NotFound: If the workspace does not exist.
+        """
         return self._request("GET", f"/v1/workspaces/{quote_id(id_or_name)}")
 
     def create_workspace(
@@ -33,7 +47,24 @@ class AccessCalls(ClientBase):
         recovery_strategy: str | None = None,
         recovery_max_attempts: int | None = None,
     ) -> Json:
-        """A new workspace. Raises Conflict when the name is taken."""
+        """Create a workspace.
+
+        Args:
+            name: Unique name of the workspace.
+            weight: Relative share of capacity under load. Defaults to 1.
+            max_active_runs: Maximum number of concurrent runs.
+            max_queued_runs: Maximum number of queued runs.
+            runs_per_minute: Rate limit for submits.
+            runs_burst: Number of submits allowed at once. Defaults to one minute's worth.
+            recovery_strategy: `fail`, `requeue_running` or `requeue_all`, for runs that lose their worker.
+            recovery_max_attempts: Maximum number of times that recovery requeues a run.
+
+        Returns:
+            The new workspace.
+
+        Raises:
+            Conflict: If the name is in use.
+        """
         body = omit_none(
             name=name,
             weight=weight,
@@ -47,12 +78,26 @@ class AccessCalls(ClientBase):
         return self._request("POST", "/v1/workspaces", body=body, once=True)
 
     def update_workspace(self, id_or_name: str, **changes: Any) -> Json:
-        """Change ``weight``, ``max_active_runs``, ``max_queued_runs``, ``recovery_strategy``,
-        ``recovery_max_attempts``, ``answers``, ``worktree``; None takes what was said back."""
+        """Update a workspace.
+
+        Args:
+            id_or_name: ID or name of the workspace.
+            **changes: Any keyword option of `create_workspace`, `answers` or `worktree`. None clears a setting.
+
+        Returns:
+            The updated workspace.
+        """
         return self._request("PATCH", f"/v1/workspaces/{quote_id(id_or_name)}", body=changes)
 
     def keys(self, *, workspace: str | None = None) -> list[Json]:
-        """Keys without their secrets."""
+        """List API keys.
+
+        Args:
+            workspace: Only include this workspace, by name or ID.
+
+        Returns:
+            The keys without their secrets, including revoked keys.
+        """
         return self._list("/v1/keys", {"workspace": workspace})
 
     def create_key(
@@ -63,10 +108,27 @@ class AccessCalls(ClientBase):
         scopes: Iterable[str] = ("read", "run"),
         expires_at: datetime | None = None,
     ) -> Json:
-        """A new key; its ``secret`` is in this answer and nowhere else."""
+        """Create an API key.
+
+        Args:
+            name: Label for the key.
+            workspace: Name or ID of the workspace to bind the key to.
+            scopes: Any of `read`, `run`, `operate` and `admin`.
+            expires_at: Expiry time. By default, the key never expires.
+
+        Returns:
+            The key with its `secret`, which cannot be retrieved later.
+        """
         body = omit_none(name=name, workspace=workspace, scopes=list(scopes), expires_at=format_timestamp(expires_at))
         return self._request("POST", "/v1/keys", body=body, once=True)
 
     def revoke_key(self, key_id: str) -> Json:
-        """End a key."""
+        """Revoke an API key. All API processes reject it within two seconds.
+
+        Args:
+            key_id: ID of the key.
+
+        Returns:
+            The revoked key.
+        """
         return self._request("DELETE", f"/v1/keys/{quote_id(key_id)}")

@@ -1,9 +1,11 @@
-"""Watch a live terminal, and type into it.
+"""View and type into an agent's live terminal.
 
-with client.attach(run_id=run, write=True) as terminal:
-    for frame in terminal.frames():
-        ...                       # oah.core.dialogue.frames: Snapshot, Output, Note
-        terminal.type(b"y\\r")
+Frames are `Snapshot`, `Output` or `Note` objects from `oah.core.dialogue.frames`::
+
+    with client.attach(run_id=run, write=True) as terminal:
+        for frame in terminal.frames():
+            ...
+            terminal.type(b"y")
 """
 
 from __future__ import annotations
@@ -28,10 +30,22 @@ ABNORMAL_CLOSURE = 1006
 
 
 class TerminalCalls(ClientBase):
-    """The client's part about live terminals."""
+    """Client methods for live terminals."""
 
     def screen(self, *, run_id: str | None = None, session_id: str | None = None) -> Json:
-        """What the terminal shows now, as text. Raises NotFound ``no_terminal``, Conflict ``run_not_active``."""
+        """Get the current screen of a run or session. Pass exactly one of the IDs.
+
+        Args:
+            run_id: ID of the run.
+            session_id: ID of the session.
+
+        Returns:
+            The screen's text `lines` and `cursor` position.
+
+        Raises:
+            NotFound: `no_terminal` if the agent has no terminal.
+            Conflict: `run_not_active` if the run has finished.
+        """
         return self._request("GET", f"/v1/{_target_path(run_id, session_id)}/screen")
 
     def attach(
@@ -42,8 +56,21 @@ class TerminalCalls(ClientBase):
         write: bool = False,
         takeover: bool = False,
     ) -> Terminal:
-        """The terminal of a run, until that ends, or of a session. ``write``: type too, unless somebody else does
-        (``takeover``: even then). Raises what ``screen`` does."""
+        """Attach to the terminal of a run or session. Pass exactly one of the IDs.
+
+        Args:
+            run_id: Run to follow until it ends.
+            session_id: Session to follow across runs.
+            write: Request write access, which only one viewer can have.
+            takeover: Take write access from the current writer.
+
+        Returns:
+            The connected terminal, which is a context manager.
+
+        Raises:
+            NotFound: If the run or session does not exist.
+            Conflict: `run_not_active` if the run has finished.
+        """
         return Terminal(self._api, _target_path(run_id, session_id), write=write, takeover=takeover)
 
 
@@ -54,7 +81,7 @@ def _target_path(run_id: str | None, session_id: str | None) -> str:
 
 
 class Terminal:
-    """One attached viewer. ``code`` and ``reason`` say how it ended, once it has."""
+    """A connection to a live terminal. Once it ends, `code` and `reason` hold the WebSocket close status."""
 
     def __init__(self, api: Transport, subject: str, *, write: bool, takeover: bool) -> None:
         self.code: int | None = None
@@ -94,11 +121,18 @@ class Terminal:
         self.close()
 
     def close(self) -> None:
-        """Detach. Repeatable."""
+        """Detach from the terminal. Safe to call more than once."""
         self._stack.close()
 
     def receive(self, timeout: float | None = None) -> Frame | None:
-        """The next frame; None when none came in ``timeout`` seconds, or after the end (``code`` is set then)."""
+        """Receive the next frame.
+
+        Args:
+            timeout: Maximum wait in seconds, or None to wait indefinitely.
+
+        Returns:
+            The frame, or None after a timeout or close. `code` is set if the connection closed.
+        """
         while self.code is None:
             try:
                 frame = decoded(self._connection.recv(timeout=timeout))
@@ -115,20 +149,39 @@ class Terminal:
         return None
 
     def frames(self) -> Iterator[Frame]:
-        """Everything, until the end."""
+        """Yield frames until the connection closes."""
         while (frame := self.receive()) is not None:
             yield frame
 
     def type(self, keys: bytes) -> None:
-        """Type. What cannot be typed is answered by a note ``refused``. Raises Unavailable."""
+        """Send keystrokes. The server responds to rejected input with a `refused` note.
+
+        Args:
+            keys: Raw bytes to type.
+
+        Raises:
+            Unavailable: If the connection is closed.
+        """
         self._send(keys)
 
     def resize(self, *, rows: int, columns: int) -> None:
-        """Change the terminal's size; for the writer. Raises Unavailable."""
+        """Resize the terminal. Requires write access.
+
+        Args:
+            rows: New height in lines.
+            columns: New width in characters.
+
+        Raises:
+            Unavailable: If the connection is closed.
+        """
         self._send(encoded(Note("resize", {"rows": rows, "cols": columns})))
 
     def ask(self) -> None:
-        """Have a snapshot sent. Raises Unavailable."""
+        """Request a new `Snapshot` frame.
+
+        Raises:
+            Unavailable: If the connection is closed.
+        """
         self._send(encoded(Note("snapshot", {})))
 
     def _send(self, message: bytes | str) -> None:

@@ -1,9 +1,8 @@
-"""One request to the API: retried where that is safe, its problem turned into a typed error.
+"""Send API requests, retry them where that is safe, and raise typed errors.
 
-Most requests may arrive twice: reads change nothing, submits carry an idempotency key, and most other writes end in
-the same state. These are repeated after connections that failed, time-outs, 502, 503 and 504; a `Retry-After` is
-honoured, else the pause doubles with jitter. Those that may not (what they make would be there twice) are repeated
-only when it is certain that the server did nothing.
+Most requests are idempotent, including submits, which carry a key. They are retried after connection errors, timeouts,
+502, 503 and 504, using `Retry-After` or exponential backoff with jitter. Other requests are retried only if the server
+certainly did not process them.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ _UNAVAILABLE: Mapping[str, type[Unavailable]] = {"in_doubt": InDoubt, "backpress
 
 
 def error_from_response(response: httpx.Response) -> OahError:
-    """The typed error of a problem document (or of whatever a proxy answered instead)."""
+    """Convert a problem response, or a proxy's error page, to a typed error."""
     problem = _parse_problem(response)
     code = problem.get("code")
     message = str(problem.get("detail") or problem.get("title") or f"HTTP {response.status_code}")
@@ -82,7 +81,7 @@ def error_from_response(response: httpx.Response) -> OahError:
 
 
 def _was_not_processed(response: httpx.Response, failure: OahError) -> bool:
-    """Whether the server surely did nothing: it said itself that something is away, and not in the middle of it."""
+    """Return whether the API itself rejected the request with 503 before changing anything."""
     return response.status_code == 503 and "code" in _parse_problem(response) and not isinstance(failure, InDoubt)
 
 
@@ -95,7 +94,7 @@ def _parse_problem(response: httpx.Response) -> Json:
 
 
 def parse_retry_after(response: httpx.Response) -> float | None:
-    """Seconds of `Retry-After`, None when it is absent or a date."""
+    """Return `Retry-After` in seconds, or None if it is missing or is a date."""
     try:
         return max(0.0, float(response.headers["retry-after"]))
     except (KeyError, ValueError):
@@ -103,7 +102,7 @@ def parse_retry_after(response: httpx.Response) -> float | None:
 
 
 class Transport:
-    """A pooled connection to one API. `retries`: how often a request is repeated at most; `timeout` in seconds."""
+    """A connection pool for one API. `timeout` is in seconds and `retries` is the maximum per request."""
 
     def __init__(
         self,
@@ -125,7 +124,7 @@ class Transport:
             timeout=timeout,
             transport=transport,
             follow_redirects=False,
-            verify=not url.startswith("http:"),  # without TLS the authorities need not be loaded: it takes a while
+            verify=not url.startswith("http:"),  # Skip the slow loading of CA certificates for plain HTTP.
         )
         self.url = url.rstrip("/")
         self.key = key
@@ -145,8 +144,10 @@ class Transport:
         once: bool = False,
         patience: float = 0.0,
     ) -> httpx.Response:
-        """The answer of a request that succeeded; `once`: it must not arrive twice; `patience`: seconds that the server
-        may take beyond the usual. Raises `oah.errors`."""
+        """Send a request and return the successful response, or raise an `OahError`.
+
+        Set `once` if the request is not idempotent. `patience` adds seconds to the timeout, for long polls.
+        """
         query = {name: value for name, value in (params or {}).items() if value is not None}
         tries = 0
         while True:
@@ -175,7 +176,7 @@ class Transport:
             time.sleep(compute_retry_delay(tries, asked=wait))
 
     def json(self, method: str, path: str, **more: Any) -> Any:
-        """The answer's document, None when there is none."""
+        """Send a request and return its parsed JSON body, or None if the body is empty."""
         response = self.call(method, path, **more)
         return response.json() if response.content else None
 
@@ -183,8 +184,10 @@ class Transport:
     def stream_lines(
         self, path: str, *, params: Mapping[str, Any], last_event_id: int | str | None, read_timeout: float
     ) -> Iterator[Iterator[str] | None]:
-        """The lines of an event stream, None when there is nothing more (204). Not repeated: the caller knows where to
-        go on. Raises `oah.errors`."""
+        """Open an SSE stream and yield an iterator of its lines, or None for 204.
+
+        Failures raise an `OahError` and are not retried, because only the caller knows where to resume.
+        """
         headers = {"accept": "text/event-stream", "cache-control": "no-store"}
         if last_event_id is not None:
             headers["last-event-id"] = str(last_event_id)
@@ -199,7 +202,7 @@ class Transport:
             raise self.connection_error(error) from error
 
     def connection_error(self, error: Exception) -> Unavailable:
-        """A connection that failed, as the typed error."""
+        """Convert a connection failure to `Unavailable`."""
         return Unavailable(
             f"no answer from {self.url}: {str(error) or type(error).__name__}",
             code="api_unreachable",
@@ -208,7 +211,7 @@ class Transport:
 
 
 def compute_retry_delay(tries: int, *, asked: float | None = None) -> float:
-    """Seconds before the next try: what the server asked for, or doubling; jittered so that clients spread out."""
+    """Return a jittered retry delay in seconds, from the server's `Retry-After` or exponential backoff."""
     if asked is not None:
         return min(asked, MAX_RETRY_AFTER_SECONDS) * random.uniform(1.0, 1.25)
     return float(min(MAX_BACKOFF_SECONDS, INITIAL_BACKOFF_SECONDS * 2 ** (tries - 1)) * random.uniform(0.5, 1.0))

@@ -1,6 +1,6 @@
-"""Webhooks: made and looked after over the API, and, for who receives them, verified without it.
+"""Manage webhooks and verify incoming deliveries.
 
-``verify_webhook`` needs nothing but the secret that ``create_webhook`` answered with.
+`verify_webhook` works offline and needs only the secret returned by `create_webhook`.
 """
 
 from __future__ import annotations
@@ -27,11 +27,22 @@ def verify_webhook(
     tolerance: timedelta = TOLERANCE,
     now: float | None = None,
 ) -> dict[str, Any]:
-    """The document of a request that is genuine. ``body``: as it came, before any parsing; ``headers`` of any case;
-    ``secret``: one, or several while a secret is being changed; ``now``: seconds since the epoch.
+    """Verify a webhook request's signature and parse its body.
 
-    Raises Unauthorized ``invalid_signature`` (answer it with 401). A delivery may come more than once: its ``id`` is
-    the same each time.
+    A delivery may arrive more than once, always with the same `id`.
+
+    Args:
+        body: The raw, unparsed request body.
+        headers: The request headers. Names are case-insensitive.
+        secret: The signing secret, or several during rotation.
+        tolerance: Maximum difference between the request's timestamp and the current time.
+        now: Current Unix time. Defaults to the system clock.
+
+    Returns:
+        The parsed JSON body.
+
+    Raises:
+        Unauthorized: `invalid_signature` if verification fails. Respond with 401.
     """
     raw = body.encode() if isinstance(body, str) else body
     found = {name.lower(): value for name, value in headers.items()}
@@ -48,7 +59,7 @@ def verify_webhook(
 
 
 class WebhookCalls(ClientBase):
-    """The client's part that speaks of webhooks."""
+    """Client methods for webhooks."""
 
     def create_webhook(
         self,
@@ -60,8 +71,22 @@ class WebhookCalls(ClientBase):
         timeout: timedelta | float | None = None,
         secret: str | None = None,
     ) -> Json:
-        """A new webhook; its ``secret`` is in this answer and nowhere else. Raises InvalidRequest
-        (``invalid_url``, ``address_refused``, ``unknown_event``)."""
+        """Create a webhook.
+
+        Args:
+            url: URL that receives the deliveries.
+            events: Event types or patterns such as `run.*`. Defaults to the events that end a run.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+            description: Purpose of the webhook.
+            timeout: Time allowed for the receiver to respond. Defaults to 10 seconds.
+            secret: Signing secret. Generated if omitted.
+
+        Returns:
+            The webhook with its `secret`, which cannot be retrieved later.
+
+        Raises:
+            InvalidRequest: `invalid_url`, `address_refused` or `unknown_event`.
+        """
         body = omit_none(
             url=url,
             events=None if events is None else list(events),
@@ -73,35 +98,106 @@ class WebhookCalls(ClientBase):
         return self._request("POST", "/v1/webhooks", body=body, once=True)
 
     def webhooks(self, *, workspace: str | None = None, limit: int | None = None) -> list[Json]:
-        """Webhooks without their secrets, newest first."""
+        """List webhooks.
+
+        Args:
+            workspace: Only include this workspace, by name or ID.
+            limit: Maximum number of results. Defaults to all.
+
+        Returns:
+            The webhooks without their secrets, newest first.
+        """
         return self._list("/v1/webhooks", {"workspace": workspace}, limit=limit)
 
     def webhook(self, webhook_id: str) -> Json:
-        """One webhook. Raises NotFound."""
+        """Get a webhook.
+
+        Args:
+            webhook_id: ID of the webhook.
+
+        Returns:
+            The webhook without its secret.
+
+        Raises:
+            NotFound: If the webhook does not exist.
+        """
         return self._request("GET", _webhook_path(webhook_id))
 
     def update_webhook(self, webhook_id: str, **changes: Any) -> Json:
-        """Change ``url``, ``events``, ``description``, ``timeout_seconds``, ``secret``, ``active``."""
+        """Update a webhook.
+
+        Args:
+            webhook_id: ID of the webhook.
+            **changes: Any of `url`, `events`, `description`, `timeout_seconds`, `secret` and `active`.
+
+        Returns:
+            The updated webhook.
+        """
         return self._request("PATCH", _webhook_path(webhook_id), body=changes)
 
     def delete_webhook(self, webhook_id: str) -> Json:
-        """With all its deliveries."""
+        """Delete a webhook and all its deliveries.
+
+        Args:
+            webhook_id: ID of the webhook.
+
+        Returns:
+            The deleted webhook.
+        """
         return self._request("DELETE", _webhook_path(webhook_id), once=True)
 
     def test_webhook(self, webhook_id: str) -> Json:
-        """Send something now, once; the delivery that shows how it went."""
+        """Send a test event without retries.
+
+        Args:
+            webhook_id: ID of the webhook.
+
+        Returns:
+            The delivery. Poll `webhook_delivery` for its result.
+        """
         return self._request("POST", f"{_webhook_path(webhook_id)}/test", once=True)
 
     def webhook_deliveries(self, webhook_id: str, *, state: str | None = None, limit: int | None = None) -> list[Json]:
-        """Deliveries with every try, newest first."""
+        """List a webhook's deliveries.
+
+        Args:
+            webhook_id: ID of the webhook.
+            state: `pending`, `delivered` or `failed`. Defaults to all.
+            limit: Maximum number of results. Defaults to all.
+
+        Returns:
+            The deliveries with their attempt logs, newest first.
+        """
         return self._list(f"{_webhook_path(webhook_id)}/deliveries", {"state": state}, limit=limit)
 
     def webhook_delivery(self, webhook_id: str, delivery_id: str) -> Json:
-        """One delivery. Raises NotFound."""
+        """Get a webhook delivery.
+
+        Args:
+            webhook_id: ID of the webhook.
+            delivery_id: ID of the delivery.
+
+        Returns:
+            The delivery with its attempt log.
+
+        Raises:
+            NotFound: If the webhook or delivery does not exist.
+        """
         return self._request("GET", f"{_webhook_path(webhook_id)}/deliveries/{quote_id(delivery_id)}")
 
     def redeliver(self, webhook_id: str, delivery_id: str) -> Json:
-        """Deliver once more, under the same id. Raises Conflict ``webhook_inactive``."""
+        """Send a delivery again under the same ID.
+
+        Args:
+            webhook_id: ID of the webhook.
+            delivery_id: ID of the delivery.
+
+        Returns:
+            The updated delivery.
+
+        Raises:
+            Conflict: `webhook_inactive` if the webhook is disabled.
+        """
         return self._request(
             "POST", f"{_webhook_path(webhook_id)}/deliveries/{quote_id(delivery_id)}/redeliver", once=True
         )

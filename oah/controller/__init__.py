@@ -1,1 +1,1 @@
-"""The controller process: which service ticks how often, leader only or not."""
+"""The controller process, which runs recovery, maintenance and scaling services while it is the leader."""

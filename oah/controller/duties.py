@@ -1,8 +1,8 @@
-"""The duties of a leader: which service is called how often, and in which order.
+"""Run the leader's periodic tasks in order on one thread.
 
-One thread does what only a leader may: clocks and epoch first, because nothing else can be judged without them, then
-passed leases, then what has time. A duty that a store's absence ends waits for its next turn; those after it have
-theirs in the next pass, so that one that always fails starves no other.
+Clock and epoch checks come first because all other decisions depend on them. Expired leases come next, then less urgent
+work. A failing task ends the pass and waits for its next interval, which lets later tasks run. A task with a zero
+interval runs in every pass, so it blocks later tasks while it fails.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from oah.services.rehydrate import Rehydrator
 
 @dataclass(frozen=True, slots=True)
 class PeriodicTask:
-    """A name, how often, and what to call."""
+    """A named function to call at a fixed interval."""
 
     name: str
     every: timedelta
@@ -33,7 +33,7 @@ class PeriodicTask:
 
 
 class PeriodicRunner:
-    """Calls the duties that are due, in order. ``floor``: how often the loop that calls it passes."""
+    """Runs the periodic tasks that are due, in order."""
 
     def __init__(
         self, tasks: Sequence[PeriodicTask], clock: Clock, epochs: EpochTracker, *, going_on: Callable[[], bool]
@@ -45,11 +45,11 @@ class PeriodicRunner:
         self._next_run_at = [0.0] * len(self._tasks)
 
     def restart(self) -> None:
-        """A new leadership: everything is due."""
+        """Make every task due, as needed after gaining leadership."""
         self._next_run_at = [0.0] * len(self._tasks)
 
     def __call__(self) -> timedelta | None:
-        """One pass. Raises what a duty raises; on ``EpochMismatch`` the epoch has been read again."""
+        """Run the due tasks. Errors propagate; `EpochMismatch` first refreshes the cached epoch."""
         for index, task in enumerate(self._tasks):
             now = self._clock.monotonic()
             if now < self._next_run_at[index]:
@@ -66,10 +66,10 @@ class PeriodicRunner:
 
 
 class LeaderStepTracker:
-    """One thread's work under the leader lease.
+    """Tracks one thread's leader work as a series of steps.
 
-    What may not take longer than the lease is a step, not a pass: rebuilding a large shard takes many steps, and giving
-    up leadership in the middle would only make another begin again. A step that hangs is still seen.
+    Hang detection applies to each step instead of the whole pass. Rebuilding a large shard can outlast the lease, and
+    resigning midway would only make the next leader start over.
     """
 
     def __init__(self, leadership: Leadership) -> None:
@@ -77,7 +77,7 @@ class LeaderStepTracker:
         self._step = ExitStack()
 
     def leader_only(self, work: Callable[[], timedelta | None]) -> Callable[[], timedelta | None]:
-        """``work`` for a loop, done only while this process leads."""
+        """Wrap a loop function so that it runs only while this process is the leader."""
 
         def run_if_leader() -> timedelta | None:
             if not self._leadership.is_leader():
@@ -89,7 +89,7 @@ class LeaderStepTracker:
         return run_if_leader
 
     def checkpoint(self) -> bool:
-        """Asked between two steps: whether this process still leads; a new step begins."""
+        """Start a new step and return whether this process is still the leader."""
         self._step.close()
         self._begin_step()
         return self._leadership.is_leader()
@@ -99,7 +99,7 @@ class LeaderStepTracker:
 
 
 class EpochMonitor:
-    """Check the epoch; rebuild the shard under a new one when it is suspect, or finish what another began."""
+    """Checks the epoch, and rebuilds the shard if it is suspect or an earlier rebuild is unfinished."""
 
     def __init__(
         self,
@@ -116,10 +116,10 @@ class EpochMonitor:
         self._decisions = decisions
         self._should_continue = going_on
         self.is_open = False
-        """Whether the shard was found open and filled: before that the relay would disturb the order of age."""
+        """Whether the shard is open and fully rebuilt. Running the relay earlier would break the ordering by age."""
 
     def __call__(self) -> None:
-        """One check, and what follows from it. Raises Unavailable and EpochMismatch."""
+        """Check the epoch and rebuild if needed. Raises Unavailable or EpochMismatch."""
         checked = self._epochs.check()
         self.is_open = isinstance(checked.decision, Trusted)
         if self.is_open:

@@ -1,6 +1,7 @@
-"""The controller: a leader lease, a leader's rota, promotion and relay, and a probe.
+"""Assemble the controller from leader election, periodic tasks, background loops and a probe server.
 
-Several may run; one leads, the others wait. Everything a leader does is safe when two do it.
+Several controllers may run, with one as leader and the rest on standby. All leader work remains safe if two lead at
+once.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ from oah.services.wake import AgentMessageSweep, AgentNotifier
 
 @dataclass(frozen=True, slots=True)
 class ProbeConfig:
-    """Where the probe listens, and the figures that it shows."""
+    """The probe server's address and metrics source."""
 
     host: str
     port: int
@@ -65,7 +66,7 @@ class ProbeConfig:
 
 @dataclass(frozen=True, slots=True)
 class ControllerContext:
-    """What a controller is made of; bootstrap fills it. ``endpoint`` None: the process has an API that shows it all."""
+    """The controller's dependencies. `endpoint` is None when it runs inside an API process."""
 
     store: Store
     broker: Broker
@@ -78,24 +79,24 @@ class ControllerContext:
     decisions: DecisionLog
     endpoint: ProbeConfig | None = None
     election: Election | None = None
-    """None: the broker's."""
+    """Election backend, or None to use the broker."""
     tell_jobs: Callable[[], object] = field(default=lambda: None)
-    """Lets the queue of maintenance jobs hear again of what it may have lost."""
+    """Re-enqueues background tasks that the job queue may have lost."""
     blobs: Blobs | None = None
-    """Where recordings and long results lie; None: nothing is pruned here."""
+    """Storage for recordings and large results. None disables pruning."""
     schedules: CronScheduler | None = None
-    """None: nobody fires here."""
+    """The cron scheduler. None disables schedules."""
     weigh: Callable[[str], int] = lambda profile: 1
-    """Slots that a run of a profile takes."""
+    """Returns the number of slots that a run of the given profile uses."""
     scaling: Sequence[Autoscaler] = ()
-    """Pools whose size is decided about, one each."""
+    """One autoscaler per scaled pool."""
     tidy: Callable[[], object] | None = None
-    """Takes away what closed sessions have left in directories that all hosts have."""
+    """Removes the directories of closed sessions from shared storage."""
 
 
 @dataclass(frozen=True, slots=True)
 class LeaderServices:
-    """The services of a leader, wired. One thread at a time."""
+    """The services that the leader runs. Each must be used by one thread at a time."""
 
     keep_epoch: EpochMonitor
     clocks: ClockMonitor
@@ -123,11 +124,11 @@ class LeaderServices:
     going_on: Callable[[], bool] = field(default=lambda: True)
 
     def create_periodic_runner(self, context: ControllerContext) -> PeriodicRunner:
-        """Which is called how often, most important first."""
+        """Build the periodic task runner, with the most important tasks first."""
         epoch = context.epochs.current
         rules = context.rules
         tasks = (
-            # First, and the database's clock before Redis's: an absence of Redis must not look like the database's.
+            # Check clocks first, SQL before Redis, so that a Redis outage is not mistaken for a database outage.
             PeriodicTask("clocks", timedelta(0), self.clocks.poll),
             PeriodicTask("epoch", timedelta(0), self.keep_epoch),
             PeriodicTask("sweep", timedelta(0), lambda: self.sweep(epoch())),
@@ -155,7 +156,7 @@ class LeaderServices:
 
 
 def create_services(context: ControllerContext, *, going_on: Callable[[], bool] = lambda: True) -> LeaderServices:
-    """Wire the services. ``going_on``: asked between the pages of a long pass."""
+    """Build the leader's services. Long passes call `should_continue` between pages."""
     store, broker, telemetry, rules = context.store, context.broker, context.telemetry, context.rules
     decisions = context.decisions
     places = SessionPlacement(store, broker)
@@ -207,7 +208,7 @@ def create_services(context: ControllerContext, *, going_on: Callable[[], bool] 
 
 
 class _LeaderLoops:
-    """What begins and ends with leadership."""
+    """Owns the leader's loops and resets their state when leadership changes."""
 
     def __init__(self, context: ControllerContext) -> None:
         rules = context.rules
@@ -230,17 +231,17 @@ class _LeaderLoops:
         )
 
     def components(self) -> list[Component]:
-        """The loops, and the lease last: nothing is asked of them before."""
+        """Return the loops, followed by leader election so that they are running before leadership is gained."""
         rules = self._context.rules
         only = self.leadership.leader_only
         promote = self._create_loop("promote", only(lambda: _promote(self._context, self.services)), rules.tick_every)
         relay = self._create_loop("relay", only(lambda: _relay(self._context, self.services)), rules.relay_every)
-        # Apart from the rota: the Redis of jobs may be another one, and away.
+        # Separate loop: jobs may use a different Redis server, which can fail independently.
         jobs = self._create_loop("tell_jobs", only(lambda: _reenqueue_jobs(self._context)), rules.jobs_every)
-        # Apart, too: a mailbox full of messages that ends is seconds of work.
+        # Separate loop: expiring a full mailbox can take seconds.
         mail = self._create_loop("mail", only(self.services.mail), rules.mail_every)
         loops: list[Component] = [self._leader_loop, promote, relay, jobs, mail]
-        if self.services.prune is not None:  # apart: it deletes for seconds, and nobody's recovery may wait for it
+        if self.services.prune is not None:  # separate loop: slow deletes must not delay recovery
             prune = self.services.prune
             loops.append(self._create_loop("prune", only(lambda: _prune(prune, self.leadership)), rules.prune_every))
         scheduler = self._context.schedules
@@ -250,16 +251,16 @@ class _LeaderLoops:
                     "schedules", only(lambda: _fire_schedules(scheduler, self.leadership)), rules.schedules_every
                 )
             )
-        # Apart, each: a target is a program of others, and may take its time.
+        # One loop per pool: scale targets are external systems and may be slow.
         autoscalers = self._context.scaling
         loops += [self._create_loop(f"scale-{each.pool}", only(each), each.every) for each in autoscalers]
         clean_homes = self._context.tidy
-        if clean_homes is not None:  # apart from the rows: a volume may be away
+        if clean_homes is not None:  # separate from pruning: the volume may be unavailable
             loops.append(self._create_loop("tidy", only(lambda: _discard_result(clean_homes())), rules.prune_every))
         return [*loops, self.leadership]
 
     def on_leadership_gained(self) -> None:
-        """A new leader knows no clock and owes every duty."""
+        """Reset clock history and service state, and make every periodic task due."""
         self.services.clocks.begin()
         self.services.letters.begin()
         self.services.ready.restart()
@@ -269,7 +270,7 @@ class _LeaderLoops:
         self._leader_loop.wake()
 
     def on_leadership_lost(self) -> None:
-        """The figures are another's now."""
+        """Clear the gauges that only the leader reports."""
         self.services.measure.clear()
         self.services.pools.clear()
         self.services.jobs.clear()
@@ -292,7 +293,7 @@ class _LeaderLoops:
 
 
 def create_controller(context: ControllerContext) -> list[Component]:
-    """The components, in the order in which a group starts them."""
+    """Build the controller's components in start order."""
     leader_loops = _LeaderLoops(context)
     components = leader_loops.components()
     if context.endpoint is not None:

@@ -1,4 +1,4 @@
-"""What the controller was told: how long things live and how often it looks."""
+"""Controller configuration derived from settings."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from oah.settings import Settings
 
 @dataclass(frozen=True, slots=True)
 class ControllerConfig:
-    """Intervals and lives. Defaults are those of the settings."""
+    """The controller's intervals, lease durations and limits. Defaults match those of the settings."""
 
     recovery: recovery.Rules
     lease: timedelta = timedelta(seconds=30)
@@ -41,37 +41,37 @@ class ControllerConfig:
     prune_rows: int = 500
     prune_batches: int = 8
     profiles: Mapping[str, Override] = field(default_factory=dict)
-    """What the profiles that this process knows say about recovery, by name."""
+    """Recovery overrides from locally known profiles, by profile name."""
 
     @property
     def orphan(self) -> orphan.Rules:
-        """For `core/policy/orphan.py`."""
+        """Parameters for orphan detection."""
         return orphan.Rules(self.lease)
 
     @property
     def clocks(self) -> clocks.Rules:
-        """For `core/policy/clocks.py`."""
+        """Parameters for clock-jump detection."""
         return clocks.Rules(self.lease, self.margin)
 
     @property
     def pruning(self) -> tuple[RetentionRules, int, int]:
-        """For `services/prune.py`: what ages out, rows of a window, windows of a pass."""
+        """Retention periods, rows per batch and batches per pass."""
         return self.retention, self.prune_rows, self.prune_batches
 
     @property
     def placement(self) -> placement.Rules:
-        """For `core/policy/placement.py`."""
+        """Parameters for the session placement policy."""
         return placement.Rules(self.lease)
 
 
 def build_recovery_rules(settings: Settings) -> recovery.Rules:
-    """What an operator wants done with runs whose owner is gone; a starting worker needs it too."""
+    """Build the deployment's recovery policy. Workers also use it at startup."""
     strategy = recovery.Strategy(settings.recovery_strategy.value)
     return recovery.Rules(strategy, settings.stale_run_recovery_max_attempts)
 
 
 def build_retention_rules(settings: Settings) -> RetentionRules:
-    """What ages out, and when; `oah db prune` needs it too."""
+    """Build the retention periods for the controller and `oah db prune`."""
     section = settings.retention
 
     def days(value: float) -> timedelta | None:
@@ -93,7 +93,7 @@ def build_retention_rules(settings: Settings) -> RetentionRules:
 
 
 def build_controller_config(settings: Settings, profiles: Mapping[str, Override] | None = None) -> ControllerConfig:
-    """The rules of a deployment, and of the profiles known here."""
+    """Build the controller configuration from settings and per-profile recovery overrides."""
     section = settings.controller
     return ControllerConfig(
         recovery=build_recovery_rules(settings),

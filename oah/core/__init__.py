@@ -1,5 +1,5 @@
-"""Pure judgements and nouns: no clock, chance, system, threads, I/O or third party (a contract checks it).
+"""Domain types and pure decision logic, computed from values that callers pass in.
 
-Everything that can be judged is judged here, from values that the shell hands in. What opens, connects, waits or logs
-does not belong here.
+This package uses no clock, randomness, system calls, threads, I/O, logging or third-party libraries. An import contract
+enforces this.
 """

@@ -1,6 +1,7 @@
-"""Transition tables of run, worker, session, session place and message; the documentation's diagrams come from them.
+"""State transition tables for runs, workers, sessions, broker placement and messages.
 
-What is not in a table does not happen: SQL's compare-and-sets and the broker's scripts are tested against these.
+Only `MESSAGE` is used at runtime. The other tables describe transitions that the store, broker and worker implement
+separately.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ S = TypeVar("S", bound=StrEnum)
 
 @dataclass(frozen=True, slots=True)
 class Transition(Generic[S]):
-    """One arrow: by what, from where, to where."""
+    """A transition from `source` to `target`, triggered by the operation `by`."""
 
     by: str
     source: S
@@ -30,27 +31,27 @@ class Transition(Generic[S]):
 
 @dataclass(frozen=True, slots=True)
 class StateMachine(Generic[S]):
-    """The arrows of one machine and where it begins."""
+    """A state machine's initial state and allowed transitions."""
 
     name: str
     first: S
     steps: tuple[Transition[S], ...]
 
     def allows(self, source: S, target: S, *, by: str | None = None) -> bool:
-        """Whether an arrow leads from `source` to `target` (by `by`, when given)."""
+        """Return whether the transition is allowed, optionally for one operation only."""
         return any(s.source == source and s.target == target and by in (None, s.by) for s in self.steps)
 
     def targets(self, source: S, *, by: str | None = None) -> frozenset[S]:
-        """Where one may get from `source`."""
+        """Return the states reachable from `source` in one transition."""
         return frozenset(s.target for s in self.steps if s.source == source and by in (None, s.by))
 
     def require(self, source: S, target: S) -> None:
-        """Raises Broken where no arrow leads from `source` to `target`."""
+        """Raise `Broken` if the transition is not allowed."""
         if not self.allows(source, target):
             raise Broken(f"{self.name} cannot go from {source} to {target}")
 
     def mermaid(self) -> str:
-        """The diagram, as the documentation shows it."""
+        """Render the state machine as a Mermaid diagram."""
         edges: dict[tuple[S, S], list[str]] = {}
         for step in self.steps:
             edges.setdefault((step.source, step.target), []).append(step.by)
@@ -98,7 +99,7 @@ RUN: StateMachine[RunStatus] = StateMachine(
         }
     ),
 )
-"""`requeue` is an operator's; which statuses the interface lets through is the service's rule."""
+"""`requeue` is an operator action. The service layer decides which statuses it accepts."""
 
 _W = WorkerState
 
@@ -159,8 +160,10 @@ PLACE: StateMachine[Placement] = StateMachine(
         }
     ),
 )
-"""Scripts as arrows; where a script leaves a session in its place there is none. `free` of a leased session whose
-`heard` is set goes to `ready` instead of `idle`."""
+"""Transitions made by broker scripts, omitting self-transitions.
+
+If a leased session has its `heard` flag set, `free` moves it to `ready` instead of `idle`.
+"""
 
 _M = MessageState
 
@@ -179,4 +182,7 @@ MESSAGE: StateMachine[MessageState] = StateMachine(
         }
     ),
 )
-"""For the agent of a session. `turn over` comes with the injection where a program does not show what it has taken."""
+"""Applies to messages for agents.
+
+If a program does not show accepted input, `turn over` coincides with the injection.
+"""

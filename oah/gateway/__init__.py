@@ -1,4 +1,5 @@
-"""The NATS protocol in front of the mailboxes: parser, subjects, connections, feeds. No rule of mailboxes lives here.
+"""A server that exposes mailboxes to clients over the NATS protocol.
 
-Pure modules (no socket, no clock): commands, parser, frames, headers, subjects, interest, requests, answers.
+`protocol` parses and encodes frames without I/O. `mailboxes` translates requests into calls to the mailbox service,
+which owns the mailbox rules. `pubsub` routes ordinary NATS subjects in memory.
 """

@@ -1,10 +1,10 @@
-"""Who a client is: by a key shown as token or password, by the gateway's own token or user, or a stranger.
+"""Authenticate gateway clients by API key, run key, or the gateway's own token or user.
 
-A key is an API key, or that of a run: then its agent may what it may over HTTP, as long as the attempt lasts.
+A run key grants the same access as over HTTP until its attempt ends.
 
-A stranger is let in only where the deployment allows it (its own machine, no token and no user configured). It reaches
-mailboxes, whose addresses are all that guards them in the published protocol, but no session's: what is sent there is
-typed to an agent.
+Anonymous clients are allowed only on a loopback address with no token or user configured. As in the mq9 protocol, they
+can use a mailbox if they know its address. Session mailboxes are excluded, because their messages are typed into an
+agent.
 """
 
 from __future__ import annotations
@@ -26,45 +26,47 @@ from oah.ports.store import RunFence, Store
 from oah.services import keys, run_keys
 
 KEY_BATCH_SIZE = 1_000
-"""Keys that are asked for in one statement."""
+"""Maximum keys checked in one SQL statement."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A client that was let in. ``writes``: it may create, send and delete."""
+    """A client's identity and permissions. `writes` allows creating, sending and deleting."""
 
     workspace_id: WorkspaceId
     by: str
     writes: bool = True
     sessions: bool = True
     secret: str = field(default="", repr=False)
-    """Of the key that was shown, to ask again whether it still holds."""
+    """The presented key, kept for periodic revalidation."""
     run: RunFence | None = None
-    """The attempt whose agent it is."""
+    """The attempt that the key belongs to, if it is a run key."""
 
     def can_access(self, address: str) -> bool:
-        """Whether a mailbox is any of its business."""
+        """Return whether the client has any access to the mailbox."""
         return self.sessions or not address.startswith(SESSION_PREFIX)
 
     def can_read(self, address: str) -> bool:
-        """Whether it may do more than send there: to an agent the mailboxes of other sessions show nothing."""
+        """Return whether the client may do more than send. Agents cannot read other sessions' mailboxes."""
         return self.run is None or not address.startswith(SESSION_PREFIX) or address == self.run.session_id
 
     def can_subscribe(self, pattern: str) -> bool:
-        """Whether it may listen to such ordinary subjects: an agent names whom it listens to, and does not listen in
-        on everybody's answers."""
+        """Return whether the client may subscribe to an ordinary subject pattern.
+
+        Agents cannot use broad wildcards, which would expose other clients' replies.
+        """
         return self.run is None or subjects.is_literal(pattern) or subjects.has_literal_prefix(pattern)
 
     @property
     def sender(self) -> Sender | None:
-        """Of a message to another session: who hears when it fails. None: whoever connects under that name."""
+        """The sending run, whose session is notified if delivery fails. None if the client is not an agent."""
         if self.run is None:
             return None
         return Sender(by=self.by, session_id=self.run.session_id, run_id=self.run.run_id)
 
 
 class GatewayAuthenticator:
-    """Judges what a CONNECT shows. `of` may ask SQL: it is called in a thread."""
+    """Checks the credentials in a CONNECT command. Methods that query SQL must run in a thread."""
 
     def __init__(self, store: Store, clock: Clock, rules: GatewayConfig) -> None:
         self._store = store
@@ -72,13 +74,13 @@ class GatewayAuthenticator:
         self._rules = rules
 
     def anonymous_identity(self) -> Identity | None:
-        """Who shows nothing."""
+        """Return the anonymous identity, or None if anonymous access is disabled."""
         if not self._rules.strangers:
             return None
         return Identity(self._rules.workspace, "stranger", sessions=False)
 
     def authenticate_static(self, options: Mapping[str, Any]) -> Identity | None:
-        """Who can be told without asking SQL."""
+        """Authenticate without SQL, as anonymous or by the configured token or user. Returns None otherwise."""
         presented = _extract_credentials(options)
         if not any(presented):
             return self.anonymous_identity()
@@ -95,7 +97,12 @@ class GatewayAuthenticator:
         return None
 
     def authenticate_key(self, options: Mapping[str, Any]) -> Identity:
-        """Who shows a key. Raises Unauthorized, Unavailable."""
+        """Authenticate an API key or run key.
+
+        Raises:
+            Unauthorized: If the key is invalid.
+            Unavailable: If the store cannot be reached.
+        """
         token, user, password = _extract_credentials(options)
         prefixes = (keys.PREFIX, run_keys.PREFIX)
         secret = next((each for each in (token, password, user) if each.startswith(prefixes)), "")
@@ -113,8 +120,10 @@ class GatewayAuthenticator:
         return Identity(session.workspace_id, f"run:{fence.run_id}", secret=secret, run=fence)
 
     def find_revoked(self, secrets: Collection[str]) -> set[str]:
-        """Those of the keys that have been revoked or have expired, or whose attempts have ended, since they were
-        shown: two statements for a thousand of them. Raises Unavailable."""
+        """Return the keys that were revoked, have expired, or belong to an attempt that has ended.
+
+        This takes two statements per batch and raises `Unavailable` if the store cannot be reached.
+        """
         listed = sorted(secrets)
         batches = (listed[at : at + KEY_BATCH_SIZE] for at in range(0, len(listed), KEY_BATCH_SIZE))
         return set(listed).difference(*map(self._find_valid, batches))

@@ -1,8 +1,8 @@
-"""Answers to requests, as both generations of the protocol's clients read them. Pure.
+"""Build JSON responses for both versions of the mq9 protocol.
 
-The older one takes the mere presence of ``error`` for a failure and has ``msg_id`` as text; the newer one asks whether
-``error`` is empty and has it as a number. ``error`` therefore is left out of a good answer to the older, and empty in
-one to the newer; an answer to CREATE, which both send to the same subject, has the names of both.
+Older clients treat any `error` field as a failure and expect `msg_id` as a string. Newer clients expect an empty
+`error` on success and a numeric `msg_id`. Both send CREATE to the same subject, so its response includes the field
+names of both versions.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from oah.ports.mailboxes import SendReceipt
 
 ResponseBody = Mapping[str, Any]
 ENVELOPE_BYTES = 1_024
-"""Bytes of an answer that are no items."""
+"""Bytes reserved in a response for fields other than its items."""
 
 _CODES: Mapping[type[OahError], int] = {
     InvalidRequest: 400,
@@ -42,17 +42,17 @@ _CODES: Mapping[type[OahError], int] = {
 
 
 def encode_response(answer: ResponseBody) -> bytes:
-    """As it goes over the wire."""
+    """Encode a response as compact UTF-8 JSON."""
     return json.dumps(answer, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "replace")
 
 
 def build_success(version: ProtocolVersion, **fields: Any) -> ResponseBody:
-    """A good answer."""
+    """Build a success response for the given protocol version."""
     return {"error": "", **fields} if version is ProtocolVersion.PULL else fields
 
 
 def build_error(error: OahError) -> ResponseBody:
-    """A refusal, or that it could not be done now. What is ours to know stays with us."""
+    """Build an error response. Internal errors become a generic 503 that reveals no details."""
     if not isinstance(error, RequestError):
         return {"error": "the service is not available, try again", "code": 503}
     code = 410 if error.code == "mailbox_expired" else next((c for k, c in _CODES.items() if isinstance(error, k)), 400)
@@ -60,23 +60,23 @@ def build_error(error: OahError) -> ResponseBody:
 
 
 def build_subject_error(error: InvalidSubject) -> ResponseBody:
-    """A subject that cannot be used."""
+    """Build the error response for an invalid subject."""
     return {"error": error.text, "code": error.code}
 
 
 def format_msg_id(version: ProtocolVersion, seq: int | None) -> str | int:
-    """``msg_id``; of a delayed message, which has none yet, -1."""
+    """Format a `msg_id`. A delayed message has no sequence number yet and gets -1."""
     found = -1 if seq is None else seq
     return str(found) if version is ProtocolVersion.MAIL else found
 
 
 def build_create_response(mailbox: Mailbox, *, new: bool) -> ResponseBody:
-    """For both generations at once."""
+    """Build a CREATE response that both protocol versions accept."""
     return {"mail_id": mailbox.address, "mail_address": mailbox.address, "is_new": new}
 
 
 def build_send_response(version: ProtocolVersion, found: SendReceipt) -> ResponseBody:
-    """The receipt of a message."""
+    """Build the receipt for a sent message."""
     fields: dict[str, Any] = {"msg_id": format_msg_id(version, found.seq)}
     if found.duplicate:
         fields["duplicate"] = True
@@ -84,7 +84,7 @@ def build_send_response(version: ProtocolVersion, found: SendReceipt) -> Respons
 
 
 def serialize_metadata(message: Message) -> ResponseBody:
-    """An item of LIST."""
+    """Build a LIST item, which has no payload."""
     return {
         "msg_id": format_msg_id(ProtocolVersion.MAIL, message.seq),
         "priority": message.priority.label,
@@ -93,7 +93,7 @@ def serialize_metadata(message: Message) -> ResponseBody:
 
 
 def serialize_message(message: Message, *, attempt: int | None = None) -> ResponseBody:
-    """An item of FETCH and QUERY: its payload in base64, which is what the clients decode and what keeps bytes."""
+    """Build a FETCH or QUERY item with a base64-encoded payload."""
     fields: dict[str, Any] = {
         "msg_id": message.seq,
         "payload": base64.b64encode(message.payload).decode(),
@@ -107,7 +107,10 @@ def serialize_message(message: Message, *, attempt: int | None = None) -> Respon
 
 
 def fit_items(items: Iterable[ResponseBody], budget: int, *, least: int = 0) -> tuple[Sequence[ResponseBody], bool]:
-    """As many as fit into so many bytes, and the first ``least`` however large; whether that was all."""
+    """Return the leading items that fit in `budget` bytes, and whether all of them did.
+
+    The first `min_items` items are included regardless of size.
+    """
     found: list[ResponseBody] = []
     for item in items:
         budget -= len(encode_response(item)) + 1

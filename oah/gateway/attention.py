@@ -1,7 +1,6 @@
-"""Whom the keeper looks at often. While there is nobody, it sleeps until it is time to look at all of them.
+"""Track connections that the keepalive task must check frequently.
 
-For the loop's thread. Who is noted wakes the keeper; who is neither slow nor unknown any more is dropped when it is
-looked at.
+Adding a connection wakes the task. When none is tracked, the task sleeps until its next full scan.
 """
 
 from __future__ import annotations
@@ -14,35 +13,35 @@ ConnectionT = TypeVar("ConnectionT")
 
 
 class ClientWatchlist(Generic[ConnectionT]):
-    """One of the process."""
+    """Sets of slow, unauthenticated and key-authenticated connections. Use only on the event loop thread."""
 
     def __init__(self) -> None:
         self.unsent: set[ConnectionT] = set()
-        """Something waits to go out to them."""
+        """Connections with buffered output."""
         self.unauthenticated: set[ConnectionT] = set()
-        """They have to say who they are."""
+        """Connections that must still authenticate."""
         self.keyed: set[ConnectionT] = set()
-        """They have shown a key that may end."""
+        """Connections whose key may expire or be revoked."""
         self._added = asyncio.Event()
 
     @property
     def needs_polling(self) -> bool:
-        """Whether somebody has to be looked at often."""
+        """Whether any connection is slow or unauthenticated."""
         return bool(self.unsent or self.unauthenticated)
 
     def add(self, among: set[ConnectionT], connection: ConnectionT) -> None:
-        """From now on."""
+        """Add a connection to one of the sets, and wake the keepalive task if it is new there."""
         if connection not in among:
             among.add(connection)
             self._added.set()
 
     def remove(self, connection: ConnectionT) -> None:
-        """It has gone."""
+        """Remove a connection from all sets."""
         for group in (self.unsent, self.unauthenticated, self.keyed):
             group.discard(connection)
 
     async def wait(self, seconds: float) -> None:
-        """Until somebody is noted, at most so long."""
+        """Wait until a connection is added, for at most `seconds`."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self._added.wait(), seconds)
         self._added.clear()

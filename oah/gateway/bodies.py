@@ -1,4 +1,4 @@
-"""Bodies of requests: JSON objects that are checked, never trusted. Pure."""
+"""Parse and validate JSON request bodies. Invalid input raises `InvalidRequest`."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from typing import Any
 from oah.errors import InvalidRequest
 
 MAX_BODY_BYTES = 65_536
-"""Bytes of a request's body; messages are no bodies."""
+"""Maximum size of a request body. This does not apply to message payloads."""
 MAX_TIMESTAMP = 253_402_300_799
-"""The last second that a date can say."""
+"""The largest Unix timestamp that `datetime` can represent."""
 
 
 def parse_body(payload: bytes) -> Mapping[str, Any]:
-    """The object; nothing, and the empty text that some clients send, is an empty one. Raises InvalidRequest."""
+    """Parse a JSON object. An empty payload, an empty JSON string and null all count as an empty object."""
     if len(payload) > MAX_BODY_BYTES:
         raise InvalidRequest(f"a request has at most {MAX_BODY_BYTES} bytes")
     if not payload.strip():
@@ -35,7 +35,7 @@ def parse_body(payload: bytes) -> Mapping[str, Any]:
 
 
 def get_string(body: Mapping[str, Any], name: str, *, most: int = 1_024) -> str | None:
-    """A text; None where there is none."""
+    """Return a string field, or None if it is missing or empty."""
     value = body.get(name)
     if value is None or value == "":
         return None
@@ -49,7 +49,7 @@ def get_string(body: Mapping[str, Any], name: str, *, most: int = 1_024) -> str 
 
 
 def get_bool(body: Mapping[str, Any], name: str) -> bool:
-    """Whether it is said."""
+    """Return a boolean field, defaulting to False."""
     value = body.get(name, False)
     if not isinstance(value, bool):
         raise InvalidRequest(f"'{name}' is true or false")
@@ -57,7 +57,7 @@ def get_bool(body: Mapping[str, Any], name: str) -> bool:
 
 
 def get_int(body: Mapping[str, Any], name: str, *, otherwise: int, least: int, most: int) -> int:
-    """A number; beyond ``most`` it is that."""
+    """Return an integer field. Values above the maximum are clamped, and values below the minimum are rejected."""
     value = body.get(name)
     if value is None:
         return otherwise
@@ -67,7 +67,7 @@ def get_int(body: Mapping[str, Any], name: str, *, otherwise: int, least: int, m
 
 
 def get_duration(body: Mapping[str, Any], name: str) -> timedelta | None:
-    """A duration; None where there is none. Zero is a duration."""
+    """Return a field in seconds as a duration, or None if it is missing. Zero is allowed."""
     value = body.get(name)
     if value is None:
         return None
@@ -79,7 +79,7 @@ def get_duration(body: Mapping[str, Any], name: str) -> timedelta | None:
 
 
 def get_timestamp(body: Mapping[str, Any], name: str) -> datetime | None:
-    """Seconds since 1970."""
+    """Return a field in Unix seconds as a UTC datetime, or None if it is missing."""
     value = body.get(name)
     if value is None:
         return None
@@ -90,7 +90,7 @@ def get_timestamp(body: Mapping[str, Any], name: str) -> datetime | None:
 
 @dataclass(frozen=True, slots=True)
 class FetchRequest:
-    """What a FETCH asks for."""
+    """The parameters of a FETCH request."""
 
     group: str | None
     deliver: str
@@ -106,7 +106,7 @@ MAX_WAIT_MS = 60_000
 
 
 def parse_fetch_request(body: Mapping[str, Any]) -> FetchRequest:
-    """Raises InvalidRequest."""
+    """Parse and validate the body of a FETCH request."""
     config = body.get("config") or {}
     if not isinstance(config, dict):
         raise InvalidRequest("'config' is no JSON object")
@@ -125,7 +125,7 @@ def parse_fetch_request(body: Mapping[str, Any]) -> FetchRequest:
 
 
 def get_tags(body: Mapping[str, Any]) -> Sequence[str]:
-    """Of a QUERY: a list, or a text with commas."""
+    """Return the tags of a QUERY, given as a list or a comma-separated string."""
     value = body.get("tags")
     if value is None:
         return ()

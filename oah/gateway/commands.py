@@ -1,6 +1,6 @@
-"""What a client says: one frozen value for each command of the protocol, and the faults that end a connection.
+"""NATS client commands, and the protocol errors that close a connection.
 
-Subjects and sids are text decoded with ``surrogateescape``, so that bytes which are no UTF-8 come back as they came.
+Subjects and subscription IDs are decoded with `surrogateescape`, so invalid UTF-8 round-trips unchanged.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Pong:
 
 @dataclass(frozen=True, slots=True)
 class Publish:
-    """``PUB`` and ``HPUB``. ``headers``: the block from ``NATS/1.0`` to its empty line, empty for PUB."""
+    """`PUB` or `HPUB`. `headers` is the whole `NATS/1.0` block, and is empty for `PUB`."""
 
     subject: str
     payload: bytes
@@ -50,7 +50,7 @@ class Subscribe:
 
 @dataclass(frozen=True, slots=True)
 class Unsubscribe:
-    """``UNSUB``. ``most``: only once so many messages have been delivered since the SUB."""
+    """`UNSUB`. If `most` is set, it takes effect after that many messages in total have been delivered."""
 
     sid: str
     most: int | None = None
@@ -60,7 +60,7 @@ Command = Connect | Ping | Pong | Publish | Subscribe | Unsubscribe
 
 
 class ProtocolViolation(Exception):
-    """The client has broken the protocol: it is told the text, and let go."""
+    """A protocol error. The gateway sends `text` to the client and closes the connection."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)

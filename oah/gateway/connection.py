@@ -1,7 +1,7 @@
-"""One client: its bytes become commands, each is handled in its turn, what it gets is written in order.
+"""Handle one client connection, processing commands and writing output in order.
 
-Commands that ask nothing of a store are handled as they are read. One that has to wait stops the reading of further
-ones, and with it in the end the client's writing: a client can have no more of this process than its buffers.
+Commands that do not need the store are handled as they arrive. A command that must wait blocks later ones and
+eventually pauses reading. This backpressure bounds the memory that a client can use.
 """
 
 from __future__ import annotations
@@ -32,20 +32,20 @@ from oah.gateway.subscription import Subscription
 log = logging.getLogger(__name__)
 
 READ_AHEAD = 262_144
-"""Bytes taken from a client while an earlier command of it waits."""
+"""Bytes to buffer from a client while an earlier command is waiting."""
 WRITE_HIGH_WATER = 65_536
-"""Bytes on their way to one client above which mailboxes push no more: what is more urgent then overtakes the rest."""
+"""Mailbox delivery pauses above this many unsent bytes, so that urgent messages can overtake the backlog."""
 MAX_PENDING_SENDS = 512
 MAX_PENDING_SEND_BYTES = 4_194_304
-"""Messages of one client on their way into the store; then it is read no further."""
+"""Limits on a client's messages awaiting storage. Its commands are paused when either is reached."""
 MAX_CONCURRENT_REQUESTS = 32
-"""Requests of one client that wait for messages while it goes on; then it is read no further."""
+"""Maximum concurrent requests per client. A further request blocks the client's later commands."""
 MAX_CONNECTIONS_PER_RUN = 32
-"""Connections with the key of one run."""
+"""Maximum connections that share one run key."""
 
 
 class Connection(asyncio.Protocol):
-    """All methods are for the loop's thread."""
+    """A NATS client connection. Use only on the event loop thread."""
 
     def __init__(self, server: ConnectionContext, number: int) -> None:
         self.server = server
@@ -59,7 +59,7 @@ class Connection(asyncio.Protocol):
         self.opened_at = self.last_received_at = server.now()
         self.written = 0
         self.write_progress = (0, self.opened_at)
-        """Bytes that had gone out, and when that number was last another one."""
+        """Total bytes sent, and the time at which that total last changed."""
         self.pending_sends = 0
         self._pending_send_bytes = 0
         self.close_reason: str | None = None
@@ -71,10 +71,10 @@ class Connection(asyncio.Protocol):
         self._send_waiters: list[asyncio.Future[None]] = []
         self._tasks: set[asyncio.Task[None]] = set()
 
-    # Wire
+    # Transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Say who we are, at once."""
+        """Register the connection and send INFO."""
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=WRITE_HIGH_WATER)
         self.identity = self.server.auth.anonymous_identity()
@@ -82,18 +82,18 @@ class Connection(asyncio.Protocol):
         self.server.add_connection(self)
 
     def begin_tls(self) -> None:
-        """TLS begins: nothing is handled, and so nothing answered in the clear, before it stands."""
+        """Suspend command handling during the TLS handshake, so that no response is sent unencrypted."""
         self._busy = True
 
     def finish_tls(self, transport: asyncio.Transport) -> None:
-        """The same client, now in TLS; it may have spoken already."""
+        """Switch to the TLS transport and handle any commands already received."""
         self._transport = transport
         transport.set_write_buffer_limits(high=WRITE_HIGH_WATER)
         self._busy = False
         self._process_commands()
 
     def data_received(self, data: bytes) -> None:
-        """Feed the parser and handle what is whole."""
+        """Feed the parser and handle all complete commands."""
         if self.close_reason is not None:
             return
         self.last_received_at = self.server.now()
@@ -101,22 +101,22 @@ class Connection(asyncio.Protocol):
         self._process_commands()
 
     def eof_received(self) -> bool:
-        """A client that writes no more is gone: the protocol knows no half."""
+        """Close the transport, because NATS does not support half-closed connections."""
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Leave everything."""
+        """Drop subscriptions, wake waiters and cancel pending tasks."""
         self.close("client")
         self._wake_writers()
         for task in self._tasks:
             task.cancel()
 
     def pause_writing(self) -> None:
-        """The buffer is full."""
+        """Mark the write buffer as full."""
         self._paused = True
 
     def resume_writing(self) -> None:
-        """There is room again."""
+        """Wake blocked writers and resume handling commands."""
         self._wake_writers()
         self._process_commands()
 
@@ -129,23 +129,23 @@ class Connection(asyncio.Protocol):
 
     @property
     def buffer_full(self) -> bool:
-        """Whether more would only wait here."""
+        """Whether the write buffer is full."""
         return self._paused
 
     @property
     def unsent(self) -> int:
-        """Bytes that wait to go out."""
+        """Number of bytes in the write buffer."""
         return self._transport.get_write_buffer_size() if self._transport is not None else 0
 
     async def wait_writable(self) -> None:
-        """Until there is room (or nobody to need it)."""
+        """Wait until the write buffer has space or the connection closes."""
         while self._paused and self.close_reason is None:
             waiter = self.server.loop.create_future()
             self._waiters.append(waiter)
             await waiter
 
     def write(self, data: bytes) -> None:
-        """Bytes to the client; one that does not take them is let go when they are too many."""
+        """Write to the client, and disconnect it if the buffer exceeds `max_pending`."""
         if self._transport is None or self.close_reason is not None:
             return
         self._transport.write(data)
@@ -157,7 +157,7 @@ class Connection(asyncio.Protocol):
             self.close("slow", "Slow Consumer")
 
     def close(self, reason: str, text: str | None = None) -> None:
-        """Let the client go: told why where it can be, at once where it does not listen."""
+        """Close the connection, sending `text` as an error if given. Unresponsive clients are aborted immediately."""
         if self.close_reason is not None:
             return
         if text is not None and self._transport is not None:
@@ -172,14 +172,14 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
         else:
             self._transport.close()
-            if self.unsent:  # what it is still to be told keeps the socket open: not for ever
+            if self.unsent:  # buffered output must not keep the socket open forever
                 timeout = self.server.rules.write_deadline.total_seconds()
                 self.server.loop.call_later(timeout, self._transport.abort)
 
     # Commands
 
     def _process_commands(self) -> None:
-        """Handle what has come, until something has to be waited for."""
+        """Handle buffered commands until one has to wait."""
         try:
             while not self._busy and self.close_reason is None and not self._output_backlogged:
                 command = self._parser.next_command()
@@ -205,11 +205,11 @@ class Connection(asyncio.Protocol):
 
     @property
     def _output_backlogged(self) -> bool:
-        """Whether it asks and does not read the answers: then it is listened to no further."""
+        """Whether the client has so much unread output that its commands must be paused."""
         return self._paused and self.unsent > READ_AHEAD
 
     def run_concurrently(self, waiting: Awaitable[None]) -> bool:
-        """Do it while further commands are handled. False: too much is done so already."""
+        """Run a request concurrently with later commands. Returns False if too many are running."""
         if len(self._tasks) >= MAX_CONCURRENT_REQUESTS:
             return False
         self._start_task(waiting, beside=True)
@@ -219,7 +219,7 @@ class Connection(asyncio.Protocol):
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
             if asyncio.iscoroutine(waiting):
-                waiting.close()  # it may have been cancelled before it began
+                waiting.close()  # the task may have been cancelled before it started
 
         task = self.server.loop.create_task(self._await_command(waiting, beside=beside))
         self._tasks.add(task)
@@ -233,7 +233,7 @@ class Connection(asyncio.Protocol):
         except OahError as error:
             log.warning("a client is let go: %s", error, extra={"client": self.name, "code": error.code})
             self.close("unavailable")
-        except Exception:  # of one client's command: nobody else shall suffer from it
+        except Exception:  # isolate the failure to this client
             log.exception("a client is let go over a fault of ours", extra={"client": self.name})
             self.close("fault")
         if not beside:
@@ -259,12 +259,12 @@ class Connection(asyncio.Protocol):
         return None
 
     def send_ok(self) -> None:
-        """A verbose client hears of each command that was taken."""
+        """Send `+OK` if the client is in verbose mode."""
         if self.verbose:
             self.write(frames.OK)
 
     async def _pong(self) -> None:
-        """All that was published before has been stored, or refused."""
+        """Send PONG once all earlier publishes have been stored or rejected."""
         await self.wait_for_sends()
         self.write(frames.PONG)
 
@@ -278,12 +278,12 @@ class Connection(asyncio.Protocol):
         return self._authenticate(options)
 
     async def _authenticate(self, options: Mapping[str, Any]) -> None:
-        self.authenticating = True  # until it is admitted or let go
+        self.authenticating = True  # suspends the authentication timeout
         try:
             found = await self.server.mail.call(self.server.auth.authenticate_key, options)
         except RequestError as error:
             raise ProtocolViolation(UNAUTHORIZED) from error
-        if self.close_reason is None:  # let go meanwhile, it is forgotten already
+        if self.close_reason is None:  # the connection may have closed during the lookup
             self._admit(options, found)
 
     def _admit(self, options: Mapping[str, Any], identity: Identity) -> None:
@@ -339,12 +339,12 @@ class Connection(asyncio.Protocol):
         return None
 
     def reject_subscription(self, subscription: Subscription) -> None:
-        """Say no in the form that lets the connection live."""
+        """Reject a subscription without closing the connection."""
         self.server.telemetry.count("oah_gateway_refusals_total", what="subscribe")
         self.write(frames.encode_subscribe_denied(subscription.subject, subscription.queue))
 
     def add_subscription(self, subscription: Subscription) -> None:
-        """It counts from now on."""
+        """Register a subscription on this connection."""
         self.subscriptions[subscription.sid] = subscription
         self.server.adjust_subscription_count(1)
 
@@ -358,7 +358,7 @@ class Connection(asyncio.Protocol):
         self.send_ok()
 
     def remove_subscription(self, subscription: Subscription) -> None:
-        """It gets nothing any more."""
+        """Remove a subscription and stop delivering to it."""
         if self.subscriptions.get(subscription.sid) is not subscription:
             return
         del self.subscriptions[subscription.sid]
@@ -370,14 +370,14 @@ class Connection(asyncio.Protocol):
             self.server.router.get_trie(self).remove(subscription)
 
     def push(self, subscription: Subscription, subject: str, payload: bytes, reply: str | None, block: bytes) -> None:
-        """One MSG or HMSG; whoever knows no headers gets the payload alone."""
+        """Send a MSG or HMSG frame. Headers are omitted if the client does not support them."""
         lines = block if self.headers else b""
         self.write(frames.encode_message(subject, subscription.sid, payload, reply=reply, block=lines))
 
-    # What this client has on its way into the store
+    # Messages awaiting storage
 
     def begin_send(self, size: int) -> Awaitable[None] | None:
-        """One more is on its way; something to wait for when they are too many."""
+        """Count a message awaiting storage. Returns an awaitable if the client must wait for the backlog."""
         self.pending_sends += 1
         self._pending_send_bytes += size
         if self.pending_sends < MAX_PENDING_SENDS and self._pending_send_bytes < MAX_PENDING_SEND_BYTES:
@@ -385,7 +385,7 @@ class Connection(asyncio.Protocol):
         return self.wait_for_sends(MAX_PENDING_SENDS // 2)
 
     def finish_send(self, size: int) -> None:
-        """One less."""
+        """Record that a message was stored or rejected, and wake waiters."""
         self.pending_sends -= 1
         self._pending_send_bytes -= size
         waiting, self._send_waiters = self._send_waiters, []
@@ -394,7 +394,7 @@ class Connection(asyncio.Protocol):
                 waiter.set_result(None)
 
     async def wait_for_sends(self, most: int = 0) -> None:
-        """Until at most so many are on their way."""
+        """Wait until no more than `most` messages await storage and their size is below the limit."""
         while self.pending_sends > most or self._pending_send_bytes >= MAX_PENDING_SEND_BYTES:
             waiter = self.server.loop.create_future()
             self._send_waiters.append(waiter)

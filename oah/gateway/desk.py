@@ -1,7 +1,7 @@
-"""What is asked of mailboxes over NATS: every publish and every subscription in their namespace comes here.
+"""Handle publishes and subscriptions in the `$mq9` mailbox namespace.
 
-A request is answered where it names a reply, also a refused one. A message that nobody awaits a receipt for and that is
-refused is answered with the form of -ERR at which clients keep their connection: nothing is dropped in silence.
+Every request with a reply subject gets a response, even if it is rejected. A rejected message without one gets a
+non-fatal `-ERR`, so nothing is dropped silently.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from oah.ports.mailboxes import SendReceipt
 
 
 class MailboxHandler:
-    """One of the process; for the loop's thread."""
+    """Authorizes and dispatches mailbox operations. Use only on the event loop thread."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class MailboxHandler:
     # Publish
 
     def publish(self, connection: ClientConnection, command: Publish) -> Awaitable[None] | None:
-        """A request or a message. What is returned has to be waited for before the client's next command."""
+        """Handle a request or message. Any returned awaitable must finish before the client's next command."""
         request = subjects.parse_publish_subject(command.subject)
         if isinstance(request, InvalidSubject):
             self._reject(connection, command, answers.build_subject_error(request))
@@ -114,10 +114,10 @@ class MailboxHandler:
             connection.write(frames.encode_publish_denied(command.subject))
 
     async def _schedule_request(self, connection: ClientConnection, command: Publish, asked: RequestSubject) -> None:
-        await connection.wait_for_sends()  # a client that has sent and then lists sees what it has sent
+        await connection.wait_for_sends()  # let the client read its own writes
         waiting = self._execute_request(connection, command, asked)
         if asked.verb is Verb.FETCH and not connection.verbose and connection.run_concurrently(waiting):
-            return  # it may wait for what this very client is about to send
+            return  # the fetch may be waiting for this client's next message
         await waiting
 
     async def _execute_request(self, connection: ClientConnection, command: Publish, asked: RequestSubject) -> None:
@@ -141,7 +141,7 @@ class MailboxHandler:
     # Subscribe
 
     def subscribe(self, subscription: Subscription) -> Awaitable[None] | None:
-        """A reader of a mailbox; refused, it never counted."""
+        """Subscribe to a mailbox. A rejected subscription is never registered."""
         connection = subscription.connection
         selector = subjects.parse_subscribe_subject(subscription.subject)
         identity = connection.identity
@@ -152,7 +152,7 @@ class MailboxHandler:
             connection.reject_subscription(subscription)
             return None
         if subscription.queue is not None and not identity.writes:
-            connection.reject_subscription(subscription)  # to take a message from others is more than to read
+            connection.reject_subscription(subscription)  # queue groups consume messages, which needs write access
             return None
         return self._open_subscription(subscription, identity, selector)
 
@@ -169,7 +169,7 @@ class MailboxHandler:
         if connection.close_reason is not None:
             return
         if subscription.queue is not None and mailbox.session_id is not None:
-            connection.reject_subscription(subscription)  # a session's messages are its agent's
+            connection.reject_subscription(subscription)  # only the agent may consume a session's messages
             return
         connection.add_subscription(subscription)
         if subscription.queue is None:
@@ -177,4 +177,4 @@ class MailboxHandler:
         else:
             key = GroupKey(mailbox.id, subscription.queue, selector.priorities)
             subscription.source = self._groups.join(key, mailbox, subscription)
-        connection.send_ok()  # last: a client that takes it no more is let go by this, and leaves its mailbox
+        connection.send_ok()  # must be last: this write can close the connection and unsubscribe

@@ -1,8 +1,8 @@
-"""A subscriber of a mailbox: first all that is in it, then what comes, each once, the highest priority first.
+"""Push a mailbox's stored and new messages to a subscriber, once each and highest priority first.
 
-There is one way for both: read what this subscriber has not had, a little at a time, write it, read again. A watch was
-set before the first read, so nothing falls between. No more is read than the client takes: what is written waits in the
-connection's small buffer, and a critical message that comes meanwhile is in the next read, before all the rest.
+One loop reads small batches of undelivered messages and writes them to the client. The mailbox watch starts before the
+first read, so no message is missed. Reads follow the client's pace, which lets a new critical message overtake the
+backlog.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from oah.ports.mailboxes import MailboxHead, Watermarks
 log = logging.getLogger(__name__)
 
 MIN_READ_BATCH, MAX_READ_BATCH = 4, 256
-"""Messages read at once."""
+"""Bounds on the number of messages per read."""
 READ_BATCH_BYTES = 65_536
-"""Of payloads read at once; a message larger than that comes alone."""
+"""Payload bytes per read. A larger message is read on its own."""
 MAX_BATCH_AGE_SECONDS = 0.5
-"""Seconds after which what was read is read again: it may have expired."""
+"""An older batch is read again, because its messages may have expired."""
 READ_RETRY_SECONDS = 0.5
-"""Seconds before a store that is away is asked again."""
+"""Delay before retrying after a store error."""
 
 
 class CoalescingTask:
-    """Runs `work` while there may be something to do; many rings are one. For the loop's thread."""
+    """Runs `work` when triggered, merging triggers that arrive while it runs. Use only on the event loop thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, work: Callable[[], Awaitable[None]]) -> None:
         self._loop = loop
@@ -43,7 +43,7 @@ class CoalescingTask:
         self.closed = False
 
     def trigger(self) -> None:
-        """There may be something."""
+        """Schedule another call of `work`."""
         self._pending = True
         if self._task is None and not self.closed:
             self._task = self._loop.create_task(self._run())
@@ -66,7 +66,7 @@ class CoalescingTask:
 
 
 class MailboxSubscriber:
-    """Of one plain subscription."""
+    """Delivers a mailbox's messages to one subscription that is not in a queue group."""
 
     def __init__(
         self, mail: AsyncMailboxService, subscription: Subscription, mailbox: Mailbox, priorities: Sequence[Priority]
@@ -82,7 +82,7 @@ class MailboxSubscriber:
         self._delivery_task.trigger()
 
     def leave(self, subscription: Subscription) -> None:
-        """It wants no more."""
+        """Stop delivering and stop watching the mailbox."""
         self._delivery_task.closed = True
         self._unwatch()
 
@@ -93,7 +93,7 @@ class MailboxSubscriber:
             self._delivery_task.trigger()
 
     def _on_mailbox_gone(self) -> None:
-        """The mailbox has expired or was deleted: the subscriber is told in the form of a refusal."""
+        """End the subscription with a non-fatal error because the mailbox expired or was deleted."""
         subscription = self._subscription
         if not subscription.gone:
             subscription.connection.reject_subscription(subscription)

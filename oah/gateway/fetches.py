@@ -1,8 +1,8 @@
-"""FETCH and ACK: a group's member asks for messages, has them for a lease, and acknowledges each by its number.
+"""Handle FETCH and ACK, which lease messages to queue group members on request.
 
-A message that is not acknowledged comes again when the lease is over; acknowledging one says nothing of the others
-(an acknowledgement of all up to a number would settle what other members still work on). While the connection that
-fetched lives, its leases are extended.
+Leases are extended while the fetching connection is alive. An unacknowledged message is redelivered when its lease
+expires. Each message is acknowledged individually, because a cumulative acknowledgement would settle messages that
+other members are still processing.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from oah.gateway.subscription import ClientConnection
 from oah.ports.mailboxes import LeasedMessage, Watermarks
 
 MAX_TRACKED_LEASES = 100_000
-"""Messages handed out and not acknowledged, of all groups; the oldest are forgotten, and come again."""
+"""Maximum unacknowledged leases tracked across all groups. The oldest are evicted and later redelivered."""
 
 
 class FetchHandler:
-    """One of the process; for the loop's thread."""
+    """Serves FETCH and ACK requests. Use only on the event loop thread."""
 
     def __init__(self, mail: AsyncMailboxService, *, most_bytes: int) -> None:
         self._mail = mail
@@ -34,7 +34,7 @@ class FetchHandler:
         self._leases: OrderedDict[tuple[MailboxId, str, int], str] = OrderedDict()
 
     async def fetch(self, connection: ClientConnection, mailbox: Mailbox, wanted: FetchRequest) -> answers.ResponseBody:
-        """Waits until there is something, or the time asked for is over. Raises NotFound when the mailbox goes."""
+        """Wait for messages up to the requested timeout. Raises `NotFound` if the mailbox is removed."""
         changes = self._mail.create_change_event(mailbox.id)
         try:
             until = self._mail.now() + wanted.wait.total_seconds()
@@ -49,11 +49,11 @@ class FetchHandler:
             changes.close()
 
     async def ack(self, mailbox: Mailbox, group: str, seq: int) -> None:
-        """Raises NotFound when it is not, or no longer, this group's to acknowledge."""
+        """Acknowledge a fetched message. Raises `NotFound` if this gateway has no valid lease on it for the group."""
         key = (mailbox.id, group, seq)
         lease = self._leases.get(key)
         settled = lease is not None and await self._mail.call(self._mail.service.settle, mailbox.id, lease, ack=True)
-        if self._leases.get(key) == lease:  # while the store is away it stays, for the next try
+        if self._leases.get(key) == lease:  # not reached on a store error, so the ACK can be retried
             self._leases.pop(key, None)
         if not settled:
             raise NotFound("message not found", hint="its lease is over, or it was acknowledged before")
@@ -62,7 +62,7 @@ class FetchHandler:
         self, connection: ClientConnection, mailbox: Mailbox, wanted: FetchRequest
     ) -> list[answers.ResponseBody]:
         budget = self._max_item_bytes
-        most_bytes = budget * 3 // 5  # base64 makes four bytes of three
+        most_bytes = budget * 3 // 5  # leave room for base64 expansion
         if wanted.group is None:
             return self._serialize_within(await self._read_unleased(mailbox, wanted, most_bytes), budget)
         leased = await self._mail.lease(
@@ -87,7 +87,7 @@ class FetchHandler:
         return list(answers.fit_items(map(answers.serialize_message, messages), budget, least=1)[0])
 
     async def _read_unleased(self, mailbox: Mailbox, wanted: FetchRequest, most_bytes: int) -> list[Message]:
-        """Without a group: what is there, to whoever asks."""
+        """Read messages without leasing them, for a FETCH that names no group."""
         watermarks = Watermarks()
         if wanted.deliver == "from_id":
             watermarks = Watermarks(dict.fromkeys(Priority, wanted.from_id - 1))
@@ -99,7 +99,7 @@ class FetchHandler:
         ]
 
     async def _get_last_seq(self, mailbox: Mailbox) -> int:
-        """The newest number: what "latest" begins with."""
+        """Return the newest sequence number, where the `latest` policy starts."""
         current = await self._mail.call(self._mail.service.mailbox, mailbox.workspace_id, mailbox.address)
         return current.last_seq
 

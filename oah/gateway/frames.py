@@ -1,4 +1,4 @@
-"""What we say to a client, as bytes."""
+"""Encode the NATS frames that the server sends to clients."""
 
 from __future__ import annotations
 
@@ -13,33 +13,33 @@ OK = b"+OK\r\n"
 PING = b"PING\r\n"
 PONG = b"PONG\r\n"
 NO_RESPONDERS = headers.build_header_block(status="503")
-"""The header block of an answer that says: nobody listens there."""
+"""Header block of a "no responders" reply."""
 
 
 def encode_info(fields: Mapping[str, Any]) -> bytes:
-    """``INFO``."""
+    """Encode an `INFO` frame."""
     return b"INFO " + json.dumps(fields, separators=(",", ":")).encode() + b"\r\n"
 
 
 def encode_error(text: str) -> bytes:
-    """``-ERR``, always with its quotes: clients drop a connection over an answer that has none."""
+    """Encode an `-ERR` frame. The text is always quoted, because clients disconnect on unquoted errors."""
     safe = text.replace("'", "").replace("\r", " ").replace("\n", " ")
     return f"-ERR '{safe}'\r\n".encode("utf-8", UTF8_ERRORS)
 
 
 def encode_subscribe_denied(subject: str, queue: str | None = None) -> bytes:
-    """The one form of a refusal at which clients keep their connection."""
+    """Encode a subscription rejection as a permissions violation, the only error that clients treat as non-fatal."""
     group = f' using queue "{queue}"' if queue else ""
     return encode_error(f'Permissions Violation for Subscription to "{subject}"{group}')
 
 
 def encode_publish_denied(subject: str) -> bytes:
-    """Likewise."""
+    """Encode a publish rejection as a non-fatal permissions violation."""
     return encode_error(f'Permissions Violation for Publish to "{subject}"')
 
 
 def encode_message(subject: str, sid: str, payload: bytes, *, reply: str | None = None, block: bytes = b"") -> bytes:
-    """``MSG``, or ``HMSG`` where there is a header block."""
+    """Encode a `MSG` frame, or `HMSG` if there is a header block."""
     words = f"{subject} {sid} {reply} " if reply else f"{subject} {sid} "
     head = words.encode("utf-8", UTF8_ERRORS)
     if not block:

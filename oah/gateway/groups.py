@@ -1,9 +1,8 @@
-"""A queue group of a mailbox: each message to one member, under a lease.
+"""Deliver each mailbox message to one member of a queue group, under a lease.
 
-One reader a group deals out to the members that this gateway has, in turn, to those whose clients take something. What
-a member was handed is its own until it deletes the message; it comes back to the group when the member's connection
-ends, or when its lease does. Leases of members that answer are extended. A member that unsubscribes keeps what it was
-handed for one more lease: a client that drains is still working on it.
+One reader per group distributes messages round-robin to this gateway's writable members. A member holds a message until
+it deletes it, disconnects or loses the lease. Leases are extended while the member is responsive. A member that
+unsubscribes keeps its messages for one more lease period, so that a draining client can finish them.
 """
 
 from __future__ import annotations
@@ -27,16 +26,16 @@ from oah.ports.mailboxes import MAX_READ_BYTES, LeasedMessage, MailboxHead
 log = logging.getLogger(__name__)
 
 MAX_LEASE_BATCH = 32
-"""Handed out to one member at once, when there is much."""
+"""Maximum messages leased to one member in a batch."""
 FULL_RETRY_SECONDS = 0.05
-"""Seconds before members that were all full are looked at again."""
+"""Delay before checking again when no member can accept messages."""
 JOIN_DELAY_SECONDS = 0.05
-"""Seconds between the first member and the first message: members of one program join together, and share."""
+"""Delay before the first delivery, so that members which join together share the backlog."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupKey:
-    """Members of one name with the same mailbox and the same priorities share."""
+    """Identifies a queue group by mailbox, name and priorities."""
 
     mailbox_id: MailboxId
     name: str
@@ -44,7 +43,7 @@ class GroupKey:
 
 
 class QueueGroup:
-    """The members that this gateway has of one group."""
+    """The members of one queue group that are connected to this gateway."""
 
     def __init__(
         self, mail: AsyncMailboxService, key: GroupKey, mailbox: Mailbox, on_end: Callable[[QueueGroup], None]
@@ -61,13 +60,13 @@ class QueueGroup:
         self._unwatch = mail.watch(mailbox.id, self._on_change, seen=mailbox)
 
     def join(self, subscription: Subscription) -> None:
-        """One more member."""
+        """Add a member and start delivering."""
         self._members.append(subscription)
-        self._limit = 1  # what is left is shared with the new one, in small portions at first
+        self._limit = 1  # restart with small batches so the new member gets a share
         self._delivery_task.trigger()
 
     def leave(self, subscription: Subscription) -> None:
-        """One less; the last one ends the group here."""
+        """Remove a member, and close the group if it was the last."""
         if subscription in self._members:
             self._members.remove(subscription)
         if not self._members:
@@ -76,7 +75,7 @@ class QueueGroup:
             self._on_end(self)
 
     def trigger(self) -> None:
-        """Leases may have ended without anybody telling."""
+        """Check for deliverable messages, such as those whose lease has expired."""
         self._delivery_task.trigger()
 
     def _on_change(self, head: MailboxHead) -> None:
@@ -127,7 +126,7 @@ class QueueGroup:
         )
 
     def _next_member(self) -> Subscription | None:
-        """The next in turn whose client takes something."""
+        """Return the next member in round-robin order that can accept messages."""
         for step in range(len(self._members)):
             member = self._members[(self._next_index + step) % len(self._members)]
             if not member.connection.buffer_full and member.remaining != 0:
@@ -146,14 +145,14 @@ class QueueGroup:
 
 
 class QueueGroups:
-    """All groups of one gateway; for the loop's thread."""
+    """All queue groups of a gateway. Use only on the event loop thread."""
 
     def __init__(self, mail: AsyncMailboxService) -> None:
         self._mail = mail
         self._groups: dict[GroupKey, QueueGroup] = {}
 
     def join(self, key: GroupKey, mailbox: Mailbox, subscription: Subscription) -> QueueGroup:
-        """A member of that group, which begins with its first one."""
+        """Add a subscription to a group, creating the group if needed."""
         group = self._groups.get(key)
         if group is None:
             group = self._groups[key] = QueueGroup(self._mail, key, mailbox, self._remove)
@@ -161,8 +160,11 @@ class QueueGroups:
         return group
 
     async def poll_expired_leases(self) -> None:
-        """Groups look again where leases have ended and nobody has told: whoever tells may be away. Raises
-        Unavailable."""
+        """Wake groups whose mailbox has expired leases, in case no notification was sent.
+
+        Raises:
+            Unavailable: If the store cannot be reached.
+        """
         mailbox_ids = {key.mailbox_id for key in self._groups}
         if not mailbox_ids:
             return

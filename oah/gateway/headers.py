@@ -1,7 +1,6 @@
-"""Header blocks: ``NATS/1.0``, lines ``Name: value``, an empty line.
+"""Parse and build NATS header blocks: `NATS/1.0`, `Name: value` lines, then an empty line.
 
-What a sender wrote is kept line by line as it came, but for the names that only we may say. Names are case-sensitive,
-as in the protocol.
+A sender's headers are preserved verbatim, except for reserved names. Names are case-sensitive, as in the protocol.
 """
 
 from __future__ import annotations
@@ -21,11 +20,11 @@ TTL = "mq9-ttl"
 DELAY = "mq9-delay"
 DEDUP = "Nats-Msg-Id"
 RESERVED_HEADERS = frozenset({MSG_ID, PRIORITY, TIME, ATTEMPT, TTL, DELAY})
-"""Of these a receiver sees only what we say."""
+"""Headers stripped from senders' messages, so that receivers see only values set by the gateway."""
 
 
 def parse_headers(block: bytes) -> list[tuple[str, str]]:
-    """Names and values of a block, in order; lines that are none are left out."""
+    """Return a block's names and values in order, skipping malformed lines."""
     found = []
     for line in block.split(b"\r\n")[1:]:
         name, colon, value = line.decode("utf-8", UTF8_ERRORS).partition(":")
@@ -35,18 +34,21 @@ def parse_headers(block: bytes) -> list[tuple[str, str]]:
 
 
 def get_header(of: Sequence[tuple[str, str]], name: str) -> str | None:
-    """The first value of a name."""
+    """Return the first value of a header, or None."""
     return next((value for each, value in of if each == name), None)
 
 
 def extract_user_headers(block: bytes) -> bytes:
-    """The lines of a sender that are stored: as they came, without ours."""
+    """Return the header lines to store, without the version line or reserved headers."""
     return sanitize_header_lines(block.partition(b"\r\n")[2])
 
 
 def sanitize_header_lines(lines: bytes) -> bytes:
-    """The lines that cannot be taken for ours: receivers' parsers end a line at a lone CR or LF too, fold one that
-    begins with a blank into the one before it, and take blanks around a name away."""
+    """Remove lines that a receiver could interpret as reserved headers.
+
+    Client parsers also split at a lone CR or LF, join lines that start with whitespace to the previous one, and trim
+    names. Each of these could be used to spoof a header.
+    """
     return b"".join(line + b"\r\n" for line in lines.split(b"\r\n") if _is_user_header(line))
 
 
@@ -58,7 +60,7 @@ def _is_user_header(line: bytes) -> bool:
 
 
 def build_header_block(lines: bytes = b"", ours: Iterable[tuple[str, str]] = (), *, status: str = "") -> bytes:
-    """A whole block. ``lines``: stored ones, each with its CRLF."""
+    """Build a header block from the gateway's headers and stored CRLF-terminated `lines`."""
     encoded = "".join(f"{name}: {value}\r\n" for name, value in ours).encode("utf-8", UTF8_ERRORS)
     begin = VERSION_LINE + (b" " + status.encode() if status else b"")
     return begin + b"\r\n" + encoded + lines + b"\r\n"

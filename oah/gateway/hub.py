@@ -1,4 +1,4 @@
-"""What the connections of one gateway share, put together."""
+"""Build and hold the state shared by a gateway's connections."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from oah.ports.store import RunFence
 
 
 class ServerState:
-    """One of the process; made in the loop's thread and for it."""
+    """The gateway's components and open connections. Create and use it only on the event loop thread."""
 
     def __init__(
         self, *, mail: AsyncMailboxService, access: GatewayAuthenticator, rules: GatewayConfig, ids: Ids
@@ -42,12 +42,12 @@ class ServerState:
         self._last_client_id = 0
 
     def accept(self) -> Connection:
-        """For the server: what a new client is handled by."""
+        """Create the connection object for a new client."""
         self._last_client_id += 1
         return Connection(self, self._last_client_id)
 
     def add_connection(self, connection: Connection) -> None:
-        """A client is here."""
+        """Register a connection, send INFO and enforce the connection limit."""
         self.connections.add(connection)
         if connection.identity is None:
             self.watchlist.add(self.watchlist.unauthenticated, connection)
@@ -57,7 +57,7 @@ class ServerState:
             connection.close("limit", "maximum connections exceeded")
 
     def remove_connection(self, connection: Connection, reason: str) -> None:
-        """A client is being let go, or has gone: what it held is for others."""
+        """Unregister a connection and release the messages pushed to it."""
         self.connections.discard(connection)
         self.watchlist.remove(connection)
         self.telemetry.gauge("oah_gateway_connections", len(self.connections))
@@ -65,15 +65,15 @@ class ServerState:
         self.mail.release_client(connection)
 
     def count_run_connections(self, run: RunFence) -> int:
-        """How many connections an attempt has."""
+        """Count the connections that use an attempt's run key."""
         return sum(each.identity is not None and each.identity.run == run for each in self.watchlist.keyed)
 
     def adjust_subscription_count(self, change: int) -> None:
-        """One more or one less."""
+        """Add `change` to the subscription count and update its gauge."""
         self._subscriptions += change
         self.telemetry.gauge("oah_gateway_subscriptions", self._subscriptions)
 
     async def flush(self) -> None:
-        """Until everything that clients have sent has its answer, and what was begun besides is done."""
+        """Wait for pending sends and background tasks to finish."""
         await self.writer.flush()
         await self.mail.wait_for_tasks()

@@ -1,4 +1,4 @@
-"""Who listens to which ordinary subject: a tree of tokens, with ``*`` for one and ``>`` for the rest."""
+"""Match ordinary subjects to subscriptions with a trie. `*` matches one token and `>` matches the rest."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Generic, Protocol, TypeVar
 
 
 class Listener(Protocol):
-    """A subscription in the tree."""
+    """A subscription stored in the trie."""
 
     @property
     def subject(self) -> str: ...
@@ -38,7 +38,7 @@ class SubjectTrie(Generic[L]):
         return self._count
 
     def add(self, listener: L) -> None:
-        """Each only once."""
+        """Add a listener unless it is already present."""
         node = self._root
         for token in listener.subject.split("."):
             node = node.next.setdefault(token, _Node())
@@ -47,7 +47,7 @@ class SubjectTrie(Generic[L]):
             self._count += 1
 
     def remove(self, listener: L) -> None:
-        """Nothing where it is not; branches that carry nothing any more go, too."""
+        """Remove a listener, if present, and prune empty branches."""
         path = [self._root]
         tokens = listener.subject.split(".")
         for token in tokens:
@@ -64,12 +64,14 @@ class SubjectTrie(Generic[L]):
             del parent.next[token]
 
     def find_matches(self, subject: str) -> Iterator[L]:
-        """All whose pattern matches a literal subject."""
+        """Iterate over the listeners whose pattern matches a literal subject."""
         return _walk(self._root, subject.split("."), 0)
 
     def select_recipients(self, subject: str, pick: Callable[[int], int], exclude: Callable[[L], bool]) -> list[L]:
-        """Who gets a message: every plain listener, and of each queue group one, picked by ``pick(how many)``; none of
-        those that ``but`` names."""
+        """Return all matching plain listeners and one member of each matching queue group.
+
+        `pick` maps a group's size to a member index. Listeners for which `exclude` returns true are skipped.
+        """
         plain: list[L] = []
         groups: dict[str, list[L]] = {}
         for listener in self.find_matches(subject):

@@ -1,11 +1,10 @@
-"""What has to be looked at again and again: silent clients, slow ones, leases of members that live.
+"""Ping idle clients, disconnect slow ones, revalidate keys and extend message leases.
 
-All clients are looked at a few times in the period after which they are asked; those that do not take what waits for
-them, or have not said who they are, every half a second, and only while there are such.
+All connections are scanned several times per ping interval. Those with buffered output or pending authentication are
+checked every half second. A client is disconnected if its write buffer makes no progress before the write deadline.
 
-A client that reads nothing is let go when its buffer is too full or has not moved for too long. Members of groups are
-asked more often than others: what a dead one holds must not wait for minutes. Their leases are extended only while they
-answer, so a peer that is half gone, or too busy to say anything, keeps its connection but nothing that others wait for.
+Lease holders are pinged more often, and their leases are extended only while they respond. An unresponsive client can
+therefore lose its messages to other members well before it is disconnected.
 """
 
 from __future__ import annotations
@@ -24,19 +23,19 @@ from oah.gateway.mail import FETCH_HOLDER_SUFFIX
 log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_SECONDS = 0.5
-"""Seconds between two looks at those who need it."""
+"""Interval between checks of slow and unauthenticated connections."""
 SCANS_PER_PING = 10
-"""Looks at all clients in the time after which a silent one is asked."""
+"""Number of full connection scans per ping interval."""
 MAX_UNANSWERED_PINGS = 2
-"""PINGs without an answer; when the next one would be due the client is let go."""
+"""After this many unanswered PINGs, the client is disconnected when the next one is due."""
 KEY_RECHECK_SECONDS = 5.0
-"""Seconds between two looks at the keys that clients have shown: one that is revoked holds that much longer."""
+"""Interval between key checks. A revoked key can remain usable for this long."""
 AUTH_TIMEOUT_SECONDS = 2.0
-"""Seconds that a client may take to say who it is, where it has to; what the store takes to know it does not count."""
+"""Time allowed for a client to send its credentials. The store lookup does not count."""
 
 
 class Keepalive:
-    """For the loop's thread."""
+    """Runs the gateway's periodic connection checks on the event loop."""
 
     def __init__(self, server: ServerState) -> None:
         self._server = server
@@ -45,7 +44,7 @@ class Keepalive:
         self._unsubscribed_at: dict[str, float] = {}
 
     async def run(self) -> None:
-        """For ever."""
+        """Run the checks until cancelled."""
         while True:
             spare = self.next_delay() - CHECK_INTERVAL_SECONDS
             if spare > 0:
@@ -54,7 +53,7 @@ class Keepalive:
             await self.step()
 
     async def step(self) -> None:
-        """What it is time for."""
+        """Run the checks that are due."""
         self.check_connections()
         if self._server.now() - self._extended_at >= self._extend_interval - CHECK_INTERVAL_SECONDS / 2:
             self._extended_at = self._server.now()
@@ -65,7 +64,7 @@ class Keepalive:
 
     @property
     def _extend_interval(self) -> float:
-        """Of a lease: members are asked, and their leases extended, so often."""
+        """Seconds between pings and lease extensions for lease holders: a third of the lease."""
         return self._server.rules.lease.total_seconds() / 3
 
     @property
@@ -76,7 +75,7 @@ class Keepalive:
         )
 
     def next_delay(self) -> float:
-        """Seconds until there is something to do, if nothing happens."""
+        """Return the seconds until the next check is due."""
         watchlist, now = self._server.watchlist, self._server.now()
         if watchlist.needs_polling:
             return CHECK_INTERVAL_SECONDS
@@ -86,7 +85,7 @@ class Keepalive:
         return until - now
 
     def check_connections(self) -> None:
-        """At all connections when it is time, else at those who need it."""
+        """Check all connections if a full scan is due, otherwise only slow and unauthenticated ones."""
         watchlist = self._server.watchlist
         members = set(self._server.mail.holders.values())
         for connection in list(self._select_due()):
@@ -129,7 +128,7 @@ class Keepalive:
         connection.write(frames.PING)
 
     def _is_write_stalled(self, connection: Connection, now: float) -> bool:
-        """Whether nothing of what waits has gone out for too long."""
+        """Return whether buffered output has made no progress within the write deadline."""
         unsent = connection.unsent
         sent, since = connection.write_progress
         if not unsent or connection.written - unsent != sent:
@@ -138,7 +137,7 @@ class Keepalive:
         return now - since > self._server.rules.write_deadline.total_seconds()
 
     async def revalidate_keys(self) -> None:
-        """Let those go whose key does not hold any more; while the store is away all stay."""
+        """Disconnect clients whose key is no longer valid. If the store is unavailable, all stay connected."""
         presented = {each: each.identity.secret for each in self._server.watchlist.keyed if each.identity is not None}
         secrets = set(filter(None, presented.values()))
         if not secrets:
@@ -153,7 +152,7 @@ class Keepalive:
                 connection.close("refused", REVOKED)
 
     async def extend_leases(self) -> None:
-        """Leases of members that were heard of; groups look again for what came back without a word."""
+        """Extend the leases of responsive clients, then poll for expired leases."""
         cutoff = self._server.now() - self._server.rules.lease.total_seconds()
         mail = self._server.mail
         for holder, client in list(mail.holders.items()):
@@ -173,7 +172,7 @@ class Keepalive:
             log.warning("ended leases cannot be looked for: %s", error, extra={"code": error.code})
 
     def _expire_holder(self, holder: str) -> None:
-        """One that has unsubscribed: what it has is its own for one more lease."""
+        """Stop tracking an unsubscribed holder once one more lease period has passed."""
         since = self._unsubscribed_at.setdefault(holder, self._server.now())
         if self._server.now() - since > self._server.rules.lease.total_seconds():
             del self._unsubscribed_at[holder]

@@ -1,4 +1,4 @@
-"""A publish as a letter for the mailboxes, and a message as what a subscriber gets. Pure."""
+"""Convert NATS publishes to mailbox messages, and build the headers for delivery."""
 
 from __future__ import annotations
 
@@ -19,8 +19,13 @@ MAX_DURATION_SECONDS = 10**9
 def decode_publish(
     asked: RequestSubject, command: Publish, *, workspace_id: WorkspaceId, sender: str, agent: Sender | None = None
 ) -> OutgoingMessage:
-    """What is to be sent. The subject's priority counts before the header's. ``agent``: who sends, if it is one.
-    Raises InvalidRequest."""
+    """Convert a publish to an outgoing message.
+
+    A priority in the subject overrides the header. `agent` identifies the sending run, if any.
+
+    Raises:
+        InvalidRequest: If a priority, TTL or delay header is invalid.
+    """
     pairs = headers.parse_headers(command.headers) if command.headers else []
     priority = asked.priority
     if priority is None:
@@ -45,7 +50,7 @@ def decode_publish(
 
 
 def _parse_duration(text: str | None, name: str) -> timedelta | None:
-    """Seconds; zero says nothing."""
+    """Parse a header value in seconds. Zero counts as unset."""
     if text is None:
         return None
     try:
@@ -58,7 +63,7 @@ def _parse_duration(text: str | None, name: str) -> timedelta | None:
 
 
 def build_delivery_headers(message: Message, *, attempt: int = 1) -> bytes:
-    """The headers that a message is delivered with: ours, then the sender's. The payload is untouched."""
+    """Build the header block for a delivery: the gateway's headers, then the sender's."""
     reserved = [
         (headers.MSG_ID, str(message.seq)),
         (headers.PRIORITY, message.priority.label),

@@ -1,6 +1,7 @@
-"""The mailboxes as the loop uses them: every call goes to a thread and comes back, every hint comes into the loop.
+"""Asyncio wrapper for the mailbox service.
 
-Also who holds leases, because those of a member that answers are extended and those of one that has gone are given up.
+Blocking calls run in a thread pool, and change notifications are forwarded to the event loop. Lease holders are tracked
+so that their leases can be extended or released.
 """
 
 from __future__ import annotations
@@ -35,37 +36,37 @@ from oah.services.post import MailboxService
 log = logging.getLogger(__name__)
 
 THREADS = 8
-"""Store calls at once."""
+"""Maximum concurrent store calls."""
 FETCH_HOLDER_SUFFIX = ".fetch"
-"""Ends the name of a holder that asks instead of being pushed to."""
+"""Suffix of holder names that lease messages through FETCH."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
 class MailboxChangeEvent:
-    """Whether something has happened to a mailbox since the last look. For the loop's thread."""
+    """An event that is set when a mailbox changes. Use only on the event loop thread."""
 
     def __init__(self, mail: AsyncMailboxService, mailbox_id: MailboxId) -> None:
         self._event = asyncio.Event()
         self._unwatch = mail.watch(mailbox_id, lambda _head: self._event.set())
 
     def clear(self) -> None:
-        """What comes now counts."""
+        """Discard earlier notifications."""
         self._event.clear()
 
     async def wait(self, seconds: float) -> None:
-        """At most so long."""
+        """Wait for a change, for at most `seconds`."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self._event.wait(), seconds)
 
     def close(self) -> None:
-        """No more."""
+        """Stop watching the mailbox."""
         self._unwatch()
 
 
 class AsyncMailboxService:
-    """One of the process; made in the loop's thread and for it."""
+    """Asynchronous access to mailboxes. Create and use it on the event loop thread."""
 
     def __init__(
         self,
@@ -80,9 +81,9 @@ class AsyncMailboxService:
         self.telemetry = telemetry
         self.loop = asyncio.get_running_loop()
         self.holders: dict[str, ClientConnection] = {}
-        """Who holds leases, by the name in them."""
+        """Clients that hold leases, by holder name."""
         self._leased_batches = 0
-        """Times that somebody was handed something."""
+        """Number of leased batches, used to detect a new lease during an extension."""
         self._store = store
         self._watch = watch
         self._clock = clock
@@ -91,65 +92,67 @@ class AsyncMailboxService:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def now(self) -> float:
-        """Seconds that never go back."""
+        """Return the monotonic time in seconds."""
         return self._clock.monotonic()
 
     async def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Something that waits for a store, in a thread."""
+        """Run a blocking store call in the thread pool."""
         return await self.loop.run_in_executor(self._threads, partial(function, *args, **kwargs))
 
     def spawn(self, waiting: Coroutine[Any, Any, None]) -> None:
-        """Do it besides."""
+        """Run a coroutine as a background task."""
         task = self.loop.create_task(waiting)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def wait_for_tasks(self) -> None:
-        """Until what was begun besides is done."""
+        """Wait for all background tasks to finish."""
         while self._tasks:
             await asyncio.wait(self._tasks)
 
     def close(self) -> None:
-        """Let the threads go."""
+        """Shut down the thread pool without waiting, cancelling queued calls."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
     # Messages
 
     async def send(self, batch: Sequence[OutgoingMessage]) -> Sequence[SendReceipt | RequestError]:
-        """A batch, in one commit."""
+        """Store a batch of messages in one transaction."""
         return await self.call(self.service.send, batch)
 
     async def read(
         self, mailbox_id: MailboxId, had: Watermarks, limit: int, priorities: Sequence[Priority], most_bytes: int
     ) -> list[Message]:
-        """What a reader has not had. Raises NotFound."""
+        """Read messages past the reader's watermarks. Raises `NotFound` if the mailbox is gone."""
         return await self.call(
             self.service.read_messages, mailbox_id, had, limit=limit, priorities=priorities, most_bytes=most_bytes
         )
 
     def record_push(self) -> None:
-        """A message of a mailbox was written to a client."""
+        """Count a mailbox message written to a client."""
         self.telemetry.count("oah_gateway_pushed_total")
 
     def watch(
         self, mailbox_id: MailboxId, call: Callable[[MailboxHead], None], *, seen: Mailbox | None = None
     ) -> Callable[[], None]:
-        """Be told, in the loop, until what is returned is called. ``seen``: as it was read a moment ago, where all of
-        it is read next."""
+        """Run `call` on the event loop when the mailbox changes, and return a function that cancels the watch.
+
+        Pass a recently read mailbox as the baseline `seen` if the caller will read all of its messages next.
+        """
 
         def told(_mailbox_id: MailboxId, head: MailboxHead) -> None:
-            with suppress(RuntimeError):  # the loop is closed: nobody wants to know
+            with suppress(RuntimeError):  # the loop has closed
                 self.loop.call_soon_threadsafe(call, head)
 
         head = None if seen is None else MailboxHead(seen.last_seq, gone=False, turn=seen.turn)
         return self._watch.watch(mailbox_id, told, seen=head)
 
     def create_change_event(self, mailbox_id: MailboxId) -> MailboxChangeEvent:
-        """To wait for."""
+        """Return an event that is set when the mailbox changes."""
         return MailboxChangeEvent(self, mailbox_id)
 
     def ensure_permanent_mailbox(self, workspace_id: WorkspaceId, address: str) -> None:
-        """Make a mailbox that is always there. In a thread."""
+        """Create a public mailbox that never expires, unless it exists. This blocks, so call it in a thread."""
         new = NewMailbox(
             id=MailboxId(self._ids.new("mbx")),
             workspace_id=workspace_id,
@@ -173,7 +176,12 @@ class AsyncMailboxService:
         priorities: Sequence[Priority],
         most_bytes: int,
     ) -> list[LeasedMessage]:
-        """For a member of a group. Raises NotFound, RequestError."""
+        """Lease messages to a queue group member.
+
+        Raises:
+            NotFound: If the mailbox is gone.
+            RequestError: If the mailbox service rejects the request.
+        """
         leased = await self.call(
             self.service.receive,
             mailbox_id,
@@ -189,7 +197,7 @@ class AsyncMailboxService:
         return leased
 
     async def release_undelivered(self, mailbox_id: MailboxId, leased: Sequence[LeasedMessage]) -> None:
-        """What a member was never shown: no attempt."""
+        """Release messages that were never delivered, without counting an attempt."""
         for each in leased:
             try:
                 await self.call(self.service.settle, mailbox_id, each.lease_id, ack=False, untried=True)
@@ -197,8 +205,10 @@ class AsyncMailboxService:
                 log.warning("a message is given back late: %s", error, extra={"code": error.code})
 
     def release_client(self, client: ClientConnection) -> None:
-        """A client has gone: what it was pushed is free for others. What it had asked for may still be acknowledged
-        from another connection, until the lease ends."""
+        """Release the messages pushed to a disconnected client.
+
+        Fetched messages can still be acknowledged from another connection until their lease expires.
+        """
         for holder in [name for name, owner in self.holders.items() if owner is client]:
             del self.holders[holder]
             if not holder.endswith(FETCH_HOLDER_SUFFIX):
@@ -207,11 +217,11 @@ class AsyncMailboxService:
     async def _release_holder(self, holder: str) -> None:
         try:
             await self.call(self.service.leave, holder)
-        except OahError as error:  # its leases end by themselves
+        except OahError as error:  # the leases will expire anyway
             log.warning("a member's messages are given back late: %s", error, extra={"code": error.code})
 
     async def extend(self, holder: str) -> None:
-        """Keep what it holds; one that holds nothing is asked for no more."""
+        """Extend a holder's leases, and stop tracking it if it has none."""
         batches_before = self._leased_batches
         if not await self.call(self.service.extend, holder) and batches_before == self._leased_batches:
-            self.holders.pop(holder, None)  # not where it may have been handed something meanwhile
+            self.holders.pop(holder, None)  # no lease was granted during the call

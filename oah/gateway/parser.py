@@ -1,8 +1,8 @@
-"""An incremental parser: bytes in, commands out. It owns no socket and never waits.
+"""An incremental NATS protocol parser that does no I/O.
 
-`feed` takes what came, `take` gives the next whole command or None. Commands are taken one at a time, because what a
-client has sent behind its CONNECT may only be judged when that has been. Memory is bounded by one control line, one
-payload and what is fed at once: an announced length beyond the limit is refused before anything of it is kept.
+Commands are returned one at a time, because input after CONNECT must not be parsed until authentication finishes.
+Memory is bounded by one control line, one payload and the chunk being fed. An oversized payload is rejected from its
+declared length, before it is buffered.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ from oah.gateway.commands import (
 )
 
 MAX_CONTROL = 4_096
-"""Bytes of a control line: the default of NATS servers."""
+"""Maximum bytes in a control line, matching the NATS server default."""
 MAX_HEADERS = 65_536
-"""Bytes of a header block, beyond those of the payload: clients measure the payload alone."""
+"""Maximum bytes in a header block. This is separate from the payload limit, as clients count only the payload."""
 MAX_DIGITS = 9
-"""Digits of a length or a count."""
+"""Maximum digits in a length or count."""
 
 
 @dataclass(frozen=True, slots=True)
 class _PendingPublish:
-    """A publish whose payload is still to come."""
+    """A publish whose payload has not been read yet."""
 
     subject: str
     reply: str | None
@@ -46,7 +46,7 @@ class _PendingPublish:
 
 
 class Parser:
-    """One connection's. ``locked``: until the client is known, only CONNECT, PING and PONG are taken."""
+    """Parser for one connection. While `locked`, it accepts only CONNECT, PING and PONG."""
 
     def __init__(self, *, max_payload: int, max_control: int = MAX_CONTROL) -> None:
         self.locked = False
@@ -58,20 +58,24 @@ class Parser:
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes that wait to become commands."""
+        """Number of bytes not yet parsed."""
         return len(self._buffer)
 
     @property
     def within_payload(self) -> bool:
-        """Whether the rest of a payload is awaited."""
+        """Whether the parser is waiting for the rest of a payload."""
         return self._pending is not None
 
     def feed(self, data: bytes | bytearray | memoryview) -> None:
-        """Take bytes, in pieces of any size."""
+        """Buffer a chunk of any size."""
         self._buffer += data
 
     def next_command(self) -> Command | None:
-        """The next command; None: it has not wholly come. Raises Violation, after which nothing more is to be asked."""
+        """Return the next command, or None if it is incomplete.
+
+        Raises:
+            ProtocolViolation: If the input is invalid. The parser must not be used afterwards.
+        """
         if self._pending is None:
             line = self._read_line()
             if line is None:
@@ -82,7 +86,7 @@ class Parser:
         return self._read_payload()
 
     def _read_line(self) -> bytes | None:
-        """Up to the next LF, without it and the CR before it."""
+        """Consume a line and return it without its line ending, or return None if it is incomplete."""
         end = self._buffer.find(b"\n", self._searched)
         if end < 0:
             self._searched = len(self._buffer)
@@ -97,7 +101,7 @@ class Parser:
         return line[:-1] if line.endswith(b"\r") else line
 
     def _parse_line(self, line: bytes) -> Command | None:
-        """The command of a line; None: its payload follows."""
+        """Parse a control line. Returns None for a publish, whose payload follows."""
         head = line.split(None, 1)
         if not head or line[:1].isspace():
             raise ProtocolViolation(UNKNOWN)

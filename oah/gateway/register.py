@@ -1,7 +1,7 @@
-"""Agents that make themselves known: REGISTER, REPORT, UNREGISTER, DISCOVER.
+"""Agent discovery through REGISTER, REPORT, UNREGISTER and DISCOVER.
 
-The register of a workspace is a mailbox like any other: an agent's card is the newest message of the key that is its
-name. So it is durable, seen by every gateway, and can be read by whoever may read mailboxes.
+Each workspace's registry is an ordinary mailbox, in which an agent's card is the newest message keyed by its name. It
+is therefore durable, shared by all gateways, and readable by any client with mailbox access.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from oah.ports.mailboxes import MAX_READ_BYTES, OutgoingMessage, Watermarks
 CARDS_ADDRESS = "mq9.agents"
 REPORTS_ADDRESS = "mq9.agents.reports"
 MAX_SCANNED_CARDS = 2_000
-"""Cards that one DISCOVER goes through."""
+"""Maximum cards scanned by one DISCOVER request."""
 
 
 class AgentRegistry:
-    """One of the process; for the loop's thread."""
+    """Serves agent registry requests. Use only on the event loop thread."""
 
     def __init__(self, mail: AsyncMailboxService, *, most_bytes: int) -> None:
         self._mail = mail
@@ -35,21 +35,21 @@ class AgentRegistry:
     async def register(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
     ) -> answers.ResponseBody:
-        """Again under the same name: the new card counts."""
+        """Store an agent's card, replacing any card with the same name."""
         await self._put(identity, CARDS_ADDRESS, self._require_name(body), body)
         return answers.build_success(ProtocolVersion.PULL)
 
     async def report(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
     ) -> answers.ResponseBody:
-        """The latest report of an agent is shown with its card."""
+        """Store an agent's latest report, which DISCOVER returns with its card."""
         await self._put(identity, REPORTS_ADDRESS, self._require_name(body), body)
         return answers.build_success(ProtocolVersion.PULL)
 
     async def unregister(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
     ) -> answers.ResponseBody:
-        """By name, or by the mailbox that the card names."""
+        """Remove an agent's card and report, by name or by mailbox address."""
         name, address = bodies.get_string(body, "name"), bodies.get_string(body, "mailbox")
         if name is None and address is None:
             raise InvalidRequest("'name' or 'mailbox' is missing")
@@ -66,7 +66,7 @@ class AgentRegistry:
     async def discover(
         self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
     ) -> answers.ResponseBody:
-        """Cards in which the words occur: all of them for ``text``; ``semantic`` orders by how many do."""
+        """Search the cards. `text` requires every word, while `semantic` ranks by the number of matching words."""
         words = (bodies.get_string(body, "text", most=4_096) or "").lower().split()
         semantic_words = (bodies.get_string(body, "semantic", most=4_096) or "").lower().split()
         limit = bodies.get_int(body, "limit", otherwise=20, least=1, most=200)
@@ -116,7 +116,7 @@ class AgentRegistry:
 
 
 def _parse_card(message: Message) -> Mapping[str, Any] | None:
-    """None for what somebody else has put into that mailbox."""
+    """Parse a card, or return None if the message is not a JSON object."""
     try:
         found = json.loads(message.payload)
     except (ValueError, RecursionError):

@@ -1,6 +1,6 @@
-"""Requests with an answer: create, list, delete, and what the later generation of the protocol asks for.
+"""Execute request-reply mailbox operations such as CREATE, LIST, QUERY and DELETE.
 
-Each is one coroutine from what was asked to the answer; errors are raised and put into words by the desk.
+Errors propagate to `MailboxHandler`, which converts them to responses.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MAX_INTEGER = 2**62
 
 
 class MailboxRequests:
-    """One of the process; for the loop's thread."""
+    """Dispatches requests by verb. Use only on the event loop thread."""
 
     def __init__(self, mail: AsyncMailboxService, *, most_bytes: int) -> None:
         self._mail = mail
@@ -50,7 +50,12 @@ class MailboxRequests:
     async def execute(
         self, identity: Identity, connection: ClientConnection, asked: RequestSubject, payload: bytes
     ) -> answers.ResponseBody:
-        """Raises RequestError, Unavailable."""
+        """Execute a request and return its response.
+
+        Raises:
+            RequestError: If the request is rejected.
+            Unavailable: If the store cannot be reached.
+        """
         body = bodies.parse_body(payload)
         if asked.verb is Verb.FETCH:
             mailbox = await self._get_mailbox(identity, asked.address)
@@ -69,7 +74,7 @@ class MailboxRequests:
         ttl = bodies.get_duration(body, "ttl")
         rules = self._mail.service.rules
         if ttl == timedelta(0) and rules.default_ttl is not None:
-            ttl = rules.max_ttl  # "for ever" is as long as this deployment lets a mailbox live
+            ttl = rules.max_ttl  # 0 means unlimited, so use the longest allowed TTL
         created = await self._mail.call(
             self._mail.service.create,
             identity.workspace_id,
@@ -96,7 +101,7 @@ class MailboxRequests:
             items, complete = answers.fit_items(map(answers.serialize_metadata, page.items), budget)
             budget -= sum(len(answers.encode_response(item)) + 1 for item in items)
             if not complete:
-                # A cursor names whole pages: this one is read again with the next call.
+                # Cursors point to page boundaries, so the next request rereads this page.
                 return answers.build_success(asked.era, mail_id=mailbox.address, messages=found, next_cursor=cursor)
             found += items
             cursor = page.next_cursor
@@ -136,7 +141,7 @@ class MailboxRequests:
     async def _load_message(self, mailbox_id: MailboxId, seq: int) -> answers.ResponseBody | None:
         try:
             return answers.serialize_message(await self._mail.call(self._mail.service.peek, mailbox_id, seq))
-        except NotFound:  # gone since it was listed
+        except NotFound:  # removed since it was listed
             return None
 
     async def _ack(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> answers.ResponseBody:

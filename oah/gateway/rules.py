@@ -1,4 +1,4 @@
-"""What a gateway is told by the settings."""
+"""Runtime configuration of the gateway."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oah.core.model.ids import WorkspaceId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GatewayConfig:
-    """See ``GatewaySettings``. ``strangers``: clients that show nothing are let in, but reach no session."""
+    """Values resolved from `GatewaySettings`. `strangers` allows anonymous clients, without access to sessions."""
 
     name: str
     version: str

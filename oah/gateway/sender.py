@@ -1,7 +1,7 @@
-"""Messages of all clients on their way into the store: in batches, in the order in which they came.
+"""Write messages from all clients to the store in ordered batches.
 
-While one batch is being stored the next one gathers, so a lone message waits for nothing and many share a commit.
-While the store is away a batch is tried again for a moment; then its senders are told.
+The next batch accumulates while the current one is written, so a lone message is not delayed and concurrent messages
+share a commit. If the store is unavailable, a batch is retried briefly before its senders get an error.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 MAX_BATCH_MESSAGES = 256
 MAX_BATCH_BYTES = 8_388_608
 RETRY_TIMEOUT_SECONDS = 3.0
-"""Seconds of trying again: clients wait for five."""
+"""How long to retry a batch. This must be less than the clients' five-second request timeout."""
 RETRY_DELAY_SECONDS = 0.1
 
 SendResult = SendReceipt | OahError
@@ -28,7 +28,7 @@ StoreBatch = Callable[[Sequence[OutgoingMessage]], Awaitable[Sequence[SendReceip
 
 
 class BatchWriter:
-    """For the loop's thread. ``store`` stores a batch elsewhere; ``then`` of a letter hears its answer, here."""
+    """Batches messages into calls of `store`. Methods and callbacks run on the event loop thread."""
 
     def __init__(self, store: StoreBatch, now: Callable[[], float], telemetry: Telemetry) -> None:
         self._store = store
@@ -38,13 +38,13 @@ class BatchWriter:
         self._task: asyncio.Task[None] | None = None
 
     def submit(self, message: OutgoingMessage, then: Callable[[SendResult], None]) -> None:
-        """Store it soon."""
+        """Queue a message. The callback receives its receipt or error."""
         self._queue.append((message, then, self._now()))
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._run())
 
     async def flush(self) -> None:
-        """Until everything has its answer."""
+        """Wait until every queued message has a result."""
         while self._task is not None:
             await asyncio.wait([self._task])
 
@@ -74,7 +74,7 @@ class BatchWriter:
         while True:
             try:
                 return await self._store(letters)
-            except InDoubt as error:  # it may have happened: a second time would double it
+            except InDoubt as error:  # may have committed, so a retry could duplicate it
                 return [error] * len(letters)
             except Unavailable as error:
                 if self._now() >= until:
@@ -83,6 +83,6 @@ class BatchWriter:
             except OahError as error:
                 log.exception("messages could not be stored")
                 return [error] * len(letters)
-            except Exception:  # a fault of ours: the senders are told, the next batch is tried
+            except Exception:  # fail this batch but keep processing later ones
                 log.exception("messages could not be stored")
                 return [Unavailable("the message could not be stored")] * len(letters)

@@ -1,4 +1,4 @@
-"""The gateway as a component: one thread with an event loop, a listening socket, and what the connections share."""
+"""Run the gateway's listening socket and event loop in a dedicated thread."""
 
 from __future__ import annotations
 
@@ -23,11 +23,15 @@ log = logging.getLogger(__name__)
 
 BACKLOG = 1_024
 TLS_HANDSHAKE_SECONDS = 5.0
-"""Seconds for TLS."""
+"""Timeout for the TLS handshake."""
 
 
 def bind(rules: GatewayConfig) -> socket.socket:
-    """The listening socket. Raises Unavailable ``address_taken``."""
+    """Create and bind the listening socket.
+
+    Raises:
+        Unavailable: With code `address_taken`, if binding fails.
+    """
     family = socket.AF_INET6 if ":" in rules.host else socket.AF_INET
     listener = socket.socket(family)
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -45,7 +49,11 @@ def bind(rules: GatewayConfig) -> socket.socket:
 
 
 def tls_context(rules: GatewayConfig) -> ssl.SSLContext | None:
-    """None: no TLS. Raises InvalidRequest for files that are none."""
+    """Build the TLS context, or return None if no certificate is configured.
+
+    Raises:
+        InvalidRequest: If the certificate or key cannot be loaded.
+    """
     if rules.certificate is None:
         return None
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -61,7 +69,7 @@ def tls_context(rules: GatewayConfig) -> ssl.SSLContext | None:
 
 
 class GatewayServer(ThreadComponent):
-    """``make`` builds what the connections share, in the loop's thread."""
+    """The gateway's server thread. It calls `make` on its event loop to build the shared state."""
 
     def __init__(
         self, rules: GatewayConfig, listener: socket.socket, tls: ssl.SSLContext | None, make: Callable[[], ServerState]
@@ -81,10 +89,10 @@ class GatewayServer(ThreadComponent):
         asyncio.run(self._serve())
 
     def interrupt(self) -> None:
-        """End the loop's wait."""
+        """Ask the event loop to stop. Safe to call from any thread."""
         loop, stop = self._loop, self._stop
         if loop is not None and stop is not None:
-            with suppress(RuntimeError):  # closed meanwhile
+            with suppress(RuntimeError):  # the loop has already closed
                 loop.call_soon_threadsafe(stop.set)
 
     async def _serve(self) -> None:
@@ -108,7 +116,7 @@ class GatewayServer(ThreadComponent):
             state.mail.close()
 
     async def _drain_connections(self, state: ServerState) -> None:
-        """No new clients; those that are here hear of it, have what they sent stored, and go."""
+        """Announce lame duck mode, store pending messages and close all connections."""
         notice = frames.encode_info({**state.info, "ldm": True})
         for connection in list(state.connections):
             connection.write(notice)
@@ -142,13 +150,13 @@ class GatewayServer(ThreadComponent):
             "headers": True,
             "max_payload": rules.max_payload,
             "jetstream": False,
-            "auth_required": True,  # so that clients show what they have; who has nothing may be let in all the same
+            "auth_required": True,  # makes clients send credentials; anonymous access may still be allowed
             "tls_required": self._tls is not None,
         }
 
 
 class PlainProtocol(asyncio.Protocol):
-    """The socket of a client, tuned."""
+    """Configures an unencrypted socket and hands it to the connection."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -160,7 +168,7 @@ class PlainProtocol(asyncio.Protocol):
 
 
 class TlsUpgradeProtocol(asyncio.Protocol):
-    """INFO goes out in the clear, as the protocol has it; then the client begins TLS."""
+    """Sends INFO unencrypted, as NATS requires, then upgrades the connection to TLS."""
 
     def __init__(self, connection: Connection, context: ssl.SSLContext, pending: set[asyncio.Task[None]]) -> None:
         self._connection = connection
@@ -170,7 +178,7 @@ class TlsUpgradeProtocol(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         configure_socket(transport)
         raw = cast(asyncio.Transport, transport)
-        raw.pause_reading()  # what comes next is TLS, for somebody else to read
+        raw.pause_reading()  # leave the handshake bytes for the TLS layer
         self._connection.connection_made(transport)
         self._connection.begin_tls()
         task = asyncio.get_running_loop().create_task(self._upgrade(raw))
@@ -194,8 +202,10 @@ class TlsUpgradeProtocol(asyncio.Protocol):
 
 
 def configure_socket(transport: asyncio.BaseTransport) -> None:
-    """Small frames leave at once, and the kernel keeps little that has not been sent: what is in its buffer cannot be
-    overtaken by anything more urgent."""
+    """Disable Nagle's algorithm, enable keepalive and limit unsent data in the kernel.
+
+    Urgent messages cannot overtake data that is already in the kernel's buffer.
+    """
     raw = transport.get_extra_info("socket")
     with suppress(OSError):
         raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

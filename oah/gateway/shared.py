@@ -1,4 +1,4 @@
-"""What all connections of a gateway share, as a connection sees it."""
+"""The interface through which a connection uses the gateway's shared state."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from oah.ports.telemetry import Telemetry
 
 
 class ConnectionContext(Protocol):
-    """What all connections share."""
+    """The parts of `ServerState` that a connection needs."""
 
     name: str
     rules: GatewayConfig
     auth: GatewayAuthenticator
-    watchlist: ClientWatchlist[Any]  # of connections, which import this module
+    watchlist: ClientWatchlist[Any]  # Any avoids a circular import of Connection
     handler: MailboxHandler
     router: SubjectRouter
     telemetry: Telemetry
@@ -34,7 +34,7 @@ class ConnectionContext(Protocol):
     @property
     def mail(self) -> AsyncMailboxService: ...
 
-    # A connection, which imports this module.
+    # `connection` is typed as Any to avoid a circular import of Connection.
     def add_connection(self, connection: Any) -> None: ...
     def remove_connection(self, connection: Any, reason: str) -> None: ...
     def adjust_subscription_count(self, change: int) -> None: ...

@@ -1,9 +1,8 @@
-"""Subjects: the grammar of ordinary ones, and that of ``$mq9``, which is never matched but read.
+"""Validate ordinary NATS subjects and parse `$mq9` mailbox subjects.
 
-In the namespace of the mailboxes a subject is an instruction with an address in it. Wildcards there have one meaning:
-``.*`` and ``.>`` behind a whole address say "every priority". Anything else that could match more than one mailbox is
-refused. The address is what remains when the known words before and behind it are taken away, so names with dots are
-read without guessing: their last part is never the name of a priority.
+A `$mq9` subject encodes an operation and an address, and is never pattern-matched. A trailing `.*` or `.>` after a full
+address selects every priority. All other wildcards are rejected. Dotted addresses are unambiguous because their last
+token cannot be a priority name.
 """
 
 from __future__ import annotations
@@ -21,22 +20,22 @@ BASE = f"{ROOT}.AI."
 MESSAGES = f"{BASE}MAILBOX.MSG."
 MAX_SUBJECT_LENGTH = 1_024
 LITERAL_TOKENS = 2
-"""An answer of ours goes to a listener on another connection only where its pattern names so much of the subject."""
+"""Leading literal tokens that a subscription needs to receive responses to another connection's requests."""
 _ADDRESS = re.compile(r"[a-z0-9_-]+(\.[a-z0-9_-]+)*\Z")
 _PRIORITIES = {priority.label: priority for priority in Priority}
 
 
 class ProtocolVersion(Enum):
-    """Which generation of the protocol asks: they differ in words and in the types of answers."""
+    """Versions of the mq9 protocol, which differ in subjects and response formats."""
 
     MAIL = auto()
-    """``MAILBOX.MSG``, ``LIST``, ``DELETE``: push, an error only where there is one, ``msg_id`` as text."""
+    """The older push protocol (`MAILBOX.*`). `error` appears only on failure, and `msg_id` is a string."""
     PULL = auto()
-    """``MSG.*`` and ``AGENT.*``: request and reply, ``error`` always, ``msg_id`` as a number."""
+    """The newer pull protocol (`MSG.*`, `AGENT.*`). `error` is always present, and `msg_id` is a number."""
 
 
 class Verb(Enum):
-    """What is asked of a mailbox, or of the register of agents."""
+    """An operation on a mailbox or the agent registry."""
 
     CREATE = auto()
     SEND = auto()
@@ -53,7 +52,7 @@ class Verb(Enum):
 
 @dataclass(frozen=True, slots=True)
 class RequestSubject:
-    """A request. ``number``: the message's, as text. ``priority`` None: not said by the subject."""
+    """A parsed request subject. `number` is the unparsed message ID. `priority` is None if the subject has none."""
 
     verb: Verb
     era: ProtocolVersion = ProtocolVersion.MAIL
@@ -64,7 +63,7 @@ class RequestSubject:
 
 @dataclass(frozen=True, slots=True)
 class MailboxSelector:
-    """A subscription of a mailbox."""
+    """The mailbox and priorities selected by a subscription subject."""
 
     address: str
     priorities: tuple[Priority, ...] = tuple(Priority)
@@ -72,7 +71,7 @@ class MailboxSelector:
 
 @dataclass(frozen=True, slots=True)
 class InvalidSubject:
-    """Why a subject cannot be used: ``code`` as in the protocol's table of errors."""
+    """The reason that a subject is invalid, with its mq9 error code."""
 
     code: int
     text: str
@@ -84,22 +83,22 @@ BAD_ADDRESS = InvalidSubject(400, "invalid mail_address")
 
 
 def is_mailbox_subject(subject: str) -> bool:
-    """Whether it lies in the namespace of the mailboxes."""
+    """Return whether the subject is in the `$mq9` namespace."""
     return subject == ROOT or subject.startswith(ROOT + ".")
 
 
 def is_literal(subject: str) -> bool:
-    """Whether something can be published there."""
+    """Return whether the subject is valid for publishing, which excludes wildcards."""
     return bool(subject) and len(subject) <= MAX_SUBJECT_LENGTH and _are_valid_tokens(subject.split("."), wild=False)
 
 
 def is_pattern(subject: str) -> bool:
-    """Whether something can be subscribed by that."""
+    """Return whether the subject is valid for subscribing."""
     return bool(subject) and len(subject) <= MAX_SUBJECT_LENGTH and _are_valid_tokens(subject.split("."), wild=True)
 
 
 def has_literal_prefix(pattern: str) -> bool:
-    """Whether it begins like an inbox that somebody has chosen, not like everybody's."""
+    """Return whether the pattern starts with enough literal tokens to target a specific reply inbox."""
     tokens = pattern.split(".")
     return len(tokens) >= LITERAL_TOKENS and not {"*", ">"} & set(tokens[:LITERAL_TOKENS])
 
@@ -112,12 +111,12 @@ def _are_valid_tokens(tokens: Sequence[str], *, wild: bool) -> bool:
 
 
 def message_subject(address: str, priority: Priority) -> str:
-    """Where a message is published to, and therefore the subject that it is delivered with."""
+    """Return the subject on which a mailbox's messages of this priority are published and delivered."""
     return MESSAGES + address if priority is Priority.NORMAL else f"{MESSAGES}{address}.{priority.label}"
 
 
 def parse_subscribe_subject(subject: str) -> MailboxSelector | InvalidSubject:
-    """What a SUB in our namespace asks for."""
+    """Parse the subject of a SUB in the `$mq9` namespace."""
     if not subject.startswith(MESSAGES):
         return WILDCARD if _has_wildcard(subject) else UNKNOWN_SUBJECT
     rest, _, last = subject[len(MESSAGES) :].rpartition(".")
@@ -163,7 +162,7 @@ _WITH_ADDRESS = {
 
 
 def parse_publish_subject(subject: str) -> RequestSubject | InvalidSubject:
-    """What a PUB in our namespace asks for."""
+    """Parse the subject of a PUB in the `$mq9` namespace."""
     if not subject.startswith(BASE):
         return UNKNOWN_SUBJECT
     rest = subject[len(BASE) :]

@@ -1,4 +1,4 @@
-"""One SUB of one connection: what it listens to, and how much it has had."""
+"""Subscriptions, and the interfaces that link them to connections and message sources."""
 
 from __future__ import annotations
 
@@ -9,65 +9,64 @@ from oah.gateway.access import Identity
 
 
 class ClientConnection(Protocol):
-    """A connection, as those see it who have something for it. All of it is for the loop's thread."""
+    """The connection interface used by handlers and message sources. Use only on the event loop thread."""
 
     name: str
-    """Unique over all gateways and for ever."""
+    """Unique across all gateways and restarts."""
     identity: Identity | None
     verbose: bool
     echo: bool
     no_responders: bool
     close_reason: str | None
-    """Why it was let go; None: it is here."""
+    """Why the connection was closed, or None while it is open."""
 
     @property
     def buffer_full(self) -> bool:
-        """Whether more would only wait here."""
+        """Whether the write buffer is full."""
 
     async def wait_writable(self) -> None:
-        """Until there is room (or nobody to need it)."""
+        """Wait until the write buffer has space or the connection closes."""
 
     def write(self, data: bytes) -> None:
-        """Bytes to the client."""
+        """Write bytes to the client."""
 
     def send_ok(self) -> None:
-        """A verbose client hears of each command that was taken."""
+        """Send `+OK` if the client is in verbose mode."""
 
     def add_subscription(self, subscription: Subscription) -> None:
-        """It counts from now on."""
+        """Register a subscription on this connection."""
 
     def remove_subscription(self, subscription: Subscription) -> None:
-        """It gets nothing any more."""
+        """Remove a subscription and stop delivering to it."""
 
     def reject_subscription(self, subscription: Subscription) -> None:
-        """Say no in the form that lets the connection live."""
+        """Reject a subscription without closing the connection."""
 
     def push(self, subscription: Subscription, subject: str, payload: bytes, reply: str | None, block: bytes) -> None:
-        """One MSG or HMSG."""
+        """Send a MSG or HMSG frame."""
 
     def run_concurrently(self, waiting: Awaitable[None]) -> bool:
-        """Do it while further commands are handled. False: too much is done so already."""
+        """Run a request concurrently with later commands. Returns False if too many are running."""
 
     def begin_send(self, size: int) -> Awaitable[None] | None:
-        """One more message of it, of so many bytes, is on its way into the store; something to wait for when they are
-        too many."""
+        """Count a message of `size` bytes awaiting storage. Returns an awaitable if the client must wait."""
 
     def finish_send(self, size: int) -> None:
-        """One less."""
+        """Record that a message was stored or rejected."""
 
     async def wait_for_sends(self, most: int = 0) -> None:
-        """Until at most so many are on their way."""
+        """Wait until no more than `most` messages await storage."""
 
 
 class MessageSource(Protocol):
-    """What pushes messages of a mailbox into a subscription."""
+    """Pushes a mailbox's messages to subscriptions."""
 
     def leave(self, subscription: Subscription) -> None:
-        """It wants no more."""
+        """Stop delivering to the subscription."""
 
 
 class Subscription:
-    """Its frames go out in the order of the calls; after the last one that it asked for it is gone."""
+    """A client's subscription. It delivers in call order and ends when its message limit is reached."""
 
     __slots__ = ("connection", "delivered", "gone", "most", "queue", "sid", "source", "subject")
 
@@ -80,20 +79,20 @@ class Subscription:
         self.delivered = 0
         self.gone = False
         self.source: MessageSource | None = None
-        """None: an ordinary subject."""
+        """The mailbox source, or None for an ordinary subject."""
 
     @property
     def holder(self) -> str:
-        """How leases name it."""
+        """The holder name used in this subscription's leases."""
         return f"{self.connection.name}.{self.sid}"
 
     @property
     def remaining(self) -> int | None:
-        """How many more it takes; None: no end."""
+        """Messages left before the automatic unsubscribe, or None if unlimited."""
         return None if self.most is None else max(0, self.most - self.delivered)
 
     def deliver(self, subject: str, payload: bytes, *, reply: str | None = None, block: bytes = b"") -> bool:
-        """Write one message. False: it takes no more."""
+        """Write one message. Returns False if the subscription has already ended."""
         if self.gone:
             return False
         self.delivered += 1

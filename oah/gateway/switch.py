@@ -1,8 +1,7 @@
-"""Ordinary subjects: from one client to those who listen, and our answers to who asked.
+"""Route ordinary NATS messages and gateway responses to subscribers.
 
-They are matched over all connections of this process within one workspace; nothing of them is stored, and nothing of
-mailboxes ever takes that way, so no pattern can see a mailbox's traffic. Several gateways of a deployment share the
-mailboxes, not the ordinary subjects.
+Routing is in memory and limited to one workspace in one process; gateways share only their mailboxes. Mailbox messages
+bypass the router, so wildcard subscriptions cannot observe them.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from oah.gateway.subscription import ClientConnection, Subscription
 
 
 class SubjectRouter:
-    """One of the process; for the loop's thread. ``chance``: in [0, 1)."""
+    """Routes ordinary subjects on the event loop thread. `chance` returns a random value in [0, 1)."""
 
     def __init__(self, sender: BatchWriter, chance: Callable[[], float]) -> None:
         self._writer = sender
@@ -27,12 +26,12 @@ class SubjectRouter:
         self._tries: dict[WorkspaceId, SubjectTrie[Subscription]] = {}
 
     def get_trie(self, client: ClientConnection) -> SubjectTrie[Subscription]:
-        """Who listens in a client's workspace."""
+        """Return the subscription trie for the client's workspace."""
         assert client.identity is not None
         return self._tries.setdefault(client.identity.workspace_id, SubjectTrie())
 
     def route(self, client: ClientConnection, command: Publish) -> None:
-        """A publish to an ordinary subject."""
+        """Deliver a publish on an ordinary subject to its subscribers."""
 
         def but(listener: Subscription) -> bool:
             return listener.connection is client and not client.echo
@@ -47,15 +46,18 @@ class SubjectRouter:
         return int(self._chance() * of)
 
     def _send_no_responders(self, client: ClientConnection, reply: str) -> None:
-        """Nobody listens there: status 503 with an empty body, to the asker's own inbox."""
+        """Send an empty status 503 message to the requester's reply inbox."""
         for listener in list(self.get_trie(client).find_matches(reply)):
             if listener.connection is client:
                 listener.deliver(reply, b"", block=frames.NO_RESPONDERS)
                 return
 
     def send_response(self, client: ClientConnection, reply: str, answer: answers.ResponseBody) -> None:
-        """Ours to a client's request: to the asker itself, or to whoever listens there for it. A reply may also name a
-        mailbox: then the answer is a message in it."""
+        """Send a response to a request's reply subject.
+
+        The requester's own subscriptions are preferred, then other subscriptions with a literal prefix. If the subject
+        names a mailbox, the response is stored there as a message.
+        """
         payload = answers.encode_response(answer)
         if subjects.is_mailbox_subject(reply):
             self._reply_to_mailbox(client, reply, payload)

@@ -1,5 +1,5 @@
-"""Protocols that the shell must satisfy, and the plain values that cross them.
+"""Interfaces that adapters implement, and the value types they exchange.
 
-Belongs here: what services and components may ask of the outside world, said without naming a library. Does not belong
-here: any implementation, any default adapter.
+Services and components reach external systems through these protocols. Ports are independent of any client library;
+their implementations belong in `oah.adapters`.
 """

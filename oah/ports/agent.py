@@ -1,8 +1,8 @@
-"""An agent as a slot thread drives it: open, one turn per run, park or close.
+"""Interface for opening an agent, running its turns and closing it.
 
-The slot thread calls `turn` and blocks; witnesses extend the deadline of `AgentSpec.agent_id` meanwhile. An agent
-never writes to SQL or Redis; what it says comes back in the result. A turn in which the program asks somebody is left
-(`waiting`) and continued later (`resume`): meanwhile no thread waits.
+The slot thread blocks in `run_turn` while lease confirmations by Redis or SQL extend the agent's kill deadline. An
+agent never writes to SQL or Redis; it returns its output in the result. If the program asks a question, the turn
+returns as `waiting` and occupies no thread until `resume` is called.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from oah.ports.commands import InputDelivery
 from oah.ports.opening import ResumeInfo
 
 MAX_RESULT_BYTES = 1024 * 1024
-"""Result text kept in the row; what is longer lies as a blob (source: details.md, Defaults)."""
+"""Maximum size of the result text stored in a run's row. Longer results are stored as blobs."""
 
 
 @dataclass(frozen=True, slots=True)
 class KillEscalation:
-    """Graces of the rungs between a cancel and SIGKILL of the tree: the profile's interrupt key, SIGINT, SIGTERM."""
+    """Grace periods after the interrupt key, SIGINT and SIGTERM, before a cancel escalates to SIGKILL."""
 
     key: timedelta = timedelta(seconds=5)
     interrupt: timedelta = timedelta(seconds=5)
@@ -34,13 +34,16 @@ class KillEscalation:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentSpec:
-    """What is needed to open an agent.
+    """Parameters for opening an agent.
 
-    `agent_id`: unique per opening, chosen by the caller, names the tree at the host. `env`: additions to the profile's
-    clean environment (already resolved, no secret references). `home`: HOME of the agent, created if missing.
-    `session_ref`: the program's own name for the conversation, when a profile can resume; `fresh_because`: why it must
-    not be gone on with (a reason of `Opening`). `own_cwd`: `cwd` is the session's own, created if missing.
-    `deadline_boottime`: see ports/terminal.py.
+    Attributes:
+        agent_id: Identifies the process tree on the host. The caller picks a new ID for each launch.
+        home: The agent's HOME, created if missing.
+        deadline_boottime: CLOCK_BOOTTIME at which the deadman kills the agent, unless extended.
+        env: Additions to the profile's clean environment, with secret references already resolved.
+        session_ref: The program's own conversation ID, if the profile supports resuming.
+        fresh_because: Reason not to resume the conversation, reported as `ResumeInfo.reason`.
+        own_cwd: Whether `cwd` belongs to the session and is created if missing.
     """
 
     agent_id: str
@@ -63,14 +66,19 @@ class AgentSpec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TurnRequest:
-    """One run's input. `command`: it may be a command of the program itself; else a text that the program would take
-    for one (a slash before a word) is refused. `timeout`: for this attempt, None = none. `deadline_in`: what is left of
-    the run's deadline. `idle`: how long there may be no progress; None: as the profile says. `ladder`: graces used for
-    a cancel; a time-out kills at once. `env`: what is the run's own and not the session's (its key, the API's
-    address). `one_line`: programs that take one line at a time get a blank for the line end in it. `goes_on`: another
-    text follows in the same attempt, so its recording stays open while the agent is warm. `delivered`: told once, in
-    the slot thread, that the program was seen to take the text, or that it was typed and nothing is known; must not
-    block."""
+    """Input and limits for one turn.
+
+    Attributes:
+        command: Allow input that the program treats as a slash command. Otherwise it is rejected.
+        timeout: Maximum duration of this attempt, or None for no limit.
+        deadline_in: Time remaining until the run's deadline.
+        idle: Maximum time without progress, or None for the profile's default.
+        ladder: Grace periods for a cancel. A timeout kills the agent immediately.
+        env: Variables specific to the run, such as its key and the API address.
+        one_line: Replace line breaks with spaces for programs that read one line at a time.
+        goes_on: More input follows in this attempt, so keep the recording open while the agent is warm.
+        delivered: Called once in the slot thread after verified or unverified delivery. Must not block.
+    """
 
     run_id: str
     attempt: int
@@ -87,32 +95,41 @@ class TurnRequest:
 
 
 class TurnControl(Protocol):
-    """The caller's hand on a running turn. Called from the slot thread only."""
+    """Callbacks through which the caller controls a running turn. Called only from the slot thread."""
 
     def cancel_requested(self) -> bool:
-        """Whether the run is to be cancelled. Asked at least four times a second; must be cheap (an Event)."""
+        """Return whether the run should be cancelled. Polled at least four times a second, so it must be cheap."""
 
     def kill_after(self) -> timedelta | None:
-        """How long after the cancel the agent is to be killed, should the ladder take longer; None: as the ladder
-        says. As cheap and as often."""
+        """Return the maximum time from cancel to kill, or None to follow the normal signal escalation.
+
+        Polled as often as `cancel_requested`.
+        """
 
     def overdue(self) -> TimeoutReason | None:
-        """A limit that others watch (a step's, a model call's) has passed: end the turn. As cheap and as often."""
+        """Return the reason to end the turn if an externally tracked timeout has expired.
+
+        This covers step and model-call timeouts. Polled as often as `cancel_requested`.
+        """
 
     def idle_for(self, seen: timedelta) -> timedelta | None:
-        """The terminal has shown no progress for `seen`: how long nothing else was heard from the run either, at most
-        `seen`. None: that is not known yet, ask again."""
+        """Return how long the run has been idle, given that its terminal has been idle for `seen`.
+
+        The result is at most `seen`. None means it is not known yet and the caller should poll again.
+        """
 
     def answer(self, question: Question) -> str | None:
-        """What a policy says to a question that the program asks; None: it is for a person, the turn waits. Must be
-        cheap. Asked once per question that stands, at most a hundred times a turn."""
+        """Return the policy's answer to a question, or None to wait for a person.
+
+        Called once per open question and at most 100 times per turn. Must be cheap.
+        """
 
     def on_output(self, text: str) -> None:
-        """Progress: new text of the answer, cleaned, in order, at most four calls a second. Must not block."""
+        """Receive new, cleaned output in order, at most four times a second. Must not block."""
 
 
 class TurnStatus(StrEnum):
-    """Terminal statuses of a run as its agent sees them, and `waiting`: it asks somebody, the turn is not over."""
+    """Final status of a turn, or `waiting` if the turn is suspended on a question."""
 
     COMPLETED = "completed"
     FAILED = "failed"
@@ -125,18 +142,24 @@ class TurnStatus(StrEnum):
 class TurnResult:
     """The outcome of a turn.
 
-    `output`: the answer as text, at most MAX_RESULT_BYTES in UTF-8, cut in the middle with a marker; the whole
-    (bounded by the recording's cap) lies under `output_blob` then. `exit_code`: of the command or program, -N for
-    signal N. `error_code`: stable name (`exit_nonzero`, `agent_exited`, `agent_raised`, `input_rejected`,
-    `agent_not_reading`, `host_lost`, `agent_unkillable`, ...). `host_lost` is no fault of the run: its outcome is a
-    matter of the recovery policy. `keep_warm`: the agent lives, is idle and may be parked for the session's next run.
-    `tree_empty`: the tree was verified empty (always False while `keep_warm`), and then nothing of the agent is left
-    to close; False and not warm → call `close`.
-    `recording`: blob key of this attempt's asciicast. `dropped_bytes`: output that no consumer saw in time (event
-    `output_truncated`). `question`: of a `waiting` turn, and only of that; the agent lives, its recording stays open,
-    and everything else is empty: go on with `resume`, or `close`. `delivery`: whether the program was seen to take the
-    input; None where that is not looked at. `output_cut`: its screen did not show
-    the beginning of the answer any more; a line of the output says so, and the recording has what was drawn.
+    Agent failures have stable error codes such as `exit_nonzero`, `agent_exited`, `agent_raised`, `input_rejected`,
+    `agent_not_reading` and `agent_unkillable`. The code `host_lost` is not the run's fault, so the recovery policy
+    decides the outcome.
+
+    A `waiting` result carries only `question`. The agent stays alive and its recording stays open until the caller
+    resumes the turn or closes the agent. For other results, the caller must call `close` unless `keep_warm` or
+    `tree_empty` is set.
+
+    Attributes:
+        output: Reply text. Above `MAX_RESULT_BYTES` of UTF-8, the middle is replaced with a marker.
+        output_blob: Key of the full reply, up to the recording limit, if `output` was truncated.
+        exit_code: Exit code of the command or program, or -N for signal N.
+        keep_warm: The agent is alive and idle, and can be reused for the session's next run.
+        tree_empty: All agent processes are verified to have exited. Always False with `keep_warm`.
+        recording: Blob key of this attempt's asciicast.
+        dropped_bytes: Output dropped before it was read, reported by the `output_truncated` event.
+        delivery: Whether the program accepted the input, or None if the driver does not check.
+        output_cut: The start of the reply scrolled off screen. `output` notes this; the recording has it.
     """
 
     status: TurnStatus
@@ -156,73 +179,87 @@ class TurnResult:
 
 
 class Agent(Protocol):
-    """One opened agent. Used by one thread at a time; `alive`, `asks`, `close` may be called by another."""
+    """An open agent, used by one thread at a time.
+
+    Other threads may call `is_alive`, `has_pending_question`, `steer` and `close`.
+    """
 
     @property
     def agent_id(self) -> str: ...
 
     @property
     def warm(self) -> bool:
-        """Whether it lives, is idle and may be kept parked."""
+        """Whether the agent is alive, idle and reusable for another run."""
 
     @property
     def resume_info(self) -> ResumeInfo:
-        """How it stands to the conversation: after `open`, and again after a turn, which may have shown more."""
+        """Whether and how the conversation was resumed. Set on open; a turn may update it."""
 
     def bind(self, *, run_id: str, attempt: int) -> None:
-        """A warm agent gets its next run: a recording of its own begins. `open` has bound the first one."""
+        """Assign the next run to a warm agent and start a new recording. `open` binds the first run."""
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
-        """Give the input, wait for the answer. Everything the agent does wrong is a result, not an exception.
+        """Send the input and wait for the reply. Agent failures are returned in the result.
 
-        Raises LeaseError `fenced` when the deadman killed it (deadline or late rule): write nothing, the session may
-        be somebody else's.
+        Raises LeaseError `fenced` if the deadman killed the agent at its deadline or after a host stall. The caller
+        must then write nothing, because another worker may own the session.
         """
 
     def finish_attempt(self) -> str | None:
-        """No further text follows in this attempt, although the last one said so (`goes_on`): its recording's key."""
+        """Close a recording that `TurnRequest.goes_on` left open, and return its blob key."""
 
     def resume(self, request: TurnRequest, answer: str | None, control: TurnControl) -> TurnResult:
-        """Go on with the turn that came back as `waiting`, in any slot thread. The result is that of the same turn;
-        it may be `waiting` again.
+        """Continue a `waiting` turn from any slot thread. The result may be `waiting` again.
 
-        `request`: the same run and attempt with what is left of its limits; its input is not given again. `answer`: the
-        key or the words of a choice, or any text where the question takes that; None: only look on, because the turn is
-        to be cancelled or somebody has answered at the terminal.
+        `request` describes the same run and attempt with its remaining limits; its input is not sent again. `answer` is
+        a choice's key or label, or free text if the question accepts it. Pass None to type nothing, for example to
+        cancel the turn or because a user answered at the terminal.
 
-        Raises InvalidRequest `answer_unfit` when it is no answer to the question (the hint lists the choices): nothing
-        was typed, the turn waits on. Conflict `not_waiting` when no turn of it waits. LeaseError as `turn`.
+        Raises:
+            InvalidRequest: `answer_unfit`. Nothing is typed, the turn still waits, and the hint lists choices.
+            Conflict: `not_waiting` if no turn is waiting.
+            LeaseError: As for `run_turn`.
         """
 
     def has_pending_question(self) -> bool:
-        """Whether the question of a `waiting` turn still stands, as far as its terminal says: somebody may have
-        answered there. From any thread while it waits; cheap while nothing changes."""
+        """Return whether the terminal still shows the question of a `waiting` turn.
+
+        A user may have answered at the terminal. Callable from any thread, and cheap while the screen is unchanged.
+        """
 
     def steer(self, text: str, timeout: timedelta, *, asked_for: bool = False) -> InputDelivery:
-        """Say a text into the turn that runs, from another thread than the slot's: once, or not at all. `asked_for`:
-        the run waits for it, so it also goes to agents that are not spoken to while they work.
+        """Type text into the running turn at most once. Call from a thread other than the slot thread.
 
-        Waits at most `timeout` for a turn that listens, and as long again for the terminal to show the text.
+        Set `asked_for` if the run is waiting for this input; it is then also sent to agents that do not support
+        steering. Waits up to `timeout` for the turn to accept input, and as long again for the terminal to show the
+        text.
         """
 
     def is_alive(self) -> bool:
-        """Whether the root process lives."""
+        """Return whether the root process is running."""
 
     def close(self, grace: timedelta) -> bool:
-        """End the agent: politely within `grace`, then the whole tree. True when it was verified empty. Repeatable."""
+        """Let the agent exit within `grace`, then kill its process tree.
+
+        Returns True if the tree is verified empty. Idempotent.
+        """
 
 
 class AgentFactory(Protocol):
     """Opens agents by profile."""
 
     def profiles(self) -> tuple[str, ...]:
-        """Names of the profiles it can open."""
+        """Return the names of the supported profiles."""
 
     def open(self, spec: AgentSpec) -> Agent:
-        """Start the program and wait until it is ready. Whatever fails, no tree is left behind.
+        """Start the program and wait until it is ready. On failure, kill its process tree.
 
-        Raises RequestError `unknown_agent`; AgentError `program_not_found`, `spawn_failed`, `spawn_too_large`,
-        `agent_not_ready`, `deadline_passed`, `resume_refused` (the program does not go on: open it again with
-        `fresh_because`), `agent_unkillable` (the failed opening's tree could not be emptied);
-        Unavailable `host_lost`; LeaseError `fenced`.
+        If the program rejects the saved conversation, raises AgentError `resume_refused`; open it again with
+        `fresh_because`. If cleanup after a failure leaves processes behind, raises AgentError `agent_unkillable`.
+
+        Raises:
+            RequestError: `unknown_agent`.
+            AgentError: `program_not_found`, `spawn_failed`, `spawn_too_large`, `agent_not_ready`, `deadline_passed`.
+            Unavailable: `host_lost`.
+            LeaseError: `fenced`.
         """

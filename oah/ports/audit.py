@@ -1,4 +1,4 @@
-"""The audit: who did what to what, when and why. Written in the transaction of the deed, never changed."""
+"""Append-only audit log. Each entry is written in the same transaction as the action it records."""
 
 from __future__ import annotations
 
@@ -13,8 +13,10 @@ from oah.ports.rows import Page
 
 @dataclass(frozen=True, slots=True)
 class AuditRow:
-    """One deed. ``actor``: ``key:<id>``, ``cli:<user>``, ``local`` or ``system``. ``workspace_id`` None: it was about
-    the deployment."""
+    """An audit log entry.
+
+    `actor` is `key:<id>`, `cli:<user>`, `local` or `system`. `workspace_id` is None for deployment-wide actions.
+    """
 
     id: int
     at: datetime
@@ -27,7 +29,11 @@ class AuditRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditFilter:
-    """Which rows. ``workspace_id`` None: all. ``action``: one, or a kind of them (``run.`` finds ``run.requeued``)."""
+    """Filter for audit entries.
+
+    A `workspace_id` of None matches all workspaces. `action` is an exact name or a prefix: `run.` matches
+    `run.requeued`.
+    """
 
     workspace_id: WorkspaceId | None = None
     actor: str | None = None
@@ -39,12 +45,12 @@ class AuditFilter:
 
 
 class AuditStore(Protocol):
-    """Rows of ``audit``."""
+    """Access to the `audit` table."""
 
     def list_audit_entries(self, where: AuditFilter) -> Page[AuditRow]:
-        """Newest first. Raises InvalidRequest for a cursor that is none."""
+        """List entries, newest first. Raises InvalidRequest for an invalid cursor."""
         ...
 
     def record_action(self, by: str, action: str, subject: str, data: Mapping[str, Any]) -> None:
-        """What an operator did about the deployment, where no row of another table says so."""
+        """Record a deployment-wide operator action that no other table records."""
         ...

@@ -1,6 +1,7 @@
-"""Artifacts: recordings, transcripts, results too long for a row. A row in SQL holds the key; the bytes live here.
+"""Blob storage for recordings, transcripts and large results. SQL rows refer to blobs by key.
 
-Keys are relative paths of `[A-Za-z0-9._-]` parts joined by `/`, no part starting with a dot, at most 512 bytes.
+A key is a relative path of at most 512 bytes. Its parts consist of `[A-Za-z0-9._-]`, are separated by `/` and must not
+start with a dot.
 """
 
 from __future__ import annotations
@@ -10,29 +11,34 @@ from typing import Protocol
 
 
 class Blobs(Protocol):
-    """A store of named byte strings. Any process may read what another (dead or alive) wrote.
+    """Named byte strings that any process can read, even after the writer has exited.
 
-    Errors: RequestError `invalid_key`; PayloadTooLarge `blob_too_large` when a write would pass the store's bound
-    (nothing is written then); Unavailable `blobs_unavailable` when the store cannot be reached or is full.
+    Raises:
+        RequestError: `invalid_key`.
+        PayloadTooLarge: `blob_too_large` if a write would exceed the size limit. Nothing is written.
+        Unavailable: `blobs_unavailable` if the storage is unreachable or full.
     """
 
     def put(self, key: str, data: bytes) -> None:
-        """Create or replace, atomically: a reader sees the old bytes or the new ones."""
+        """Create or replace a blob atomically."""
 
     def append(self, key: str, data: bytes) -> int:
-        """Add at the end (creating it); the new size. One writer per key; a reader may see a prefix of `data`."""
+        """Append to a blob, creating it if needed, and return its new size.
+
+        Each key must have a single writer. Concurrent readers may see only a prefix of `data`.
+        """
 
     def get(self, key: str, *, limit: int | None = None) -> bytes | None:
-        """The first `limit` bytes (all when None), None when there is no such key."""
+        """Return the blob, or its first `limit` bytes. Return None if the key does not exist."""
 
     def chunks(self, key: str, *, offset: int = 0, size: int = 65536) -> Iterator[bytes]:
-        """The bytes from `offset` on in pieces; nothing when there is no such key."""
+        """Yield the blob in chunks from `offset`. A missing key yields nothing."""
 
     def size(self, key: str) -> int | None:
-        """Bytes stored, None when there is no such key."""
+        """Return the blob's size in bytes, or None if the key does not exist."""
 
     def keys(self, prefix: str = "") -> Iterator[str]:
-        """Keys that start with `prefix`, in no particular order."""
+        """Yield the keys that start with `prefix`, in no particular order."""
 
     def delete(self, key: str) -> bool:
-        """Remove; False when there was none. Repeatable."""
+        """Delete a blob and return whether it existed. Idempotent."""

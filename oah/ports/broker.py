@@ -1,10 +1,11 @@
-"""What dispatch asks of the broker (Redis): hand out sessions, keep leases, wake workers.
+"""Interface to the broker (Redis), which dispatches sessions, tracks leases and wakes workers.
 
-The broker holds no truth. Every protocol call names the epoch the caller believes in; another one raises
-``EpochMismatch`` and nothing is written. All calls are batched: one round trip a call, whatever the number of
-items, answers in the order of the items. An adapter never repeats a call by itself. Connection trouble raises
-``Unavailable``; growth refused over maxmemory raises ``Backpressure`` (``enqueue`` and ``claim`` only).
-Times cross this port as durations (invariant I7).
+SQL is the source of truth. Dispatch calls pass the caller's current epoch; if the broker's differs, they raise
+`EpochMismatch` and write nothing. Each batch takes one round trip and returns results in input order. Adapters never
+retry a call.
+
+Connection failures raise `Unavailable`. Only `enqueue` and `claim` raise `Backpressure`, when Redis is over maxmemory.
+Times are passed as durations so that no decision depends on two clocks agreeing.
 """
 
 from __future__ import annotations
@@ -95,23 +96,26 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class BrokerOptions:
-    """How to connect: timeouts are explicit, the client library's own retries are off."""
+    """Broker connection options. Timeouts are explicit and the client library's retries are disabled."""
 
     connect_timeout: timedelta = timedelta(seconds=2)
     answer_timeout: timedelta = timedelta(seconds=5)
     submit_timeout: timedelta = timedelta(milliseconds=50)
     longest_block: timedelta = timedelta(seconds=5)
-    """One blocking read; longer waits are several, so that a peer that has fallen silent is noticed."""
+    """Maximum duration of one blocking read. Longer waits are split so that an unresponsive server is detected."""
     extra: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoisonValue:
-    """A value that could not be read. ``data``: the first MiB of it; ``dumped``: it was no string, and this is what
-    DUMP says. ``number``, ``turn`` and ``shared`` name its place, and until when it was its."""
+    """A Redis value that could not be decoded and was moved aside.
+
+    `data` holds its first MiB. If `dumped` is set, the value was not a string and `data` is the output of DUMP.
+    `number` and `shared` identify its storage slot; `turn` detects whether that slot has since been reused.
+    """
 
     key: str
-    """Where it lay."""
+    """The value's original key."""
     data: bytes
     size: int
     dumped: bool
@@ -122,15 +126,18 @@ class PoisonValue:
 
     @property
     def complete(self) -> bool:
-        """Whether ``data`` is all of it."""
+        """Whether `data` holds the entire value."""
         return len(self.data) == self.size
 
 
 class BrokerDispatch(Protocol):
-    """The scripts of the protocol."""
+    """Dispatch operations, implemented as atomic scripts."""
 
     def enqueue(self, epoch: EpochId, hears: Sequence[EnqueueRequest], *, quick: bool = False) -> list[PlacementResult]:
-        """``quick``: a user waits for the answer; give up after ``submit_timeout`` (the relay does the rest)."""
+        """Enqueue runs and return the placement of each session.
+
+        Set `quick` on a request path to give up after `submit_timeout`. The relay enqueues any missed runs.
+        """
         ...
 
     def ensure(self, epoch: EpochId, sessions: Sequence[EnsureRequest]) -> list[PlacementResult]: ...
@@ -144,7 +151,7 @@ class BrokerDispatch(Protocol):
         *,
         heads: Sequence[SessionId] = (),
     ) -> FreeAndClaimReply:
-        """``popped`` (for ``heads``), ``free`` and ``claim`` in one round trip, in this order."""
+        """Run `pop_run_hints` for `heads`, then `free`, then `claim`, in one round trip."""
         ...
 
     def renew(
@@ -158,8 +165,11 @@ class BrokerDispatch(Protocol):
         pending: Sequence[ClaimToken] = (),
         agentless: Sequence[SessionId] = (),
     ) -> RenewReply:
-        """Extend what the worker's own table lists. A session it owns in Redis, neither listed nor of a pending
-        request, claimed under a lower ``counter``, goes back to ready and is reported."""
+        """Extend the leases listed in the worker's lease table.
+
+        Other sessions that the worker owns in Redis are made ready again and reported, provided they were claimed under
+        a lower `counter` and not by a `pending` request.
+        """
         ...
 
     def restore(self, epoch: EpochId, sessions: Sequence[RestoreRequest]) -> list[bool]: ...
@@ -168,111 +178,124 @@ class BrokerDispatch(Protocol):
     def bind(self, epoch: EpochId, sessions: Sequence[BindRequest]) -> list[FreeResult]: ...
     def unbind(self, epoch: EpochId, sessions: Sequence[UnbindRequest]) -> list[Placement]: ...
     def expire(self, epoch: EpochId, *, limit: int, lease: timedelta = timedelta(0)) -> list[ExpiredLease]:
-        """Leases that have passed. ``lease``: what anybody is given at most; leases that end later than two of them
-        were written under a clock that has jumped back since, and end in one. 0: they are let be."""
+        """Return expired leases.
+
+        `lease` is the maximum lease duration. A lease with more than twice that remaining predates a backward clock
+        jump and is shortened to `lease`. Zero disables this correction.
+        """
         ...
 
     def recover(self, epoch: EpochId, sessions: Sequence[RecoverRequest]) -> list[FreeResult]: ...
     def cancel(self, epoch: EpochId, sessions: Sequence[SessionId]) -> list[Placement]: ...
     def remove_due(self, epoch: EpochId, runs: Sequence[RunId]) -> None:
-        """Drop entries of ``due`` whose run SQL no longer defers (cancelled, promoted by somebody else)."""
+        """Remove `due` entries for runs that SQL no longer defers, such as cancelled or already promoted runs."""
         ...
 
     def tick(self, epoch: EpochId, *, limit: int) -> TickReply: ...
     def pop_run_hints(self, epoch: EpochId, heads: Sequence[SessionId]) -> None:
-        """A start took a run of each: pop one head of each session's hint list. May be folded into others."""
+        """Pop the first entry of each session's hint list after a run starts. May be batched with other calls."""
         ...
 
     def get_leases(self, epoch: EpochId, sessions: Sequence[SessionId]) -> list[LeaseView]:
-        """The broker's view of the sessions given, in order; ``place`` idle when absent."""
+        """Return the broker's state for each session, in order. Unknown sessions are reported as idle."""
         ...
 
     def set_workspace_limits(self, epoch: EpochId, workspaces: Sequence[WorkspaceLimit]) -> None:
-        """Weights and caps of workspaces (set at start, on change, and by reconcile)."""
+        """Set workspace weights and caps. Called at startup, on change and during reconciliation."""
         ...
 
     def set_group_caps(self, epoch: EpochId, caps: Sequence[GroupCap]) -> None:
-        """All caps and pauses of profiles, of pools and of all together; what is not given has none any more."""
+        """Replace all profile, pool and global caps and pauses. Omitted groups become unrestricted."""
         ...
 
     def list_active_sessions(self, groups: Sequence[Group]) -> list[list[SessionId]]:
-        """The sessions that count against the caps of these (reconcile), in order."""
+        """Return the sessions that count against each group's cap, in the order of `groups`."""
         ...
 
     def drop_active(self, epoch: EpochId, group: Group, sessions: Sequence[SessionId]) -> int:
-        """Reconcile: these run nowhere in SQL. Those that nobody leases here either stop counting; how many did."""
+        """Stop counting sessions that are inactive in SQL against a group's cap.
+
+        Sessions still leased in the broker are skipped. Returns the number removed.
+        """
         ...
 
 
 class BrokerEpochs(Protocol):
-    """The epoch key."""
+    """Operations on the broker's epoch key."""
 
     def read_epoch(self) -> EpochView: ...
     def mint(self, new: EpochId, *, seen: EpochId | None) -> bool:
-        """Write a new epoch in state ``rebuilding`` over the one that was seen; False when it is another by now."""
+        """Replace epoch `seen` with `new` in state `rebuilding`. Return False if the epoch has changed since."""
         ...
 
     def open(self, epoch: EpochId) -> bool:
-        """``rebuilding`` → ``open``, only under this id."""
+        """Move the epoch from `rebuilding` to `open` if its ID still matches."""
         ...
 
 
 class BrokerNotifications(Protocol):
-    """Waking workers. Tokens are hints: losing one costs time, never a run."""
+    """Best-effort notifications between processes. A lost notification can delay a run but never loses it."""
 
     def wait(self, worker_id: WorkerId, lanes: Sequence[Lane], *, timeout: timedelta) -> WakeKind | None:
-        """Block until a control entry (``look``) or, for the lanes given, a wake token comes; None on time-out.
+        """Block until a control notification or a wake token for one of `lanes` arrives.
 
-        Uses a connection of its own, and may be called by one thread at a time."""
+        Returns None on timeout. Uses a dedicated connection, so only one thread may call it at a time.
+        """
         ...
 
     def notify_workers(self, workers: Iterable[WorkerId], *, quick: bool = False) -> None:
-        """Push ``look`` on the control lists. ``quick``: a user waits; give up after ``submit_timeout``."""
+        """Prompt workers to poll by pushing `look` onto their control lists.
+
+        Set `quick` on a request path to give up after `submit_timeout`.
+        """
         ...
 
     def wake(self, lanes: Iterable[Lane]) -> None:
-        """Push one wake token per lane (bounded)."""
+        """Push one wake token onto each lane's bounded list."""
         ...
 
     def publish_event_hints(self, hints: Sequence[tuple[SessionId, int]]) -> None:
-        """Tell event tailers of (session, last event number). Best effort."""
+        """Publish (session, last event number) hints to event tailers, best effort."""
         ...
 
     def receive_event_hints(self, *, timeout: timedelta) -> list[tuple[SessionId, int]]:
-        """Block for hints of other processes; empty on time-out. One thread at a time."""
+        """Wait for event hints from other processes. Return an empty list on timeout. Not thread-safe."""
         ...
 
     def publish_mailbox_hints(self, hints: Sequence[tuple[MailboxId, int]]) -> None:
-        """Tell readers of (mailbox, last number); see ``runtime/mail_watch.py`` for 0 and less. Best effort."""
+        """Publish (mailbox, last sequence number) hints to mailbox readers, best effort.
+
+        The number may also be `HINT_REDELIVERABLE` or `HINT_GONE`.
+        """
         ...
 
     def receive_mailbox_hints(self, *, timeout: timedelta) -> list[tuple[MailboxId, int]]:
-        """Block for those of other processes; empty on time-out. One thread at a time."""
+        """Wait for mailbox hints from other processes. Return an empty list on timeout. Not thread-safe."""
         ...
 
 
 class WorkerRegistry(Protocol):
-    """Who is alive, by their own report."""
+    """Worker heartbeats and the leader lease."""
 
     def heartbeat(self, worker: WorkerReport, *, ttl: timedelta, serves: Sequence[Lane] = ()) -> None:
-        """``serves``: lanes of its host that it takes sessions of now."""
+        """Store a worker's report for `ttl`. `serves` lists the host-bound lanes it currently claims from."""
         ...
 
     def time_since_served(self, lanes: Sequence[Lane]) -> list[timedelta | None]:
-        """How long ago a worker last said that it serves these; None: nobody has for days."""
+        """Return the time since a worker last reported serving each lane, or None if none has for days."""
         ...
 
     def list_workers(self) -> list[WorkerReport]: ...
     def list_expired_workers(self) -> list[WorkerId]:
-        """Incarnations whose report has expired and that nobody has forgotten yet."""
+        """Return the workers whose heartbeat has expired but that are still registered."""
         ...
 
     def deregister_worker(self, worker_id: WorkerId) -> None:
-        """Remove the report and the lists of an incarnation that is gone. What it still leases stays for recovery."""
+        """Remove a departed worker's report and lists. Its leases are left for recovery."""
         ...
 
     def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
-        """Take or keep the leader lease; True while ``holder`` has it."""
+        """Acquire or renew the leader lease, and return whether `holder` has it."""
         ...
 
     def resign(self, holder: str) -> None: ...
@@ -280,28 +303,30 @@ class WorkerRegistry(Protocol):
 
 
 class Broker(BrokerDispatch, BrokerEpochs, BrokerNotifications, WorkerRegistry, ReadySets, Protocol):
-    """Everything the broker offers; one object per process, safe to use from many threads."""
+    """The complete broker interface. One thread-safe instance is shared within a process."""
 
     def queue_stats(self) -> BrokerQueueStats: ...
     def now(self) -> float:
-        """The broker's clock in seconds since the epoch; for comparing clocks, never for deciding (I7)."""
+        """Return the broker's Unix time in seconds. Use it only to compare clocks, never for lease decisions."""
         ...
 
     def server_info(self) -> dict[str, str]:
-        """Version, eviction policy, persistence, memory: what ``oah doctor`` and ``/readyz`` look at."""
+        """Return version, eviction policy, persistence and memory details for health checks."""
         ...
 
     def peek_poison(self, *, limit: int = 100) -> list[tuple[str, bytes]]:
-        """Values that could not be decoded, set aside with their key and bytes."""
+        """Return the key and bytes of values that could not be decoded."""
         ...
 
     def list_poison_values(self) -> list[PoisonValue]:
-        """The same, to be carried away; one without data has expired."""
+        """Return undecodable values for transfer to dead letters. An entry without data has expired."""
         ...
 
     def drop_poison_values(self, values: Sequence[PoisonValue]) -> int:
-        """They are kept elsewhere now; how many were still there. The rest of one that is not ``complete`` stays
-        under its ``place`` until it expires, unlisted."""
+        """Remove values that have been saved elsewhere, and return how many were still present.
+
+        A value that is not `complete` is unlisted but remains under its `place` key until it expires.
+        """
         ...
 
     def close(self) -> None: ...

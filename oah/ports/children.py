@@ -1,4 +1,4 @@
-"""What goes with its parent: live runs whose parent was cancelled or is asked to stop; what a run's agent opens."""
+"""Store interface for child sessions and for propagating cancellation to child runs."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from oah.core.policy.children import ChildBounds
 
 @dataclass(frozen=True, slots=True)
 class ParentAttempt:
-    """The attempt whose agent starts a run or opens a session: while it lasts, and within the bounds of its tree."""
+    """The attempt that creates a child run or session. It must be active, and its run tree within `bounds`."""
 
     session_id: SessionId
-    """The parent's own. It is locked while something is counted: whoever ends the attempt locks it, too."""
+    """The parent's session. It is locked while children are counted, and also when the attempt ends."""
     run_id: RunId
     attempt: int
     token: ClaimToken
@@ -25,36 +25,42 @@ class ParentAttempt:
 
 @dataclass(frozen=True, slots=True)
 class ChildToCancel:
-    """A live run to be cancelled, and who had its parent cancelled."""
+    """An unfinished child run to cancel, with the actor that cancelled its parent."""
 
     run_id: RunId
     by: str
 
 
 class ChildRunStore(Protocol):
-    """Each child is cancelled in a transaction of its own."""
+    """Operations on child runs and sessions. Each child is cancelled in a separate transaction."""
 
     def open_child_session(self, session: Session, parent: ParentAttempt) -> tuple[Session, bool]:
-        """A session of its own for a child; or the one of that id which the same run has opened before, and whether it
-        did.
+        """Create a child session, or return the one that the same run already created with this ID.
 
-        Raises Conflict ``attempt_over``, ``run_stopping``, ``too_many_children``; ``idempotency_conflict`` when the one
-        that is there is of another lane, or not this run's; NotFound (workspace).
+        Returns the session and whether it already existed.
+
+        Raises:
+            Conflict: `attempt_over`, `run_stopping` or `too_many_children`.
+            Conflict: `idempotency_conflict` if the existing session has a different lane or parent.
+            NotFound: If the workspace does not exist.
         """
         ...
 
     def list_parents_with_live_children(self, *, after: RunId | None, limit: int) -> list[RunId]:
-        """Runs with live children that nobody has asked to stop yet, in the order of their ids, from ``after`` on."""
+        """List runs with unfinished children that have no stop request, in ID order after `after`."""
         ...
 
     def filter_runs_with_live_children(self, runs: Sequence[RunId]) -> set[RunId]:
-        """Those of the runs of which a child is queued or active in another session, by index. One in the session of
-        its parent begins after its parent's end: nobody in it can wait for that."""
+        """Return the given runs that have a queued or active child in another session, using an index.
+
+        A child in its parent's session starts only after the parent ends, so the parent cannot wait for it.
+        """
         ...
 
     def list_children_to_cancel(self, parents: Sequence[RunId], *, limit: int) -> list[ChildToCancel]:
-        """Live children, not asked to stop yet, of those parents that ended cancelled or are asked to be.
+        """List unfinished children of the given parents that are cancelled or being cancelled.
 
-        A child submitted after its parent's end stays, and so does one that was requeued by hand since the cancel.
+        Skips children that already have a stop request, were submitted after the parent ended, or were manually
+        requeued since the cancel.
         """
         ...

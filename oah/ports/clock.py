@@ -1,8 +1,7 @@
-"""Clocks, ids and chance, as the shell hands them to services and components.
+"""Interfaces for clocks, ID generation and randomness.
 
-Three clocks, never mixed: rows are stamped by the database, leases are judged by Redis, deadlines of processes by
-CLOCK_BOOTTIME (which, unlike CLOCK_MONOTONIC, goes on while a machine sleeps). Times cross from one to another only as
-durations.
+OAH uses three independent clocks: the database's for row timestamps, Redis's for leases, and CLOCK_BOOTTIME for process
+deadlines. Unlike CLOCK_MONOTONIC, CLOCK_BOOTTIME advances during suspend. Only durations are passed between clocks.
 """
 
 from __future__ import annotations
@@ -15,24 +14,26 @@ class Clock(Protocol):
     """This process's clocks."""
 
     def now(self) -> datetime:
-        """The moment, aware, UTC. For display and logs; never for leases, deadlines or order."""
+        """Return the current timezone-aware UTC time. Use it for display, never for leases, deadlines or ordering."""
 
     def monotonic(self) -> float:
-        """Seconds that never go back; may stand still while the machine sleeps. For waits and measured durations."""
+        """Return monotonic seconds for waits and measurements. The clock may pause during suspend."""
 
     def boottime(self) -> float:
-        """CLOCK_BOOTTIME in seconds: one for all processes of this machine, goes on during sleep. For deadlines."""
+        """Return CLOCK_BOOTTIME seconds for deadlines. The clock is machine-wide and advances during suspend."""
 
 
 class Ids(Protocol):
-    """Where new names come from."""
+    """Source of unique IDs and random values."""
 
     def new(self, kind: str) -> str:
-        """A unique id `<kind>_<26 characters>`, e.g. `run_01j…`: sortable by the millisecond it was made in, and by
-        order of making inside one process."""
+        """Return a unique ID of the form `<kind>_<26 characters>`, such as `run_01j…`.
+
+        IDs sort by creation time to the millisecond, and in creation order within one process.
+        """
 
     def nonce(self) -> str:
-        """128 random bits as 32 hex digits: claim tokens, request ids, boot nonces. Compared for equality only."""
+        """Return 128 random bits as 32 hex digits, for claim tokens, request IDs and boot nonces."""
 
     def random_fraction(self) -> float:
-        """A random number in [0, 1), for jitter and weighted choices of pure policies."""
+        """Return a random number in [0, 1) for jitter and weighted choices."""

@@ -1,4 +1,4 @@
-"""What ``oah doctor`` asks a cluster about: shapes only."""
+"""Kubernetes diagnostic data reported by `oah doctor`."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class WorkloadDiagnostics:
-    """A workload that a controller scales, or why it is none (``trouble``). ``template``: the specification of its
-    pods."""
+    """State of a workload scaled by the controller.
+
+    `template` is its pod template. `trouble` explains why the workload cannot be used, if so.
+    """
 
     pool: str
     kind: str = ""
@@ -23,8 +25,11 @@ class WorkloadDiagnostics:
 
 @dataclass(frozen=True, slots=True)
 class ClusterDiagnostics:
-    """``missing``: rights that are needed and not given. ``elects``: a Lease of it elects; ``holder``: who is written
-    there, None when nobody is."""
+    """Diagnostic summary of a cluster.
+
+    `missing` lists required permissions that are not granted. `elects` is set if leader election uses a Kubernetes
+    Lease, and `holder` is that Lease's holder, if any.
+    """
 
     server: str
     namespace: str

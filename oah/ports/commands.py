@@ -1,6 +1,7 @@
-"""What is asked of one worker: a row in SQL that is handed out once; the broker's control list only says "look".
+"""Store interface for worker commands.
 
-A command about a run (steer, input) names its attempt. Its answer is written beside it, with an event of the run.
+Each command is a SQL row delivered once; the broker only prompts the worker to poll. A run command (steer or input)
+targets one attempt. Its result is stored with the command and reported as a run event.
 """
 
 from __future__ import annotations
@@ -14,30 +15,30 @@ from oah.core.model.ids import RunId, SessionId, WorkerId
 
 
 class CommandKind(StrEnum):
-    """What is asked."""
+    """The action requested of a worker."""
 
     CORDON = "cordon"
     UNCORDON = "uncordon"
     DRAIN = "drain"
     STEER = "steer"
-    """Say ``data.text`` to the agent of the run, into its live turn."""
+    """Type `data.text` into the run's active turn."""
     INPUT = "input"
-    """Say ``data.text`` to the agent of a run that waits for it; then the run goes on."""
+    """Send `data.text` to a run that is waiting for input, and resume it."""
     CLOSE = "close"
-    """The session ``data.session_id`` takes no more runs: its warm agent has nothing to wait for."""
+    """Close the warm agent of session `data.session_id`, which accepts no more runs."""
     LEND = "lend"
-    """Its run waits for its children (``data.number``: of the wait): the slot is free meanwhile."""
+    """Free the run's slot while it waits for its children. `data.number` identifies the wait step."""
     KILL = "kill"
-    """Of a run that is asked to stop: kill its agent ``data.after_ms`` after the worker heard of it, if need be."""
+    """Kill a stopping run's agent if it is still alive `data.after_ms` after the worker learned of the stop."""
 
 
 PERSISTENT_CORDON_KEY = "kept"
-"""In the data of a cordon: there is a row of it, which is also for who comes after this worker."""
+"""Key in a cordon command's data that marks the cordon as persistent across worker restarts."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerCommand:
-    """A row of ``worker_commands`` that the worker has not seen yet."""
+    """A pending row of `worker_commands`."""
 
     id: int
     worker_id: WorkerId
@@ -49,21 +50,21 @@ class WorkerCommand:
 
 
 class InputDelivery(StrEnum):
-    """What became of a text for a live run."""
+    """Result of sending text to an active run."""
 
     DELIVERED = "delivered"
-    """The agent's terminal has shown it."""
+    """The text appeared on the agent's terminal."""
     UNVERIFIED = "unverified"
-    """It was typed; whether the agent has read it is not known."""
+    """The text was typed, but it is unknown whether the agent read it."""
     UNSUPPORTED = "unsupported"
-    """This agent cannot be spoken to while it works. Nothing was typed."""
+    """The agent does not accept input during a turn. Nothing was typed."""
     MISSED = "missed"
-    """The run was over, or about to be. Nothing was typed."""
+    """The run had ended or was about to end. Nothing was typed."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunCommandStatus:
-    """A command about a run as its asker finds it again. ``answer`` None: nobody has answered yet."""
+    """Status of a run command. `answer` is None until the worker reports a result."""
 
     command_id: int
     run_id: RunId
@@ -72,12 +73,12 @@ class RunCommandStatus:
 
 
 class CommandStore(Protocol):
-    """Writing, taking and answering commands."""
+    """Creates, delivers and completes worker commands."""
 
     def send_worker_command(
         self, worker_id: WorkerId, kind: CommandKind, *, by: str, data: Mapping[str, Any] | None = None
     ) -> None:
-        """Write a command (and an audit row). ``data``: what it carries, see ``core.model.drain`` for a drain."""
+        """Queue a worker command and write an audit entry. See `oah.core.model.drain` for a drain's `data`."""
         ...
 
     def send_run_command(
@@ -90,25 +91,28 @@ class CommandStore(Protocol):
         by: str,
         data: Mapping[str, Any],
     ) -> int:
-        """Write a command about a run; its id."""
+        """Queue a command for one attempt of a run, and return the command ID."""
         ...
 
     def send_session_command(self, session_id: SessionId, kind: CommandKind, *, by: str) -> WorkerId | None:
-        """Write a command to whoever owns the session; None: nobody does."""
+        """Queue a command for the session's owner. Return that worker, or None if there is no owner."""
         ...
 
     def take_commands(self, worker_id: WorkerId) -> list[WorkerCommand]:
-        """Commands for this worker, oldest first, each handed out once."""
+        """Take the worker's pending commands, oldest first. Each is returned only once."""
         ...
 
     def complete_command(self, command_id: int, delivery: InputDelivery) -> int:
-        """Once; with the event ``run.steered``. The event's number, 0 when it was answered before. Raises NotFound."""
+        """Record a command's result and emit `run.steered`.
+
+        Returns the event number, or 0 if a result was already recorded. Raises NotFound.
+        """
         ...
 
     def get_command_status(self, request_id: RunId) -> RunCommandStatus | None:
-        """The command that a steer has become, by the id that its run would have had."""
+        """Look up the command created by a steer, using the run ID allocated for that request."""
         ...
 
     def withdraw_command(self, command_id: int) -> bool:
-        """No worker will take it any more. False: one has."""
+        """Withdraw a pending command. Return False if a worker has already taken it."""
         ...

@@ -1,4 +1,4 @@
-"""What became of a session's conversation when an agent was opened for a run."""
+"""Store interface for the state needed to resume a session's conversation."""
 
 from __future__ import annotations
 
@@ -13,9 +13,14 @@ from oah.ports.rows import RunFence
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenedAgent:
-    """`agent`: ``resumed``, ``repaired`` or ``fresh``; `reason`: see core/model/run.py, Attempt. `session_ref`: the
-    program's name of the conversation, None where it is not known yet. `before`: the name of the one that was given
-    up."""
+    """Record of how an agent was opened for an attempt.
+
+    Attributes:
+        agent: `resumed`, `repaired` or `fresh`.
+        reason: One of the reasons documented on `oah.core.model.run.Attempt`.
+        session_ref: The program's conversation ID, or None if not yet known.
+        before: ID of the conversation that was abandoned, if any.
+    """
 
     agent: str
     reason: str | None = None
@@ -25,12 +30,15 @@ class OpenedAgent:
 
 
 class ConversationStore(Protocol):
-    """The truth about conversations."""
+    """Persists conversation IDs and home locations."""
 
     def record_agent_opened(self, fence: RunFence, agent: OpenedAgent) -> bool:
-        """Record it with the attempt and the session, and tell it (``run.agent``). False: the fence refused."""
+        """Record the launch on the attempt and session, and emit `run.agent`. Return False if fenced out."""
         ...
 
     def unbind_homes(self, sessions: Sequence[tuple[SessionId, str]]) -> int:
-        """Homes at a place (their mark) that is gone: runs of these sessions may start anywhere, and begin anew."""
+        """Unbind sessions from lost home locations, given as (session, location ID) pairs.
+
+        Their runs may then start on any host, with a new conversation.
+        """
         ...

@@ -1,4 +1,4 @@
-"""Cordons that outlive a worker: rows by host and name, written with the commands that tell who is alive now."""
+"""Store interface for cordons that survive worker restarts, keyed by host and worker name."""
 
 from __future__ import annotations
 
@@ -11,22 +11,29 @@ from oah.core.model.worker import WorkerReport
 
 
 class CordonStore(Protocol):
-    """What an operator has cordoned. What drains, rollouts and who scales tell an incarnation ends with it, and is no
-    row here."""
+    """Persists operator cordons.
+
+    Cordons set by drains, rollouts and the autoscaler end with the worker process and are not stored here.
+    """
 
     def cordon_workers(self, workers: Sequence[WorkerReport], *, lasting: timedelta | None, by: str) -> None:
-        """Keep a cordon of each, and tell each, in one transaction. `lasting`: from now on; None: until it is taken
-        back. A later one takes the place of an earlier one."""
+        """Store a cordon and queue a command for each worker in one transaction.
+
+        The cordon replaces any earlier one. It expires after `lasting`, or never if that is None.
+        """
         ...
 
     def uncordon_workers(self, workers: Sequence[WorkerReport], gone: Sequence[Cordon] = (), *, by: str) -> None:
-        """Take back the cordons of these and tell each; likewise those of workers that are gone, who cannot be told."""
+        """Remove the workers' cordons and queue a command for each.
+
+        `gone` lists cordons of departed workers to remove.
+        """
         ...
 
     def get_cordon(self, host: str, name: str) -> Cordon | None:
-        """The one that stands; None: there is none, or its time is over."""
+        """Return the worker's cordon, or None if it has none or it has expired."""
         ...
 
     def list_cordons(self, pool: str | None = None) -> list[Cordon]:
-        """All that stand, by name and host."""
+        """List active cordons, ordered by name and host."""
         ...

@@ -1,4 +1,4 @@
-"""Dead letters: what failed finally, whole, until somebody redrives or purges it."""
+"""Store interface for dead letters: permanently failed items kept in full for redrive or purge."""
 
 from __future__ import annotations
 
@@ -13,31 +13,31 @@ from oah.ports.jobs import JobFence
 from oah.ports.rows import AcceptedRun, Page
 
 NO_WORKSPACE = WorkspaceId("")
-"""Of what belongs to no workspace (poison): only keys of all workspaces see it."""
+"""Workspace ID of poison values, which belong to no workspace. Only deployment-wide keys can see them."""
 
 
 class DeadLetterKind(StrEnum):
-    """What failed finally."""
+    """The kind of item that failed."""
 
     RUN = "run"
-    """A quarantined run; ``subject`` is its id."""
+    """A quarantined run. `subject` is its ID."""
     MESSAGE = "message"
     OUTBOX = "outbox"
     POISON = "poison"
-    """A value in Redis that nobody could read; ``payload_bytes`` has it."""
+    """An undecodable Redis value, stored in `payload_bytes`."""
 
 
 class DeadLetterState(StrEnum):
-    """Purged and evicted ones are no rows any more."""
+    """State of a dead letter. Purged and evicted dead letters are deleted."""
 
     DEAD = "dead"
     REDRIVEN = "redriven"
-    """What it is about went on; a letter of the past, which nothing brings back."""
+    """The item was sent again. The row is kept as history and cannot be redriven twice."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeadLetter:
-    """A row of ``dead_letters``. In lists ``payload`` is empty and the bytes are left out."""
+    """A row of `dead_letters`. Listings leave out `payload` and `payload_bytes`."""
 
     id: str
     workspace_id: WorkspaceId
@@ -59,8 +59,11 @@ class DeadLetter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewDeadLetter:
-    """A letter to write. ``subject`` is the identity of what failed: a subject that is dead already gets no second
-    letter, its ``attempts`` are added to the first one. ``failing_for``: how long ago it failed first."""
+    """A dead letter to insert.
+
+    `subject` identifies the failed item. If it is already dead, `attempts` is added to the existing row. `failing_for`
+    is the time since the first failure.
+    """
 
     id: str
     workspace_id: WorkspaceId
@@ -78,7 +81,11 @@ class NewDeadLetter:
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterFilter:
-    """Which letters. ``workspace_id`` None: all, also of no workspace. ``since``: those that died last after it."""
+    """Filter for dead letters.
+
+    A `workspace_id` of None matches all rows, including those without a workspace. `since` applies to the latest
+    failure.
+    """
 
     workspace_id: WorkspaceId | None = None
     ids: tuple[str, ...] | None = None
@@ -93,8 +100,11 @@ class DeadLetterFilter:
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterResult:
-    """What became of one letter. ``code`` None: as asked; else why not (``not_found``, ``already_redriven``,
-    ``not_redrivable`` …). ``accepted``: the run that is queued again, for the broker to hear of."""
+    """Result of redriving or purging one dead letter.
+
+    `code` is None on success, or an error code such as `not_found`, `already_redriven` or `not_redrivable`. `accepted`
+    is a requeued run that the caller must enqueue in the broker.
+    """
 
     id: str
     code: str | None = None
@@ -106,7 +116,7 @@ class DeadLetterResult:
 
 @dataclass(frozen=True, slots=True)
 class EvictedDeadLetter:
-    """A letter that had to give way to newer ones; ``number``: the last event of its session."""
+    """A dead letter evicted to make room for newer ones. `number` is its session's last event number."""
 
     id: str
     workspace_id: WorkspaceId
@@ -116,40 +126,47 @@ class EvictedDeadLetter:
 
 
 class DeadLetterStore(Protocol):
-    """Rows of ``dead_letters``."""
+    """Access to the `dead_letters` table."""
 
     def add_dead_letter(self, letter: NewDeadLetter) -> bool:
-        """Write a letter, with event ``dead_letter.added`` in its session's stream if it has one. False: its subject
-        was dead already. Raises InvalidRequest for what cannot be stored."""
+        """Insert a dead letter and emit `dead_letter.added` if it belongs to a session.
+
+        Returns False if the subject was already dead. Raises InvalidRequest if the data cannot be stored.
+        """
         ...
 
     def list_dead_letters(self, where: DeadLetterFilter) -> Page[DeadLetter]:
-        """Those that died last first, without their payloads."""
+        """List dead letters without payloads, most recent failure first."""
         ...
 
     def get_dead_letter(self, letter_id: str, workspace_id: WorkspaceId | None) -> DeadLetter:
-        """The whole of it. Raises NotFound, also for another workspace's letter."""
+        """Return a dead letter with its payload. Raises NotFound if it is missing or in another workspace."""
         ...
 
     def redrive_chunk(
         self, ids: Sequence[str], workspace_id: WorkspaceId | None, *, by: str, fence: JobFence | None = None
     ) -> list[DeadLetterResult]:
-        """In one transaction: what each is about goes on, each behind a savepoint. ``fence``: the job that this chunk
-        belongs to; its ``done`` and ``failed`` are counted in the same transaction. Raises LeaseError ``job_lost``."""
+        """Redrive dead letters in one transaction, with a savepoint for each.
+
+        If `fence` is given, the same transaction updates that job's `done` and `failed` counts. Raises LeaseError
+        `job_lost`.
+        """
         ...
 
     def purge_chunk(
         self, ids: Sequence[str], workspace_id: WorkspaceId | None, *, by: str, fence: JobFence | None = None
     ) -> list[DeadLetterResult]:
-        """The same, deleting them; events ``dead_letter.purged``."""
+        """Delete dead letters and emit `dead_letter.purged`, with the same guarantees as `redrive_chunk`."""
         ...
 
     def evict_dead_letters(self, *, keep: int, since: timedelta | None, limit: int = 500) -> list[EvictedDeadLetter]:
-        """Delete the oldest dead letters of each workspace and kind that has more than ``keep``, with event
-        ``dead_letter.evicted`` and an audit row, at most ``limit``. ``since``: look only where letters were written in
-        this time; None: everywhere."""
+        """Delete the oldest dead letters in excess of `keep` per workspace and kind, up to `limit`.
+
+        Emits `dead_letter.evicted` and writes an audit entry. If `since` is set, only workspaces and kinds with a dead
+        letter written in that period are checked.
+        """
         ...
 
     def count_dead_letters(self) -> Mapping[DeadLetterKind, int]:
-        """Dead ones by kind, of all workspaces."""
+        """Count rows in the `dead` state by kind, across all workspaces."""
         ...

@@ -1,4 +1,4 @@
-"""What the calls of the broker take and answer. Times are durations (invariant I7)."""
+"""Request and result types for broker calls. Times are durations, so clocks need not agree."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from oah.errors import OahError
 
 @dataclass(frozen=True, slots=True)
 class EnqueueRequest:
-    """``enqueue``: an eligible (or delayed) run exists."""
+    """An eligible or delayed run to enqueue."""
 
     session_id: SessionId
     run_id: RunId
@@ -29,25 +29,25 @@ class EnqueueRequest:
 
 @dataclass(frozen=True, slots=True)
 class EnsureRequest:
-    """``ensure``: SQL says that this session has an eligible run. ``runs`` rewrites the hint list when given."""
+    """Request to ensure that the broker knows about a session with an eligible run in SQL."""
 
     session_id: SessionId
     lane: Lane
     workspace_id: WorkspaceId
     ready_class: ReadyClass
     score: float | None = None
-    """Where in the ready set; None: at the end. Rehydrate passes an order of age."""
+    """Position in the ready set, or None to append. Rehydration passes scores ordered by age."""
     runs: tuple[RunId, ...] | None = None
-    """Rewrites the session's hint list when given (reconcile)."""
+    """If given, replaces the session's hint list. Used by reconciliation."""
     promoted: tuple[RunId, ...] = ()
-    """Runs that SQL no longer defers: their entries of ``due`` go. An ended hold goes by itself."""
+    """Runs to remove from `due` because SQL no longer defers them. Expired holds are removed automatically."""
     priority: int = 0
-    """Of its first eligible run: higher ones come first among those of their class and workspace."""
+    """Priority of the first eligible run. Higher values go first within a class and workspace."""
 
 
 @dataclass(frozen=True, slots=True)
 class PlacementResult:
-    """Where a session stands after the call; ``owner`` when it is parked and was called: push ``look`` to it."""
+    """A session's placement after a call. `owner` is the worker to notify if a parked session has new work."""
 
     place: Placement
     owner: WorkerId | None = None
@@ -55,7 +55,7 @@ class PlacementResult:
 
 @dataclass(frozen=True, slots=True)
 class HoldRequest:
-    """``hold``: idle or ready → held. ``until_in`` None: no end by itself."""
+    """Request to hold an idle or ready session. If `until_in` is None, the hold does not expire."""
 
     session_id: SessionId
     reasons: tuple[HoldReason, ...]
@@ -64,25 +64,25 @@ class HoldRequest:
 
 @dataclass(frozen=True, slots=True)
 class ClaimRequest:
-    """``claim``: up to ``want`` sessions of the given lanes and classes, looked through in the order given."""
+    """Request to claim up to `want` sessions, searching lanes and classes in `order`."""
 
     worker_id: WorkerId
     request: ClaimToken
-    """The token of every session newly taken; repeating a request repeats its answer."""
+    """Token for all newly claimed sessions. Retrying with the same token returns the same result."""
     lease: timedelta
     counter: int
-    """Number of this claim in the worker's table: renewals with a lower counter do not touch its sessions."""
+    """The worker's claim sequence number. Renewals with a lower counter leave these sessions alone."""
     want: int
     order: tuple[tuple[Lane, ReadyClass], ...]
     suspect_place: bool = True
-    """Whether the worker has a place for a suspect (it holds at most one)."""
+    """Whether the worker can accept a suspect session. It holds at most one."""
     resumes_only: bool = False
-    """Of the worker's own parked sessions only those that were called in class ``resume``."""
+    """Among the worker's parked sessions, claim only those with pending work in class `resume`."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClaimedSession:
-    """One session of a claim. A called parked session keeps its own token (``parked`` True)."""
+    """A claimed session. If it was `parked` on this worker, it keeps its existing token."""
 
     session_id: SessionId
     token: ClaimToken
@@ -92,38 +92,39 @@ class ClaimedSession:
 
 @dataclass(frozen=True, slots=True)
 class ClaimReply:
-    """Answer of a claim. Raises ``EpochMismatch`` or ``Rebuilding`` instead where those apply."""
+    """Result of a claim that did not raise `EpochMismatch` or `Rebuilding`."""
 
     sessions: tuple[ClaimedSession, ...]
     more_left: bool
     next_due_in: timedelta | None
     ticked_ago: timedelta | None
-    """Age of the last ``tick`` by the broker's clock; an ear runs tick itself when it is older than 2 s."""
+    """Time since the last `tick`, by the broker's clock. After 2 s, a worker's listener runs the tick itself."""
 
 
 @dataclass(frozen=True, slots=True)
 class HeldLease:
-    """One entry of a worker's own table."""
+    """An entry in a worker's lease table."""
 
     session_id: SessionId
     token: ClaimToken
 
 
 class RenewalStatus(StrEnum):
-    """What a renewal says of one listed session."""
+    """Result of renewing one lease."""
 
     EXTENDED = "extended"
     EXPIRED = "expired"
-    """The lease had passed: not extended; neither a confirmation nor a loss."""
+    """The lease had expired and was not extended. Ownership is neither confirmed nor lost."""
     LOST = "lost"
 
 
 @dataclass(frozen=True, slots=True)
 class RenewReply:
-    """``states`` in the order of the table; ``returned`` were owned, unlisted and older: ready again, counted.
+    """Result of renewing a worker's leases, with `states` in lease-table order.
 
-    ``strangers`` are parked sessions of the same kind. They stay: the owner either restores them or says with the
-    next renewal (``agentless``) that it has no agent for them.
+    `returned` lists sessions from earlier claims that the worker owned but did not list; they are ready again.
+    `strangers` lists such sessions that are parked. These stay parked until the worker restores them or passes them as
+    `agentless` in its next renewal.
     """
 
     states: tuple[RenewalStatus, ...]
@@ -133,7 +134,7 @@ class RenewReply:
 
 @dataclass(frozen=True, slots=True)
 class RestoreRequest:
-    """``restore``: leased or parked again for the owner that SQL names."""
+    """Request to restore a session as leased or parked for the owner recorded in SQL."""
 
     session_id: SessionId
     worker_id: WorkerId
@@ -144,11 +145,11 @@ class RestoreRequest:
     ready_class: ReadyClass
     life: timedelta
     over: ClaimToken | None = None
-    """A foreign token that may be replaced (the caller's own claim that met an active run)."""
+    """A token that may be overwritten: that of the caller's own claim, which found an active run."""
 
 
 class TargetPlacement(StrEnum):
-    """Where ``free`` and ``recover`` may put a session."""
+    """The placements that `free` and `recover` can move a session to."""
 
     READY = "ready"
     PARKED = "parked"
@@ -158,13 +159,13 @@ class TargetPlacement(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class FreeRequest:
-    """``free`` with the token: the run is settled; ``heard`` is honoured."""
+    """Request to free a session after its run has settled. Runs enqueued during the lease remain pending."""
 
     session_id: SessionId
     token: ClaimToken
     target: TargetPlacement
     ready_class: ReadyClass | None = None
-    """For READY: the highest waiting class (``suspect`` if the first eligible run is one)."""
+    """For READY, the highest waiting class, or `suspect` if the first eligible run is a suspect."""
     until_in: timedelta | None = None
     reasons: tuple[HoldReason, ...] = ()
     priority: int = 0
@@ -172,9 +173,10 @@ class FreeRequest:
 
 @dataclass(frozen=True, slots=True)
 class FreeResult:
-    """Resulting place; None = ``other``: somebody else's token, nothing was done. ``owner`` as in Placed.
+    """A session's placement after its lease was given up.
 
-    A session that nobody holds (the first answer of a repeated call was lost) answers where it stands.
+    `place` is None if a different token holds the lease and nothing changed. An unleased session reports its current
+    placement, so retrying after a lost reply is safe. `owner` is as in `PlacementResult`.
     """
 
     place: Placement | None
@@ -183,17 +185,17 @@ class FreeResult:
 
 @dataclass(frozen=True, slots=True)
 class FreeAndClaimReply:
-    """Answer of ``turn``: what became of the sessions freed, and the claim's answer or why there is none."""
+    """Result of `free_and_claim`: the new placements, and either the claim result or its error."""
 
     freed: tuple[FreeResult, ...]
     claim: ClaimReply | None
     refused: OahError | None = None
-    """``Rebuilding`` or ``Backpressure``: the frees were done, nothing was claimed."""
+    """`Rebuilding` or `Backpressure` if the sessions were freed but the claim was rejected."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReleaseRequest:
-    """``release`` with the token: back to ready at the old score, in the class given."""
+    """Request to return a leased session to the ready set at its previous score, in the given class."""
 
     session_id: SessionId
     token: ClaimToken
@@ -202,8 +204,10 @@ class ReleaseRequest:
 
 @dataclass(frozen=True, slots=True)
 class BindRequest:
-    """``bind`` with the token: back to ready at the old score, for workers of ``host`` alone. ``wait``: after that
-    ``tick`` lists it."""
+    """Request to make a leased session ready at its previous score, but only for workers on `host`.
+
+    `tick` reports the session once `wait` has elapsed.
+    """
 
     session_id: SessionId
     token: ClaimToken
@@ -214,7 +218,10 @@ class BindRequest:
 
 @dataclass(frozen=True, slots=True)
 class UnbindRequest:
-    """``unbind``: ready for every worker of its lane; with ``wait``: for its host's still, and listed again then."""
+    """Request to make a host-bound session available to every worker in its lane.
+
+    If `wait` is set, the session instead stays bound and `tick` reports it again after that time.
+    """
 
     session_id: SessionId
     wait: timedelta | None = None
@@ -222,7 +229,7 @@ class UnbindRequest:
 
 @dataclass(frozen=True, slots=True)
 class BoundSession:
-    """A ready session whose host is to be asked about; ``lane.host`` names it."""
+    """A ready session whose host, `lane.host`, is due for an availability check."""
 
     session_id: SessionId
     lane: Lane
@@ -230,7 +237,7 @@ class BoundSession:
 
 @dataclass(frozen=True, slots=True)
 class ExpiredLease:
-    """A lease that has passed, by the broker's clock."""
+    """A lease that has expired by the broker's clock."""
 
     session_id: SessionId
     worker_id: WorkerId | None
@@ -241,9 +248,9 @@ class ExpiredLease:
 
 @dataclass(frozen=True, slots=True)
 class RecoverRequest:
-    """``recover`` with the dead owner's token: → ready at the old score, held, or idle.
+    """Request to make a dead owner's session ready at its previous score, held or idle.
 
-    On an idle session (after a flush) as asked too, which is why lane and workspace are given.
+    It also applies to an idle session, for example after a Redis flush, so it includes the lane and workspace.
     """
 
     session_id: SessionId
@@ -259,7 +266,7 @@ class RecoverRequest:
 
 @dataclass(frozen=True, slots=True)
 class DueEntry:
-    """An entry of ``due``: a delayed run whose time has come. It stays listed until ``ensure`` or ``undue``."""
+    """A delayed run that is now due. It stays in `due` until `ensure` or `remove_due` removes it."""
 
     run_id: RunId
     session_id: SessionId
@@ -267,7 +274,7 @@ class DueEntry:
 
 @dataclass(frozen=True, slots=True)
 class TickReply:
-    """What time has brought; promotion clears it in SQL and then calls ``ensure``."""
+    """Due runs and expired holds. Promotion updates them in SQL and then calls `ensure`."""
 
     due: tuple[DueEntry, ...]
     holds_ended: tuple[SessionId, ...]
@@ -278,7 +285,7 @@ class TickReply:
 
 @dataclass(frozen=True, slots=True)
 class WorkspaceLimit:
-    """Weight in the ring and cap on sessions that hold a slot (None: no cap, 0: paused), as SQL has them."""
+    """A workspace's round-robin weight and active-session cap. A cap of None is unlimited and 0 is paused."""
 
     workspace_id: WorkspaceId
     weight: int = 1
@@ -287,7 +294,7 @@ class WorkspaceLimit:
 
 @dataclass(frozen=True, slots=True)
 class GroupCap:
-    """How many sessions of a group may hold a slot; 0: it is paused. A workspace's is part of its limit."""
+    """Maximum number of a group's sessions that may hold a slot; 0 pauses it. Workspaces use `WorkspaceLimit`."""
 
     group: Group
     most: int
@@ -295,14 +302,14 @@ class GroupCap:
 
 @dataclass(frozen=True, slots=True)
 class LeaseView:
-    """A session as the broker sees it (repair, doctor, inspect)."""
+    """The broker's state for one session, used for repair and diagnostics."""
 
     session_id: SessionId
     place: Placement
     worker_id: WorkerId | None = None
     token: ClaimToken | None = None
     life: timedelta | None = None
-    """Remaining life of the lease; negative when it has passed."""
+    """Time remaining on the lease. Negative if it has expired."""
     ready_class: ReadyClass | None = None
 
 
@@ -315,21 +322,23 @@ class WakeKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class LaneDepth:
-    """Ready sessions of one lane and class."""
+    """Number of ready sessions in one lane and class."""
 
     lane: Lane
     ready_class: ReadyClass
     sessions: int
     capped: int = 0
-    """Of these, those that a cap or a pause keeps out now: more slots would not help them."""
+    """Number of those sessions blocked by a cap or pause, which more slots would not help."""
     oldest: timedelta | None = None
-    """Age of the oldest that nothing keeps out."""
+    """Age of the oldest session not blocked by a cap or pause."""
 
 
 @dataclass(frozen=True, slots=True)
 class BrokerQueueStats:
-    """Ready sessions by lane and class, the age of the oldest, leases and entries waiting for a time. Its cost is that
-    of the lanes and of the workspaces that wait in them, whatever the backlog."""
+    """Queue depths, the oldest ready session's age, and counts of leased, delayed and held entries.
+
+    The cost of collecting these depends on the number of lanes and waiting workspaces, not on the backlog.
+    """
 
     ready: tuple[LaneDepth, ...]
     oldest_ready: timedelta | None

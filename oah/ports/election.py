@@ -1,4 +1,4 @@
-"""Who leads: one lease that one process at a time holds, wherever it is kept (the broker, a Kubernetes Lease)."""
+"""Interface for leader election through an exclusive lease in Redis or Kubernetes."""
 
 from __future__ import annotations
 
@@ -7,17 +7,20 @@ from typing import Protocol
 
 
 class Election(Protocol):
-    """Where the leader lease is kept. A holder is valid for `lease` from before the call that answered True, never
-    longer: a keeper must not hand the lease to another before that, whatever the clocks of machines say."""
+    """Backend that stores the leader lease.
+
+    Leadership lasts for `lease`, measured from just before the last successful acquire call. The backend must not grant
+    the lease to another holder earlier, regardless of clock skew.
+    """
 
     def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
-        """Take or keep the lease; True while `holder` has it. Raises Unavailable."""
+        """Acquire or renew the lease, and return whether `holder` has it. Raises Unavailable."""
         ...
 
     def resign(self, holder: str) -> None:
-        """Give it up, if `holder` has it. Raises Unavailable."""
+        """Release the lease if `holder` has it. Raises Unavailable."""
         ...
 
     def leader(self) -> str | None:
-        """Who has it; None: nobody, or nobody any more. Raises Unavailable."""
+        """Return the current holder, or None if the lease is free or expired. Raises Unavailable."""
         ...

@@ -1,4 +1,4 @@
-"""Which epoch a process believes in."""
+"""Interface to a process's cached dispatch epoch."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from oah.ports.broker import BrokerEpochs
 
 
 class EpochSource(Protocol):
-    """The current epoch id, cached; SQL is asked when Redis contradicts."""
+    """Caches the current epoch ID and reloads it from SQL when Redis reports a mismatch."""
 
     def current(self) -> EpochId:
-        """The id to name in broker calls. Raises Unavailable while SQL cannot be asked for the first one."""
+        """Return the epoch ID for broker calls. Raises Unavailable if none is cached and SQL is unavailable."""
         ...
 
     def refresh(self) -> EpochId:
-        """Read the id from SQL again, after an ``EpochMismatch``. Raises Unavailable."""
+        """Reload the epoch ID from SQL after an `EpochMismatch`. Raises Unavailable."""
         ...
 
     def refresh_for_renewal(self, through: BrokerEpochs) -> EpochId:
-        """As ``refresh``; with SQL away the id found in Redis, which a renewal, and only a renewal, may use."""
+        """Reload the epoch ID, falling back to Redis if SQL is unavailable. Use it only for lease renewal."""
         ...

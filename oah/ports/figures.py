@@ -1,4 +1,4 @@
-"""Figures about recovery, exact however many runs there are."""
+"""Store interface for exact statistics on active and recovered runs."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from oah.core.model.run import RecoveryState
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoveryStats:
-    """What recovery did last with the runs that exist now."""
+    """Statistics on the most recent recovery of each stored run."""
 
     counts: Mapping[RecoveryState, int]
     reasons: Mapping[str, int]
-    """Why recovery came, over all states."""
+    """Run counts by recovery reason, across all states."""
     oldest_quarantined_at: datetime | None
     newest_quarantined_at: datetime | None
     newest_recovered_at: datetime | None
@@ -26,25 +26,25 @@ class RecoveryStats:
 
 @dataclass(frozen=True, slots=True)
 class LaneRunCounts:
-    """Active runs of the sessions of one lane, whoever has them."""
+    """Counts of active runs in one lane, across all workers."""
 
     running: int = 0
-    """Those that hold a slot."""
+    """Runs that hold a slot."""
     waiting: int = 0
-    """Those that wait for an answer, parked: an agent lives, no slot is held."""
+    """Parked runs waiting for an answer. Their agents are alive but hold no slot."""
 
 
 class RunStatsStore(Protocol):
-    """Aggregates for people and for scaling."""
+    """Aggregate queries for monitoring and autoscaling."""
 
     def count_runs_by_lane(self) -> Mapping[Lane, LaneRunCounts]:
-        """By lane; those without any are missing. Its cost is that of the active runs, whatever the backlog."""
+        """Count active runs by lane, omitting empty lanes. The cost does not depend on the backlog."""
         ...
 
     def filter_existing_sessions(self, sessions: Sequence[SessionId]) -> set[SessionId]:
-        """Those of these that exist."""
+        """Return the given session IDs that exist."""
         ...
 
     def recovery_stats(self, workspace_id: WorkspaceId | None) -> RecoveryStats:
-        """Of a workspace, or of all; one pass over the runs that recovery ever met."""
+        """Return recovery statistics for one workspace, or all if None. Scans the recovered runs once."""
         ...

@@ -1,4 +1,4 @@
-"""A worker's own record of outcomes that SQL could not take: nothing that an agent has done is lost by a restart."""
+"""Local spool for outcomes that could not be written to SQL, so that they survive a worker restart."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from oah.ports.store import RunFence, Settlement
 
 
 class OutcomeSpool(Protocol):
-    """Kept beside the worker's name lock. ``keep`` returns only when the outcome is on the disk."""
+    """Durable outcome spool, stored next to the worker's name lock."""
 
     def save(self, settlements: Sequence[Settlement]) -> None:
-        """Write outcomes; one that is kept already stays once. Raises Unavailable: the disk does not take them."""
+        """Save outcomes and return once they are on disk. Idempotent. Raises Unavailable if the write fails."""
         ...
 
     def list_pending(self) -> list[Settlement]:
-        """What has not been delivered yet, oldest first."""
+        """List outcomes not yet delivered to SQL, oldest first."""
         ...
 
     def mark_delivered(self, fences: Sequence[RunFence]) -> None:
-        """SQL has answered for these (written or refused by the fence)."""
+        """Mark outcomes as delivered, whether SQL wrote them or the fence rejected them."""
         ...
 
     def worker_ids(self) -> tuple[str, ...]:
-        """Incarnations of this name that ran in this directory before."""
+        """Return the IDs of earlier worker processes that used this name and directory."""
         ...
 
     def record_worker_id(self, worker_id: str) -> None:
-        """Record this incarnation, before its first claim."""
+        """Record this process's worker ID. Call before the first claim."""
         ...
 
     def close(self) -> None: ...

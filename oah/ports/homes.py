@@ -1,4 +1,4 @@
-"""Homes of sessions: where an agent finds the files of its conversation, and what is kept of them after a run."""
+"""Interfaces for preparing, saving and cleaning up session home directories."""
 
 from __future__ import annotations
 
@@ -14,8 +14,13 @@ from oah.core.model.session import Session
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PreparedHome:
-    """Paths for an agent. `state`: what the session is to remember of them. `lost`: why a conversation cannot be gone
-    on with here (`home_lost`, `cwd_changed`). `own_cwd`: `cwd` is the session's own, to be created if missing."""
+    """The directories prepared for an agent.
+
+    Attributes:
+        own_cwd: Whether `cwd` belongs to the session and is created if missing.
+        state: Home metadata to store on the session.
+        lost: Why the conversation cannot be resumed here: `home_lost` or `cwd_changed`.
+    """
 
     home: str
     cwd: str
@@ -26,41 +31,47 @@ class PreparedHome:
 
 @dataclass(frozen=True, slots=True)
 class SessionDirectory:
-    """A session of which something lies here. `age`: since its directory was last changed."""
+    """A session directory found on disk. `age` is the time since it was last modified."""
 
     session_id: SessionId
     age: timedelta
 
 
 class SessionDirectoryCleaner(Protocol):
-    """Directories of sessions in one place, of which somebody else says which are over."""
+    """Scans and removes session directories in one location. The caller decides which to remove."""
 
     def empty_trash(self) -> None:
-        """Go on with what was removed and is not gone yet; bounded. Raises nothing."""
+        """Do a bounded amount of work on unfinished deletions. Never raises."""
         ...
 
     def next_batch(self, limit: int) -> Sequence[SessionDirectory]:
-        """The next ones of a lap that begins anew at its end; empty: there is nothing. Raises nothing."""
+        """Return the next batch of directories, restarting the scan at its end. Empty if none exist. Never raises."""
         ...
 
     def remove(self, session_id: SessionId) -> bool:
-        """Home and working directory, but no work that is nowhere else: a worktree with changes stays. Nothing is
-        followed. False: nothing was, or something stays. Raises nothing."""
+        """Remove a session's home and working directory without following symlinks.
+
+        A worktree with changes is kept. Returns False if nothing existed or something remains. Never raises.
+        """
         ...
 
 
 class Homes(Protocol):
-    """Of one worker."""
+    """Manages session homes for one worker."""
 
     def prepare(self, session: Session, rules: HomeRules) -> PreparedHome:
-        """Where the session's agent is to be started; an archived home is unpacked where this copy is not the last.
+        """Prepare the session's directories, unpacking its archived home if the local copy is out of date.
 
-        Raises AgentError `home_unavailable` when the archive cannot be read now, the directory cannot be made, or there
-        is none for shared homes."""
+        Raises AgentError `home_unavailable` if the archive cannot be read, the directory cannot be created, or no
+        directory is configured for shared homes.
+        """
         ...
 
     def save(self, place: PreparedHome, session: Session, rules: HomeRules) -> SessionHome:
-        """After a turn, before its outcome is settled: what the session is to remember. An archived home is packed;
-        the older archive stays until the next one, so that whichever the outcome names is there. One that cannot be
-        packed (too large, or nowhere to put it) is bound to this host until the next run. Raises nothing of that."""
+        """Save the home after a turn and return the metadata to settle with the outcome.
+
+        In archive mode, the previous archive is kept until the next save, so the session's archive exists whether or
+        not the outcome commits. If the home is too large or cannot be stored, the session is bound to this host until
+        the next run and no error is raised.
+        """
         ...

@@ -1,4 +1,4 @@
-"""Calling hooks: whatever a hook does is an answer, and takes no longer than it may."""
+"""Interface for calling hooks with a time limit. Failures are returned as results."""
 
 from __future__ import annotations
 
@@ -10,13 +10,16 @@ from typing import Protocol
 from oah.core.model.hook import Hook
 
 EXCERPT_BYTES = 2_048
-"""Of what a hook says: its beginning."""
+"""Number of bytes kept from the start of a hook's output."""
 
 
 @dataclass(frozen=True, slots=True)
 class HookResult:
-    """`reason` None: it went well. Else a stable word: `timeout`, `exit_status`, `not_started`, `interrupted`,
-    `http_status`, or the fault of an HTTP call (ports/http.py)."""
+    """Result of a hook call.
+
+    `reason` is None on success. Otherwise it is `timeout`, `exit_status`, `not_started`, `interrupted`, `http_status`
+    or an `HttpFault` value.
+    """
 
     reason: str | None
     message: str
@@ -25,17 +28,20 @@ class HookResult:
 
 
 class HookCaller(Protocol):
-    """Safe to use from many threads."""
+    """Thread-safe runner for command and HTTP hooks."""
 
     def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Callable[[], bool] = lambda: False) -> HookResult:
-        """Call it with these facts: a command gets them as its environment (NAME → value), a URL as a JSON document
-        (name → value). `stop`: asked a few times a second whether nobody needs the answer any more. Never raises."""
+        """Call a hook. Never raises.
+
+        A command receives `facts` as upper-case environment variables, and a URL receives them as JSON. `stop` is
+        polled several times a second and aborts the call when it returns True.
+        """
         ...
 
 
 class NullHookCaller:
-    """Where there are no hooks to be called."""
+    """Hook caller for processes that do not run hooks."""
 
     def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Callable[[], bool] = lambda: False) -> HookResult:
-        """Nothing is called."""
+        """Return `not_started` without calling the hook."""
         return HookResult("not_started", "hooks are not called here", timedelta(0))

@@ -1,4 +1,4 @@
-"""Calls to HTTP servers outside, of whose addresses only some are allowed. How a call failed is an answer, too."""
+"""Interface for outbound HTTP requests, subject to the egress policy. Failures are returned as results."""
 
 from __future__ import annotations
 
@@ -10,25 +10,28 @@ from typing import Protocol
 
 
 class HttpFault(StrEnum):
-    """Why there was no answer."""
+    """Reason that a request received no response."""
 
     INVALID = "invalid"
-    """The URL is none that is called."""
+    """The URL is invalid or unsupported."""
     REFUSED = "refused"
-    """The address that the name leads to is not allowed."""
+    """The host resolves to an address that the egress policy forbids."""
     NAME = "name"
-    """The name leads nowhere."""
+    """The host name could not be resolved."""
     CONNECT = "connect"
-    """No connection, or no TLS that can be trusted."""
+    """The connection or TLS verification failed."""
     TIMEOUT = "timeout"
     PROTOCOL = "protocol"
-    """The connection broke, or what came was no HTTP."""
+    """The connection broke or the response was not valid HTTP."""
 
 
 @dataclass(frozen=True, slots=True)
 class HttpRequest:
-    """One request. ``timeout`` bounds all of it, from the look-up of the name to the last byte that is read of the
-    answer; ``excerpt`` is how many bytes of its body are."""
+    """An outbound HTTP request.
+
+    `timeout` covers everything from DNS lookup to the last byte read. `excerpt` is the number of response body bytes to
+    read.
+    """
 
     url: str
     body: bytes
@@ -40,8 +43,10 @@ class HttpRequest:
 
 @dataclass(frozen=True, slots=True)
 class HttpResponse:
-    """What a server answered, whatever its status; redirects are not followed. ``text``: the beginning of the body.
-    ``retry_after``: what the server asked for, if it did in seconds."""
+    """An HTTP response of any status. Redirects are not followed.
+
+    `text` is the start of the body. `retry_after` is the Retry-After header, if given in seconds.
+    """
 
     status: int
     text: str
@@ -51,7 +56,7 @@ class HttpResponse:
 
 @dataclass(frozen=True, slots=True)
 class HttpFailure:
-    """There was no answer."""
+    """A request that received no response."""
 
     fault: HttpFault
     message: str
@@ -59,9 +64,9 @@ class HttpFailure:
 
 
 class HttpSender(Protocol):
-    """Safe to use from many threads. Never raises for what a server or the network does."""
+    """Thread-safe HTTP client that never raises for server or network failures."""
 
     def send(self, call: HttpRequest) -> HttpResponse | HttpFailure: ...
     def send_all(self, calls: Sequence[HttpRequest]) -> list[HttpResponse | HttpFailure]:
-        """All of them at once; their answers in order, when the last one is there."""
+        """Send requests concurrently, wait for all of them and return the results in order."""
         ...

@@ -1,7 +1,7 @@
-"""Maintenance jobs: long work that an operator asked for, and deliveries, outside every request.
+"""Interfaces for background work: maintenance jobs and webhook deliveries.
 
-The row in SQL is the truth: what is to be done, how far it came, who does it. The queue (rq, or none) only carries the
-name of a task and the id of its row, may lose both, and is told again by the leader.
+The SQL row is the source of truth for a job's arguments, progress and holder. The queue carries only a task name and a
+row ID. It may lose entries, which the leader enqueues again.
 """
 
 from __future__ import annotations
@@ -17,31 +17,34 @@ from oah.ports.rows import Page
 
 
 class JobQueue(Protocol):
-    """Where tasks wait for a process that performs them."""
+    """Queue of background tasks."""
 
     def enqueue(self, task: str, subject: str, *, delay: timedelta | None = None) -> None:
-        """Let ``task`` be performed for the row ``subject``, once for however many calls while it waits.
+        """Enqueue `task` for the row `subject`. Duplicates of a waiting entry are merged.
 
-        Raises Unavailable: the leader repeats it."""
+        Raises Unavailable, in which case the leader enqueues the task later.
+        """
         ...
 
 
 class NullJobQueue:
-    """Carries nothing: the leader finds the rows by itself, a few seconds later."""
+    """Queue that discards tasks. The leader finds their rows a few seconds later."""
 
     def enqueue(self, task: str, subject: str, *, delay: timedelta | None = None) -> None:
-        """Nothing."""
+        """Discard the task."""
 
 
 TaskHandler = Callable[[str], timedelta | None]
-"""Performs a task for one row, which it reads and locks itself; safe to repeat. Returns when to be called again, None
-when the row is done. An exception is retried after a while."""
+"""Idempotent handler that reads, locks and processes one row.
+
+It returns the delay before its next call, or None when the row is done. If it raises, it is retried later.
+"""
 
 TaskHandlers = Mapping[str, TaskHandler]
 
 
 class JobState(StrEnum):
-    """Where a job is in its life."""
+    """Lifecycle state of a job."""
 
     QUEUED = "queued"
     RUNNING = "running"
@@ -51,13 +54,13 @@ class JobState(StrEnum):
 
     @property
     def is_terminal(self) -> bool:
-        """Nothing more will happen."""
+        """Whether the job has ended."""
         return self not in (JobState.QUEUED, JobState.RUNNING)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Job:
-    """A row of ``jobs``. ``cursor`` is the work's own: how far it came. ``attempt`` counts who began or took over."""
+    """A row of `jobs`. `cursor` is the job's own progress marker, and `attempt` counts claims."""
 
     id: str
     workspace_id: WorkspaceId | None
@@ -82,7 +85,7 @@ class Job:
 
 @dataclass(frozen=True, slots=True)
 class JobFence:
-    """Who writes: every chunk of a job's work carries it into its transaction, and is undone where it is refused."""
+    """Identifies a job's holder. Each chunk's transaction checks it and rolls back on a mismatch."""
 
     job_id: str
     holder: str
@@ -90,7 +93,7 @@ class JobFence:
 
 @dataclass(frozen=True, slots=True)
 class JobItem:
-    """What became of one subject of a job."""
+    """The outcome for one item of a job."""
 
     number: int
     subject: str
@@ -100,17 +103,17 @@ class JobItem:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobStats:
-    """Jobs that are open now, and how many ended in a stretch of time; ``until``: where the next one begins."""
+    """Counts of open jobs, and of jobs that ended in an interval. The next interval starts at `until`."""
 
     queued: int
     running: int
     ended: Mapping[tuple[str, JobState], int]
-    """By kind and state."""
+    """Counts by kind and final state."""
     until: datetime
 
 
 class JobStore(Protocol):
-    """Rows of ``jobs`` and ``job_items``."""
+    """Access to the `jobs` and `job_items` tables."""
 
     def create_job(
         self,
@@ -123,7 +126,7 @@ class JobStore(Protocol):
         by: str,
     ) -> Job: ...
     def get_job(self, job_id: str, workspace_id: WorkspaceId | None) -> Job:
-        """Raises NotFound, also for another workspace's job."""
+        """Return a job. Raises NotFound if it is missing or in another workspace."""
         ...
 
     def list_jobs(
@@ -137,28 +140,31 @@ class JobStore(Protocol):
     ) -> Page[Job]: ...
     def list_job_items(self, job_id: str, *, after: int = 0, limit: int = 1_000) -> list[JobItem]: ...
     def claim_job(self, job_id: str, holder: str, *, stale_for: timedelta) -> Job | None:
-        """Take a job that nobody holds, or whose holder was not seen for so long; None: it is over or held."""
+        """Claim a job that has no holder, or whose holder has been inactive for `stale_for`.
+
+        Returns None if the job has ended or is still held.
+        """
         ...
 
     def touch_job(self, fence: JobFence) -> bool:
-        """Seen now; False: another's, or over."""
+        """Update the job's `seen_at`. Return False if it has ended or has a different holder."""
         ...
 
     def release_job(self, fence: JobFence) -> None:
-        """Nobody holds it; who comes next goes on at its cursor."""
+        """Release the job so that the next holder resumes at its cursor."""
         ...
 
     def finish_job(
         self, fence: JobFence, state: JobState, *, result: Mapping[str, Any] | None = None, error: str | None = None
     ) -> bool: ...
     def cancel_job(self, job_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Job:
-        """A queued one ends now, a held one after its chunk. One that is over stays as it is."""
+        """Cancel a queued job immediately, or a running job after its current chunk. Ended jobs are unchanged."""
         ...
 
     def job_stats(self, *, since: datetime | None) -> JobStats:
-        """``since`` None: no ended ones, only where to begin."""
+        """Count open jobs and those that ended after `since`. If `since` is None, ended jobs are not counted."""
         ...
 
     def list_stale_jobs(self, *, stale_for: timedelta, limit: int) -> Sequence[str]:
-        """Open jobs that nobody has been seen to hold for so long, oldest first."""
+        """List the IDs of open jobs that have had no active holder for `stale_for`, oldest first."""
         ...

@@ -1,8 +1,8 @@
-"""What the services ask of the store about mailboxes and their messages.
+"""Store interface for mailboxes and their messages.
 
-Every call looks at the clock of the database: nothing that has expired is ever read, pushed or accepted, whether or
-not the sweep has been there. Numbers (``seq``) are given under the mailbox's row lock, so they are dense and in the
-order of the commits: who has read up to a number has missed nothing below it.
+Every call checks expiry against the database clock, so expired data is never read, pushed or accepted, even before it
+is swept. Sequence numbers are assigned under the mailbox's row lock. They have no gaps and follow commit order, so a
+reader cannot miss a message below its position.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from oah.errors import RequestError
 from oah.ports.rows import AcceptedRun, Page
 
 HINT_REDELIVERABLE = 0
-"""As the number of a hint: something that was stored before can be read again."""
+"""Hint value meaning that a stored message is available for delivery again."""
 HINT_GONE = -1
-"""As the number of a hint: the mailbox has expired or was deleted."""
+"""Hint value meaning that the mailbox has expired or was deleted."""
 MailboxHint = tuple[MailboxId, int]
-"""A mailbox with the number of its newest message, or one of these words."""
+"""A mailbox ID with its latest sequence number, `HINT_REDELIVERABLE` or `HINT_GONE`."""
 MAX_READ_BYTES = 8_388_608
-"""Of payloads read at once: a reader that is slow must not make a process hold a mailbox full of large ones."""
+"""Maximum total payload size per read. It bounds the memory held for a slow reader."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewMailbox:
-    """``id`` and ``address`` are given by the caller (fresh randomness for a private one)."""
+    """A mailbox to create. The caller supplies `id` and `address`; a private address must be random."""
 
     id: MailboxId
     workspace_id: WorkspaceId
@@ -44,7 +44,7 @@ class NewMailbox:
 
 @dataclass(frozen=True, slots=True)
 class CreateMailboxResult:
-    """``new`` False: it was there, and is as it was created first."""
+    """Result of creating a mailbox. If `new` is False, it already existed and is unchanged."""
 
     mailbox: Mailbox
     new: bool
@@ -52,7 +52,7 @@ class CreateMailboxResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentDeliveryOptions:
-    """What a message to a session's mailbox asks for besides."""
+    """Additional options for a message sent to a session's mailbox."""
 
     mode: MessageMode
     sender: Sender
@@ -61,7 +61,7 @@ class AgentDeliveryOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OutgoingMessage:
-    """A message to be sent, as its sender has it."""
+    """A message as supplied by its sender."""
 
     workspace_id: WorkspaceId
     address: str
@@ -75,53 +75,55 @@ class OutgoingMessage:
     ttl: timedelta | None = None
     delay: timedelta | None = None
     for_agent: AgentDeliveryOptions | None = None
-    """None: the defaults, where the mailbox is a session's."""
+    """Options for a session's mailbox, or None for the defaults."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewMessage(OutgoingMessage):
-    """A message to store. Of a dedup key the first message within ``dedup_window`` counts; the answer names it."""
+    """A message to store. Reusing a dedup key within `dedup_window` returns the first message instead."""
 
     id: MessageId
     dedup_window: timedelta = timedelta(minutes=5)
     wake_pause: timedelta = timedelta(seconds=5)
-    """Between two starts of an agent for its messages."""
+    """Minimum interval between wakes of the recipient's agent."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SendReceipt:
-    """A message is stored. ``seq`` None: it is delayed and has no number yet. ``duplicate``: it was sent before."""
+    """Receipt for a stored message. `seq` is None while it is delayed; `duplicate` marks a repeated send."""
 
     message_id: MessageId
     mailbox_id: MailboxId
     seq: int | None
     duplicate: bool = False
     session_id: SessionId | None = None
-    """Whose agent it is for."""
+    """The recipient session, if the message is for an agent."""
     event_number: int = 0
-    """Of ``message.queued`` in that session."""
+    """Number of the `message.queued` event in that session."""
     wake: AcceptedRun | None = None
-    """A run that was made to deliver it: the broker is to hear of it, as of any submit; what it misses the relay
-    repeats."""
+    """A run created to deliver the message. The caller enqueues it, with the relay as a fallback."""
     look: WorkerId | None = None
-    """Who is to say it into its live turn: to be told to look."""
+    """The worker to notify so that it delivers the message into the active turn."""
 
 
 @dataclass(frozen=True, slots=True)
 class Watermarks:
-    """Per priority the highest number that a reader has had; all below it are had, too."""
+    """A reader's position: for each priority, the sequence number up to which it has received all messages."""
 
     had: Mapping[Priority, int] = field(default_factory=dict)
 
     def advance(self, message: Message) -> Watermarks:
-        """With this one had."""
+        """Return a copy advanced past `message`."""
         return Watermarks({**self.had, message.priority: max(message.seq, self.had.get(message.priority, 0))})
 
 
 @dataclass(frozen=True, slots=True)
 class MailboxHead:
-    """What a mailbox has come to. ``gone``: expired or deleted. ``turn`` counts what makes stored messages readable
-    again: leases that ended, messages given back."""
+    """The state of a mailbox, used to detect changes.
+
+    `gone` means expired or deleted. `turn` increases when stored messages become available again through a lease ending
+    or a nack.
+    """
 
     last_seq: int
     gone: bool
@@ -131,7 +133,7 @@ class MailboxHead:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeasedMessage:
-    """A message handed to one member of a group until ``lease`` ends or it is deleted, acked or given back."""
+    """A message leased to one queue-group member until the lease ends or it is deleted, acked or nacked."""
 
     message: Message
     lease_id: str
@@ -140,57 +142,70 @@ class LeasedMessage:
 
 @dataclass(frozen=True, slots=True)
 class MailboxSweepResult:
-    """What a sweep has done. ``changed``: mailboxes that have something new to be pushed (delayed messages that are
-    due, leases that ended); ``gone``: mailboxes that went."""
+    """Result of a mailbox sweep.
+
+    `changed` lists mailboxes with messages made available by an elapsed delay or lease. `gone` lists removed mailboxes.
+    """
 
     mailboxes: int = 0
     messages: int = 0
     due: int = 0
-    """Delayed messages that have their numbers now."""
+    """Number of delayed messages that were assigned sequence numbers."""
     freed: int = 0
-    """Leases that ended."""
+    """Number of expired leases released."""
     dead: int = 0
     sent: tuple[SendReceipt, ...] = ()
-    """Of the due ones those for agents, as a send would have answered."""
+    """Receipts for the newly due messages that are addressed to agents."""
     changed: tuple[tuple[MailboxId, int], ...] = ()
     gone: tuple[MailboxId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class MailboxStats:
-    """All mailboxes that live, and the messages in them."""
+    """Counts of live mailboxes and their messages."""
 
     mailboxes: int
     messages: int
 
 
 class MailboxStore(Protocol):
-    """Rows of ``mailboxes``, ``messages``, ``message_keys`` and ``group_leases``."""
+    """Access to the `mailboxes`, `messages`, `message_keys` and `group_leases` tables."""
 
     def create_mailbox(self, new: NewMailbox, *, most: int | None = None) -> CreateMailboxResult:
-        """Idempotent by address; the first ttl, limit and description stand. One that has expired is replaced by a new
-        one, whose messages are none of the old. Concurrent calls: exactly one is told ``new``. Raises LimitReached
-        ``mailboxes_full`` where ``most`` of the workspace live (those of sessions do not count), at the cost of a
-        look at a count; NotFound for an unknown workspace."""
+        """Create a mailbox, or return the existing one at the same address.
+
+        An existing mailbox keeps its TTL, limit and description. An expired one is replaced by an empty mailbox.
+        Exactly one of several concurrent callers gets `new` set. The quota check reads a counter and excludes session
+        mailboxes.
+
+        Raises:
+            LimitReached: `mailboxes_full` if the workspace already has `most` live mailboxes.
+            NotFound: If the workspace does not exist.
+        """
         ...
 
     def get_mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
-        """Raises NotFound ``mailbox_not_found``; for one that has expired ``mailbox_expired``."""
+        """Return the mailbox at an address. Raises NotFound `mailbox_not_found` or `mailbox_expired`."""
         ...
 
     def list_mailboxes(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100, public: bool = True
     ) -> Page[Mailbox]:
-        """By address. ``public`` False: private ones and those of sessions, too (for operators)."""
+        """List mailboxes by address. Operators pass `public=False` to include private and session mailboxes."""
         ...
 
     def delete_mailbox(self, workspace_id: WorkspaceId, address: str) -> bool:
-        """With its messages. False: there was none. Raises Conflict for a session's."""
+        """Delete a mailbox and its messages, and return whether it existed.
+
+        Raises Conflict for a session's mailbox.
+        """
         ...
 
     def get_changed_heads(self, known: Mapping[MailboxId, MailboxHead | None]) -> Mapping[MailboxId, MailboxHead]:
-        """What has become of all that a process has readers of, in one statement: those that are not as they were
-        known (None: not at all). What has expired, was deleted or never was is gone, also when that is known."""
+        """Return the mailbox heads that differ from `known`, in one statement.
+
+        A known head of None always differs. Expired, deleted and unknown mailboxes are always returned as `gone`.
+        """
         ...
 
     def mailbox_stats(self) -> MailboxStats: ...
@@ -202,9 +217,12 @@ class MessageSendStore(Protocol):
     def send_messages(
         self, messages: Sequence[NewMessage], *, session_messages: int = 256
     ) -> list[SendReceipt | RequestError]:
-        """One transaction, mailboxes locked in id order. A refusal fails its message only: NotFound (see ``mailbox``),
-        LimitReached ``mailbox_full``, Conflict ``session_closed``. ``session_messages``: unsettled ones that a session
-        may have; its mailbox is made by the first."""
+        """Store messages in one transaction, locking mailboxes in ID order.
+
+        Errors are returned per message: NotFound as for `get_mailbox`, LimitReached `mailbox_full` or Conflict
+        `session_closed`. `session_messages` limits the unsettled messages per session. A session's mailbox is created
+        by its first message.
+        """
         ...
 
 
@@ -220,9 +238,11 @@ class MessageReadStore(Protocol):
         priorities: Sequence[Priority] = tuple(Priority),
         most_bytes: int = MAX_READ_BYTES,
     ) -> list[Message]:
-        """What a reader has not had, highest priority first, oldest first within one: at most ``limit`` messages and
-        ``most_bytes`` of payload (but one message at least). By index, however long the mailbox is. Raises NotFound
-        when the mailbox is gone."""
+        """Read the messages after the reader's watermarks, by descending priority and then oldest first.
+
+        Returns up to `limit` messages and `most_bytes` of payload, but always allows one message. Uses an index, so the
+        cost does not depend on mailbox size. Raises NotFound if the mailbox is gone.
+        """
         ...
 
     def list_messages(
@@ -235,20 +255,25 @@ class MessageReadStore(Protocol):
         tag: str | None = None,
         since: datetime | None = None,
     ) -> Page[Message]:
-        """A snapshot in priority order, without payloads; it disturbs nobody."""
+        """List messages in priority order, without payloads and without affecting delivery."""
         ...
 
     def peek_message(self, mailbox_id: MailboxId, seq: int) -> Message:
-        """The whole of it. Raises NotFound."""
+        """Return a message with its payload, without consuming it. Raises NotFound."""
         ...
 
     def delete_message(self, mailbox_id: MailboxId, seq: int) -> bool:
-        """Whether something was deleted (what has expired is gone already). Its leases in all groups are over. Of a
-        session's mailbox: it is withdrawn, unless the agent has it or is being given it."""
+        """Delete a message and its leases in all groups. Return False if nothing was deleted.
+
+        An expired message counts as already deleted. A message to a session is withdrawn unless its delivery has begun.
+        """
         ...
 
     def purge_messages(self, mailbox_id: MailboxId) -> int:
-        """Delete all, the delayed ones too; how many. Raises NotFound, Conflict ``session_mailbox``."""
+        """Delete all messages, including delayed ones, and return the count.
+
+        Raises NotFound, or Conflict `session_mailbox`.
+        """
         ...
 
 
@@ -267,14 +292,17 @@ class QueueGroupStore(Protocol):
         priorities: Sequence[Priority] = tuple(Priority),
         most_bytes: int = MAX_READ_BYTES,
     ) -> list[LeasedMessage]:
-        """Hand out what nobody of the group holds, in priority order, stored messages included; ``limit`` and
-        ``most_bytes`` as for ``ready_messages``. What has been handed out ``most_attempts`` times becomes a dead letter
-        of kind ``message`` and the group is done with it. Concurrent members never get the same message. Raises
-        NotFound, Conflict ``session_mailbox``: a session's messages are its agent's."""
+        """Lease messages that no member of the group holds, in priority order, including the stored backlog.
+
+        Concurrent members never receive the same message. `limit` and `most_bytes` are as for `read_messages`. A
+        message already leased `most_attempts` times becomes a dead letter and is not offered to the group again.
+
+        Raises NotFound, or Conflict `session_mailbox` because a session's messages are reserved for its agent.
+        """
         ...
 
     def get_mailbox_for_lease(self, lease_id: str) -> Mailbox:
-        """Whose message a lease is for. Raises NotFound ``lease_not_found``."""
+        """Return the mailbox of a leased message. Raises NotFound `lease_not_found`."""
         ...
 
     def settle_lease(
@@ -286,17 +314,19 @@ class QueueGroupStore(Protocol):
         delay: timedelta = timedelta(0),
         untried: bool = False,
     ) -> bool:
-        """Ack: the group is done with it; when every group that the mailbox has had is, the message is deleted. Not
-        ack: it goes to the next member after ``delay``. ``untried``: its member never saw it, so that this was no
-        attempt. False: the lease was over."""
+        """Ack or nack a leased message. Return False if the lease had already ended.
+
+        The message is deleted once every group that has used the mailbox is done with it. A nacked message is offered
+        again after `delay`. Set `untried` if the member never received it, so that no attempt is counted.
+        """
         ...
 
     def extend_leases(self, holder: str, *, lease: timedelta) -> int:
-        """A member that lives keeps what it holds."""
+        """Extend all leases of a queue-group member."""
         ...
 
     def release_holder(self, holder: str) -> list[tuple[MailboxId, int]]:
-        """A member has gone: what it held is free again; the mailboxes, with their last numbers."""
+        """Release a departed member's leases. Return the affected mailboxes with their last sequence numbers."""
         ...
 
 
@@ -304,9 +334,9 @@ class MessageExpiryStore(Protocol):
     """Expire messages, mailboxes and leases."""
 
     def find_mailboxes_with_expired_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
-        """In which of them a lease is over that no sweep has ended yet: one statement, by index."""
+        """Return the given mailboxes that have an expired lease not yet swept, in one indexed statement."""
         ...
 
     def sweep_mailboxes(self, *, limit: int = 500) -> MailboxSweepResult:
-        """Delete what has expired, number delayed messages that are due, end leases. By index, bounded."""
+        """Delete expired data, sequence due messages and release expired leases, in bounded, indexed batches."""
         ...

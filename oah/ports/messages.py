@@ -1,4 +1,4 @@
-"""What the services ask of the store about messages for the agents of sessions: one row each, by (session, number)."""
+"""Store interface for messages addressed to agents, keyed by session and sequence number."""
 
 from __future__ import annotations
 
@@ -15,9 +15,14 @@ from oah.ports.rows import AcceptedRun, Page, RunFence
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InjectionReport:
-    """What became of an attempt to give a message to an agent. ``outcome``: as in core/model/delivery.py.
-    ``turn_over``: the turn that it began has ended. ``refused``: why this program will never take this text: it is
-    dead. ``untried``: nothing was typed, for a reason that passes: the attempt does not count."""
+    """Result of one attempt to deliver a message to an agent.
+
+    Attributes:
+        outcome: A delivery outcome defined in `oah.core.model.delivery`.
+        turn_over: The turn started by the message has ended.
+        refused: Why the program can never accept the text. The message becomes a dead letter.
+        untried: Nothing was typed because of a transient condition, so the attempt does not count.
+    """
 
     message_id: MessageId
     delivery_id: DeliveryId
@@ -30,7 +35,7 @@ class InjectionReport:
 
 @dataclass(frozen=True, slots=True)
 class TakenMessages:
-    """``messages`` for the agent, oldest first. ``number``: the last event that this wrote (dead letters)."""
+    """Messages to deliver, oldest first. `number` is the last dead-letter event written while taking them."""
 
     messages: tuple[AgentMessage, ...] = ()
     number: int = 0
@@ -38,7 +43,7 @@ class TakenMessages:
 
 @dataclass(frozen=True, slots=True)
 class RecordedInjections:
-    """The state of each message after ``injected``, and the last event number of the session."""
+    """The state of each message after `record_injections`, and the session's last event number."""
 
     states: tuple[MessageState, ...] = ()
     number: int = 0
@@ -46,7 +51,7 @@ class RecordedInjections:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MessageFilter:
-    """Which messages."""
+    """Filter for agent messages."""
 
     workspace_id: WorkspaceId | None = None
     session_id: SessionId | None = None
@@ -57,7 +62,7 @@ class MessageFilter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WakeResult:
-    """What a wake by hand has come to. ``why_not``: why none was made (core/policy/wake.py)."""
+    """Result of a manual wake. If no run was created, `why_not` is a reason from `oah.core.policy.wake`."""
 
     session_id: SessionId
     mode: WakeMode
@@ -70,7 +75,7 @@ class WakeResult:
 
 @dataclass(frozen=True, slots=True)
 class OverdueMessages:
-    """Messages whose recipient is ready and that nobody delivers."""
+    """A session's messages that remain undelivered although its agent is ready."""
 
     session_id: SessionId
     oldest: timedelta
@@ -79,8 +84,13 @@ class OverdueMessages:
 
 @dataclass(frozen=True, slots=True)
 class AgentMessageSweepResult:
-    """What a sweep has done about messages for agents. ``told``: (session, last event number) of theirs and of their
-    senders'. ``wakes``: runs that were missing. ``stopped``: sessions whose agents messages start no more."""
+    """Result of sweeping agent messages.
+
+    Attributes:
+        wakes: Wake runs created for sessions that lacked one.
+        stopped: Sessions that messages no longer wake automatically.
+        told: (session, last event number) for the affected recipients and senders.
+    """
 
     expired: int = 0
     dead: int = 0
@@ -92,49 +102,60 @@ class AgentMessageSweepResult:
 
 
 class AgentMessageStore(Protocol):
-    """Rows of ``agent_messages`` and the wake columns of ``sessions``. Sending is ``MailboxStore.send_messages``."""
+    """Access to `agent_messages` and the wake columns of `sessions`. To send, use `send_messages`."""
 
     def get_agent_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> AgentMessage:
-        """Raises NotFound."""
+        """Return an agent message. Raises NotFound."""
         ...
 
     def list_agent_messages(self, where: MessageFilter) -> Page[AgentMessage]:
-        """Newest first, without their payloads."""
+        """List agent messages without payloads, newest first."""
         ...
 
     def get_message_cursors(self, session_id: SessionId) -> Cursors:
-        """By index: acked is the number before the first unsettled one."""
+        """Return the session's message cursors, using an index. `acked` precedes the first unsettled message."""
         ...
 
     def take_messages(self, fence: RunFence, *, limit: int, most_attempts: int) -> TakenMessages:
-        """The next ones for the agent of the session that this attempt holds, oldest first: each gets a new delivery
-        identity, its attempt counted before it is typed; one that an earlier attempt may have typed says so
-        (``redelivered``). What was tried ``most_attempts`` times becomes a dead letter. Empty where the fence is
-        refused. A wake that is told of none has looked for the last time: what comes later makes another."""
+        """Take the next messages for the attempt's agent, oldest first. Return none if fenced out.
+
+        Each gets a new delivery ID, and its attempt is counted before it is typed. It is marked `redelivered` if an
+        earlier attempt may have typed it, and becomes a dead letter after `most_attempts`. An empty result ends a
+        wake's polling, so a later message creates a new wake.
+        """
         ...
 
     def dead_letter_pending_messages(self, fence: RunFence, *, code: str, after_turns: bool = False) -> int:
-        """Nothing that waits can be delivered to this session's agent: all of it is dead. ``after_turns``: only if
-        there was a conversation that is lost now. The last event number; 0: nothing was lost."""
+        """Turn all of the session's pending messages into dead letters.
+
+        With `after_turns`, do so only if an earlier conversation was lost. Returns the last event number, or 0 if no
+        message was affected.
+        """
         ...
 
     def end_wake(self, fence: RunFence) -> None:
-        """This wake will not look again, and nothing is wrong: what waits, waits."""
+        """Record that a wake has stopped polling without an error. Pending messages stay queued."""
         ...
 
     def record_injections(self, fence: RunFence, done: Sequence[InjectionReport]) -> RecordedInjections:
-        """Writes event ``message.delivered`` (and ``message.acked``) in the same transaction. Late ones, of an older
-        delivery identity, change nothing."""
+        """Record delivery results with their `message.delivered` and `message.acked` events in one transaction.
+
+        Results with an outdated delivery ID are ignored.
+        """
         ...
 
     def ack_messages(self, session_id: SessionId, *, up_to: int, by: str) -> tuple[Cursors, int]:
-        """The agent itself says that it has all up to a number: cumulative; what was never delivered is not skipped.
-        With the last event number, 0 when nothing changed."""
+        """Record the agent's cumulative ack up to `up_to`. Undelivered messages are never skipped.
+
+        Returns the cursors and the last event number, which is 0 if nothing changed.
+        """
         ...
 
     def wake_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str) -> WakeResult:
-        """By hand: failures and pause are forgotten, and if messages wait a wake is made, of a lazy session as well.
-        Raises NotFound, Conflict ``session_closed``."""
+        """Reset wake failures and backoff, and create a wake if messages are pending, even for a lazy session.
+
+        Raises NotFound, or Conflict `session_closed`.
+        """
         ...
 
 
@@ -142,10 +163,13 @@ class MessageRecoveryStore(Protocol):
     """Recover stalled agent messages and report overdue ones."""
 
     def sweep_messages(self, rules: Rules, *, limit: int = 500) -> AgentMessageSweepResult:
-        """Whatever time and lost runs ask for: expiry (state, events, dead letter), deliveries whose run is over, runs
-        that messages became, wakes that failed, wakes that are missing."""
+        """Expire agent messages and repair their delivery state.
+
+        Expiry writes events and a dead letter. The sweep also handles deliveries whose run has ended, messages
+        submitted as runs, and failed or missing wakes.
+        """
         ...
 
     def flag_overdue_messages(self, *, longer_than: timedelta, limit: int = 100) -> list[OverdueMessages]:
-        """Queued so long although their recipient is ready; the event ``message.overdue`` is written once of each."""
+        """Find messages queued beyond `longer_than` for a ready recipient, and emit `message.overdue` once for each."""
         ...

@@ -1,4 +1,4 @@
-"""How an agent stands to its session's conversation once it is open."""
+"""Types that describe whether an agent resumed its session's conversation."""
 
 from __future__ import annotations
 
@@ -6,27 +6,32 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 RESUME_REFUSED = "resume_refused"
-"""Error code of an opening: the program does not go on with the conversation."""
+"""Error code for a program that refuses to resume the conversation."""
 
 
 class AgentKind(StrEnum):
-    """What a run was given (`run_attempts.agent`)."""
+    """How an attempt obtained its agent, stored in `run_attempts.agent`."""
 
     WARM = "warm"
-    """The process that did the run before."""
+    """The process from the previous run was reused."""
     RESUMED = "resumed"
-    """A new process that goes on with the conversation."""
+    """A new process resumed the conversation."""
     REPAIRED = "repaired"
-    """As `resumed`, after the damaged end of the program's record was cut off."""
+    """A new process resumed the conversation after the damaged end of its transcript was removed."""
     FRESH = "fresh"
-    """It knows nothing of the runs before."""
+    """A new process started without the context of earlier runs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResumeInfo:
-    """`reason`: see core/model/run.py, Attempt. `session_ref`: the program's name of the conversation, None where it is
-    not known (yet). `before`: the name of a conversation that was given up. `resumable`: whether the profile can go on
-    with one at all; where it cannot nothing of this is worth telling."""
+    """Whether and how an agent resumed its conversation.
+
+    Attributes:
+        reason: One of the reasons documented on `oah.core.model.run.Attempt`.
+        session_ref: The program's conversation ID, or None if not yet known.
+        before: ID of the conversation that was abandoned, if any.
+        resumable: Whether the profile supports resuming. If not, there is nothing to report.
+    """
 
     kind: AgentKind = AgentKind.FRESH
     reason: str | None = None

@@ -1,4 +1,4 @@
-"""Values of recovery and of repair: who owns a session, what is done with an orphan, what the broker ought to know."""
+"""Value types for recovering orphaned sessions and reconciling the broker with SQL."""
 
 from __future__ import annotations
 
@@ -16,9 +16,11 @@ from oah.core.policy.recovery import NO_OVERRIDE, Override
 
 @dataclass(frozen=True, slots=True)
 class OwnerRow:
-    """``session_owners`` with what recovery needs to decide; ``age`` of ``seen_at`` by the database's clock.
+    """A row of `session_owners` with the data needed for a recovery decision.
 
-    ``seen_at`` is kept verbatim (text or datetime of the driver, as ISO 8601 with microseconds) for compare-and-set."""
+    `age` is the time since `seen_at` by the database clock. `seen_at` keeps the exact stored value, as ISO 8601 with
+    microseconds, for compare-and-set.
+    """
 
     session_id: SessionId
     worker_id: WorkerId
@@ -29,7 +31,7 @@ class OwnerRow:
     lane: Lane
     workspace_id: WorkspaceId
     ready_class: ReadyClass | None
-    """Class to restore or recover into: of the active run, else the highest waiting."""
+    """Class to restore or recover into: the active run's class, or else the highest waiting class."""
     run_id: RunId | None = None
     run_status: RunStatus | None = None
     attempt: int = 0
@@ -40,40 +42,40 @@ class OwnerRow:
 
 
 class RecoveryAction(StrEnum):
-    """What recovery does with one orphan."""
+    """The action to take for an orphaned session."""
 
     REQUEUE = "requeue"
     FAIL = "fail"
     QUARANTINE = "quarantine"
     CANCEL = "cancel"
     DROP_OWNER = "drop_owner"
-    """No active run: only the owner row goes."""
+    """Delete only the owner row, because the session has no active run."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryWrite:
-    """A decision to apply by compare-and-set on status, attempt, token and the ``seen_at`` that was read."""
+    """A recovery decision, applied by compare-and-set on status, attempt, token and `seen_at`."""
 
     owner: OwnerRow
     action: RecoveryAction
     strategy: str
     max_attempts: int
     reason: str
-    """``worker_lost``, ``worker_restarted`` …"""
+    """Cause of the recovery, such as `worker_lost` or `worker_restarted`."""
     by: str
     policy_from: Mapping[str, str] = field(default_factory=dict)
-    """Which source said ``strategy`` and ``max_attempts``."""
+    """The configuration sources that supplied `strategy` and `max_attempts`."""
 
 
 @dataclass(frozen=True, slots=True)
 class QueuedSession:
-    """A session with queued runs as SQL sees it: what the broker ought to know."""
+    """The SQL state of a session with queued runs, from which its broker placement is derived."""
 
     session_id: SessionId
     lane: Lane
     workspace_id: WorkspaceId
     ready_class: ReadyClass | None
-    """Highest eligible class; None: only deferred runs."""
+    """Highest eligible class, or None if all runs are deferred."""
     first_run_id: RunId | None
     holds: tuple[HoldReason, ...]
     until_in: timedelta | None
@@ -81,4 +83,4 @@ class QueuedSession:
     oldest_age: timedelta
     wrong_epoch: bool
     priority: int = 0
-    """Of its first eligible run."""
+    """Priority of the first eligible run."""

@@ -1,4 +1,4 @@
-"""Pauses and caps: what takes no new runs, or only so many at once. A workspace's own cap stands with the workspace."""
+"""Store interface for pauses and concurrency caps. Workspace caps are stored on the workspace itself."""
 
 from __future__ import annotations
 
@@ -11,35 +11,37 @@ from oah.core.model.ids import SessionId
 
 @dataclass(frozen=True, slots=True)
 class SessionPaused:
-    """A session that was claimed has a run, and is one of a paused group: back to ready, where it stays once the broker
-    knows."""
+    """Start result for a session in a paused group.
+
+    The caller returns it to the ready set, where it stays once the pause has reached the broker.
+    """
 
     session_id: SessionId
 
 
 class PauseStore(Protocol):
-    """Rows of SQL; each change that is one leaves an audit row."""
+    """Persists pauses and caps. Every effective change writes an audit entry."""
 
     def list_pauses(self) -> list[Pause]:
-        """All, in the order of their groups."""
+        """List all pauses, ordered by group."""
         ...
 
     def pause_group(self, group: Group, *, by: str, reason: str | None = None) -> Pause:
-        """Its row; one that is paused stays so, by whom it was first. Raises NotFound (workspace)."""
+        """Pause a group, or return its existing pause unchanged. Raises NotFound for an unknown workspace."""
         ...
 
     def resume_group(self, group: Group, *, by: str) -> bool:
-        """Whether it was paused."""
+        """Resume a group and return whether it was paused."""
         ...
 
     def list_caps(self) -> list[Cap]:
-        """All but those of workspaces, in the order of their groups."""
+        """List all caps except workspace caps, ordered by group."""
         ...
 
     def set_cap(self, group: Group, max_active_runs: int, *, by: str) -> Cap:
-        """Of a profile or of all. Raises InvalidRequest."""
+        """Set a profile cap or the global cap. Raises InvalidRequest."""
         ...
 
     def drop_cap(self, group: Group, *, by: str) -> bool:
-        """Whether it had one."""
+        """Remove a group's cap and return whether it had one."""
         ...

@@ -1,7 +1,7 @@
-"""Questions that programs ask while nobody sits in their slot: asked, answered once, and gone on with.
+"""Store interface for questions that suspend a run until they are answered.
 
-A question is the open wait of a run (``run_steps``, kind ``wait``), named by the run and the number of that step. While
-it stands the run is ``waiting_tool`` and its owner row parked: no slot is used, the agent lives on with its owner.
+A question is an open `wait` step in `run_steps`, identified by run and step number. While it is open, the run is
+`waiting_tool` and its owner row is parked. The agent stays alive on its worker without using a slot.
 """
 
 from __future__ import annotations
@@ -17,14 +17,16 @@ from oah.ports.rows import RunFence, RunTransitionResult
 from oah.ports.steps import RunCaller
 
 TERMINAL_ACTOR = "terminal"
-"""Who has "answered" a question that has left the program's screen: somebody at the terminal, or the program itself
-when its countdown was over."""
+"""Actor recorded when a question leaves the screen, answered at the terminal or by the program's own countdown."""
 
 
 @dataclass(frozen=True, slots=True)
 class NewQuestion:
-    """A turn that was left because its program asks. ``question``: as ``core/model/question.py`` writes it down;
-    ``key``: of this asking, so that a repetition is found; ``timeout``: how long the question stands."""
+    """A question that has suspended a turn.
+
+    `question` is serialized by `oah.core.model.question`. `key` makes the write idempotent, and `timeout` limits the
+    wait for an answer.
+    """
 
     fence: RunFence
     key: str
@@ -35,7 +37,7 @@ class NewQuestion:
 
 @dataclass(frozen=True, slots=True)
 class RecordedQuestion:
-    """``number``: of the question; 0 where the fence refused it."""
+    """Result of recording a question. `number` is its step number, or 0 if fenced out."""
 
     after: RunTransitionResult
     number: int = 0
@@ -43,7 +45,7 @@ class RecordedQuestion:
 
 @dataclass(frozen=True, slots=True)
 class ResumedAnswer:
-    """A run that goes on: what was answered, and its event's number (0: that was said before)."""
+    """The answer that resumed a run. `event_number` is 0 if the event had already been written."""
 
     answer: str
     by: str
@@ -51,28 +53,30 @@ class ResumedAnswer:
 
 
 class QuestionStore(Protocol):
-    """Every write is fenced by the attempt, and under the lock of the session."""
+    """Persists questions and answers. Every write is fenced by the attempt and holds the session lock."""
 
     def record_questions(self, asked: Sequence[NewQuestion]) -> list[RecordedQuestion]:
-        """``running`` → ``waiting_tool``, the owner row parked, event ``run.waiting_tool``. Repeatable by its key."""
+        """Move runs to `waiting_tool`, park their owner rows and emit `run.waiting_tool`. Idempotent by key."""
         ...
 
     def get_open_question(self, inside: RunCaller) -> Step | None:
-        """The open wait with a question. Raises NotFound."""
+        """Return the run's open question step, if any. Raises NotFound."""
         ...
 
     def answer_question(self, inside: RunCaller, number: int, answer: str) -> WorkerId | None:
-        """Write the answer down, once; whose the run is. The run goes on when its owner has a slot for it.
+        """Record the answer and return the run's owner, which resumes the run when it has a free slot.
 
-        Raises NotFound, Conflict ``run_not_waiting``, ``question_over``, ``already_answered``.
+        Raises NotFound, or Conflict `run_not_waiting`, `question_over` or `already_answered`.
         """
         ...
 
     def resume_answered(self, worker_id: WorkerId, waits: Sequence[tuple[RunFence, int]]) -> list[ResumedAnswer | None]:
-        """``waiting_tool`` → ``running`` of answered questions, the owner row no longer parked, event ``run.resumed``.
-        None: not answered yet, or no longer ours. Repeatable."""
+        """Move answered runs back to `running`, unpark their owner rows and emit `run.resumed`.
+
+        Returns None for a run that is unanswered or no longer owned by this worker. Idempotent.
+        """
         ...
 
     def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
-        """A ``run.answered`` event: a policy has answered a question. 0: the fence refused it."""
+        """Emit `run.answered` for an automatic answer. Return the event number, or 0 if fenced out."""
         ...

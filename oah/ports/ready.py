@@ -1,4 +1,4 @@
-"""What stands in the broker's ready sets, entry by entry, for whoever governs them. A claim never reads it."""
+"""Interface for inspecting and repairing the broker's ready sets. Claims do not use it."""
 
 from __future__ import annotations
 
@@ -12,24 +12,26 @@ from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 
 ALL_WORKSPACES = WorkspaceId("")
-"""In place of a workspace: all of them together."""
+"""Sentinel workspace ID that stands for all workspaces."""
 
 
 class EntryConsistency(StrEnum):
-    """Whether the session's own record agrees with an entry."""
+    """Consistency of a ready-set entry with the session's record."""
 
     WELL = "well"
     TORN = "torn"
-    """It does, and another index lacks it: it counts as ready and would never be taken, or is taken and never
-    counted."""
+    """The record matches, but another index lacks the entry. The session is either never claimed or never counted."""
     STRAY = "stray"
-    """It does not: the session is elsewhere, or nothing is known of it."""
+    """The session is unknown, or its record places it elsewhere."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class ReadySet:
-    """One set. `EVERY`: that of all workspaces, by age (what figures count), else the one that a claim
-    takes from."""
+    """Identifies a ready set.
+
+    Claims read the per-workspace sets. `ALL_WORKSPACES` selects the combined set, which is ordered by age and used for
+    statistics.
+    """
 
     lane: Lane
     ready_class: ReadyClass
@@ -38,7 +40,7 @@ class ReadySet:
 
 @dataclass(frozen=True, slots=True)
 class ReadyEntry:
-    """A session in a set."""
+    """A session's entry in a ready set."""
 
     ready_set: ReadySet
     session_id: SessionId
@@ -46,17 +48,20 @@ class ReadyEntry:
 
 
 class ReadySets(Protocol):
-    """Raises Unavailable, EpochMismatch."""
+    """Ready-set inspection and repair. Methods raise Unavailable or EpochMismatch."""
 
     def list_ready_sets(self, workspaces: Sequence[WorkspaceId] = ()) -> list[ReadySet]:
-        """Those that are not empty, sorted: of the lanes that the broker knows, by age and of each workspace that
-        stands in a ring, is capped, or is named."""
+        """List the non-empty ready sets of all known lanes, sorted.
+
+        Includes the combined sets and those of each workspace that is in a round-robin ring, capped or listed in
+        `workspaces`.
+        """
         ...
 
     def list_ready_entries(self, epoch: EpochId, where: ReadySet, *, first: int, limit: int) -> list[ReadyEntry]:
-        """A stretch of a set, the oldest first."""
+        """List a range of a ready set's entries, oldest first."""
         ...
 
     def remove_stray_entries(self, epoch: EpochId, entries: Sequence[ReadyEntry]) -> int:
-        """Remove those entries that are strays still; how many."""
+        """Remove the given entries that are still stray, and return the count."""
         ...

@@ -1,4 +1,4 @@
-"""Requeue by hand: ended runs become eligible again, one, many by id, or all that a filter finds."""
+"""Store interface for manually requeuing finished runs by ID or filter."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from oah.ports.rows import AcceptedRun
 
 
 class RequeueOutcome(StrEnum):
-    """What became of one run."""
+    """Outcome of requeuing one run."""
 
     REQUEUED = "requeued"
     INVALID_STATUS = "invalid_status"
     NOT_FOUND = "not_found"
     SESSION_CLOSED = "session_closed"
     WAITING = "waiting"
-    """Not yet its turn (items of a job)."""
+    """The job has not processed this item yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class RequeueResult:
-    """The answer for one run; ``accepted`` when it waits again, ``run`` as it was found otherwise."""
+    """Result of requeuing one run. `accepted` is set on success; otherwise `run` is the unchanged run, if found."""
 
     run_id: RunId
     outcome: RequeueOutcome
@@ -37,7 +37,7 @@ class RequeueResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequeueFilter:
-    """Which ended runs. ``workspace_id`` None: all. ``since`` and ``until`` are about when they ended."""
+    """Filter for finished runs. `since` and `until` apply to the end time; a `workspace_id` of None matches all."""
 
     workspace_id: WorkspaceId | None = None
     session_id: SessionId | None = None
@@ -52,20 +52,22 @@ class RequeueFilter:
 
 @dataclass(frozen=True, slots=True)
 class RequeueCount:
-    """What a requeue would take: how many, and the first of them."""
+    """The number of runs that a requeue would affect, with a sample."""
 
     total: int
     sample: Sequence[Run]
 
 
 class RequeueStore(Protocol):
-    """Putting ended runs back. Each leaves a step, an event and a row of the audit."""
+    """Requeues finished runs, writing a step, an event and an audit entry for each."""
 
     def requeue(
         self, run_id: RunId, workspace_id: WorkspaceId | None, *, by: str, reason: str | None = None
     ) -> AcceptedRun:
-        """A terminal run becomes eligible now with a new position; counters restart. Conflict
-        ``run_requeue_invalid_status`` or ``session_closed`` otherwise."""
+        """Make a finished run eligible at a new queue position and reset its counters.
+
+        Raises Conflict `run_requeue_invalid_status` or `session_closed`.
+        """
         ...
 
     def requeue_runs(
@@ -77,29 +79,33 @@ class RequeueStore(Protocol):
         reason: str | None = None,
         dry_run: bool = False,
     ) -> list[RequeueResult]:
-        """Many in one transaction, those of one session in their old order; answers in the order given."""
+        """Requeue runs in one transaction, preserving their order within each session. Results follow input order."""
         ...
 
     def count_requeue(self, where: RequeueFilter, *, sample: int = 20) -> RequeueCount: ...
     def stage_requeue_by_filter(self, fence: JobFence, where: RequeueFilter, *, last: str, limit: int = 5_000) -> None:
-        """Write the next page of what the filter finds into the job's items, sessions in id order and runs in the
-        order of their places: runs that had ended when the job was asked for. The job's cursor goes on; it is ``last``
-        when there is no more."""
+        """Add the next page of matching runs to the job's items, ordered by session ID and queue position.
+
+        Only runs that ended before the job was created match. Advances the job's cursor, setting it to `last` after the
+        final page.
+        """
         ...
 
     def stage_requeue_by_ids(
         self, fence: JobFence, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, last: str
     ) -> None:
-        """The same for runs by id, all at once; unknown ones stand at the end."""
+        """Add all the given runs to the job's items, with unknown IDs at the end."""
         ...
 
     def requeue_items(
         self, fence: JobFence, workspace_id: WorkspaceId | None, *, by: str, reason: str | None, limit: int = 100
     ) -> list[AcceptedRun] | None:
-        """Requeue the job's next items and write what became of each, in one transaction; None: there are no more.
-        Raises LeaseError ``job_lost``."""
+        """Requeue the job's next items and record their outcomes in one transaction.
+
+        Returns None when no items remain. Raises LeaseError `job_lost`.
+        """
         ...
 
     def count_job_outcomes(self, job_id: str) -> Mapping[str, int]:
-        """How many items of a job came to what."""
+        """Count a job's items by outcome."""
         ...

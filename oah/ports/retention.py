@@ -1,7 +1,7 @@
-"""What ages out of SQL, in bounded batches that read by index.
+"""Store interface for deleting expired data in bounded, indexed batches.
 
-A lap walks what is old enough in the order of its age, one window after the other; what cannot go yet is walked past
-and met again by the next lap. Ages are durations by the database's clock.
+A scan visits expired rows from oldest to newest. Rows that cannot be deleted yet are skipped until the next scan. Ages
+are measured by the database clock.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from oah.core.policy.retention import RetentionKind
 
 @dataclass(frozen=True, slots=True)
 class RetentionCursor:
-    """How far a lap came: the last row that was looked at."""
+    """The position of the last row examined by a retention scan."""
 
     keys: tuple[str | int, ...]
     at: datetime | None = None
@@ -25,7 +25,7 @@ class RetentionCursor:
 
 @dataclass(frozen=True, slots=True)
 class PruneResult:
-    """``count`` rows went (or would go). ``mark``: where the next window begins; None: the lap is over."""
+    """Number of rows deleted, or deletable in a dry run. `mark` continues the scan and is None at its end."""
 
     count: int
     mark: RetentionCursor | None = None
@@ -33,7 +33,7 @@ class PruneResult:
 
 @dataclass(frozen=True, slots=True)
 class ExpiredRecording:
-    """The recording of an attempt of a run that ended long ago."""
+    """An attempt's recording that has passed its retention period."""
 
     run_id: RunId
     attempt: int
@@ -42,7 +42,7 @@ class ExpiredRecording:
 
 @dataclass(frozen=True, slots=True)
 class ExpiredRecordingBatch:
-    """A window of them."""
+    """A batch of expired recordings."""
 
     items: tuple[ExpiredRecording, ...] = ()
     mark: RetentionCursor | None = None
@@ -50,7 +50,7 @@ class ExpiredRecordingBatch:
 
 @dataclass(frozen=True, slots=True)
 class PrunableRunBatch:
-    """Runs that may go, and the blobs that only they name."""
+    """A batch of deletable runs and the blobs that only they reference."""
 
     ids: tuple[RunId, ...] = ()
     blobs: tuple[str, ...] = field(default=())
@@ -59,7 +59,7 @@ class PrunableRunBatch:
 
 @dataclass(frozen=True, slots=True)
 class ExpiredArchiveBatch:
-    """Sessions that ended long ago and have an archive of their home."""
+    """A batch of closed sessions whose home archives have expired."""
 
     ids: tuple[SessionId, ...] = ()
     mark: RetentionCursor | None = None
@@ -67,14 +67,14 @@ class ExpiredArchiveBatch:
 
 @dataclass(frozen=True, slots=True)
 class RemovableSessions:
-    """Of some sessions those that ended long ago and have no agent any more, and those that no row tells of."""
+    """Sessions that are closed, past retention and without an agent, or that do not exist in SQL."""
 
     closed: frozenset[SessionId] = frozenset()
     unknown: frozenset[SessionId] = frozenset()
 
 
 class RetentionStore(Protocol):
-    """Deletes of what nobody needs any more. Nothing that has not ended is touched."""
+    """Deletes data past its retention period. Unfinished work is never deleted."""
 
     def prune(
         self,
@@ -86,34 +86,46 @@ class RetentionStore(Protocol):
         keep: Collection[str] = (),
         dry_run: bool = False,
     ) -> PruneResult:
-        """One window of everything but recordings and runs. ``keep``: ids of workers that live."""
+        """Delete one batch of any kind of data except recordings and runs. `keep` lists the IDs of live workers."""
         ...
 
     def find_expired_recordings(
         self, age: timedelta, *, after: RetentionCursor | None, limit: int
     ) -> ExpiredRecordingBatch:
-        """Of a window of ``limit`` ended runs. Their blobs go first, the references by ``forget_recordings``."""
+        """Find expired recordings among the next `limit` finished runs.
+
+        Delete their blobs before calling `clear_recording_refs`.
+        """
         ...
 
     def clear_recording_refs(self, recordings: Sequence[ExpiredRecording]) -> None: ...
     def find_expired_archives(
         self, age: timedelta, *, after: RetentionCursor | None, limit: int
     ) -> ExpiredArchiveBatch:
-        """Of a window of ``limit`` closed sessions. Their blobs go first, the references by ``forget_archives``."""
+        """Find expired home archives among the next `limit` closed sessions.
+
+        Delete their blobs before calling `clear_archive_refs`.
+        """
         ...
 
     def clear_archive_refs(self, sessions: Sequence[SessionId]) -> None: ...
     def find_removable_sessions(self, sessions: Sequence[SessionId], age: timedelta) -> RemovableSessions:
-        """A closed session takes no run ever again. One whose process could not be killed is not over."""
+        """Find the given sessions whose directories are no longer needed.
+
+        A closed session never runs again. Sessions with an unkillable process are excluded.
+        """
         ...
 
     def find_prunable_runs(
         self, age: timedelta, *, after: RetentionCursor | None, limit: int, with_events: bool = False
     ) -> PrunableRunBatch:
-        """Of a window of ``limit`` ended runs those that nothing needs: no event, no dead letter, no child.
-        ``with_events``: those, too, whose events would have to go first."""
+        """Find deletable runs among the next `limit` finished runs.
+
+        A run is deletable if no event, dead letter or child refers to it. `with_events` also includes runs whose events
+        must be deleted first.
+        """
         ...
 
     def prune_runs(self, runs: Sequence[RunId], age: timedelta) -> int:
-        """Delete them with their steps and attempts, unless something has happened to them since; how many went."""
+        """Delete runs with their steps and attempts, skipping any that have changed since. Return the count."""
         ...

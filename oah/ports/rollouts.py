@@ -1,4 +1,4 @@
-"""Rolling restarts: a row says all, so that whoever leads goes on with it."""
+"""Store interface for rolling restarts. One row holds all of a rollout's state, so any leader can resume it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from oah.ports.rows import Page
 
 @dataclass(frozen=True, slots=True)
 class NewWorkerCommand:
-    """A command that follows from a step."""
+    """A worker command to write together with a rollout or scaling step."""
 
     worker_id: WorkerId
     kind: CommandKind
@@ -23,27 +23,29 @@ class NewWorkerCommand:
 
 
 class RolloutStore(Protocol):
-    """Rows of SQL."""
+    """Persists rollouts."""
 
     def create_rollout(
         self, rollout_id: str, pool: str, members: Sequence[Member], rules: RolloutRules, *, by: str, reason: str | None
     ) -> Rollout:
-        """With an audit row. Raises Conflict ``rollout_open``: one of the pool goes on."""
+        """Create a rollout and an audit entry. Raises Conflict `rollout_open` if the pool has one in progress."""
         ...
 
     def get_rollout(self, rollout_id: str) -> Rollout:
-        """Raises NotFound."""
+        """Return a rollout. Raises NotFound."""
         ...
 
     def list_rollouts(self, *, pool: str | None = None, cursor: str | None = None, limit: int = 100) -> Page[Rollout]:
-        """Newest first."""
+        """List rollouts, newest first."""
         ...
 
     def list_open_rollouts(self) -> list[Rollout]:
-        """Those that go on, oldest first."""
+        """List rollouts in progress, oldest first."""
         ...
 
     def save_rollout(self, rollout: Rollout, orders: Sequence[NewWorkerCommand], *, by: str) -> bool:
-        """Write where it stands together with the commands that follow, and an audit row at its end. False, and
-        nothing is written: somebody else has moved it since it was read."""
+        """Save a rollout and its worker commands atomically, with an audit entry if it has ended.
+
+        Returns False and writes nothing if the rollout has changed since it was read.
+        """
         ...

@@ -1,4 +1,4 @@
-"""What crosses the store's port: requests, answers per member, and figures. Plain values without behaviour."""
+"""Request, result and statistics types for store calls."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class NewRun:
-    """One run to accept. ``request_hash`` identifies the body under an idempotency key."""
+    """A run to submit. `request_hash` identifies the request body used with an idempotency key."""
 
     id: RunId
     workspace_id: WorkspaceId
@@ -44,13 +44,13 @@ class NewRun:
     timeout: timedelta | None = None
     deadline_at: datetime | None = None
     max_retries: int | None = None
-    """None: the profile's."""
+    """None uses the profile's default."""
     parent_run_id: RunId | None = None
     metadata: Mapping[str, Any] = field(default_factory=dict)
     order_mode: OrderMode = OrderMode.STRICT
     priority: int = 0
     start_timeout: timedelta | None = None
-    """How long it may wait, from its due time on."""
+    """Maximum wait before the first start, measured from the run's due time."""
     idle_timeout: timedelta | None = None
     step_timeout: timedelta | None = None
     retry: Mapping[str, Any] | None = None
@@ -59,16 +59,19 @@ class NewRun:
     idempotency_key: str | None = None
     request_hash: str | None = None
     on_busy: OnBusy = OnBusy.ENQUEUE
-    """``reject``: Conflict ``session_busy`` when a run is active or queued. ``interrupt``, ``rollback``: the active run
-    is asked to stop, this one goes before all others. ``steer``: said into the active run instead, if there is one."""
+    """Behaviour when the session is busy.
+
+    `reject` fails with Conflict `session_busy` if a run is active or queued. `interrupt` and `rollback` stop the active
+    run and queue this one first. `steer` sends the input to the active run, if there is one.
+    """
     by: str = ""
-    """Who submits it: also who asks the active run to stop."""
-    parent: ParentAttempt | None = None  # where its agent submits it
+    """The submitting actor, also recorded on any resulting stop request."""
+    parent: ParentAttempt | None = None  # set when an agent submits a child run
 
 
 @dataclass(frozen=True, slots=True)
 class InterruptedRun:
-    """An active run that was asked to stop, and whose it is."""
+    """An active run that was asked to stop, and its worker."""
 
     run_id: RunId
     worker_id: WorkerId | None
@@ -76,7 +79,7 @@ class InterruptedRun:
 
 @dataclass(frozen=True, slots=True)
 class AcceptedRun:
-    """A committed run, and how to make the broker hear of it. ``replayed``: an earlier submit's run."""
+    """A committed run with the data needed to enqueue it. `replayed` marks the result of an earlier submit."""
 
     run: Run
     lane: Lane
@@ -85,14 +88,14 @@ class AcceptedRun:
     event_number: int
     replayed: bool = False
     stopped: InterruptedRun | None = None
-    """The active run that was asked to stop for this one (``interrupt``, ``rollback``)."""
+    """The active run that `interrupt` or `rollback` asked to stop."""
     steer: RunId | None = None
-    """No run was made: ``run`` is the active one, and the command found by this id has the text for it."""
+    """Request ID of the steer command, if no run was created. `run` is then the active run."""
 
 
 @dataclass(frozen=True, slots=True)
 class SubmitLimits:
-    """Exact per session, counted per workspace."""
+    """Limits on queued runs. The session limit is exact; the workspace limit is checked against a counter."""
 
     queued_per_session: int = 1_000
     queued_per_workspace: int = 100_000
@@ -103,8 +106,11 @@ class SubmitLimits:
 
 @dataclass(frozen=True, slots=True)
 class StartClaim:
-    """A claimed session to start. ``suspect_place``: a run with a recovery behind it may be started. ``place``: the
-    mark of the homes that are here; None: it is not asked where the session's is."""
+    """A claimed session to start.
+
+    `suspect_place` allows a previously recovered run to start. `place` is the ID of this host's home location, or None
+    to skip the host-affinity check.
+    """
 
     session_id: SessionId
     token: ClaimToken
@@ -114,7 +120,7 @@ class StartClaim:
 
 @dataclass(frozen=True, slots=True)
 class StartedRun:
-    """The session's first eligible run is running under our token."""
+    """Start result: the session's first eligible run is now running under the caller's token."""
 
     session: Session
     run: Run
@@ -124,19 +130,19 @@ class StartedRun:
 
 @dataclass(frozen=True, slots=True)
 class AlreadyActive:
-    """The session has an active run or a foreign owner row: ``restore`` for that owner, never ``free``."""
+    """Start result: the session has an active run or another owner. Call `restore` for that owner, never `free`."""
 
     session_id: SessionId
     worker_id: WorkerId
     token: ClaimToken
     parked: bool
     age: timedelta
-    """Age of the owner's mark."""
+    """Time since the owner's last liveness mark."""
 
 
 @dataclass(frozen=True, slots=True)
 class SessionHeld:
-    """The session is held: free to held."""
+    """Start result: the session is held. The caller frees it to the held state."""
 
     session_id: SessionId
     reasons: tuple[HoldReason, ...]
@@ -145,14 +151,14 @@ class SessionHeld:
 
 @dataclass(frozen=True, slots=True)
 class SessionSuspect:
-    """Its first eligible run is a suspect and there is no place for one: ``release`` into that class."""
+    """Start result: the next run is a suspect that the worker cannot accept. Release it into class `suspect`."""
 
     session_id: SessionId
 
 
 @dataclass(frozen=True, slots=True)
 class SessionOnOtherHost:
-    """It has a run, and its home is at another place: ``bind`` to it. ``lane.host`` names it."""
+    """Start result: the session's home is on another host. The caller binds it to `lane.host`."""
 
     session_id: SessionId
     lane: Lane
@@ -160,7 +166,7 @@ class SessionOnOtherHost:
 
 @dataclass(frozen=True, slots=True)
 class NothingEligible:
-    """No run to start: free to idle."""
+    """Start result: the session has no eligible run. The caller frees it to the idle state."""
 
     session_id: SessionId
 
@@ -175,7 +181,7 @@ StartReply = (
 
 @dataclass(frozen=True, slots=True)
 class RunFence:
-    """Names one attempt: a write passes only while (attempt, token) match and the run is active (I3)."""
+    """Identifies an attempt. A write succeeds only if the attempt and token match and the run is active."""
 
     session_id: SessionId
     run_id: RunId
@@ -185,7 +191,7 @@ class RunFence:
 
 @dataclass(frozen=True, slots=True)
 class RetryPlan:
-    """Another attempt, not before ``delay`` has passed. ``max_retries``: by the rules that decided it."""
+    """A retry to start after `delay`. `max_retries` is the limit of the policy that was applied."""
 
     delay: timedelta
     max_retries: int
@@ -193,21 +199,23 @@ class RetryPlan:
 
 @dataclass(frozen=True, slots=True)
 class Settlement:
-    """The outcome of an attempt. ``keep_owner``: the agent lives on (→ parked); else the tree is verified empty."""
+    """The outcome of an attempt.
+
+    `keep_owner` parks the session with its warm agent. Otherwise the process tree must be verified empty.
+    """
 
     fence: RunFence
     outcome: Outcome
     keep_owner: bool = False
     hold: HoldReason | None = None
-    """Hold the session with this (``unkillable``)."""
+    """Reason to hold the session, such as `unkillable`."""
     retry: RetryPlan | None = None
-    """The outcome is an attempt's, not the run's: queue the run again. Refused where somebody has asked the run to stop
-    or its deadline comes first; then the outcome is the run's after all."""
+    """Queue another attempt instead of ending the run. Ignored if a stop was requested or the deadline comes first."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeferredRun:
-    """A delayed run, as a remaining duration (never negative)."""
+    """A delayed run and its remaining delay, which is never negative."""
 
     hear_session: SessionId
     run_id: RunId
@@ -219,28 +227,28 @@ class DeferredRun:
 
 @dataclass(frozen=True, slots=True)
 class RunTransitionResult:
-    """What the session looks like after settle, release, or cancel: where ``free`` must put it."""
+    """Session state after a settle, release or cancel, which determines its placement in the broker."""
 
     applied: bool
-    """False: the fence refused the write; nothing was changed."""
+    """False if the fence rejected the write and nothing changed."""
     waiting: ReadyClass | None
-    """The highest waiting class (``suspect`` if the first eligible run is one); None: nothing eligible."""
+    """Highest waiting class, `suspect` if the first eligible run is a suspect, or None if no run is eligible."""
     held: tuple[HoldReason, ...] = ()
     until_in: timedelta | None = None
     event_number: int = 0
     status: RunStatus | None = None
-    """The status now; a settle of a run whose cancel was asked for may end as the outcome says."""
+    """The run's current status. It may reflect the reported outcome even if a cancel was requested."""
     priority: int = 0
-    """Of the first eligible run."""
+    """Priority of the first eligible run."""
     voided: bool = False
-    """The run was rolled back: an agent that was to be kept is ended, the session's next run starts fresh."""
+    """The run was rolled back. Any warm agent must be closed so that the next run starts fresh."""
     due: DeferredRun | None = None
-    """A retry for which nobody waits (``order=skip_failed``): the broker is to hear when it is due."""
+    """A retry that does not block the session (`order=skip_failed`), to be enqueued with its delay."""
 
 
 @dataclass(frozen=True, slots=True)
 class OutputChunk:
-    """Text for a ``run.output`` event, fenced."""
+    """Text for a fenced `run.output` event."""
 
     fence: RunFence
     text: str
@@ -251,7 +259,7 @@ class OutputChunk:
 
 @dataclass(frozen=True, slots=True)
 class StopRequest:
-    """An active run that is to be ended, by whom and why."""
+    """A request to stop an active run, with its reason and actor."""
 
     fence: RunFence
     reason: StopReason = StopReason.CANCEL
@@ -260,30 +268,30 @@ class StopRequest:
 
 @dataclass(frozen=True, slots=True)
 class MarkReply:
-    """Which of the listed (session, token) are still ours; which of our runs somebody wants stopped."""
+    """Result of a liveness mark: the sessions that the worker still owns and the runs that it must stop."""
 
     confirmed: frozenset[SessionId]
     stops: tuple[StopRequest, ...] = ()
     unread: frozenset[SessionId] = frozenset()
-    """Rows that somebody else kept locked: neither ours still nor lost."""
+    """Sessions whose rows were locked by another transaction. Ownership is neither confirmed nor lost."""
     heard: Mapping[SessionId, timedelta] = field(default_factory=dict)
-    """How long ago a run said something of itself (a step, progress); nothing at all for one that waits."""
+    """Time since each run last reported a step or progress. Zero for a waiting run."""
 
     @property
     def cancels(self) -> tuple[RunFence, ...]:
-        """The runs to be stopped."""
+        """Fences of the runs to stop."""
         return tuple(stop.fence for stop in self.stops)
 
 
 # --- reading --------------------------------------------------------------------------------------------------------
 
 INPUT_EXCERPT_CHARS = 2_000
-"""Characters of an input that a list of runs shows: a page of whole ones could be hundreds of megabytes."""
+"""Number of input characters shown in run listings. A page of full inputs could be hundreds of megabytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunFilter:
-    """Which runs to list. ``workspace_id`` None: all (admin)."""
+    """Filter for runs. A `workspace_id` of None matches all workspaces."""
 
     workspace_id: WorkspaceId | None = None
     session_id: SessionId | None = None
@@ -299,7 +307,7 @@ class RunFilter:
 
 @dataclass(frozen=True, slots=True)
 class Page(Generic[T]):
-    """A page of a listing; ``next_cursor`` None: the end."""
+    """One page of a listing. `next_cursor` is None on the last page."""
 
     items: tuple[T, ...]
     next_cursor: str | None = None
@@ -307,7 +315,7 @@ class Page(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class StoreCounts:
-    """Figures for metrics, health and doctor."""
+    """Counts for metrics, health checks and `oah doctor`."""
 
     runs: Mapping[RunStatus, int]
     queued_eligible: int
@@ -315,12 +323,12 @@ class StoreCounts:
     active_sessions: int
     owners: int
     stale_owners: int
-    """Owner rows whose mark is older than the lease given."""
+    """Owner rows whose liveness mark is older than the given lease duration."""
     ready_runs: int = 0
     """Eligible runs of open, unheld sessions without an owner row."""
     ready_subagent_runs: int = 0
-    """Those of class ``subagent``."""
+    """Ready runs in class `subagent`."""
     ready_sessions: int = 0
-    """Sessions of the ``ready_runs``."""
+    """Sessions with at least one ready run."""
     locked_sessions: int = 0
     """Sessions with an owner row and an eligible run."""

@@ -1,7 +1,7 @@
-"""What a controller scales, and where its decisions are kept.
+"""Interfaces for scale targets and the history of scaling decisions.
 
-A target's own specification is the size, never what a registry counts. A target is asked to grow by number and to
-shrink by name: the victims are empty by then.
+A pool's size is the size in the target's specification, never the number of registered workers. Scaling up passes a
+count. Scaling down also names the workers to remove, which have already drained.
 """
 
 from __future__ import annotations
@@ -17,30 +17,35 @@ from oah.ports.rollouts import NewWorkerCommand
 from oah.ports.rows import Page
 
 NO_SCALE_TARGET = "none"
-"""The name of no target: what is decided is shown, and somebody else acts on the figures."""
+"""Target name for advisory mode, in which decisions are published for an external autoscaler to act on."""
 
 
 class ScaleOutcome(StrEnum):
-    """What came of a decision at its target."""
+    """Result of applying a scaling decision."""
 
     BEGUN = "begun"
-    """Written down, and being done. It stays so when its leader dies meanwhile: the next one goes on."""
+    """Recorded and in progress. If the leader dies, the next leader continues it."""
     SCALED = "scaled"
     DRAINING = "draining"
-    """Those that will go are cordoned and finish their work; the size changes when they are empty."""
+    """The workers to remove are cordoned and finishing their runs. The size changes once they have drained."""
     HELD = "held"
-    """Wanted, and not done: `detail` says why."""
+    """Not applied. `detail` gives the reason."""
     OVERTAKEN = "overtaken"
-    """Before it was done a later decision took its place."""
+    """Superseded by a later decision before it completed."""
     FAILED = "failed"
-    """The target refused, or did not answer: `detail` says what it said."""
+    """The target rejected the change or did not respond. `detail` holds the error."""
 
 
 @dataclass(frozen=True, slots=True)
 class TargetState:
-    """`size`: units that the target's specification asks for. `members`: names of workers that it has → what the
-    target calls them (pod, process); those that are on their way out already are no members. `settled`: nothing is
-    being started or ended by it now. `host`: all members are on this host; None: a name is enough to know a worker."""
+    """Current state of a scale target.
+
+    Attributes:
+        size: Number of replicas in the target's specification.
+        members: Worker names mapped to pod or process names, excluding terminating workers.
+        settled: Whether no replica is starting or terminating.
+        host: The host of all members, or None if a name alone identifies a worker.
+    """
 
     size: int
     members: Mapping[str, str] = field(default_factory=dict)
@@ -50,22 +55,30 @@ class TargetState:
 
 
 class ScaleTarget(Protocol):
-    """Raises Unavailable (it does not answer, or refuses for now), Broken (it cannot be scaled as configured)."""
+    """A resizable set of workers.
+
+    Methods raise Unavailable for transient failures, and Broken if the target cannot be scaled as configured.
+    """
 
     @property
     def name(self) -> str:
-        """``processes``, ``kubernetes``."""
+        """The target type: `processes` or `kubernetes`."""
         ...
 
     def read(self) -> TargetState: ...
     def select_for_removal(self, state: TargetState, idle: Sequence[str], count: int) -> Sequence[str]:
-        """Which members would go if its size shrank by `count`, when it may prefer `idle` in this order (a StatefulSet
-        always takes its highest ordinals). Units that it asks for and does not have count first."""
+        """Return the members that shrinking by `count` would remove.
+
+        Missing replicas count first. The target prefers `idle`, in order, if it can choose; a StatefulSet always
+        removes its highest ordinals.
+        """
         ...
 
     def resize(self, state: TargetState, size: int, *, victims: Sequence[str] = ()) -> None:
-        """Write the size, against the state that was read (a conflict is Unavailable: read again). `victims`: workers
-        that are empty and shall be those that go."""
+        """Set the size, removing the drained workers in `victims`.
+
+        Raises Unavailable if the target has changed since `state` was read; the caller must read it again.
+        """
         ...
 
     def close(self) -> None: ...
@@ -73,8 +86,11 @@ class ScaleTarget(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScaleDecision:
-    """A row of ``scale_decisions``. `current`: the size that the target asked for; `desired`: the one it shall have
-    when all that are `going` have gone. `version` changes with every write of the row."""
+    """A row of `scale_decisions`.
+
+    `current` is the target's size at decision time. `desired` is its size once the workers in `going` are removed.
+    `version` changes on every write.
+    """
 
     id: str
     at: datetime
@@ -93,7 +109,7 @@ class ScaleDecision:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewDecision:
-    """A row to be written."""
+    """A scaling decision to insert."""
 
     id: str
     pool: str
@@ -110,7 +126,7 @@ class NewDecision:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DecisionFilter:
-    """Which decisions."""
+    """Filter for scaling decisions."""
 
     pool: str | None = None
     cursor: str | None = None
@@ -118,19 +134,24 @@ class DecisionFilter:
 
 
 class ScalingStore(Protocol):
-    """Decisions; bounded by retention, which leaves open ones (`BEGUN`, `DRAINING`) alone. A pool has one open at most:
-    it says who is going, and whoever leads goes on with it."""
+    """Persists scaling decisions.
+
+    A pool has at most one open decision (`BEGUN` or `DRAINING`). It lists the workers being removed, so any leader can
+    continue it. Retention never deletes open decisions.
+    """
 
     def list_scale_decisions(self, where: DecisionFilter) -> Page[ScaleDecision]:
-        """The newest first. Raises InvalidRequest for a cursor or limit that is none."""
+        """List decisions, newest first. Raises InvalidRequest for an invalid cursor or limit."""
         ...
 
     def get_open_decision(self, pool: str) -> ScaleDecision | None: ...
     def add_decision(
         self, decision: NewDecision, *, over: ScaleDecision | None = None, orders: Sequence[NewWorkerCommand] = ()
     ) -> ScaleDecision:
-        """Write it together with the commands to workers that follow; the open one that was read, `over`, is overtaken
-        with it. Raises Conflict (``scaling_taken``) when another leader has written meanwhile: nothing is then."""
+        """Insert a decision and its worker commands atomically, superseding the open decision `over`.
+
+        Raises Conflict `scaling_taken` and writes nothing if another leader wrote first.
+        """
         ...
 
     def update_decision(
@@ -143,6 +164,8 @@ class ScalingStore(Protocol):
         by: str,
         orders: Sequence[NewWorkerCommand] = (),
     ) -> ScaleDecision:
-        """The row as it was read, with these, together with the commands that `by` gives. Raises Conflict
-        (``scaling_taken``) as above."""
+        """Update a decision and queue its worker commands atomically.
+
+        Raises Conflict `scaling_taken` if the row has changed since it was read.
+        """
         ...

@@ -1,8 +1,7 @@
-"""Schedules: runs that time submits, exactly once per fire time.
+"""Interfaces for cron schedules, which submit a run exactly once per fire time.
 
-Times are judged by the database's clock alone, so that controllers whose clocks differ fire the same moments. A firing
-is exactly once by this: its run (with its session, where it gets one of its own), its row, whose primary key is the
-schedule and the fire time, and the schedule's moving on by compare-and-set are one transaction.
+Only the database clock determines what is due, so controller clock skew has no effect. One transaction creates the run
+and any new session, inserts a firing keyed by schedule and fire time, and advances the schedule by compare-and-set.
 """
 
 from __future__ import annotations
@@ -19,29 +18,32 @@ from oah.ports.rows import AcceptedRun, NewRun, Page, SubmitLimits
 
 
 class CronTimes(Protocol):
-    """Reads cron expressions. In the hours when clocks are put forward or back, a time of day that does not exist fires
-    at the moment after the gap, and one that exists twice fires once; an expression that repeats goes on repeating."""
+    """Evaluates cron expressions.
+
+    At daylight saving transitions, a skipped time fires right after the gap and a repeated time fires once. Interval
+    expressions keep firing at their interval.
+    """
 
     def validate(self, cron: str, timezone: str) -> None:
-        """Raises InvalidRequest (``invalid_cron``, ``unknown_timezone``)."""
+        """Validate an expression and time zone. Raises InvalidRequest `invalid_cron` or `unknown_timezone`."""
         ...
 
     def next(self, cron: str, timezone: str, *, after: datetime) -> datetime | None:
-        """The first fire time later than `after`, in UTC; None: there is none any more."""
+        """Return the first fire time later than `after`, in UTC, or None if there is none."""
         ...
 
     def latest(self, cron: str, timezone: str, *, at: datetime) -> datetime | None:
-        """The last fire time up to and including `at`."""
+        """Return the last fire time at or before `at`."""
         ...
 
     def describe(self, cron: str) -> str:
-        """In words."""
+        """Describe a cron expression in English."""
         ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewSchedule:
-    """To be created. `next_at` is computed from the database's clock by the caller."""
+    """A schedule to create. The caller computes `next_at` from the database clock."""
 
     id: str
     workspace_id: WorkspaceId
@@ -58,7 +60,7 @@ class NewSchedule:
 
 @dataclass(frozen=True, slots=True)
 class DueSchedule:
-    """A schedule whose time has come, and the run of its last firing that had one."""
+    """A due schedule and the most recent run that it submitted."""
 
     schedule: Schedule
     previous: RunId | None
@@ -66,8 +68,7 @@ class DueSchedule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DueRun:
-    """What a fire time is to become. `session`: made together with the run, and takes no other; None: the run's is
-    there already."""
+    """The run to submit for a fire time. `session` is a single-use session to create, or None if it already exists."""
 
     fire_at: datetime
     run: NewRun
@@ -76,28 +77,30 @@ class DueRun:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FireResult:
-    """What was written of a schedule that was due. `accepted`: its run, if there is one."""
+    """The firings recorded for a due schedule, and the submitted run, if any."""
 
     firings: Sequence[Firing]
     accepted: AcceptedRun | None = None
 
 
 class ScheduleStore(Protocol):
-    """Rows of schedules and of their firings. Changes leave rows in the audit."""
+    """Persists schedules and their firings. Changes write audit entries."""
 
     def create_schedule(self, schedule: NewSchedule, *, most: int = 1_000) -> Schedule:
-        """`most`: schedules of a workspace. Raises NotFound (workspace), Conflict ``name_taken``,
-        ``too_many_schedules``."""
+        """Create a schedule, allowing at most `most` per workspace.
+
+        Raises NotFound for an unknown workspace, or Conflict `name_taken` or `too_many_schedules`.
+        """
         ...
 
     def list_schedules(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100
     ) -> Page[Schedule]:
-        """Newest first."""
+        """List schedules, newest first."""
         ...
 
     def get_schedule(self, named: str, workspace_id: WorkspaceId | None) -> Schedule:
-        """By id, or by name within a workspace. Raises NotFound."""
+        """Return a schedule by ID, or by name within a workspace. Raises NotFound."""
         ...
 
     def update_schedule(
@@ -109,12 +112,15 @@ class ScheduleStore(Protocol):
         by: str,
         seen: datetime | None = None,
     ) -> Schedule:
-        """`changes`: name, cron, timezone, overlap, session_id, template, paused, next_at. `seen`: its `updated_at`
-        as it was read; None: whatever it is by now. Raises NotFound, Conflict ``name_taken``, ``schedule_changed``."""
+        """Update `name`, `cron`, `timezone`, `overlap`, `session_id`, `template`, `paused` or `next_at`.
+
+        If given, `seen` must match the row's `updated_at`. Raises NotFound, or Conflict `name_taken` or
+        `schedule_changed`.
+        """
         ...
 
     def delete_schedule(self, schedule_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Schedule:
-        """With its firings. Raises NotFound."""
+        """Delete a schedule and its firings. Raises NotFound."""
         ...
 
 
@@ -122,11 +128,11 @@ class FiringStore(Protocol):
     """Find due schedules and record their firings."""
 
     def firings(self, schedule_id: str, *, limit: int = 100) -> list[Firing]:
-        """Newest first."""
+        """List a schedule's firings, newest first."""
         ...
 
     def list_due_schedules(self, *, limit: int) -> tuple[datetime, list[DueSchedule]]:
-        """The database's moment, and the schedules whose time has come by it, the most overdue first."""
+        """Return the database time and the schedules due at that time, most overdue first."""
         ...
 
     def fire(
@@ -139,13 +145,17 @@ class FiringStore(Protocol):
         limits: SubmitLimits,
         keep: int,
     ) -> FireResult | None:
-        """Submit the run, write its firing and these, and move on: all of it, if the schedule still stands where it was
-        read, or nothing. None: somebody else fired it, or it was changed. A run that is refused is a firing that says
-        so, and leaves no session; a fire time that has a firing gets no other run. The oldest firings beyond `keep`
-        go."""
+        """Submit the due run, record its firing along with `firings`, and advance the schedule atomically.
+
+        Returns None and writes nothing if the schedule was fired or changed since it was read. A rejected run is
+        recorded in its firing and leaves no session. A fire time never gets a second run. Only the newest `keep`
+        firings are retained.
+        """
         ...
 
     def trigger(self, schedule: Schedule, due: DueRun, *, limits: SubmitLimits, by: str) -> AcceptedRun:
-        """The run and its firing, by hand: the schedule does not move. Raises NotFound, and what a submit raises; then
-        nothing is written."""
+        """Submit a run and record a manual firing without advancing the schedule.
+
+        Raises NotFound or any submit error, in which case nothing is written.
+        """
         ...

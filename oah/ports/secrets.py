@@ -1,4 +1,4 @@
-"""Secrets that agents are given: known to workers alone, named by sessions."""
+"""Interface for agent secrets. Sessions refer to secrets by name, and only workers know the values."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from oah.core.model.ids import WorkspaceId
 
 
 class Secrets(Protocol):
-    """Where a worker's secrets come from."""
+    """A worker's source of secrets."""
 
     def get_secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
-        """What the name stands for in this workspace; None: nothing."""
+        """Return the value of a named secret in a workspace, or None if it is not defined."""
         ...
 
 
 class NullSecrets:
-    """There are none."""
+    """A source with no secrets."""
 
     def get_secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
-        """None."""
+        """Return None for every name."""
         return None

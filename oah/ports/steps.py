@@ -1,6 +1,7 @@
-"""What a run says of itself while it runs (steps, progress, waits), and what a limit ends that no worker watches.
+"""Store interface for run steps, progress, waits and the timeouts that the leader enforces.
 
-Every write is fenced: it passes while the run is active, and under a key of the run only while that very attempt is.
+Steps, progress and waits can be written only while the run is active. With a run key, the key's attempt must also be
+the active one.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from oah.ports.commands import InputDelivery
 from oah.ports.rows import RunFence, RunTransitionResult
 
 MAX_STEPS_PER_RUN = 10_000
-"""Of one run; more are refused (``too_many_steps``)."""
+"""Maximum number of steps per run. Further steps fail with `too_many_steps`."""
 MIN_PROGRESS_INTERVAL = timedelta(seconds=0.25)
-"""What comes sooner after the last word of a run is a sign of life, but no event (source: architecture, Bounds)."""
+"""Progress reported sooner than this after a run's last report counts as activity but emits no event."""
 
 
 class StepKind(StrEnum):
-    """What a step inside a run is; ``system`` is what OAH did."""
+    """Kinds of step that a run can report. Steps recorded by OAH itself have kind `system`."""
 
     TOOL = "tool"
     MODEL = "model"
@@ -39,12 +40,15 @@ class StepOutcome(StrEnum):
     FAILED = "failed"
     TIMED_OUT = "timed_out"
     ABANDONED = "abandoned"
-    """Its attempt was over before it."""
+    """The attempt ended before the step did."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunCaller:
-    """Who speaks for a run: ``fence`` for the agent of an attempt, ``workspace_id`` (None: all) for an ordinary key."""
+    """The run that a call applies to, and the caller's authority over it.
+
+    An agent's run key supplies `fence`. An API key supplies `workspace_id`, which is None for all workspaces.
+    """
 
     run_id: RunId
     workspace_id: WorkspaceId | None = None
@@ -54,7 +58,7 @@ class RunCaller:
 
 @dataclass(frozen=True, slots=True)
 class NewStep:
-    """A step that begins. ``timeout`` None: the run's ``step_timeout``."""
+    """A step to start. If `timeout` is None, the run's `step_timeout` applies."""
 
     kind: StepKind
     name: str
@@ -64,7 +68,7 @@ class NewStep:
 
 @dataclass(frozen=True, slots=True)
 class RunUpdateResult:
-    """A run after a wait, a resume or progress. ``event_number`` 0: nothing new was said."""
+    """A run after a wait, resume or progress report. `event_number` is 0 if no event was emitted."""
 
     run: Run
     event_number: int = 0
@@ -72,7 +76,7 @@ class RunUpdateResult:
 
 @dataclass(frozen=True, slots=True)
 class ExpiredRun:
-    """A queued run that is over. ``unheld``: its session was held for it, and is no more."""
+    """A queued run that timed out. `unheld` is set if this lifted its session's hold."""
 
     run: Run
     reason: TimeoutReason
@@ -82,7 +86,7 @@ class ExpiredRun:
 
 @dataclass(frozen=True, slots=True)
 class OverdueStep:
-    """An active run that is to stop because of one of its steps, and whose it is."""
+    """An active run that must stop because a step timed out, and its owner."""
 
     run_id: RunId
     session_id: SessionId
@@ -92,58 +96,67 @@ class OverdueStep:
 
 
 class StepStore(Protocol):
-    """Rows of ``run_steps``, waits, and what a limit ends."""
+    """Persists steps and waits in `run_steps`, and enforces timeouts."""
 
     def get_active_fence(self, run_id: RunId) -> RunFence | None:
-        """The fence of the attempt that is under way; None: there is none."""
+        """Return the fence of the run's active attempt, or None if there is none."""
         ...
 
     def get_active_fences(self, runs: Collection[RunId]) -> Mapping[RunId, RunFence]:
-        """The same of many, in one statement; those that have one."""
+        """Return the fences of those runs that have an active attempt, in one statement."""
         ...
 
     def begin_step(self, inside: RunCaller, step: NewStep) -> Step:
-        """Raises NotFound, Conflict ``run_not_active`` or ``attempt_over``, LimitReached ``too_many_steps``."""
+        """Start a step.
+
+        Raises:
+            NotFound: If the run does not exist.
+            Conflict: `run_not_active` or `attempt_over`.
+            LimitReached: `too_many_steps`.
+        """
         ...
 
     def end_step(self, inside: RunCaller, number: int, outcome: StepOutcome, data: Mapping[str, Any]) -> Step:
-        """Of a step that ended already nothing changes. Raises as ``begin_step``."""
+        """End a step unless it has already ended. Raises the same errors as `begin_step`."""
         ...
 
     def record_progress(self, inside: RunCaller, data: Mapping[str, Any]) -> RunUpdateResult:
-        """A sign of life, and a ``run.progress`` event unless the last was a moment ago. Raises as ``begin_step``."""
+        """Record activity and emit a rate-limited `run.progress` event. Raises the same errors as `begin_step`."""
         ...
 
     def wait_run(
         self, inside: RunCaller, reason: str, *, timeout: timedelta | None, children: bool = False
     ) -> RunUpdateResult:
-        """``running`` → ``waiting_tool``; of one that waits nothing changes. Raises as ``begin_step``.
+        """Move a run from `running` to `waiting_tool`. A run that is already waiting is unchanged.
 
-        ``children``: until none of its children lives any more; the owner row is parked and its worker told (``lend``).
-        Of a run without live children nothing changes."""
+        With `children`, the run waits until all its children end: its owner row is parked and its worker gets a `lend`
+        command. Nothing changes if it has no unfinished children. Raises the same errors as `begin_step`.
+        """
         ...
 
     def resume_run(self, inside: RunCaller) -> RunUpdateResult:
-        """``waiting_tool`` → ``running``; of one that runs nothing changes. Raises as ``begin_step``."""
+        """Move a run from `waiting_tool` to `running`. Idempotent. Raises the same errors as `begin_step`."""
         ...
 
     def get_open_waits(self, runs: Sequence[RunId]) -> Mapping[RunId, Step]:
-        """The open wait of each of these runs: why it waits, and since when."""
+        """Return each run's open wait step, which holds the reason and start time."""
         ...
 
     def send_input_command(self, inside: RunCaller, text: str, *, request_id: RunId) -> WorkerId | None:
-        """A command for the owner of a run that waits, found again by ``request_id``; whose it is. Raises NotFound,
-        Conflict ``run_not_waiting``."""
+        """Queue an input command for a waiting run under `request_id`, and return the run's owner.
+
+        Raises NotFound, or Conflict `run_not_waiting`.
+        """
         ...
 
     def complete_input_command(
         self, inside: RunCaller, command_id: int, delivery: InputDelivery, *, resumed: bool
     ) -> RunUpdateResult:
-        """Answer the command, once; when nothing was typed and the run was ``resumed`` for it, it waits again."""
+        """Record an input command's result once. If the run was `resumed` but nothing was typed, it waits again."""
         ...
 
     def record_hook_notice(self, session_id: SessionId, run_id: RunId, attempt: int, data: Mapping[str, Any]) -> int:
-        """A ``hook.notice`` event; its number. Not fenced: it also tells of what follows a run's end."""
+        """Emit `hook.notice` and return its event number. Not fenced, because hooks also run after a run ends."""
         ...
 
 
@@ -151,9 +164,9 @@ class TimeoutStore(Protocol):
     """Expire queued runs and stop active runs that exceed a time limit."""
 
     def expire_queued(self, *, limit: int) -> list[ExpiredRun]:
-        """End queued runs whose start time-out (first attempt only) or deadline has passed, by the database's clock."""
+        """End queued runs past their deadline or first-attempt start timeout, by the database clock."""
         ...
 
     def stop_overdue(self, *, limit: int) -> list[OverdueStep]:
-        """Ask the runs to stop of which a step is past its deadline; close such steps."""
+        """Close steps that are past their deadline, and request that their runs stop."""
         ...

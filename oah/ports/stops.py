@@ -1,4 +1,4 @@
-"""What a cancel finds, and what it leaves behind."""
+"""Result types for cancelling a run."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from oah.ports.rows import RunTransitionResult
 
 
 class CancelResult(StrEnum):
-    """What a cancel found."""
+    """The effect of a cancel request."""
 
     REMOVED = "removed"
-    """It was queued and is cancelled now."""
+    """The run was queued and is now cancelled."""
     SIGNALLED = "signalled"
-    """It is active; its owner will end it."""
+    """The run is active, and its worker will stop it."""
     TOO_LATE = "too_late"
-    """It had already ended."""
+    """The run had already ended."""
 
 
 @dataclass(frozen=True, slots=True)
 class CancelReply:
-    """Answer of a cancel; ``owner`` to be told to look; ``after`` when it was removed from the queue."""
+    """Result of a cancel. `owner` is the worker to notify, and `after` is set if the run left the queue."""
 
     run: Run
     result: CancelResult
@@ -32,4 +32,4 @@ class CancelReply:
     lane: Lane | None = None
     after: RunTransitionResult | None = None
     unheld: bool = False
-    """It was waiting for its retry, and the hold of its session ended with it."""
+    """The run was waiting for a retry, so cancelling it lifted the session's hold."""

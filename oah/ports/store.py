@@ -1,10 +1,11 @@
-"""What the services ask of the store (SQL): the truth about sessions, runs, owners and events.
+"""Interface to the SQL store, the source of truth for sessions, runs, owners and events.
 
-Every method is one transaction. Batched methods answer per member, in order: one member's bad data fails that
-member only, as a returned ``RequestError``. Connection trouble raises ``Unavailable``; a connection that breaks at
-COMMIT raises ``InDoubt``: call the matching ``…_outcome`` method, which reads the rows *under their lock*.
-Every change of a run or session locks the session row first, sessions in id order. Rows are stamped by the
-database's clock; ages cross as durations (invariant I7).
+Each method is one transaction. Batch methods return one result per item, in order; an invalid item yields a
+`RequestError` without failing the others. Connection failures raise `Unavailable`. A failure during COMMIT raises
+`InDoubt`; call the matching `resolve_in_doubt_*` method, which reads the rows under their locks.
+
+Every change to a run or session locks the session row first, and sessions are locked in ID order. Timestamps come from
+the database clock, and ages are returned as durations.
 """
 
 from __future__ import annotations
@@ -128,7 +129,7 @@ class SubmissionStore(Protocol):
 
     def submit(self, runs: Sequence[NewRun], *, limits: SubmitLimits) -> list[AcceptedRun | RequestError]: ...
     def mark_enqueued(self, runs: Sequence[RunId], epoch: EpochId) -> None:
-        """The broker has heard of these runs under this epoch (``dispatched_epoch``)."""
+        """Record in `dispatched_epoch` that these runs were enqueued in the broker under `epoch`."""
         ...
 
 
@@ -136,38 +137,54 @@ class AttemptStore(Protocol):
     """Start, settle and release run attempts, and record worker liveness."""
 
     def start(self, worker_id: WorkerId, epoch: EpochId, claims: Sequence[StartClaim]) -> list[StartReply]:
-        """Two statements: lock the session rows in id order, then choose with a new snapshot and update (HN2)."""
+        """Start the first eligible run of each claimed session.
+
+        One statement locks the session rows in ID order. A second selects and updates the runs, so that its snapshot
+        includes changes committed while waiting for the locks.
+        """
         ...
 
     def resolve_in_doubt_start(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
-        """After InDoubt: by locked reads, ``Started`` where a run is active under our token, else
-        ``NothingEligible`` (the caller releases)."""
+        """Determine the result of a `start` that raised InDoubt, using locked reads.
+
+        Returns `StartedRun` where a run is active under the claim's token. Otherwise returns `NothingEligible`, and the
+        caller releases the session.
+        """
         ...
 
     def settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]: ...
     def resolve_in_doubt_settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
-        """After InDoubt: ``applied`` where the attempt is terminal as asked; where it is still active under the
-        token, ``applied`` False and ``status`` active: settle again."""
+        """Determine the result of a `settle` that raised InDoubt.
+
+        `applied` is True if the attempt ended as requested. If it is False and `status` is still active, the caller
+        must settle again.
+        """
         ...
 
     def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
-        """Back to ``queued`` at its place, nothing counted; the owner row goes (the tree is verified empty)."""
+        """Requeue runs at their original positions without counting against their limits.
+
+        Deletes the owner rows, so the process trees must be verified empty.
+        """
         ...
 
     def drop_owner(
         self, worker_id: WorkerId, sessions: Sequence[tuple[SessionId, ClaimToken]]
     ) -> list[RunTransitionResult]:
-        """A parked agent ended and its tree is empty: the owner row goes."""
+        """Delete the owner rows of sessions whose warm agent has exited and left no processes."""
         ...
 
     def append_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
-        """Append ``run.output`` events; the event's number, or None where the fence refused."""
+        """Append `run.output` events. Return each event's number, or None where fenced out."""
         ...
 
     def mark(
         self, worker_id: WorkerId, table: Sequence[tuple[SessionId, ClaimToken]], *, timeout: timedelta
     ) -> MarkReply:
-        """The liveness mark of all owner rows of the worker that match the table. Own connection, bounded time."""
+        """Update the liveness mark of the worker's owner rows that match `table`.
+
+        Uses a dedicated connection and gives up after `timeout`.
+        """
         ...
 
 
@@ -175,14 +192,17 @@ class QueueStore(Protocol):
     """List queued sessions and promote deferred runs."""
 
     def promote(self, runs: Sequence[RunId], holds_ended: Sequence[SessionId], epoch: EpochId) -> list[QueuedSession]:
-        """Clear ``deferred`` (with a new position) of runs that are due and end holds that have ended; idempotent.
-        Returns the sessions concerned for ``ensure``/``hold`` (also those with nothing left: ``ready_class`` None)."""
+        """Make due runs eligible at new queue positions and lift expired holds. Idempotent.
+
+        Returns the affected sessions for the broker's `ensure` or `hold`. Those with no eligible run have a
+        `ready_class` of None.
+        """
         ...
 
     def list_queued_sessions(
         self, epoch: EpochId, *, after: SessionId | None, limit: int, wrong_epoch_only: bool = False
     ) -> list[QueuedSession]:
-        """Sessions with queued runs in id order, from ``after`` on; an index probe per session."""
+        """List sessions with queued runs in ID order after `after`, using one index probe per session."""
         ...
 
     def get_queued_sessions(self, sessions: Sequence[SessionId], epoch: EpochId) -> list[QueuedSession]: ...
@@ -199,20 +219,20 @@ class OwnerStore(Protocol):
     def get_owners(self, sessions: Sequence[SessionId]) -> list[OwnerRow]: ...
     def list_owners_by_worker(self, workers: Sequence[WorkerId]) -> list[OwnerRow]: ...
     def filter_names_owning_sessions(self, names: Collection[str], *, host: str | None = None) -> set[str]:
-        """Those of which any incarnation (on this host) owns sessions."""
+        """Return the given worker names under which any process owns a session, optionally only on `host`."""
         ...
 
 
 class RecoveryStore(Protocol):
-    """What the leader and a starting worker do."""
+    """Recovery operations used by the leader and by workers at startup."""
 
     def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult]:
-        """Each in a savepoint; ``applied`` False where the compare-and-set lost."""
+        """Apply each recovery decision in its own savepoint. `applied` is False if its compare-and-set failed."""
         ...
 
     def current_epoch(self) -> EpochId | None: ...
     def mint_epoch(self, new: EpochId, *, over: EpochId | None) -> bool:
-        """Compare-and-set of the newest row of ``dispatch_epochs``."""
+        """Add an epoch to `dispatch_epochs` if the newest one is still `over`."""
         ...
 
     def has_epoch(self, epoch: EpochId) -> bool: ...
@@ -224,7 +244,7 @@ class StatsStore(RunStatsStore, Protocol):
     """Count runs and sessions, and repair the queued-run counters."""
 
     def recount(self) -> int:
-        """Set the workspaces' counters of queued runs to what is queued; how many were off (reconcile, once a lap)."""
+        """Recompute each workspace's queued-run counter, and return how many were wrong."""
         ...
 
     def get_counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta) -> StoreCounts: ...
@@ -264,7 +284,7 @@ class AccessStore(Protocol):
     def get_key_by_digest(self, digest: str) -> ApiKey | None: ...
 
     def get_keys_by_digest(self, digests: Collection[str]) -> Mapping[str, ApiKey]:
-        """The same of many, in one statement; those that there are."""
+        """Look up API keys by digest in one statement, omitting unknown digests."""
         ...
 
     def list_keys(self, workspace_id: WorkspaceId | None) -> list[ApiKey]: ...
@@ -276,7 +296,7 @@ class SessionStore(Protocol):
 
     def create_session(self, session: Session) -> Session: ...
     def get_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
-        """Raises NotFound, also for another workspace's session."""
+        """Return a session. Raises NotFound if it is missing or in another workspace."""
         ...
 
     def list_sessions(
@@ -293,8 +313,11 @@ class SessionStore(Protocol):
     def close_session(
         self, session_id: SessionId, workspace_id: WorkspaceId | None, *, cancelling: bool = False
     ) -> Session:
-        """``closing`` while it has runs, else ``closed``. Conflict ``session_busy`` when a run is active, unless
-        ``cancelling``: then its end closes the session."""
+        """Close a session, or mark it `closing` while it still has runs.
+
+        Raises Conflict `session_busy` if a run is active, unless `cancelling` is set. The session then closes when that
+        run ends.
+        """
         ...
 
     def hold_session(
@@ -310,11 +333,11 @@ class RunStore(Protocol):
 
     def get_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run: ...
     def list_runs(self, where: RunFilter) -> Page[Run]:
-        """Newest first, as excerpts: inputs are cut after ``EXCERPT`` + 1 characters and results left out."""
+        """List runs, newest first, without results and with inputs cut to `INPUT_EXCERPT_CHARS` + 1 characters."""
         ...
 
     def list_session_queue(self, session_id: SessionId, *, limit: int) -> list[Run]:
-        """Queued and active runs of a session in the order in which they will run, as excerpts."""
+        """List a session's active and queued runs in execution order, truncated as in `list_runs`."""
         ...
 
     def list_attempts(self, run_id: RunId) -> list[Attempt]: ...
@@ -339,13 +362,15 @@ class EventStore(Protocol):
         self, session_id: SessionId, *, after: int, limit: int, run_id: RunId | None = None
     ) -> list[Event]: ...
     def list_events_since(self, cursors: Mapping[SessionId, int], *, limit: int) -> list[Event]:
-        """For a tailer: events of many sessions after their cursors, in one statement, each session's in order. A
-        session gets at least its share, ``limit // len(cursors)``, if it has that many."""
+        """Read the events after each session's cursor in one statement, ordered within each session.
+
+        Each session gets at least `limit // len(cursors)` events if it has that many.
+        """
         ...
 
 
 class Store(Protocol):
-    """Everything the store offers; one object per process, safe to use from many threads."""
+    """The complete store interface. One thread-safe instance is shared within a process."""
 
     @property
     def submissions(self) -> SubmissionStore: ...
@@ -428,11 +453,11 @@ class Store(Protocol):
 
     def migrate(self) -> None: ...
     def check(self) -> None:
-        """A cheap probe; raises Unavailable."""
+        """Run a cheap connectivity check. Raises Unavailable."""
         ...
 
     def now(self) -> float:
-        """The database's clock in seconds since the epoch; for comparing clocks only."""
+        """Return the database's Unix time in seconds. Use it only to compare clocks."""
         ...
 
     def server_info(self) -> dict[str, str]: ...

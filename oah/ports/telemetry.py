@@ -1,9 +1,8 @@
-"""Telemetry: how services, adapters and components report, without knowing who collects.
+"""Backend-independent interface for reporting metrics.
 
-Names and labels are those of the one table (`oah/adapters/prometheus/table.py`). A name, a label or a label value that
-the table does not know raises `Broken` there, so that a typo fails its first test instead of vanishing. Labels are
-never ids: they come from closed sets or from configuration. A trailing underscore is dropped: `class_="interactive"` is
-the label `class`.
+Names and labels are defined in `oah/adapters/prometheus/metrics.py`. That adapter raises `Broken` for an unknown name,
+label or label value, so typos fail in tests. Label values come from fixed sets or configuration and are never IDs. A
+trailing underscore is dropped: `class_="interactive"` sets the label `class`.
 """
 
 from __future__ import annotations
@@ -12,23 +11,23 @@ from typing import Protocol
 
 
 class Telemetry(Protocol):
-    """Counts, levels and distributions. Thread safe, never blocks, never raises for an unreachable collector."""
+    """Thread-safe counters, gauges and histograms. Calls never block or fail because a collector is unreachable."""
 
     def count(self, name: str, value: float = 1, **labels: str) -> None:
         """Add `value` (≥ 0) to a counter."""
 
     def gauge(self, name: str, value: float, **labels: str) -> None:
-        """Set a level."""
+        """Set a gauge."""
 
     def observe(self, name: str, value: float, **labels: str) -> None:
-        """Add one observation to a distribution; durations in seconds, sizes in bytes."""
+        """Add an observation to a histogram. Durations are in seconds and sizes in bytes."""
 
     def remove_gauge(self, name: str, **labels: str) -> None:
-        """Drop a level whose subject is gone (a lane that is no longer served): better no figure than an old one."""
+        """Remove a gauge series that would otherwise go stale, such as that of a lane no longer served."""
 
 
 class NullTelemetry:
-    """Collects nothing."""
+    """Telemetry that discards all metrics."""
 
     def count(self, name: str, value: float = 1, **labels: str) -> None: ...
 

@@ -1,11 +1,10 @@
-"""Terminals, and the host process that owns the agents behind them.
+"""Interfaces for agent terminals and the host process that owns the agents.
 
-Guarantees every adapter gives: reading never depends on a consumer (buffers are bounded, drop the oldest bytes and
-count them), a write never blocks beyond its deadline, an agent's tree is dead at its deadline, and "dead" is only said
-after it was verified.
+Adapters must keep reading output even if nothing consumes it; their bounded buffers drop and count the oldest bytes.
+Writes must not block past their deadline. An agent's process tree must be dead by its deadline, and is reported dead
+only after verification.
 
-Deadlines of processes are CLOCK_BOOTTIME seconds (float): the clock that goes on while a machine sleeps. They never
-travel to another machine; durations are timedelta.
+Process deadlines are CLOCK_BOOTTIME seconds, which advance during suspend. They are never sent to another machine.
 """
 
 from __future__ import annotations
@@ -17,18 +16,18 @@ from enum import StrEnum
 from typing import Protocol
 
 UNKILLABLE_AFTER = timedelta(seconds=30)
-"""After this long a tree that cannot be emptied is reported as such (`agent_unkillable`); source: dispatch.md,
-Ownership."""
+"""Time after which a process tree that survives being killed is reported as `agent_unkillable`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpawnSpec:
-    """One program to start in a terminal of its own.
+    """Parameters for starting a program in its own terminal.
 
-    `agent_id` names this process tree in all later calls: unique per opening, never reused, at most 64 bytes. A warm
-    agent keeps it over several runs. `deadline_boottime` is when the deadman kills the tree unless it was extended; a
-    spawn whose deadline has passed is refused. `env` is the whole environment: nothing of the worker's is added but
-    the four OAH_* names of the tag. `limits`: bounds of its processes by the names of core/dialogue/housing.py.
+    Attributes:
+        agent_id: Unique ID of the process tree, at most 64 bytes. A warm agent keeps it across runs.
+        env: The complete environment. Only the four OAH_* variables that tag the tree are added.
+        deadline_boottime: When the deadman kills the tree, unless extended. Must be in the future.
+        limits: Resource limits, named as in `oah/core/dialogue/config/home_and_limits.py`.
     """
 
     agent_id: str
@@ -50,16 +49,16 @@ class SpawnSpec:
 class ExitCause(StrEnum):
     """Why an agent's root process ended."""
 
-    EXITED = "exited"  # by itself, or by a signal that somebody sent
-    KILLED = "killed"  # by `kill`: a cancel, a timeout, a drain
-    DEADLINE = "deadline"  # by the deadman at the deadline: the session may already belong to another worker
-    LATE = "late"  # by the deadman: it had been stopped and no mark confirmed the ownership in time
+    EXITED = "exited"  # on its own or by an external signal
+    KILLED = "killed"  # by `kill`, for a cancel, timeout or drain
+    DEADLINE = "deadline"  # by the deadman; another worker may already own the session
+    LATE = "late"  # by the deadman after a host stall, as SQL did not confirm ownership in time
     HOST_LOST = "host_lost"  # the host failed; the worker killed the tree
 
 
 @dataclass(frozen=True, slots=True)
 class ExitNotice:
-    """The end of an agent's root process. `status` as waitpid gives it, None when nobody could wait for it."""
+    """The exit of an agent's root process. `status` is the raw waitpid status, or None if unavailable."""
 
     agent_id: str
     cause: ExitCause
@@ -68,7 +67,7 @@ class ExitNotice:
 
     @property
     def exit_code(self) -> int | None:
-        """0..255 for an exit, -N for signal N, None when unknown."""
+        """The exit code (0 to 255), -N for signal N, or None if unknown."""
         if self.status is None:
             return None
         signal = self.status & 0x7F
@@ -76,52 +75,56 @@ class ExitNotice:
 
 
 class OutputSink(Protocol):
-    """Whoever wants all bytes of a terminal, e.g. a recording. Called in the reader thread: must not block nor
-    raise."""
+    """Receiver of all terminal output, such as a recording. Runs in the reader thread and must not block or raise."""
 
     def feed(self, data: bytes) -> None:
-        """Output of the program, in order, in arbitrary pieces."""
+        """Receive the next chunk of output. Chunk boundaries are arbitrary."""
 
     def record_lost_bytes(self, count: int) -> None:
-        """So many bytes were never seen (the terminal was closed before the end was read)."""
+        """Record that `count` bytes were lost because the terminal closed before they were read."""
 
 
 class Terminal(Protocol):
-    """One agent's terminal as its slot thread sees it. Safe for one consumer and any number of observers."""
+    """An agent's terminal. Safe for one reader, the slot thread, and any number of observers."""
 
     def read(self, size: int, timeout: timedelta | None) -> bytes | None:
-        """Up to `size` buffered bytes; None when `timeout` passed with none (None = wait for ever); b'' at the end.
+        """Read up to `size` buffered bytes. Return None on timeout and b'' at EOF.
 
-        The end means that nobody holds the terminal any more, not that the program exited.
+        A `timeout` of None waits indefinitely. EOF means that no process has the terminal open, not that the program
+        has exited.
         """
 
     def write(self, data: bytes, timeout: timedelta) -> None:
-        """Write all of `data` in pieces. Raises AgentError `agent_not_reading` at the deadline (how much went is in
-        its message), `line_too_long` for a line over 4095 bytes in canonical mode (the kernel would drop the rest
-        silently), `agent_gone`."""
+        """Write all of `data` in chunks.
+
+        Raises:
+            AgentError: `agent_not_reading` on timeout. The message says how much was written.
+            AgentError: `line_too_long` above 4095 bytes in canonical mode, where the kernel truncates lines.
+            AgentError: `agent_gone`.
+        """
 
     def resize(self, *, rows: int, cols: int) -> None:
-        """Tell kernel and recording the new size."""
+        """Set the terminal size in the kernel and the recording."""
 
     def set_output_sink(self, sink: OutputSink | None) -> None:
-        """From now on give everything read to this sink (None = nobody)."""
+        """Send all further output to `sink`, or stop doing so if it is None."""
 
     def is_canonical(self) -> bool:
-        """Whether the line discipline collects whole lines now."""
+        """Return whether the terminal is in canonical (line-buffered) mode."""
 
     def is_echo_enabled(self) -> bool:
-        """Whether the kernel echoes input now."""
+        """Return whether the kernel echoes input."""
 
     def close(self) -> None:
-        """Give the descriptor back. Ends nothing: kill the tree first. Repeatable."""
+        """Close the file descriptor. This stops no process, so kill the tree first. Idempotent."""
 
     @property
     def dropped(self) -> int:
-        """Bytes dropped, oldest first, because nobody took them in time."""
+        """Number of unread bytes dropped because the buffer overflowed."""
 
     @property
     def closed(self) -> bool:
-        """Whether the end was read or `close` was called."""
+        """Whether EOF was reached or `close` was called."""
 
 
 class AgentProcess(Protocol):
@@ -137,19 +140,21 @@ class AgentProcess(Protocol):
     def terminal(self) -> Terminal: ...
 
     def poll(self) -> ExitNotice | None:
-        """The exit of the root process, None while it lives."""
+        """Return the root process's exit notice, or None if it is still running."""
 
     def wait(self, timeout: timedelta | None) -> ExitNotice | None:
-        """Wait for it; None when `timeout` passed first."""
+        """Wait for the root process to exit. Return None on timeout."""
 
     def on_exit(self, call: Callable[[ExitNotice], None]) -> None:
-        """Call this once when the root process ends (at once if it already has). In the reader thread: must not
-        block."""
+        """Register a callback for the root process's exit, calling it immediately if that has happened.
+
+        The callback runs once, in the reader thread, and must not block.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class SweepReport:
-    """What earlier incarnations had left on this host: processes killed, and those that could not be."""
+    """Result of killing processes left by earlier workers on this host. `left` lists the survivors."""
 
     incarnations: int = 0
     killed: int = 0
@@ -157,14 +162,16 @@ class SweepReport:
 
     @property
     def clean(self) -> bool:
-        """Whether it was verified that nothing is left: only then may the worker claim."""
+        """Whether no process survived. The worker may claim sessions only if this is true."""
         return not self.left
 
 
 @dataclass(frozen=True, slots=True)
 class HostLost:
-    """The host failed. The worker's side has killed the trees (`unkilled` names those not verified) and starts a new
-    host."""
+    """Notice that the PTY host failed, so the worker killed its agents and is replacing it.
+
+    `unkilled` lists agents whose process trees could not be verified empty.
+    """
 
     reason: str
     agent_ids: tuple[str, ...]
@@ -172,59 +179,74 @@ class HostLost:
 
 
 class AgentHost(Protocol):
-    """The PTY host as the worker sees it. Every call is safe from any thread."""
+    """The worker's thread-safe interface to the PTY host."""
 
     def sweep(self) -> SweepReport:
-        """Kill and verify what earlier incarnations of this worker name left on this host. Before `start`, under the
-        name's lock."""
+        """Kill processes left by earlier workers with this name on this host, and verify that they are gone.
+
+        Call before `start`, while holding the worker's name lock.
+        """
 
     def start(
         self,
         on_lost: Callable[[HostLost], None] | None = None,
         on_frozen: Callable[[], None] | None = None,
     ) -> None:
-        """Start host and reader thread. Raises Unavailable when it cannot be started.
+        """Start the host process and reader thread. Raises Unavailable on failure.
 
-        `on_lost` is called after each loss, once the trees were killed and a new host runs, in a thread of its own.
-        `on_frozen` is called, in the reader thread, when the late rule stopped all trees: mark in SQL at once (the mark
-        thread is to be woken), they are killed one margin later.
+        `on_lost` runs in its own thread after each host failure, once the agents are killed and a new host is running.
+        `on_frozen` runs in the reader thread when the deadman detects a stall and freezes all agents. It should trigger
+        an immediate SQL liveness mark; without one, the agents are killed after one safety margin.
         """
 
     def stop(self) -> bool:
-        """Kill all trees, end the host. True when every tree was verified empty. Repeatable."""
+        """Kill all agents and stop the host. Return True if every process tree is verified empty. Idempotent."""
 
     def spawn(self, spec: SpawnSpec) -> AgentProcess:
-        """Start a program; returns when exec succeeded. While a lost host is replaced it waits.
+        """Start a program and return once exec has succeeded. Blocks while a failed host is being replaced.
 
-        Raises AgentError `program_not_found`, `spawn_failed`, `deadline_passed`, `spawn_too_large` (request over 256
-        KiB or one string over 128 KiB); Unavailable `host_away` when there is no host and nothing was started,
-        `host_lost` when the host was lost meanwhile and whatever it had started is dead."""
+        Raises:
+            AgentError: `program_not_found`, `spawn_failed` or `deadline_passed`.
+            AgentError: `spawn_too_large` if the request exceeds 256 KiB or one string exceeds 128 KiB.
+            Unavailable: `host_away` if no host is running. Nothing was started.
+            Unavailable: `host_lost` if the host failed during the call. Anything it started is dead.
+        """
 
     def extend(self, deadlines_boottime: Mapping[str, float]) -> None:
-        """New deadlines by agent id, each the later of the confirmations of its session (+ lease - margin). The host
-        takes the maximum of old and new; an id that is not spawned yet finds its deadline here when it is. An empty
-        mapping still asks for an acknowledgement.
-        Never blocks."""
+        """Extend kill deadlines by agent ID without blocking.
+
+        Each deadline is the session's latest lease confirmation, plus the lease duration, minus the margin. Deadlines
+        never move backward, and one set before a spawn applies to that spawn. An empty mapping still requests an
+        acknowledgement.
+        """
 
     def confirm_mark(self, *, begun_boottime: float) -> None:
-        """A mark in SQL succeeded that was begun at this moment. Trees frozen by the late rule go on only if it was
-        begun after the freeze. Never blocks."""
+        """Report a successful SQL liveness mark that began at `begun_boottime`, without blocking.
+
+        Agents frozen after a stall resume only if the mark began after the freeze.
+        """
 
     def acknowledged_at(self) -> float:
-        """BOOTTIME at which the last acknowledged `extend` or `marked` was sent. When this is older than one period,
-        both witnesses stop and the worker calls `abandon`."""
+        """Return the CLOCK_BOOTTIME at which the last acknowledged `extend` or `confirm_mark` was sent.
+
+        If this is more than one renewal period ago, the worker stops confirming leases in Redis and SQL and calls
+        `abandon`.
+        """
 
     def abandon(self, reason: str) -> None:
-        """Give this host up as failed: kill host and trees from the worker's side and start again. Returns at once."""
+        """Treat the host as failed: kill it and its agents, then start a new one. Returns immediately."""
 
     def signal(self, agent_id: str, signum: int) -> bool:
-        """Send a signal to the terminal's foreground group (to the root when there is none). False when the agent is
-        unknown or gone."""
+        """Signal the terminal's foreground process group, or the root process if there is none.
+
+        Returns False if the agent is unknown or has exited.
+        """
 
     def kill(self, agent_id: str, *, timeout: timedelta = UNKILLABLE_AFTER) -> bool:
-        """Kill the whole tree at once and verify. True only when it was seen empty; True for an agent that is already
-        gone and verified. False after `timeout`: the tree is unkillable; the caller holds the session and cordons the
-        worker."""
+        """Kill the agent's process tree, and return True once it is verified empty. Idempotent.
+
+        Returns False if processes remain after `timeout`. The caller must then hold the session and cordon the worker.
+        """
 
     def live_agent_ids(self) -> tuple[str, ...]:
-        """Agent ids whose trees are not known to be empty."""
+        """Return the IDs of agents whose process trees are not known to be empty."""

@@ -1,4 +1,4 @@
-"""What the store knows of where one message has been."""
+"""Store interface for tracing a message's delivery history."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from oah.core.model.message import AgentMessage, Message
 
 
 class GroupDeliveryState(StrEnum):
-    """How far a queue group is with a message."""
+    """Delivery state of a message within a queue group."""
 
     AHEAD = "ahead"
-    """Nobody of the group has had it."""
+    """No member has received the message yet."""
     HELD = "held"
-    """A member has it."""
+    """A member holds a lease on the message."""
     GIVEN_BACK = "given_back"
-    """It was had, and the next member gets it, perhaps not at once."""
+    """The message was returned and will be redelivered, possibly after a delay."""
     DONE = "done"
 
 
 @dataclass(frozen=True, slots=True)
 class GroupDelivery:
-    """What a queue group has done with a message. ``until``: the end of the lease, or of being kept back."""
+    """A message's status in one queue group. `until` is the end of its lease or redelivery delay."""
 
     group: str
     state: GroupDeliveryState
@@ -38,7 +38,7 @@ class GroupDelivery:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeadLetterSummary:
-    """A dead letter about it, in short."""
+    """Summary of a dead letter for the traced message."""
 
     id: str
     code: str
@@ -51,8 +51,11 @@ class DeadLetterSummary:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MessageTrace:
-    """All there is. ``message`` and ``mailbox`` None: deleted since, and something else remembers it. ``due_at``: it
-    was delayed until then. ``events``: of the sessions that it went to and came from."""
+    """All stored information about a message.
+
+    `message` and `mailbox` are None if they were deleted but other records remain. `due_at` is the end of any delay.
+    `events` come from the sending and receiving sessions.
+    """
 
     id: MessageId
     message: Message | None
@@ -66,8 +69,8 @@ class MessageTrace:
 
 
 class MessageTraceStore(Protocol):
-    """Looks into everything that names a message; for people, not for loops."""
+    """Searches all records that refer to a message. Intended for interactive diagnosis, not polling."""
 
     def trace_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> MessageTrace:
-        """Raises NotFound ``message_not_found``: nothing remembers it."""
+        """Return a message's history. Raises NotFound `message_not_found` if no record of it remains."""
         ...

@@ -1,7 +1,7 @@
-"""Live terminals for those who watch them: a worker shows its own, an API process reaches those of others.
+"""Interfaces for attaching to live terminals, which workers serve and API processes proxy.
 
-A viewer is a number, the offset up to which it has read; the terminal never waits for one. Who may type is a lease that
-one writer has at a time; it lasts as long as the connection that asked for it.
+Each viewer tracks its own read offset, so the terminal never waits for a viewer. Typing requires an exclusive write
+lease, which lasts as long as the connection that acquired it.
 """
 
 from __future__ import annotations
@@ -21,8 +21,14 @@ from oah.errors import Unavailable
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ViewState:
-    """What is known of a terminal besides its bytes. `version` grows with every change. `run_id` None: between runs;
-    `since`: the offset from which on it is at that run, or at none. `ended`: the agent is gone, no more bytes come."""
+    """Metadata of a live terminal.
+
+    Attributes:
+        version: Increases with every change.
+        run_id: The current run, or None between runs.
+        since: Output offset at which `run_id` last changed.
+        ended: The agent has exited and no more output will follow.
+    """
 
     version: int
     rows: int
@@ -34,8 +40,7 @@ class ViewState:
 
 
 class LiveTerminal(Protocol):
-    """The terminal of one agent. Safe from any thread; nothing here waits for the agent's slot thread longer than
-    told."""
+    """Thread-safe view of an agent's terminal. Calls never wait for the slot thread beyond their timeout."""
 
     @property
     def session_id(self) -> SessionId: ...
@@ -44,40 +49,43 @@ class LiveTerminal(Protocol):
 
     @property
     def end_offset(self) -> int:
-        """Offset of the byte that comes next."""
+        """Offset of the next output byte."""
 
     def read(self, offset: int, limit: int) -> bytes | None:
-        """Bytes from `offset` on, b'' when none are there yet. None: they are no longer kept."""
+        """Read output from `offset`. Return b'' if there is none yet, or None if it has left the buffer."""
 
     def snapshot(self) -> Snapshot:
-        """The screen as bytes that paint it; output from its offset on continues it."""
+        """Return bytes that redraw the screen, and the offset from which to continue reading."""
 
     def screen(self) -> Screen:
-        """The screen as text."""
+        """Return the screen as text."""
 
     def wait(self, offset: int, version: int, timeout: timedelta) -> None:
-        """Until there are bytes after `offset`, the state is not of this version any more, or the time is up."""
+        """Block until there is output after `offset`, the state version changes or `timeout` elapses."""
 
     def send_keys(self, data: bytes, timeout: timedelta) -> None:
-        """A person's keys, whole: never inside a text that is being given to the program. Raises AgentError
-        `agent_not_reading`, `agent_gone`, `line_too_long`, `typing_busy` (nothing was typed)."""
+        """Write a user's keystrokes without interleaving them with text that OAH is typing.
+
+        Raises AgentError `agent_not_reading`, `agent_gone`, `line_too_long` or `typing_busy`. With `typing_busy`,
+        nothing was typed.
+        """
 
     def resize(self, *, rows: int, columns: int) -> None: ...
 
     def detach_writer(self) -> None:
-        """The writer has gone: the size is the profile's again, a half-typed line of a line-wise program is cleared."""
+        """Restore the profile's terminal size, and clear any partial line typed into a line-oriented program."""
 
 
 class LiveTerminals(Protocol):
-    """Those of a worker."""
+    """Registry of a worker's live terminals."""
 
     def find(self, session_id: SessionId) -> LiveTerminal | None:
-        """The terminal of the session's agent: at work, waiting or parked."""
+        """Return the terminal of the session's running, waiting or warm agent, if any."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TerminalLocation:
-    """Where a session's terminal is served."""
+    """Address and token of the worker endpoint that serves a session's terminal."""
 
     worker_id: str
     address: str
@@ -89,7 +97,7 @@ class WorkerConnection(Protocol):
     """A connection to a worker's endpoint."""
 
     async def receive(self) -> Frame | None:
-        """The next frame; None: the worker has ended it, or is gone."""
+        """Return the next frame, or None if the connection was closed or lost."""
 
     async def send_note(self, kind: str, data: Mapping[str, Any]) -> None:
         """Send a JSON frame. Raises Unavailable."""
@@ -99,23 +107,25 @@ class WorkerConnection(Protocol):
 
 
 class WorkerConnector(Protocol):
-    """How an API process reaches workers' endpoints. Opening raises NotFound `no_terminal`, Conflict
-    `writer_present`, Unavailable `worker_unreachable`."""
+    """Client that API processes use to reach worker endpoints.
+
+    Connecting raises NotFound `no_terminal`, Conflict `writer_present` or Unavailable `worker_unreachable`.
+    """
 
     def open_output(self, place: TerminalLocation) -> AbstractAsyncContextManager[WorkerConnection]:
-        """What a terminal shows."""
+        """Open a stream of terminal output."""
 
     def open_input(
         self, place: TerminalLocation, *, by: str, takeover: bool
     ) -> AbstractAsyncContextManager[WorkerConnection]:
-        """The writer's lease, as long as the connection lives."""
+        """Open an input connection, which holds the write lease until it closes."""
 
     async def fetch_screen(self, place: TerminalLocation) -> Mapping[str, Any]:
-        """The screen as a document."""
+        """Fetch the current screen as JSON."""
 
 
 class WriterEvent(StrEnum):
-    """What is written of those who type."""
+    """Event types for changes to a terminal's write lease."""
 
     ATTACHED = "terminal.attached"
     TAKEN_OVER = "terminal.taken_over"
@@ -123,7 +133,7 @@ class WriterEvent(StrEnum):
 
 
 class TerminalAuditStore(Protocol):
-    """Events and rows of the audit about those who type."""
+    """Records events and audit entries for terminal write access."""
 
     def record_writer_event(
         self,
@@ -136,26 +146,28 @@ class TerminalAuditStore(Protocol):
         attempt: int,
         before: str | None = None,
     ) -> int:
-        """An event of the session and a row of the audit, in one transaction; the event's number, 0 when the session
-        is gone. ``before``: whose place was taken."""
+        """Write a session event and an audit entry in one transaction.
+
+        `before` is the writer displaced by a takeover. Returns the event number, or 0 if the session no longer exists.
+        """
         ...
 
 
 class NullWorkerConnector:
-    """Where no workers are reached."""
+    """Connector for processes that cannot reach workers."""
 
     def open_output(self, place: TerminalLocation) -> AbstractAsyncContextManager[WorkerConnection]:
-        """See WorkerLines."""
+        """Raise Unavailable `worker_unreachable`."""
         raise _unreachable_error()
 
     def open_input(
         self, place: TerminalLocation, *, by: str, takeover: bool
     ) -> AbstractAsyncContextManager[WorkerConnection]:
-        """See WorkerLines."""
+        """Raise Unavailable `worker_unreachable`."""
         raise _unreachable_error()
 
     async def fetch_screen(self, place: TerminalLocation) -> Mapping[str, Any]:
-        """See WorkerLines."""
+        """Raise Unavailable `worker_unreachable`."""
         raise _unreachable_error()
 
 

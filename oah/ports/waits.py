@@ -1,4 +1,4 @@
-"""What SQL knows about why runs wait, and about what has been waiting, silent or unheeded for too long."""
+"""Store interface for explaining why runs are waiting and for finding stuck work."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from oah.core.policy.waiting import BlockingRun, CapUsage
 
 @dataclass(frozen=True, slots=True)
 class WaitDetails:
-    """Of one queued run: its session, what runs or waits before it, and caps and pauses that concern it."""
+    """State that can delay a queued run: its session, the runs ahead of it, and applicable caps and pauses."""
 
     lane: Lane
     deferred: bool
@@ -27,14 +27,14 @@ class WaitDetails:
     holds: Mapping[HoldReason, datetime | None]
     before: BlockingRun | None
     caps: tuple[CapUsage, ...] = ()
-    """Of its workspace, its profile, all, as far as there are any."""
+    """The workspace, profile and global caps that apply."""
     pause: Pause | None = None
-    """Of a group that it belongs to; the widest first."""
+    """The broadest pause that applies to the run."""
 
 
 @dataclass(frozen=True, slots=True)
 class StuckItem:
-    """One thing that should have moved. ``age``: for how long it has not."""
+    """A run or session that has made no progress for `age`."""
 
     session_id: SessionId
     run_id: RunId | None
@@ -44,28 +44,27 @@ class StuckItem:
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """What did not move; each list is bounded, the longest first."""
+    """Stuck work by category. Each list is bounded and sorted oldest first."""
 
     silent: tuple[StuckItem, ...] = ()
-    """Owners that have marked nothing for more than a lease: recovery should have moved them."""
+    """Owners without a liveness mark for over one lease period, which recovery should have handled."""
     unheeded: tuple[StuckItem, ...] = ()
-    """Active runs that somebody asked to stop, longer ago than the ladder takes."""
+    """Runs still active after a stop request for longer than signal escalation takes."""
     unkillable: tuple[StuckItem, ...] = ()
-    """Sessions held because a process of theirs could not be killed."""
+    """Sessions held because one of their processes could not be killed."""
     waiting: tuple[StuckItem, ...] = ()
-    """Eligible runs that have waited longer than asked for; looked for among the 10,000 oldest queued ones."""
+    """Eligible runs that have waited beyond the threshold, among the 10,000 oldest queued runs."""
     undelivered: tuple[StuckItem, ...] = ()
-    """Sessions whose agent could be given a message that has been queued for longer than that, or could have been, had
-    not too many wakes failed."""
+    """Sessions with a message queued beyond the threshold, whose agent is ready or blocked only by failed wakes."""
     truncated: frozenset[str] = field(default_factory=frozenset)
-    """Names of lists that would have been longer."""
+    """Names of the lists that were truncated."""
 
 
 class WaitReasonStore(Protocol):
-    """Reads only, each by an index."""
+    """Read-only, indexed diagnostic queries."""
 
     def get_wait_details(self, runs: Sequence[RunId]) -> dict[RunId, WaitDetails]:
-        """Of those of the runs that are queued; three statements, whatever their number; one more where caps stand."""
+        """Return wait details for the given runs that are queued. Uses three statements, or four if caps exist."""
         ...
 
     def find_stuck(
@@ -77,5 +76,5 @@ class WaitReasonStore(Protocol):
         waiting_for: timedelta,
         limit: int,
     ) -> Diagnosis:
-        """Of a workspace, or of all."""
+        """Find stuck work in one workspace, or in all if `workspace_id` is None."""
         ...

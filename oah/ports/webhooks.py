@@ -1,7 +1,7 @@
-"""Webhooks and the log of their deliveries.
+"""Store interface for webhooks and their deliveries.
 
-A delivery is written by the transaction that writes its event, once per webhook: that is the outbox. Its row is the
-truth about what was tried and what is still to be done; queues only carry the id of the webhook.
+Deliveries form a transactional outbox: the transaction that writes an event also writes one delivery per webhook. That
+row is the source of truth for past and pending attempts. Job queues carry only the webhook ID.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from oah.core.policy.webhooks import DeliveryDecision
 from oah.ports.rows import Page
 
 MAX_LOGGED_ATTEMPTS = 32
-"""Tries that a delivery's log keeps, the newest."""
+"""Number of most recent attempts kept in a delivery's log."""
 
 
 class DeliveryState(StrEnum):
-    """Where a delivery is in its life."""
+    """Lifecycle state of a webhook delivery."""
 
     PENDING = "pending"
     DELIVERED = "delivered"
@@ -30,7 +30,7 @@ class DeliveryState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewWebhook:
-    """A webhook to create; everything is judged already."""
+    """A validated webhook to create."""
 
     id: str
     workspace_id: WorkspaceId
@@ -44,8 +44,11 @@ class NewWebhook:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Webhook:
-    """A row of ``webhooks`` without its secret. ``failures``: rounds in a row that all failed; ``off_reason``: why it
-    was switched off, where that was not asked for."""
+    """A row of `webhooks`, without its secret.
+
+    `failures` counts consecutive batches in which every delivery failed. `off_reason` is set if the webhook was
+    disabled automatically.
+    """
 
     id: str
     workspace_id: WorkspaceId
@@ -63,8 +66,11 @@ class Webhook:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WebhookDelivery:
-    """A row of ``webhook_deliveries``. ``tries`` of this series; ``log``: one document per try, oldest first:
-    ``{try, at, outcome, status, duration_ms, error, excerpt}``."""
+    """A row of `webhook_deliveries`.
+
+    `tries` counts attempts since creation or the last redelivery. `log` has one entry per attempt, oldest first: `{try,
+    at, outcome, status, duration_ms, error, excerpt}`.
+    """
 
     id: str
     webhook_id: str
@@ -83,20 +89,23 @@ class WebhookDelivery:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClaimedDelivery:
-    """A delivery that was taken for one try. ``body`` is kept: every try says the same."""
+    """A delivery claimed for one attempt. `body` is stored so that every attempt sends the same payload."""
 
     id: str
     type: str
     tries: int
     body: str
     at: datetime
-    """By the database's clock."""
+    """Time of the attempt, by the database clock."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeliveryBatch:
-    """Deliveries of one webhook that were taken together. Without any: ``wait`` until there may be one, None when
-    nothing is pending or the webhook is off."""
+    """Deliveries claimed together for one webhook.
+
+    If the batch is empty, `wait` is the time until a delivery may be due. It is None if nothing is pending or the
+    webhook is disabled.
+    """
 
     webhook_id: str
     url: str = ""
@@ -109,7 +118,7 @@ class DeliveryBatch:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeliveryAttemptResult:
-    """How a try went. ``entry``: what is added to the log's document of it."""
+    """Result of a delivery attempt. `entry` holds fields to add to the attempt's log entry."""
 
     sending: ClaimedDelivery
     verdict: DeliveryDecision
@@ -118,7 +127,7 @@ class DeliveryAttemptResult:
 
 @dataclass(frozen=True, slots=True)
 class WebhookBacklog:
-    """Deliveries that are pending, the age of the oldest, and webhooks that were switched off for their failures."""
+    """The pending delivery count, the oldest one's age, and the number of webhooks disabled after failures."""
 
     pending: int
     oldest: timedelta
@@ -126,28 +135,30 @@ class WebhookBacklog:
 
 
 class WebhookStore(Protocol):
-    """Rows of ``webhooks`` and ``webhook_deliveries``."""
+    """Access to the `webhooks` and `webhook_deliveries` tables."""
 
     def create_webhook(self, webhook: NewWebhook) -> Webhook: ...
     def list_webhooks(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100
     ) -> Page[Webhook]:
-        """Newest first."""
+        """List webhooks, newest first."""
         ...
 
     def get_webhook(self, webhook_id: str, workspace_id: WorkspaceId | None) -> Webhook:
-        """Raises NotFound, also for another workspace's webhook."""
+        """Return a webhook. Raises NotFound if it is missing or in another workspace."""
         ...
 
     def update_webhook(
         self, webhook_id: str, workspace_id: WorkspaceId | None, changes: Mapping[str, Any], *, by: str
     ) -> Webhook:
-        """Change ``url``, ``events``, ``description``, ``active``, ``timeout``, ``secret``. Switched on it begins anew:
-        what is pending is due."""
+        """Update `url`, `events`, `description`, `active`, `timeout` or `secret`.
+
+        Enabling a webhook resets its failures and makes its pending deliveries due.
+        """
         ...
 
     def delete_webhook(self, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Webhook:
-        """With its deliveries, whatever their state."""
+        """Delete a webhook and all its deliveries, including pending ones."""
         ...
 
 
@@ -163,37 +174,43 @@ class DeliveryStore(Protocol):
         cursor: str | None = None,
         limit: int = 100,
     ) -> Page[WebhookDelivery]:
-        """Newest first."""
+        """List a webhook's deliveries, newest first."""
         ...
 
     def get_delivery(self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None) -> WebhookDelivery: ...
     def add_test_delivery(self, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str) -> WebhookDelivery:
-        """Raises Conflict ``webhook_inactive``."""
+        """Queue a test delivery. Raises Conflict `webhook_inactive`."""
         ...
 
     def redeliver(
         self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None, *, by: str
     ) -> WebhookDelivery:
-        """Due now, with all its tries before it, under the same id. Raises Conflict ``webhook_inactive``."""
+        """Make a delivery due now, keeping its ID and resetting its attempts. Raises Conflict `webhook_inactive`."""
         ...
 
     def list_due_webhooks(self, *, limit: int) -> Sequence[str]:
-        """Webhooks that have something to deliver now, or a try that was interrupted."""
+        """List the IDs of webhooks with a due delivery or an interrupted attempt."""
         ...
 
     def webhook_backlog(self) -> WebhookBacklog:
-        """Of all workspaces."""
+        """Return backlog statistics across all workspaces."""
         ...
 
     def claim_deliveries(self, webhook_id: str, *, limit: int, hold: timedelta) -> DeliveryBatch:
-        """Take due deliveries for a try each, oldest first: counted and logged before anything is sent. Nobody else
-        takes them for the webhook's time-out and ``hold``. While rounds fail, one at a time."""
+        """Claim due deliveries, oldest first, counting and logging each attempt before it is sent.
+
+        The claim lasts for the webhook's timeout plus `hold`. While batches are failing, only one delivery is claimed
+        at a time.
+        """
         ...
 
     def settle_deliveries(
         self, webhook_id: str, tried: Sequence[DeliveryAttemptResult], *, pause: timedelta, off_after: int
     ) -> bool:
-        """Record how the tries of a round went; what somebody else has taken meanwhile is left alone. What is given up
-        becomes a dead letter. ``pause``: when all failed. ``off_after`` failed rounds in a row, or a receiver that is
-        gone, switch the webhook off, with an audit row: whether that happened."""
+        """Record a batch's results, and return whether the webhook was disabled.
+
+        Deliveries since claimed by another process are skipped, and permanent failures become dead letters. If all
+        attempts failed, the webhook backs off for `pause`. It is disabled, with an audit entry, after `off_after`
+        consecutive failed batches or if the receiver is gone.
+        """
         ...

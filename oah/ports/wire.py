@@ -1,4 +1,4 @@
-"""A small HTTP and WebSocket server as the private endpoint of a worker sees it: pages, and conversations."""
+"""Interface to the HTTP and WebSocket server behind a worker's private endpoint."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from typing import Protocol
 
 @dataclass(frozen=True, slots=True)
 class EndpointRequest:
-    """A request: decoded path, query and bearer token ('' for none)."""
+    """An incoming request's decoded path, query and bearer token. The token is empty if absent."""
 
     path: str
     query: Mapping[str, str] = field(default_factory=dict)
     token: str = field(default="", repr=False)
     upgrades: bool = False
-    """Whether it wants to go on as a WebSocket."""
+    """Whether the request asks for a WebSocket upgrade."""
 
 
 @dataclass(frozen=True, slots=True)
 class EndpointResponse:
-    """An answer that is no conversation."""
+    """A plain HTTP response."""
 
     status: int
     body: bytes
@@ -29,43 +29,43 @@ class EndpointResponse:
 
 
 class PeerDisconnected(Exception):
-    """The other side has gone, or does not read any more."""
+    """The peer has disconnected or stopped reading."""
 
 
 class EndpointConnection(Protocol):
-    """A WebSocket that was accepted. One thread sends, one receives."""
+    """An accepted WebSocket connection. One thread may send while another receives."""
 
     @property
     def request(self) -> EndpointRequest: ...
 
     def send(self, message: bytes | str) -> None:
-        """Blocks while the other side does not read. Raises Hangup."""
+        """Send a message, blocking while the peer is not reading. Raises PeerDisconnected."""
 
     def receive(self, timeout: timedelta) -> bytes | str | None:
-        """None when nothing came in time. Raises Hangup."""
+        """Return the next message, or None on timeout. Raises PeerDisconnected."""
 
     def close(self, code: int = 1000, reason: str = "") -> None:
-        """Say goodbye. Repeatable."""
+        """Close the connection. Idempotent."""
 
 
 class EndpointServer(Protocol):
-    """Serves until it is shut."""
+    """An HTTP and WebSocket server that runs until `shutdown` is called."""
 
     @property
     def address(self) -> tuple[str, int]:
-        """Host and port that it listens on."""
+        """The bound host and port."""
 
     def serve(self) -> None:
-        """In the calling thread; conversations have threads of their own."""
+        """Accept connections in the calling thread, and handle each WebSocket in its own thread."""
 
     def shutdown(self) -> None:
-        """End it with all conversations. From any thread, repeatable, does not wait for those that hang."""
+        """Stop the server and close all connections without waiting for hung ones. Thread-safe and idempotent."""
 
 
 class EndpointServerFactory(Protocol):
-    """Binds and makes a server. `page` answers every request first: None lets a WebSocket through to `talk`.
+    """Creates a server bound to an address, or raises Unavailable `address_taken`.
 
-    Raises Unavailable `address_taken`.
+    `page` handles every request first. If it returns None, the request is upgraded to a WebSocket and passed to `talk`.
     """
 
     def __call__(

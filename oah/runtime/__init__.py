@@ -1,1 +1,1 @@
-"""How long-lived things run, knowing nothing of runs: component, loop, group, signals, leadership, logging."""
+"""Infrastructure for long-running processes: components, loops, signal handling, leadership and logging."""

@@ -1,7 +1,7 @@
-"""Group commit of independent callers, by leader and followers, without timers.
+"""Group commit for concurrent callers, using a leader/follower scheme without timers.
 
-The first caller leads: it commits what is there. Who comes meanwhile waits; when the commit is done the first of those
-leads the next batch. A lone caller never waits for others, and nobody commits more than one batch for the rest.
+The first caller becomes the leader and commits the pending items. Callers that arrive meanwhile wait, and the first of
+them leads the next batch. A lone caller is never delayed, and no caller commits more than one batch.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ ResultT = TypeVar("ResultT")
 
 
 class _PendingCall(Generic[ItemT, ResultT]):
-    """One caller's members and what became of them."""
+    """One caller's items and their results or error."""
 
     __slots__ = ("answers", "failure", "members", "turn")
 
@@ -34,8 +34,11 @@ class _PendingCall(Generic[ItemT, ResultT]):
 
 
 class GroupCommit(Generic[ItemT, ResultT]):
-    """Shared by all threads. ``commit`` answers per member, in order; ``most``: members of one transaction (a single
-    caller may bring more)."""
+    """Thread-safe batcher that combines concurrent calls into one transaction.
+
+    `commit` must return one result per item, in order. Batches are limited in size, but one caller's items are never
+    split and may exceed the limit.
+    """
 
     def __init__(self, commit: Callable[[Sequence[ItemT]], list[ResultT]], *, most: int = 256) -> None:
         self._commit = commit
@@ -46,16 +49,19 @@ class GroupCommit(Generic[ItemT, ResultT]):
 
     @property
     def waiting(self) -> int:
-        """Callers whose batch has not begun."""
+        """Number of callers whose batch has not started."""
         return len(self._waiting)
 
     @property
     def busy(self) -> bool:
-        """Whether somebody commits now."""
+        """Whether a commit is in progress."""
         return self._has_leader
 
     def __call__(self, members: Sequence[ItemT]) -> list[ResultT]:
-        """Answers in the order given, after COMMIT. Raises what ``commit`` raises: nothing is known to be done."""
+        """Commit the items and return their results in order.
+
+        An error from `commit` is raised in every caller of the batch. None of its items is then known to be committed.
+        """
         if not members:
             return []
         call: _PendingCall[ItemT, ResultT] = _PendingCall(members)
@@ -74,7 +80,7 @@ class GroupCommit(Generic[ItemT, ResultT]):
         return call.answers
 
     def _lead_batch(self) -> None:
-        """Commit one batch, whose first member is the caller's own, and hand the lead on."""
+        """Commit one batch, starting with the caller's own items, then hand over to the next leader."""
         batch = self._take_batch()
         try:
             self._commit_batch(batch)

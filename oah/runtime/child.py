@@ -1,8 +1,8 @@
-"""A child process as a component: started, started again when it ends, told to stop, never outliving its parent.
+"""Supervise a child process, restarting it when it exits.
 
-The child gets the reading end of a pipe that only this process holds the other end of: at its end the parent is gone,
-however it died, and the child ends itself. It is executed, not forked, so that threads of the parent do not matter, and
-it leads a session of its own: the terminal's Ctrl-C reaches the parent, which stops it in its order.
+The child inherits the read end of a pipe whose write end only the parent holds. It exits on EOF, so it never outlives
+the parent. It is started with exec and so is unaffected by the parent's threads. It has its own process session, so
+Ctrl-C reaches only the parent, which controls the shutdown order.
 """
 
 from __future__ import annotations
@@ -22,12 +22,15 @@ from oah.runtime.loop import Backoff
 log = logging.getLogger(__name__)
 
 STABLE_UPTIME = timedelta(seconds=30)
-"""A child that lived this long is not in a row of deaths."""
+"""Uptime after which a child's restart backoff is reset."""
 RESTART_BACKOFF = Backoff(first=timedelta(milliseconds=500), cap=timedelta(seconds=15))
 
 
 class ChildProcess(ThreadComponent):
-    """``command``: from the number of the pipe's descriptor to the words of the child. Its output is this process's."""
+    """Component that keeps one child process running.
+
+    `command` builds the argument list from the pipe's file descriptor. The child inherits stdout and stderr.
+    """
 
     def __init__(
         self,
@@ -50,12 +53,12 @@ class ChildProcess(ThreadComponent):
 
     @property
     def pid(self) -> int | None:
-        """Of the child that runs, or ran last."""
+        """PID of the current or most recent child."""
         process = self._process
         return None if process is None else process.pid
 
     def run(self) -> None:
-        """One child after the other until `stop`."""
+        """Run the child, restarting it with backoff until stopped."""
         self.mark_started()
         consecutive_exits = 0
         while not self.stopping.is_set():
@@ -74,7 +77,7 @@ class ChildProcess(ThreadComponent):
             self._kill_timer.cancel()
 
     def interrupt(self) -> None:
-        """SIGTERM, and SIGKILL when the grace is over."""
+        """Send SIGTERM, then SIGKILL once the grace period ends."""
         with self._process_lock:
             process = self._process
             if process is None or process.poll() is not None:
@@ -90,7 +93,7 @@ class ChildProcess(ThreadComponent):
             self._kill_timer.start()
 
     def _run_child(self) -> int | None:
-        """Start one and wait for its end."""
+        """Start the child and return its exit code, or None if it was not started."""
         read_fd, write_fd = os.pipe()
         try:
             with self._process_lock:

@@ -1,7 +1,7 @@
-"""The garbage collector of a process that starts.
+"""Tune garbage collection for faster process startup.
 
-What a program imports and builds at first stays for good. Looking through it again and again while it grows finds
-nothing and takes a seventh of the start, so the collector stands still meanwhile, and never looks at it later.
+Objects created at startup live until exit. Scanning them frees nothing and takes about a seventh of the startup time,
+so collection is disabled during startup and those objects are then frozen.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def pause_gc() -> Iterator[None]:
-    """No collections until the end of the block, or until ``set_apart``."""
+    """Disable garbage collection until the block exits or `freeze_gc` is called."""
     gc.disable()
     try:
         yield
@@ -22,6 +22,6 @@ def pause_gc() -> Iterator[None]:
 
 
 def freeze_gc() -> None:
-    """Everything that there is now is not looked at any more; collections begin."""
+    """Exclude all existing objects from future collections, and enable the collector."""
     gc.freeze()
     gc.enable()

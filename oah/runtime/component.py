@@ -1,7 +1,8 @@
-"""One lifecycle for everything that runs.
+"""The lifecycle shared by all long-running components.
 
-start → `started` is set once it works → stop(grace) asks → join waits. What ends by an error keeps it in `failure` and
-tells who watches; nothing dies in silence. `started` is also set when a start failed, so that nobody waits for ever.
+`start` launches a component, which sets `started` once it is ready. `stop` requests shutdown and `join` waits for it. A
+component that fails stores the error in `failure` and runs its exit callbacks. It also sets `started`, so callers never
+hang on a failed start.
 """
 
 from __future__ import annotations
@@ -19,34 +20,34 @@ log = logging.getLogger(__name__)
 
 
 class Component(Protocol):
-    """What a group starts and stops."""
+    """A long-running task that a `ComponentGroup` starts and stops."""
 
     @property
     def name(self) -> str: ...
 
     @property
     def started(self) -> threading.Event:
-        """Set when it works, or when it has ended before it did."""
+        """Event set once the component is ready or has exited."""
 
     @property
     def failure(self) -> BaseException | None:
-        """The error that ended it; None while it runs and after an orderly stop."""
+        """The error that ended the component, or None while it runs and after a clean stop."""
 
     def start(self) -> None:
-        """Begin, and return at once. Once only: Broken the second time."""
+        """Start the component without blocking. Raises Broken if called twice."""
 
     def stop(self, grace: timedelta) -> None:
-        """Ask it to end within `grace`; returns at once. Repeatable, a shorter grace hurries it."""
+        """Request shutdown within `grace`, without blocking. Call again to shorten the grace period."""
 
     def join(self, timeout: timedelta | None = None) -> bool:
-        """Wait for the end; False when `timeout` passed before."""
+        """Wait for the component to exit. Return False on timeout."""
 
     def add_exit_callback(self, on_end: Callable[[Component], None]) -> None:
-        """Call back once when it ends, from its own thread (at once if it has ended)."""
+        """Register a callback to run once in the component's thread on exit, or immediately if it has exited."""
 
 
 class ThreadComponent(ABC):
-    """A component that is one thread. Subclasses write `run`, which returns soon after `stopping` is set."""
+    """A component backed by one thread. Subclasses implement `run`, which must return soon after `stopping` is set."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -61,32 +62,32 @@ class ThreadComponent(ABC):
 
     @property
     def name(self) -> str:
-        """Also the thread's name."""
+        """The name of the component and its thread."""
         return self._name
 
     @property
     def started(self) -> threading.Event:
-        """Set by `run` through `serving()`, or when the thread has ended."""
+        """Event set by `mark_started` or when the thread exits."""
         return self._started
 
     @property
     def failure(self) -> BaseException | None:
-        """The error that ended `run`."""
+        """The exception raised by `run`, if any."""
         return self._failure
 
     @abstractmethod
     def run(self) -> None:
-        """The work, in the component's thread. Call `serving()` once it works."""
+        """Do the component's work in its thread. Call `mark_started` once it is ready."""
 
     def mark_started(self) -> None:
-        """Say that the component works."""
+        """Signal that the component is ready."""
         self._started.set()
 
     def interrupt(self) -> None:  # noqa: B027 (an empty default: most have nothing but `stopping` to wait for)
-        """Wake `run` from whatever it waits in besides `stopping`. Called by `stop`, from any thread."""
+        """Unblock `run` if it waits on anything other than `stopping`. Called by `stop` from any thread."""
 
     def start(self) -> None:
-        """Start the thread. Raises Broken the second time; after `stop` it ends at once."""
+        """Start the thread, which exits immediately if already stopped. Raises Broken if called twice."""
         with self._lock:
             if self._thread is not None:
                 raise Broken(f"component {self._name} was started twice")
@@ -107,7 +108,7 @@ class ThreadComponent(ABC):
         return not self._thread.is_alive()
 
     def add_exit_callback(self, on_end: Callable[[Component], None]) -> None:
-        """Remember who wants to know of the end."""
+        """Register an exit callback, or call it now if the thread has exited."""
         with self._lock:
             if not self._ended:
                 self._exit_callbacks.append(on_end)
@@ -119,7 +120,7 @@ class ThreadComponent(ABC):
             if not self.stopping.is_set():
                 self.run()
         except BaseException as error:
-            # Whatever ends a thread must be seen by its group.
+            # Catch everything so that the group sees any failure of this thread.
             self._failure = error
             log.critical("component failed", extra={"component": self._name}, exc_info=error)
         finally:
@@ -128,5 +129,5 @@ class ThreadComponent(ABC):
                 callbacks, self._exit_callbacks = self._exit_callbacks, []
             for on_end in callbacks:
                 on_end(self)
-            # Last: who waits for it finds the watchers told.
+            # Set this last, so that the exit callbacks have run before a waiter wakes.
             self._started.set()

@@ -1,4 +1,4 @@
-"""An election kept elsewhere, announced where everybody looks."""
+"""Mirror the result of an external leader election to the broker."""
 
 from __future__ import annotations
 
@@ -10,16 +10,18 @@ from oah.ports.election import Election
 
 
 class MirroredElection:
-    """Decides by `election`; the winner also takes the lease of `board`, so that whoever reads there (`oah doctor`, the
-    API) sees who leads. What stands on the board decides nothing: one that is away delays nobody's leadership longer
-    than its own time-out, and the name of a dead leader goes with its lease."""
+    """An election whose winner also takes the lease in `mirror`, where `oah doctor` and the API read it.
+
+    The mirror never affects the result. If it is unavailable, it delays a call by at most its own timeout. A dead
+    leader's entry expires with its lease.
+    """
 
     def __init__(self, election: Election, mirror: Election) -> None:
         self._election = election
         self._mirror = mirror
 
     def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
-        """Raises Unavailable when the election does."""
+        """Acquire or renew the lease and mirror it. Raises Unavailable only if the primary election does."""
         acquired = self._election.acquire_leadership(holder, lease=lease)
         if acquired:
             with contextlib.suppress(OahError):
@@ -27,11 +29,11 @@ class MirroredElection:
         return acquired
 
     def resign(self, holder: str) -> None:
-        """Raises Unavailable when the election does."""
+        """Release both leases. Raises Unavailable only if the primary election does."""
         with contextlib.suppress(OahError):
             self._mirror.resign(holder)
         self._election.resign(holder)
 
     def leader(self) -> str | None:
-        """As the election has it."""
+        """Return the leader of the primary election."""
         return self._election.leader()

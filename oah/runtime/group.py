@@ -1,6 +1,6 @@
-"""A group: started in order, stopped in reverse, and the first failure stops all.
+"""Start components in order and stop them in reverse. The first failure stops the whole group.
 
-Each component is started only when the one before works, so what others stand on comes first in the list and goes last.
+Each component starts only after the previous one is ready, so list dependencies first.
 """
 
 from __future__ import annotations
@@ -17,11 +17,14 @@ from oah.runtime.component import Component
 log = logging.getLogger(__name__)
 
 CLEANUP_TIMEOUT = timedelta(seconds=20)
-"""Beyond the grace, to put in order what is over, also when a store is away. Supervisors wait for grace + 30 s."""
+"""Cleanup time allowed beyond the grace period, even if a store is unavailable. Supervisors wait for grace + 30 s."""
 
 
 class ComponentGroup:
-    """Components of one process. `start`, `wait`, `stop` are for its main thread; `request_stop`, `hurry` for any."""
+    """The components of one process.
+
+    Call `start`, `wait` and `stop` from the main thread. `request_stop` and `force_stop` are thread-safe.
+    """
 
     def __init__(
         self, components: Sequence[Component], *, clock: Clock, start_timeout: timedelta = timedelta(seconds=30)
@@ -43,13 +46,13 @@ class ComponentGroup:
 
     @property
     def failed_component(self) -> str | None:
-        """The name of the component that failed first, or ended although nobody asked."""
+        """The name of the first component that failed or exited unexpectedly."""
         return self._first_failed.name if self._first_failed is not None else None
 
     def start(self) -> None:
-        """Start all. When one fails or is late, those that run are stopped and its error is raised.
+        """Start all components. If one fails, stop the others and raise its error.
 
-        Raises Unavailable (`start_timeout`) for a component that does not work in time.
+        Raises Unavailable `start_timeout` if a component is not ready in time.
         """
         try:
             for component in self._components:
@@ -69,11 +72,11 @@ class ComponentGroup:
             raise Unavailable(f"{component.name} did not start in time", code="start_timeout")
 
     def request_stop(self) -> None:
-        """End `wait`. From any thread."""
+        """Make `wait` return. Thread-safe."""
         self._ended.set()
 
     def force_stop(self) -> None:
-        """No more grace: what is being stopped ends now. From any thread."""
+        """Request a stop with no grace period, cutting short any shutdown in progress. Thread-safe."""
         self._forced.set()
         self._ended.set()
         if self._stopping:
@@ -81,13 +84,13 @@ class ComponentGroup:
                 component.stop(timedelta(0))
 
     def wait(self, timeout: timedelta | None = None) -> bool:
-        """Block until a stop is requested or a component ended by itself; False when `timeout` passed before."""
+        """Block until a stop is requested or a component exits. Return False on timeout."""
         return self._ended.wait(None if timeout is None else timeout.total_seconds())
 
     def stop(self, grace: timedelta, *, settle: timedelta = CLEANUP_TIMEOUT) -> list[str]:
-        """Stop all in reverse, the grace shared by all; each gets `settle` beyond it to end.
+        """Stop the components in reverse order, and return the names of any that did not exit.
 
-        Returns the names of those that did not end. Repeatable.
+        They share one grace period, and each gets an additional cleanup timeout. Idempotent.
         """
         with self._lock:
             self._stopping = True
@@ -105,7 +108,7 @@ class ComponentGroup:
         return still_running
 
     def raise_failure(self) -> None:
-        """Raise what the first failed component raised, or Broken for one that ended although nobody asked."""
+        """Raise the first component failure, if any. An unexpected exit without an error raises Broken."""
         if self._first_failed is None:
             return
         if self._first_failed.failure is not None:

@@ -1,10 +1,11 @@
-"""Leadership: one process at a time does what only one may do.
+"""Lease-based leader election for work that one process at a time should do.
 
-The lease is kept elsewhere (in the broker, or as a Kubernetes Lease), so it can be lost without anybody telling: by a
-flush, a failover, a stopped process. Therefore it is a convenience, never a protection: whatever a leader does is safe
-when two do it (compare-and-set in SQL). Here it is held honestly: valid only until the moment before the last
-successful call + lease, by CLOCK_BOOTTIME, and given up when a pass of the leader's work takes longer than the lease (a
-hanging leader must not keep others out).
+The lease is stored in Redis or Kubernetes and can be lost without notice through a flush, a failover or a suspended
+process. It therefore does not guarantee mutual exclusion. All leader work uses compare-and-set in SQL and is safe with
+two leaders.
+
+Locally, leadership expires one lease duration after the start of the last successful renewal, by CLOCK_BOOTTIME. A
+leader resigns if one pass of its work outlasts the lease, so a hung leader cannot block a takeover.
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ from oah.runtime.loop import EventWait, Loop, wait_for_event
 log = logging.getLogger(__name__)
 
 CAMPAIGN_INTERVAL = timedelta(seconds=1)
-"""How often a process without the lease asks for it: another takes over at most so long after the lease has ended."""
+"""Interval between a follower's attempts to acquire the lease. It bounds the takeover delay after expiry."""
 
 
 class Leadership(Loop):
-    """The loop that competes for the lease. `on_gain` and `on_loss` are called in its thread and must be quick."""
+    """Loop that acquires and renews the leader lease. `on_gain` and `on_loss` run in its thread and must be quick."""
 
     def __init__(
         self,
@@ -60,12 +61,12 @@ class Leadership(Loop):
         self._lock = threading.Lock()
 
     def is_leader(self) -> bool:
-        """Whether this process may act as the leader now."""
+        """Return whether this process holds an unexpired leader lease."""
         return self._held and self._boottime() < self._valid_until
 
     @contextlib.contextmanager
     def track_pass(self) -> Iterator[None]:
-        """Around one pass of the leader's work, so that a pass that hangs is seen."""
+        """Track one pass of leader work so that a hang can be detected."""
         pass_id = next(self._pass_ids)
         with self._lock:
             self._pass_start_times[pass_id] = self._boottime()
@@ -76,7 +77,7 @@ class Leadership(Loop):
                 del self._pass_start_times[pass_id]
 
     def leader_only(self, work: Callable[[], timedelta | None]) -> Callable[[], timedelta | None]:
-        """`work` for a loop, done only while this process leads."""
+        """Wrap a loop function so that it runs only while this process is the leader."""
 
         def run_if_leader() -> timedelta | None:
             if not self.is_leader():
@@ -87,7 +88,7 @@ class Leadership(Loop):
         return run_if_leader
 
     def campaign(self) -> timedelta | None:
-        """One step: take or keep the lease, or give it up. Raises Unavailable."""
+        """Acquire or renew the lease, or resign if leader work has hung. Raises Unavailable."""
         if self._has_hung_pass():
             if self._held:
                 log.error("a pass takes longer than the leader lease: giving it up")
@@ -100,7 +101,7 @@ class Leadership(Loop):
         try:
             acquired = self._election.acquire_leadership(self._holder, lease=self._lease)
         except Unavailable:
-            self._in_doubt = True  # it may have been written all the same
+            self._in_doubt = True  # the write may have succeeded
             if self._held and not self.is_leader():
                 self._step_down()
             raise
@@ -116,7 +117,7 @@ class Leadership(Loop):
         return None if self._held else CAMPAIGN_INTERVAL
 
     def run(self) -> None:
-        """Compete until `stop`, then resign, so that another can take over at once."""
+        """Campaign until stopped, then resign so that another process can take over immediately."""
         try:
             super().run()
         finally:

@@ -1,6 +1,6 @@
-"""Log lines: one record, one line, to standard error; `key=value` for people or JSON for collectors.
+"""Structured logging to stderr as `key=value` text or JSON lines.
 
-Fields come from `extra={...}`. Whatever a message or a field contains, it cannot start a line of its own.
+Fields come from `extra={...}`. Line breaks in messages and fields are escaped so that they cannot forge a record.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from typing import TextIO
 _STANDARD_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _NOISY_LOGGERS = ("httpx", "httpcore", "uvicorn.access", "asyncio", "rq.worker", "alembic", "websockets")
 _SENSITIVE_LOGGERS = ("uvicorn.error",)
-"""What these say of each connection are its headers, keys among them."""
+"""Loggers whose debug output includes request headers, and therefore API keys."""
 
 
 def configure(*, process: str = "oah", level: str = "info", form: str = "text", stream: TextIO | None = None) -> None:
-    """Log to `stream` (standard error). `form`: `text` or `json`. Replaces what was configured before.
+    """Configure `text` or `json` logging to `stream` (default stderr), replacing existing handlers.
 
-    Raises ValueError for an unknown level or form.
+    Raises ValueError for an unknown level or format.
     """
     if form not in ("text", "json"):
         raise ValueError(f"no log format {form!r}: text or json")
@@ -47,14 +47,14 @@ def _format_timestamp(record: logging.LogRecord) -> str:
 
 
 class TextFormatter(logging.Formatter):
-    """`moment level process logger message key=value …`; a traceback follows, indented."""
+    """Formats records as `timestamp level process logger message key=value …`, with any traceback indented below."""
 
     def __init__(self, process: str) -> None:
         super().__init__()
         self._process = process
 
     def format(self, record: logging.LogRecord) -> str:
-        """One record as text."""
+        """Format a record as text."""
         pairs = "".join(f" {key}={_quote(value)}" for key, value in _extra_fields(record).items())
         head = f"{_format_timestamp(record)} {record.levelname:<8} {self._process} {record.name} "
         line = head + record.getMessage().replace("\n", "\\n").replace("\r", "\\r") + pairs
@@ -70,14 +70,14 @@ def _quote(value: object) -> str:
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object a line: `at`, `level`, `process`, `logger`, `message`, the fields, `error` with its traceback."""
+    """Formats records as JSON lines with `at`, `level`, `process`, `logger`, `message`, extra fields and `error`."""
 
     def __init__(self, process: str) -> None:
         super().__init__()
         self._process = process
 
     def format(self, record: logging.LogRecord) -> str:
-        """One record as JSON."""
+        """Format a record as JSON."""
         document: dict[str, object] = {
             "at": _format_timestamp(record),
             "level": record.levelname.lower(),

@@ -1,8 +1,7 @@
-"""A loop: calls one function every interval, or when it is woken.
+"""Call a function periodically, or earlier when woken.
 
-A pass that a dependency's absence ends (an error that is `retryable`) is counted, and the next pass waits: from
-`first`, doubling, up to `cap`, with jitter. Waking does not shorten that wait, so that a stream of wakes cannot hammer
-a store that is down. Any other error is a bug and ends the loop, which ends its group.
+After a retryable error, the loop counts the failure and backs off exponentially with jitter. Waking does not shorten
+the backoff, so wakes cannot overload an unavailable store. Any other error is a bug and stops the loop and its group.
 """
 
 from __future__ import annotations
@@ -21,32 +20,36 @@ from oah.runtime.component import ThreadComponent
 log = logging.getLogger(__name__)
 
 EventWait = Callable[[threading.Event, float], bool]
-"""Waits for an event at most so many seconds; True when it is set."""
+"""Function that waits for an event with a timeout in seconds, and returns whether it is set."""
 
 
 def wait_for_event(event: threading.Event, seconds: float) -> bool:
-    """The real `Wait`."""
+    """Wait for an event in real time. This is the default `EventWait`."""
     return event.wait(seconds)
 
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """How long to wait after the n-th failure in a row."""
+    """Capped exponential backoff with jitter."""
 
     first: timedelta = timedelta(milliseconds=100)
     cap: timedelta = timedelta(seconds=1)
 
     def delay(self, *, failures: int, chance: float) -> timedelta:
-        """`failures` ≥ 1; `chance` in [0, 1) takes up to half of the wait away."""
+        """Return the delay after `failures` consecutive failures (at least 1).
+
+        `chance` is a random number in [0, 1) that shortens the delay by up to half.
+        """
         doubled = self.first * (1 << min(failures - 1, 20))
         return min(doubled, self.cap) * (1 - chance / 2)
 
 
 class Loop(ThreadComponent):
-    """Calls `work` for ever. `work` may answer with the time until the next pass (zero: there is more to do).
+    """Component that calls `work` repeatedly until stopped.
 
-    `floor`: least time between the ends of a pass and the begin of the next one, whatever `work` and wakers want.
-    `on_failure(error, failures_in_a_row)` hears of passes that a dependency's absence ended.
+    `work` returns the delay before the next pass, zero to continue immediately, or None to use `interval`. A wake or a
+    retry never shortens the gap between passes below `floor`. `on_failure` receives each retryable error and the number
+    of consecutive failures.
     """
 
     def __init__(
@@ -78,19 +81,19 @@ class Loop(ThreadComponent):
 
     @property
     def failures(self) -> int:
-        """Failed passes in a row; 0 when the last one was good."""
+        """Number of consecutive failed passes."""
         return self._failures
 
     def wake(self) -> None:
-        """Make the next pass come now. From any thread; many wakes are one."""
+        """Request an immediate pass. Thread-safe; multiple wakes are coalesced."""
         self._wake_event.set()
 
     def interrupt(self) -> None:
-        """Let `stop` end the wait."""
+        """Wake the loop so that it notices a stop request."""
         self._wake_event.set()
 
     def run(self) -> None:
-        """Pass after pass until `stop`."""
+        """Run passes until stopped."""
         self.mark_started()
         while not self.stopping.is_set():
             self._wake_event.clear()

@@ -1,11 +1,10 @@
-"""Watch mailboxes for their readers: hints are quick, and what a lost hint would have said is found two seconds later.
+"""Notify local readers of mailbox changes.
 
-Between hints one thread is blocked. The look is one statement for all mailboxes, which answers with those alone that
-are not as they were: a thousand that nobody sends to are a thousand probes of an index, and no row.
+One thread blocks on Redis hints and polls SQL every two seconds in case a hint was lost. The poll is one statement with
+an index probe per mailbox, and returns only changed mailboxes. A hint carries the latest sequence number,
+`HINT_REDELIVERABLE` or `HINT_GONE`.
 
-Who wants all of a mailbox watches first and reads second: what is committed after the read is told. A hint is a
-mailbox with the number of its newest message, with ``AGAIN`` (something that was stored before can be read again), or
-with ``GONE``.
+To miss no messages, call `watch` before reading. Anything committed after the read then triggers a callback.
 """
 
 from __future__ import annotations
@@ -23,14 +22,14 @@ from oah.ports.mailboxes import HINT_GONE, HINT_REDELIVERABLE, MailboxHead, Mail
 
 POLL_INTERVAL = timedelta(seconds=2)
 MIN_POLL_INTERVAL = timedelta(milliseconds=50)
-"""A mailbox that is about to go is looked at when it goes, not more often than so."""
+"""Minimum delay before the extra poll that is scheduled for a mailbox's expiry."""
 
 MailboxCallback = Callable[[MailboxId, MailboxHead], None]
 
 
 @dataclass(slots=True)
 class _Reader:
-    """Who is told, and what it knows; None: nothing, so that it is told by the next look."""
+    """A reader's callback and last known head. If the head is None, the next poll notifies the reader."""
 
     call: MailboxCallback
     knows: MailboxHead | None
@@ -38,16 +37,16 @@ class _Reader:
 
 @dataclass(slots=True)
 class _WatchedMailbox:
-    """A mailbox and who reads it. ``head``: what the store said last; None: it is to be asked for all of it."""
+    """A watched mailbox and its readers. `head` is the last polled state, or None to force a refresh."""
 
     readers: dict[int, _Reader] = field(default_factory=dict)
     head: MailboxHead | None = None
     ends_at: float | None = None
-    """When it expires, by our clock; if it has not by the database's, it is asked for again."""
+    """Expiry time on the local monotonic clock. The mailbox is polled again if the database has not expired it yet."""
 
 
 class MailboxWatcher:
-    """Of one process; thread safe. The calls come from whatever thread there is and must be quick."""
+    """Thread-safe mailbox watcher, one per process. Callbacks may run in any thread and must be quick."""
 
     def __init__(
         self, store: MailboxStore, signals: BrokerNotifications, clock: Clock, *, look_every: timedelta = POLL_INTERVAL
@@ -64,9 +63,12 @@ class MailboxWatcher:
     def watch(
         self, mailbox_id: MailboxId, call: MailboxCallback, *, seen: MailboxHead | None = None
     ) -> Callable[[], None]:
-        """Be told of the mailbox until what is returned is called. Some calls tell nothing new; the last one that
-        comes says ``gone``. ``seen``: what the reader has found it to be before this call, and reads after it: a
-        mailbox that has stayed so needs no second read."""
+        """Subscribe to a mailbox's changes, and return a function that unsubscribes.
+
+        Callbacks may be spurious, and none follows one that reports `gone`. `seen` is a head fetched before this call.
+        Passing it saves a second read if the mailbox has not changed; the caller must still read once after
+        subscribing.
+        """
         with self._lock:
             reader_id, self._next_reader_id = self._next_reader_id, self._next_reader_id + 1
             watched = self._watched.setdefault(mailbox_id, _WatchedMailbox())
@@ -83,8 +85,10 @@ class MailboxWatcher:
         return unwatch
 
     def step(self, timeout: timedelta) -> None:
-        """Wait for hints of other processes, at most so long; look at all watched mailboxes when it is time. For one
-        thread, again and again. Raises Unavailable after having done what could be done."""
+        """Wait up to `timeout` for hints, then poll SQL if a poll is due.
+
+        Call repeatedly from one thread. If Redis is unavailable, the poll still runs before Unavailable is raised.
+        """
         until_poll = timedelta(seconds=max(0.0, self._next_poll_at - self._clock.monotonic()))
         failure: Unavailable | None = None
         try:
@@ -98,7 +102,7 @@ class MailboxWatcher:
             raise failure
 
     def apply_hints(self, hints: Iterable[MailboxHint]) -> None:
-        """What this process has done itself, or heard of."""
+        """Notify readers of hints from this or another process."""
         for mailbox_id, number in hints:
             calls: list[tuple[MailboxCallback, MailboxHead]] = []
             with self._lock:
@@ -112,7 +116,7 @@ class MailboxWatcher:
                 call(mailbox_id, head)
 
     def poll(self) -> None:
-        """Ask the store for what is not as it was, in one statement for all of them. Raises Unavailable."""
+        """Query all watched mailboxes in one statement and notify readers of changes. Raises Unavailable."""
         now = self._clock.monotonic()
         with self._lock:
             known = {
@@ -148,7 +152,7 @@ class MailboxWatcher:
 
 
 def _apply_hint(known: MailboxHead | None, number: int) -> MailboxHead | None:
-    """What a hint makes of it; None: nothing new."""
+    """Return the head after applying a hint, or None if the hint adds nothing."""
     last = 0 if known is None else known.last_seq
     turn = 0 if known is None else known.turn
     if known is not None and known.gone:
@@ -161,7 +165,7 @@ def _apply_hint(known: MailboxHead | None, number: int) -> MailboxHead | None:
 
 
 def _merge_heads(known: MailboxHead | None, head: MailboxHead) -> MailboxHead:
-    """A hint may have been quicker than the look."""
+    """Merge a polled head with the known one, which a hint may have advanced further."""
     if known is None or (not known.gone and (head.gone or known.last_seq <= head.last_seq)):
         return head
     return MailboxHead(known.last_seq, gone=known.gone, expires_in=head.expires_in, turn=head.turn)
@@ -169,5 +173,5 @@ def _merge_heads(known: MailboxHead | None, head: MailboxHead) -> MailboxHead:
 
 def _has_changed(known: MailboxHead | None, head: MailboxHead) -> bool:
     if known is None or known.gone:
-        return known is None  # what is gone does not come back
+        return known is None  # a removed mailbox never reappears
     return head.gone or head.last_seq > known.last_seq or head.turn != known.turn

@@ -1,7 +1,7 @@
-"""A prelude: what must be true before some components may start, tried with back-off until it is.
+"""Delay the start of components until a preparation step succeeds.
 
-So a process whose database is away at its start says so, is alive and not ready, and goes on by itself once the
-database is back, instead of crashing in a loop.
+If the database is unavailable at startup, the process stays alive, reports that it is not ready and retries with
+backoff instead of crash-looping.
 """
 
 from __future__ import annotations
@@ -18,12 +18,15 @@ from oah.runtime.group import ComponentGroup
 log = logging.getLogger(__name__)
 
 MAX_RETRY_SECONDS = 2.0
-"""Seconds between two attempts, at most: the shortest lease that is allowed holds recovery for longer when the database
-comes back, and a worker that waits for it must be up by then."""
+"""Maximum seconds between attempts.
+
+After a database outage, recovery is deferred for longer than this even with the shortest allowed lease. A waiting
+worker must be up before recovery resumes.
+"""
 
 
 class StartupGate(ThreadComponent):
-    """``prepare`` is repeated while it raises a retryable error; then ``components()`` are started as a group."""
+    """Retries `prepare` while it raises retryable errors, then runs `components()` as a group."""
 
     def __init__(
         self,
@@ -39,10 +42,10 @@ class StartupGate(ThreadComponent):
         self._clock = clock
         self._group: ComponentGroup | None = None
         self.prepared = False
-        """Whether everything behind it was started."""
+        """Whether all gated components are running."""
 
     def interrupt(self) -> None:
-        """End the group's wait; without a grace hurry it."""
+        """Request that the group stop, forcing it if there is no grace period."""
         group = self._group
         if group is None:
             return
@@ -52,7 +55,7 @@ class StartupGate(ThreadComponent):
             group.force_stop()
 
     def run(self) -> None:
-        """Prepare, start, serve, stop in reverse. Raises what a component raised."""
+        """Prepare, then run the components until stopped. Re-raises a component's failure."""
         self.mark_started()
         if not self._prepare_with_retry():
             return

@@ -1,6 +1,6 @@
-"""A small HTTP endpoint for processes that have no API of their own: is it alive, is it ready, its figures.
+"""HTTP liveness, readiness and metrics endpoints for processes without an API.
 
-Read only and without secrets; it answers JSON, except for the figures. What a page shows is a callable's business.
+The endpoints are read-only and expose no secrets. All return JSON except `/metrics`.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from oah.runtime.component import ThreadComponent
 log = logging.getLogger(__name__)
 
 Exposition = Callable[[], tuple[bytes, str]]
-"""Figures as bytes, and their content type."""
+"""Function that returns encoded metrics and their content type."""
 
 REQUEST_TIMEOUT = 5
-"""Seconds that one client may take; a connection serves one request."""
+"""Client socket timeout in seconds. Each connection serves one request."""
 
 STOP_POLL_SECONDS = 0.25
-"""Seconds between looks at whether to stop."""
+"""Seconds between checks for a stop request."""
 
 
 class ProbeRoutes:
-    """``/healthz``, ``/readyz``, ``/metrics`` and further pages.
+    """Handlers for `/healthz`, `/readyz`, `/metrics` and additional paths.
 
-    ``reasons`` answers why the process is not ready (empty: it is), ``stuck`` why it is better started again. ``pages``
-    maps a path to a callable whose answer is shown as JSON.
+    `reasons` returns readiness failures and `stuck` returns liveness failures; an empty result means healthy. `pages`
+    maps additional paths to functions whose results are served as JSON.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class ProbeRoutes:
         self._pages = dict(pages or {})
 
     def handle(self, path: str) -> tuple[int, bytes, str]:
-        """Status, body and content type for a path."""
+        """Return the status, body and content type for a path."""
         if path == "/metrics":
             body, content_type = self._metrics()
             return 200, body, content_type
@@ -79,7 +79,7 @@ class ProbeRoutes:
 
 
 class ProbeServer(ThreadComponent):
-    """Serves ``Pages`` in a process that has no other endpoint."""
+    """Serves `ProbeRoutes` in a process that has no other HTTP server."""
 
     def __init__(
         self,
@@ -98,11 +98,11 @@ class ProbeServer(ThreadComponent):
 
     @property
     def address(self) -> tuple[str, int] | None:
-        """Host and port that it listens on, once started (port 0 takes a free one)."""
+        """The bound host and port, or None before startup. Port 0 is resolved to the assigned port."""
         return self._bound
 
     def run(self) -> None:
-        """Answer until `stop`. Raises Unavailable when the address is taken."""
+        """Serve requests until stopped. Raises Unavailable if the address cannot be bound."""
         try:
             server = ThreadingHTTPServer((self._host, self._port), self._build_handler())
         except OSError as error:

@@ -1,6 +1,6 @@
-"""A process: start a group, serve until a signal or a failure, stop with grace.
+"""Run a component group until a signal or failure stops it.
 
-The first SIGTERM or SIGINT stops with grace (a worker drains), the second without.
+The first SIGTERM or SIGINT starts a graceful shutdown, in which a worker drains. The second forces it.
 """
 
 from __future__ import annotations
@@ -17,8 +17,10 @@ log = logging.getLogger(__name__)
 
 
 def serve(group: ComponentGroup, *, grace: timedelta, on_serving: Callable[[], None] = lambda: None) -> int:
-    """Run `group` from the main thread. Returns the exit code: 0 after an orderly stop, 1 after a failure or when
-    something would not stop. `on_serving` is called once everything works."""
+    """Run `group` from the main thread, calling `on_serving` once all components have started.
+
+    Returns exit code 0 after a clean stop, or 1 if a component failed or did not stop.
+    """
     with ShutdownSignals(drain=group.request_stop, now=group.force_stop):
         try:
             group.start()

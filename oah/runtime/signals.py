@@ -1,8 +1,8 @@
-"""Signals: the first SIGTERM or SIGINT drains, the second ends now, further ones change nothing.
+"""Handle SIGTERM and SIGINT: the first drains, the second forces a stop, and later ones are ignored.
 
-A handler runs between two instructions of the main thread: perhaps while that holds the very lock the answer needs, and
-not at all while it waits for a lock and the system gave the signal to another thread. So the interpreter's own handler,
-in C, writes a byte from whatever thread it runs in, and a thread reads it and calls.
+A Python signal handler runs in the main thread, which may be holding a lock that shutdown needs. It does not run at all
+if the main thread is blocked on a lock and another thread received the signal. Callbacks therefore run in a dedicated
+thread, which reads the wakeup pipe written by the interpreter's C handler.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SHUTDOWN_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 class ShutdownSignals:
-    """While entered, SIGTERM and SIGINT are answered by `drain`, then `now`, in a thread of their own."""
+    """Context manager that calls `drain` on the first signal and `now` on the second, in a dedicated thread."""
 
     def __init__(self, *, drain: Callable[[], None], now: Callable[[], None]) -> None:
         self._callbacks = (("drain", drain), ("now", now))
@@ -32,11 +32,11 @@ class ShutdownSignals:
         self._thread: threading.Thread | None = None
 
     def __enter__(self) -> Self:
-        """Install the handlers. Raises Broken outside the main thread (the system delivers signals only there)."""
+        """Install the handlers. Raises Broken outside the main thread, where Python does not allow it."""
         if threading.current_thread() is not threading.main_thread():
             raise Broken("signals can only be watched from the main thread")
         self._read_fd, self._write_fd = os.pipe()
-        os.set_blocking(self._write_fd, False)  # a full pipe means that thousands of signals wait already
+        os.set_blocking(self._write_fd, False)  # a full pipe already holds thousands of signals
         self._previous_wakeup_fd = signal.set_wakeup_fd(self._write_fd, warn_on_full_buffer=False)
         self._thread = threading.Thread(target=self._dispatch_signals, name="signals", daemon=True)
         self._thread.start()
@@ -47,7 +47,7 @@ class ShutdownSignals:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Put the former handlers back and end the thread."""
+        """Restore the previous handlers and stop the thread."""
         for signum, handler in self._previous_handlers.items():
             signal.signal(signum, handler)
         self._previous_handlers.clear()
@@ -68,7 +68,7 @@ class ShutdownSignals:
             pass
 
     def _read_signal(self) -> int | None:
-        """The next signal that is ours; None at the end. The pipe has those of others, too."""
+        """Return the next shutdown signal from the pipe, skipping other signals. Return None at EOF."""
         while data := os.read(self._read_fd, 1):
             if data[0] in SHUTDOWN_SIGNALS:
                 return data[0]
@@ -76,4 +76,4 @@ class ShutdownSignals:
 
 
 def _noop_handler(number: int, frame: FrameType | None) -> None:
-    """The handler in Python: without one there would be none in C."""
+    """Do nothing. Registering a Python handler installs the C handler that writes to the wakeup pipe."""

@@ -1,4 +1,4 @@
-"""Use cases, one verb and one file each: load → decide → commit, three visible steps.
+"""Application use cases that load state, apply a policy and commit the result.
 
-A service speaks through ports. It never loops, sleeps or starts threads; a `runtime.Loop` calls it.
+Services perform I/O through ports. They own no threads or timers; a `runtime.Loop` calls the periodic ones.
 """

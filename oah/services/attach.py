@@ -1,4 +1,4 @@
-"""Find the terminal of a session: the worker that owns it says by its own report where, and what opens it."""
+"""Locate a session's terminal using the address and token in its worker's heartbeat."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from oah.ports.viewing import TerminalLocation
 
 
 def locate_terminal(store: OwnerStore, broker: Broker, session_id: SessionId) -> TerminalLocation | None:
-    """None: nobody owns the session, or its owner has not reported itself. Raises Unavailable."""
+    """Return the owning worker's endpoint, or None if there is no owner or it has reported no endpoint.
+
+    Raises `Unavailable` if SQL or Redis cannot be reached.
+    """
     owners = store.get_owners([session_id])
     if not owners:
         return None
@@ -24,8 +27,13 @@ def locate_terminal(store: OwnerStore, broker: Broker, session_id: SessionId) ->
 
 
 def get_attachable_run(store: RunStore, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
-    """A run that has a terminal, or will have. Raises NotFound, Unavailable; Conflict `run_not_active` when it has
-    ended."""
+    """Return a run that has a terminal or will get one.
+
+    Raises:
+        NotFound: If the run does not exist.
+        Conflict: With code `run_not_active` if the run has ended.
+        Unavailable: If SQL cannot be reached.
+    """
     run = store.get_run(run_id, workspace_id)
     if run.status.terminal:
         raise Conflict(
@@ -37,7 +45,7 @@ def get_attachable_run(store: RunStore, run_id: RunId, workspace_id: WorkspaceId
 
 
 def no_terminal_error(what: str) -> NotFound:
-    """It has none at the moment."""
+    """Build the error for a run or session that currently has no terminal."""
     return NotFound(
         f"{what} has no terminal at the moment",
         code="no_terminal",

@@ -1,4 +1,4 @@
-"""Audit: every few seconds, look at all owner rows whose mark is stale, whatever the broker lists."""
+"""Periodically check every owner row with a stale liveness mark, independently of Redis's lease lists."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from oah.services.orphans import OwnerChecker, OwnerCheckResult
 
 @dataclass(frozen=True, slots=True)
 class StaleOwnerSweep:
-    """Finds owners whose lease is in no list any more (flushed, lost, another's)."""
+    """Finds stale owners whose Redis lease was flushed, lost or taken by another worker."""
 
     store: OwnerStore
     judge: OwnerChecker
@@ -21,7 +21,7 @@ class StaleOwnerSweep:
     page: int = 1_000
 
     def __call__(self, epoch: EpochId, going_on: Callable[[], bool]) -> OwnerCheckResult:
-        """One pass over all stale rows. Raises Unavailable and EpochMismatch."""
+        """Check all stale owner rows, one page at a time. Raises `Unavailable` or `EpochMismatch`."""
         total = OwnerCheckResult()
         after: SessionId | None = None
         while going_on():

@@ -1,6 +1,6 @@
-"""Bury: what Redis could not read becomes a dead letter, and letters beyond the bound give way, where people see it.
+"""Turn unreadable Redis values into dead letters, and evict dead letters that exceed the limit.
 
-Quarantined runs are buried by the transaction that quarantines them; this is the rest, which the leader does.
+The leader runs both tasks. Dead letters for quarantined runs are written by the quarantining transaction instead.
 """
 
 from __future__ import annotations
@@ -14,14 +14,19 @@ from oah.ports.dead_letters import NO_WORKSPACE, DeadLetterKind, DeadLetterStore
 from oah.ports.telemetry import Telemetry
 
 SCAN_WINDOW = timedelta(minutes=5)
-"""A letter becomes visible a moment after its time; a leader that was away for longer looks everywhere first."""
+"""Window for incremental scans.
+
+It allows for rows that commit after their timestamp. A new leader scans all rows first.
+"""
 
 
 @dataclass(slots=True)
 class DeadLetterEvictor:
-    """Keep at most ``keep`` dead letters of a workspace and kind, a batch a call: a bound that was lowered must not
-    keep the leader from what is urgent. It looks everywhere until it found nothing once: there may have been nobody
-    to look for a while. Raises Unavailable."""
+    """Keeps at most `keep` dead letters per workspace and kind.
+
+    Each call evicts one batch, so lowering the limit does not delay urgent leader tasks. Scans cover all rows until one
+    finds nothing to evict, because there may have been no leader for a while.
+    """
 
     store: DeadLetterStore
     broker: Broker
@@ -30,7 +35,7 @@ class DeadLetterEvictor:
     _looked: bool = False
 
     def __call__(self) -> int:
-        """How many gave way."""
+        """Evict one batch and return its size. Raises `Unavailable`."""
         evicted = self._evict(None if not self._looked else SCAN_WINDOW)
         self._looked = self._looked or not evicted
         for kind, count in self.store.count_dead_letters().items():
@@ -38,11 +43,11 @@ class DeadLetterEvictor:
         return evicted
 
     def begin(self) -> None:
-        """A new leadership."""
+        """Request a full scan after gaining leadership."""
         self._looked = False
 
     def clear(self) -> None:
-        """No longer leader: the figure is another's now."""
+        """Remove the gauge after losing leadership."""
         self.telemetry.remove_gauge("oah_dead_letters_now")
 
     def _evict(self, since: timedelta | None) -> int:
@@ -58,14 +63,17 @@ class DeadLetterEvictor:
 
 @dataclass(frozen=True, slots=True)
 class PoisonSweep:
-    """Carry values that were set aside from Redis into SQL. Written first, removed second: a death in between writes
-    the same letter again, which changes nothing but its count. Raises Unavailable."""
+    """Moves unreadable values from Redis to dead letters in SQL.
+
+    Each value is written before it is removed. After a crash in between, the repeated write only increments the dead
+    letter's count.
+    """
 
     store: DeadLetterStore
     broker: Broker
 
     def __call__(self) -> int:
-        """How many were carried."""
+        """Move the values and return how many were removed from Redis. Raises `Unavailable`."""
         found = self.broker.list_poison_values()
         for value in filter(lambda each: each.data, found):
             self.store.add_dead_letter(build_poison_dead_letter(value))
@@ -73,7 +81,7 @@ class PoisonSweep:
 
 
 def build_poison_dead_letter(value: PoisonValue) -> NewDeadLetter:
-    """The same bytes under the same key are the same letter."""
+    """Build a dead letter whose ID is derived from the value's key and bytes."""
     digest = hashlib.sha256(value.key.encode() + b"\0" + value.data).hexdigest()[:32]
     return NewDeadLetter(
         id=f"dl_poison_{digest}",

@@ -1,11 +1,11 @@
-"""Cancel a run: SQL decides, then the broker forgets the session or its owner is told to look.
+"""Cancel runs in SQL, then update Redis or notify the owning worker.
 
-A queued run ends here; of an active one only the mark is set, its owner ends it. A cancel that empties a session's
-queue takes the session out of the ready set, then SQL is looked at once more: a submit may have come between.
+A queued run ends immediately. An active run is only flagged, and its worker stops it. If a cancel empties a session's
+queue, the session is removed from the ready set and SQL is read again to catch a concurrent submit.
 
-Children go with their parent as soon as it is asked to stop: parent first, then level by level, each in a transaction
-of its own. Whatever is left of that (a crash, a store that is away, a great many of them) a leader does
-(``CancelChildren``), also for children that a parent still started between the cancel and its end.
+Cancellation cascades from the parent to its descendants, level by level, with one transaction per run. The leader
+(`CancelChildren`) finishes cascades cut short by a crash, an outage or the inline limit. It also cancels children that
+were submitted while the parent was stopping.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from oah.ports.store import CancelReply, CancelResult, Store
 from oah.services.place import SessionPlacement, force_ready_if_unheld
 
 MAX_INLINE_CHILD_CANCELS = 200
-"""Children that are cancelled before the cancel of their parent is answered; a leader goes on with the rest."""
+"""Maximum descendants cancelled before the request returns. The leader cancels the rest."""
 
 PAGE_SIZE = 500
 
@@ -40,9 +40,10 @@ def cancel(
     by: str,
     kill_after: timedelta | None = None,
 ) -> CancelReply:
-    """What the cancel found. ``kill_after``: an active run's agent is killed then, should it take longer to end.
+    """Cancel a run and its descendants.
 
-    Raises NotFound, Unavailable (of the store; the broker's absence repairs itself).
+    If `kill_after` is set, an active run's agent is killed when it takes longer than that to stop. Raises `NotFound`,
+    or `Unavailable` for SQL failures. Missed Redis updates are repaired later.
     """
     cancellation = cancel_one(store, broker, epoch, run_id, workspace_id, by=by, reason=StopReason.CANCEL)
     if cancellation.result is CancelResult.SIGNALLED and kill_after is not None:
@@ -53,7 +54,7 @@ def cancel(
 
 
 def cancel_children(store: Store, broker: Broker, epoch: EpochId | None, parent: RunId) -> int:
-    """Cancel what descends from a run that was just asked to stop; how many. What fails is left to the leader."""
+    """Cancel a stopping run's descendants and return the count. Failures are left to the leader."""
     level, done = [parent], 0
     with contextlib.suppress(Unavailable):
         while level and done < MAX_INLINE_CHILD_CANCELS:
@@ -67,13 +68,16 @@ def cancel_children(store: Store, broker: Broker, epoch: EpochId | None, parent:
 
 @dataclass(frozen=True, slots=True)
 class CancelChildren:
-    """The leader's duty: live children of cancelled parents, in pages over all parents with live children."""
+    """Leader task that cancels the unfinished children of cancelled runs."""
 
     store: Store
     broker: Broker
 
     def __call__(self, epoch: EpochId, going_on: Callable[[], bool] = lambda: True) -> int:
-        """One walk; how many were cancelled. Those of a next level come with the next walk. Raises Unavailable."""
+        """Scan all parents once and return the number of children cancelled.
+
+        The next scan handles the next level of descendants. Raises `Unavailable`.
+        """
         after: RunId | None = None
         cancelled = 0
         while going_on():
@@ -82,7 +86,7 @@ class CancelChildren:
             for child in children:
                 cancelled += _cancel_child(self.store, self.broker, epoch, child)
             if len(children) == PAGE_SIZE:
-                continue  # the same parents may have more
+                continue  # these parents may have more children
             if len(parents) < PAGE_SIZE:
                 break
             after = parents[-1]
@@ -94,7 +98,7 @@ def _request_kill(store: CommandStore, broker: Broker, found: CancelReply, kill_
         return
     data = {"after_ms": kill_after // timedelta(milliseconds=1)}
     store.send_run_command(found.owner, CommandKind.KILL, found.run.id, found.run.attempt, by=by, data=data)
-    with contextlib.suppress(Unavailable):  # it reads its commands with every heartbeat
+    with contextlib.suppress(Unavailable):  # the worker also polls on each heartbeat
         broker.notify_workers([found.owner], quick=True)
 
 
@@ -102,7 +106,7 @@ def _cancel_child(store: Store, broker: Broker, epoch: EpochId | None, child: Ch
     try:
         cancellation = cancel_one(store, broker, epoch, child.run_id, None, by=child.by, reason=StopReason.PARENT)
     except NotFound:
-        return False  # retention was faster
+        return False  # already deleted by retention
     return cancellation.result is not CancelResult.TOO_LATE
 
 
@@ -116,10 +120,10 @@ def cancel_one(
     by: str,
     reason: StopReason,
 ) -> CancelReply:
-    """Without its children. Raises NotFound, Unavailable (of the store)."""
+    """Cancel a run without its children. Raises `NotFound`, or `Unavailable` for SQL failures."""
     cancellation = store.runs.cancel(run_id, workspace_id, by=by, reason=reason)
-    # Should this fail: the mark is in SQL. The owner's next mark reads it, a start finds nothing, reconcile repairs the
-    # ready set.
+    # The cancel is committed, so a failure here is safe. The worker sees it with its next liveness mark, a start finds
+    # no run, and reconciliation repairs the ready set.
     with contextlib.suppress(Unavailable, LeaseError):
         _notify_broker(store, broker, epoch, cancellation)
     return cancellation
@@ -139,7 +143,7 @@ def _notify_broker(store: Store, broker: Broker, epoch: EpochId | None, found: C
 
 def _dequeue(store: Store, broker: Broker, epoch: EpochId, found: CancelReply) -> None:
     session_id = found.run.session_id
-    if found.run.due_at is not None:  # it may have waited for its time; it does not any more
+    if found.run.due_at is not None:  # remove any delayed-run entry
         broker.remove_due(epoch, [found.run.id])
     if found.unheld:
         SessionPlacement(store, broker).put(

@@ -1,9 +1,8 @@
-"""Caps and pauses: tell the broker weights, caps and pauses as SQL has them, and take out of the count what runs
-nowhere (HN18).
+"""Copy weights, caps and pauses from SQL to Redis, and repair the active-session counts behind the caps.
 
-A pause is a cap of none: the broker hands out no session of a paused group, what runs goes on. A session that is
-claimed but not yet started runs nowhere in SQL and counts rightly: only what is missing twice in a row goes, and the
-broker keeps what it has leased.
+A pause is a cap of zero: Redis hands out no sessions of the group, and active runs continue. A claimed session counts
+against its caps before it has an owner row. It is therefore dropped only if the row is missing on two consecutive
+passes, and never while Redis has it leased.
 """
 
 from __future__ import annotations
@@ -22,14 +21,14 @@ from oah.ports.telemetry import Telemetry
 
 @dataclass(frozen=True, slots=True)
 class DispatchLimits:
-    """What the broker is told."""
+    """Workspace weights and group caps to apply in Redis."""
 
     workspaces: tuple[WorkspaceLimit, ...]
     groups: tuple[GroupCap, ...]
 
     @classmethod
     def read(cls, access: AccessStore, pauses: PauseStore) -> DispatchLimits:
-        """As SQL has it. Raises Unavailable."""
+        """Load the limits from SQL, treating pauses as zero caps. Raises `Unavailable`."""
         paused = {pause.group for pause in pauses.list_pauses()}
         workspaces = tuple(
             WorkspaceLimit(w.id, w.weight, 0 if group_for_workspace(w.id) in paused else w.max_active_runs)
@@ -41,7 +40,7 @@ class DispatchLimits:
 
 
 def sync_limits(pause_store: PauseStore, access_store: AccessStore, broker: Broker, epoch: EpochId) -> DispatchLimits:
-    """All of it. Raises Unavailable, EpochMismatch."""
+    """Copy all limits from SQL to Redis. Raises `Unavailable` or `EpochMismatch`."""
     limits = DispatchLimits.read(access_store, pause_store)
     broker.set_workspace_limits(epoch, limits.workspaces)
     broker.set_group_caps(epoch, limits.groups)
@@ -49,7 +48,7 @@ def sync_limits(pause_store: PauseStore, access_store: AccessStore, broker: Brok
 
 
 def try_sync_limits(pause_store: PauseStore, access_store: AccessStore, broker: Broker, epoch: EpochId | None) -> bool:
-    """After a change, best effort: what the broker was not told, reconcile tells it within seconds."""
+    """Try to sync the limits and return whether it worked. Reconciliation retries within seconds."""
     if epoch is not None:
         with contextlib.suppress(Unavailable, LeaseError):
             sync_limits(pause_store, access_store, broker, epoch)
@@ -59,8 +58,11 @@ def try_sync_limits(pause_store: PauseStore, access_store: AccessStore, broker: 
 
 @dataclass(slots=True)
 class LimitSync:
-    """A broker that was away while something was paused or capped hears of it soon after its return. One pass costs two
-    small reads while nothing has changed. Raises Unavailable, EpochMismatch: the next pass tells it."""
+    """Syncs pause and cap changes that Redis may have missed during an outage.
+
+    A pass costs two small reads when nothing has changed. If it raises `Unavailable` or `EpochMismatch`, the next pass
+    retries.
+    """
 
     pause_store: PauseStore
     access_store: AccessStore
@@ -68,7 +70,7 @@ class LimitSync:
     _told: object = None
 
     def __call__(self, epoch: EpochId) -> bool:
-        """Whether there was something to tell."""
+        """Sync the limits if they or the epoch changed, and return whether a sync was needed."""
         rows = (epoch, self.pause_store.list_pauses(), self.pause_store.list_caps())
         if rows == self._told:
             return False
@@ -80,7 +82,7 @@ class LimitSync:
 
 @dataclass(slots=True)
 class RecomputeCaps:
-    """One pass a reconcile. Raises Unavailable, EpochMismatch."""
+    """Removes unowned sessions from Redis's cap counts on each reconciliation pass."""
 
     store: Store
     broker: Broker
@@ -88,7 +90,7 @@ class RecomputeCaps:
     _missing: dict[Group, frozenset[SessionId]] = field(default_factory=dict)
 
     def __call__(self, epoch: EpochId) -> int:
-        """How many sessions stopped counting."""
+        """Return the number of sessions removed. Raises `Unavailable` or `EpochMismatch`."""
         limits = sync_limits(self.store.pauses, self.store.access, self.broker, epoch)
         groups = [ALL, *(group_for_workspace(w.workspace_id) for w in limits.workspaces)]
         groups += [cap.group for cap in limits.groups if cap.group.kind is GroupKind.PROFILE]

@@ -1,7 +1,7 @@
-"""What the agent of a run does with runs below its own: opens sessions for them, submits, sees and ends them.
+"""Authorize an agent to create child sessions and to submit, read and cancel child runs.
 
-It is known by the key of its attempt. What is none of its children is to it as what does not exist; what it writes is
-fenced by the attempt. Children belong to the run: those that an earlier attempt has started are the later one's, too.
+The agent authenticates with its run key, and its writes are fenced by its attempt. Unrelated resources are reported as
+not found. Children belong to the run, so a later attempt inherits those of earlier attempts.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from oah.services.submit import SubmitRequest
 
 @dataclass(frozen=True, slots=True)
 class ChildRunRules:
-    """Of a deployment."""
+    """Deployment-wide limits on child runs."""
 
     bounds: children.ChildBounds = field(default_factory=children.ChildBounds)
     reach: children.ChildAllowlist = field(default_factory=children.ChildAllowlist)
@@ -32,27 +32,27 @@ class ChildRunRules:
 
 @dataclass(frozen=True, slots=True)
 class ParentScope:
-    """One attempt's agent and what is below it."""
+    """The child sessions and runs that one attempt may access."""
 
     store: Store
     fence: RunFence
     rules: ChildRunRules
     own: Session
-    """The session of the attempt."""
+    """The attempt's own session."""
 
     @property
     def workspace_id(self) -> WorkspaceId:
-        """Of all of it."""
+        """The workspace shared by the parent and its children."""
         return self.own.workspace_id
 
     @property
     def parent(self) -> ParentAttempt:
-        """What its submits are fenced by."""
+        """The parent reference that fences child submits."""
         fence = self.fence
         return ParentAttempt(fence.session_id, fence.run_id, fence.attempt, fence.token, self.rules.bounds)
 
     def session(self, session_id: SessionId) -> Session:
-        """One that the run has opened. Raises NotFound."""
+        """Return a session created by this run. Raises `NotFound` for any other."""
         if session_id == self.own.id:
             raise NotFound(f"no session {session_id}")
         return self._get_accessible_session(session_id)
@@ -64,8 +64,10 @@ class ParentScope:
         return session
 
     def prepare_submit(self, asked: SubmitRequest) -> SubmitRequest:
-        """A submit as the child that it will be; its idempotency key is one of this run's own. Raises Forbidden,
-        NotFound, Conflict ``own_session``, InvalidRequest."""
+        """Validate a child submit and scope its idempotency key to this run.
+
+        Raises `Forbidden`, `NotFound`, `InvalidRequest` or `Conflict` (`own_session`).
+        """
         children.resolve_parent(asked.parent_run_id, self.fence.run_id)
         children.validate_child_run(asked.run_class, asked.on_busy)
         self._get_accessible_session(asked.session_id)
@@ -82,15 +84,17 @@ class ParentScope:
         agents: Callable[[], frozenset[str]],
         rules: admission.Rules,
     ) -> tuple[Session, bool]:
-        """A session for a child, and whether this run has opened it before under this idempotency key. Raises what
-        ``sessions.create`` raises, Forbidden, and what the store's ``open_child_session`` raises."""
+        """Create a child session, and return it with whether the idempotency key was already used.
+
+        Raises `Forbidden`, or any error from validating and storing the session.
+        """
         if asked.workspace_id != self.workspace_id:
             raise NotFound(f"no workspace '{asked.workspace_id[:80]}'")
         session = sessions.prepare(self.store.access, clock, ids, asked, agents=agents, rules=rules)
         self.rules.reach.check(session.lane, self.own.lane)
         children.validate_child_session(asked.env, asked.worktree, self.own, wake=asked.wake)
         if session.worktree is not None and not children.has_repository(session.worktree, self.own):
-            session = replace(session, worktree=None)  # the workspace says so, not the agent
+            session = replace(session, worktree=None)  # drop the workspace's default worktree
         session = replace(session, parent_run_id=self.fence.run_id)
         if admission.validate_idempotency_key(key) is not None:
             session = replace(session, id=SessionId(f"ses_{_digest(self.fence.run_id, str(key))[:26]}"))
@@ -98,12 +102,12 @@ class ParentScope:
 
 
 def load_parent_scope(store: Store, fence: RunFence, rules: ChildRunRules) -> ParentScope:
-    """Of the agent that a run's key names. Raises NotFound, Unavailable."""
+    """Load the scope of the attempt identified by `fence`. Raises `NotFound` or `Unavailable`."""
     return ParentScope(store, fence, rules, store.sessions.get_session(fence.session_id, None))
 
 
 def get_child_run(store: RunStore, parent: RunId, run_id: RunId) -> Run:
-    """A run that has this parent. Raises NotFound, as for one that does not exist."""
+    """Return a child of `parent`. Raises `NotFound` if the run is missing or has another parent."""
     run = store.get_run(run_id, None)
     if run.parent_run_id != parent:
         raise NotFound(f"no run {run_id}")
@@ -111,7 +115,7 @@ def get_child_run(store: RunStore, parent: RunId, run_id: RunId) -> Run:
 
 
 def _scope_idempotency_key(run_id: RunId, key: str) -> str:
-    """Within the workspace; keys of a run are no other's."""
+    """Prefix an idempotency key so that it cannot collide with another run's keys."""
     return f"{run_id}:{_digest(run_id, key)}"
 
 

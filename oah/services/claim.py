@@ -1,7 +1,7 @@
-"""Claim: take sessions for idle slots.
+"""Claim ready sessions from Redis for a worker's idle slots.
 
-Redis first, and only here. The request id is entered into the worker's table before it is sent and stays pending until
-an answer came, so that a lost reply is repeated (the same request answers again), never popped twice.
+Unlike other state changes, a claim goes to Redis before SQL. The worker records the request ID before sending and keeps
+it until a reply arrives. Repeating the request after a lost reply returns the same sessions.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from oah.ports.telemetry import Telemetry
 
 @dataclass(frozen=True, slots=True)
 class ClaimSessions:
-    """One claim. Raises what the broker raises; on ``EpochMismatch`` the epoch has been read again."""
+    """Sends claims and counts their results. Broker errors propagate; `EpochMismatch` refreshes the epoch first."""
 
     broker: BrokerDispatch
     epochs: EpochSource
     telemetry: Telemetry
 
     def __call__(self, request: ClaimRequest) -> ClaimReply:
-        """Send the request, or repeat it: both give the same sessions."""
+        """Send a claim. Repeating the same request returns the same sessions."""
         try:
             reply = self.broker.claim(self.epochs.current(), request)
         except EpochMismatch:

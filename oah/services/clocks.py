@@ -1,5 +1,7 @@
-"""Clocks: compare Redis's and the database's clock with CLOCK_BOOTTIME, and hold recovery when one jumps (I7), or when
-the database comes back after an absence: then the marks of the living are as old as those of the dead.
+"""Suspend recovery after a clock jump or a database outage.
+
+The Redis and database clocks are compared with CLOCK_BOOTTIME. After a jump or an outage, the liveness marks of healthy
+workers can look as stale as those of dead ones.
 """
 
 from __future__ import annotations
@@ -16,8 +18,10 @@ from oah.services.decisions import DecisionLog
 
 
 class ClockMonitor:
-    """What one leader remembers. ``begin`` at every beginning of leadership, ``keep_watch`` in every pass, ``look``
-    before every decision."""
+    """Tracks clock readings for one leader.
+
+    Call `begin` on gaining leadership, `poll` on every pass, and `check` before every recovery decision.
+    """
 
     def __init__(
         self,
@@ -38,17 +42,17 @@ class ClockMonitor:
         self.begin()
 
     def begin(self) -> None:
-        """A new leader knows no baseline: recovery is on hold for one lease."""
+        """Reset the baselines and suspend recovery for one lease period."""
         now = self._clock.boottime()
         self._watches = {name: clocks.create_clock_state(now, self._rules) for name in self._sources}
         self._marks_seen_at = None
 
     def poll(self) -> bool:
-        """One look of many at even distances. Raises Unavailable.
+        """Take a periodic reading and return whether recovery is suspended.
 
-        A step shows only against an earlier reading, so there must be one however long nothing was to be judged. And a
-        database that was away for half a lease makes every mark old: for one lease nobody is judged, so that its
-        owners, or the next incarnations of those that died meanwhile, deliver what they kept.
+        Detecting a jump needs an earlier reading, so this must run even when there is nothing to recover. A database
+        outage longer than half a lease suspends recovery for one lease. That gives workers, or their restarted
+        successors, time to deliver spooled outcomes. Raises `Unavailable`.
         """
         self._read("database")
         seen_at, now = self._marks_seen_at, self._clock.boottime()
@@ -62,7 +66,7 @@ class ClockMonitor:
         return self.on_hold()
 
     def check(self) -> bool:
-        """Read both clocks; True while recovery is on hold. Raises Unavailable: then nothing may be decided."""
+        """Read both clocks and return whether recovery is suspended. On `Unavailable`, recovery must not proceed."""
         for name in self._sources:
             self._read(name)
         return self.on_hold()
@@ -79,7 +83,7 @@ class ClockMonitor:
         self._watches[name] = updated
 
     def on_hold(self) -> bool:
-        """Whether recovery must not decide, as of the last look."""
+        """Return whether recovery is suspended, based on the latest readings."""
         boottime = self._clock.boottime()
         held = any(watch.on_hold(boottime) for watch in self._watches.values())
         self._telemetry.gauge("oah_recovery_on_hold", int(held))

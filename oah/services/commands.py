@@ -1,4 +1,4 @@
-"""Speak to one worker: a row in SQL that it takes, and a hint that tells it to look."""
+"""Send commands to workers by storing them in SQL and notifying the workers through Redis."""
 
 from __future__ import annotations
 
@@ -13,12 +13,15 @@ from oah.ports.broker import Broker
 from oah.ports.commands import CommandKind, CommandStore
 
 DEFAULT_DRAIN = DrainOptions()
-"""As the worker's own settings have it."""
+"""Drain options that defer to the worker's own settings."""
 
 
 def find_worker(broker: Broker, named: str) -> WorkerReport:
-    """A live worker by id or by name: of a name the latest incarnation, for one that was killed is still in the
-    registry for a while. Raises NotFound, Conflict (a name that workers of several hosts have), Unavailable."""
+    """Find a live worker by ID or name.
+
+    A name resolves to its latest incarnation, because a killed worker stays in the registry for a while. Raises
+    `NotFound`, `Unavailable`, or `Conflict` if the name is used on several hosts.
+    """
     found = [report for report in broker.list_workers() if named in (report.id, report.name)]
     hosts = sorted({report.host for report in found})
     if len(hosts) > 1:
@@ -33,7 +36,7 @@ def find_worker(broker: Broker, named: str) -> WorkerReport:
 
 
 def find_pool_workers(broker: Broker, pool: str) -> list[WorkerReport]:
-    """Those of a pool that are alive now. Raises NotFound, Unavailable."""
+    """Return a pool's live workers. Raises `NotFound` if there are none, or `Unavailable`."""
     reports = sorted((each for each in broker.list_workers() if each.pool == pool), key=lambda each: each.id)
     if not reports:
         raise NotFound(f"no worker of pool '{pool[:80]}' is alive", hint="`oah worker list` shows who is")
@@ -43,7 +46,7 @@ def find_pool_workers(broker: Broker, pool: str) -> list[WorkerReport]:
 def send_command(
     store: CommandStore, broker: Broker, named: str, kind: CommandKind, *, by: str, drain: DrainOptions = DEFAULT_DRAIN
 ) -> WorkerReport:
-    """The row is committed before this returns. Raises NotFound, Unavailable."""
+    """Commit a command for one worker and return its report. Raises the same errors as `find_worker`."""
     report = find_worker(broker, named)
     send_commands(store, broker, [report.id], kind, by=by, drain=drain)
     return report
@@ -52,7 +55,7 @@ def send_command(
 def send_pool_command(
     store: CommandStore, broker: Broker, pool: str, kind: CommandKind, *, by: str, drain: DrainOptions = DEFAULT_DRAIN
 ) -> list[WorkerReport]:
-    """The same to every worker of a pool that is alive now. Raises NotFound, Unavailable."""
+    """Send a command to every live worker in a pool. Raises `NotFound` or `Unavailable`."""
     reports = find_pool_workers(broker, pool)
     send_commands(store, broker, [each.id for each in reports], kind, by=by, drain=drain)
     return reports
@@ -67,8 +70,11 @@ def send_commands(
     by: str,
     drain: DrainOptions = DEFAULT_DRAIN,
 ) -> None:
-    """A row each, then one hint to all: they read their rows within a second wherever they run, or at their next
-    heartbeat should the hint be lost. ``drain``: of a drain, how long and what then. Raises Unavailable."""
+    """Store one command per worker, then notify them all.
+
+    Workers read the command within a second, or on their next heartbeat if the notification is lost. `drain` applies
+    only to drain commands. Raises `Unavailable`.
+    """
     data = drain.to_payload() if kind is CommandKind.DRAIN else None
     for worker_id in workers:
         store.send_worker_command(worker_id, kind, by=by, data=data)
@@ -76,6 +82,6 @@ def send_commands(
 
 
 def notify_workers(broker: Broker, workers: Sequence[WorkerId]) -> None:
-    """There are commands for these. They find them without it, later."""
+    """Ask workers to poll for commands. If this fails, they poll on their next heartbeat."""
     with contextlib.suppress(Unavailable):
         broker.notify_workers(list(workers), quick=True)

@@ -1,4 +1,4 @@
-"""Cordon and uncordon workers by their names: kept in SQL for those who come after them, and told to who is alive."""
+"""Cordon and uncordon workers by name. Cordons are stored in SQL, so they survive worker restarts."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from oah.services.commands import find_pool_workers, find_worker, notify_workers
 
 @dataclass(frozen=True, slots=True)
 class CordonResult:
-    """A worker whose cordon was made or taken back. `alive`: it has a command; else nobody was there to be told."""
+    """A worker that was cordoned or uncordoned. `alive` is true if it was running and was sent a command."""
 
     worker_id: WorkerId
     name: str
@@ -24,21 +24,25 @@ class CordonResult:
 
 
 def cordon(store: CordonStore, broker: Broker, named: str, *, lasting: timedelta | None, by: str) -> CordonResult:
-    """`lasting`: from now on; None: until it is uncordoned. Raises NotFound, Conflict ``ambiguous_worker``,
-    Unavailable."""
+    """Cordon a worker for the duration `lasting`, or indefinitely if that is None.
+
+    Raises `NotFound`, `Conflict` (`ambiguous_worker`) or `Unavailable`.
+    """
     return _cordon(store, broker, [find_worker(broker, named)], lasting=lasting, by=by)[0]
 
 
 def cordon_pool(
     store: CordonStore, broker: Broker, pool: str, *, lasting: timedelta | None, by: str
 ) -> list[CordonResult]:
-    """Those that are alive now. Raises NotFound, Unavailable."""
+    """Cordon a pool's live workers. Raises `NotFound` or `Unavailable`."""
     return _cordon(store, broker, find_pool_workers(broker, pool), lasting=lasting, by=by)
 
 
 def uncordon(store: CordonStore, broker: Broker, named: str, *, by: str) -> CordonResult:
-    """Also the end of a drain that has not ended the worker. Of one that is gone, what was kept for the next one.
-    Raises as `cordon`."""
+    """Uncordon a worker and cancel any drain that has not yet stopped it.
+
+    If the worker is not running, this removes its stored cordon. Raises the same errors as `cordon`.
+    """
     try:
         return _uncordon(store, broker, [find_worker(broker, named)], [], by=by)[0]
     except NotFound:
@@ -53,13 +57,13 @@ def uncordon(store: CordonStore, broker: Broker, named: str, *, by: str) -> Cord
             hint="say its id: `oah worker cordons`",
         )
     alive = [each for each in broker.list_workers() if (each.host, each.name) == (gone[0].host, gone[0].name)]
-    if alive:  # it was named by the id of an earlier life
+    if alive:  # the caller used an earlier incarnation's ID
         return _uncordon(store, broker, [max(alive, key=lambda each: each.started_at)], [], by=by)[0]
     return _uncordon(store, broker, [], gone, by=by)[0]
 
 
 def uncordon_pool(store: CordonStore, broker: Broker, pool: str, *, by: str) -> list[CordonResult]:
-    """Its workers, and what is kept for those that will come. Raises NotFound, Unavailable."""
+    """Uncordon a pool's live workers and remove its stored cordons. Raises `NotFound` or `Unavailable`."""
     stored = store.list_cordons(pool)
     try:
         alive = find_pool_workers(broker, pool)
@@ -72,7 +76,7 @@ def uncordon_pool(store: CordonStore, broker: Broker, pool: str, *, by: str) -> 
 
 
 def list_cordons_with_liveness(store: CordonStore, broker: Broker) -> list[tuple[Cordon, bool]]:
-    """All that stand, and whether a worker of that name is alive. Raises Unavailable."""
+    """Return each active cordon and whether its worker is alive. Raises `Unavailable`."""
     live_names = {(each.host, each.name) for each in broker.list_workers()}
     return [(each, (each.host, each.name) in live_names) for each in store.list_cordons()]
 

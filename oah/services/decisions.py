@@ -1,4 +1,4 @@
-"""The last decisions of a leader, for people: what was recovered, restored, repaired, minted, and why."""
+"""Keep a leader's recent decisions and their reasons in memory for operators to inspect."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from oah.ports.clock import Clock
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """One thing that a leader did. ``subject``: the session, run or epoch it is about."""
+    """An action taken by the leader. `subject` identifies the affected session, run or epoch."""
 
     at: datetime
     kind: str
@@ -23,7 +23,7 @@ class Decision:
 
 
 class DecisionLog:
-    """A ring of the last ``keep`` decisions, newest last. Safe to read from another thread."""
+    """Ring buffer of the last `keep` decisions. Safe to read from another thread."""
 
     def __init__(self, clock: Clock, *, keep: int = 500) -> None:
         self._clock = clock
@@ -39,9 +39,9 @@ class DecisionLog:
         run_id: str | None = None,
         worker_id: str | None = None,
     ) -> None:
-        """Remember one; the oldest is forgotten."""
+        """Append a decision, dropping the oldest if the buffer is full."""
         self._ring.append(Decision(self._clock.now(), kind, subject, outcome, reason, run_id, worker_id))
 
     def recent(self, *, limit: int = 100) -> list[Decision]:
-        """The newest first."""
+        """Return up to `limit` decisions, newest first."""
         return list(self._ring.copy())[::-1][:limit]

@@ -1,6 +1,6 @@
-"""Delivering: round after round of what one webhook is to be told, each try counted before it is sent.
+"""Send a webhook's pending deliveries in batches, counting each attempt before it is sent.
 
-At least once: a process that dies between a receiver's answer and its record sends again, under the same id.
+Delivery is at least once. If the process dies before recording a response, the delivery is sent again with the same ID.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ from oah.ports.webhooks import ClaimedDelivery, DeliveryAttemptResult, DeliveryB
 log = logging.getLogger(__name__)
 
 CLAIM_MARGIN = timedelta(seconds=10)
-"""Beyond its time-out, how long a try belongs to who took it: time to record it on a busy machine."""
+"""How long a delivery stays claimed beyond its timeout, so that a busy machine can record the result."""
 TIME_SLICE = timedelta(seconds=5)
-"""How long a webhook may go on before others have their turn."""
+"""Time spent on one webhook before yielding to other tasks."""
 MAX_EXCERPT_CHARS = 500
-"""Characters of an answer that the log keeps."""
+"""Maximum response characters stored in the delivery log."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeliverWebhook:
-    """The handler of the task ``webhook``. ``at_once``: deliveries of one round."""
+    """Handler for the `webhook` task. `at_once` is the batch size."""
 
     store: DeliveryStore
     sender: HttpSender
@@ -52,8 +52,11 @@ class DeliverWebhook:
     going_on: Callable[[], bool] = field(default=lambda: True)
 
     def __call__(self, webhook_id: str) -> timedelta | None:
-        """Rounds until nothing is due, the slice is used up or the process stops; when to come again, None when nothing
-        is pending. Raises Unavailable: what was taken is tried again later."""
+        """Send batches until nothing is due, the time slice ends or the process stops.
+
+        Returns the delay before the next call, or None if nothing is pending. On `Unavailable`, claimed deliveries are
+        retried later.
+        """
         until = self.clock.monotonic() + TIME_SLICE.total_seconds()
         while self.going_on() and self.clock.monotonic() < until:
             batch = self.store.claim_deliveries(webhook_id, limit=self.at_once, hold=CLAIM_MARGIN)
@@ -65,7 +68,7 @@ class DeliverWebhook:
         return timedelta(0)
 
     def _send_batch(self, found: DeliveryBatch) -> timedelta | None:
-        """Send and record. How long the webhook is left alone now; None: go on."""
+        """Send a batch and record the results. Return a backoff delay, or None if any delivery succeeded."""
         responses = self.sender.send_all([_build_request(found, each, self.version) for each in found.sendings])
         results = [
             self._evaluate_response(each, response) for each, response in zip(found.sendings, responses, strict=True)

@@ -1,7 +1,7 @@
-"""Epochs: which incarnation of the broker's data this process believes in, and minting a new one.
+"""Track the current epoch, which identifies one lifetime of the data in Redis, and mint new ones.
 
-Every process compares on each new connection and each pass; only a leader mints. SQL goes first: whoever wins the
-compare-and-set there writes Redis over the id that it saw, so that a stalled leader cannot overwrite a newer epoch.
+Every process checks the epoch, but only the leader mints. It first wins a compare-and-set in SQL, then replaces the ID
+that it saw in Redis. A stalled leader therefore cannot overwrite a newer epoch.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from oah.services.decisions import DecisionLog
 
 @dataclass(frozen=True, slots=True)
 class EpochCheck:
-    """What was compared and what follows."""
+    """The epochs found in Redis and SQL, and the result of comparing them."""
 
     decision: Decision
     view: EpochView
@@ -29,7 +29,7 @@ class EpochCheck:
 
 
 class EpochTracker:
-    """The epoch id of a process, cached; it satisfies ``EpochSource``."""
+    """An `EpochSource` that caches the process's epoch ID."""
 
     def __init__(self, store: RecoveryStore, broker: Broker, ids: Ids, telemetry: Telemetry) -> None:
         self._store = store
@@ -39,11 +39,11 @@ class EpochTracker:
         self._current: EpochId | None = None
 
     def current(self) -> EpochId:
-        """The id to name in broker calls. Raises Rebuilding while no leader has minted a first one, Unavailable."""
+        """Return the epoch ID for broker calls. Raises `Rebuilding` if none exists yet, or `Unavailable`."""
         return self._current or self.refresh()
 
     def refresh(self) -> EpochId:
-        """Read the id from SQL, after an ``EpochMismatch``. Raises as ``current`` does."""
+        """Reload the ID from SQL after an `EpochMismatch`. Raises the same errors as `current`."""
         newest = self._store.current_epoch()
         if newest is None:
             raise Rebuilding("no epoch has been minted yet", hint="a controller, or an API with workers, mints it")
@@ -51,9 +51,10 @@ class EpochTracker:
         return newest
 
     def refresh_for_renewal(self, through: BrokerEpochs) -> EpochId:
-        """The id from SQL; with SQL away the one found in Redis, which renewals, and only they, may use.
+        """Return the ID from SQL, falling back to Redis if SQL is unavailable.
 
-        ``through``: the witness's own connection, so that the look takes no longer than a renewal may.
+        Only lease renewals may use this fallback. Pass the renewal connection so that its timeout also bounds the
+        lookup.
         """
         try:
             return self.refresh()
@@ -64,7 +65,7 @@ class EpochTracker:
             return found
 
     def check(self) -> EpochCheck:
-        """Compare. SQL is read first: a mismatch is judged again if SQL has moved on meanwhile."""
+        """Compare the SQL and Redis epochs, checking a mismatch again if the SQL epoch changed meanwhile."""
         newest = self._store.current_epoch()
         while True:
             view = self._broker.read_epoch()
@@ -78,7 +79,10 @@ class EpochTracker:
         return EpochCheck(decision, view, newest)
 
     def mint(self, checked: EpochCheck, decisions: DecisionLog) -> EpochId | None:
-        """A new epoch in both stores, ``rebuilding``; None when somebody else was faster. Leaders only."""
+        """Create an epoch in the `rebuilding` state. Only the leader may call this.
+
+        Returns None if no new epoch is needed or another process won the race.
+        """
         if not isinstance(checked.decision, Suspect):
             return None
         new = EpochId(self._ids.new("epoch"))

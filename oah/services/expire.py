@@ -1,8 +1,7 @@
-"""Expire: what a limit ends that no worker watches. A leader's duty, once a second.
+"""Enforce timeouts that no worker monitors. The leader runs this once a second.
 
-Queued runs whose start time-out or deadline has passed end here, like a cancel of a queued run: SQL first, then the
-broker forgets what is not queued any more, with a second look into SQL. Runs with a step past its limit are marked;
-their owners are told to look and end them.
+Queued runs past their start timeout or deadline are ended in SQL and removed from Redis. SQL is then read again to
+catch concurrent submits. Runs with an overdue step are flagged, and their workers are notified to stop them.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from oah.services.place import SessionPlacement, force_ready_if_unheld
 
 @dataclass(frozen=True, slots=True)
 class ExpireRuns:
-    """One bounded pass."""
+    """Times out one batch of runs per call."""
 
     timeout_store: TimeoutStore
     queue_store: QueueStore
@@ -32,8 +31,11 @@ class ExpireRuns:
     limit: int = 500
 
     def __call__(self, epoch: EpochId) -> int:
-        """How many were ended or asked to stop. Raises Unavailable and EpochMismatch; what the broker was not told then
-        finds reconcile, and an owner its next mark."""
+        """Return the number of runs ended or asked to stop.
+
+        Raises `Unavailable` or `EpochMismatch`. Reconciliation then repairs Redis, and workers see the stop with their
+        next liveness mark.
+        """
         expired = self.timeout_store.expire_queued(limit=self.limit)
         overdue = self.timeout_store.stop_overdue(limit=self.limit)
         for each in expired:
@@ -64,7 +66,7 @@ class ExpireRuns:
             self.places.put(
                 epoch, [force_ready_if_unheld(one) for one in self.queue_store.get_queued_sessions(unheld, epoch)]
             )
-        # Read again: the look that each was answered with may be older than another member's end.
+        # Read SQL again: a run's result may predate the expiry of another run in the same session.
         touched = sorted({each.run.session_id for each in expired})
         empty = [
             one.session_id for one in self.queue_store.get_queued_sessions(touched, epoch) if one.ready_class is None

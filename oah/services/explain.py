@@ -1,4 +1,4 @@
-"""Explain why runs wait, and what has not moved for too long. Reads only; a page costs as much as one run."""
+"""Explain why runs are waiting and find stuck work. Queries are read-only and batched across runs."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from oah.ports.store import RecoveryStore
 from oah.ports.waits import Diagnosis, StuckItem, WaitDetails, WaitReasonStore
 
 MAX_STOP_DURATION = timedelta(seconds=20)
-"""The longest that the owner of a run takes to end it once it knows: key, INT, TERM with 5 s each, and the kill."""
+"""Longest time a worker needs to stop a run: 5 s each for the interrupt key, SIGINT and SIGTERM, plus the kill."""
 LONG_WAIT = timedelta(minutes=1)
-"""A run that is eligible for longer than this wants an explanation."""
+"""Runs that have been eligible for longer than this appear in the diagnosis."""
 
 
 @dataclass(frozen=True, slots=True)
 class DispatchState:
-    """The broker's side at one moment, for any number of runs."""
+    """A snapshot of broker state, shared by all runs being explained."""
 
     workers: tuple[WorkerReport, ...] = ()
     away: bool = False
@@ -40,7 +40,7 @@ class DispatchState:
 
 
 def read_dispatch_state(broker: Broker) -> DispatchState:
-    """Three calls. An absence of the broker is an answer too."""
+    """Read the epoch state, workers and leader. An outage is reported in the result."""
     try:
         view = broker.read_epoch()
         rebuilding = view.state is not EpochState.OPEN
@@ -52,8 +52,11 @@ def read_dispatch_state(broker: Broker) -> DispatchState:
 def get_wait_reasons(
     wait_reason_store: WaitReasonStore, step_store: StepStore, look: Callable[[], DispatchState], runs: Sequence[Run]
 ) -> dict[RunId, WaitReason]:
-    """Of those of the runs that wait. ``look``: at the broker; two statements and one look, or none when no run is
-    queued, and one statement for all that wait for an answer."""
+    """Return the wait reason of each run that is queued or waiting.
+
+    Queued runs cost two SQL statements and one broker snapshot in total. Runs waiting for an answer cost one more
+    statement.
+    """
     found: dict[RunId, WaitReason] = {}
     open_steps = step_store.get_open_waits([run.id for run in runs if run.status is RunStatus.WAITING_TOOL])
     for run in runs:
@@ -69,7 +72,7 @@ def get_wait_reasons(
 def _explain_queued_runs(
     store: WaitReasonStore, look: Callable[[], DispatchState], queued: Sequence[RunId]
 ) -> dict[RunId, WaitReason]:
-    """Of those that are still queued."""
+    """Return wait reasons for the runs that are still queued."""
     facts = store.get_wait_details(queued) if queued else {}
     if not facts:
         return {}
@@ -78,7 +81,7 @@ def _explain_queued_runs(
 
 
 def _add_step_details(reason: WaitReason, step: Step) -> WaitReason:
-    """With what it has asked for; an answered question only waits for a slot."""
+    """Add the waiting step's details to a reason. An answered question waits only for a slot."""
     data = {"asked": step.name, "since": step.at}
     if "children" in step.data:
         return WaitReason(WaitCode.WAITING_CHILDREN, "waits for its child runs to end", {"since": step.at})
@@ -88,7 +91,7 @@ def _add_step_details(reason: WaitReason, step: Step) -> WaitReason:
 
 
 def get_open_question(store: StepStore, run: Run) -> Step | None:
-    """The open question of a run's program."""
+    """Return the agent's open question, if any."""
     if run.status is not RunStatus.WAITING_TOOL:
         return None
     step = store.get_open_waits([run.id]).get(run.id)
@@ -118,28 +121,28 @@ def _explain_wait(facts: WaitDetails, at: DispatchState) -> WaitReason:
             leader=at.leader,
         )
     )
-    assert reason is not None  # a queued run always waits for something
+    assert reason is not None  # every queued run has a wait reason
     return reason
 
 
 @dataclass(frozen=True, slots=True)
 class QueueDiagnosis:
-    """What did not move, why runs wait, and lanes that nobody serves."""
+    """Stuck work, wait reasons and lanes without workers."""
 
     found: Diagnosis
     reasons: dict[RunId, WaitReason]
     unserved: dict[Lane, int]
-    """Ready sessions of lanes whose workers are all gone, cordoned or draining."""
+    """Ready session counts for lanes whose workers are all absent, cordoned or draining."""
     leader: bool
     broker_away: bool
     withdrawn: Mapping[Lane, Mapping[str, int]] = field(default_factory=dict)
-    """Of the unserved lanes: why workers that know the profile do not serve it → how many."""
+    """For each unserved lane, the number of workers that withdrew its profile, by reason."""
     unplaced: tuple[SessionId, ...] = ()
-    """Of the sessions of the runs that wait: those that the broker does not know of, though nothing holds them."""
+    """Sessions with waiting runs that are missing from Redis although nothing blocks them."""
 
     @property
     def reason_counts(self) -> tuple[tuple[str, int], ...]:
-        """How often each reason stands among the runs that wait, most frequent first."""
+        """Wait reason counts, most frequent first."""
         return tuple(Counter(str(reason.code) for reason in self.reasons.values()).most_common())
 
 
@@ -155,15 +158,18 @@ def diagnose(
     at: DispatchState | None = None,
     figures: BrokerQueueStats | None = None,
 ) -> QueueDiagnosis:
-    """Raises Unavailable when SQL is away; what only the broker knows is left out when it is. ``at`` and ``figures``:
-    the broker's side, for a caller that has just looked."""
+    """Find stuck work and explain long waits.
+
+    Callers may pass a broker snapshot and queue statistics that they have just read. Raises `Unavailable` if SQL is
+    down. If Redis is down, its details are omitted.
+    """
     found = wait_reason_store.find_stuck(
         workspace_id, lease=lease, unheeded_for=MAX_STOP_DURATION + lease, waiting_for=waiting_for, limit=limit
     )
     at = at or read_dispatch_state(broker)
     waits = wait_reason_store.get_wait_details([each.run_id for each in found.waiting if each.run_id is not None])
     reasons = {run_id: _explain_wait(each, at) for run_id, each in waits.items()}
-    # Started, cancelled or held meanwhile: it does not wait any more.
+    # Skip runs that were started, cancelled or held between the two queries.
     still_waiting = tuple(each for each in found.waiting if each.run_id in waits)
     try:
         unserved = {} if at.away else find_unserved_lanes(figures or broker.queue_stats(), at.workers)
@@ -181,7 +187,7 @@ def diagnose(
 
 
 _NOT_READY_CODES = frozenset({WaitCode.SESSION_HELD, WaitCode.BEHIND_RUN, WaitCode.REBUILDING})
-"""Reasons that explain why a session is in no ready set."""
+"""Wait reasons that explain a session's absence from the ready sets."""
 
 
 def _find_unplaced(
@@ -200,7 +206,7 @@ def _find_unplaced(
 
 
 def serialize_diagnosis(explained: QueueDiagnosis) -> dict[str, Any]:
-    """As plain values, for the API and for doctor."""
+    """Convert a diagnosis to JSON-compatible values for the API and `oah doctor`."""
     found = explained.found
     names = ("silent", "unheeded", "unkillable", "undelivered")
     lists = {name: [_serialize_stuck(each) for each in getattr(found, name)] for name in names}
@@ -240,7 +246,7 @@ def _serialize_reason(reason: WaitReason) -> dict[str, str]:
 
 
 def find_unserved_lanes(figures: BrokerQueueStats, workers: Sequence[WorkerReport]) -> dict[Lane, int]:
-    """Lanes with ready sessions that no live worker takes: how many sessions."""
+    """Count the ready sessions in each lane that no available worker serves."""
     served = {
         lane
         for worker in workers

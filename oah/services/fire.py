@@ -1,4 +1,4 @@
-"""Fire: the leader's duty to make runs of schedules whose time has come."""
+"""Submit runs for schedules that are due. The leader runs this task."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ from oah.services.schedules import ScheduleService
 log = logging.getLogger(__name__)
 
 BATCH_SIZE = 25
-"""Schedules of one pass: short enough for a slow database not to look like a leader that hangs."""
+"""Schedules per pass. Kept small so that a slow database does not make the leader appear hung."""
 
 MAX_STORED_FIRINGS = 1_000
-"""Firings that are kept of each schedule."""
+"""Firing records retained per schedule."""
 
 MAX_COUNTED_MISSES = 1_000
-"""Missed fire times that are counted one by one; beyond it is "more than"."""
+"""Maximum missed fire times counted exactly. Larger counts are reported as "more than" this."""
 
 
 @dataclass(slots=True)
 class Backlog:
-    """The moments at which full passes in a row began: the first, and the last."""
+    """Start times of the first and last pass in a sequence of full batches."""
 
     first: datetime | None = None
     last: datetime | None = None
 
     def since(self, now: datetime, longest: timedelta) -> datetime:
-        """Of a pass that begins now. One that comes so much later than the one before follows on nothing."""
+        """Record a pass and return when the backlog began. A gap longer than `longest` starts a new backlog."""
         if self.first is None or self.last is None or now - self.last > longest:
             self.first = now
         self.last = now
@@ -47,7 +47,7 @@ class Backlog:
 
 @dataclass(frozen=True, slots=True)
 class CronScheduler:
-    """One pass. Of several that pass at the same moment one writes, the others find it done. Raises Unavailable."""
+    """Fires due schedules. If several passes run concurrently, only one records each firing."""
 
     clerk: ScheduleService
     telemetry: Telemetry
@@ -55,7 +55,7 @@ class CronScheduler:
     backlog: Backlog = field(default_factory=Backlog)
 
     def __call__(self, going_on: Callable[[], bool] = lambda: True) -> bool:
-        """Whether there may be more to fire at once."""
+        """Fire one batch and return whether more may be due. Raises `Unavailable`."""
         now, due = self.clerk.store.firings.list_due_schedules(limit=BATCH_SIZE)
         since = self.backlog.since(now, self.rules.catch_up)
         more = len(due) == BATCH_SIZE
@@ -69,13 +69,13 @@ class CronScheduler:
         return more
 
     def _fire(self, found: DueSchedule, now: datetime, since: datetime) -> None:
-        """`since`: from when on somebody has been at it. However many are due in one second, none is late for that."""
+        """Fire one schedule. Lateness is measured at `since`, so a backlog does not cause missed firings."""
         schedule, times = found.schedule, self.clerk.times
-        assert schedule.next_at is not None  # it is due
+        assert schedule.next_at is not None  # due schedules have a fire time
         try:
             latest = times.latest(schedule.cron, schedule.timezone, at=now) or schedule.next_at
             following = times.next(schedule.cron, schedule.timezone, after=max(latest, schedule.next_at, now))
-        except InvalidRequest as error:  # it could be read when it was written: another zone database, another release
+        except InvalidRequest as error:  # the release or time zone data changed since it was saved
             log.warning("schedule %s fires no more: %s", schedule.name, error.message)
             self._record_firings(
                 schedule, [build_refused_firing(schedule, schedule.next_at, error)], None, following=None
@@ -93,7 +93,7 @@ class CronScheduler:
         if decision.fire is not None:
             by = f"schedule:{schedule.name}"
             if decision.cancel and found.previous is not None:
-                with contextlib.suppress(NotFound):  # it is gone meanwhile
+                with contextlib.suppress(NotFound):  # deleted concurrently
                     cancel(self.clerk.store, self.clerk.broker, self.clerk.epoch(), found.previous, None, by=by)
             try:
                 due = self.clerk.prepare_run(schedule, decision.fire, by=by)

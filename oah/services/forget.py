@@ -1,4 +1,4 @@
-"""Forget: remove the lists of worker incarnations that are gone, once SQL names none of them as an owner."""
+"""Remove the Redis keys of departed workers once they own no sessions in SQL."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from oah.ports.telemetry import Telemetry
 
 @dataclass(frozen=True, slots=True)
 class WorkerCleanup:
-    """Recovery comes first: a record that somebody may still need is never removed. Raises Unavailable."""
+    """Removes departed workers, keeping any that recovery may still need."""
 
     store: OwnerStore
     broker: Broker
     telemetry: Telemetry
 
     def __call__(self) -> int:
-        """How many were forgotten."""
+        """Return the number of workers removed. Raises `Unavailable`."""
         departed = self.broker.list_expired_workers()
         if not departed:
             return 0

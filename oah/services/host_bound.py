@@ -1,8 +1,8 @@
-"""Sessions whose home is on one host wait for that host's workers, and begin anew elsewhere once it is gone.
+"""Route sessions with a host-local home to that host, and unbind them if the host disappears.
 
-Whoever has claimed one for another host hands it to a lane of that host alone, in which nobody else looks: it is
-claimed elsewhere once, not again and again. Workers report which lanes of their host they serve; a lane that nobody has
-reported for ``wait`` is given up: SQL forgets where the home was, and any worker may start the run.
+A worker that claims a session belonging to another host moves it to a host-specific lane, so the wrong host claims it
+only once. Workers report which host lanes they serve. If a lane goes unreported for `wait`, the binding is cleared in
+SQL and any worker may start the session afresh.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from oah.ports.broker import BindRequest, BoundSession, Broker, ClaimedSession, 
 from oah.ports.conversations import ConversationStore
 
 MIN_CHECK_INTERVAL = timedelta(seconds=1)
-"""A host is asked about at most so often."""
+"""Minimum interval between checks of a host."""
 
 
 @dataclass(frozen=True, slots=True)
 class HostAffinity:
-    """Raises Unavailable and EpochMismatch: what was not finished is met again."""
+    """Manages host bindings. Work interrupted by `Unavailable` or `EpochMismatch` is retried later."""
 
     store: ConversationStore
     broker: Broker
     wait: timedelta
 
     def route_to_hosts(self, epoch: EpochId, claims: Sequence[tuple[ClaimedSession, Lane]]) -> None:
-        """Claimed here, at home there: to its host's workers, or at once to all if it has been gone for long."""
+        """Move claimed sessions to their host's lane, or release them to all workers if that host is gone."""
         if not claims:
             return
         abandoned = self._find_abandoned_lanes([lane for _, lane in claims])
@@ -46,7 +46,7 @@ class HostAffinity:
             self.broker.release(epoch, releases)
 
     def check_hosts(self, epoch: EpochId, bound: Sequence[BoundSession]) -> int:
-        """Those that have waited: is their host there? How many wait no longer."""
+        """Recheck the hosts of waiting sessions and return how many sessions lost their host."""
         if not bound:
             return 0
         lanes = sorted({each.lane for each in bound if each.lane.host})
@@ -66,7 +66,7 @@ class HostAffinity:
         return max(self.wait - age, MIN_CHECK_INTERVAL)
 
     def _find_abandoned_lanes(self, lanes: Sequence[Lane]) -> set[Lane]:
-        """One of which nothing is known is waited for: Redis may have been emptied."""
+        """Return lanes whose host timed out. Unknown hosts are excluded, because Redis may have been flushed."""
         known = sorted(set(lanes))
         ages = self.broker.time_since_served(known)
         return {lane for lane, age in zip(known, ages, strict=True) if self._is_gone(age, unheard=False)}

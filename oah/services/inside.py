@@ -1,7 +1,7 @@
-"""What a run says of itself, judged and written; and what somebody says to a run that waits for it.
+"""Record a run's steps, progress and waits, and send input to a waiting run.
 
-The callers are the agent of an attempt (by the key of its run) and ordinary keys. SQL is the truth; the broker hears of
-new events best effort.
+Callers authenticate with a run key or an API key. Changes are committed to SQL; Redis event notifications are best
+effort.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MAX_REASON_BYTES = 2_000
 
 @dataclass(frozen=True, slots=True)
 class StepService:
-    """One caller's words about one run. Raises what the store's ``begin_step`` raises, and InvalidRequest."""
+    """Step operations for one caller and one run. Raises `InvalidRequest` and propagates store errors."""
 
     store: Store
     broker: Broker
@@ -36,7 +36,7 @@ class StepService:
     inside: RunCaller
 
     def begin(self, kind: str, name: str, *, timeout: float | None, data: Mapping[str, Any]) -> Step:
-        """A step begins; ``timeout`` in seconds, None: the run's own limit of steps."""
+        """Begin a step. `timeout` is in seconds; None uses the run's step timeout."""
         if kind not in (StepKind.TOOL, StepKind.MODEL, StepKind.STEP):
             raise InvalidRequest(f"'{kind}' is no kind of step", hint="tool, model or step")
         name = admission.validate_text(name, what="name", limit=MAX_NAME_BYTES, empty=False)
@@ -45,12 +45,12 @@ class StepService:
         return self.store.steps.begin_step(self.inside, step)
 
     def end(self, number: int, *, failed: bool, data: Mapping[str, Any]) -> Step:
-        """A step has ended."""
+        """Mark a step as completed or failed."""
         outcome = StepOutcome.FAILED if failed else StepOutcome.COMPLETED
         return self.store.steps.end_step(self.inside, number, outcome, self._validate_data(data))
 
     def progress(self, text: str | None, percent: float | None) -> RunUpdateResult:
-        """A sign of life; the event carries what is given."""
+        """Record activity, with optional progress text and percentage."""
         if percent is not None and not 0 <= percent <= 100:
             raise InvalidRequest("percent is 0 to 100")
         if text is not None:
@@ -59,8 +59,10 @@ class StepService:
         return self._publish_event(self.store.steps.record_progress(self.inside, data))
 
     def wait(self, reason: str, *, timeout: float | None, children: bool = False) -> RunUpdateResult:
-        """The run waits for a person or for something outside; its slot stays occupied. ``children``: for its own
-        child runs; its slot is free meanwhile."""
+        """Mark the run as waiting for a person or an external event.
+
+        The run keeps its slot. If `children` is true, it waits for its child runs and frees the slot meanwhile.
+        """
         reason = admission.validate_text(reason, what="reason", limit=MAX_REASON_BYTES, empty=False)
         limit = admission.validate_duration(timeout, what="timeout_seconds", rules=self.rules)
         update = self._publish_event(self.store.steps.wait_run(self.inside, reason, timeout=limit, children=children))
@@ -70,16 +72,17 @@ class StepService:
         return update
 
     def resume(self) -> RunUpdateResult:
-        """What it waited for is over."""
+        """End the run's wait."""
         return self._publish_event(self.store.steps.resume_run(self.inside))
 
     def send_input(
         self, text: str, request: RunId, pause: Callable[[], object], *, tries: int
     ) -> tuple[Run, InputDelivery]:
-        """Say it to the run that waits; the run afterwards. ``pause``: called between ``tries`` looks for the answer.
+        """Send input to a waiting run, and return the updated run and the delivery result.
 
-        Raises InvalidRequest, NotFound, Conflict (``run_not_waiting``, ``input_unsupported``), Unavailable: nothing was
-        and will be said; InDoubt: it may have been, a repetition could answer another question.
+        Polls for the result up to `tries` times, calling `pause` between polls. The input is not delivered if this
+        raises `InvalidRequest`, `NotFound`, `Conflict` (`run_not_waiting`, `input_unsupported`) or `Unavailable`. After
+        `InDoubt` it may have been delivered, and a retry could answer a different question.
         """
         admission.validate_run_input(text, self.rules)
         admission.validate_typed_text(text)
@@ -119,9 +122,9 @@ class StepService:
 
 
 INPUT_POLL_INTERVAL = timedelta(seconds=0.1)
-"""How often an answer to an input is looked for: people give few of them."""
+"""Interval between polls for an input's delivery result. Inputs are rare enough for polling."""
 
 
 def as_agent(inside: RunCaller) -> RunCaller:
-    """What the agent says of its run is its own."""
+    """Set the actor to "agent" if the caller used a run key."""
     return inside if inside.fence is None else replace(inside, by="agent")

@@ -1,6 +1,6 @@
-"""Look at the queue, the fleet and recovery. Reads only; figures of one look, never added up.
+"""Build read-only, point-in-time snapshots of the queue, the workers and recovery.
 
-`readySessionCount` and the other names are fixed by the outside interface; their meaning stands at the fields below.
+Names such as `readySessionCount` are fixed by the public API. The fields below define them.
 """
 
 from __future__ import annotations
@@ -21,20 +21,23 @@ from oah.ports.figures import RecoveryStats
 from oah.ports.store import RecoveryStore, RunFilter, RunStore, StatsStore, StoreCounts
 
 MAX_QUARANTINED_SHOWN = 20
-"""Quarantined runs that the overview shows; the list of runs has all."""
+"""Maximum quarantined runs in the overview. The run listing returns all of them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClassWaits:
-    """How long runs of one class wait for their start: of those started in the last five minutes (``LATELY``), by the
-    reports of the workers that live, right within five per cent; and of the sessions that wait now."""
+    """Queue wait statistics for one run class.
+
+    Percentiles cover runs started in the last five minutes, as reported by live workers, and are accurate to 5%.
+    `ready_sessions` and `oldest` describe the sessions waiting now.
+    """
 
     started: int = 0
     p50: timedelta | None = None
     p95: timedelta | None = None
     ready_sessions: int = 0
     oldest: timedelta | None = None
-    """Of the ready sessions that a worker may take."""
+    """Age of the oldest ready session that a worker may claim."""
 
 
 WAIT_STATS_WINDOW = timedelta(minutes=5)
@@ -42,26 +45,26 @@ WAIT_STATS_WINDOW = timedelta(minutes=5)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueSnapshot:
-    """Queue and fleet at one moment. `ready` sessions are in a ready set; local means this process's workers."""
+    """Queue and worker statistics. Ready sessions are in a ready set; local workers run in this process."""
 
     ready_session_count: int
-    """Ready sessions that a live worker, neither cordoned nor draining, could take."""
+    """Ready sessions served by a live worker that is neither cordoned nor draining."""
     ready_queue_depth: int
-    """Eligible runs of sessions that no worker owns and nothing holds."""
+    """Eligible runs in sessions that have no owner and no hold."""
     unique_ready_session_count: int
     subagent_ready_session_count: int
     subagent_ready_queue_depth: int
     locked_ready_session_count: int
     """Leased or parked sessions with eligible runs."""
     stale_ready_session_count: int
-    """Sessions that are ready in the broker and have nothing eligible in SQL, as far as counts can tell."""
+    """Estimated number of sessions that are ready in Redis but have no eligible run in SQL."""
     capped_ready_session_count: int
-    """Ready sessions that a cap or a pause keeps out."""
+    """Ready sessions blocked by a cap or a pause."""
     oldest_schedulable_ready_age: timedelta | None
     busy_workers: int
     idle_workers: int
     slot_capacity: int
-    """Slots that workers may open; where agents weigh more than one, busy ones are what the agents take."""
+    """Maximum slots across local workers. Busy slots are counted by agent weight."""
     busy_slots: int
     idle_slots: int
     global_active_workers: int
@@ -71,7 +74,7 @@ class QueueSnapshot:
     global_slot_capacity: int
     global_busy_slots: int
     available_idle_capacity: int
-    """Free slots of live workers that take new runs, all processes."""
+    """Free slots across all live workers that accept new runs."""
     ready_sessions_per_active_worker: float
     subagent_reserve_target: int
     subagent_reserve_deficit: int
@@ -82,20 +85,22 @@ class QueueSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class QueueCounts:
-    """What counting SQL found, and how many sessions were ready in the broker a moment before: compared with those of
-    another moment, the counts would tell of sessions that only came or went meanwhile."""
+    """SQL counts paired with the Redis ready count read just before them.
+
+    Comparing counts from different times would report ordinary queue activity as an inconsistency.
+    """
 
     counts: StoreCounts
     ready_sessions: int
 
     @property
     def stale(self) -> int:
-        """Sessions that are ready in the broker and have nothing eligible in SQL, as far as counts can tell."""
+        """Estimated number of sessions that are ready in Redis but have no eligible run in SQL."""
         return max(0, self.ready_sessions - self.counts.ready_sessions)
 
 
 def count_queue(store: StatsStore, broker: Broker, *, lease: timedelta) -> QueueCounts:
-    """Count, at the cost of what is queued. Raises Unavailable."""
+    """Count the queue in Redis and SQL. The cost grows with the backlog. Raises `Unavailable`."""
     ready = sum(depth.sessions for depth in broker.queue_stats().ready)
     return QueueCounts(store.get_counts(None, lease=lease), ready)
 
@@ -108,7 +113,7 @@ def build_queue_snapshot(
     local: frozenset[WorkerId],
     subagent_reserve: int = 1,
 ) -> QueueSnapshot:
-    """The health snapshot, out of what SQL, broker and registry say: half a picture would mislead."""
+    """Build the health snapshot from SQL counts, queue statistics and worker reports."""
     counts = counted.counts
     workers = [worker for worker in reports if worker.state is not WorkerState.STOPPING]
     local_workers = [worker for worker in workers if worker.id in local]
@@ -152,7 +157,7 @@ def build_queue_snapshot(
 
 
 def compute_class_waits(workers: Sequence[WorkerReport], ready: Sequence[LaneDepth]) -> dict[RunClass, ClassWaits]:
-    """By class; what is ready as `resume` or `suspect` is of any class, and counts in none."""
+    """Compute wait statistics per run class. The `resume` and `suspect` sets mix classes and are excluded."""
     found = {}
     for run_class in RunClass:
         histogram = merge_histograms(worker.waits.get(run_class, {}) for worker in workers)
@@ -173,18 +178,18 @@ def _oldest(depths: Iterable[LaneDepth]) -> timedelta | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoveryOverview:
-    """What recovery has done with the runs that exist now."""
+    """Recovery statistics for the runs currently stored."""
 
     figures: RecoveryStats
     quarantine: tuple[Run, ...]
-    """The newest of them."""
+    """The most recent quarantined runs."""
     stale_owners: int
 
 
 def load_recovery_overview(
     stats_store: StatsStore, run_store: RunStore, workspace_id: WorkspaceId | None, *, lease: timedelta
 ) -> RecoveryOverview:
-    """Counts by state, quarantine, latest times, main reasons. Raises Unavailable."""
+    """Load recovery counts, timestamps, common reasons and quarantined runs. Raises `Unavailable`."""
     stats = stats_store.recovery_stats(workspace_id)
     latest = run_store.list_runs(
         RunFilter(workspace_id=workspace_id, recovery_state=RecoveryState.QUARANTINED, limit=MAX_QUARANTINED_SHOWN)
@@ -198,7 +203,7 @@ def load_recovery_overview(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ControllerView:
-    """Who leads, and which epoch both stores believe in."""
+    """The current leader, the worker count and the epochs in SQL and Redis."""
 
     leader: str | None
     epoch: EpochId | None
@@ -207,7 +212,7 @@ class ControllerView:
 
 
 def load_controller_view(store: RecoveryStore, broker: Broker) -> ControllerView:
-    """Raises Unavailable."""
+    """Load the controller status. Raises `Unavailable`."""
     return ControllerView(
         leader=broker.leader(),
         epoch=store.current_epoch(),
@@ -217,7 +222,7 @@ def load_controller_view(store: RecoveryStore, broker: Broker) -> ControllerView
 
 
 def count_workers_by_agent(profiles: Sequence[str], broker: Broker) -> dict[str, int]:
-    """Agents that sessions may be created for → live workers that serve them now (0 when the broker is away)."""
+    """Map each known agent profile to its live worker count, which is 0 if Redis is unavailable."""
     known = Counter(dict.fromkeys(profiles, 0))
     for worker in live_workers(broker):
         known.update(set(worker.profiles))
@@ -225,7 +230,7 @@ def count_workers_by_agent(profiles: Sequence[str], broker: Broker) -> dict[str,
 
 
 def live_workers(broker: Broker) -> list[WorkerReport]:
-    """Workers by their own report; none while the broker is away."""
+    """Return the live workers' reports, or an empty list if Redis is unavailable."""
     try:
         return broker.list_workers()
     except Unavailable:

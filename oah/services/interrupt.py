@@ -1,8 +1,8 @@
-"""After the commit of a run that goes before all others: make the active one end, and what waits in its place.
+"""Stop a session's current work after an interrupting run has been committed.
 
-The mark on the active run is in SQL with the new run, so what happens here only makes it quick; but for a run that
-waits for its retry. It is the session's current work as well, though nobody runs it: it is cancelled here, in a
-transaction of its own. Should that fail, the new run is next once the back-off has passed.
+The submit transaction has already flagged the active run, so notifying its worker only reduces latency. A run in retry
+backoff is also current work, and is cancelled here in a separate transaction. If that fails, the new run starts after
+the backoff.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from oah.ports.store import AcceptedRun, NewRun, Store
 from oah.services.cancel import cancel_children, cancel_one
 
 SCAN_LIMIT = 1_000
-"""As many runs as a session may have queued (details.md, Defaults)."""
+"""Maximum runs scanned. Matches the default limit on queued runs per session."""
 
 
 def interrupt_current_run(
     store: Store, broker: Broker, epoch: EpochId | None, new: NewRun, accepted: AcceptedRun
 ) -> None:
-    """Tell the owner of the run that was asked to stop, and its children. Raises nothing that has to be answered."""
+    """Notify the interrupted run's worker and cancel its children, on a best-effort basis."""
     if accepted.replayed or not new.on_busy.stops_active_run:
         return
     stopped = accepted.stopped
@@ -33,7 +33,7 @@ def interrupt_current_run(
             _cancel_pending_retry(store, broker, epoch, new)
             return
         if stopped.worker_id is not None:
-            with contextlib.suppress(Unavailable):  # its next mark says it
+            with contextlib.suppress(Unavailable):  # its next liveness mark sees the stop
                 broker.notify_workers([stopped.worker_id], quick=True)
         cancel_children(store, broker, epoch, stopped.run_id)
 
@@ -50,6 +50,6 @@ def _cancel_pending_retry(store: Store, broker: Broker, epoch: EpochId | None, n
 
 
 def _waits_for_retry(run: Run, session: Session) -> bool:
-    """The session is held until the moment at which this run is due."""
+    """Return whether this run's retry is the cause of the session's backoff hold."""
     due = session.holds[HoldReason.BACKOFF]
     return run.status is RunStatus.QUEUED and run.failed_attempts > 0 and due is not None and run.due_at == due

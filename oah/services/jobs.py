@@ -1,7 +1,7 @@
-"""Maintenance jobs: asked for, performed in chunks by who holds them, told to the queue again when it lost them.
+"""Create maintenance jobs, run them in chunks, and re-enqueue those that the queue has lost.
 
-Each kind of job has a work: a function that does one chunk, in one transaction with the progress that it made. A
-process that dies in the middle leaves the last chunk's progress, and whoever takes the job over goes on from there.
+Each job kind has a handler that processes one chunk and saves its progress in the same transaction. If the process
+dies, another resumes after the last committed chunk.
 """
 
 from __future__ import annotations
@@ -22,17 +22,20 @@ from oah.ports.telemetry import Telemetry
 log = logging.getLogger(__name__)
 
 TASK = "job"
-"""The name under which jobs are queued; their handler is ``RunJob``."""
+"""Task name for maintenance jobs, handled by `RunJob`."""
 TIME_SLICE = timedelta(seconds=5)
-"""How long a job may go on before other tasks have their turn."""
+"""Time spent on one job before yielding to other tasks."""
 NO_DELAY = timedelta(0)
 
 ChunkHandler = Callable[[Job, JobFence], bool]
-"""Does one chunk of a job and writes its progress in the same transaction (``adapters/sql/jobs.py: advance``); True
-when nothing is left. Takes seconds at most. Raises LeaseError ``job_lost`` when the fence refused."""
+"""Process one chunk, save progress in the same transaction, and return True when the job is finished.
+
+A call should take seconds at most. It raises `LeaseError` (`job_lost`) if the fence rejects the write. See
+`oah/adapters/sql/maintenance/jobs.py`.
+"""
 
 ChunkHandlers = Mapping[str, ChunkHandler]
-"""Kind of job → its work."""
+"""Chunk handlers by job kind."""
 
 
 def ask(
@@ -46,7 +49,12 @@ def ask(
     by: str,
     total: int = 0,
 ) -> Job:
-    """A new job, committed; that the queue hears of it is best effort. Raises InvalidRequest, Unavailable (SQL)."""
+    """Commit a new job and enqueue it on a best-effort basis.
+
+    Raises:
+        InvalidRequest: If the job is invalid.
+        Unavailable: If SQL cannot be reached.
+    """
     job = store.jobs.create_job(
         ids.new("job"), kind, workspace_id=workspace_id, arguments=arguments, total=total, by=by
     )
@@ -59,7 +67,7 @@ def ask(
 
 @dataclass(frozen=True, slots=True)
 class RunJob:
-    """The handler of jobs. ``holder`` names this process; ``stale_for``: how long a silent holder is believed."""
+    """Runs maintenance jobs. `holder` identifies this process; a job inactive for `stale_for` can be taken over."""
 
     store: JobStore
     works: ChunkHandlers
@@ -70,7 +78,7 @@ class RunJob:
     going_on: Callable[[], bool] = field(default=lambda: True)
 
     def __call__(self, job_id: str) -> timedelta | None:
-        """Chunks until the job is over, its slice is used up or the process stops. Raises Unavailable."""
+        """Process chunks until the job ends, its time slice ends or the process stops. Raises `Unavailable`."""
         fence = JobFence(job_id, f"{self.holder}/{self.ids.nonce()[:8]}")
         job = self.store.claim_job(job_id, fence.holder, stale_for=self.stale_for)
         if job is None:
@@ -116,14 +124,14 @@ class RunJob:
 
 @dataclass(slots=True)
 class JobMetrics:
-    """Leader: how many jobs there are, and how those ended that ended while it leads."""
+    """Leader task that exports job counts and the outcomes of jobs that ended during its term."""
 
     store: JobStore
     telemetry: Telemetry
     _since: datetime | None = None
 
     def __call__(self) -> None:
-        """One look. Raises Unavailable."""
+        """Update the job metrics. Raises `Unavailable`."""
         stats = self.store.job_stats(since=self._since)
         self._since = stats.until
         self.telemetry.gauge("oah_jobs_queued", stats.queued)
@@ -132,25 +140,25 @@ class JobMetrics:
             self.telemetry.count("oah_jobs_total", count, kind=kind, outcome=str(state))
 
     def clear(self) -> None:
-        """Another leads now."""
+        """Remove the gauges after losing leadership."""
         self._since = None
         self.telemetry.remove_gauge("oah_jobs_queued")
         self.telemetry.remove_gauge("oah_jobs_running")
 
 
 StalledQuery = Callable[[], Sequence[str]]
-"""Ids of open rows that nobody has been seen to work on for a while."""
+"""Return the IDs of unfinished rows with no recent activity."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReenqueueStalled:
-    """Leader: let the queue hear again of rows that it may have lost. ``lost``: task → rows; repeating is harmless."""
+    """Leader task that re-enqueues stalled rows. `lost` maps task names to queries; duplicates are harmless."""
 
     queue: JobQueue
     lost: Mapping[str, StalledQuery]
 
     def __call__(self) -> int:
-        """One look at each kind of row; how many were told. Raises Unavailable."""
+        """Enqueue all stalled rows and return the count. Raises `Unavailable`."""
         enqueued = 0
         for task, rows in self.lost.items():
             for subject in rows():

@@ -1,4 +1,4 @@
-"""Bearer keys: stored as a digest, shown once."""
+"""Create, authenticate and revoke API keys. Secrets are returned once and stored only as digests."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ MAX_KEY_LENGTH = 256
 
 @dataclass(frozen=True, slots=True)
 class NewKey:
-    """A key with the only copy of its secret."""
+    """A newly created key and its secret, which cannot be retrieved later."""
 
     key: ApiKey
     secret: str
 
 
 def digest(secret: str) -> str:
-    """What is stored of a key. The secret has 128 random bits, so a plain hash suffices."""
+    """Hash a secret for storage. It has 128 random bits, so a plain hash is sufficient."""
     return hashlib.sha256(secret.encode()).hexdigest()
 
 
@@ -41,9 +41,9 @@ def create(
     expires_at: datetime | None = None,
     by: str = "system",
 ) -> NewKey:
-    """A new key. ``admin`` sees every workspace and therefore has none; every other key has exactly one.
+    """Create an API key. Admin keys span all workspaces; any other key belongs to exactly one.
 
-    Raises InvalidRequest, NotFound (workspace), Unavailable.
+    Raises `InvalidRequest`, `NotFound` for an unknown workspace, or `Unavailable`.
     """
     admission.validate_text(name, what="name", limit=200, empty=False)
     if not scopes:
@@ -66,19 +66,19 @@ def create(
 
 
 def create_admin(store: AccessStore, ids: Ids, *, name: str = "admin") -> NewKey:
-    """A key for everything: the first one, or one made beside the API with ``--direct``. Raises Unavailable."""
+    """Create an admin key, for initial setup or for the CLI's `--direct` option. Raises `Unavailable`."""
     return create(store, ids, name=name, workspace_id=None, scopes=frozenset({Scope.ADMIN}))
 
 
 def authenticate(store: AccessStore, clock: Clock, secret: str) -> ApiKey:
-    """The key that a secret opens. Raises Unauthorized, Unavailable."""
+    """Return the valid key for a secret. Raises `Unauthorized` or `Unavailable`."""
     if not secret or len(secret) > MAX_KEY_LENGTH or not secret.isascii():
         raise Unauthorized("the key is unknown")
     return authenticate_digest(store, clock, digest(secret))
 
 
 def authenticate_digest(store: AccessStore, clock: Clock, secret_digest: str) -> ApiKey:
-    """The key whose secret has this digest. Raises Unauthorized, Unavailable."""
+    """Return the valid key for a secret's digest. Raises `Unauthorized` or `Unavailable`."""
     key = store.get_key_by_digest(secret_digest)
     if key is None:
         raise Unauthorized("the key is unknown")
@@ -86,7 +86,7 @@ def authenticate_digest(store: AccessStore, clock: Clock, secret_digest: str) ->
 
 
 def filter_valid(store: AccessStore, clock: Clock, secrets: Iterable[str]) -> set[str]:
-    """Those of the keys that are neither revoked nor expired, of many. Raises Unavailable."""
+    """Return the secrets whose keys exist and are neither revoked nor expired. Raises `Unavailable`."""
     digests = {secret: digest(secret) for secret in secrets}
     found = store.get_keys_by_digest(set(digests.values()))
     return {secret for secret, each in digests.items() if each in found and _is_valid(clock, found[each])}
@@ -97,7 +97,7 @@ def _is_valid(clock: Clock, key: ApiKey) -> bool:
 
 
 def require_valid(clock: Clock, key: ApiKey) -> ApiKey:
-    """The key itself while it is neither revoked nor expired. Raises Unauthorized."""
+    """Return the key, or raise `Unauthorized` if it is revoked or expired."""
     if key.revoked_at is not None:
         raise Unauthorized("the key was revoked")
     if key.expires_at is not None and key.expires_at <= clock.now():
@@ -106,7 +106,7 @@ def require_valid(clock: Clock, key: ApiKey) -> ApiKey:
 
 
 def revoke(store: AccessStore, key_id: KeyId, *, by: str = "system") -> ApiKey:
-    """End a key. Repeatable. Raises NotFound."""
+    """Revoke a key. Idempotent. Raises `NotFound`."""
     if len(key_id) > MAX_KEY_LENGTH:
         raise NotFound("no such key")
     return store.revoke_key(key_id, by=by)

@@ -1,4 +1,4 @@
-"""Sweep mailboxes: let time do what it does to messages, mailboxes and leases, and tell who reads them."""
+"""Expire mailboxes, messages and leases, release delayed messages, and notify readers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from oah.ports.telemetry import Telemetry
 
 @dataclass(frozen=True, slots=True)
 class MailboxExpiry:
-    """A leader's loop; two at once do no harm. ``for_agents`` hears of delayed messages that agents have now."""
+    """Leader task that is safe to run concurrently. `for_agents` receives agent messages that became due."""
 
     mailbox_store: MailboxStore
     message_expiry_store: MessageExpiryStore
@@ -30,7 +30,7 @@ class MailboxExpiry:
     limit: int = 500
 
     def __call__(self) -> timedelta | None:
-        """One bounded pass; zero when there may be more to do. Raises Unavailable."""
+        """Sweep one batch. Return a zero delay if more work may remain. Raises `Unavailable`."""
         swept = self.message_expiry_store.sweep_mailboxes(limit=self.limit)
         self._record_metrics(swept)
         hints = [(mailbox_id, number or HINT_REDELIVERABLE) for mailbox_id, number in swept.changed]
@@ -41,13 +41,13 @@ class MailboxExpiry:
         return timedelta(0) if full else None
 
     def measure(self) -> None:
-        """How much there is."""
+        """Update the mailbox and message gauges."""
         stats = self.mailbox_store.mailbox_stats()
         self.telemetry.gauge("oah_mailboxes", stats.mailboxes)
         self.telemetry.gauge("oah_mailbox_messages", stats.messages)
 
     def clear(self) -> None:
-        """No longer leader: the figures are another's now."""
+        """Remove the gauges after losing leadership."""
         self.telemetry.remove_gauge("oah_mailboxes")
         self.telemetry.remove_gauge("oah_mailbox_messages")
 

@@ -1,4 +1,4 @@
-"""Measure: the figures that only the leader shows, counted in the stores every few seconds."""
+"""Export queue, worker and pool gauges, which only the leader collects, every few seconds."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _LEADER_GAUGES = (
 
 @dataclass(slots=True)
 class QueueGauges:
-    """One pass. Raises Unavailable: old figures stay, their loop's failures are counted."""
+    """Collects queue gauges. On `Unavailable`, the old values remain and the loop counts a failure."""
 
     store: Store
     broker: Broker
@@ -61,7 +61,7 @@ class QueueGauges:
         self._count = AdaptiveCache(self.clock, lambda: count_queue(self.store.stats, self.broker, lease=self.lease))
 
     def __call__(self) -> None:
-        """SQL, then the broker, then the registry."""
+        """Update the gauges from SQL, the broker and the worker registry, in that order."""
         counted = self._count()
         counts, gauge = counted.counts, self.telemetry.gauge
         gauge("oah_queued_runs", counts.runs.get(RunStatus.QUEUED, 0))
@@ -82,7 +82,7 @@ class QueueGauges:
         self._export_webhooks()
 
     def _export_stuck(self, figures: BrokerQueueStats, workers: tuple[WorkerReport, ...]) -> None:
-        """What has not moved for too long."""
+        """Update the gauges for stuck work and unserved lanes."""
         at = DispatchState(workers)
         diagnosis = diagnose(
             self.store.wait_reasons,
@@ -128,7 +128,7 @@ class QueueGauges:
         self.telemetry.gauge("oah_webhooks_off", backlog.off)
 
     def clear(self) -> None:
-        """No longer leader: better no figure than an old one."""
+        """Remove the gauges after losing leadership, so that no stale values are exported."""
         for name in _LEADER_GAUGES:
             self.telemetry.remove_gauge(name)
         self._lanes, self._unserved = frozenset(), frozenset()

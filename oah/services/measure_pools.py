@@ -1,4 +1,4 @@
-"""Measure: figures of the pools and of waiting times, which only the leader shows."""
+"""Export the leader's gauges for pool load and queue wait times."""
 
 from __future__ import annotations
 
@@ -27,15 +27,17 @@ _QUANTILES = {"0.5": 0.5, "0.95": 0.95}
 
 @dataclass(slots=True)
 class PoolGauges:
-    """One pass. Raises Unavailable: old figures stay, their loop's failures are counted. A load that could be too
-    little is not shown at all: whoever scales by it holds."""
+    """Collects pool gauges. On `Unavailable`, the old values remain and the loop counts a failure.
+
+    The load gauge is omitted when it could be too low, so that external autoscalers keep their current size.
+    """
 
     telemetry: Telemetry
     signals: PoolLoadReader
     _shown: set[tuple[str, tuple[tuple[str, str], ...]]] = field(default_factory=set)
 
     def __call__(self) -> None:
-        """Broker, SQL and registry, once."""
+        """Update the gauges and remove series that no longer apply."""
         views = self.signals.views()
         before, self._shown = self._shown, set()
         for view in views:
@@ -76,7 +78,7 @@ class PoolGauges:
         self._shown.add((name, tuple(sorted(labels.items()))))
 
     def clear(self) -> None:
-        """No longer leader: better no figure than an old one."""
+        """Remove the gauges after losing leadership, so that no stale values are exported."""
         for name in (*_POOL_GAUGES, _QUEUE_WAIT_GAUGE, _POOL_WAIT_GAUGE):
             self.telemetry.remove_gauge(name)
         self._shown.clear()

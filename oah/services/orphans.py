@@ -1,7 +1,8 @@
-"""Orphans: judge owner rows by both witnesses, give leases back where the mark is fresh, recover where neither is.
+"""Check session owners against their Redis leases and SQL liveness marks.
 
-The rows were read from SQL before this is called; the broker is asked second; the clocks are looked at last, before
-anything is decided. Without an answer of both stores a pass decides nothing: Unavailable passes through.
+A fresh mark restores a missing lease. If neither store confirms the owner, the session is recovered. The read order is
+SQL (by the caller), Redis, then the clocks. If either store is unavailable, the error propagates and nothing is
+decided.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from oah.services.recover import RecoverOwners, RecoveryResult
 
 @dataclass(frozen=True, slots=True)
 class OwnerCheckResult:
-    """What one look did."""
+    """The leases restored and owners recovered by one check."""
 
     restored: int = 0
     recovered: tuple[RecoveryResult, ...] = ()
@@ -32,7 +33,7 @@ class OwnerCheckResult:
 
 @dataclass(frozen=True, slots=True)
 class OwnerChecker:
-    """Load: the caller (rows), we (leases). Decide: ``core/policy/orphan.py``. Commit: restore and recover."""
+    """Applies `oah/core/policy/orphan.py` to owner rows, then restores leases or recovers runs."""
 
     broker: Broker
     places: SessionPlacement
@@ -43,7 +44,7 @@ class OwnerChecker:
     holder: str
 
     def __call__(self, epoch: EpochId, rows: Sequence[OwnerRow]) -> OwnerCheckResult:
-        """Judge these rows. Raises Unavailable and EpochMismatch, before or between two commits."""
+        """Check the given rows. May raise `Unavailable` or `EpochMismatch` before or between commits."""
         if not rows:
             return OwnerCheckResult()
         open_for = self._open_for(epoch)
@@ -91,5 +92,5 @@ class OwnerChecker:
 
 
 def _is_expired(lease: LeaseView) -> bool:
-    """A foreign lease that has passed may be replaced; one that has not is a claim in flight."""
+    """Return whether a lease has expired. An unexpired foreign lease is an in-flight claim and must be kept."""
     return lease.life is not None and lease.life <= timedelta(0)

@@ -1,6 +1,7 @@
-"""Pause and cap groups of sessions. SQL first; the broker is told at once, or by the next reconcile.
+"""Pause and cap groups of sessions.
 
-What was claimed a moment before may still start; what runs goes on, and so does what waited for an answer.
+Changes are committed to SQL, then copied to Redis immediately or by the next reconciliation. Sessions that were just
+claimed may still start. Active runs, including those waiting for an answer, continue.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ MAX_CAP = 1_000_000_000
 
 
 def resolve_group(store: AccessStore, kind: GroupKind, name: str | None, *, bound_to: WorkspaceId | None) -> Group:
-    """The group that a request speaks of. ``bound_to``: the caller's workspace, which is all that it governs.
+    """Resolve the group named in a request. A caller with `bound_to` set may name only that workspace.
 
-    Raises InvalidRequest, NotFound, Forbidden.
+    Raises `InvalidRequest`, `NotFound` or `Forbidden`.
     """
     if kind is GroupKind.WORKSPACE:
         return group_for_workspace(workspaces.resolve(store, name, bound_to))
@@ -38,7 +39,7 @@ def resolve_group(store: AccessStore, kind: GroupKind, name: str | None, *, boun
 
 @dataclass(frozen=True, slots=True)
 class PauseService:
-    """One operator's deeds. Raises Unavailable (the store)."""
+    """Changes pauses and caps on behalf of one operator. Raises `Unavailable` for SQL failures."""
 
     pause_store: PauseStore
     access_store: AccessStore
@@ -47,7 +48,7 @@ class PauseService:
     by: str
 
     def pause(self, group: Group, reason: str | None) -> Pause:
-        """Start no run of the group. Raises NotFound, InvalidRequest."""
+        """Stop starting runs in the group. Raises `NotFound` or `InvalidRequest`."""
         if reason is not None:
             admission.validate_text(reason, what="reason", limit=MAX_REASON_BYTES)
         created = self.pause_store.pause_group(group, by=self.by, reason=reason)
@@ -55,13 +56,13 @@ class PauseService:
         return created
 
     def resume(self, group: Group) -> bool:
-        """Undo it; whether it was paused."""
+        """Resume the group and return whether it was paused."""
         was_paused = self.pause_store.resume_group(group, by=self.by)
         self.sync_broker()
         return was_paused
 
     def cap(self, group: Group, most: int | None) -> Cap | None:
-        """So many runs at once; None: any. Raises InvalidRequest."""
+        """Limit the group's concurrent runs, or remove the limit with None. Raises `InvalidRequest`."""
         if most is not None and not 1 <= most <= MAX_CAP:
             raise InvalidRequest(f"max_active_runs must be 1 to {MAX_CAP}, or null for no cap", hint="0: pause it")
         if most is None:
@@ -73,5 +74,5 @@ class PauseService:
         return created
 
     def sync_broker(self) -> None:
-        """The broker, as SQL has it now."""
+        """Copy the current limits to Redis on a best-effort basis."""
         caps.try_sync_limits(self.pause_store, self.access_store, self.broker, self.epoch)

@@ -1,7 +1,7 @@
-"""Places: tell the broker where sessions belong, as SQL says. Shared by promotion, rehydrate, reconcile and recovery.
+"""Set each session's placement in Redis (idle, ready, held or leased) from its state in SQL.
 
-Everything here is repeatable, and each write that rests on a look into SQL is followed by a second look where the
-first may have become stale meanwhile.
+Promotion, rehydration, reconciliation and recovery share these idempotent operations. Where a SQL read could become
+stale before the Redis write, SQL is read again afterwards.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ from oah.ports.broker import (
 from oah.ports.store import OwnerRow, QueuedSession, Store
 
 _NO_LANE = Lane("none", "none")
-"""A session that becomes idle needs no lane; one that turns out to have been called keeps its own."""
+"""Placeholder for sessions that become idle. A session with newly enqueued work keeps its own lane."""
 
 MARK_BATCH_SIZE = 100
-"""Measured: the time of one statement that marks runs grows with the square of their number."""
+"""Runs marked per statement. Measured statement time grows quadratically with the number of runs."""
 
 NO_TOKEN = ClaimToken("")
-"""Of a deadline that no session confirms."""
+"""Token for a lease deadline that has no matching session entry."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeadLease:
-    """A lease of which SQL says that nobody owns it."""
+    """A Redis lease that has no owner in SQL."""
 
     session_id: SessionId
     token: ClaimToken
@@ -47,7 +47,7 @@ class DeadLease:
 
 @dataclass(frozen=True, slots=True)
 class SessionPlacement:
-    """Raises Unavailable and EpochMismatch from everything; nothing is half done that a repetition would not finish."""
+    """Updates session placement. Any method may raise `Unavailable` or `EpochMismatch` and is safe to retry."""
 
     store: Store
     broker: Broker
@@ -55,7 +55,7 @@ class SessionPlacement:
     def put(
         self, epoch: EpochId, sessions: Sequence[QueuedSession], scores: Mapping[SessionId, float] | None = None
     ) -> None:
-        """Held sessions are held, those with an eligible run ensured, and parked owners told to look."""
+        """Apply holds, make sessions with an eligible run ready, and notify the owners of parked sessions."""
         holds = [HoldRequest(s.session_id, s.holds, s.until_in) for s in sessions if s.holds]
         if holds:
             self.broker.hold(epoch, holds)
@@ -77,24 +77,24 @@ class SessionPlacement:
     def put_and_mark_enqueued(
         self, epoch: EpochId, sessions: Sequence[QueuedSession], scores: Mapping[SessionId, float] | None = None
     ) -> None:
-        """``put``, and their first eligible runs count as heard: the relay need not repeat them."""
+        """Place sessions and mark their first eligible runs as enqueued, so that the relay skips them."""
         self.put(epoch, sessions, scores)
         self.mark_enqueued(
             epoch, [each.first_run_id for each in sessions if each.first_run_id is not None and not each.holds]
         )
 
     def mark_enqueued(self, epoch: EpochId, runs: Sequence[RunId]) -> None:
-        """Mark them, a statement per ``HEARD_AT_ONCE``."""
+        """Mark runs as enqueued in SQL, in batches of `MARK_BATCH_SIZE`."""
         for begin in range(0, len(runs), MARK_BATCH_SIZE):
             self.store.submissions.mark_enqueued(runs[begin : begin + MARK_BATCH_SIZE], epoch)
 
     def enqueue(self, epoch: EpochId, entries: Sequence[EnqueueRequest]) -> None:
-        """``enqueue``, and the owners of parked sessions told. Raises Backpressure too."""
+        """Enqueue runs and notify the owners of parked sessions. May also raise `Backpressure`."""
         if entries:
             self.notify_owners(self.broker.enqueue(epoch, entries))
 
     def notify_owners(self, placed: Iterable[PlacementResult]) -> None:
-        """Owners of parked sessions that were called look into SQL."""
+        """Ask the owners of parked sessions with new work to poll SQL."""
         owners = {each.owner for each in placed if each.owner is not None}
         if owners:
             self.broker.notify_workers(owners)
@@ -106,7 +106,7 @@ class SessionPlacement:
         lives: Mapping[SessionId, timedelta],
         over: Mapping[SessionId, ClaimToken] | None = None,
     ) -> list[bool]:
-        """Lease sessions again for the owners that SQL named. A row that went while we wrote is taken back."""
+        """Restore leases for SQL owner rows, then release any whose row disappeared meanwhile."""
         if not rows:
             return []
         done = self.broker.restore(
@@ -134,7 +134,10 @@ class SessionPlacement:
         return done
 
     def release_unowned(self, epoch: EpochId, leases: Sequence[DeadLease]) -> int:
-        """End leases that nobody owns: ready at the old score, held or idle, as SQL says. How many it found."""
+        """Release unowned leases and return how many Redis found.
+
+        Each session becomes ready at its previous score, held or idle, according to SQL.
+        """
         if not leases:
             return 0
         tokens = {lease.session_id: lease.token for lease in leases}
@@ -142,7 +145,7 @@ class SessionPlacement:
         freed = self.broker.recover(
             epoch, [_build_recovery(session_id, token, queued.get(session_id)) for session_id, token in tokens.items()]
         )
-        # A run may have been accepted after our look, and heard of before the lease ended.
+        # A run may have been accepted after the SQL read and enqueued before the lease was released.
         idle = [each for each, result in zip(tokens, freed, strict=True) if result.place is Placement.IDLE]
         if idle:
             self.put(epoch, self.store.queues.get_queued_sessions(idle, epoch))
@@ -150,9 +153,10 @@ class SessionPlacement:
 
 
 def force_ready_if_unheld(session: QueuedSession) -> QueuedSession:
-    """A session whose hold ended with nothing eligible is ready all the same: the claim finds nothing and frees it.
+    """Treat a session without holds as ready, even if it has no eligible run.
 
-    In the broker it would stay held otherwise, and nothing that is heard of later would change that.
+    The next claim finds no run and frees it. Otherwise it would stay held in Redis, because enqueueing does not clear a
+    hold.
     """
     if session.holds or session.ready_class is not None:
         return session

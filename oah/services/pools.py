@@ -1,5 +1,4 @@
-"""Pools, for people and for other people's autoscalers: what a pool has, what it is asked for, and what was decided
-about it lately."""
+"""Report pool capacity, load and recent scaling decisions to operators and external autoscalers."""
 
 from __future__ import annotations
 
@@ -17,33 +16,33 @@ from oah.ports.store import Store
 from oah.services.signals import BrokerSnapshot, PoolLoadReader, PoolView
 
 MAX_DECISIONS_SHOWN = 8
-"""Decisions of a pool that are shown with it; the list of decisions has all."""
+"""Maximum decisions in a pool snapshot. The decision listing returns all of them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolSnapshot:
-    """A pool at one moment. ``wait_p50``, ``wait_p95``: of the runs started in the last five minutes."""
+    """A pool's current state. Wait percentiles cover runs started in the last five minutes."""
 
     view: PoolView
     decisions: tuple[ScaleDecision, ...]
-    """The newest first."""
+    """Recent scaling decisions, newest first."""
     wait_p50: timedelta | None
     wait_p95: timedelta | None
 
     @property
     def desired(self) -> int | None:
-        """Units that its controller wants, as it said last; None: nobody has decided about this pool."""
+        """The size requested by the latest scaling decision, or None if there is none."""
         return self.decisions[0].desired if self.decisions else None
 
     @property
     def workers(self) -> tuple[WorkerReport, ...]:
-        """Those that report and do not stop."""
+        """Live workers that are not stopping."""
         return self.view.workers
 
 
 @dataclass(frozen=True, slots=True)
 class PoolQueries:
-    """Reads only; any thread. ``trust``: for how long the queues of a new epoch are not believed to be filled."""
+    """Thread-safe pool queries. Load is considered unreliable for the duration `trust` after a new epoch opens."""
 
     store: Store
     broker: Broker
@@ -52,12 +51,11 @@ class PoolQueries:
     weigh: Callable[[str], int] = lambda profile: 1
 
     def all(self, seen: BrokerSnapshot | None = None) -> list[PoolSnapshot]:
-        """Those in which anything waits, runs or serves. ``seen``: what the broker has just said. Raises
-        Unavailable."""
+        """Return every pool that has runs or workers, reusing a broker snapshot if given. Raises `Unavailable`."""
         return [self._snapshot(view) for view in self._create_load_reader().views(seen=seen)]
 
     def get(self, pool: str) -> PoolSnapshot:
-        """Raises Unavailable; NotFound for one in which nothing is, and about which nothing was ever decided."""
+        """Return one pool. Raises `NotFound` if it has no workers, runs or scaling history, or `Unavailable`."""
         [view] = [each for each in self._create_load_reader().views([pool]) if each.pool == pool]
         found = self._snapshot(view)
         if not (view.workers or view.load or view.capped or found.decisions):
@@ -65,8 +63,10 @@ class PoolQueries:
         return found
 
     def get_reliable_view(self, pool: str) -> PoolView:
-        """For an autoscaler that believes what it is told. Raises Unavailable when that could be too little: an empty
-        queue that is only being filled again is no reason to shrink."""
+        """Return a pool's load for an external autoscaler.
+
+        Raises `Unavailable` if the load could be too low, so that a queue rebuild does not trigger a scale-down.
+        """
         view = self._create_load_reader().view(pool)
         if not view.signals.sure:
             raise Unavailable(f"the load of pool '{pool}' is not known for sure: {', '.join(view.doubts)}")

@@ -1,7 +1,7 @@
-"""Post: mailboxes and the messages in them, as the API, the gateway and the agents use them.
+"""Mailbox and message operations shared by the API, the gateway and agents.
 
-What is sent is checked here, stored by group commit and then told to readers: to those of this process directly, to
-those of others by a hint.
+Messages are validated and stored by group commit. Readers in this process are then notified directly, and other readers
+through Redis.
 """
 
 from __future__ import annotations
@@ -35,17 +35,17 @@ from oah.ports.store import Store
 from oah.ports.telemetry import Telemetry
 
 MAX_IDENTIFIER_LENGTH = 256
-"""Characters of a key, a tag, a sender's name, a group."""
+"""Maximum characters in a key, tag, sender name or group name."""
 MAX_TAGS = 16
 MAX_MESSAGE_DELAY = timedelta(days=30)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MailRules:
-    """What a deployment allows; the defaults are those of the settings."""
+    """Deployment-wide mailbox limits. The defaults match the settings."""
 
     default_ttl: timedelta | None = timedelta(days=1)
-    """Of a mailbox; None: it lives until it is deleted."""
+    """Default mailbox TTL. None keeps a mailbox until it is deleted."""
     max_ttl: timedelta = timedelta(days=30)
     max_payload_bytes: int = 1_048_576
     max_header_bytes: int = 65_536
@@ -53,10 +53,10 @@ class MailRules:
     max_mailboxes: int = 100_000
     session_messages: int = 256
     message_ttl: timedelta = timedelta(hours=1)
-    """Of messages for agents."""
+    """Default TTL of messages sent to agents."""
     dedup_window: timedelta = timedelta(minutes=5)
     wake_pause: timedelta = timedelta(seconds=5)
-    """Between two starts of an agent for its messages."""
+    """Minimum interval between starts of an agent for message delivery."""
     lease: timedelta = timedelta(seconds=30)
     max_attempts: int = 5
 
@@ -65,14 +65,17 @@ Commit = Callable[[Sequence[NewMessage]], list[SendReceipt | RequestError]]
 
 
 class LocalReaders(Protocol):
-    """The readers of this process (``runtime/mail_watch.py``)."""
+    """Notifies readers in this process. See `oah/runtime/mailbox_watcher.py`."""
 
     def apply_hints(self, hints: Iterable[MailboxHint]) -> None: ...
 
 
 class MailboxService:
-    """One object per process, thread safe. ``for_agents`` hears of what was stored for agents, after the commit;
-    ``together`` lets concurrent senders share their commits."""
+    """Thread-safe mailbox service, one per process.
+
+    `for_agents` is called with committed messages addressed to agents. `together` wraps the commit function so that
+    concurrent senders share transactions.
+    """
 
     def __init__(
         self,
@@ -106,10 +109,10 @@ class MailboxService:
         ttl: timedelta | None = None,
         description: str = "",
     ) -> CreateMailboxResult:
-        """Private under an address that nobody can guess, or public under the one given. ``ttl`` None: the default;
-        zero: it lives until it is deleted, where the deployment lets mailboxes do that.
+        """Create a private mailbox with a random address, or a public one at `address`.
 
-        Raises InvalidRequest (``invalid_address``, ``invalid_ttl``), LimitReached ``mailboxes_full``.
+        A `ttl` of None uses the default. Zero disables expiry, if the deployment allows that. Raises `InvalidRequest`
+        (`invalid_address`, `invalid_ttl`) or `LimitReached` (`mailboxes_full`).
         """
         if public != (address is not None):
             raise InvalidRequest(
@@ -131,17 +134,20 @@ class MailboxService:
         return self._store.mailboxes.create_mailbox(new, most=self.rules.max_mailboxes)
 
     def mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
-        """Raises NotFound (``mailbox_not_found``, ``mailbox_expired``)."""
+        """Return a mailbox by address. Raises `NotFound` (`mailbox_not_found`, `mailbox_expired`)."""
         return self._store.mailboxes.get_mailbox(workspace_id, address)
 
     def mailboxes(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100, public: bool = True
     ) -> Page[Mailbox]:
-        """By address."""
+        """Return a page of mailboxes, ordered by address."""
         return self._store.mailboxes.list_mailboxes(workspace_id, cursor=cursor, limit=limit, public=public)
 
     def delete_mailbox(self, workspace_id: WorkspaceId, address: str) -> bool:
-        """With its messages; its readers are told. False: there was none. Raises Conflict for a session's."""
+        """Delete a mailbox and its messages, and notify its readers.
+
+        Returns False if it does not exist. Raises `Conflict` for a session's mailbox.
+        """
         try:
             mailbox = self._store.mailboxes.get_mailbox(workspace_id, address)
         except RequestError:
@@ -154,8 +160,11 @@ class MailboxService:
     # --- sending ---
 
     def send(self, letters: Sequence[OutgoingMessage]) -> list[SendReceipt | RequestError]:
-        """Answers in order, after COMMIT. A message that cannot be sent fails alone: PayloadTooLarge, InvalidRequest,
-        NotFound, LimitReached ``mailbox_full``, Conflict ``session_closed``. Raises Unavailable, InDoubt."""
+        """Commit messages and return one result per message, in order.
+
+        A rejected message yields `PayloadTooLarge`, `InvalidRequest`, `NotFound`, `LimitReached` (`mailbox_full`) or
+        `Conflict` (`session_closed`) without affecting the others. Raises `Unavailable` or `InDoubt`.
+        """
         results: list[SendReceipt | RequestError | None] = [None] * len(letters)
         valid: list[tuple[int, NewMessage]] = []
         for index, outgoing in enumerate(letters):
@@ -233,7 +242,7 @@ class MailboxService:
         priorities: Sequence[Priority] = tuple(Priority),
         most_bytes: int = MAX_READ_BYTES,
     ) -> list[Message]:
-        """What a reader has not had. Raises NotFound when the mailbox is gone."""
+        """Return messages after the reader's watermarks. Raises `NotFound` if the mailbox is gone."""
         return self._store.messages.read_messages(
             mailbox_id, had, limit=limit, priorities=priorities, most_bytes=most_bytes
         )
@@ -248,21 +257,21 @@ class MailboxService:
         tag: str | None = None,
         since: datetime | None = None,
     ) -> Page[Message]:
-        """A snapshot in priority order, without payloads."""
+        """Return a page of messages in priority order, without payloads."""
         return self._store.messages.list_messages(mailbox_id, cursor=cursor, limit=limit, key=key, tag=tag, since=since)
 
     def peek(self, mailbox_id: MailboxId, seq: int) -> Message:
-        """The whole of one. Raises NotFound."""
+        """Return one message with its payload. Raises `NotFound`."""
         return self._store.messages.peek_message(mailbox_id, seq)
 
     def delete(self, mailbox_id: MailboxId, seq: int) -> bool:
-        """Whether something was deleted."""
+        """Delete a message and return whether it existed."""
         deleted = self._store.messages.delete_message(mailbox_id, seq)
         self._telemetry.count("oah_messages_deleted_total", int(deleted))
         return deleted
 
     def purge(self, mailbox_id: MailboxId) -> int:
-        """How many were deleted."""
+        """Delete all messages in a mailbox and return the count."""
         count = self._store.messages.purge_messages(mailbox_id)
         self._telemetry.count("oah_messages_deleted_total", count)
         return count
@@ -279,7 +288,7 @@ class MailboxService:
         priorities: Sequence[Priority] = tuple(Priority),
         most_bytes: int = MAX_READ_BYTES,
     ) -> list[LeasedMessage]:
-        """Messages that nobody of the group has, for a member; they are its own for ``rules.lease``."""
+        """Lease available messages to a queue group member for `rules.lease`."""
         leased = self._store.queue_groups.lease_messages(
             mailbox_id,
             _validate_identifier("group", group),
@@ -294,7 +303,7 @@ class MailboxService:
         return leased
 
     def leased_mailbox(self, lease_id: str) -> Mailbox:
-        """Whose message a lease is for. Raises NotFound ``lease_not_found``."""
+        """Return the mailbox of a leased message. Raises `NotFound` (`lease_not_found`)."""
         return self._store.queue_groups.get_mailbox_for_lease(lease_id)
 
     def settle(
@@ -306,7 +315,7 @@ class MailboxService:
         delay: timedelta = timedelta(0),
         untried: bool = False,
     ) -> bool:
-        """See MailboxStore.settle_lease; who waits hears of what was given back."""
+        """Acknowledge or release a leased message, notifying readers if it is available again."""
         if not timedelta(0) <= delay <= MAX_MESSAGE_DELAY:
             raise InvalidRequest(
                 f"a delay may be 0 to {MAX_MESSAGE_DELAY.total_seconds():g} seconds", code="invalid_delay"
@@ -317,20 +326,20 @@ class MailboxService:
         return settled
 
     def extend(self, holder: str) -> int:
-        """A member that lives keeps what it holds for another ``rules.lease``."""
+        """Extend all of a member's leases by `rules.lease`."""
         return self._store.queue_groups.extend_leases(holder, lease=self.rules.lease)
 
     def find_expired_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
-        """Those of the mailboxes in which a lease is over that nobody has ended yet."""
+        """Return the mailboxes that have expired leases awaiting cleanup."""
         return self._store.message_expiry.find_mailboxes_with_expired_leases(mailboxes)
 
     def leave(self, holder: str) -> int:
-        """A member has gone: others get what it held. In how many mailboxes."""
+        """Release a departing member's leases and return the number of mailboxes affected."""
         free = self._store.queue_groups.release_holder(holder)
         self._notify_readers([(mailbox_id, HINT_REDELIVERABLE) for mailbox_id, _ in free])
         return len(free)
 
-    # --- what both halves use ---
+    # --- shared helpers ---
 
     def _notify_readers(self, hints: Iterable[MailboxHint]) -> None:
         hints = list(hints)

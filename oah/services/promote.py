@@ -1,7 +1,7 @@
-"""Promote: what time has brought. SQL first (a due run becomes eligible, an ended hold goes), then the broker.
+"""Make due runs eligible and clear expired holds, first in SQL and then in Redis.
 
-Repeatable and anybody's: an ear whose block ends runs it when nobody has for two seconds. Entries stay listed in the
-broker until SQL has cleared them.
+Promotion is idempotent, and any process may run it. A worker's listener does so if no promotion has run for two
+seconds. Entries stay in Redis until SQL has been updated.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from oah.services.place import SessionPlacement, force_ready_if_unheld
 
 @dataclass(frozen=True, slots=True)
 class PromoteRuns:
-    """``tick`` in the broker, promotion in SQL, ``ensure`` in the broker."""
+    """Reads due entries from Redis, promotes them in SQL and makes their sessions ready."""
 
     store: QueueStore
     places: SessionPlacement
     bound: HostAffinity | None = None
-    """Who asks about hosts that are waited for."""
+    """Rechecks sessions that are waiting for a specific host."""
     limit: int = 1_000
 
     def __call__(self, epoch: EpochId) -> TickReply:
-        """One pass. Raises Unavailable and EpochMismatch: what was not finished is listed again."""
+        """Promote one batch. After `Unavailable` or `EpochMismatch`, the next pass sees the unfinished entries."""
         broker = self.places.broker
         reply = broker.tick(epoch, limit=self.limit)
         if self.bound is not None:

@@ -1,7 +1,7 @@
-"""Prune: let go of what has aged out, in windows, children before parents.
+"""Delete data past its retention period, in batches, removing dependent data first.
 
-A blob goes before the row that names it: a death in between leaves a reference to nothing, which readers take for "no
-recording (any more)" and the next lap removes; the other way round a file would stay that nobody knows of.
+A blob is deleted before the row that references it. A crash in between leaves a dangling reference, which readers treat
+as a missing recording and the next scan removes. The opposite order would leak the file.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ from oah.ports.telemetry import Telemetry
 
 @dataclass(slots=True)
 class RetentionPruner:
-    """``window`` rows at a time. ``registry``: who lives, so that nobody's own row goes; None: nobody says, they stay.
+    """Deletes expired data, `window` rows at a time.
 
-    Where a lap stands is remembered between the passes. Raises Unavailable: the next pass goes on there.
+    `registry` protects the rows of live workers; without it, no worker rows are deleted. Scan cursors are kept between
+    passes. Raises `Unavailable`.
     """
 
     store: RetentionStore
@@ -33,13 +34,13 @@ class RetentionPruner:
     rules: Rules
     window: int = 500
     windows: int | None = 8
-    """Of each kind in a pass; None: until the lap is over."""
+    """Maximum batches per kind of data in one pass. None scans to the end."""
     _marks: dict[RetentionKind, RetentionCursor] = field(default_factory=dict)
 
     def __call__(
         self, going_on: Callable[[], bool] = lambda: True, *, dry_run: bool = False
     ) -> dict[RetentionKind, int]:
-        """One pass: how much of each went (or would go)."""
+        """Run one pass and return the number deleted per kind. A dry run only counts."""
         alive = {worker.id for worker in self.registry.list_workers()} if self.registry is not None else set()
         counts: dict[RetentionKind, int] = {}
         for due in plan_pruning(self.rules):
@@ -86,7 +87,7 @@ class RetentionPruner:
     def _prune_homes(
         self, age: timedelta, after: RetentionCursor | None, *, dry_run: bool
     ) -> tuple[int, RetentionCursor | None]:
-        """Archives. What is in directories goes with those that have them (services/tidy.py)."""
+        """Delete home archives. Directories are handled by `oah/services/maintenance/home_cleanup.py`."""
         found = self.store.find_expired_archives(age, after=after, limit=self.window)
         if found.ids and not dry_run:
             for session_id in found.ids:
@@ -108,7 +109,7 @@ class RetentionPruner:
         return self.store.prune_runs(found.ids, age), found.mark
 
     def _delete_unreferenced_blobs(self, run_id: RunId) -> None:
-        """Recordings of attempts that were lost, answers of those that were tried again: no row names them."""
+        """Delete blobs that no row references: recordings of lost attempts and results of retried ones."""
         for prefix in run_blob_prefixes(run_id):
             for key in list(self.blobs.keys(prefix)):
                 self.blobs.delete(key)

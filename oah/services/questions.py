@@ -1,6 +1,6 @@
-"""Answer what the program of a run asks: find the question, judge the answer, write it down, tell the owner to look.
+"""Validate and store answers to an agent's questions, then notify the owning worker.
 
-The run goes on when its owner has a slot for it. An answer that is none is refused here, with what would be one.
+The run resumes when its worker has a free slot. An invalid answer is rejected with the list of valid choices.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from oah.ports.store import RunStore
 
 @dataclass(frozen=True, slots=True)
 class QuestionService:
-    """One caller, one run."""
+    """Question operations for one caller and one run."""
 
     question_store: QuestionStore
     run_store: RunStore
@@ -29,13 +29,14 @@ class QuestionService:
     inside: RunCaller
 
     def question(self) -> Step | None:
-        """What the run's program asks now. Raises NotFound."""
+        """Return the agent's open question, if any. Raises `NotFound`."""
         return self.question_store.get_open_question(self.inside)
 
     def answer(self, asked: Step, text: str, *, number: int | None) -> Run:
-        """The run as it waits for its slot. ``number``: of the question that is meant; None: the one that stands.
+        """Store an answer and return the run, which now waits for a slot.
 
-        Raises InvalidRequest ``answer_unfit``, Conflict ``question_over``, ``already_answered``, ``run_not_waiting``.
+        `number` identifies the question; None means the current one. Raises `InvalidRequest` (`answer_unfit`) or
+        `Conflict` (`question_over`, `already_answered`, `run_not_waiting`).
         """
         question = question_from_dict(asked.data["question"])
         admission.validate_run_input(text, self.rules)
@@ -54,6 +55,6 @@ class QuestionService:
 
 
 def _format_choices(question: Question) -> str:
-    """What would be an answer."""
+    """Describe the valid answers for an error hint."""
     offered = [f"{choice.key} ({choice.words})" for choice in question.choices]
     return "; ".join([*offered, *(["any text"] if question.free else [])])[:2_000]

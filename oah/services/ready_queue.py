@@ -1,8 +1,8 @@
-"""The ready queue, governed: SQL against the broker, page by page, and what a repeatable step puts right at once.
+"""Find and repair inconsistencies between SQL and the Redis ready queue, one page at a time.
 
-A walk has three parts: sessions with queued runs, owner rows, entries of the ready sets. What looks wrong is looked at
-again two seconds later: a run on its way between the stores is no fault, the same fault twice is. Every step rests on
-what the stores say when it is done, so that a repair that comes late does no harm.
+A scan covers sessions with queued runs, owner rows and ready-set entries. A fault is reported only if it is still
+present two seconds later, which excludes updates in flight. Repairs are idempotent and read the current state, so a
+late repair is harmless.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Faults = dict[Fault, set[SessionId]]
 
 
 class ScanPhase(StrEnum):
-    """Parts of the walk, in order."""
+    """The phases of a scan, in order."""
 
     SESSIONS = "sessions"
     OWNERS = "owners"
@@ -39,7 +39,7 @@ class ScanPhase(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ScanPage:
-    """One page: how much was looked at of which part, the faults that were there twice, where to go on."""
+    """One scanned page, with its confirmed faults and the next cursor."""
 
     epoch: EpochId
     part: ScanPhase
@@ -71,7 +71,7 @@ class _ScanResult:
 
 @dataclass(frozen=True, slots=True)
 class UnconfirmedScan:
-    """What one look found."""
+    """The results of a page's first scan, before confirmation."""
 
     epoch: EpochId
     where: _Position
@@ -80,7 +80,10 @@ class UnconfirmedScan:
 
 
 class QueueRepair:
-    """Raises Unavailable, EpochMismatch (a rebuild began meanwhile), NotFound (no leader has ever run)."""
+    """Checks and repairs the ready queue.
+
+    Methods raise `Unavailable`, `EpochMismatch` if a rebuild starts, or `NotFound` if no leader has ever run.
+    """
 
     def __init__(self, store: Store, broker: Broker, *, lease: timedelta, pause: Callable[[float], object]) -> None:
         self._store = store
@@ -90,19 +93,19 @@ class QueueRepair:
         self._pause = pause
 
     def check_page(self, cursor: str | None = None, *, limit: int = PAGE) -> ScanPage:
-        """A page of the walk, both looks. Raises InvalidRequest for a cursor that is none."""
+        """Scan a page and confirm its faults. Raises `InvalidRequest` for an invalid cursor."""
         unconfirmed = self.begin(cursor, limit=limit)
         if unconfirmed.found.faults:
             self._pause(RECHECK_DELAY_SECONDS)
         return self.confirm(unconfirmed)
 
     def begin(self, cursor: str | None = None, *, limit: int = PAGE) -> UnconfirmedScan:
-        """The first look at a page."""
+        """Scan a page for suspected faults."""
         where, epoch = _parse_cursor(cursor), self.epoch()
         return UnconfirmedScan(epoch, where, limit, self._scan(epoch, where, limit))
 
     def confirm(self, doubts: UnconfirmedScan) -> ScanPage:
-        """The second, where there is anything to be seen."""
+        """Scan again if faults were suspected, and keep those that persist."""
         found = doubts.found
         faults, strays = found.faults, found.strays
         if faults:
@@ -119,7 +122,7 @@ class QueueRepair:
         )
 
     def scan_all(self, *, limit: int = PAGE) -> Iterator[ScanPage]:
-        """All pages."""
+        """Yield every page of a full scan."""
         cursor: str | None = None
         while True:
             page = self.check_page(cursor, limit=limit)
@@ -129,7 +132,7 @@ class QueueRepair:
                 return
 
     def repair(self, look: ScanPage) -> list[SessionId]:
-        """Put right what may be: whose faults they were. What is not so any more stays as it is."""
+        """Fix the repairable faults that still exist, and return the affected session IDs."""
         gone = self._sessions_with_faults(look, Fault.STALE, Fault.FOREIGN)
         if gone:
             self._broker.cancel(look.epoch, gone)
@@ -137,12 +140,12 @@ class QueueRepair:
         if look.strays:
             self._broker.remove_stray_entries(look.epoch, look.strays)
         affected = sorted({*gone, *placed})
-        if affected:  # what became eligible since is ready again
+        if affected:  # restore sessions that became eligible meanwhile
             self._placement.put(look.epoch, self._store.queues.get_queued_sessions(affected, look.epoch))
         return sorted({*affected, *(entry.session_id for entry in look.strays)})
 
     def reconcile(self, cursor: str | None = None, *, limit: int = PAGE) -> int:
-        """Tell the broker once more of every session of this page with queued runs and no owner; how many."""
+        """Place the page's unowned queued sessions in Redis again, and return the count."""
         where = _parse_cursor(cursor)
         if where.part is not ScanPhase.SESSIONS:
             return 0
@@ -153,7 +156,7 @@ class QueueRepair:
         return len(unowned)
 
     def epoch(self) -> EpochId:
-        """Raises NotFound."""
+        """Return the current epoch. Raises `NotFound` if none exists."""
         epoch = self._store.recovery.current_epoch()
         if epoch is None:
             raise NotFound("SQL has no epoch yet: no leader has ever run", hint="start oah-controller")
@@ -204,7 +207,7 @@ class QueueRepair:
         return found
 
     def _scan_ready_sets(self, epoch: EpochId, where: _Position, limit: int) -> _ScanResult:
-        """As many sets as fit into the page; a set that is longer goes on with the next."""
+        """Scan ready sets until the page is full. A partly scanned set continues on the next page."""
         sets = self._broker.list_ready_sets([each.id for each in self._store.access.list_workspaces()])
         found, left = _ScanResult(0, None), limit
         for each in sets:
@@ -234,7 +237,7 @@ class QueueRepair:
                 entry.session_id,
             )
         if where.workspace_id != ALL_WORKSPACES:
-            return  # each stands in the set of all, too, or is torn
+            return  # also checked in the all-workspaces set, unless torn
         session_ids = [entry.session_id for entry in entries if entry.fit is not EntryConsistency.STRAY]
         queued = (
             {each.session_id: each for each in self._store.queues.get_queued_sessions(session_ids, epoch)}
@@ -296,7 +299,10 @@ def _parse_cursor(cursor: str | None) -> _Position:
 def get_session_ownership(
     owner_store: OwnerStore, recovery_store: RecoveryStore, broker: Broker, session_id: SessionId
 ) -> tuple[OwnerRow | None, LeaseView | None]:
-    """Its owner in SQL and its place in the broker; None before the first epoch. Raises Unavailable, EpochMismatch."""
+    """Return a session's SQL owner and Redis lease. The lease is None before the first epoch.
+
+    Raises `Unavailable` or `EpochMismatch`.
+    """
     epoch = recovery_store.current_epoch()
     owners = owner_store.get_owners([session_id])
     return (owners[0] if owners else None), (None if epoch is None else broker.get_leases(epoch, [session_id])[0])
@@ -304,13 +310,13 @@ def get_session_ownership(
 
 @dataclass(slots=True)
 class ScanReport:
-    """Pages, added up."""
+    """Accumulated results of a scan."""
 
     looked: dict[ScanPhase, int] = field(default_factory=lambda: dict.fromkeys(ScanPhase, 0))
     faults: dict[Fault, list[SessionId]] = field(default_factory=dict)
 
     def add(self, look: ScanPage) -> None:
-        """One more."""
+        """Add one page's counts and faults."""
         self.looked[look.part] += look.looked
         for fault, session_ids in look.faults.items():
             known = self.faults.setdefault(fault, [])

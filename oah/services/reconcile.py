@@ -1,8 +1,8 @@
-"""Reconcile: whatever happened, every session with queued runs gets its place again within one lap (I11).
+"""Ensure that every session with queued runs is correctly placed in Redis within one full scan.
 
-A lap is a walk over the sessions with queued runs in id order, a sixth of them a pass. What is found without its place
-is looked at again two seconds later: only the same run, misplaced twice, is a repair; the rest were races. Sessions
-that no enqueue of this epoch is known for come first, at full speed, and count as nothing.
+Each pass covers a sixth of these sessions, in ID order. A misplaced session is repaired only if the same run is still
+misplaced two seconds later, which excludes races. Sessions not yet enqueued in this epoch are placed first, without
+pacing, and do not count as repairs.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _REPAIR_LABELS: dict[type[placement.Decision], str] = {PutReady: "ready", PutHel
 
 @dataclass(frozen=True, slots=True)
 class SuspectedMisplacement:
-    """A session that had not its place on the first look."""
+    """A session that appeared misplaced and awaits a recheck."""
 
     run_id: RunId | None
     decision: type[placement.Decision]
@@ -34,7 +34,10 @@ class SuspectedMisplacement:
 
 
 class Reconciler:
-    """``look`` every few seconds, ``look_again`` every two. One thread at a time. Raises Unavailable, EpochMismatch."""
+    """Repairs session placement. Call `scan` every few seconds and `recheck` every two.
+
+    Not thread-safe. Methods raise `Unavailable` or `EpochMismatch`.
+    """
 
     def __init__(
         self,
@@ -67,7 +70,7 @@ class Reconciler:
         self._suspected: dict[SessionId, SuspectedMisplacement] = {}
 
     def scan(self, epoch: EpochId, going_on: Callable[[], bool]) -> int:
-        """The next part of the lap; how many sessions were looked at."""
+        """Scan the next share of sessions and return how many were checked."""
         placed = self._place_pending(epoch, going_on)
         if self._after is None:
             counts = self._stats_store.get_counts(None, lease=self._rules.lease)
@@ -84,7 +87,7 @@ class Reconciler:
         return placed + seen
 
     def recheck(self, epoch: EpochId) -> int:
-        """Repair what has been without its place for two seconds and still is; how many."""
+        """Repair sessions that are still misplaced after the recheck delay, and return the count."""
         now = self._clock.monotonic()
         due = {s: doubt for s, doubt in self._suspected.items() if now - doubt.since >= self._recheck_delay}
         if not due:
@@ -121,8 +124,8 @@ class Reconciler:
         misplaced = self._find_misplaced(epoch, sessions)
         self._schedule_recheck(misplaced)
         doubtful = {session.session_id for session, _ in misplaced}
-        # The others are told once more: a leased one has heard of it, the owner of a parked one is called, a hold has
-        # its end. What only a stale owner has is recovery's.
+        # Place the other sessions again. This flags pending work on leases, notifies the owners of parked sessions and
+        # refreshes hold expiries. Sessions with a stale owner are left to recovery.
         lease = self._rules.lease
         self._placement.put(
             epoch,
@@ -165,7 +168,7 @@ class Reconciler:
             )
 
     def _enqueue_deferred(self, epoch: EpochId) -> None:
-        """Entries of ``due`` are idempotent: an entry that is there keeps its moment, a lost one comes back."""
+        """Re-enqueue delayed runs. Existing entries keep their due time, and lost ones are restored."""
         runs = self._queue_store.list_deferred_runs(after=self._deferred_after, limit=self._share)
         self._deferred_after = runs[-1].run_id if len(runs) == self._share else None
         self._placement.enqueue(

@@ -1,7 +1,7 @@
-"""Recover: decide about the runs of owners that are gone, in SQL, then tell the broker.
+"""Apply the recovery policy to the runs of dead workers in SQL, then update Redis.
 
-Whether an owner is gone was judged before (``orphans.py``), or is known: a starting worker that holds the lock of its
-name's directory has killed what earlier incarnations left. One member's error never stops the others.
+The caller has established that the worker is dead, either through `orphans.py` or by locking the worker's name and
+killing its leftover processes. An error for one run does not stop the rest of the batch.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _ACTION_LABELS = {
 
 @dataclass(frozen=True, slots=True)
 class RecoveryResult:
-    """What became of one owner row. ``applied`` False: somebody else was faster, or the owner is alive after all."""
+    """The result for one owner row. `applied` is false after an error, a lost race, or if the owner is alive."""
 
     owner: OwnerRow
     action: RecoveryAction
@@ -49,9 +49,9 @@ class RecoveryResult:
 
 @dataclass(frozen=True, slots=True)
 class RecoverOwners:
-    """One batch of orphans. Raises Unavailable: repeat it, the compare-and-set makes that harmless.
+    """Recovers a batch of orphaned sessions. Compare-and-set writes make retrying after `Unavailable` safe.
 
-    ``rules``: the deployment's; ``profiles``: what the profiles that this process knows say, by name.
+    `rules` holds the deployment defaults, and `profiles` the overrides by profile name.
     """
 
     owner_store: OwnerStore
@@ -64,7 +64,7 @@ class RecoverOwners:
     profiles: Mapping[str, recovery.Override] = field(default_factory=dict)
 
     def __call__(self, orphans: Sequence[OwnerRow], *, cause: str, by: str) -> list[RecoveryResult]:
-        """Decide, commit, tell the broker. ``cause``: ``worker_lost``, ``worker_restarted``."""
+        """Recover the sessions and release their leases. `cause` is a reason such as `worker_lost`."""
         if not orphans:
             return []
         writes = [self._decide(owner, cause=cause, by=by) for owner in orphans]
@@ -74,7 +74,7 @@ class RecoverOwners:
         return results
 
     def recover_dead_workers(self, workers: Sequence[WorkerId], *, by: str) -> list[RecoveryResult]:
-        """All owner rows of incarnations whose trees the caller has killed and verified: orphans at once."""
+        """Recover all sessions of workers whose process trees the caller has killed and verified empty."""
         if not workers:
             return []
         return self(self.owner_store.list_owners_by_worker(workers), cause="worker_restarted", by=by)
@@ -136,7 +136,7 @@ class RecoverOwners:
         return RecoveryResult(owner, write.action, write.reason, applied=True)
 
     def _release_leases(self, dead: Sequence[DeadLease]) -> None:
-        """SQL has decided. What the broker misses now it hears from the sweep, rehydrate or reconcile."""
+        """Release the leases in Redis. The lease sweep, rehydration or reconciliation repairs any failure."""
         try:
             try:
                 self.places.release_unowned(self.epochs.current(), dead)
@@ -147,7 +147,7 @@ class RecoverOwners:
 
 
 def _reason(decision: recovery.Decision, cause: str) -> str:
-    """Why the run is where it is: what the policy found special about it, else what happened to its owner."""
+    """Return the policy's specific reason if it gave one, otherwise `cause`."""
     match decision:
         case Quarantine(reason=reason) | Cancel(reason=reason):
             return reason

@@ -1,7 +1,7 @@
-"""Redrive and purge dead letters: by id or filter, looked at first if wanted, many of them as a job.
+"""Redrive or purge dead letters by ID or filter, inline or as a job, with an optional dry run.
 
-A redrive of a run is a requeue: the same run, and so the same identity for whoever waits for it, gets a new attempt;
-its counters restart. The letter says in the same transaction that it was redriven, so that nothing is redriven twice.
+Redriving a run requeues it under the same ID and resets its counters. The dead letter is marked in the same
+transaction, so it cannot be redriven twice.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from oah.services.place import SessionPlacement
 from oah.services.submit import enqueue_accepted
 
 MAX_INLINE_DEAD_LETTERS = 200
-"""Letters that a request handles itself; more are a job."""
+"""Maximum dead letters handled within a request. Larger selections become a job."""
 MAX_DEAD_LETTERS_PER_JOB = 10_000
-"""Letters of one job: its row holds their ids, so that it does what was looked at and nothing that died since."""
+"""Maximum dead letters per job. The job stores their IDs, so later failures are not included."""
 CHUNK_SIZE = 100
 PAGE_SIZE = 500
 
 
 class DeadLetterAction(StrEnum):
-    """What is to be done; also the kind of the job."""
+    """The operation to perform. Its value is also the job kind."""
 
     REDRIVE = "redrive"
     PURGE = "purge"
@@ -39,7 +39,7 @@ class DeadLetterAction(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterBatchResult:
-    """``items`` for a request, ``job`` for a large one. ``more``: the filter finds further ones: ask again."""
+    """Inline results or a background job. If `more` is true, repeat the request for the remaining matches."""
 
     items: tuple[DeadLetterResult, ...] = ()
     job: Job | None = None
@@ -48,7 +48,7 @@ class DeadLetterBatchResult:
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterService:
-    """Raises InvalidRequest, Unavailable (SQL). What the broker misses the relay lets it hear."""
+    """Redrives and purges dead letters. The relay retries failed Redis enqueues."""
 
     store: Store
     broker: Broker
@@ -65,7 +65,10 @@ class DeadLetterService:
         by: str,
         dry_run: bool = False,
     ) -> DeadLetterBatchResult:
-        """``workspace_id``: the only one whose letters the caller sees."""
+        """Apply the action to the selected dead letters within `workspace_id`.
+
+        Raises `InvalidRequest`, or `Unavailable` for SQL failures.
+        """
         if isinstance(which, DeadLetterFilter):
             found = self._find(which)
             letter_ids = [each.id for each in found]
@@ -84,7 +87,7 @@ class DeadLetterService:
         )
 
     def _find(self, where: DeadLetterFilter) -> list[DeadLetter]:
-        """Dead or not, as the filter says; one more than may be handled, to know that there are more."""
+        """Load matching dead letters, reading past the limit to detect whether there are more."""
         found: list[DeadLetter] = []
         cursor: str | None = None
         while len(found) <= MAX_DEAD_LETTERS_PER_JOB:
@@ -146,7 +149,7 @@ class DeadLetterService:
 def build_job_handler(
     store: Store, broker: Broker, action: DeadLetterAction, *, epoch: Callable[[], EpochId | None]
 ) -> ChunkHandler:
-    """The job's work: the next chunk of its ids, with the progress in the same transaction."""
+    """Build a job handler that processes one chunk of IDs and saves progress in the same transaction."""
 
     def work(job: Job, fence: JobFence) -> bool:
         letter_ids = job.arguments["ids"]
@@ -178,18 +181,18 @@ def _process_chunk(
     if accepted:
         try:
             enqueued_epoch = enqueue_accepted(broker, store, epoch(), accepted)
-            if enqueued_epoch is not None:  # as after a requeue: who waited for a retry waits no longer
+            if enqueued_epoch is not None:  # also clear retry backoff holds in Redis
                 sessions = {each.run.session_id for each in accepted}
                 SessionPlacement(store, broker).put(
                     enqueued_epoch, store.queues.get_queued_sessions(list(sessions), enqueued_epoch)
                 )
         except (Unavailable, LeaseError):
-            return done  # committed: the relay lets the broker hear of them
+            return done  # committed; the relay will enqueue the runs
     return done
 
 
 def _preview(action: DeadLetterAction, names: Sequence[str], found: Sequence[DeadLetter]) -> list[DeadLetterResult]:
-    """What would become of each, as far as the letters themselves say."""
+    """Predict each result from the dead letter rows alone."""
     letters = {each.id: each for each in found}
     return [_preview_one(action, name, letters.get(name)) for name in names]
 

@@ -1,9 +1,8 @@
-"""Rehydrate: rebuild the broker's data from SQL under a new epoch (I9).
+"""Rebuild Redis from SQL under a new epoch.
 
-While the shard is `rebuilding` nothing can be claimed: the leases of all owner rows and the holds come back first, so
-that no claim meets a session whose owner lives, and with them caps and pauses. Then it opens and the ready sets fill,
-oldest first. Nothing that runs is interrupted, nothing is wiped, and whoever dies midway is continued by the next
-leader: every step is repeatable.
+Claims are blocked while the epoch is `rebuilding`. Leases, holds, caps and pauses are restored first, so no claim can
+take a session from a live owner. The epoch then opens and the ready sets are filled, oldest first. Active runs continue
+and no data is wiped. Every step is idempotent, so the next leader can finish an interrupted rebuild.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ from oah.services.decisions import DecisionLog
 from oah.services.place import SessionPlacement
 
 RESTORED_SCORE_OFFSET = 1e10
-"""Seconds. A score of "moment queued less this" is below all that the broker's counter gives, and orders by age."""
+"""Seconds subtracted from queue timestamps, so that restored sessions sort by age and before all new ones."""
 
 
 @dataclass(frozen=True, slots=True)
 class RebuildResult:
-    """What came back. ``opened`` False: the caller had to stop; the next leader continues."""
+    """Counts of restored entries. If `opened` is false, the next leader must finish the rebuild."""
 
     owners: int
     held: int
@@ -36,7 +35,7 @@ class RebuildResult:
 
 @dataclass(frozen=True, slots=True)
 class Rehydrator:
-    """``keep``: so many sessions are sorted by age before the first is made ready; their scores order the rest."""
+    """Rebuilds Redis. The first `keep` sessions are sorted by age in memory; scores order the rest."""
 
     store: Store
     places: SessionPlacement
@@ -46,7 +45,7 @@ class Rehydrator:
     keep: int = 100_000
 
     def __call__(self, epoch: EpochId, going_on: Callable[[], bool]) -> RebuildResult:
-        """All of it. Raises Unavailable and EpochMismatch: the next pass begins again."""
+        """Run a full rebuild. After `Unavailable` or `EpochMismatch`, the next pass starts over."""
         owners = self._restore_owners(epoch, going_on)
         held, waiting, rest = self._restore_holds(epoch, going_on)
         caps.sync_limits(self.store.pauses, self.store.access, self.places.broker, epoch)
@@ -61,7 +60,7 @@ class Rehydrator:
         return RebuildResult(owners, held, ready, deferred, opened)
 
     def _restore_owners(self, epoch: EpochId, going_on: Callable[[], bool]) -> int:
-        """A whole lease for each: nobody is judged before the shard has been open for one anyway."""
+        """Give each owner a full lease, since recovery waits that long after the epoch opens anyway."""
         count = 0
         after: SessionId | None = None
         while going_on():
@@ -75,14 +74,14 @@ class Rehydrator:
     def _restore_holds(
         self, epoch: EpochId, going_on: Callable[[], bool]
     ) -> tuple[int, list[QueuedSession], SessionId | None]:
-        """Hold what is held; how many, the first sessions to fill, and after which id the others begin."""
+        """Restore holds. Return their count, the first eligible sessions and a cursor for the rest."""
         held = 0
         waiting: list[QueuedSession] = []
         after: SessionId | None = None
         rest: SessionId | None = None
         while going_on():
             sessions = self.store.queues.list_queued_sessions(epoch, after=after, limit=self.page)
-            holding = [each for each in sessions if each.holds]  # with an owner: parked, and held where it stands
+            holding = [each for each in sessions if each.holds]  # owned sessions stay parked
             self.places.put(epoch, holding)
             held += len(holding)
             if rest is None:

@@ -1,4 +1,4 @@
-"""Relay: make the broker hear of runs that were accepted and not enqueued. Anybody's; repeating is harmless."""
+"""Enqueue runs that were committed to SQL but did not reach Redis. Idempotent and safe in any process."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from oah.services.place import SessionPlacement
 
 
 def build_enqueue_entry(accepted: AcceptedRun) -> EnqueueRequest:
-    """How the broker hears of an accepted run."""
+    """Build the broker's enqueue entry for an accepted run."""
     run = accepted.run
     return EnqueueRequest(
         run.session_id,
@@ -28,7 +28,7 @@ def build_enqueue_entry(accepted: AcceptedRun) -> EnqueueRequest:
 
 @dataclass(frozen=True, slots=True)
 class RelayRuns:
-    """``older_than``: younger ones are their submit's own business."""
+    """Retries missed enqueues. Runs younger than `older_than` are left to the submitting process."""
 
     store: QueueStore
     places: SessionPlacement
@@ -37,7 +37,10 @@ class RelayRuns:
     limit: int = 1_000
 
     def __call__(self, epoch: EpochId) -> int:
-        """One page, oldest first; how many. Raises Unavailable, Backpressure, EpochMismatch: the next pass repeats."""
+        """Enqueue one page, oldest first, and return the count.
+
+        After `Unavailable`, `Backpressure` or `EpochMismatch`, the next pass retries.
+        """
         runs = self.store.pending_enqueue(epoch, older_than=self.older_than, limit=self.limit)
         if not runs:
             return 0

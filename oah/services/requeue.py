@@ -1,7 +1,7 @@
-"""Requeue by hand: ended runs wait again, at the end of their sessions' queues, their counters anew.
+"""Put finished runs back at the end of their sessions' queues and reset their counters.
 
-A few go at once; many, and whatever a filter finds, go as a job: their list is written down first, then they are put
-back in chunks. What the broker does not hear of at once, the relay lets it hear.
+Short ID lists are handled inline. Longer lists and filters become a job, which stores the selection and then requeues
+it in chunks. The relay retries failed Redis enqueues.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from oah.services.place import SessionPlacement
 from oah.services.submit import enqueue_accepted
 
 KIND = "requeue"
-"""Of its jobs."""
+"""Job kind for bulk requeues."""
 REQUEUE_BATCH_SIZE = 100
-"""Runs by id that are put back while the caller waits; also the runs of one transaction."""
+"""Maximum runs requeued inline, and per transaction."""
 MAX_REQUEUE_IDS = 10_000
-"""Runs by id in one request; a filter has no such limit."""
+"""Maximum run IDs per request. Filters have no limit."""
 
 
 def requeue(
@@ -41,7 +41,10 @@ def requeue(
     by: str,
     reason: str | None = None,
 ) -> AcceptedRun:
-    """The run as it waits now. Raises NotFound, Conflict ``run_requeue_invalid_status``, Unavailable (the store)."""
+    """Requeue one run.
+
+    Raises `NotFound`, `Conflict` (`run_requeue_invalid_status`), or `Unavailable` for SQL failures.
+    """
     accepted = store.requeues.requeue(run_id, workspace_id, by=by, reason=reason)
     _enqueue(broker, store, epoch, [accepted])
     return accepted
@@ -58,7 +61,10 @@ def requeue_batch(
     reason: str | None = None,
     dry_run: bool = False,
 ) -> list[RequeueResult]:
-    """At most ``AT_ONCE``, an answer each in the order given; a dry run only judges. Raises Unavailable (the store)."""
+    """Requeue up to `REQUEUE_BATCH_SIZE` runs and return their results in order.
+
+    A dry run only validates. Raises `Unavailable` for SQL failures.
+    """
     done = store.requeues.requeue_runs(run_ids, workspace_id, by=by, reason=reason, dry_run=dry_run)
     _enqueue(broker, store, epoch, [each.accepted for each in done if each.accepted is not None])
     return done
@@ -75,8 +81,10 @@ def create_requeue_job(
     where: RequeueFilter | None = None,
     reason: str | None = None,
 ) -> Job:
-    """A job for many runs, or for what a filter finds. ``workspace_id``: who may see the job, and whose runs it may
-    touch. Raises InvalidRequest."""
+    """Create a job that requeues runs by ID or filter.
+
+    `workspace_id` limits both the job's visibility and the runs it may change. Raises `InvalidRequest`.
+    """
     if len(run_ids) > MAX_REQUEUE_IDS:
         raise InvalidRequest(f"at most {MAX_REQUEUE_IDS} runs by id", hint="use a filter")
     arguments: dict[str, Any] = {"reason": reason}
@@ -88,7 +96,7 @@ def create_requeue_job(
 
 
 def validate_filter(where: RequeueFilter) -> RequeueFilter:
-    """A filter that says something, about runs that have failed. Raises InvalidRequest."""
+    """Raise `InvalidRequest` unless the filter selects only failed, timed-out or cancelled runs."""
     if where == RequeueFilter(workspace_id=where.workspace_id):
         raise InvalidRequest("the filter says nothing", hint="name at least a status: failed, timed_out or cancelled")
     wrong = [status for status in where.status if not status.terminal or status is RunStatus.COMPLETED]
@@ -101,7 +109,7 @@ def validate_filter(where: RequeueFilter) -> RequeueFilter:
 
 
 def serialize_filter(where: RequeueFilter) -> dict[str, Any]:
-    """A filter as a job keeps it."""
+    """Serialize a filter for a job's arguments."""
     timestamps = {name: getattr(where, name) for name in ("created_after", "since", "until")}
     return {
         "workspace_id": where.workspace_id,
@@ -115,7 +123,7 @@ def serialize_filter(where: RequeueFilter) -> dict[str, Any]:
 
 
 def parse_filter(kept: Mapping[str, Any]) -> RequeueFilter:
-    """The filter of a job's arguments."""
+    """Parse a filter from a job's arguments."""
 
     def moment(name: str) -> datetime | None:
         return datetime.fromisoformat(kept[name]) if kept.get(name) else None
@@ -135,20 +143,22 @@ def parse_filter(kept: Mapping[str, Any]) -> RequeueFilter:
 
 
 LISTED = "listed"
-"""The cursor of a job whose list is complete; before, it is the store's."""
+"""Job cursor value that marks the selection as complete. Earlier values are store cursors."""
 
 
 @dataclass(frozen=True, slots=True)
 class RequeueJobHandler:
-    """The work of a requeue job: its list page by page, then its items in chunks. ``epoch``: the one believed in;
-    ``broker`` None: the relay tells it."""
+    """Job handler that stores the selection page by page, then requeues it in chunks.
+
+    If `broker` is None, enqueueing is left to the relay.
+    """
 
     store: Store
     broker: Broker | None
     epoch: Callable[[], EpochId | None]
 
     def __call__(self, job: Job, fence: JobFence) -> bool:
-        """One page or one chunk. Raises Unavailable, LeaseError ``job_lost``."""
+        """Process one page or chunk. Raises `Unavailable` or `LeaseError` (`job_lost`)."""
         if job.cursor != LISTED:
             self._store_selection(job, fence)
             return False
@@ -180,9 +190,9 @@ def _enqueue(broker: Broker, store: Store, epoch: EpochId | None, accepted: Sequ
         return
     try:
         enqueued_epoch = enqueue_accepted(broker, store, epoch, accepted)
-        if enqueued_epoch is not None:  # who hears of a run does not hear that its session waits for no retry any more
+        if enqueued_epoch is not None:  # enqueueing alone does not clear a retry backoff hold
             places, sessions = SessionPlacement(store, broker), {each.run.session_id for each in accepted}
             places.put(enqueued_epoch, store.queues.get_queued_sessions(list(sessions), enqueued_epoch))
             places.mark_enqueued(enqueued_epoch, [each.run.id for each in accepted])
     except (Unavailable, LeaseError):
-        return  # committed: the relay lets the broker hear of it, reconcile repairs the rest
+        return  # committed; the relay and reconciliation will update Redis

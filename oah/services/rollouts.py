@@ -1,7 +1,6 @@
-"""Rolling restarts: asked for, driven one step at a time by whoever leads, aborted.
+"""Start, advance and abort rolling restarts.
 
-A row says all, so a leader that dies in the middle costs nothing: the next one reads it and goes on. A step and its
-commands are one transaction.
+All state is in SQL, so a new leader can resume a rollout. Each step is committed together with its worker commands.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ from oah.services.decisions import DecisionLog
 log = logging.getLogger(__name__)
 
 MAX_ABORT_ATTEMPTS = 5
-"""How often an abort is tried against a leader that moves the row at the same time."""
+"""Maximum abort attempts when the leader updates the rollout concurrently."""
 
 
 class RolloutStoreWithClock(Protocol):
-    """Its moments are the database's."""
+    """A rollout store that also exposes the database clock."""
 
     @property
     def rollouts(self) -> RolloutStore: ...
@@ -42,10 +41,11 @@ class RolloutStoreWithClock(Protocol):
 def restart(
     store: RolloutStore, broker: Broker, ids: Ids, pool: str, rules: RolloutRules, *, by: str, reason: str | None
 ) -> Rollout:
-    """A new rollout of the workers of a pool that are alive now; the leader begins with it within seconds.
+    """Create a rollout for a pool's live workers. The leader starts it within seconds.
 
-    Raises NotFound (no worker), Conflict (``rollout_open``; ``workers_embedded``: none of them can be restarted),
-    Unavailable."""
+    Raises `NotFound` if the pool has no workers, `Conflict` (`rollout_open`, or `workers_embedded` if none can be
+    restarted) or `Unavailable`.
+    """
     members = policy.build_members(report for report in broker.list_workers() if report.pool == pool)
     if not members:
         raise NotFound(f"no worker of pool '{pool[:80]}' is alive", hint="`oah worker list` shows who is")
@@ -55,8 +55,10 @@ def restart(
 
 
 def abort(store: RolloutStoreWithClock, broker: Broker, rollout_id: str, *, by: str) -> Rollout:
-    """No more of it: who drains serves again, who has not been restarted never is. Raises NotFound, Conflict
-    (``rollout_ended``), Unavailable."""
+    """Abort a rollout, returning draining workers to service and skipping the remaining restarts.
+
+    Raises `NotFound`, `Conflict` (`rollout_ended`, `rollout_moves`) or `Unavailable`.
+    """
     for _ in range(MAX_ABORT_ATTEMPTS):
         found = store.rollouts.get_rollout(rollout_id)
         if not found.state.is_active:
@@ -70,7 +72,7 @@ def abort(store: RolloutStoreWithClock, broker: Broker, rollout_id: str, *, by: 
 
 @dataclass(frozen=True, slots=True)
 class RolloutRunner:
-    """Leader: one step of each that goes on."""
+    """Leader task that advances open rollouts."""
 
     store: RolloutStoreWithClock
     broker: Broker
@@ -78,7 +80,7 @@ class RolloutRunner:
     decisions: DecisionLog
 
     def __call__(self) -> None:
-        """One look. Raises Unavailable; nothing is half done then."""
+        """Advance each open rollout by one atomic step. Raises `Unavailable`."""
         found = self.store.rollouts.list_open_rollouts()
         self.telemetry.gauge("oah_rollouts_open", len(found))
         if not found:
@@ -89,7 +91,7 @@ class RolloutRunner:
             self._advance(rollout, alive, now)
 
     def clear(self) -> None:
-        """Another leads now."""
+        """Remove the gauge after losing leadership."""
         self.telemetry.remove_gauge("oah_rollouts_open")
 
     def _advance(self, rollout: Rollout, alive: Sequence[WorkerReport], now: datetime) -> None:
@@ -106,7 +108,7 @@ class RolloutRunner:
 
 
 def _save(store: RolloutStore, broker: Broker, step: policy.RolloutStep, *, by: str) -> bool:
-    """False: somebody else has moved it. What is taken back comes before what is asked for."""
+    """Save a step and its commands, uncordons first. Return False after a concurrent update."""
     drain = step.rollout.rules.drain
     commands = [
         *(NewWorkerCommand(worker_id, CommandKind.UNCORDON) for worker_id in step.uncordon),

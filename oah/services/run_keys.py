@@ -1,8 +1,7 @@
-"""Keys of runs: what the agent of an attempt proves itself with when it speaks of its own run.
+"""Issue and verify run keys, which authenticate the agent of one attempt.
 
-``oahr.<run>.<attempt>.<mac>``: the mac is HMAC-SHA256 over run and attempt under the claim token of the attempt, which
-only its worker and SQL know. Nothing is stored and nothing has to be revoked: when the attempt is over its token is
-gone from SQL, so its key opens nothing; the next attempt has another token.
+The format is `oahr.<run>.<attempt>.<mac>`. The MAC is HMAC-SHA256 over the run ID and attempt number, keyed with the
+claim token. Keys need no storage or revocation: a key is valid only while SQL lists its attempt as active.
 """
 
 from __future__ import annotations
@@ -21,17 +20,20 @@ MAX_KEY_LENGTH = 256
 
 
 def run_key(fence: RunFence) -> str:
-    """The key of an attempt."""
+    """Derive the key for an attempt."""
     return f"{PREFIX}{fence.run_id}.{fence.attempt}.{_mac(fence)}"
 
 
 def is_run_key(secret: str) -> bool:
-    """Whether a secret says of itself that it is a run's."""
+    """Return whether a secret has the run key prefix, without verifying it."""
     return secret.startswith(PREFIX)
 
 
 def authenticate_run_key(store: StepStore, secret: str) -> RunFence:
-    """The attempt whose key this is. Raises Unauthorized, also when it is over; Unavailable."""
+    """Return the fence of the key's attempt.
+
+    Raises `Unauthorized` if the key is invalid or the attempt has ended, or `Unavailable`.
+    """
     run_id = _parse_run_id(secret)
     fence = store.get_active_fence(run_id) if run_id is not None else None
     if fence is None or not _verify(secret, fence):
@@ -40,7 +42,7 @@ def authenticate_run_key(store: StepStore, secret: str) -> RunFence:
 
 
 def filter_valid(store: StepStore, secrets: Iterable[str]) -> set[str]:
-    """Those whose attempts are under way, of many. Raises Unavailable."""
+    """Return the secrets that are valid keys of active attempts. Raises `Unavailable`."""
     run_ids = {secret: run_id for secret in secrets if (run_id := _parse_run_id(secret)) is not None}
     fences = store.get_active_fences(set(run_ids.values()))
     return {
@@ -51,7 +53,7 @@ def filter_valid(store: StepStore, secrets: Iterable[str]) -> set[str]:
 
 
 def _parse_run_id(secret: str) -> RunId | None:
-    """The run that a key says it is of."""
+    """Extract the unverified run ID from a key."""
     if len(secret) > MAX_KEY_LENGTH or not secret.isascii():
         return None
     run_id = secret.removeprefix(PREFIX).rpartition(".")[0].rpartition(".")[0]

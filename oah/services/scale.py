@@ -1,10 +1,11 @@
-"""Scale: let a pool have the size that its load asks for, and interrupt nobody on the way down.
+"""Resize a pool to match its load, draining workers before removing them.
 
-One pass: look (target, signals), decide (core/policy/scaling.py), write the decision down, do it. Who goes is cordoned
-and drained, and removed by name once it is empty (core/policy/shrinking.py); when load returns first, it stays. All
-that another leader needs to go on stands in SQL (the open decision, commands to workers) and in the registry; a leader
-remembers only since when somebody is silent. Two leaders at once do no harm: a pool has one open decision, changed by
-compare-and-set, and a target refuses what was judged by an older state.
+Each pass observes the target and load, applies `oah/core/policy/scaling.py`, records the decision and executes it.
+Workers chosen by `oah/core/policy/scale_down.py` are drained and removed by name once empty. They return to service if
+load rises first.
+
+The open decision and worker commands are in SQL, so another leader can continue. Overlapping leaders are safe: a pool
+has one open decision, updated by compare-and-set, and targets reject changes based on stale state.
 """
 
 from __future__ import annotations
@@ -46,26 +47,26 @@ from oah.services.signals import PoolLoadReader
 log = logging.getLogger(__name__)
 
 MIN_EMPTY_DURATION = timedelta(seconds=2)
-"""So long a worker must be empty before it goes: a claim that was under way when it was cordoned has come by then."""
+"""How long a worker must stay empty before removal, so that claims in flight at the cordon can finish."""
 
 DRAIN_POLL_INTERVAL = timedelta(seconds=1)
-"""How often somebody who goes is looked at."""
+"""Interval between passes while workers are draining."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScaleRules:
-    """Of one pool. `drain`: how long those that go may finish, and what then; without, as long as they need."""
+    """Autoscaling settings for one pool. `drain` sets the deadline and timeout action for departing workers."""
 
     pool: str = "default"
     every: timedelta = timedelta(seconds=5)
-    """How often the size is judged: what a sample of the policy's windows is."""
+    """Interval between policy evaluations. Each is one sample in the policy's windows."""
     scaling: scaling.Rules = field(default_factory=scaling.Rules)
     shrinking: shrinking.Rules = field(default_factory=shrinking.Rules)
     drain: DrainOptions = field(default_factory=DrainOptions)
 
 
 class Autoscaler:
-    """One pool and its target; for one thread."""
+    """Scales one pool through its target. Not thread-safe."""
 
     def __init__(
         self,
@@ -97,20 +98,20 @@ class Autoscaler:
 
     @property
     def pool(self) -> str:
-        """Whose size it is."""
+        """The name of the scaled pool."""
         return self._pool
 
     @property
     def every(self) -> timedelta:
-        """How often it wants to be called."""
+        """The normal interval between passes."""
         return self._rules.every
 
     def begin(self) -> None:
-        """A new leadership: nothing is remembered of the last one. From any thread."""
+        """Discard state from the previous leadership term on the next pass. Safe to call from any thread."""
         self._reset_requested = True
 
     def clear(self) -> None:
-        """No longer leader: the figures are another's now."""
+        """Remove the gauges after losing leadership."""
         self._recorder.clear()
 
     def _reset(self) -> None:
@@ -122,8 +123,10 @@ class Autoscaler:
         self._next_evaluation_at = -math.inf
 
     def __call__(self) -> timedelta | None:
-        """One pass; how long until the next, None: as usual. Raises Unavailable when a store or the target is away:
-        nothing was changed that the next pass does not find."""
+        """Run one pass and return the delay before the next, or None for the normal interval.
+
+        Raises `Unavailable` if a store or the target is down. The next pass picks up any partial change.
+        """
         try:
             self._run_pass()
         except Conflict as error:
@@ -144,9 +147,7 @@ class Autoscaler:
             self._reset()
         observation = self._observer.observe()
         if observation.foreign_for is not None and observation.open is not None:
-            if (
-                observation.foreign_for >= MISSING_TIMEOUT
-            ):  # till then whoever began it may only have lost the lead for a moment
+            if observation.foreign_for >= MISSING_TIMEOUT:  # allow for a brief leadership change
                 self._abandon_decision(observation, observation.open)
             return
         now = self._clock.monotonic()
@@ -169,13 +170,13 @@ class Autoscaler:
         self._history = decision.history
         self._next_evaluation_at = now + (self._rules.every - DRAIN_POLL_INTERVAL / 2).total_seconds()
 
-    # --- look ---
+    # --- history ---
 
     def _load_history(self, now: float) -> History:
         rows = self._store.scaling.list_scale_decisions(DecisionFilter(pool=self._pool, limit=20)).items
         return restore_history(rows, today=self._store.now(), now=now) if rows else History()
 
-    # --- act ---
+    # --- applying decisions ---
 
     def _apply_decision(self, look: PoolObservation, decision: Decision, decision_inputs: Mapping[str, Any]) -> None:
         surplus = look.remaining_size - decision.desired
@@ -194,7 +195,7 @@ class Autoscaler:
             self._recorder.record_external_resize(size)
 
     def _select_departing(self, look: PoolObservation, surplus: int) -> set[str]:
-        """Who goes now: of those who are going some may stay, or others go instead."""
+        """Choose the workers to remove, possibly keeping or replacing some that are already draining."""
         departing = look.departing
         if surplus == 0 and not (look.reliable and look.membership_stable):
             return set(departing)
@@ -216,7 +217,7 @@ class Autoscaler:
         }
         resized = size == look.state.size
         if not resized and self._recorder.failure is not None and chosen == set(departing):
-            self._resize(look, size)  # it failed a moment ago, which is written down
+            self._resize(look, size)  # retry; the failure is already recorded
             resized = True
         detail: dict[str, Any] = {} if size == look.state.size else {"size": size}
         drained_ids = [each.worker_id for name, each in leaving.items() if name not in departing and each.ours]
@@ -242,7 +243,7 @@ class Autoscaler:
         self._recorder.record_outcome(row, ScaleOutcome.DRAINING if leaving else ScaleOutcome.SCALED, detail)
 
     def _abandon_decision(self, look: PoolObservation, row: ScaleDecision) -> None:
-        """Begun with a target that is no longer ours: nobody would ever let them go, so they serve again."""
+        """Abandon a decision made for a different target, and return its draining workers to service."""
         drained_ids = [each.worker_id for each in row.going.values() if each.ours]
         commands = [NewWorkerCommand(each, CommandKind.UNCORDON) for each in drained_ids if each is not None]
         new = self._recorder.build_decision(look.state.size, look.state.size, "target", ScaleOutcome.HELD)
@@ -259,7 +260,7 @@ class Autoscaler:
         )
 
     def _continue_decision(self, look: PoolObservation, row: ScaleDecision) -> None:
-        """With what is written down, by this leader or by another."""
+        """Continue an open decision, which may have been recorded by another leader."""
         if not look.departing:
             self._recorder.record_outcome(
                 row, ScaleOutcome.SCALED if look.state.size == row.desired else ScaleOutcome.FAILED, row.detail
@@ -270,14 +271,14 @@ class Autoscaler:
             self._remove(look, row, self._find_drained(look))
 
     def _find_drained(self, look: PoolObservation) -> set[str]:
-        """Of those who are going who is empty, and has been for a moment."""
+        """Return the departing workers that have been empty for `MIN_EMPTY_DURATION`."""
         leaving = {each.name: each for each in look.members if each.going is not None}
         known = {name: _get_worker_id(each) for name, each in leaving.items()}
         owners = self._store.owners.list_owners_by_worker(sorted({each for each in known.values() if each is not None}))
         owns = {owner.worker_id for owner in owners}
         works = {owner.worker_id for owner in owners if owner.run_id is not None}
         silent = [name for name, each in leaving.items() if each.report is None]
-        # Who reports no more may be an incarnation that this leader has never heard of: all of its name count.
+        # A silent worker may have an incarnation unknown to this leader, so check ownership by name.
         named = self._store.owners.filter_names_owning_sessions(silent, host=look.state.host) if silent else set()
         found = set()
         for name, each in leaving.items():
@@ -307,7 +308,7 @@ class Autoscaler:
         self._recorder.record_outcome(row, ScaleOutcome.DRAINING if left else ScaleOutcome.SCALED, detail)
 
     def _select_removable(self, look: PoolObservation, empty: set[str]) -> Sequence[str]:
-        """As many of them as the target would really take if it shrank by so many."""
+        """Return the largest group of empty workers that the target would actually remove when shrinking."""
         best = [name for name in shrinking.rank_for_removal(look.members, self._rules.shrinking) if name in empty]
         for count in range(len(best), 0, -1):
             names = self._choose(look, best, count)
@@ -334,7 +335,7 @@ class Autoscaler:
         return replace(self._rules.drain, stay=True)
 
     def _resend_drains(self, look: PoolObservation, row: ScaleDecision) -> ScaleDecision:
-        """Those that are going and still take runs: an incarnation that was never told, or one that does not do it."""
+        """Send another drain command to departing workers that restarted or still accept runs."""
         commands, departing = [], dict(row.going)
         for each in look.members:
             report, departure = each.report, each.going
@@ -359,7 +360,7 @@ class Autoscaler:
 
 
 def _get_worker_id(member: Member) -> WorkerId | None:
-    """Which is alive, or was when it was chosen."""
+    """Return the member's current worker ID, or the one it had when chosen for removal."""
     if member.report is not None:
         return member.report.id
     return None if member.going is None else member.going.worker_id

@@ -1,4 +1,4 @@
-"""The book of a pool's scaling: its decisions as rows, and its figures. What is the same as before is told once."""
+"""Record a pool's scaling decisions and metrics, skipping consecutive duplicates."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _UNIT_LABELS = ("size", "desired", "going", "reporting")
 
 
 class ScalingRecorder:
-    """Of one pool and one leader; for one thread."""
+    """Records scaling activity for one pool and leader. Not thread-safe."""
 
     def __init__(
         self, store: ScalingStore, ids: Ids, telemetry: Telemetry, *, pool: str, target: str, holder: str
@@ -35,20 +35,20 @@ class ScalingRecorder:
         self.reset()
 
     def reset(self) -> None:
-        """A new leadership."""
+        """Reset the state for a new leadership term."""
         self.failure: str | None = None
-        """What the target says as long as it fails."""
+        """The target's latest error message, while it keeps failing."""
         self.recorded_size: int | None = None
-        """The size that the rows are known to agree with."""
+        """The last target size checked against the stored decisions."""
         self._size = 0
 
     def clear(self) -> None:
-        """The figures are another's now."""
+        """Remove the gauges after losing leadership."""
         for what in _UNIT_LABELS:
             self._telemetry.remove_gauge("oah_scale_units", pool=self._pool, what=what)
 
     def build_decision(self, current: int, desired: int, reason: str, outcome: ScaleOutcome) -> NewDecision:
-        """To be added."""
+        """Build an unsaved decision row."""
         return NewDecision(
             id=self._ids.new("dec"),
             pool=self._pool,
@@ -61,14 +61,14 @@ class ScalingRecorder:
         )
 
     def record_outcome(self, row: ScaleDecision, outcome: ScaleOutcome, detail: Mapping[str, Any]) -> None:
-        """What came of it."""
+        """Store a decision's outcome and count it."""
         self._store.update_decision(row, outcome=outcome, detail=detail, going=row.going, by=self._holder)
         self._telemetry.count("oah_scale_decisions_total", pool=self._pool, reason=row.reason, outcome=str(outcome))
 
     def record_recommendation(
         self, look: PoolObservation, decision: Decision, decision_inputs: Mapping[str, Any]
     ) -> None:
-        """Nobody to act on it: written down when it is another than the last."""
+        """Record a decision for a pool without a target, if the desired size has changed."""
         rows = self._store.list_scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items
         if decision.desired == (rows[0].desired if rows else look.state.size):
             return
@@ -77,7 +77,7 @@ class ScalingRecorder:
         self._telemetry.count("oah_scale_decisions_total", pool=self._pool, reason=row.reason, outcome=str(row.outcome))
 
     def record_external_resize(self, size: int) -> None:
-        """Somebody else has changed it, which is all that the last decision does not say."""
+        """Record an external resize if the size differs from the last completed decision."""
         rows = self._store.list_scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items
         if rows and rows[0].outcome is ScaleOutcome.SCALED and rows[0].desired != size:
             self._store.add_decision(
@@ -86,7 +86,7 @@ class ScalingRecorder:
         self.recorded_size = size
 
     def record_failure(self, error: OahError) -> None:
-        """The target has. Once, until it says something else or works again."""
+        """Count a target failure. Log and store it only if it differs from the ongoing failure."""
         self._telemetry.count("oah_scale_target_failures_total", pool=self._pool, target=self._target)
         if error.message == self.failure:
             return
@@ -96,7 +96,7 @@ class ScalingRecorder:
         self._store.add_decision(replace(row, detail=serialize_target_error(error)))
 
     def update_gauges(self, look: PoolObservation, decision: Decision) -> None:
-        """As gauges."""
+        """Update the pool size gauges."""
         self._size = look.state.size
         reporting = sum(1 for each in look.members if each.report is not None)
         seen = (look.state.size, decision.desired, len(look.departing), reporting)

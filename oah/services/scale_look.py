@@ -1,4 +1,4 @@
-"""What one pass of scaling sees: the target, who reports of its members, and who is going by the open decision."""
+"""Collect the autoscaler's inputs: target state, worker reports and the open decision."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from oah.ports.store import Store
 from oah.services.signals import PoolLoadReader, PoolView, usable_slots
 
 RETRY_INTERVAL = timedelta(seconds=15)
-"""A worker that does not do what it was told is told again; a removal whose end nobody saw was none."""
+"""Time after which an ignored drain command is resent, or an unconfirmed removal is treated as failed."""
 
 
 ROLLOUT_IN_PROGRESS = "a rolling restart is under way"
-"""Who is taken away while others come and go is not for two to say."""
+"""Blocks scale-down during a rollout, so that the two do not remove workers concurrently."""
 
 NAME_MISMATCH = "workers report under other names than those of the target: none of its members is known"
-"""Whoever does not report would be thought gone, with all that he works at."""
+"""Blocks scale-down when names do not match, because busy workers would be mistaken for dead ones."""
 
 MISSING_TIMEOUT = timedelta(seconds=60)
-"""What is not there for so long is not going to be."""
+"""How long to wait for missing units, or for another target's decision, before giving up."""
 
 
 class TargetFailed(Exception):
-    """The target did not do or say what it was asked; ``cause`` says why."""
+    """A scale target call failed. `cause` is the original error."""
 
     def __init__(self, cause: OahError) -> None:
         super().__init__(cause.message)
@@ -40,7 +40,7 @@ class TargetFailed(Exception):
 
 @contextlib.contextmanager
 def wrap_target_errors() -> Iterator[None]:
-    """Around a call of the target. Raises TargetFailed."""
+    """Convert errors from a target call to `TargetFailed`."""
     try:
         yield
     except (Unavailable, Broken, Conflict) as error:
@@ -49,54 +49,54 @@ def wrap_target_errors() -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class PoolObservation:
-    """One pass: what was seen, and what it means. ``open``: the decision that is not done yet."""
+    """The state observed in one autoscaler pass. `open` is the unfinished decision, if any."""
 
     state: TargetState
     view: PoolView
     members: tuple[Member, ...]
     open: ScaleDecision | None
     lacking: timedelta = timedelta(0)
-    """For how long units have been asked for that are not there at all."""
+    """How long requested units have been missing from the target."""
     foreign_for: timedelta | None = None
-    """For how long the open decision has been that of another target; None: it is not."""
+    """How long the open decision has belonged to another target, or None if it does not."""
 
     @property
     def reliable(self) -> bool:
-        """What is seen may be acted on where that takes something away."""
+        """Whether the observation is reliable enough for scaling down."""
         return self.view.signals.sure
 
     @property
     def membership_stable(self) -> bool:
-        """The members are those that there will be. Who is taken away while others are made is not for us to say."""
+        """Whether all requested units exist or have timed out. Until then, the target's removal order is unknown."""
         return not self.pending_units or self.lacking >= MISSING_TIMEOUT
 
     @property
     def departing(self) -> dict[str, PendingRemoval]:
-        """Members that are going, by name."""
+        """Members chosen for removal, by name."""
         return {each.name: each.going for each in self.members if each.going is not None}
 
     @property
     def remaining_size(self) -> int:
-        """The size when all that are going have gone."""
+        """The size after all departing members are removed."""
         return self.state.size - len(self.departing)
 
     @property
     def pending_units(self) -> int:
-        """Units that were asked for and are not there at all."""
+        """The number of requested units that do not exist yet."""
         return max(0, self.state.size - len(self.state.members))
 
     def count_starting(self, longest: timedelta) -> int:
-        """Units that do not report yet, and may be going to: those silent for less than ``longest``."""
+        """Count units that are still starting: not yet created, or silent for less than `longest`."""
         silent = [each for each in self.members if each.report is None and each.going is None]
         return self.pending_units + sum(1 for each in silent if each.silent < longest)
 
     def get_member(self, name: str) -> Member:
-        """The member of this name."""
+        """Return the named member, or a placeholder if it is unknown."""
         return next((each for each in self.members if each.name == name), Member(name=name))
 
 
 class PoolObserver:
-    """Remembers since when something holds; for one thread."""
+    """Observes a pool and tracks how long conditions have persisted. Not thread-safe."""
 
     def __init__(
         self, store: Store, signals: PoolLoadReader, target: ScaleTarget | None, clock: Clock, pool: str
@@ -109,18 +109,18 @@ class PoolObserver:
         self._timers: dict[str, dict[str, float]] = {}
 
     def reset(self) -> None:
-        """A new leadership."""
+        """Reset the timers for a new leadership term."""
         self._timers.clear()
 
     def observe(self) -> PoolObservation:
-        """Raises TargetFailed, and Unavailable of SQL; with the broker away the view is not sure."""
+        """Observe the pool. Raises `TargetFailed`, or `Unavailable` for SQL; a Redis outage makes it unreliable."""
         target = self._target
         with wrap_target_errors():
             state = None if target is None else target.read()
         view = self._signals.view(self._pool)
         if any(each.pool == self._pool for each in self._store.rollouts.list_open_rollouts()):
             view = replace(view, signals=replace(view.signals, sure=False), doubts=(*view.doubts, ROLLOUT_IN_PROGRESS))
-        if state is None:  # nobody says what is wanted: what there is
+        if state is None:  # without a target, use the live workers
             state = TargetState(len(view.workers), {each.name: each.id for each in view.workers})
         row = self._store.scaling.get_open_decision(self._pool)
         db_now = None if row is None else self.database_now()
@@ -141,7 +141,7 @@ class PoolObserver:
         return replace(observation, lacking=lacking, foreign_for=foreign_for if foreign else None)
 
     def track_duration(self, what: str, name: str, *, holds: bool) -> float:
-        """For how many seconds it has held, as far as this leader has seen."""
+        """Return the seconds for which this leader has seen a condition hold, resetting it when false."""
         timers = self._timers.setdefault(what, {})
         if not holds:
             timers.pop(name, None)
@@ -150,7 +150,7 @@ class PoolObserver:
         return now - timers.setdefault(name, now)
 
     def database_now(self) -> datetime:
-        """The database's clock."""
+        """Return the database's current time."""
         return datetime.fromtimestamp(self._store.now(), UTC)
 
     def _build_member(
@@ -163,16 +163,19 @@ class PoolObserver:
         if departure is None or today is None:
             return member
         if report is not None and not departure.ours and not member.is_unschedulable:
-            return member  # whoever cordoned it has uncordoned it
+            return member  # an external cordon was lifted
         if removing >= RETRY_INTERVAL.total_seconds():
             departure = replace(departure, removing=False)
         return replace(member, going=departure, chosen=today - departure.since)
 
 
 def _restrict_to_target(view: PoolView, state: TargetState) -> PoolView:
-    """Of a pool that has other workers, too (another workload, machines that nobody scales), what is left for the
-    target's: what those others carry needs nobody here. Whom the target does start would be on its own host."""
-    # By name: the last incarnation of one that crashed may still be listed, and SQL still count its runs.
+    """Restrict a pool's signals to the workers that the target manages.
+
+    Load and capacity on other workers are subtracted. Sessions bound to the target's host are added, because new
+    workers would start there.
+    """
+    # Match by name: a crashed incarnation may still be registered, and SQL may still count its runs.
     others = [each for each in view.workers if each.name not in state.members or state.host not in (None, each.host)]
     if others and state.members and len(others) == len(view.workers):
         return replace(view, signals=replace(view.signals, sure=False), doubts=(*view.doubts, NAME_MISMATCH))

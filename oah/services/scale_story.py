@@ -1,4 +1,4 @@
-"""What a decision of scaling was made from, as its row tells it; and what rows tell a leader that begins."""
+"""Serialize the inputs of scaling decisions, and restore policy history from stored decisions."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from oah.services.signals import PoolView
 
 _DURATIONS = ("oldest_wait", "wait_p95")
 EXTERNAL_RESIZE_REASON = "outside"
-"""The reason of a row that only tells of a size that somebody else has set."""
+"""Decision reason for a resize made outside the autoscaler."""
 
 UNAPPLIED_OUTCOMES = (ScaleOutcome.FAILED, ScaleOutcome.HELD)
 
@@ -22,7 +22,7 @@ UNAPPLIED_OUTCOMES = (ScaleOutcome.FAILED, ScaleOutcome.HELD)
 def serialize_inputs(
     view: PoolView, signals: Signals, decision: Decision, rules: Rules, *, staying: int
 ) -> dict[str, Any]:
-    """Everything that the policy was shown, and the pressures it saw. ``staying``: the size without those going."""
+    """Serialize the policy's inputs and computed pressures. `staying` is the size without departing workers."""
     counts = {name: value for name, value in asdict(signals).items() if name not in _DURATIONS}
     waits = {f"{name}_seconds": _seconds(getattr(signals, name)) for name in _DURATIONS}
     return {
@@ -46,13 +46,15 @@ def serialize_inputs(
 
 
 def serialize_target_error(error: OahError) -> dict[str, Any]:
-    """What a target said when it refused."""
+    """Serialize a target error for a decision's details."""
     return {"error": error.message, "code": error.code}
 
 
 def restore_history(rows: Sequence[ScaleDecision], *, today: float, now: float) -> History:
-    """From the newest rows of a pool, the newest first, what the policy wants to be told again. ``today``: the
-    database's clock, ``now``: the one that the policy goes by."""
+    """Restore the policy's history from decisions ordered newest first.
+
+    `db_now` is the database time, and `now` is the same instant on the policy's clock.
+    """
 
     def moment(found: Sequence[ScaleDecision]) -> float | None:
         return now - max(0.0, today - found[0].at.timestamp()) if found else None

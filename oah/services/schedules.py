@@ -1,4 +1,4 @@
-"""Schedules: make, change, fire by hand. What is wrong with one is said when it is written, not when it fires."""
+"""Create, update and manually trigger schedules. Definitions are validated when they are saved."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ RUN_FIELDS = frozenset(
 )  # fmt: skip
 SESSION_FIELDS = frozenset({"agent", "pool", "title", "cwd", "env", "labels", "metadata"})
 MAX_UPDATE_ATTEMPTS = 5
-"""Of a change, against others who change the same schedule."""
+"""Maximum update attempts when the schedule changes concurrently."""
 _FIELD_ALIASES = {"class": "run_class"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScheduleRequest:
-    """A schedule as it came from outside. One of `session_id` and `session` (what each run's own is made of)."""
+    """An unvalidated schedule. Set either `session_id` or `session`, a template for one new session per run."""
 
     workspace_id: WorkspaceId
     name: str
@@ -50,7 +50,7 @@ class ScheduleRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScheduleService:
-    """What making and firing need. `agents`: those that sessions may be made for; None: any."""
+    """Manages schedules and prepares their runs. `agents` returns the allowed profiles; None allows any."""
 
     store: Store
     broker: Broker
@@ -63,8 +63,11 @@ class ScheduleService:
     agents: Callable[[], frozenset[str]] | None = None
 
     def create(self, asked: ScheduleRequest, *, by: str) -> Schedule:
-        """Raises InvalidRequest (``invalid_cron``, ``unknown_timezone``, ``unknown_agent``), PayloadTooLarge, NotFound,
-        Conflict ``name_taken``."""
+        """Validate and store a schedule.
+
+        Raises `InvalidRequest` (`invalid_cron`, `unknown_timezone`, `unknown_agent`), `PayloadTooLarge`, `NotFound` or
+        `Conflict` (`name_taken`).
+        """
         self.times.validate(asked.cron, asked.timezone)
         return self.store.schedules.create_schedule(
             NewSchedule(
@@ -83,8 +86,10 @@ class ScheduleService:
         )
 
     def update(self, named: str, workspace_id: WorkspaceId | None, changes: Mapping[str, Any], *, by: str) -> Schedule:
-        """`changes` as in `AskedSchedule`. One whose times change, or that goes on after a pause, fires next at the
-        first time from now on. Raises as `create`."""
+        """Update a schedule with fields of `ScheduleRequest`.
+
+        Changing its timing or resuming it recomputes the next fire time from now. Raises the same errors as `create`.
+        """
         for tries in count(1):
             before = self.store.schedules.get_schedule(named, workspace_id)
             values = self._prepare_changes(before, changes)
@@ -92,13 +97,16 @@ class ScheduleService:
                 return self.store.schedules.update_schedule(
                     before.id, workspace_id, values, by=by, seen=before.updated_at
                 )
-            except Conflict as error:  # what follows from the change follows from what it was
+            except Conflict as error:  # derived values need a fresh read
                 if error.code != "schedule_changed" or tries == MAX_UPDATE_ATTEMPTS:
                     raise
         raise AssertionError
 
     def trigger(self, named: str, workspace_id: WorkspaceId | None, *, by: str) -> Firing:
-        """Fire it now, whatever its overlap says; it does not move. Raises NotFound, and what a submit raises."""
+        """Fire a schedule now, ignoring its overlap policy and keeping its next fire time.
+
+        Raises `NotFound` or any submit error.
+        """
         schedule = self.store.schedules.get_schedule(named, workspace_id)
         due = self.prepare_run(schedule, self.database_now(), by=by)
         accepted = self.store.firings.trigger(schedule, due, limits=self.limits, by=by)
@@ -113,12 +121,11 @@ class ScheduleService:
         )
 
     def prepare_run(self, schedule: Schedule, fire_at: datetime, *, by: str) -> DueRun:
-        """The run of a fire time, ready to be committed, and the session that it gets. Raises InvalidRequest,
-        PayloadTooLarge."""
+        """Prepare the run and any new session for a fire time. Raises `InvalidRequest` or `PayloadTooLarge`."""
         try:
             session = None if schedule.session_id is not None else self._prepare_session(schedule)
             session_id = schedule.session_id if session is None else session.id
-            assert session_id is not None  # one of them is
+            assert session_id is not None  # either stored or newly generated
             run = submit.prepare(
                 self.store.runs,
                 self.clock,
@@ -128,17 +135,17 @@ class ScheduleService:
                 rules=self.rules,
                 by=by,
             )
-        except (TypeError, ValueError, LookupError, AttributeError) as error:  # judged when written, by another release
+        except (TypeError, ValueError, LookupError, AttributeError) as error:  # saved by another release
             raise InvalidRequest(f"the schedule's run or session is not well formed: {error}") from error
         return DueRun(fire_at=fire_at, run=run, session=session)
 
     def enqueue(self, accepted: AcceptedRun) -> None:
-        """Let the broker hear of a run that is committed."""
-        with contextlib.suppress(Unavailable, LeaseError):  # the relay tells of it
+        """Enqueue a committed run on a best-effort basis."""
+        with contextlib.suppress(Unavailable, LeaseError):  # the relay retries
             submit.enqueue_accepted(self.broker, self.store, self.epoch(), [accepted])
 
     def _prepare_changes(self, before: Schedule, changes: Mapping[str, Any]) -> dict[str, Any]:
-        """With what follows from them."""
+        """Validate the changes and add the derived template and next fire time."""
         values = dict(changes)
         if "name" in values:
             admission.validate_name(values["name"], what="schedule")
@@ -153,14 +160,14 @@ class ScheduleService:
             values["template"] = self._build_template(before.workspace_id, session_id, session, run)
         cron, timezone = values.get("cron", before.cron), values.get("timezone", before.timezone)
         resumed = before.paused and values.get("paused") is False
-        ended = before.next_at is None and not values.get("paused", before.paused)  # whatever it was, it is tried again
+        ended = before.next_at is None and not values.get("paused", before.paused)  # retry a stopped schedule
         if (cron, timezone) != (before.cron, before.timezone) or resumed or ended:
             self.times.validate(cron, timezone)
             values["next_at"] = self.times.next(cron, timezone, after=self.database_now())
         return values
 
     def database_now(self) -> datetime:
-        """The database's."""
+        """Return the database's current time."""
         return datetime.fromtimestamp(self.store.now(), UTC)
 
     def _prepare_session(self, schedule: Schedule) -> Session:
@@ -175,7 +182,7 @@ class ScheduleService:
         session: Mapping[str, Any] | None,
         run: Mapping[str, Any],
     ) -> dict[str, Any]:
-        """Judged as if it fired now."""
+        """Build the run and session template, validating it as if the schedule fired now."""
         if (session_id is None) == (session is None):
             raise InvalidRequest("a schedule has a session_id, or a session that each run gets one like")
         if unknown := (set(run) - RUN_FIELDS) | (set(session or {}) - SESSION_FIELDS):
@@ -223,5 +230,5 @@ def _build_session_request(session: Mapping[str, Any], workspace_id: WorkspaceId
         raise InvalidRequest("a schedule's session needs an agent")
     try:
         return sessions.SessionRequest(workspace_id=workspace_id, **session)
-    except TypeError as error:  # of a release that knew more
+    except TypeError as error:  # fields saved by a newer release
         raise InvalidRequest(f"a schedule's session is not well formed: {error}") from error

@@ -1,4 +1,4 @@
-"""Sessions: create, change, close, pause, resume."""
+"""Create, update, close, pause and resume sessions."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from oah.services.place import SessionPlacement, force_ready_if_unheld
 
 DEFAULT_POOL = "default"
 MAX_CANCELS_ON_CLOSE = 1_000
-"""Runs that closing with ``cancel`` ends; as many as a session may have queued (details.md, Defaults)."""
+"""Maximum runs cancelled on close. Matches the default limit on queued runs per session."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionRequest:
-    """A session as it came from outside, typed but not judged."""
+    """An unvalidated request to create a session."""
 
     agent: str
     workspace_id: WorkspaceId
@@ -52,7 +52,10 @@ def create(
     agents: Callable[[], frozenset[str]],
     rules: admission.Rules,
 ) -> Session:
-    """A new, open session. Raises InvalidRequest (``unknown_agent``), PayloadTooLarge, NotFound (workspace)."""
+    """Create an open session.
+
+    Raises `InvalidRequest` (`unknown_agent`), `PayloadTooLarge`, or `NotFound` for an unknown workspace.
+    """
     return session_store.create_session(prepare(access_store, clock, ids, asked, agents=agents, rules=rules))
 
 
@@ -65,7 +68,10 @@ def prepare(
     agents: Callable[[], frozenset[str]],
     rules: admission.Rules,
 ) -> Session:
-    """A checked session, ready to be written. Touches SQL only to read what its workspace says. Raises as `create`."""
+    """Validate a request and build an unsaved session.
+
+    Reads SQL only for the workspace's default worktree. Raises the same errors as `create`.
+    """
     lane, changes = validate_request(asked, agents=agents, rules=rules)
     worktree = asked.worktree
     if worktree is None and asked.cwd is None:
@@ -85,7 +91,7 @@ def prepare(
 def validate_request(
     asked: SessionRequest, *, agents: Callable[[], frozenset[str]], rules: admission.Rules
 ) -> tuple[Lane, dict[str, Any]]:
-    """Whether there can be such a session: its lane, and the fields that people write. Raises as `create`."""
+    """Validate a request and return its lane and user-supplied fields. Raises the same errors as `create`."""
     lane = Lane(admission.validate_name(asked.pool, what="pool"), admission.validate_name(asked.agent, what="agent"))
     known = agents()
     if lane.profile not in known:
@@ -106,7 +112,7 @@ def validate_request(
 
 
 def check_worktree(worktree: Worktree) -> None:
-    """Whether it may be made is for the worker to judge: only it sees the repository. Raises InvalidRequest."""
+    """Validate a worktree's syntax, or raise `InvalidRequest`. Only the worker can check the repository."""
     admission.validate_text(worktree.repo, what="worktree.repo", limit=4096, empty=False)
     if not worktree.repo.startswith("/"):
         raise InvalidRequest("worktree.repo must be an absolute path")
@@ -122,12 +128,12 @@ def update(
     *,
     rules: admission.Rules,
 ) -> Session:
-    """Change title, labels, metadata. Raises NotFound, InvalidRequest, PayloadTooLarge."""
+    """Update a session's editable fields. Raises `NotFound`, `InvalidRequest` or `PayloadTooLarge`."""
     return store.update_session(session_id, workspace_id, validate_fields(changes, rules))
 
 
 def validate_fields(changes: Mapping[str, Any], rules: admission.Rules) -> dict[str, Any]:
-    """The fields of a session that people write, judged. Raises InvalidRequest, PayloadTooLarge."""
+    """Validate user-supplied session fields. Raises `InvalidRequest` or `PayloadTooLarge`."""
     for name, value in changes.items():
         if value is None:
             continue
@@ -158,12 +164,15 @@ def close(
     by: str,
     children_of: RunId | None = None,
 ) -> Session:
-    """Take no more runs. Raises NotFound; Conflict ``session_busy`` while a run is active, unless ``cancelling``:
-    all of them, or ``children_of`` a run; others then come to their ends."""
+    """Close a session to new runs.
+
+    With `cancelling`, its runs are cancelled. `children_of` restricts that to one run's children and lets the others
+    finish. Raises `NotFound`, or `Conflict` (`session_busy`) if a run is active and `cancelling` is false.
+    """
     session = store.sessions.get_session(session_id, workspace_id)
     if session.state is SessionState.CLOSED:
         return session
-    # Closed to new runs first, so that none slips in behind the last one that is cancelled.
+    # Close first, so that no run can be submitted after the last cancellation.
     closing = store.sessions.close_session(session_id, workspace_id, cancelling=cancelling)
     _close_warm_agent(store.commands, broker, session_id, by=by)
     if not cancelling or closing.state is SessionState.CLOSED:
@@ -175,7 +184,7 @@ def close(
 
 
 def _close_warm_agent(store: CommandStore, broker: Broker, session_id: SessionId, *, by: str) -> None:
-    """Its warm agent, now or after the last run. Should this fail, the agent ends when it has been idle for long."""
+    """Ask the worker to close the warm agent after the last run. The idle timeout is the fallback."""
     with contextlib.suppress(Unavailable, LeaseError):
         owner = store.send_session_command(session_id, CommandKind.CLOSE, by=by)
         if owner is not None:
@@ -185,13 +194,13 @@ def _close_warm_agent(store: CommandStore, broker: Broker, session_id: SessionId
 def pause(
     store: SessionStore, broker: Broker, epoch: EpochId | None, session_id: SessionId, workspace_id: WorkspaceId | None
 ) -> Session:
-    """Start no further run of this session; the active one goes on. Raises NotFound, Unavailable (the store)."""
+    """Stop starting the session's runs; an active run continues. Raises `NotFound` or `Unavailable` (SQL)."""
     session = store.hold_session(session_id, workspace_id, HoldReason.PAUSED, until_in=None)
     if epoch is not None:
         try:
             broker.hold(epoch, [HoldRequest(session_id, tuple(session.holds), None)])
         except (Unavailable, LeaseError):
-            return session  # a start asks SQL, which says held
+            return session  # SQL enforces the hold at start
     return session
 
 
@@ -204,9 +213,9 @@ def resume(
     *,
     unkillable: bool = False,
 ) -> Session:
-    """Undo ``pause``. Raises NotFound, Unavailable (the store).
+    """Resume a paused session. Raises `NotFound` or `Unavailable` (SQL).
 
-    ``unkillable``: somebody has looked and says that the process which could not be killed is gone.
+    Set `unkillable` to also clear that hold, after confirming that the process is gone.
     """
     session = store.sessions.unhold_session(session_id, workspace_id, HoldReason.PAUSED)
     if unkillable:
@@ -217,5 +226,5 @@ def resume(
                 epoch, [force_ready_if_unheld(each) for each in store.queues.get_queued_sessions([session_id], epoch)]
             )
         except (Unavailable, LeaseError):
-            return session  # reconcile finds it eligible and without a place
+            return session  # reconciliation will make it ready
     return session

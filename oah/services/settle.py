@@ -1,4 +1,4 @@
-"""Settle: record outcomes under the fence, then tell Redis where the sessions go. SQL first, always."""
+"""Record attempt outcomes with fenced SQL writes, then update the sessions in Redis."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from oah.services.place import SessionPlacement, force_ready_if_unheld
 
 @dataclass(frozen=True, slots=True)
 class SettledSession:
-    """A session whose run is over: what SQL said, and whether its agent stays warm."""
+    """A session to free in Redis, with its SQL result and whether its agent stays warm."""
 
     session_id: SessionId
     token: ClaimToken
     after: RunTransitionResult
     parked: bool = False
     waits: bool = False
-    """Its run asks somebody: nothing but an answer calls it, holds neither."""
+    """Whether the run waits for an answer. If so, queued runs and holds do not affect its placement."""
 
 
 @dataclass(frozen=True, slots=True)
 class SettleRuns:
-    """``commit`` writes a batch in one transaction, ``place`` frees the sessions in one round trip."""
+    """Settles batches: `commit` uses one SQL transaction, then `place` frees the sessions in Redis."""
 
     store: Store
     broker: Broker
@@ -38,10 +38,10 @@ class SettleRuns:
     telemetry: Telemetry
 
     def commit(self, batch: Sequence[Settlement], *, repeated: bool = False) -> list[RunTransitionResult]:
-        """Raises Unavailable: nothing is known to be written, call again with ``repeated``.
+        """Commit a batch of outcomes. After `Unavailable`, call again with `repeated` set.
 
-        An outcome in doubt is looked up under the lock; in doubt it stays until that look succeeds. What the fence
-        refuses in a repeated call may be what the first one wrote, so it is looked up as well.
+        An uncertain commit is resolved by reading the rows under lock. On a repeated call, rejected writes are looked
+        up too, because the first call may have committed them.
         """
         try:
             replies = self.store.attempts.settle(batch)
@@ -58,7 +58,7 @@ class SettleRuns:
 
     @staticmethod
     def _find_unsettled(replies: Sequence[RunTransitionResult]) -> list[int]:
-        """Which attempts are still active under our token."""
+        """Return the indexes of attempts that are still active under this worker's token."""
         return [i for i, reply in enumerate(replies) if not reply.applied and reply.status and reply.status.active]
 
     @staticmethod
@@ -73,11 +73,11 @@ class SettleRuns:
                 replies[index] = reply
 
     def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
-        """Back to queued, nothing counted. The caller has verified that the trees are empty."""
+        """Requeue runs without counting a failure. The caller must have verified that their processes are gone."""
         try:
             replies = self.store.attempts.release(fences)
         except InDoubt:
-            # A repeated release of a released run is refused by the fence and changes nothing.
+            # Retrying is safe: the fence rejects a second release.
             replies = self.store.attempts.release(fences)
         for reply in replies:
             if not reply.applied:
@@ -85,14 +85,14 @@ class SettleRuns:
         return replies
 
     def record_questions(self, asked: Sequence[NewQuestion]) -> list[RecordedQuestion]:
-        """The runs wait for somebody's answer. Raises Unavailable: call again, it is found by its key."""
+        """Record questions and mark their runs as waiting. Keys make retrying after `Unavailable` safe."""
         try:
             return self.store.questions.record_questions(asked)
         except InDoubt:
             return self.store.questions.record_questions(asked)
 
     def record_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
-        """Append ``run.output`` events; what the fence refuses is counted."""
+        """Append `run.output` events and count the writes that the fence rejects."""
         numbers = self.store.attempts.append_output(chunks)
         for number in numbers:
             if number is None:
@@ -100,9 +100,9 @@ class SettleRuns:
         return numbers
 
     def place(self, ended: Sequence[SettledSession]) -> bool:
-        """Free the sessions. Raises Unavailable or LeaseError: repeat it; the lease ends otherwise.
+        """Free the sessions in Redis, and return whether any parked session already has more work.
 
-        True when a parked session of this worker is called already (a run waits in it).
+        Retry after `Unavailable` or `LeaseError`; otherwise the leases are left to expire.
         """
         epoch = self.epochs.current()
         freed = self.broker.free(epoch, [self._build_free_request(item) for item in ended])
@@ -111,7 +111,7 @@ class SettleRuns:
         return any(item.parked and answer.owner is not None for item, answer in zip(ended, freed, strict=True))
 
     def _enqueue_retries(self, epoch: EpochId, due: Sequence[DeferredRun]) -> None:
-        """Retries that nobody waits for are heard of as delayed runs. What the broker does not take the relay says."""
+        """Enqueue non-blocking retries as delayed runs. The relay handles failures."""
         if not due:
             return
         entries = [
@@ -124,7 +124,7 @@ class SettleRuns:
             self.telemetry.count("oah_redis_errors_total", kind="other")
 
     def _recheck_holds(self, epoch: EpochId, sessions: Sequence[SessionId]) -> None:
-        """Whoever ended the hold of a backoff between our commit and our free has told the broker too early."""
+        """Read SQL again, in case a backoff hold was cleared between the commit and the Redis update."""
         if sessions:
             places = SessionPlacement(self.store, self.broker)
             places.put(
@@ -133,7 +133,7 @@ class SettleRuns:
 
     @staticmethod
     def _build_free_request(item: SettledSession) -> FreeRequest:
-        """A warm agent stays its owner's also while its session is held: for its retry, for one."""
+        """Choose a session's next placement. A warm agent stays parked even during a hold such as retry backoff."""
         after = item.after
         if item.waits:
             return FreeRequest(item.session_id, item.token, TargetPlacement.PARKED)

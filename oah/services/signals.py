@@ -1,10 +1,10 @@
-"""Signals: what scaling is decided by, of one pool or of all. Reads only.
+"""Compute the pool load signals used for scaling.
 
-What waits is the broker's figure, what runs SQL's, what could run more the registry's. Their cost is that of lanes,
-active runs and workers, whatever the backlog. The load (ready + running) does not come from the registry: workers that
-stop reporting make a pool no smaller. A session counts once, however many runs wait in it: it can use one slot, or as
-many as its profile weighs; and not at all where more workers would change nothing (caps, pauses, a profile that those
-who are here do not serve, a home on a host that is full).
+Ready work comes from Redis, running work from SQL and capacity from the worker registry. The cost depends on lanes,
+active runs and workers, not on the backlog. Load is ready plus running work, so missing heartbeats do not lower it.
+
+A session counts once, at its profile's slot weight, however many runs it has queued. It is excluded if more workers
+would not help: it is capped, paused, has an unserved profile, or is bound to a full host.
 """
 
 from __future__ import annotations
@@ -28,38 +28,38 @@ from oah.ports.figures import LaneRunCounts
 from oah.ports.store import RecoveryStore, StatsStore
 
 MISSING_WORKER_DIVISOR = 3
-"""One part in so many of the workers of a pool that vanish at once is a blip of the registry until it has lasted."""
+"""If more than one in this many workers vanish together, the registry is temporarily considered unreliable."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolView:
-    """One pool at one moment. ``workers``: those that report and do not stop, by id."""
+    """A pool's current load. `workers` lists live workers that are not stopping, sorted by ID."""
 
     pool: str
     signals: Signals
     workers: tuple[WorkerReport, ...] = ()
     capped: int = 0
-    """Ready sessions that more slots would not help: a cap or a pause keeps them out. Not part of
-    the signals."""
+    """Ready sessions blocked by a cap or a pause. Excluded from the signals."""
     unserved: int = 0
-    """The same of a profile that none of the workers serves: another one like them would not, either."""
+    """Ready sessions whose profile no worker serves. Excluded, because identical workers would not help."""
     bound: Mapping[str, int] = field(default_factory=dict)
-    """Slots that sessions at home on a host need beyond what its workers have free, by host: workers elsewhere would
-    not help."""
+    """Slots needed by host-bound sessions beyond the host's free capacity, by host."""
     doubts: tuple[str, ...] = ()
-    """Why the signals are not sure."""
+    """Reasons why the signals are unreliable."""
 
     @property
     def load(self) -> int:
-        """Runs that need a slot, now: ready and running; at least 1 while an agent waits. What an autoscaler that
-        knows nothing else divides by the slots of a replica: zero means that nothing would be interrupted."""
+        """Slots needed by ready and running work, for external autoscalers.
+
+        The value is at least 1 while an agent waits, so zero means that scaling down interrupts nothing.
+        """
         signals = self.signals
         return max(signals.ready + signals.running, 1 if signals.waiting else 0)
 
 
 @dataclass(frozen=True, slots=True)
 class BrokerSnapshot:
-    """What the broker said: figures, then the registry."""
+    """Queue statistics and worker reports, read from Redis in that order."""
 
     figures: BrokerQueueStats
     workers: Sequence[WorkerReport]
@@ -67,7 +67,7 @@ class BrokerSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class _Sample:
-    """Everything, read once."""
+    """One sample of the inputs for all pools."""
 
     ready: Sequence[LaneDepth]
     runs: Mapping[Lane, LaneRunCounts]
@@ -81,16 +81,18 @@ class _Sample:
 
 @dataclass(slots=True)
 class _Members:
-    """Who reported in a pool, and since when somebody does not any more, by this process's clock."""
+    """A pool's known workers, and the monotonic time at which each missing one disappeared."""
 
     known: dict[WorkerId, WorkerReport] = field(default_factory=dict)
     missing: dict[WorkerId, float] = field(default_factory=dict)
 
 
 class PoolLoadReader:
-    """One object per leader, asked by one thread at a time: it remembers who was there. ``trust``: for how long what
-    has vanished (a worker, the filled queues of a new epoch) is not believed to be gone. ``weigh``: slots that a run of
-    a profile takes."""
+    """Reads pool load and tracks missing workers between calls. Not thread-safe.
+
+    `trust` is how long signals stay unreliable after workers vanish or a new epoch opens. `weigh` returns a profile's
+    slot weight.
+    """
 
     def __init__(
         self,
@@ -111,11 +113,11 @@ class PoolLoadReader:
         self._last: dict[str, PoolView] = {}
 
     def __call__(self, pool: str, *, starting: int = 0) -> Signals:
-        """Of a pool; unsure instead of raising Unavailable. ``starting``: what the caller knows to be on its way."""
+        """Return a pool's signals, marked unreliable during an outage. `starting` counts units still starting."""
         return replace(self.view(pool).signals, starting=starting)
 
     def view(self, pool: str) -> PoolView:
-        """The same with the workers. When a store is away: what was seen last, and unsure."""
+        """Return a pool's load and workers. During an outage, return the last view marked as unreliable."""
         try:
             sample = self._read_sample()
         except Unavailable as error:
@@ -124,14 +126,15 @@ class PoolLoadReader:
         return self._build_view(pool, sample)
 
     def views(self, also: Iterable[str] = (), *, seen: BrokerSnapshot | None = None) -> list[PoolView]:
-        """All pools in which anything waits, runs or serves, and those named, by name. ``seen``: what the broker has
-        just said. Raises Unavailable."""
+        """Return every pool that has runs or workers, plus those in `also`, sorted by name.
+
+        `seen` supplies a recent broker snapshot. Raises `Unavailable`.
+        """
         sample = self._read_sample(seen)
         return [self._build_view(pool, sample) for pool in sorted(sample.pools() | set(also))]
 
     def _read_sample(self, said: BrokerSnapshot | None = None) -> _Sample:
-        """SQL between two looks at the queues: what starts, or ends and is ready again, meanwhile counts twice rather
-        than never."""
+        """Read the queues before and after SQL, so that work changing state is counted twice rather than missed."""
         before = said.figures if said is not None else self._broker.queue_stats()
         runs = self._stats_store.count_runs_by_lane()
         epoch = self._recovery_store.current_epoch()
@@ -160,7 +163,7 @@ class PoolLoadReader:
         return view
 
     def _check_missing_workers(self, pool: str, workers: Sequence[WorkerReport]) -> tuple[str, ...]:
-        """Who went without a word, lately. One that comes back under its name has only been restarted."""
+        """Return a warning if many workers recently vanished. Drains and restarts under the same name are ignored."""
         members, now = self._members.setdefault(pool, _Members()), self._clock.monotonic()
         present = {worker.id: worker for worker in workers}
         names = {(worker.host, worker.name) for worker in workers}
@@ -183,7 +186,7 @@ class PoolLoadReader:
 
 
 def _max_depths(before: Sequence[LaneDepth], after: Sequence[LaneDepth]) -> list[LaneDepth]:
-    """Of each lane and class, where more could be taken."""
+    """Keep the sample with more claimable sessions for each lane and class."""
     depths: dict[tuple[Lane, ReadyClass], LaneDepth] = {}
     for depth in (*before, *after):
         where = (depth.lane, depth.ready_class)
@@ -206,7 +209,7 @@ def build_pool_view(
     doubts: tuple[str, ...] = (),
     weigh: Callable[[str], int] = lambda profile: 1,
 ) -> PoolView:
-    """Add up. What waits and runs counts as many slots as it takes; slots are those of workers that take new runs."""
+    """Aggregate a pool's load by slot weight. Only workers that accept runs contribute capacity."""
     weights = _Weights(workers, weigh)
     unserved = [depth for depth in ready if workers and not _is_served(depth.lane, workers)]
     bound: dict[str, int] = {}
@@ -221,7 +224,7 @@ def build_pool_view(
     running = sum(each.running * weights.occupied_slots(lane.profile) for lane, each in runs.items())
     unserved_count = sum(depth.sessions - depth.capped for depth in unserved)
     if (unserved_count or bound) and not running and not any(waiting.values()):
-        waiting[ReadyClass.INTERACTIVE] = 1  # somebody stays to say so: of an empty pool it would not be known
+        waiting[ReadyClass.INTERACTIVE] = 1  # keep one worker to report what the pool serves
     waits = merge_histograms(buckets for worker in workers for buckets in worker.waits_now.values())
     scalable = [depth for depth in ready if depth not in unserved and depth.lane.host not in bound]
     signals = Signals(
@@ -247,41 +250,43 @@ def build_pool_view(
 
 
 class _Weights:
-    """Slots by profile: as the workers say, whose profiles may be others than ours; no more than one of them has."""
+    """Slot weights by profile, capped at the largest worker's capacity. Worker reports override local profiles."""
 
     def __init__(self, workers: Sequence[WorkerReport], weigh: Callable[[str], int]) -> None:
         self._weigh = weigh
         self._reported: dict[str, int] = {}
         for worker in workers:
-            for profile in worker.profiles if worker.slots_max else ():  # an older one does not say
+            for profile in worker.profiles if worker.slots_max else ():  # older workers omit weights
                 self._reported[profile] = max(worker.weights.get(profile, 1), self._reported.get(profile, 1))
         self._max_capacity = max((worker.capacity for worker in workers), default=0)
 
     def occupied_slots(self, profile: str) -> int:
-        """By a run."""
+        """Return the slots occupied by one active run."""
         weight = max(self._reported.get(profile) or self._weigh(profile), 1)
         return min(weight, self._max_capacity) if self._max_capacity else weight
 
     def required_slots(self, profile: str) -> int:
-        """For a run that waits. What is left of a worker when no further one fits is of no use to it: of weight 5 each
-        asks for the 8 slots of a whole worker."""
+        """Return the capacity needed by one queued run, including unusable leftover slots.
+
+        For example, a run of weight 5 needs all slots of an 8-slot worker.
+        """
         weight = self.occupied_slots(profile)
         return -(-self._max_capacity // (self._max_capacity // weight)) if self._max_capacity else weight
 
 
 def _is_served(lane: Lane, workers: Sequence[WorkerReport]) -> bool:
-    """By any of these. A host that nobody reports from may come back; if not, its sessions are soon bound no more."""
+    """Return whether any worker serves the lane's profile. Absent hosts either return or lose their bindings."""
     return any(lane.profile in worker.profiles for worker in workers)
 
 
 def _host_shortfall(lane: Lane, slots: int, workers: Sequence[WorkerReport]) -> int:
-    """Of so many slots that sessions of one host wait for, those that its workers do not have free."""
+    """Return how many of a host lane's requested slots exceed that host's free capacity."""
     host_workers = [worker for worker in workers if worker.host == lane.host]
     return max(0, slots - sum(worker.free_slots for worker in host_workers)) if host_workers else 0
 
 
 def usable_slots(worker: WorkerReport) -> int:
-    """Slots of a worker that takes runs; of one under pressure those that it uses."""
+    """Return a worker's capacity: zero if cordoned or draining, and only occupied slots under pressure."""
     if worker.cordoned or worker.draining:
         return 0
     return worker.capacity if worker.accepts_runs else worker.used_slots

@@ -1,5 +1,4 @@
-"""Counting that costs what there is to count, asked for by many: anew each time while it is quick, else so seldom that
-no more than a twentieth of the time goes into it."""
+"""Cache slow counts. A result that took over 20 ms is reused for 20 times as long as it took."""
 
 from __future__ import annotations
 
@@ -11,12 +10,12 @@ from oah.ports.clock import Clock
 T = TypeVar("T")
 
 CACHE_THRESHOLD_SECONDS = 0.02
-"""Seconds that are no matter."""
+"""Results computed within this many seconds are not cached."""
 TTL_FACTOR = 20
 
 
 class AdaptiveCache(Generic[T]):
-    """One thread at a time. What it answers is at most ``SHARE`` times as old as counting takes."""
+    """Caches a result for `TTL_FACTOR` times its computation time. Not thread-safe."""
 
     def __init__(self, clock: Clock, count: Callable[[], T]) -> None:
         self._clock = clock
@@ -25,7 +24,7 @@ class AdaptiveCache(Generic[T]):
         self._expires_at = 0.0
 
     def __call__(self) -> T:
-        """Raises what counting raises."""
+        """Return the cached result or compute a new one. Errors propagate."""
         started_at = self._clock.monotonic()
         if self._cached is not None and started_at < self._expires_at:
             return self._cached

@@ -1,9 +1,9 @@
-"""Start: SQL picks the run of each claimed session, or says why there is none.
+"""Start the next run of each claimed session in SQL, and correct Redis for sessions that cannot start.
 
-The answers that are no start are put right in Redis at once: an owner that SQL names gets its lease back, a held
-session is held, what is paused is ready again and Redis told of the pause, a suspect without a place waits in its
-class, one whose home is elsewhere waits for that host, a session with nothing eligible becomes idle (unless a run was
-heard of meanwhile). If Redis does not answer, the sessions stay leased and unlisted: the next renewal returns them.
+An existing owner gets its lease back, and a held session returns to its hold. A paused session is released after the
+pause is synced. A suspect that the worker cannot take moves to the suspect class, and a host-bound session to its
+host's lane. A session with no eligible run becomes idle unless one was enqueued meanwhile. If Redis is unavailable, the
+next renewal releases the leases.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _RESULT_LABELS: dict[type, str] = {
 
 
 def _undo_claim(claim: ClaimedSession) -> FreeRequest | ReleaseRequest:
-    """To where it was: a parked one is called again."""
+    """Build the request that returns a claim. A parked session stays parked and becomes claimable again."""
     if claim.parked:
         return FreeRequest(claim.session_id, claim.token, TargetPlacement.PARKED, claim.ready_class)
     return ReleaseRequest(claim.session_id, claim.token, claim.ready_class)
@@ -54,31 +54,29 @@ def _undo_claim(claim: ClaimedSession) -> FreeRequest | ReleaseRequest:
 def _choose_placement(
     claim: ClaimedSession, reply: StartReply, *, in_doubt: bool
 ) -> FreeRequest | ReleaseRequest | None:
-    """Where a claimed session goes that SQL did not start; None: it started, or its owner gets it back."""
+    """Choose the Redis update for a start result. Return None if the run started or needs separate handling."""
     session_id, token = claim.session_id, claim.token
     match reply:
         case SessionHeld(reasons=reasons, until_in=until_in):
-            target = (
-                TargetPlacement.PARKED if claim.parked else TargetPlacement.HELD
-            )  # its agent waits for the end of the hold
+            target = TargetPlacement.PARKED if claim.parked else TargetPlacement.HELD  # keep the warm agent
             return FreeRequest(session_id, token, target, None, until_in, reasons)
         case SessionPaused():
             return _undo_claim(claim)
         case SessionSuspect():
             return ReleaseRequest(session_id, token, ReadyClass.SUSPECT)
         case NothingEligible():
-            if in_doubt:  # never started, so its run still waits
+            if in_doubt:  # the start did not commit, so the run is still queued
                 return _undo_claim(claim)
             return FreeRequest(
                 session_id, token, TargetPlacement.PARKED if claim.parked else TargetPlacement.IDLE
-            )  # its agent lives on
+            )  # keep the warm agent
         case StartedRun() | AlreadyActive() | SessionOnOtherHost():
             return None
 
 
 @dataclass(frozen=True, slots=True)
 class StartRuns:
-    """One batch: ``choose`` commits in SQL, ``place`` tells Redis about the sessions that were not started."""
+    """Starts batches: `commit` writes to SQL, then `place` updates Redis for the sessions that did not start."""
 
     store: Store
     broker: Broker
@@ -88,20 +86,23 @@ class StartRuns:
     bound: HostAffinity
 
     def commit(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
-        """One transaction. Raises InDoubt (ask ``outcome``) and Unavailable (release the claims)."""
+        """Start runs in one transaction.
+
+        On `InDoubt`, call `resolve_outcome`. On `Unavailable`, release the claims.
+        """
         replies = self.store.attempts.start(worker_id, self.epochs.current(), claims)
         self._record_metrics(replies)
         return replies
 
     def resolve_outcome(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
-        """What an ``InDoubt`` start did, read under the lock. Raises Unavailable: ask again, release nothing."""
+        """Read an uncertain start's result under lock. On `Unavailable`, retry without releasing the claims."""
         self.telemetry.count("oah_starts_total", len(claims), answer="in_doubt")
         return self.store.attempts.resolve_in_doubt_start(worker_id, claims)
 
     def place(
         self, claimed: Sequence[ClaimedSession], replies: Sequence[StartReply], *, in_doubt: bool = False
     ) -> bool:
-        """Put right in Redis what was not started. False: Redis did not answer."""
+        """Update Redis for sessions that did not start. Return False if the update failed."""
         moves = [_choose_placement(c, r, in_doubt=in_doubt) for c, r in zip(claimed, replies, strict=True)]
         frees = [move for move in moves if isinstance(move, FreeRequest)]
         releases = [move for move in moves if isinstance(move, ReleaseRequest)]
@@ -111,7 +112,7 @@ class StartRuns:
         try:
             self._restore(active)
             epoch = self.epochs.current()
-            if any(isinstance(reply, SessionPaused) for reply in replies):  # else it would be claimed again at once
+            if any(isinstance(reply, SessionPaused) for reply in replies):  # avoid claiming it again
                 caps.sync_limits(self.store.pauses, self.store.access, self.broker, epoch)
             self.bound.route_to_hosts(
                 epoch, [(c, r.lane) for c, r in zip(claimed, replies, strict=True) if isinstance(r, SessionOnOtherHost)]
@@ -126,9 +127,9 @@ class StartRuns:
         return True
 
     def release_claims(self, claimed: Sequence[ClaimedSession]) -> bool:
-        """Release claims that will not be started (too late, draining, SQL away). False: Redis did not answer.
+        """Release claims that will not start because of a late reply, a drain or a SQL outage.
 
-        A parked one stays parked, and called: its run still waits.
+        Parked sessions stay parked and claimable. Returns False if the Redis update failed.
         """
         releases = [ReleaseRequest(c.session_id, c.token, c.ready_class) for c in claimed if not c.parked]
         parked = [
@@ -167,7 +168,7 @@ class StartRuns:
         epoch = self.epochs.current()
         if restores:
             self.broker.restore(epoch, restores)
-        # The owner settled between the start and this look: hand the session back, a run may wait in it.
+        # The owner settled after the start was refused. Release the session, since it may have queued runs.
         gone = [ReleaseRequest(s, t, ReadyClass.INTERACTIVE) for s, t in claims if s not in owners]
         if gone:
             self.broker.release(epoch, gone)

@@ -1,7 +1,7 @@
-"""Say a text into the live run of a session: what became of it, and what to do where it came too late.
+"""Track text sent to a session's active run, and fall back to a new run if it arrives too late.
 
-The submit has written a command under the id of the run that the text would otherwise have become. Its worker takes it
-once, says it once and answers once.
+The submit stores a command under the ID that the new run would have. The worker delivers the text at most once and
+records the result.
 """
 
 from __future__ import annotations
@@ -18,24 +18,24 @@ from oah.ports.commands import CommandStore, InputDelivery
 from oah.ports.store import AcceptedRun, NewRun, SessionStore
 
 WORKER_SILENT = "worker_silent"
-"""No worker took the text, and none will."""
+"""Error code for a command that was withdrawn because no worker took it."""
 DELIVERY_TIMEOUT = timedelta(seconds=10)
-"""How long the asker waits for the worker's answer; longer than the worker needs (``worker/speaker.py``)."""
+"""How long to wait for the delivery result. Exceeds the timeouts in `oah/worker/control/steering.py`."""
 
 
 def notify_owner(store: SessionStore, broker: Broker, accepted: AcceptedRun) -> int:
-    """Tell the owner of the run to look; the number after which the session's events may bring the answer."""
+    """Notify the run's worker, and return the event number after which to watch for the result."""
     owner = accepted.run.worker_id
     if owner is not None and not accepted.replayed:
         try:
             broker.notify_workers([owner], quick=True)
         except Unavailable:
-            pass  # it reads its commands with every heartbeat
+            pass  # the worker also polls on each heartbeat
     return store.get_session(accepted.run.session_id, None).event_seq
 
 
 def get_delivery(store: CommandStore, request: RunId) -> InputDelivery | None:
-    """What is known now. Raises NotFound, Unavailable."""
+    """Return the delivery result, or None if it is pending. Raises `NotFound` or `Unavailable`."""
     command = store.get_command_status(request)
     if command is None:
         raise NotFound(f"nothing was said under {request}")
@@ -43,7 +43,10 @@ def get_delivery(store: CommandStore, request: RunId) -> InputDelivery | None:
 
 
 def finalize_delivery(store: CommandStore, request: RunId) -> InputDelivery:
-    """The answer once patience is at its end. Raises Unavailable: no worker took it, nothing was and will be said."""
+    """Return the final result after the wait has timed out.
+
+    If no worker took the command, withdraw it and raise `Unavailable`. The text is then never delivered.
+    """
     command = store.get_command_status(request)
     if command is None:
         raise NotFound(f"nothing was said under {request}")
@@ -55,12 +58,12 @@ def finalize_delivery(store: CommandStore, request: RunId) -> InputDelivery:
 
 
 def build_fallback_run(new: NewRun, request: RunId) -> NewRun:
-    """The run that the text becomes because it missed the live one: under the id that the request has."""
+    """Build a queued run, under the request's ID, for text that missed the active run."""
     return replace(new, id=request, on_busy=OnBusy.ENQUEUE, idempotency_key=None, request_hash=None)
 
 
 def unsupported_error(session_id: SessionId) -> Conflict:
-    """Its agent cannot be spoken to while it works."""
+    """Build the error for an agent that does not support steering."""
     return Conflict(
         f"the agent of session {session_id} takes no text while it works",
         code="steer_unsupported",
@@ -69,5 +72,5 @@ def unsupported_error(session_id: SessionId) -> Conflict:
 
 
 def build_replayed_result(run: Run, session: Session) -> AcceptedRun:
-    """The run that an earlier repetition has made of the text."""
+    """Build the replayed result for a fallback run created by an earlier request."""
     return AcceptedRun(run, session.lane, ReadyClass(run.run_class.value), None, 0, replayed=True)

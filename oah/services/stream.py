@@ -1,4 +1,4 @@
-"""Read what a stream has not seen yet: pages of events from SQL, and whether older ones are gone."""
+"""Read pages of events from SQL for streaming, and detect gaps left by retention."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PAGE = 500
 
 @dataclass(frozen=True, slots=True)
 class StreamSource:
-    """What a stream is about. ``seen``: a number up to which every event of the session is committed."""
+    """The session or run being streamed. All session events up to `seen` are committed."""
 
     session_id: SessionId
     run: Run | None
@@ -30,9 +30,9 @@ def load_source(
     run_id: RunId | None,
     workspace_id: WorkspaceId | None,
 ) -> StreamSource:
-    """Look up a session's or a run's stream. Raises NotFound, Unavailable.
+    """Load a stream's session and optional run. Raises `NotFound` or `Unavailable`.
 
-    The run is read before the number: if it is terminal here, its last event is at or below ``seen``.
+    The run is read first, so a finished run's last event number is at most `seen`.
     """
     run = None if run_id is None else run_store.get_run(run_id, workspace_id)
     session: Session = session_store.get_session(session_id or (run.session_id if run else SessionId("")), workspace_id)
@@ -40,15 +40,15 @@ def load_source(
 
 
 def read_page(store: EventStore, source: StreamSource, *, after: int) -> list[Event]:
-    """Events after a number, at most PAGE; fewer means that there were no more."""
+    """Return up to `PAGE` events after the given number. A shorter page means there are no more yet."""
     return store.list_events(source.session_id, after=after, limit=PAGE, run_id=source.run.id if source.run else None)
 
 
 def find_reset_position(store: EventStore, source: StreamSource, *, after: int) -> int | None:
-    """Where a stream that asks for events after ``after`` must begin anew; None when nothing is missing.
+    """Return the position to restart from if events after `after` are missing, otherwise None.
 
-    Events are numbered without gaps, so a hole behind ``after`` was made by retention; a number beyond the session's
-    last one comes from another life of the database.
+    Event numbers are consecutive, so a gap means that retention deleted events. A position past the last event means
+    that the database was replaced or restored.
     """
     if after > source.seen:
         return 0
@@ -60,7 +60,7 @@ def find_reset_position(store: EventStore, source: StreamSource, *, after: int) 
 
 
 def is_exhausted(store: EventStore, source: StreamSource, *, after: int) -> bool:
-    """Whether a run has ended and nothing of it is left to say."""
+    """Return whether the run has ended and has no more events to send."""
     if source.run is None or not source.run.status.terminal or after > source.seen:
         return False
     return not read_page(store, source, after=after)

@@ -1,6 +1,6 @@
-"""Submit runs: check, commit in SQL, then let the broker hear of them.
+"""Validate runs, commit them to SQL and enqueue them in Redis.
 
-The commit is the acceptance (I1). Hearing is best effort: what the broker did not hear of, the relay repeats.
+A run is accepted once it is committed. Enqueueing is best effort, and the relay retries failures.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from oah.services.relay import build_enqueue_entry as build_enqueue_entry
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SubmitRequest:
-    """A submit as it came from outside, typed but not judged."""
+    """An unvalidated request to submit a run."""
 
     session_id: SessionId
     input: str
@@ -48,7 +48,7 @@ class SubmitRequest:
     on_busy: OnBusy = OnBusy.ENQUEUE
     parent_run_id: RunId | None = None
     command: bool = False
-    """Its text may be a command of the agent's program."""
+    """Whether the agent may interpret the input as one of its own commands."""
     metadata: Mapping[str, Any] = field(default_factory=dict)
     idempotency_key: str | None = None
 
@@ -64,10 +64,10 @@ def prepare(
     by: str = "",
     parent: ParentAttempt | None = None,
 ) -> NewRun:
-    """A checked run, ready to be committed. Touches SQL only to find a parent in the same workspace. ``parent``: the
-    attempt whose agent submits it.
+    """Validate a request and build an unsaved run.
 
-    Raises InvalidRequest, PayloadTooLarge, NotFound.
+    `parent` identifies the submitting attempt for a child run. SQL is read only to check that a parent run is in the
+    same workspace. Raises `InvalidRequest`, `PayloadTooLarge` or `NotFound`.
     """
     _validate_on_busy(asked)
     delay = admission.validate_duration(asked.delay_seconds, what="delay_seconds", rules=rules, zero=True)
@@ -113,7 +113,7 @@ def prepare(
 
 
 def _build_metadata(asked: SubmitRequest, rules: admission.Rules) -> Mapping[str, Any]:
-    """A caller that passes on what others wrote must not pass on that it is a command."""
+    """Validate metadata, rejecting the reserved key so that forwarded metadata cannot enable commands."""
     if COMMAND_METADATA_KEY in asked.metadata:
         raise InvalidRequest(f"metadata {COMMAND_METADATA_KEY!r} is not for callers", hint="say command: true")
     own = {COMMAND_METADATA_KEY: True} if asked.command else {}
@@ -131,7 +131,7 @@ def _validate_on_busy(asked: SubmitRequest) -> None:
 
 
 def fingerprint(asked: SubmitRequest) -> str:
-    """Identifies the body under an idempotency key: the same wish gives the same text, in any process."""
+    """Hash a request for idempotency checks. Equal requests give the same hash in any process."""
     body = {
         "session": asked.session_id,
         "input": asked.input,
@@ -157,7 +157,7 @@ def fingerprint(asked: SubmitRequest) -> str:
 
 
 def commit(store: SubmissionStore, runs: Sequence[NewRun], limits: SubmitLimits) -> list[AcceptedRun | RequestError]:
-    """One transaction for all; a member's fault is its own answer. Answers in the order given. Raises Unavailable."""
+    """Commit runs in one transaction, and return a result or error for each, in order. Raises `Unavailable`."""
     order = sorted(range(len(runs)), key=lambda index: runs[index].session_id)
     results = store.submit([runs[index] for index in order], limits=limits)
     placed = dict(zip(order, results, strict=True))
@@ -167,10 +167,10 @@ def commit(store: SubmissionStore, runs: Sequence[NewRun], limits: SubmitLimits)
 def enqueue_accepted(
     broker: Broker, store: Store, epoch: EpochId | None, accepted: Sequence[AcceptedRun]
 ) -> EpochId | None:
-    """Let the broker hear of committed runs and call the owners of parked sessions.
+    """Enqueue committed runs and notify the owners of parked sessions.
 
-    Returns the epoch under which it heard, None when there is none yet. Raises Unavailable, Backpressure, LeaseError:
-    the relay repeats all of it.
+    Returns the epoch used, or None if there is no epoch or nothing to enqueue. After `Unavailable`, `Backpressure` or
+    `LeaseError`, the relay retries.
     """
     fresh = [one for one in accepted if not one.replayed and one.steer is None]
     if epoch is None or not fresh:

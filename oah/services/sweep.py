@@ -1,4 +1,4 @@
-"""Sweep: every second, look at the leases that have passed, and only at those."""
+"""Process expired Redis leases once a second."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from oah.services.place import NO_TOKEN, DeadLease, SessionPlacement
 
 @dataclass(frozen=True, slots=True)
 class ExpiredLeaseSweep:
-    """A passed lease with an owner row is judged; without one it is a claim that never started or a lost free."""
+    """Checks the owners of expired leases.
+
+    A lease without an owner row is released. It comes from a claim that never started or from a lost release.
+    """
 
     store: OwnerStore
     broker: Broker
@@ -24,7 +27,7 @@ class ExpiredLeaseSweep:
     limit: int = 1_000
 
     def __call__(self, epoch: EpochId) -> OwnerCheckResult:
-        """One pass. Raises Unavailable and EpochMismatch: nothing more is decided."""
+        """Process one batch. Stops on `Unavailable` or `EpochMismatch`."""
         expired = self.broker.expire(epoch, limit=self.limit, lease=self.judge.rules.lease)
         if not expired:
             return OwnerCheckResult()

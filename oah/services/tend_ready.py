@@ -1,7 +1,7 @@
-"""Tend the ready sets: page after page, entries that nothing confirms go, and torn ones are made whole.
+"""Remove stale ready-set entries and repair incomplete ones, one page at a time.
 
-Sessions that lack their place are reconcile's, owners are the audit's; this is what stands in the sets and should not:
-it would be counted, waited for, and scaled for.
+Stale entries would inflate queue metrics and trigger scaling. Missing placements are handled by `reconcile.py`, and
+stale owners by `stale_owners.py`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ INITIAL_CURSOR = f"{ScanPhase.READY},"
 
 @dataclass(slots=True)
 class ReadySetCleanup:
-    """``look`` every few seconds, ``look_again`` every two. One thread at a time. Raises Unavailable, EpochMismatch."""
+    """Cleans the ready sets. Call `scan` every few seconds and `recheck` every two.
+
+    Not thread-safe. Methods raise `Unavailable` or `EpochMismatch`.
+    """
 
     store: Store
     broker: Broker
@@ -36,11 +39,11 @@ class ReadySetCleanup:
     _since: float = field(default=0.0)
 
     def restart(self) -> None:
-        """A new leadership: what was seen before it is old."""
+        """Restart the scan for a new leadership term."""
         self._cursor, self._doubts = INITIAL_CURSOR, None
 
     def scan(self) -> int:
-        """The next page; how many entries. While one is in doubt, none."""
+        """Scan the next page and return its entry count. Does nothing while a recheck is pending."""
         if self._doubts is not None or self.store.recovery.current_epoch() is None:
             return 0
         unconfirmed = self._queue().begin(self._cursor, limit=self.page)
@@ -51,7 +54,7 @@ class ReadySetCleanup:
         return unconfirmed.found.looked
 
     def recheck(self) -> int:
-        """Mend what was wrong two seconds ago and still is; how many sessions."""
+        """Repair faults that persisted for two seconds, and return the number of sessions repaired."""
         unconfirmed = self._doubts
         if unconfirmed is None or self.clock.monotonic() - self._since < RECHECK_DELAY_SECONDS:
             return 0

@@ -1,8 +1,7 @@
-"""Tidy: take away what sessions that are over have left in directories.
+"""Delete the directories of closed sessions after their retention period.
 
-SQL says which are over: closed for long and without an owner, so no agent of theirs lives; a closed session never
-opens again. What no row tells of any more goes when it is as old itself, so that a database that was put back to an
-older state costs no home that is young.
+A closed session never reopens, and one without an owner has no running agent. A directory with no session row is
+deleted only once it is that old itself, so restoring an older database does not destroy recent homes.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from oah.ports.telemetry import Telemetry
 
 @dataclass(slots=True)
 class HomeCleanup:
-    """``window`` sessions at a time. ``age`` None: everything stays."""
+    """Checks `window` sessions per pass. An `age` of None disables cleanup."""
 
     store: RetentionStore
     at: SessionDirectoryCleaner
@@ -26,7 +25,7 @@ class HomeCleanup:
     window: int = 64
 
     def __call__(self) -> int:
-        """One pass; how many sessions went. Raises Unavailable: the next pass looks at others first."""
+        """Return the number of sessions cleaned up. After `Unavailable`, the next pass moves on to other sessions."""
         if self.age is None:
             return 0
         self.at.empty_trash()

@@ -1,4 +1,4 @@
-"""Where a message has been, as hops with their times."""
+"""Build the timeline of a message's delivery."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from oah.ports.traces import MessageTrace
 
 @dataclass(frozen=True, slots=True)
 class Hop:
-    """One thing that happened to it."""
+    """One event in a message's timeline."""
 
     at: datetime
     hop: str
@@ -21,7 +21,7 @@ class Hop:
 
 
 def build_hops(trace: MessageTrace) -> list[Hop]:
-    """All of them, in the order of their times."""
+    """Return all of a message's hops in chronological order."""
     found = [*_mailbox_hops(trace), *_agent_hops(trace), *_dead_letter_hops(trace)]
     return sorted(found, key=lambda hop: hop.at)
 
@@ -45,7 +45,7 @@ def _mailbox_hops(trace: MessageTrace) -> Iterator[Hop]:
 
 
 def _agent_hops(trace: MessageTrace) -> Iterator[Hop]:
-    """The events; where retention has taken them, what the row of the message says."""
+    """Yield agent delivery events, reconstructing those deleted by retention from the message row."""
     for event in trace.events:
         data = {name: value for name, value in event.data.items() if name not in ("message_id", "seq")}
         yield Hop(event.at, event.type, {"session": event.session_id, "run": event.run_id, **data})

@@ -1,6 +1,6 @@
-"""Waking: the broker hears of the wakes that messages have made, and what time and crashes left undone is done.
+"""Enqueue wake runs, and repair message delivery after timeouts and crashes.
 
-The wake itself is a row, written with the message. Everything here is a hint or a repetition.
+A wake is committed together with its message, so the notifications sent here can safely be lost or repeated.
 """
 
 from __future__ import annotations
@@ -24,15 +24,17 @@ from oah.services.submit import enqueue_accepted
 
 @dataclass(frozen=True, slots=True)
 class AgentNotifier:
-    """What follows a send to agents, in whatever process sent: wakes are heard of, live turns are spoken into, streams
-    are told. Losing it costs the relay's, the heartbeat's or a tailer's next look."""
+    """Enqueues wakes and notifies workers and event streams after messages are sent to agents.
+
+    A failure only delays them until the next relay pass, heartbeat or event poll.
+    """
 
     store: Store
     broker: Broker
     epoch: Callable[[], EpochId | None]
 
     def __call__(self, sent: Sequence[SendReceipt]) -> None:
-        """After the commit."""
+        """Send notifications for committed messages."""
         with contextlib.suppress(Unavailable, LeaseError):
             enqueue_accepted(
                 self.broker, self.store, self.epoch(), [each.wake for each in sent if each.wake is not None]
@@ -56,7 +58,7 @@ def wake(
     *,
     by: str,
 ) -> WakeResult:
-    """By hand. Raises NotFound, Conflict ``session_closed``, Unavailable (the store)."""
+    """Wake a session manually. Raises `NotFound`, `Conflict` (`session_closed`) or `Unavailable` (SQL)."""
     woken = store.agent_messages.wake_session(session_id, workspace_id, by=by)
     with contextlib.suppress(Unavailable, LeaseError):
         if woken.accepted is not None:
@@ -68,7 +70,10 @@ def wake(
 
 @dataclass(frozen=True, slots=True)
 class AgentMessageSweep:
-    """A leader's duty, once a second. ``overdue``: how long a message may be queued although its recipient is ready."""
+    """Leader task that expires and recovers agent messages once a second.
+
+    `overdue` is how long a message may wait for a ready recipient before it is reported.
+    """
 
     store: Store
     broker: Broker
@@ -79,7 +84,7 @@ class AgentMessageSweep:
     limit: int = 500
 
     def __call__(self, epoch: EpochId) -> AgentMessageSweepResult:
-        """One bounded pass. Raises Unavailable; what the broker did not hear of the relay repeats."""
+        """Sweep one batch. Raises `Unavailable`; the relay retries missed enqueues."""
         swept = self.store.message_recovery.sweep_messages(self.rules, limit=self.limit)
         for what, count in (("expired", swept.expired), ("dead", swept.dead), ("returned", swept.returned)):
             if count:
@@ -93,7 +98,7 @@ class AgentMessageSweep:
         return swept
 
     def report_overdue(self) -> int:
-        """Messages that nobody delivers although their recipient is ready; how many."""
+        """Report overdue messages whose recipient is ready, and return the count."""
         late = self.store.message_recovery.flag_overdue_messages(longer_than=self.overdue)
         count = sum(each.count for each in late)
         self.telemetry.gauge("oah_messages_overdue", count)
@@ -103,7 +108,7 @@ class AgentMessageSweep:
         return count
 
     def clear(self) -> None:
-        """The figure is another's now."""
+        """Reset the gauge after losing leadership."""
         self.telemetry.gauge("oah_messages_overdue", 0)
 
     def _enqueue_wakes(self, epoch: EpochId, wakes: Sequence[AcceptedRun]) -> None:

@@ -1,4 +1,4 @@
-"""Webhooks: created, changed, tested; their secrets are shown once."""
+"""Create, update and test webhook endpoints. Signing secrets are returned only once."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from oah.ports.webhooks import DeliveryStore, NewWebhook, Webhook, WebhookDelive
 log = logging.getLogger(__name__)
 
 TASK = "webhook"
-"""The name under which a webhook with something to deliver is queued; its handler is ``DeliverWebhook``."""
+"""Task name for webhook delivery, handled by `DeliverWebhook`."""
 NON_NULLABLE_FIELDS = ("url", "events", "timeout_seconds", "secret", "active")
 MAX_WEBHOOK_TIMEOUT = timedelta(seconds=30)
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Where webhooks may go, and how long a receiver has by default."""
+    """Allowed webhook destinations and the default request timeout."""
 
     addresses: addresses.Rules = field(default_factory=addresses.Rules)
     timeout: timedelta = timedelta(seconds=10)
@@ -33,7 +33,7 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class CreatedWebhook:
-    """A webhook with the only copy of its secret that anybody gets."""
+    """A new webhook and its signing secret, which is not returned again."""
 
     webhook: Webhook
     secret: str
@@ -52,7 +52,10 @@ def create(
     secret: str | None,
     by: str,
 ) -> CreatedWebhook:
-    """A new webhook. Raises InvalidRequest (``invalid_url``, ``address_refused``, ``unknown_event``, …), NotFound."""
+    """Create a webhook.
+
+    Raises `NotFound`, or `InvalidRequest` with a code such as `invalid_url`, `address_refused` or `unknown_event`.
+    """
     given = {"url": url, "description": description, "timeout_seconds": timeout_seconds, "secret": secret}
     options = _validate_fields({name: value for name, value in given.items() if value is not None}, limits)
     secret = secret or signatures.encode_secret(bytes.fromhex(ids.nonce() + ids.nonce()))
@@ -80,7 +83,7 @@ def update(
     *,
     by: str,
 ) -> Webhook:
-    """Change what is named. Raises as ``create``, NotFound."""
+    """Update the given fields. Raises the same errors as `create`."""
     return store.update_webhook(webhook_id, workspace_id, _validate_fields(changes, limits), by=by)
 
 
@@ -111,7 +114,7 @@ def _validate_timeout(seconds: float) -> timedelta:
 def send_test(
     store: DeliveryStore, queue: JobQueue, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str
 ) -> WebhookDelivery:
-    """Something to deliver now, tried once. Raises NotFound, Conflict ``webhook_inactive``."""
+    """Queue a test delivery that is not retried. Raises `NotFound` or `Conflict` (`webhook_inactive`)."""
     delivery = store.add_test_delivery(webhook_id, workspace_id, by=by)
     _enqueue(queue, webhook_id)
     return delivery
@@ -126,7 +129,7 @@ def redeliver(
     *,
     by: str,
 ) -> WebhookDelivery:
-    """Deliver once more, whatever became of it. Raises NotFound, Conflict ``webhook_inactive``."""
+    """Queue a delivery again, whatever its state. Raises `NotFound` or `Conflict` (`webhook_inactive`)."""
     delivery = store.redeliver(webhook_id, delivery_id, workspace_id, by=by)
     _enqueue(queue, webhook_id)
     return delivery

@@ -1,4 +1,4 @@
-"""Workspaces: create, change, find."""
+"""Create, update and resolve workspaces."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def create(
     recovery_max_attempts: int | None = None,
     by: str = "system",
 ) -> Workspace:
-    """A new workspace. Raises InvalidRequest; Conflict when the name is taken."""
+    """Create a workspace. Raises `InvalidRequest`, or `Conflict` if the name is taken."""
     admission.validate_name(name, what="workspace")
     _validate_bounds(
         {
@@ -65,7 +65,7 @@ def create(
 
 
 def update(store: AccessStore, workspace: WorkspaceId, changes: Mapping[str, Any], *, by: str = "system") -> Workspace:
-    """Change weight, caps, rates and what it says about recovery. Raises NotFound, InvalidRequest."""
+    """Update a workspace's limits, policies and default worktree. Raises `NotFound` or `InvalidRequest`."""
     _validate_bounds(
         {name: value for name, value in changes.items() if name not in ("recovery_strategy", "answers", "worktree")}
     )
@@ -86,9 +86,9 @@ def _validate_bounds(values: Mapping[str, int | None]) -> None:
 
 
 def resolve(store: AccessStore, named: str | None, bound_to: WorkspaceId | None) -> WorkspaceId:
-    """The workspace that a request speaks of, by id or name; the caller's own (else ``default``) when not said.
+    """Resolve a workspace ID or name, defaulting to the caller's workspace and then to `default`.
 
-    Raises NotFound, also for a workspace that is not the caller's.
+    Raises `NotFound` if it does not exist or the caller is bound to another workspace.
     """
     if named is None:
         return bound_to or DEFAULT_WORKSPACE

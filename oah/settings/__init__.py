@@ -1,7 +1,7 @@
-"""Settings: environment first, then ``oah.toml``, then the default.
+"""Settings loaded from environment variables, then `oah.toml`, then defaults.
 
-One nested section per adapter, process and policy. Top-level names that users meet most have short environment names
-(``OAH_DATABASE_URL``); sections nest with ``__`` (``OAH_WORKER__SLOTS``). Durations are seconds at this rim.
+Common settings are top-level, such as `OAH_DATABASE_URL`. Each adapter, process and policy has a section, nested with
+`__` as in `OAH_WORKER__SLOTS`. Durations are in seconds unless the name gives another unit.
 """
 
 from oah.settings.fleet import KubernetesSettings, PoolScaleSettings, ScaleSettings

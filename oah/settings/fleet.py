@@ -1,4 +1,4 @@
-"""Sections of what a fleet lives in."""
+"""Settings for autoscaling and Kubernetes."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from oah.settings.section import PoolName, Section
 
 
 class PoolScaleSettings(Section):
-    """What is different for one pool; the rest is as ``scale`` and ``kubernetes`` say."""
+    """Per-pool overrides of the `scale` and `kubernetes` settings."""
 
     minimum: int | None = Field(default=None, ge=0)
     maximum: int | None = Field(default=None, ge=0)
     slots: int | None = Field(default=None, ge=1)
-    """Of each of its workers; None: ``worker.slots``."""
+    """Slots per worker. Defaults to `worker.slots`."""
     per_worker: int | None = Field(default=None, ge=1)
     target_wait_seconds: float | None = Field(default=None, gt=0)
     drain_seconds: float | None = Field(default=None, gt=0)
@@ -28,46 +28,51 @@ class PoolScaleSettings(Section):
 
 
 class ScaleSettings(Section):
-    """How large a pool is, and who makes it so. Read by whoever leads."""
+    """Autoscaling settings, read by the leader."""
 
     target: Literal["none", "processes", "kubernetes"] = "none"
-    """``none``: what would be wanted is shown, and nothing is done. ``processes``: workers of this machine, under
-    `oah up` or `oah worker supervise`. ``kubernetes``: a Deployment or StatefulSet."""
+    """The scale target.
+
+    `none` only reports recommendations. `processes` scales local workers under `oah up` or `oah worker supervise`.
+    `kubernetes` scales a Deployment or StatefulSet.
+    """
     pool: PoolName = "default"
-    """The pool that is scaled, where ``pools`` names none."""
+    """The pool to scale if `pools` is empty."""
     pools: dict[PoolName, PoolScaleSettings] = Field(default_factory=dict)
-    """Pools by name, each with what is different for it."""
+    """Pools to scale, with their overrides."""
     minimum: int = Field(default=1, ge=0)
-    """Workers; 0: with nothing to do there is none."""
+    """Minimum number of workers. Use 0 to scale to zero when idle."""
     maximum: int = Field(default=10, ge=0)
     per_worker: int | None = Field(default=None, ge=1)
-    """Runs, waiting and running, that ask for one worker; None: as many as it has slots (``worker.slots``, which is to
-    be set for the controller as for the workers)."""
+    """Target number of queued and running runs per worker.
+
+    Defaults to `worker.slots`, which must have the same value on the controller and the workers.
+    """
     subagent_reserve: int = Field(default=1, ge=0)
-    """Slots kept for runs of subagents while such wait."""
+    """Extra slots to provide while subagent runs are waiting."""
     busy_ratio: float = Field(default=0.75, ge=0, le=1)
-    """So much of the slots in use, and ``oldest_wait_seconds`` reached: one worker more."""
+    """Add a worker when this fraction of slots is busy and a run has waited `oldest_wait_seconds`."""
     oldest_wait_seconds: float = Field(default=2, ge=0)
     target_wait_seconds: float | None = Field(default=None, gt=0)
-    """The p95 of waiting that is aimed at; None: not looked at."""
+    """Target p95 queue wait. None disables it."""
     every_seconds: float = Field(default=5, ge=0.1)
-    """Between two samples."""
+    """Interval between samples."""
     up_window: int = Field(default=2, ge=1)
-    """Samples in a row that must ask for more."""
+    """Consecutive samples required to scale up."""
     down_window: int = Field(default=3, ge=1)
     up_cooldown_seconds: float = Field(default=1, ge=0)
     down_cooldown_seconds: float = Field(default=15, ge=0)
-    """Since the last change of either kind."""
+    """Minimum time between any size change and the next scale-down."""
     memory_seconds: float = Field(default=600, ge=0)
-    """How long a size that waiting times proved too small is not gone back to."""
+    """How long to avoid returning to a size that proved too small."""
     drain_seconds: float | None = Field(default=None, gt=0)
-    """How long a worker that is to go may finish its runs; None: as long as they take."""
+    """Time allowed for a worker being removed to finish its runs. None means unlimited."""
     drain_then: AtDeadline = AtDeadline.WAIT
-    """What becomes of what still runs then."""
+    """Action for runs that are still active after `drain_seconds`."""
     patience_seconds: float = Field(default=30, ge=0)
-    """One that is to go and works on for so long stays, when another is idle and can go instead."""
+    """If a worker selected for removal stays busy this long, an idle worker may be removed instead."""
     missing_seconds: float = Field(default=60, gt=0)
-    """One that has been silent for so long, and owns nothing, is believed to be gone."""
+    """A worker that owns no sessions and has not reported for this long is presumed lost."""
 
     @model_validator(mode="after")
     def _validate_bounds(self) -> ScaleSettings:
@@ -80,21 +85,23 @@ class ScaleSettings(Section):
 
 
 class KubernetesSettings(Section):
-    """The API server, for ``scale.target = kubernetes`` and ``controller.election = kubernetes``. Without ``api_url``
-    and ``kubeconfig``: the service account of the pod, else $KUBECONFIG, else ~/.kube/config."""
+    """Kubernetes API settings, used when `scale.target` or `controller.election` is `kubernetes`.
+
+    Without `api_url` or `kubeconfig`, OAH tries the pod's service account, then $KUBECONFIG, then ~/.kube/config.
+    """
 
     namespace: str | None = None
-    """None: that of the pod, or of the context."""
+    """Defaults to the namespace of the pod or kubeconfig context."""
     kind: Literal["Deployment", "StatefulSet"] | None = None
-    """Of the workload that is scaled; None: whichever there is."""
+    """Kind of the workload to scale. None detects it."""
     workload: str | None = None
-    """Its name."""
+    """Name of the workload to scale."""
     selector: str | None = None
-    """Instead of a name: labels (``app=oah,process=worker``) that exactly one workload has."""
+    """Label selector to use instead of a name, such as `app=oah,process=worker`. It must match one workload."""
     lease: str = "oah-controller"
-    """Name of the Lease of the election."""
+    """Name of the Lease used for leader election."""
     timeout_seconds: float = Field(default=3, gt=0, le=30)
-    """Of every request as a whole, however slowly it is answered."""
+    """Total timeout for each request, including reading the response."""
     api_url: str | None = None
     token_file: Path | None = None
     ca_file: Path | None = None

@@ -1,4 +1,4 @@
-"""Sections of the programs: worker, controller, maintenance jobs, gateway."""
+"""Settings for the worker, controller, maintenance job and gateway processes."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from oah.settings.section import PoolName, Section
 
 
 class PressureSettings(Section):
-    """When a worker takes no new runs and opens no slots. A threshold of 0: not looked at."""
+    """Thresholds at which a worker stops accepting runs and opening slots. Use 0 to disable one."""
 
     memory: float = Field(default=0.92, ge=0, le=1)
-    """In use, of what the machine or the worker's control group may, whichever is fuller."""
+    """Fraction of host or cgroup memory in use, whichever is higher."""
     load: float = Field(default=8, ge=0)
-    """Load average of one minute per core of the machine."""
+    """One-minute load average per core."""
     disk: float = Field(default=0.95, ge=0, le=1)
-    """In use, of the disk of the data directory: blocks or names."""
+    """Fraction of blocks or inodes in use on the data directory's file system."""
     hysteresis: float = Field(default=0.05, ge=0, lt=1)
-    """The part of its threshold that a figure has to fall below it before the pressure ends."""
+    """Fraction by which usage must fall below its threshold to end the pressure."""
     hold_seconds: float = Field(default=10, ge=0)
-    """No pressure is shorter."""
+    """Minimum duration of the pressure state."""
 
 
 class ClassWeights(Section):
-    """How often each class is looked at first (details: docs/explanation/fairness.md)."""
+    """Relative frequency with which claims try each class first. See docs/explanation/fairness.md."""
 
     interactive: int = Field(default=8, ge=1, le=100)
     subagent: int = Field(default=4, ge=1, le=100)
@@ -35,63 +35,70 @@ class ClassWeights(Section):
 
 
 class WorkerSettings(Section):
-    """A worker process (or an embedded worker)."""
+    """Settings for a standalone or embedded worker."""
 
     name: str | None = None
-    """Default: the host name, ``-N`` for further ones on a host."""
+    """Defaults to the host name, with a `-N` suffix for additional workers on the same host."""
     pool: PoolName = "default"
     slots: int = Field(default=8, ge=1, le=512)
-    """Open at most."""
+    """Maximum number of open slots."""
     slots_min: int | None = Field(default=None, ge=1, le=512)
-    """Open at least; between this and ``slots`` they open when they are needed. None: always all of them."""
+    """Minimum number of open slots. More open on demand, up to `slots`. None keeps all slots open."""
     slot_idle_seconds: float = Field(default=60, ge=0)
-    """A slot that has not been used for so long is closed."""
+    """Idle time after which a slot is closed."""
     stuck_seconds: float = Field(default=60, gt=0)
-    """A worker whose claim loop has not moved for so long says that it is no longer alive."""
+    """The liveness check fails if the claim loop stalls for this long."""
     pressure: PressureSettings = PressureSettings()
     parked: int | None = Field(default=None, ge=0)
-    """Parked sessions; None means twice the slots."""
+    """Maximum number of warm agents. Defaults to twice `slots`."""
     waiting: int | None = Field(default=None, ge=0)
-    """Runs that wait for an answer without a slot; beyond it each takes the place of a new run. None means eight times
-    the slots."""
+    """Number of runs that can wait for an answer without using a slot.
+
+    Each further one reduces the capacity for new runs. Defaults to eight times `slots`.
+    """
     wait_timeout_seconds: float = Field(default=86_400, gt=0)
-    """How long a question of an agent stands; a profile may say otherwise (``wait_timeout_seconds``)."""
+    """Maximum wait for the answer to an agent's question. Profiles can override it."""
     warm_idle_seconds: float = Field(default=600, gt=0)
     affinity_seconds: float = Field(default=2, ge=0)
     class_weights: ClassWeights = ClassWeights()
     subagent_reserve: int = Field(default=0, ge=0)
-    """So many slots (never all) take runs of subagents alone, and what goes on after an answer."""
+    """Slots reserved for subagent runs and runs resuming after an answer. At least one slot stays unreserved."""
     drain_grace_seconds: float = Field(default=60, ge=0)
     drain_then: AtDeadline = AtDeadline.REQUEUE
-    """What becomes of runs that still run when the grace of a drain, or of a stop by signal, is over."""
+    """Action for runs that are still active when the grace period of a drain or shutdown ends."""
     heartbeat_seconds: float = Field(default=5, gt=0)
     host: str = "127.0.0.1"
     port: int = Field(default=8789, ge=0, le=65535)
     advertise: str | None = None
-    """Name or address under which API processes reach this worker's endpoint; None: ``host``, or the machine's own
-    address where that means all of them."""
+    """Host name or address that API processes use to reach this worker.
+
+    Defaults to `host`, or to the machine's address if `host` is a wildcard.
+    """
     profiles: tuple[str, ...] | None = None
-    """None: every profile that the package and ``agents.d`` know."""
+    """Profiles to serve. Defaults to all built-in profiles and those in `agents.d`."""
     check_profiles: Literal["version", "program", "off"] = "version"
-    """At the start, profiles are not served whose program is not on the PATH (``program``), or also whose program is of
-    a version that their rules were not made for (``version``)."""
+    """Startup check for profiles.
+
+    `program` disables those whose program is not on PATH. `version` also disables those whose program has an
+    unsupported version.
+    """
     path: str | None = None
     """PATH for agents. Defaults to the worker's own PATH plus the system directories. A session can override it."""
     repositories: tuple[Path, ...] = ()
-    """Directories of which the git repositories may be given to sessions as worktrees; none: no worktrees."""
+    """Directories whose git repositories may be used for worktrees. If empty, worktrees are disabled."""
     git_seconds: float = Field(default=120, gt=0)
-    """Longest that one call of git may take."""
+    """Timeout for each git command."""
     agent_uid: int | None = None
     agent_gid: int | None = None
 
 
 class ControllerSettings(Section):
-    """The controller, and the controller part of an API with embedded workers."""
+    """Settings for the controller, whether standalone or inside an API process with embedded workers."""
 
     host: str = "127.0.0.1"
     port: int = Field(default=8788, ge=0, le=65535)
     election: Literal["redis", "kubernetes"] = "redis"
-    """Where the leader is elected: by a lease in the broker, or by a Lease of the cluster."""
+    """Leader election backend: a Redis lease or a Kubernetes Lease."""
     leader_lease_seconds: float = Field(default=15, gt=0)
     leader_renew_seconds: float = Field(default=5, gt=0)
     sweep_seconds: float = Field(default=1, gt=0)
@@ -103,37 +110,40 @@ class ControllerSettings(Section):
 
 
 class JobsSettings(Section):
-    """Maintenance jobs, beside a controller or an API with embedded workers."""
+    """Settings for maintenance jobs, which run alongside the controller."""
 
     processes: int = Field(default=1, ge=0, le=16)
-    """Child processes that perform them; 0: somebody else runs ``oah job run``. With ``memory://`` it is a thread."""
+    """Number of job processes. Use 0 if `oah job run` is started separately. `memory://` uses a thread instead."""
 
 
 class GatewaySettings(Section):
-    """The NATS protocol's front of the mailboxes."""
+    """Settings for the NATS gateway."""
 
     host: str = "127.0.0.1"
     port: int = Field(default=4222, ge=0, le=65_535)
-    """0: any free one."""
+    """Use 0 to pick a free port."""
     url: str | None = None
-    """Where the agents of a worker reach it, told to them in ``OAH_NATS_URL``; None: they are not told."""
+    """Gateway URL passed to agents as `OAH_NATS_URL`. If None, the variable is not set."""
     tls_certificate: str | None = None
-    """A PEM file; with it every client has to use TLS."""
+    """Path to a PEM certificate. If set, all clients must use TLS."""
     tls_key: str | None = None
     token: SecretStr | None = None
-    """Asked of every client; API keys are taken as tokens, too, and say which workspace."""
+    """Shared authentication token. Clients may instead send an API key, which also selects their workspace."""
     user: str | None = None
     password: SecretStr | None = None
     workspace: str = "default"
-    """Of clients that show no API key. Without a token and a user such clients are let in on a loopback address only;
-    they reach mailboxes, but none of a session."""
+    """Workspace for clients without an API key.
+
+    If no token or user is configured, such clients are accepted only on a loopback address and cannot access session
+    mailboxes.
+    """
     probe_port: int = Field(default=8222, ge=0, le=65_535)
-    """Of its health and metrics: where NATS servers have theirs. 0: any free one."""
+    """Port for health checks and metrics, by default the NATS monitoring port. Use 0 to pick a free port."""
     max_connections: int = Field(default=10_000, ge=1)
     max_subscriptions: int = Field(default=1_000, ge=1)
-    """Of one connection."""
+    """Maximum subscriptions per connection."""
     max_pending_bytes: int = Field(default=67_108_864, ge=65_536)
-    """Waiting to be written to one client; beyond it the client is too slow and is let go."""
+    """Maximum buffered output per client. A client that exceeds it is disconnected."""
     write_deadline_seconds: float = Field(default=10, gt=0)
     ping_seconds: float = Field(default=120, gt=0)
-    """A client that has been silent so long is asked; after two questions without an answer it is let go."""
+    """Idle time before a client is pinged. It is disconnected after two unanswered pings."""

@@ -1,4 +1,4 @@
-"""Everything of a process, in one object."""
+"""The top-level settings object."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ MEMORY_URL = "memory://"
 
 
 class RecoveryStrategy(StrEnum):
-    """What recovery does with a run whose owner is gone."""
+    """How to recover a run whose worker is lost."""
 
     FAIL = "fail"
     REQUEUE_RUNNING = "requeue_running"
@@ -36,7 +36,7 @@ class RecoveryStrategy(StrEnum):
 
 
 class HomeMode(StrEnum):
-    """How far the home of a session reaches."""
+    """How a session's home is made available across hosts."""
 
     LOCAL = "local"
     ARCHIVED = "archived"
@@ -44,14 +44,14 @@ class HomeMode(StrEnum):
 
 
 class AuthMode(StrEnum):
-    """``off`` only binds loopback."""
+    """API authentication mode. `off` is allowed only on a loopback address."""
 
     KEYS = "keys"
     OFF = "off"
 
 
 class Settings(BaseSettings):
-    """Everything a process needs to know before it starts."""
+    """All settings for an OAH process."""
 
     model_config = SettingsConfigDict(
         env_prefix="OAH_", env_nested_delimiter="__", extra="ignore", frozen=True, toml_file="oah.toml"
@@ -60,21 +60,26 @@ class Settings(BaseSettings):
     database_url: SecretStr | None = None
     redis_url: SecretStr = SecretStr(MEMORY_URL)
     jobs_redis_url: SecretStr | None = None
-    """Where rq keeps maintenance jobs; None: the dispatch Redis; ``memory://``: no queue but the rows themselves."""
+    """Redis URL for the rq job queue. Defaults to `redis_url`. With `memory://`, jobs are read directly from SQL."""
     data_dir: Path = Path(".oah")
     blobs_dir: Path | None = None
-    """Recordings, long results, packed homes; None: below the data directory. All processes must see the same."""
+    """Directory for recordings, long results and home archives.
+
+    All processes must share it. Defaults to a subdirectory of `data_dir`.
+    """
     homes_dir: Path | None = None
-    """Homes of mode ``shared``: mounted by all workers at the same path. None: there are none."""
+    """Directory for `shared` homes, mounted at the same path on all workers. None disables shared homes."""
     work_dir: Path | None = None
-    """Working directories of sessions that name none; None: below the data directory (shared homes: beside them)."""
+    """Parent of default working directories. If None, they are under `data_dir`, or next to shared homes."""
     homes_mode: HomeMode = HomeMode.LOCAL
-    """Of profiles that do not say."""
+    """Home mode for profiles that do not set one."""
     home_wait_seconds: float = Field(default=60, gt=0)
-    """How long a session waits for the host of its local home when no worker there serves it; then it begins anew."""
+    """How long a session waits for a worker on the host of its local home before it starts fresh elsewhere."""
     secrets_dir: Path | None = None
-    """Files whose names are those of secrets, for the environment of agents; also those of a workspace, in a directory
-    of its id."""
+    """Directory with one file per secret, for agent environments.
+
+    A workspace's own secrets are in a subdirectory named after its ID.
+    """
     log_level: str = "info"
     log_format: str = "text"
     api_host: str = "127.0.0.1"
@@ -84,7 +89,7 @@ class Settings(BaseSettings):
     auth: AuthMode = AuthMode.KEYS
     lease_seconds: float = Field(default=30, ge=6)
     stale_run_recovery_strategy: RecoveryStrategy | None = None
-    """None: ``fail`` with ``memory://``, ``requeue_running`` with a Redis."""
+    """Defaults to `fail` with `memory://`, and to `requeue_running` otherwise."""
     stale_run_recovery_max_attempts: int = Field(default=3, ge=0)
     embedded_workers: int = Field(default=1, ge=0)
     worker: WorkerSettings = WorkerSettings()
@@ -97,14 +102,14 @@ class Settings(BaseSettings):
     redis: RedisSettings = RedisSettings()
     retry: RetrySettings = RetrySettings()
     hooks: tuple[HookSettings, ...] = ()
-    """Hooks of the deployment; those of a profile are called after them."""
+    """Deployment-wide hooks, called before a profile's hooks."""
     jobs: JobsSettings = JobsSettings()
     webhooks: WebhookSettings = WebhookSettings()
     mail: MailSettings = MailSettings()
     schedules: ScheduleSettings = ScheduleSettings()
     gateway: GatewaySettings = GatewaySettings()
     gateway_port: int | None = Field(default=None, ge=0, le=65_535)
-    """The same as ``gateway.port``, which it overrides: a name like that of the API's port."""
+    """Overrides `gateway.port`. Named for consistency with `api_port`."""
 
     @field_validator("data_dir", "blobs_dir", "homes_dir", "work_dir", "secrets_dir")
     @classmethod
@@ -120,20 +125,20 @@ class Settings(BaseSettings):
         dotenv_settings: PydanticBaseSettingsSource,
         file_secret_settings: PydanticBaseSettingsSource,
     ) -> tuple[PydanticBaseSettingsSource, ...]:
-        """Arguments, then environment, then oah.toml (``OAH_CONFIG`` names another file)."""
+        """Prefer arguments, then the environment, then `oah.toml` or the file named by `OAH_CONFIG`."""
         toml = TomlConfigSettingsSource(settings_cls, os.environ.get("OAH_CONFIG", "oah.toml"))
         return init_settings, env_settings, toml
 
     @property
     def database(self) -> str:
-        """The database URL; below the data directory when none is given."""
+        """The database URL. Defaults to a SQLite file in the data directory."""
         if self.database_url is None:
             return f"sqlite:///{self.data_dir / 'oah.db'}"
         return self.database_url.get_secret_value()
 
     @property
     def blobs(self) -> Path:
-        """Where blobs are."""
+        """The blob storage directory."""
         return self.blobs_dir or self.data_dir / "blobs"
 
     @property
@@ -143,7 +148,7 @@ class Settings(BaseSettings):
 
     @property
     def gateway_listens_at(self) -> int:
-        """The port of the gateway."""
+        """The effective gateway port."""
         return self.gateway.port if self.gateway_port is None else self.gateway_port
 
     @property
@@ -153,32 +158,32 @@ class Settings(BaseSettings):
 
     @property
     def jobs_inline(self) -> bool:
-        """Whether jobs are performed by a thread, without rq: it has no server, or one that it cannot use."""
+        """Whether jobs run in a thread, because rq supports neither the in-process broker nor Redis Cluster."""
         return self.jobs_url.startswith((MEMORY_URL, "redis+cluster://"))
 
     @property
     def in_process(self) -> bool:
-        """Whether the broker lives inside this process."""
+        """Whether the broker runs inside this process."""
         return self.broker.startswith(MEMORY_URL)
 
     @property
     def recovery_strategy(self) -> RecoveryStrategy:
-        """The strategy in force."""
+        """The effective recovery strategy."""
         if self.stale_run_recovery_strategy is not None:
             return self.stale_run_recovery_strategy
         return RecoveryStrategy.FAIL if self.in_process else RecoveryStrategy.REQUEUE_RUNNING
 
     @property
     def lease(self) -> timedelta:
-        """L: the life of a lease."""
+        """The duration of a session lease."""
         return timedelta(seconds=self.lease_seconds)
 
     @property
     def period(self) -> timedelta:
-        """L/6: how often renew and mark run."""
+        """The interval between lease renewals and liveness marks: one sixth of the lease."""
         return self.lease / 6
 
     @property
     def margin(self) -> timedelta:
-        """L/6: how long before a session may move its agent must be dead."""
+        """How long an agent must be dead before its session can be reassigned: one sixth of the lease."""
         return self.lease / 6

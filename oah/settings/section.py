@@ -1,4 +1,4 @@
-"""What every section is."""
+"""The base class and shared field types for settings sections."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ def _validate_pool_name(text: str) -> str:
 
 
 PoolName = Annotated[str, AfterValidator(_validate_pool_name)]
-"""A pool of any other name would have no lane that a session can have."""
+"""A pool name that is valid in a lane."""
 
 
 class Section(BaseModel):
-    """Base of the nested sections: unknown names are errors, so that a typo is seen."""
+    """Base class for settings sections. Unknown keys are rejected to catch typos."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)

@@ -1,4 +1,4 @@
-"""Shipped test kit: scripted agent and terminal, fake clock, embedded fleet, faults.
+"""Public test kit with scripted agents, multi-process fleets, fault injection and invariant checkers.
 
-Imports anything; nobody imports it.
+It may import any part of OAH. Production code must not import it.
 """

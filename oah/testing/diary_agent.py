@@ -1,15 +1,20 @@
-"""An agent program that keeps its conversations in its home, a file of JSON lines each. Standard library only; stands
-for the real ones in tests of resuming.
+"""Fake agent for resume tests, which stores each conversation as a JSON Lines file. Uses only the standard library.
 
+Usage:
     diary_agent.py [--session-id UUID | --resume UUID | --continue]
 
-The file is `~/.diary/<directory it runs in>/<uuid>.jsonl`: an unknown name, or one that is in use already, is refused,
-and so is a conversation with damage: a line that is not whole, or a call of a tool that was never answered. Lines are
-written in pieces, as programs do that are killed in the middle. It answers with how many texts it was ever given and
-the first of them. Directives in a text: `[[tools N S]]` (N calls of a tool, S seconds each), `[[first N S]]` (the same
-in the first attempt of a run alone), `[[fork]]` (goes on under a new name), `[[env NAME]]`, `[[pid]]`.
+Transcripts are stored in `~/.diary/<working directory>/<uuid>.jsonl`. The agent refuses to resume an unknown ID or to
+create an existing one. It also rejects transcripts with a partial line or an unanswered tool call. Lines are written in
+small chunks, so a kill can leave a partial line. Each reply gives the number of inputs so far and the first input.
 
-With `OAH_SCRATCH` set it speaks the marker protocol, else each line of its input is a text.
+Directives in the input:
+    [[tools N S]]  Make N tool calls of S seconds each.
+    [[first N S]]  Do the same, but only in a run's first attempt.
+    [[fork]]       Continue under a new ID.
+    [[env NAME]]   Report an environment variable.
+    [[pid]]        Report the PID and the open file limit.
+
+If `OAH_SCRATCH` is set, the agent uses the marker protocol. Otherwise each line of stdin is one input.
 """
 
 import json
@@ -30,7 +35,7 @@ def refuse(reason: str) -> NoReturn:
 
 
 class Diary:
-    """One conversation's file."""
+    """The transcript of one conversation."""
 
     def __init__(self, arguments: list[str]) -> None:
         place = re.sub(r"[^A-Za-z0-9]", "-", os.getcwd())
@@ -126,7 +131,7 @@ class Diary:
 
 
 def serve(diary: Diary) -> None:
-    """The marker protocol."""
+    """Serve turns using the marker protocol."""
     nonce, scratch = os.environ.pop("OAH_NONCE", ""), os.environ["OAH_SCRATCH"]
     print(f"\x1b]7337;{nonce};0;0\x07", end="", flush=True)
     while True:

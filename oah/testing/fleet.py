@@ -1,14 +1,15 @@
-"""A fleet of real processes for tests: API, controller, workers, and signals on purpose.
+"""Run real API, controller and worker processes in tests, and inject faults with signals.
 
+Example:
     with Fleet(data_dir, workers=2) as fleet:
         session = fleet.client.create_session("shell")["id"]
         run = fleet.client.submit(session, "sleep 5; echo done")["id"]
-        fleet.kill(0)                       # SIGKILL of the first worker
+        fleet.kill(0)  # SIGKILL the first worker
         fleet.restart(0)
         assert fleet.client.wait(run, timeout=60)["status"] == "completed"
 
-Nothing is restarted by itself and nothing of the caller's OAH settings leaks in. At the end every child is asked to
-stop, and killed when it does not; ``stubborn`` names those.
+Processes are not restarted automatically and do not inherit the caller's OAH settings. On exit, each is asked to stop.
+Those that have to be killed are listed in `stubborn`.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _HOST_MODULE = "oah.adapters.pty.hostside.main"
 
 @dataclass(frozen=True, slots=True)
 class _Plan(StackPlan):
-    """A plan with further controllers, in which single children are told something else, by name."""
+    """Process plan with extra controllers and per-process environment overrides."""
 
     own: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     controllers: int = 1
@@ -56,16 +57,21 @@ class _Plan(StackPlan):
 
 
 class Fleet:
-    """Real processes under a test's control. Not thread safe, but for reading output.
+    """A set of OAH processes controlled by a test. Only reading their output is thread-safe.
 
-    ``data_dir`` must be short: Unix sockets live below it. ``lease_seconds`` is at least 6. ``database_url`` None:
-    SQLite in the data directory. ``env``: further settings for all children, ``own``: for single ones, by name.
-    ``recovery`` None: what the product takes by itself. ``controllers``: how many compete for the leader lease.
-    ``gateway``: with a NATS front, which is not waited for.
-    ``starter``: how a process comes to be, a fresh interpreter or a fork of a warm one (`oah.testing.nursery`).
-    ``wait`` False: entering does not wait until the system is ready, which a test without its stores cannot be. A
-    process is named by its name (``api``, ``controller``, ``controller-2``, ``worker-1``) or, a worker, by its index
-    from 0.
+    Methods identify a process by name (`api`, `controller`, `controller-2`, `worker-1`) or by zero-based worker index.
+
+    Args:
+        data_dir: Data directory. The path must be short, because it holds Unix sockets.
+        database_url: Database to use. Defaults to SQLite in the data directory.
+        lease_seconds: Lease duration, at least 6.
+        recovery: Recovery strategy, or None for OAH's default.
+        controllers: Number of controllers competing for the leader lease.
+        gateway: Whether to start a NATS gateway. Startup does not wait for it.
+        env: Extra environment variables for all processes.
+        own: Extra environment variables by process name.
+        wait: Whether entering waits for readiness. Disable this to test with unavailable stores.
+        starter: Starts each process, as a new interpreter by default. See `oah.testing.nursery` for a faster one.
     """
 
     def __init__(
@@ -140,7 +146,7 @@ class Fleet:
             error.add_note(self.report())
 
     def close(self) -> None:
-        """Stop every process; repeatable."""
+        """Stop all processes. Idempotent."""
         if self._client is not None:
             self._client.close()
             self._client = None
@@ -150,17 +156,17 @@ class Fleet:
 
     @property
     def url(self) -> str:
-        """Where the API answers."""
+        """The base URL of the API."""
         return self.plan.url
 
     @property
     def nats_url(self) -> str:
-        """Where the gateway answers, if there is one."""
+        """The URL of the gateway, if one was started."""
         return f"nats://127.0.0.1:{self.plan.gateway_port}"
 
     @property
     def key(self) -> str:
-        """The admin key that the API wrote. Raises Unavailable before it has."""
+        """The admin API key. Raises Unavailable until the API has written it."""
         key = read_admin_key(self.data_dir)
         if key is None:
             raise Unavailable(f"no admin key below {self.data_dir} yet")
@@ -175,16 +181,16 @@ class Fleet:
 
     @property
     def children(self) -> Children:
-        """Their supervisor, for what this kit has no word for."""
+        """The underlying process supervisor, for operations that this class does not offer."""
         return self._children
 
     @property
     def pids(self) -> dict[str, int]:
-        """Name → process id of what runs now."""
+        """The PIDs of running processes, by name."""
         return {n: pid for n in self._children.names if (pid := self._children[n].pid) and self._children[n].running}
 
     def host_pid(self, worker: int | str) -> int:
-        """The PTY host of a running worker. Raises Unavailable while there is none, or while one replaces another."""
+        """Return the PID of a worker's PTY host. Raises Unavailable if it has none or is replacing it."""
         pid = self._children[self._resolve_name(worker)].pid
         hosts = [child for child in processes.children(pid or 0) if _HOST_MODULE in processes.command(child)]
         if len(hosts) != 1:
@@ -192,7 +198,7 @@ class Fleet:
         return hosts[0]
 
     def wait_workers(self, *, within: float = 30) -> None:
-        """Until every running worker reports itself (its predecessor does not count). Raises Unavailable."""
+        """Wait until every running worker has registered with its current PID. Raises Unavailable on timeout."""
         deadline = time.monotonic() + within
         running = {(name, pid) for name, pid in self.pids.items() if not name.startswith((API, CONTROLLER, GATEWAY))}
         while not running <= {(worker["name"], worker["pid"]) for worker in self.client.workers()}:
@@ -201,11 +207,11 @@ class Fleet:
             time.sleep(0.05)
 
     def worker_of(self, worker_id: str) -> str:
-        """The process name of a worker id in a run's document."""
+        """Return the process name for a worker ID reported by the API."""
         return worker_id.rpartition(".")[0] or worker_id
 
     def kill(self, process: int | str, number: signal.Signals = signal.SIGKILL, *, reap: float = 10) -> int:
-        """Send a signal that ends the process and wait until it is gone; its pid."""
+        """Send a fatal signal, wait for the process to exit and return its PID."""
         name = self._resolve_name(process)
         pid = self._children.kill(name, number)
         if self._children[name].wait(reap) is None:
@@ -217,7 +223,7 @@ class Fleet:
         self._children[self._resolve_name(process)].signal(number)
 
     def restart(self, process: int | str) -> int:
-        """Start a process that has ended; its new pid."""
+        """Restart a process that has exited and return its new PID."""
         name = self._resolve_name(process)
         self._children.start_one(name)
         pid = self._children[name].pid
@@ -226,7 +232,7 @@ class Fleet:
 
     @contextmanager
     def supervised(self) -> Iterator[list[int]]:
-        """Workers that end are started again at once, as a supervisor does; the exit codes of those that ended."""
+        """Restart workers as soon as they exit within this block. Yields a list that collects their exit codes."""
         stopped = threading.Event()
         codes: list[int] = []
 
@@ -247,7 +253,7 @@ class Fleet:
             thread.join()
 
     def wait_exit(self, process: int | str, *, within: float = 15) -> int:
-        """The exit code of a process that ends by itself. Raises Unavailable."""
+        """Wait for a process to exit and return its exit code. Raises Unavailable on timeout."""
         name = self._resolve_name(process)
         code = self._children[name].wait(within)
         if code is None:
@@ -255,16 +261,16 @@ class Fleet:
         return code
 
     def wait_ready(self, *, within: float = 30) -> None:
-        """Until the API is ready (again)."""
+        """Wait until the API is ready."""
         self._children.wait_ready(within=within)
 
     def lines(self, process: int | str) -> list[str]:
-        """What a process has printed over all its starts."""
+        """Return a process's output lines across all its restarts."""
         with self._lock:
             return list(self._lines[self._resolve_name(process)])
 
     def report(self, *, last: int = 15) -> str:
-        """State and last lines of every process, for the message of a failed test."""
+        """Format each process's state and last output lines for a test failure message."""
         parts = []
         for name in self._children.names:
             child = self._children[name]

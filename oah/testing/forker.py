@@ -1,7 +1,7 @@
-"""``python -m oah.testing.forker FD``: the warm process of a nursery (`oah.testing.nursery`).
+"""Fork server behind `oah.testing.nursery`, started as `python -m oah.testing.forker FD`.
 
-It imports what OAH's processes import and then forks itself whenever it is asked to over the socket FD; it ends with
-that socket. Forking is safe as long as it has one thread and nothing open: it does no work of its own.
+It preloads OAH's modules, forks for each request on the socket FD, and exits when the socket closes. It does no other
+work, because forking is safe only with a single thread and no other open resources.
 """
 
 from __future__ import annotations
@@ -37,11 +37,14 @@ LATER = (
     "uvicorn.protocols.http.auto",
     "uvicorn.protocols.websockets.websockets_sansio_impl",
 )
-"""What libraries and these import only when they need it, which for most processes is soon."""
+"""Modules that are normally imported lazily but that most processes need soon after starting."""
 
 
 def serve(channel: socket.socket) -> tuple[dict[str, Any], list[int]] | None:
-    """Answer until the other end is gone: None. In each fork: what it shall become, and its descriptors."""
+    """Handle requests until the socket closes, then return None.
+
+    In a forked child, return its request and descriptors.
+    """
     while (received := receive(channel)) is not None:
         message, descriptors = received
         if "reap" in message:
@@ -59,7 +62,7 @@ def serve(channel: socket.socket) -> tuple[dict[str, Any], list[int]] | None:
 
 
 def become(message: dict[str, Any], descriptors: Sequence[int]) -> None:
-    """In a fork: everything that is a process's own, as a fresh interpreter has it."""
+    """Give a forked child its own Unix session, output, working directory, environment and arguments."""
     output, lifeline = descriptors
     os.setsid()
     os.dup2(output, 1)
@@ -73,12 +76,12 @@ def become(message: dict[str, Any], descriptors: Sequence[int]) -> None:
 
 
 def main() -> None:
-    """Import, serve; in a fork: be `oah.cli.child`, and end as that ends."""
+    """Preload modules and serve fork requests. Each child runs `oah.cli.child`."""
     gc.disable()
     for name in WARM:
         importlib.import_module(name)
     for name in LATER:
-        with contextlib.suppress(ImportError):  # not on every platform, or not in every version
+        with contextlib.suppress(ImportError):  # availability depends on the platform and version
             importlib.import_module(name)
     gc.freeze()
     request = serve(socket.socket(fileno=int(sys.argv[1])))

@@ -1,22 +1,37 @@
-"""A full-screen agent that misbehaves on order: what a driver of screens is tested against.
+"""Fake full-screen agent with scriptable faults, for testing the screen driver.
 
-Run as ``python -I -S inky_agent.py``; needs nothing but Python. It draws a framed composer, a spinner and dialogs with
-moves of the cursor, asks its terminal questions, takes bracketed pastes, and takes a burst of keys for a paste (then a
-return key in it is a line end, as in the programs that are written with Ink). Every text that is submitted is written
-to ``$OAH_SUBMITS`` as one JSON line before anything is done with it, so a test can say what arrived, and how often.
+Run it as `python -I -S inky_agent.py`. It draws a composer, a spinner and dialogs, sends terminal queries and accepts
+bracketed paste. Like programs built with Ink, it treats a burst of keys as a paste in which Enter is a newline. Each
+submitted text is first appended to `$OAH_SUBMITS` as a JSON line, so tests can check what arrived and how often.
 
-``$INKY``, JSON: ``blank`` (seconds of a start that shows nothing and loses all keys), ``trust`` (asks at the start),
-``query`` (asks where the cursor is and waits for it), ``bracketed`` (default true), ``burst`` (64), ``eat`` (return
-keys that are ignored), ``alternate``, ``draft`` (what a person has left in the composer), ``stuck`` (texts are shown
-and never taken), ``hold`` (seconds before keys are looked at), ``loud`` (bytes written before the first screen).
+Options, as a JSON object in `$INKY`:
+    blank      Seconds to show nothing and discard keys at startup.
+    trust      Show a trust dialog at startup.
+    query      Query the cursor position and wait for the reply.
+    bracketed  Enable bracketed paste (default true).
+    burst      Bytes per read above which input counts as a paste (default 64).
+    eat        Number of Enter presses to ignore.
+    alternate  Use the alternate screen.
+    draft      Initial text in the composer.
+    stuck      Display input but never submit it.
+    hold       Seconds to wait before processing keys.
+    loud       Bytes to write before the first screen.
 
-Lines ``[[name arguments]]`` of a text are orders, others are answered: say TEXT | lines N | len N | sleep S (with a
-spinner) | silent S | dead S (the spinner moves, nothing happens) | permission | trust | question | unknown (a dialog
-that nobody knows) | login | draft TEXT (a person begins to type) | status TEXT (redraws) | flood N | exit N | kill |
-ask (asks the terminal, says what it answered) |
-countdown N S FORM (a dialog that answers itself after N times S seconds, and says so in a line of that form: ``{}`` the
-times that are left, ``{seconds}`` the seconds) |
-grandchild S | no-read (reads no more).
+Input lines of the form `[[name arguments]]` are directives. Other text gets a generic reply.
+    say TEXT, lines N, len N  Reply with TEXT, N lines or about N characters.
+    sleep S, dead S           Show a moving spinner for S seconds.
+    silent S                  Wait S seconds without output.
+    permission, trust, question, login
+                              Show that dialog.
+    unknown                   Show a dialog that the profile does not recognise.
+    countdown N S FORM        Show a dialog that closes after N ticks of S seconds.
+                              In FORM, `{}` is the ticks left and `{seconds}` the seconds left.
+    draft TEXT                Put TEXT in the composer, as if a user were typing.
+    flood N                   Write at least N bytes.
+    exit N, kill              Exit with status N, or crash.
+    ask                       Query the cursor position and report whether a reply came.
+    grandchild S              Start a daemon that sleeps for S seconds.
+    no-read                   Stop reading input.
 """
 
 import hashlib
@@ -52,7 +67,7 @@ def out(text: str) -> None:
 
 
 class Inky:
-    """The program: `keys` in, frames out."""
+    """The fake program, which reads keys and draws frames."""
 
     def __init__(self, options: dict[str, Any]) -> None:
         self.options = options
@@ -71,7 +86,7 @@ class Inky:
         self.asked: str = ""
         self.clock = ""
 
-    # --- drawing ---
+    # Drawing
 
     def frame(self) -> list[str]:
         if self.dialog:
@@ -108,15 +123,15 @@ class Inky:
         )
         self.height = len(lines)
 
-    # --- keys ---
+    # Key handling
 
     def read(self, seconds: float) -> bytes:
-        """What was typed within this time, as one read."""
+        """Wait up to `seconds` for input and return the bytes of one read."""
         ready, _, _ = select.select([0], [], [], seconds)
         return os.read(0, 65536) if ready else b""
 
     def take(self, data: bytes) -> str | None:
-        """Keys of one read; the text that is submitted by them, or None."""
+        """Process the keys of one read. Return the text that they submit, if any."""
         data = self.waiting + data
         begun = data.rfind(b"\x1b[200~")
         if begun >= 0 and b"\x1b[201~" not in data[begun:]:
@@ -188,10 +203,10 @@ class Inky:
             record(self.asked, dialog=True)
             self.typed = ""
 
-    # --- time ---
+    # Waiting
 
     def pass_time(self, seconds: float, *, moves: bool = True) -> bool:
-        """Let time pass at work; what is typed meanwhile is queued. False: interrupted."""
+        """Simulate work, queueing any input submitted meanwhile. Return False if interrupted."""
         end, self.interrupted = time.monotonic() + seconds, False
         while time.monotonic() < end:
             data = self.read(min(0.1, max(end - time.monotonic(), 0)))
@@ -207,7 +222,7 @@ class Inky:
         return True
 
     def ask(self, name: str, *, count: int = 0, tick: float = 0.2, form: str = "") -> str:
-        """A dialog until it is answered, or has counted down; the answer."""
+        """Show a dialog until it is answered or its countdown ends, and return the answer."""
         self.dialog, self.asked, busy, self.busy = name, "", self.busy, ""
         self.clock = form.format(count, seconds=math.ceil(count * tick))
         self.draw()
@@ -224,10 +239,10 @@ class Inky:
         self.busy, self.clock = busy, ""
         return self.asked
 
-    # --- turns ---
+    # Turns
 
     def serve(self) -> None:
-        """For ever."""
+        """Process input until a quit command."""
         self.draw()
         while True:
             if self.queue:
@@ -276,7 +291,7 @@ class Inky:
         return text
 
     def do_lines(self, count: str) -> None:
-        """One by one, the first of a reply of its own."""
+        """Print a separate reply of `count` lines, one line at a time."""
         for n in range(int(count)):
             self.draw([("● " if n == 0 else "  ") + f"line {n} of a long answer"])
             self.pass_time(0.02)
@@ -344,7 +359,7 @@ class Inky:
 
 
 def cursor() -> tuple[int, int] | None:
-    """Where the terminal says that it is; asked a byte at a time."""
+    """Query the cursor position, sending the request one byte at a time."""
     for byte in b"\x1b[6n":
         os.write(1, bytes([byte]))
         time.sleep(0.002)

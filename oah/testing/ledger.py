@@ -1,8 +1,8 @@
-"""The judge over a ledger: was any session's agent alive beside its successor, were runs started in order?
+"""Check a ledger for overlapping or out-of-order attempts within a session.
 
-A pure function over what the ledger agents wrote and what SQL says. It does not trust start and end rows: an attempt
-lives exactly
-where its lines are, so an agent that outlived its worker is seen, and with the deadman off this judge must find it.
+The check is a pure function of the lines that ledger agents wrote and the runs in SQL. An attempt's lifetime comes from
+its ledger lines, not from recorded start and end times. This detects an agent that outlives its worker, as happens with
+the deadman disabled.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One line of a ledger. `at`: CLOCK_BOOTTIME in nanoseconds."""
+    """One ledger entry. `at` is CLOCK_BOOTTIME in nanoseconds."""
 
     session: str
     run: str
@@ -27,9 +27,11 @@ class Line:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LedgerRun:
-    """A run as SQL knows it at the end. `position`: its place in the session. `ordered`: False for runs that may start
-    out of order
-    (a manual requeue, an interrupt). `completed`: whether it must have left a trace."""
+    """A run's final state in SQL.
+
+    `position` is its order within the session. `ordered` is False if it may start out of order, as after a manual
+    requeue or an interrupt. `completed` means that its last attempt must appear in the ledger.
+    """
 
     run: str
     session: str
@@ -41,7 +43,7 @@ class LedgerRun:
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """What must never happen, in words, and when (seconds of CLOCK_BOOTTIME)."""
+    """A violated invariant. `at` is CLOCK_BOOTTIME in seconds."""
 
     kind: str
     session: str
@@ -50,7 +52,7 @@ class Violation:
 
 
 def read_ledger(path: Path) -> list[Line]:
-    """All whole lines of the file, which may be missing; the last line of a killed process may be torn."""
+    """Read the ledger, skipping partial lines left by killed processes. A missing file is treated as empty."""
     lines: list[Line] = []
     if not path.exists():
         return lines
@@ -65,7 +67,9 @@ def read_ledger(path: Path) -> list[Line]:
 
 
 def judge(lines: Iterable[Line], runs: Iterable[LedgerRun]) -> list[Violation]:
-    """Everything wrong, earliest first: overlap, order, attempts nobody started, completed runs without a trace."""
+    """Return all violations, earliest first: overlaps, wrong order, unknown attempts and completed runs with no
+    entries.
+    """
     known = {run.run: run for run in runs}
     by_session: dict[str, dict[tuple[str, int], list[int]]] = {}
     for line in lines:
@@ -85,7 +89,7 @@ def judge(lines: Iterable[Line], runs: Iterable[LedgerRun]) -> list[Violation]:
 
 
 def _check_overlaps(session: str, spans: list[tuple[int, int, str, int]]) -> list[Violation]:
-    """No line of an attempt at or after the first line of a later one."""
+    """Find attempts that wrote an entry at or after the first entry of a later attempt."""
     found = []
     for index, (_, last, run, attempt) in enumerate(spans):
         for first, _, later_run, later_attempt in spans[index + 1 :]:
@@ -96,7 +100,7 @@ def _check_overlaps(session: str, spans: list[tuple[int, int, str, int]]) -> lis
 
 
 def _check_order(session: str, spans: list[tuple[int, int, str, int]], known: dict[str, LedgerRun]) -> list[Violation]:
-    """Attempts begin in the order of their runs' places, and of their numbers."""
+    """Find attempts that did not start in order of run position and attempt number."""
     found = []
     before: tuple[int, int] | None = None
     for first, _, run, attempt in spans:

@@ -1,12 +1,13 @@
-"""An agent program that proves when it lived: every 20 ms it appends a line to a file that all agents of a fleet share.
+"""Fake agent that records its lifetime by appending to a shared ledger every 20 ms. Uses only the standard library.
 
-``ledger_agent.py SECONDS [grandchild] [fail=N]``: for so long it writes ``{"session", "run", "attempt", "number", "at",
-"pid"}`` to the file
-``OAH_LEDGER`` (`at`: CLOCK_BOOTTIME in nanoseconds, one clock for all processes of a machine), one write per line,
-appending. With
-``grandchild`` a process in a session of its own, forked twice, writes too and would go on for a minute: it is the one
-that a
-careless kill forgets. With ``fail=N`` the first N attempts end with exit status 3. Standard library only.
+Usage:
+    ledger_agent.py SECONDS [grandchild] [fail=N]
+
+Each entry is one JSON line, appended to `$OAH_LEDGER` in a single write, with the keys `session`, `run`, `attempt`,
+`number`, `at` and `pid`. `at` is CLOCK_BOOTTIME in nanoseconds, which all processes on a machine share.
+
+With `grandchild`, a daemonised process also writes entries for a minute, which exposes an incomplete kill. With
+`fail=N`, the first N attempts exit with status 3.
 """
 
 import json
@@ -19,7 +20,7 @@ GRANDCHILD_SECONDS = 60.0
 
 
 def write_lines(seconds: float) -> int:
-    """Write for so long; the number of lines."""
+    """Write ledger entries for `seconds` and return their count."""
     fixed = {
         "session": os.environ["OAH_SESSION_ID"],
         "run": os.environ["OAH_RUN_ID"],
@@ -37,7 +38,7 @@ def write_lines(seconds: float) -> int:
 
 
 def fork_grandchild() -> None:
-    """Forked twice, in a session of its own."""
+    """Double-fork a ledger writer in a new Unix session."""
     pid = os.fork()
     if pid == 0:
         os.setsid()

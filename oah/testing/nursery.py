@@ -1,13 +1,13 @@
-"""Processes of a test's fleet without the second that an interpreter needs to start and import everything.
+"""Start test processes from a fork server, saving about a second of startup time each. Linux only.
 
+Example:
     with Nursery() as nursery, Fleet(data_dir, starter=nursery) as fleet:
         ...
 
-A nursery is one process (`oah.testing.forker`) that has imported what OAH's processes import, and nothing more: no
-thread, no connection, no settings. Each start is a fork of it. What comes out is a process like one of a fresh
-interpreter: its own pid, session, environment and directory, the same exit codes and signals. It differs in what
-/proc tells of it: command line and environment there are the nursery's. Tests that look at those, at its memory or
-at how a process starts take fresh interpreters, which is what a `Fleet` does when not told otherwise. Linux only.
+The server (`oah.testing.forker`) preloads OAH's modules but has no extra threads, connections or settings. Each child
+gets its own PID, Unix session, environment and working directory, with normal exit codes and signal handling. However,
+/proc shows the server's command line and environment. Tests that inspect those, memory use or startup should use new
+interpreters, which is the `Fleet` default.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from oah.cli.children import ProcessHandle, spawn_child
 from oah.errors import Unavailable
 
 OWN = ("OAH_", "PYTEST_")
-"""Variables that nothing reads while it is imported, so that they may be other than the nursery's."""
+"""Prefixes of variables that are not read at import time and so may differ from the fork server's."""
 HEAD = struct.Struct("!I")
-"""Before each message: how many bytes of JSON follow."""
+"""Length prefix of each JSON message, in bytes."""
 
 
 def send(channel: socket.socket, message: Mapping[str, Any], descriptors: Sequence[int] = ()) -> None:
-    """One message; the descriptors travel with its head. Raises OSError when nobody is there to get it."""
+    """Send a message, attaching the descriptors to its length prefix. Raises OSError if the peer has disconnected."""
     body = json.dumps(message).encode()
     if descriptors:
         socket.send_fds(channel, [HEAD.pack(len(body))], descriptors)
@@ -47,7 +47,7 @@ def send(channel: socket.socket, message: Mapping[str, Any], descriptors: Sequen
 
 
 def receive(channel: socket.socket) -> tuple[dict[str, Any], list[int]] | None:
-    """The next message and its descriptors, or None at the end."""
+    """Return the next message and its descriptors, or None at EOF."""
     width = array.array("i").itemsize
     head, extra, _, _ = channel.recvmsg(HEAD.size, socket.CMSG_SPACE(2 * width))
     descriptors = array.array("i")
@@ -62,7 +62,7 @@ def receive(channel: socket.socket) -> tuple[dict[str, Any], list[int]] | None:
 
 
 def _recv_exactly(channel: socket.socket, size: int) -> bytes:
-    """So many bytes, fewer only at the end."""
+    """Read exactly `size` bytes, or fewer at EOF."""
     found = b""
     while len(found) < size and (more := channel.recv(size - len(found))):
         found += more
@@ -70,15 +70,17 @@ def _recv_exactly(channel: socket.socket, size: int) -> bytes:
 
 
 class Nursery:
-    """A `Starter`. Thread safe. ``env``: the environment of its interpreter, this process's when left out.
+    """Thread-safe process starter backed by a fork server.
 
-    A child whose environment differs from it in more than OAH's own variables gets a fresh interpreter: who knows what
-    was read when it was imported. Ends with ``close``, and when this process ends in whatever way; its children
-    then live on until their lifelines end, but nobody can tell any more how they ended.
+    `env` is the server's environment and defaults to the current one. A child whose environment differs in more than
+    `OAH_*` and `PYTEST_*` variables gets a new interpreter, because the others may have been read at import time.
+
+    The server stops on `close` or when this process exits. Its children then run until their lifeline pipes close, but
+    their exit codes are no longer available.
     """
 
     def __init__(self, env: Mapping[str, str] | None = None) -> None:
-        # Children of a supervisor write without buffers; this is decided when an interpreter starts.
+        # Supervised children need unbuffered output, which is configured at interpreter startup.
         self._env = {**(os.environ if env is None else env), "PYTHONUNBUFFERED": "1"}
         self._lock = threading.Lock()
         self._channel, child_end = socket.socketpair()
@@ -94,7 +96,7 @@ class Nursery:
 
     @property
     def pid(self) -> int:
-        """Its process."""
+        """The PID of the fork server."""
         return self._process.pid
 
     def __enter__(self) -> Nursery:
@@ -104,12 +106,12 @@ class Nursery:
         self.close()
 
     def close(self) -> None:
-        """End it; repeatable."""
+        """Stop the fork server. Idempotent."""
         self._channel.close()
         self._process.wait()
 
     def __call__(self, words: Sequence[str], *, lifeline: int, env: Mapping[str, str], cwd: Path) -> ProcessHandle:
-        """Start `oah.cli.child` with these words. Raises Unavailable when the nursery has ended."""
+        """Start `oah.cli.child` with the given arguments. Raises Unavailable if the fork server has exited."""
         if _import_time_env(env) != _import_time_env(self._env):
             return spawn_child(words, lifeline=lifeline, env=env, cwd=cwd)
         parent_end, child_end = os.pipe()
@@ -123,7 +125,7 @@ class Nursery:
         return Fork(self, int(reply["pid"]), os.fdopen(parent_end, "rb"))
 
     def ask(self, message: Mapping[str, Any], descriptors: Sequence[int] = ()) -> dict[str, Any]:
-        """A question and its answer. Raises Unavailable when the nursery has ended."""
+        """Send a request and return the reply. Raises Unavailable if the fork server has exited."""
         with self._lock:
             try:
                 send(self._channel, message, descriptors)
@@ -140,9 +142,9 @@ def _import_time_env(env: Mapping[str, str]) -> dict[str, str]:
 
 
 class Fork:
-    """A child of a nursery, as `subprocess.Popen` shows its own.
+    """Handle for a forked child, with an interface like `subprocess.Popen`.
 
-    The nursery reaps it only when asked to, which is once it has ended; until then its pid is nobody else's.
+    The fork server reaps the child only on request, after it exits. Its PID cannot be reused until then.
     """
 
     def __init__(self, nursery: Nursery, pid: int, stdout: IO[bytes]) -> None:
@@ -154,18 +156,21 @@ class Fork:
         self._descriptor = open_pidfd(pid)
 
     def poll(self) -> int | None:
-        """Its exit code, negative for a signal; None while it runs. Raises Unavailable when the nursery cannot say."""
+        """Return the exit code (negative for a signal), or None while the process runs.
+
+        Raises Unavailable if the fork server has exited.
+        """
         return self._reap(0)
 
     def wait(self, timeout: float | None = None) -> int:
-        """The same, once it has ended. Raises subprocess.TimeoutExpired."""
+        """Wait for the process and return its exit code. Raises subprocess.TimeoutExpired."""
         code = self._reap(timeout)
         if code is None:
             raise subprocess.TimeoutExpired(f"pid {self.pid}", timeout or 0)
         return code
 
     def send_signal(self, sig: int, /) -> None:
-        """To itself. Nothing when it has been reaped."""
+        """Signal the process, unless it has been reaped."""
         with self._lock:
             if self._code is None:
                 with contextlib.suppress(ProcessLookupError):
@@ -184,7 +189,7 @@ class Fork:
         with self._lock:
             if self._code is not None:
                 return True
-            # Not the descriptor itself: while this waits, another thread may see the end and close it.
+            # Poll a duplicate, because another thread may observe the exit and close the original.
             watched = os.dup(self._descriptor)
         try:
             poll.register(watched, select.POLLIN)

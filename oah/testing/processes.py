@@ -1,4 +1,4 @@
-"""Looking at and hurting processes: for tests that kill, stop and count."""
+"""Inspect and suspend processes in tests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 
 def state(pid: int) -> str:
-    """One letter as in /proc (R, S, T, Z …), '' when there is no such process."""
+    """Return the process's state letter from /proc (such as R, S, T or Z), or an empty string if it does not exist."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
@@ -19,12 +19,12 @@ def state(pid: int) -> str:
 
 
 def alive(pid: int) -> bool:
-    """Whether it runs or could: a zombie is dead."""
+    """Return whether the process exists and is not a zombie."""
     return state(pid) not in ("", "Z", "X")
 
 
 def with_argument(text: str) -> list[int]:
-    """Living processes one of whose arguments is exactly this."""
+    """Return the PIDs of live processes that have an argument equal to `text`."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -35,7 +35,7 @@ def with_argument(text: str) -> list[int]:
 
 
 def command(pid: int) -> str:
-    """Its command line, '' when there is no such process."""
+    """Return the process's command line, or an empty string if it does not exist."""
     try:
         return Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode("utf-8", "replace")
     except OSError:
@@ -43,7 +43,7 @@ def command(pid: int) -> str:
 
 
 def children(pid: int) -> list[int]:
-    """Living direct children."""
+    """Return the PIDs of the process's live direct children."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -55,13 +55,13 @@ def children(pid: int) -> list[int]:
 
 
 def descriptors(pid: int) -> int:
-    """How many it has open."""
+    """Return the number of file descriptors that the process has open."""
     return len(os.listdir(f"/proc/{pid}/fd"))
 
 
 @contextlib.contextmanager
 def stopped(*pids: int) -> Iterator[None]:
-    """SIGSTOP them, and SIGCONT those that are left afterwards."""
+    """Suspend the processes with SIGSTOP for the duration of the block, then resume those that still exist."""
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
     try:

@@ -1,4 +1,4 @@
-"""The agents of the test kit for fleets under test (`scripted`, `ledger`), and what the judge needs of runs."""
+"""Install the test agents' profiles and convert runs for the ledger checker."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TESTING_AGENTS = Path(__file__).parent / "agents.d"
 
 
 def install_testing_agents(data_dir: Path) -> None:
-    """Put the profiles where the workers and APIs of this data directory find them. Before they start."""
+    """Copy the test profiles into the data directory. Call this before starting workers or the API."""
     target = data_dir / PROFILES_DIR
     target.mkdir(parents=True, exist_ok=True)
     for path in TESTING_AGENTS.glob("*.toml"):
@@ -22,7 +22,7 @@ def install_testing_agents(data_dir: Path) -> None:
 
 
 def ledger_runs(items: Iterable[Mapping[str, Any]]) -> list[LedgerRun]:
-    """Runs as the API shows them, for the judge. One that ended otherwise than `completed` need not have lived."""
+    """Convert runs from the API for the ledger checker. Only completed runs must have ledger entries."""
     return [
         LedgerRun(
             run=item["id"],

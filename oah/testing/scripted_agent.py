@@ -1,16 +1,27 @@
-"""An agent program that does what its input says. Standard library only; stands for the real ones in tests.
+"""Fake agent that executes directives from its input. Uses only the standard library.
 
-It speaks the marker protocol: told ``turn run attempt`` on a line, it runs the file ``$OAH_SCRATCH/input`` line by
-line and says when it
-begins and ends. Lines that are no directive are answered with ``said: <line>``. Directives, one per line, ``[[name
-arguments]]``:
+It implements the marker protocol. On reading a line `turn run attempt`, it executes `$OAH_SCRATCH/input` between a
+begin marker and an end marker. Plain lines are echoed as `said: <line>`.
 
-say TEXT | len N (N characters) | flood N (N bytes, fast) | bytes HEX (as they are, broken UTF-8 too) | sleep S | hang |
-spinner S (redraws a line) | dialog TEXT (asks and waits for a line from the terminal) | echo on/off | raw | cooked |
-ignore INT,TERM,HUP | exit N | status N (of this turn) | no-marker (never end this turn) | unread (never read again) |
-grandchild S (a child in a session of its own, double fork, without our environment) | ledger S (write the ledger) |
-stop (SIGSTOP
-itself) | leave (give the terminal up and live on)
+Directives have the form `[[name arguments]]`, one per line:
+    say TEXT             Print TEXT.
+    len N                Print N characters.
+    flood N              Write N bytes as fast as possible.
+    bytes HEX            Write raw bytes, which may be invalid UTF-8.
+    sleep S              Sleep for S seconds.
+    hang, unread         Sleep forever without reading input.
+    spinner S            Redraw one line for S seconds.
+    dialog TEXT          Prompt and wait for a line.
+    echo on|off          Set terminal echo.
+    raw, cooked          Set the terminal mode.
+    ignore INT,TERM,HUP  Ignore the listed signals.
+    exit N               Exit with status N.
+    status N             Set this turn's status.
+    no-marker            Omit this turn's end marker.
+    grandchild S         Start a daemon with an empty environment for S seconds.
+    ledger S             Write ledger entries for S seconds.
+    stop                 Suspend itself with SIGSTOP.
+    leave                Close the terminal and keep running.
 """
 
 import os
@@ -22,7 +33,7 @@ from collections.abc import Callable
 
 
 class Turn:
-    """Runs one input; `status` is what it ends with."""
+    """Executes the directives of one input. `status` is the turn's exit status."""
 
     def __init__(self) -> None:
         self.status = 0
@@ -57,7 +68,7 @@ class Turn:
 
     def do_bytes(self, arguments: str) -> None:
         data = bytes.fromhex(arguments)
-        for index in range(len(data)):  # one by one: characters arrive in pieces
+        for index in range(len(data)):  # split multi-byte characters across writes
             os.write(1, data[index : index + 1])
 
     def do_sleep(self, arguments: str) -> None:
@@ -140,7 +151,7 @@ def set_modes(modes: int, *, on: bool) -> None:
 
 
 def main() -> None:
-    """Serve turns until the terminal ends or a line says ``quit``."""
+    """Serve turns until EOF or a `quit` line."""
     nonce, scratch = os.environ.pop("OAH_NONCE", ""), os.environ.get("OAH_SCRATCH", ".")
     put(f"\x1b]7337;{nonce};0;0\x07")
     while True:

@@ -1,4 +1,4 @@
-"""For tests that drive an agent without a worker."""
+"""Helpers for tests that drive an agent without a worker."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ from oah.core.model.timeout import TimeoutReason
 
 
 class HeldTurn:
-    """ports.agent.TurnControl: collects progress, can be cancelled from another thread, at once or as soon as a text
-    was seen."""
+    """`TurnControl` test double that collects progress output.
+
+    The turn is cancelled when any thread calls `cancel`, or when `cancel_when` appears in the output.
+    """
 
     def __init__(self, *, cancel_when: str | None = None) -> None:
         self._cancel = threading.Event()
@@ -19,9 +21,9 @@ class HeldTurn:
         self.shown: list[str] = []
         self.asked: list[Question] = []
         self.answers: list[str] = []
-        """What a policy would say, in this order."""
+        """Automatic answers to give, in order."""
         self.over: TimeoutReason | None = None
-        """Set it, and the turn ends with it."""
+        """Set this to make the turn time out with the given reason."""
 
     def cancel(self) -> None:
         self._cancel.set()

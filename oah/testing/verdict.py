@@ -1,10 +1,8 @@
-"""The judge over a whole story: what users were told, what SQL says, what agents wrote, what every display shows.
+"""Check end-to-end invariants across API responses, SQL rows, agent ledgers and reported metrics.
 
-Pure functions over collected facts, so that anybody can collect them of a system of their own. Each rule gives
-violations of one kind; a judge that finds nothing in a story with a seeded violation is a broken judge, and
-has tests of its own for that. Overlap and order are judged by `oah.testing.ledger`.
-
-Rows are mappings with the columns of the tables of the same name.
+The checks are pure functions over collected data, so they can be applied to any deployment. They are themselves tested
+with seeded violations. `oah.testing.ledger` checks overlap and ordering. Rows are mappings keyed by the column names of
+the corresponding SQL table.
 """
 
 from __future__ import annotations
@@ -28,9 +26,11 @@ _LINES = re.compile(r"(\d+) lines")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Promise:
-    """A run that was accepted. ``may``: how else than completed it may rightly end, by what was asked. ``ordered``:
-    whether it must keep its place among the runs of its session. ``grandchild``: whether two processes of an attempt
-    may write."""
+    """A run that the API accepted.
+
+    `may` lists its acceptable final statuses besides `completed`. `ordered` requires it to start in session order.
+    `grandchild` allows two processes per attempt to write to the ledger.
+    """
 
     run: str
     session: str
@@ -41,8 +41,11 @@ class Promise:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """Everything, after it has become quiet. ``cancels``: (run, answer's ``result``), in the order of asking.
-    ``residue``: what is left where nothing should be, in words. ``figures``: name → display → number."""
+    """Data collected after the system has become idle.
+
+    `cancels` holds (run ID, response `result`) pairs in request order. `residue` describes leaked resources. `figures`
+    maps each metric name to its value by source.
+    """
 
     promises: Sequence[Promise]
     runs: Sequence[Row]
@@ -57,7 +60,7 @@ class Facts:
 
 
 def find_violations(facts: Facts) -> list[Violation]:
-    """Everything wrong."""
+    """Run all checks and return their violations."""
     found = judge(facts.lines, _ledger_runs(facts))
     for rule in (
         _check_accepted_runs,
@@ -77,7 +80,7 @@ def find_violations(facts: Facts) -> list[Violation]:
 
 
 def disagreements(figures: Mapping[str, Mapping[str, float]]) -> Iterator[Violation]:
-    """Figures that displays show differently."""
+    """Yield a violation for each metric whose sources report different values."""
     for name, shown in figures.items():
         if len(set(shown.values())) > 1:
             yield Violation(
@@ -103,12 +106,12 @@ def _ledger_runs(facts: Facts) -> list[LedgerRun]:
 
 
 def _was_manually_requeued(row: Row) -> bool:
-    """Requeued by hand, which makes it eligible anew."""
+    """Return whether the run was requeued manually, which makes it eligible again."""
     return bool((row["recovery"] or {}).get("manual_requeue_count"))
 
 
 def _check_accepted_runs(facts: Facts) -> Iterator[Violation]:
-    """I1, I6: what was accepted is there once, and over."""
+    """Check that every accepted run exists exactly once and has finished, and that no other runs exist."""
     rows = {row["id"]: row for row in facts.runs}
     accepted = Counter(promise.run for promise in facts.promises)
     for promise in facts.promises:
@@ -125,7 +128,7 @@ def _check_accepted_runs(facts: Facts) -> Iterator[Violation]:
 
 
 def _check_final_statuses(facts: Facts) -> Iterator[Violation]:
-    """Nothing fails, times out or is cancelled that nobody asked for."""
+    """Check that no run failed, timed out or was cancelled unexpectedly."""
     cancelled = {run for run, _ in facts.cancels}
     promised = {promise.run: promise for promise in facts.promises}
     for row in facts.runs:
@@ -139,7 +142,7 @@ def _check_final_statuses(facts: Facts) -> Iterator[Violation]:
 
 
 def _check_attempt_counts(facts: Facts) -> Iterator[Violation]:
-    """``attempt`` is the number of starts; one row each; at most one process (and its grandchild) lives in each."""
+    """Check that each attempt has one row and ran in at most one process, plus an expected grandchild."""
     numbers = defaultdict[str, list[int]](list)
     for row in facts.attempts:
         numbers[row["run_id"]].append(row["attempt"])
@@ -157,7 +160,7 @@ def _check_attempt_counts(facts: Facts) -> Iterator[Violation]:
 
 
 def _check_ledger_output(facts: Facts) -> Iterator[Violation]:
-    """What a completed run says of its lines is what its last attempt wrote; who never started has written nothing."""
+    """Check that a completed run's last attempt wrote at least as many ledger lines as its result reports."""
     line_counts = Counter[tuple[str, int]]()
     for line in facts.lines:
         line_counts[line.run, line.attempt] = max(line_counts[line.run, line.attempt], line.number)
@@ -174,11 +177,11 @@ _START_PRECONDITIONS: Mapping[str, tuple[frozenset[str], str]] = {
     "retried": (frozenset({"failed", "timed_out"}), "run.retrying"),
     "requeued": (TERMINAL | {"worker_lost"}, "run.queued"),
 }
-"""Why an attempt starts → how the one before it has ended, and the event that tells of it."""
+"""Maps an attempt's start reason to the allowed outcomes of the previous attempt and the required event."""
 
 
 def unexplained(attempts: Sequence[Row], events: Sequence[Row]) -> Iterator[Row]:
-    """Attempts without a recorded reason, or whose reason contradicts the attempt before."""
+    """Yield attempts whose start reason is missing or inconsistent with the previous attempt."""
     recorded_events = {(row["run_id"], row["attempt"], row["type"]) for row in events}
     by_number = {(row["run_id"], row["attempt"]): row for row in attempts}
     for row in attempts:
@@ -186,7 +189,7 @@ def unexplained(attempts: Sequence[Row], events: Sequence[Row]) -> Iterator[Row]
         if row["reason"] == "first" and row["attempt"] == 1:
             continue
         if row["reason"] == "requeued" and row["attempt"] == 1:
-            continue  # it had ended before it was ever started
+            continue  # the run had ended before its first attempt
         outcomes, event = _START_PRECONDITIONS.get(row["reason"], (frozenset(), ""))
         if (
             before is None
@@ -211,7 +214,7 @@ def _check_attempt_reasons(facts: Facts) -> Iterator[Violation]:
 
 
 def _check_recovery_counts(facts: Facts) -> Iterator[Violation]:
-    """``recovery_attempts`` is what recovery has done since the last requeue by hand."""
+    """Check `recovery_attempts` against the attempts that lost their worker. A manual requeue resets the counter."""
     lost = Counter(row["run_id"] for row in facts.attempts if row["outcome"] == "worker_lost")
     for row in facts.runs:
         counted = row["recovery_attempts"] + int((row["recovery"] or {}).get("total", {}).get("recovered", 0) or 0)
@@ -225,7 +228,10 @@ def _check_recovery_counts(facts: Facts) -> Iterator[Violation]:
 
 
 def _check_events(facts: Facts) -> Iterator[Violation]:
-    """Numbers without gaps; after the last ``run.queued`` of a run exactly one end, and it is the one in its row."""
+    """Check that event numbers have no gaps and that each run's events match its status.
+
+    A finished run must have exactly one terminal event after its last `run.queued`.
+    """
     numbers = defaultdict[str, list[int]](list)
     of_run = defaultdict[str, list[str]](list)
     for row in sorted(facts.events, key=lambda row: (row["session_id"], row["number"])):
@@ -254,7 +260,7 @@ def _check_run_events(row: Row, types: Sequence[str]) -> Iterator[Violation]:
 
 
 def _check_cancellations(facts: Facts) -> Iterator[Violation]:
-    """Removed: it never starts again, and ends cancelled. Too late: it had ended. Signalled: it ends."""
+    """Check that a run reported as `removed` is cancelled, and has no ledger entries if it had never started."""
     rows = {row["id"]: row for row in facts.runs}
     wrote = {line.run for line in facts.lines}
     for run, answer in facts.cancels:
@@ -268,7 +274,7 @@ def _check_cancellations(facts: Facts) -> Iterator[Violation]:
 
 
 def _check_leftover_state(facts: Facts) -> Iterator[Violation]:
-    """Nobody owns, holds or awaits anything any more."""
+    """Check that no session still has an owner, a hold or queued runs, and that no finished run is still claimed."""
     for row in facts.owners:
         detail = f"{row['session_id']} is owned by {row['worker_id']} (parked: {row['parked']})"
         yield Violation("leftover", row["session_id"], detail)

@@ -1,4 +1,4 @@
-"""The worker process: slots, claimer, settler, ear, the two witnesses, drain.
+"""The worker process, which claims sessions, runs agents, renews leases and records outcomes.
 
-What is judged is judged in core/policy; what is written is written by services.
+Decision rules are in `oah.core.policy`, and the shared dispatch operations are in `oah.services`.
 """

@@ -1,5 +1,6 @@
-"""Whether a worker is alive: its claim loop moves. What it depends on may be away for as long as it likes, that is no
-reason to end it: every call has a time-out, and a loop that waits for a store moves.
+"""Check worker liveness by watching its dispatch loops for progress.
+
+A SQL or Redis outage does not fail the check. Every call has a timeout, and retries count as progress.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ class _Progress:
 
 
 class LivenessCheck:
-    """Asked by probes, from any thread: what has not moved between two questions for ``limit`` is stuck."""
+    """Thread-safe liveness check. A loop is stuck if probes see no progress for `limit`."""
 
     def __init__(self, clock: Clock, loops: Sequence[DispatchLoop], *, limit: timedelta) -> None:
         self._clock = clock
@@ -30,13 +31,12 @@ class LivenessCheck:
         self._progress: dict[str, _Progress] = {}
 
     def stuck(self) -> list[str]:
-        """Why this process is better started again; empty while everything moves, or is not to (before its start, after
-        its stop)."""
+        """Return a reason for each stuck loop. Loops that have not started or are stopping are ignored."""
         found = [self._check_loop(loop) for loop in self._loops if loop.progress_count and not loop.stopping.is_set()]
         return [reason for reason in found if reason is not None]
 
     def _check_loop(self, loop: DispatchLoop) -> str | None:
-        """The engine that claims hears something every few seconds. Another may sleep until there is work."""
+        """Describe a loop's stall, if any. The claim loop wakes every few seconds; other loops may sleep when idle."""
         now, turns = self._clock.monotonic(), loop.progress_count
         sleeps = loop is not self._loops[-1] and not loop.stepping
         with self._lock:

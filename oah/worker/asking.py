@@ -1,4 +1,4 @@
-"""What programs ask, written down by the settler's thread: questions for people, and what a policy has answered."""
+"""Record agent questions and automatic answers from the settler's thread."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from oah.worker.work import AutoAnswer, SuspendedAttempt
 
 
 class QuestionRecorder:
-    """``ask`` and ``tell`` raise Unavailable: call them again."""
+    """Writes questions and automatic answers to SQL. Retry the writes after `Unavailable`."""
 
     def __init__(self, context: WorkerContext, table: LeaseTable, waiting: WaitingRuns, service: SettleRuns) -> None:
         self._context = context
@@ -31,16 +31,16 @@ class QuestionRecorder:
 
     @property
     def pending(self) -> bool:
-        """Whether something is to be told."""
+        """Whether any automatic answers have yet to be recorded."""
         return bool(self._answers)
 
     def queue_answer(self, answered: AutoAnswer) -> None:
-        """Hand over what a policy has answered; from any thread."""
+        """Queue an automatic answer for recording. Thread-safe."""
         with self._lock:
             self._answers.append(answered)
 
     def flush_answers(self, on_events: Callable[[Sequence[tuple[SessionId, int]]], None]) -> None:
-        """Few, and each an event of its own; ``happened`` is told of committed ones."""
+        """Write one event per queued answer, calling `on_events` after each commit."""
         while self._answers:
             each = self._answers[0]
             data = {"by": "policy", "rule": each.rule, "how": each.how, "choice": each.choice}
@@ -55,7 +55,7 @@ class QuestionRecorder:
     def record_questions(
         self, items: Sequence[SuspendedAttempt], refused: Callable[[RunFence, Agent | None], None]
     ) -> list[SettledSession]:
-        """The runs wait from now on; their sessions, to be freed as parked: they are called when somebody answers."""
+        """Mark runs as waiting for an answer, and return their sessions to be parked in Redis."""
         replies = self._service.record_questions([self._build_record(item) for item in items])
         ended: list[SettledSession] = []
         for item, reply in zip(items, replies, strict=True):
@@ -80,7 +80,7 @@ class QuestionRecorder:
 
 
 def _summarize_question(item: SuspendedAttempt) -> str:
-    """What is asked, in a line."""
+    """Summarize a question in one line."""
     question = item.waited.question
     first = next((line.strip() for line in question.text.splitlines() if line.strip()), "")
     return f"{question.kind.value}: {first}"[:500]

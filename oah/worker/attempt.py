@@ -1,8 +1,7 @@
-"""One attempt of one run in a slot thread: get an agent, give it the input, say how it ended.
+"""Execute one attempt in a slot thread: acquire an agent, send the input and report the result.
 
-Whatever an agent does wrong is an outcome of its run; the slot goes on. What is not the run's fault is none: a lost
-host or a passed deadline is a matter of the recovery policy, a drain a release. A session is only handed on when its
-tree was verified empty.
+Agent errors fail the run, not the slot. A lost PTY host or an expired lease goes to the recovery policy, and a drain
+releases the run. A session is handed to another worker only after its process tree is verified empty.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ log = logging.getLogger(__name__)
 
 
 class AttemptExecutor:
-    """``__call__`` runs in slot threads, one assignment each."""
+    """Executes assignments. Called concurrently from slot threads."""
 
     def __init__(
         self,
@@ -73,7 +72,7 @@ class AttemptExecutor:
         self.messages = MessageDeliverer(context)
 
     def __call__(self, assignment: Assignment) -> None:
-        """Run it and hand the ending to the settler; nothing when the session was lost."""
+        """Execute an assignment and pass its result to the settler, unless the lease was lost."""
         started_at = self._context.clock.monotonic()
         ending = (
             self._start_attempt(assignment, started_at)
@@ -118,7 +117,7 @@ class AttemptExecutor:
     def _acquire_agent(
         self, assignment: Assignment, entry: LeaseEntry, begun: float
     ) -> tuple[Agent, str] | ExecutionResult:
-        """An agent and what it is, or why there is none."""
+        """Return an agent and its kind, or the attempt's result if the launch fails."""
         try:
             return self._launcher(assignment, entry)
         except LeaseError:
@@ -131,7 +130,7 @@ class AttemptExecutor:
             return self._failures.handle_launch_error(assignment, begun, AgentError(repr(error), code="agent_error"))
 
     def _preflight(self, assignment: Assignment, entry: LeaseEntry, begun: float) -> ExecutionResult | None:
-        """The ending of an attempt for which no agent is to be opened; None: go on."""
+        """Run the pre-launch checks and hooks. Return a result if the attempt must end here."""
         expired = self._check_start_limits(assignment.started.run)
         if expired is not None:
             return self._failures.handle_late_start(assignment, begun, expired)
@@ -144,7 +143,7 @@ class AttemptExecutor:
         return None
 
     def _complete_empty_wake(self, assignment: Assignment, begun: float) -> ExecutionResult | None:
-        """The ending of a wake that needs no agent; a warm one stays."""
+        """Complete a wake that needs no agent, keeping any warm agent."""
         session_id = assignment.fence.session_id
         if not self.messages.skip_wake(assignment, warm=session_id in self._warm_agents.sessions()):
             return None
@@ -175,9 +174,9 @@ class AttemptExecutor:
         return None if assignment.is_lost() else ReleasedAttempt(assignment.fence, assignment.ready_class)
 
     def _resume_attempt(self, assignment: Assignment, begun: float) -> ExecutionResult | None:
-        """The turn that asked goes on, or is ended: without an answer it is only looked at."""
+        """Resume a turn that asked a question. Without an answer, it is resumed only to end it."""
         suspended = assignment.waited
-        assert suspended is not None  # else it is an attempt that begins
+        assert suspended is not None  # only suspended turns are resumed
         entry, agent = self._table.get_by_fence(assignment.fence), suspended.agent
         if entry is None or assignment.is_withdrawn():
             if not agent.close(CLOSE_GRACE):
@@ -191,7 +190,7 @@ class AttemptExecutor:
     def _run_turns(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, begun: float
     ) -> ExecutionResult | None:
-        """Message after message, then the run's own text, which a wake has not."""
+        """Deliver pending messages one turn at a time, then the run's input unless it is a wake."""
         if assignment.waited is None:
             self.messages.take_next(assignment)
         while True:
@@ -214,7 +213,7 @@ class AttemptExecutor:
     def _next_turn(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, begun: float
     ) -> TurnResult | ExecutionResult | None:
-        """The next turn; of a wake that has given everything, what came of it."""
+        """Run the next turn, or summarize a wake that has delivered all its messages."""
         if assignment.waited is None and assignment.letter is None and assignment.is_wake:
             return self.messages.summarize_wake(assignment, agent)
         return self._run_turn(assignment, entry, agent, kind, begun)
@@ -222,7 +221,7 @@ class AttemptExecutor:
     def _relaunch_agent(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, result: TurnResult, begun: float
     ) -> tuple[Agent, str] | ExecutionResult:
-        """A program that runs for one text goes on with the conversation that this text began."""
+        """Relaunch a single-turn agent, resuming the conversation of the previous turn."""
         started = assignment.started
         ref = result.session_ref or agent.resume_info.session_ref or started.session.session_ref
         assignment.started = replace(started, session=replace(started.session, session_ref=ref))
@@ -233,7 +232,7 @@ class AttemptExecutor:
     def _run_turn(
         self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, begun: float
     ) -> TurnResult | ExecutionResult | None:
-        """One turn."""
+        """Run one turn, converting exceptions to results."""
         fence, turn_started_at = assignment.fence, self._context.clock.monotonic()
         try:
             result = self._call_agent(assignment, entry, agent)
@@ -252,13 +251,13 @@ class AttemptExecutor:
     def _finish_attempt(
         self, assignment: Assignment, result: TurnResult, agent: Agent, kind: str, begun: float
     ) -> ExecutionResult | None:
-        """The attempt is over, or waits for somebody."""
+        """Finish the attempt, or suspend it if the agent asked a question."""
         fence = assignment.fence
         if not self._table.set_ending(fence.session_id, fence.token):
             agent.close(CLOSE_GRACE)
             return None
         if result.status is TurnStatus.WAITING and not assignment.is_withdrawn():
-            assert result.question is not None  # see ports.agent.TurnResult
+            assert result.question is not None  # always set when waiting
             return self._suspend_for_question(assignment, agent, kind, result.question)
         keep = result.keep_warm and not self._draining() and not assignment.is_lost() and self._context.rules.parked > 0
         if not keep and not (result.tree_empty or agent.close(CLOSE_GRACE)):
@@ -274,7 +273,7 @@ class AttemptExecutor:
         try:
             result = agent.resume(request, answer, control)
         except InvalidRequest as error:
-            # The dialog is another one than was answered, or offers something else: nothing was typed.
+            # The dialog or its choices changed after it was answered, so nothing was typed.
             log.warning("run %s: the answer does not fit: %s", assignment.fence.run_id, error.message)
             return TurnResult(status=TurnStatus.WAITING, question=suspended.question)
         to_end = answer is None and (control.cancel_requested() or control.overdue() is not None)
@@ -285,7 +284,7 @@ class AttemptExecutor:
         )
 
     def _build_request(self, assignment: Assignment) -> TurnRequest:
-        """What is left of the run's limits: what it waited in no slot does not count, but for its deadline."""
+        """Build a turn request with the remaining time. Waiting for an answer counts only towards the deadline."""
         run, message = assignment.started.run, assignment.letter
         more = {} if message is None else self.messages.build_turn_options(assignment, message)
         return TurnRequest(
@@ -358,14 +357,14 @@ class AttemptExecutor:
         return WorkerTurnControl(entry, assignment, self._settler, limit, boottime, self._mark_now, policy)
 
     def _run_env(self, assignment: Assignment) -> dict[str, str]:
-        """How the agent speaks of its own run: who it is, and where to."""
+        """Build the environment variables that let the agent call OAH as this run."""
         fence = assignment.fence
         env = {"OAH_RUN_ID": fence.run_id, "OAH_ATTEMPT": str(fence.attempt), "OAH_RUN_KEY": run_key(fence)}
         urls = {"OAH_API_URL": self._context.api_url(), "OAH_NATS_URL": self._context.nats_url}
         return env | {name: url for name, url in urls.items() if url is not None}
 
     def _check_start_limits(self, run: Run) -> TimeoutReason | None:
-        """Whether it was started too late: both moments are the database's."""
+        """Return the limit that had passed when the run started, if any, using database timestamps."""
         if run.started_at is None:
             return None
         if run.deadline_at is not None and run.started_at >= run.deadline_at:
@@ -379,7 +378,7 @@ class AttemptExecutor:
 
 
 def _terminate_waiting_turn(result: TurnResult, control: WorkerTurnControl, agent: Agent) -> TurnResult:
-    """It still asks, though it was to end: then it goes without having been asked any further."""
+    """Close an agent that is still asking a question after a cancel or timeout."""
     reason = control.overdue()
     empty = agent.close(CLOSE_GRACE)
     if reason is None:
@@ -396,6 +395,6 @@ def _terminate_waiting_turn(result: TurnResult, control: WorkerTurnControl, agen
 
 
 def close_in_background(agent: Agent | None) -> None:
-    """End an agent from another thread than its slot's, without waiting for it."""
+    """Close an agent immediately from a background thread, without waiting for it."""
     if agent is not None:
         threading.Thread(target=agent.close, args=(timedelta(0),), daemon=True).start()

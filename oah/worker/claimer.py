@@ -1,8 +1,7 @@
-"""The claimer: the one thread of a worker that claims and starts, in batches without timers.
+"""Claim sessions and start their runs in batches, from a single thread and with no batching delay.
 
-A worker has one claim in flight. A claim whose reply was lost is repeated under its request id; one that came too late
-is given back; a start in doubt is looked up until an answer came, and nothing is released meanwhile. While the last
-probe of SQL failed nothing is claimed.
+A worker has at most one claim in flight. After a lost reply it repeats the same request ID, and it releases sessions
+that arrive too late. An uncertain start is resolved before anything is released. Claims pause while SQL is unavailable.
 """
 
 from __future__ import annotations
@@ -29,19 +28,19 @@ from oah.worker.waiting import WaitingRuns
 log = logging.getLogger(__name__)
 
 PROMOTION_STALE_AFTER = timedelta(seconds=2)
-"""An ear runs promotion itself when nobody has for this long (source: dispatch.md, A run's life)."""
+"""The listener promotes due runs itself if no process has done so for this long."""
 
 
 @dataclass(slots=True)
 class _InFlight:
-    """The claim in flight. ``first_sent`` (boottime) is what its leases are counted from, however often repeated."""
+    """An unanswered claim. Its leases are timed from `first_sent` (CLOCK_BOOTTIME), even after retries."""
 
     request: ClaimRequest
     first_sent: float
 
 
 class Claimer:
-    """A duty of an engine."""
+    """Dispatch task that claims sessions for idle slots."""
 
     def __init__(
         self,
@@ -68,18 +67,18 @@ class Claimer:
         self._more = False
         self._stepping = False
         self._claim_count = 0
-        """Counts claims, for the order of lanes and classes: the table's number also grows by what is given up."""
+        """Rotates lane and class order. The lease table's counter is unsuitable because it also counts releases."""
         self.stopped = False
-        """Nothing is claimed any more."""
+        """Whether all claims have stopped, including resumes."""
         self.draining = False
         self.cordoned = False
-        """Like a drain it ends new runs, and not those that waited and may go on."""
+        """Blocks new runs, but lets waiting runs resume."""
         self.under_pressure = False
-        """The machine is under pressure: the same."""
+        """Whether the host is under resource pressure, which has the same effect as a cordon."""
         self.on_full: Callable[[], None] = lambda: None
-        """Told when more may be ready than fits."""
+        """Called when ready work may exceed the open slots."""
         self.may_open: Callable[[], bool] = lambda: False
-        """Whether more slots could be opened for it."""
+        """Returns whether more slots can be opened."""
         self.tick_stale = False
         self.next_due: timedelta | None = None
         self.unsettled: Callable[[], int] = lambda: 0
@@ -87,7 +86,7 @@ class Claimer:
     # --- from other threads ---
 
     def notify_work(self) -> None:
-        """There may be something to claim."""
+        """Signal that sessions may be ready to claim."""
         self._shares.begin()
         self._work_available.set()
         if self._should_grow and self.new_run_capacity() <= self._context.claim_rules.subagent_reserve:
@@ -95,35 +94,34 @@ class Claimer:
         self._wake()
 
     def slot_freed(self, *, deaf: bool) -> None:
-        """A slot became idle; ``deaf``: the ear was not listening for work."""
+        """Handle a freed slot. `missed_wakeups` means that the listener was not watching every lane."""
         if self._more or deaf or self._shares.mixed:
             self.notify_work()
 
     def claim_capacity(self) -> int:
-        """Sessions for idle slots: new ones, else those whose run waited and is answered."""
+        """Return how many sessions to claim for new runs or, if none can start, for answered runs."""
         if self.stopped:
             return 0
         return self.new_run_capacity() or min(self._slots.idle, self._waiting.resumable_count)
 
     @property
     def accepting(self) -> bool:
-        """Whether it takes new runs at all."""
+        """Whether the worker accepts new runs."""
         return not (self.stopped or self.cordoned or self.draining or self.under_pressure)
 
     def new_run_capacity(self) -> int:
-        """Sessions to start a run of, as long as outcomes that are not settled stay bounded. Beyond their limit, runs
-        that wait take the place of new ones."""
+        """Return how many new runs may start, given idle slots, unsettled outcomes and excess waiting runs."""
         if not self.accepting:
             return 0
         idle = self._slots.idle if self._parents_wait else self._available_slots
-        # What runs now will be an outcome too: outcomes and runs together stay within twice the slots, so that the
-        # settler commits one batch while the next one runs (bounding them by the slots halves the batches; measured).
+        # Limit active runs plus unsettled outcomes to twice the slots, so that one batch can commit while the next
+        # runs. In measurements, limiting them to the slot count halved the batch size.
         capacity = self._context.rules.slots + idle - self.unsettled()
         return max(min(idle, capacity), 0)
 
     @property
     def _available_slots(self) -> int:
-        """Idle slots, less those whose place is taken by runs that wait beyond their limit."""
+        """Idle slots minus the number of waiting runs over the limit."""
         return self._slots.idle - self._excess_waiting
 
     @property
@@ -132,17 +130,16 @@ class Claimer:
 
     @property
     def _parents_wait(self) -> bool:
-        """More wait than should, some of them for their children: those may have the places of the waiting, so that
-        they end."""
+        """Whether waiting runs exceed the limit and include parents, whose children must still be allowed to start."""
         return self._excess_waiting > 0 and self._waiting.child_wait_count > 0
 
     @property
     def _should_grow(self) -> bool:
-        """Whether further slots would help: not where runs that wait keep new ones from starting."""
+        """Whether opening slots would help. It would not while excess waiting runs block new ones."""
         return self.accepting and self.may_open() and not self._excess_waiting
 
     def lanes(self) -> tuple[Lane, ...]:
-        """Those of which it would start a run now, or open slots for one."""
+        """Return the lanes for which the worker could start a run or open more slots."""
         if self._should_grow:
             return self._context.all_lanes
         wanted = self.new_run_capacity()
@@ -150,25 +147,25 @@ class Claimer:
 
     @property
     def busy(self) -> bool:
-        """Whether a claim or a start is under way, of which an assignment may come."""
+        """Whether a claim or start is in progress and may still produce an assignment."""
         return self._stepping or self._in_flight is not None or self.starter.has_pending_parks
 
     @property
     def backing_off(self) -> bool:
-        """Whether a store did not answer it the last time: what it has claimed ends with its lease."""
+        """Whether the last store call failed. Any claimed sessions are freed when their leases expire."""
         return self._backoff > 0
 
-    # --- the duty ---
+    # --- dispatch task ---
 
     def pending(self) -> float | None:
-        """Seconds until ``step`` has something to do; None: nothing."""
+        """Return the seconds until `step` is due, or None if there is no work."""
         unfinished = self._in_flight is not None or self.starter.has_pending_parks
         if not unfinished and (not self._work_available.is_set() or self.claim_capacity() <= 0):
             return None
         return max(self._retry_at - self._context.clock.monotonic(), 0.0)
 
     def step(self) -> None:
-        """One claim and the start of what it took."""
+        """Claim one batch and start its runs."""
         self._stepping = True
         self._work_available.clear()
         try:
@@ -187,7 +184,7 @@ class Claimer:
             self._stepping = False
 
     def _send_claim(self) -> tuple[ClaimReply, list[ClaimedSession]] | None:
-        """The answer, and what of it may be started."""
+        """Send or repeat a claim. Return the reply and the sessions that may be started."""
         if self._in_flight is None:
             want = self.claim_capacity()
             if want <= 0:
@@ -215,8 +212,10 @@ class Claimer:
         return reply, self._table.apply_claim(flight.request.request, reply.sessions, sent_at=flight.first_sent)
 
     def _plan_claim(self, share: LaneShare, idle: int) -> tuple[int, int, Rules]:
-        """How many sessions, of how many idle slots, by which rules. The reserve is no one's but the subagents': they
-        get it by the next claim; an agent for which there is no other place takes it all the same."""
+        """Return the session count, idle slot count and ordering rules for a claim.
+
+        Reserved slots are left for subagents in the next claim, unless an agent would not fit without them.
+        """
         rules = self._context.claim_rules
         if not share.lanes:
             return share.want, idle, rules
@@ -241,14 +240,14 @@ class Claimer:
 
     def _schedule_next_claim(self, reply: ClaimReply, capacity: int) -> None:
         if reply.more_left and capacity > 0:
-            self.notify_work()  # the script has left a token for whoever else has room
+            self.notify_work()  # Redis also left a wake token for other workers
         elif self._shares.has_remaining and self.new_run_capacity() > 0:
-            self._work_available.set()  # lanes of another weight
+            self._work_available.set()  # try lanes of another weight
         elif reply.more_left:
             self.on_full()
 
     def _abandon_claim(self) -> None:
-        """Another epoch or a rebuild: what the request may have taken goes back with a later renewal."""
+        """Abandon the claim after an epoch change or rebuild. A later renewal releases any sessions it took."""
         if self._in_flight is not None:
             self._table.abandon_claim(self._in_flight.request.request)
             self._in_flight = None

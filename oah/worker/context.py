@@ -1,4 +1,4 @@
-"""What the composition root hands to a worker."""
+"""Settings and dependencies that the composition root passes to a worker."""
 
 from __future__ import annotations
 
@@ -32,55 +32,55 @@ from oah.services.recover import RecoverOwners
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerRules:
-    """The numbers of a worker. Sources: the table of defaults in the reference."""
+    """Worker limits and intervals. The settings reference lists their defaults."""
 
     slots: int
-    """Open at most: the capacity that the fleet counts."""
+    """Maximum open slots, reported as the worker's capacity."""
     parked: int
     lease: timedelta
     warm_idle: timedelta
     affinity: timedelta
     drain_grace: timedelta
     drain_then: AtDeadline = AtDeadline.REQUEUE
-    """What becomes of runs that still run when the grace is over."""
+    """Action for runs that are still active when the grace period ends."""
     heartbeat: timedelta
     ladder: KillEscalation = field(default_factory=KillEscalation)
     slots_min: int | None = None
-    """Open at least; None: all of them, always."""
+    """Minimum open slots. None keeps all slots open."""
     slot_idle: timedelta = timedelta(minutes=1)
-    """How long a slot is not used before it is closed."""
+    """Idle time after which a slot is closed."""
     stuck: timedelta = timedelta(minutes=1)
-    """A claim loop that has not moved for so long is stuck."""
+    """Time without progress after which a dispatch loop fails the liveness check."""
     waiting: int = 64
-    """Runs that wait for an answer in no slot; each one more takes the place of a new run."""
+    """Runs allowed to wait without a slot. Each additional one reduces the capacity for new runs."""
     output_bytes: int = 1024 * 1024
-    """Text of ``run.output`` events per attempt."""
+    """Maximum bytes of `run.output` event text per attempt."""
     home_wait: timedelta = timedelta(minutes=1)
-    """How long a session waits for the host of its local home when that is gone."""
+    """How long a session waits for the absent host that has its local home."""
     tidy: timedelta = timedelta(minutes=1)
-    """How often leftovers of closed sessions are looked for."""
+    """Interval between cleanups of closed sessions' directories."""
     agent_uid: int | None = None
     agent_gid: int | None = None
-    """The user that agents run as; None: the worker's own."""
+    """Agents run with this user and group ID. None keeps the worker's own."""
 
     @property
     def min_open_slots(self) -> int:
-        """Slots that are always open."""
+        """The number of slots that are always open."""
         return self.slots if self.slots_min is None else min(self.slots_min, self.slots)
 
     @property
     def period(self) -> timedelta:
-        """How often renew and mark run: L/6."""
+        """Interval between lease renewals and between liveness marks: one sixth of the lease."""
         return self.lease / 6
 
     @property
     def margin(self) -> timedelta:
-        """How long before its session may move an agent is dead: L/6."""
+        """How long before lease expiry an agent is killed: one sixth of the lease."""
         return self.lease / 6
 
 
 class ProcessUsage(Protocol):
-    """What this process uses now."""
+    """Current CPU and memory usage of this process."""
 
     @property
     def cpu_percent(self) -> float: ...
@@ -90,7 +90,7 @@ class ProcessUsage(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerContext:
-    """Adapters, services and numbers. ``witness_broker`` has a connection and a time-out of its own."""
+    """A worker's dependencies and settings. `witness_broker` has its own connection and timeout for renewals."""
 
     worker_id: WorkerId
     name: str
@@ -99,7 +99,7 @@ class WorkerContext:
     pool: str
     lanes: tuple[Lane, ...]
     withdrawn: Mapping[str, str] = field(default_factory=dict)
-    """Profiles that are not among its lanes → why."""
+    """Profiles that this worker does not serve, each with the reason."""
     rules: WorkerRules
     store: Store
     broker: Broker
@@ -112,61 +112,61 @@ class WorkerContext:
     agents: AgentFactory
     outcomes: OutcomeSpool
     recover: RecoverOwners
-    """For runs whose owner is known to be gone, without waiting for the witnesses."""
+    """Recovers runs whose owner is known to be dead, without waiting for lease expiry."""
     promote: Callable[[], None]
     claim_rules: claim_order.Rules
     retry_rules: Callable[[str], retry.Rules] = lambda profile: retry.Rules()
-    """Of a profile, over those of the deployment."""
+    """Returns a profile's retry rules, merged over the deployment defaults."""
     figures: Callable[[], ProcessUsage]
-    """CPU percent and resident bytes of worker and host."""
+    """Returns the CPU percentage and resident bytes of the worker and its PTY host."""
     machine: Callable[[], Usage] = Usage
-    """What the machine uses of its memory, processors and disk."""
+    """Returns the machine's memory, CPU and disk usage."""
     pressure: pressure.Rules = field(default_factory=pressure.Rules)
     slot_weight: Callable[[str], int] = lambda profile: 1
-    """How many slots an agent of a profile takes."""
+    """Returns the number of slots that a profile's agent occupies."""
     pid: int
     data_dir: Path
     homes: Homes
     tidy: Callable[[], object] = lambda: None
-    """Takes away a little of what sessions that are over have left on this host."""
+    """Deletes one batch of closed sessions' directories on this host."""
     home_rules: Callable[[str], HomeRules | None]
-    """Of a profile; None: its agents have no files."""
+    """Returns a profile's home settings, or None if its agents have no files."""
     secrets: Secrets = field(default_factory=NullSecrets)
     one_engine: bool
-    """SQLite has one writer: claimer and settler share a thread."""
+    """Whether the claimer and settler share a thread. Used for SQLite, which allows one writer."""
     address: Callable[[], str | None] = lambda: None
-    """``host:port`` of the private endpoint, once it listens."""
+    """Returns the attach server's `host:port` once it is listening."""
     token: str | None = field(default=None, repr=False)
-    """What the private endpoint wants to hear."""
+    """The token required by the attach server."""
     hooks: Callable[[str], tuple[Hook, ...]] = lambda profile: ()
-    """Of a profile, those of the deployment first."""
+    """Returns the deployment's hooks followed by the profile's."""
     hook_caller: HookCaller = field(default_factory=NullHookCaller)
     api_url: Callable[[], str | None] = lambda: None
-    """Where agents reach the API; told to them in ``OAH_API_URL``."""
+    """Returns the API URL passed to agents as `OAH_API_URL`."""
     nats_url: str | None = None
-    """Where agents reach the gateway; told to them in ``OAH_NATS_URL``."""
+    """The gateway URL passed to agents as `OAH_NATS_URL`."""
     answers: Callable[[str], tuple[Rule, ...]] = lambda profile: ()
-    """Which questions of its programs a profile answers itself."""
+    """Returns a profile's auto-answer rules."""
     workspace_answers: Callable[[WorkspaceId], tuple[Rule, ...]] = lambda workspace: ()
-    """The same of a workspace, as it was known a moment ago."""
+    """Returns a workspace's auto-answer rules, which may be slightly stale."""
     takes_messages: Callable[[str], bool] = lambda profile: True
-    """Whether messages may be given to a profile's program as texts."""
+    """Returns whether a profile's agent accepts messages as input."""
     message_attempts: int = 5
-    """Given to an agent so often, a message becomes a dead letter."""
+    """Delivery attempts after which a message becomes a dead letter."""
     wait_timeout: Callable[[str], timedelta] = lambda profile: timedelta(days=1)
-    """How long a question of that profile's program stands."""
+    """Returns how long a question from the profile's agent may remain unanswered."""
     on_ready: Callable[[], None] = lambda: None
     """Called once, when the worker starts to accept runs."""
     on_drain: Callable[[], None] = lambda: None
-    """An operator has drained this worker: a process of its own ends, an embedded one only takes no more."""
+    """Called when an operator's drain completes. A standalone worker exits; an embedded one stays cordoned."""
     embedded: bool = False
-    """It lives inside a process that has more to do, and does not end by a drain."""
+    """Whether the worker shares its process with other components, so that a drain does not exit it."""
     place: str | None = None
-    """The mark of the homes that are here; None: homes are not asked about."""
+    """Identifies this host's home storage. None disables host affinity."""
 
     @property
     def home_lanes(self) -> tuple[Lane, ...]:
-        """Lanes of sessions that only this place can go on with."""
+        """Host-specific lanes for sessions whose home is on this host."""
         if self.place is None:
             return ()
         rules = ((lane, self.home_rules(lane.profile)) for lane in self.lanes)
@@ -176,5 +176,5 @@ class WorkerContext:
 
     @property
     def all_lanes(self) -> tuple[Lane, ...]:
-        """Of every session that this worker may claim."""
+        """All lanes from which this worker may claim."""
         return (*self.lanes, *self.home_lanes)

@@ -1,4 +1,4 @@
-"""The hand on a running turn: what its slot hears of stops, when silence is believed, who answers for people."""
+"""Provide an active turn with stop requests, idle checks, automatic answers and output forwarding."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from oah.worker.work import Assignment, AutoAnswer
 
 @dataclass(slots=True)
 class WorkerTurnControl:
-    """See ports.agent.TurnControl. ``policy``: what profile and workspace say about questions."""
+    """Implements `TurnControl`. `policy` combines the profile's and the workspace's auto-answer rules."""
 
     entry: LeaseEntry
     assignment: Assignment
@@ -29,20 +29,22 @@ class WorkerTurnControl:
     asked_at: float | None = None
 
     def cancel_requested(self) -> bool:
-        """Somebody wants it to end, and no limit has passed."""
+        """Return whether the run was asked to stop for a reason other than a timeout or lease loss."""
         return self.entry.cancel_requested and self.overdue() is None and not self.assignment.is_lost()
 
     def kill_after(self) -> timedelta | None:
-        """As the table has it."""
+        """Return the requested delay between cancellation and a forced kill."""
         return self.entry.kill_after
 
     def overdue(self) -> TimeoutReason | None:
-        """A limit that the leader watches."""
+        """Return the timeout detected by the leader, if any."""
         return TimeoutReason.from_stop_reason(self.entry.stop_reason)
 
     def idle_for(self, seen: timedelta) -> timedelta | None:
-        """SQL knows of steps, progress calls and waits; only a mark that begins from now on says that there were
-        none."""
+        """Return the idle time, or None until a new liveness mark has completed.
+
+        Steps, progress calls and waits are recorded in SQL, so only a fresh mark can rule out such activity.
+        """
         now = self.boottime()
         if self.asked_at is None:
             self.asked_at = now
@@ -54,7 +56,7 @@ class WorkerTurnControl:
         return seen if last_activity_at is None else min(seen, timedelta(seconds=max(now - last_activity_at, 0.0)))
 
     def answer(self, question: Question) -> str | None:
-        """What a rule says, told as an event; None: a person is asked."""
+        """Return an automatic answer and queue its event, or return None if a person must answer."""
         decision = answers.decide(question, self.policy)
         if isinstance(decision, answers.AskUser):
             return None
@@ -63,7 +65,7 @@ class WorkerTurnControl:
         return decision.choice
 
     def on_output(self, text: str) -> None:
-        """Bounded per attempt."""
+        """Queue output for recording, up to the per-attempt byte limit."""
         size = len(text.encode("utf-8", "replace"))
         if not text or self.assignment.said + size > self.limit:
             return

@@ -1,8 +1,7 @@
-"""Whether people and the fleet want this worker to take new runs.
+"""Track whether this worker is cordoned.
 
-Two things cordon it. What this life was told or found out itself (a drain, a rollout, an agent that cannot be killed)
-ends with it, or when it is uncordoned. What an operator has cordoned stands in SQL, is applied before the first claim,
-and ends when it is taken back or when its time is over.
+A transient cordon, caused by a drain, a rollout or an unkillable agent, lasts until restart or uncordon. An operator's
+cordon is stored in SQL and applied before the first claim. It lasts until it is removed or expires.
 """
 
 from __future__ import annotations
@@ -18,15 +17,11 @@ from oah.worker.context import WorkerContext
 log = logging.getLogger(__name__)
 
 POLL_INTERVAL_SECONDS = 60.0
-"""Seconds between two looks when nothing was said: somebody may have cordoned the name while this life was not in the
-registry yet."""
+"""Seconds between fallback polls, which catch cordons created before this incarnation registered."""
 
 
 class CordonState:
-    """``__call__`` comes with every heartbeat and looks when there is something to see. From any thread.
-
-    ``turned``: it takes new runs, or takes them no more.
-    """
+    """Thread-safe cordon state, called on every heartbeat. `on_change` receives each new state."""
 
     def __init__(self, context: WorkerContext, *, turned: Callable[..., None]) -> None:
         self._context = context
@@ -35,9 +30,9 @@ class CordonState:
         self._transient = False
         self._stored: Cordon | None = None
         self._requested = False
-        """An operator has said so, and the row has not been read since."""
+        """Whether an operator's cordon command arrived and its row has not been read yet."""
         self._version = 0
-        """How often somebody has said something: what was read before that is old."""
+        """Incremented by commands, so that reads that began earlier can be discarded."""
         self._poll_lock = threading.Lock()
         self._next_poll_at = 0.0
         self._prepared = False
@@ -45,17 +40,17 @@ class CordonState:
 
     @property
     def stored(self) -> Cordon | None:
-        """The operator's."""
+        """The operator's stored cordon, if any."""
         return self._stored
 
     def cordon_until_restart(self) -> None:
-        """Until it ends, or somebody uncordons it."""
+        """Cordon the worker until it restarts or is uncordoned."""
         with self._lock:
             self._transient = True
             self._apply()
 
     def begin(self, command: WorkerCommand) -> None:
-        """Raises Unavailable: it takes nothing all the same."""
+        """Apply a cordon command. The worker is cordoned even if this raises `Unavailable`."""
         with self._lock:
             if not command.data.get(PERSISTENT_CORDON_KEY):
                 self._transient = True
@@ -66,8 +61,11 @@ class CordonState:
         self()
 
     def end(self) -> None:
-        """What an operator wants kept is taken back with its row: this may have been said by somebody else. Raises
-        Unavailable: it stays cordoned meanwhile, if it was kept."""
+        """Clear the transient cordon and reload the stored one.
+
+        The command may not come from an operator, so a stored cordon applies until its row is gone. It also stays in
+        effect if this raises `Unavailable`.
+        """
         with self._lock:
             self._transient, self._next_poll_at = False, 0.0
             self._version += 1
@@ -75,7 +73,7 @@ class CordonState:
         self()
 
     def __call__(self) -> None:
-        """Raises Unavailable: everything stays as it is."""
+        """Reload the stored cordon if a poll is due. On `Unavailable`, the state is unchanged."""
         with self._poll_lock:
             now, version = self._context.clock.monotonic(), self._version
             if not self._prepared or now >= self._next_poll_at:
@@ -86,7 +84,7 @@ class CordonState:
     def _update_stored(self, kept: Cordon | None, now: float, said: int) -> None:
         with self._lock:
             if said != self._version:
-                return  # who has said something meanwhile looks next
+                return  # the newer command triggers its own read
             changed = (kept is None) is not (self._stored is None)
             if changed:
                 log.info("%s", "an operator's cordon is over" if kept is None else f"cordoned by {kept.by}")
@@ -96,10 +94,11 @@ class CordonState:
                 if kept is None or kept.left is None
                 else min(kept.left.total_seconds(), POLL_INTERVAL_SECONDS)
             )
-            # Who cordoned the name before it was in the registry has told its predecessor: the first heartbeat looks.
+            # A cordon created before registration was sent to the previous incarnation, so poll again on the first
+            # heartbeat.
             self._next_poll_at = now + left if self._prepared else 0.0
             self._prepared = True
-            if changed or self._is_cordoned is not self._applied:  # the registry also shows whose it is
+            if changed or self._is_cordoned is not self._applied:  # heartbeats also report its author
                 self._apply()
 
     @property

@@ -1,7 +1,7 @@
-"""An operator's drain: nothing new, what runs finishes, and at the deadline becomes what was said.
+"""Carry out a drain command: let active runs finish, and apply the requested action at the deadline.
 
-The worker serves on meanwhile, so that a drain can be taken back until the worker is empty. Then it ends, and whoever
-supervises it starts the next one; unless it was told to stay, or lives inside a process that has more to do.
+A drain can be cancelled until the worker is empty. The worker then exits so that its supervisor can restart it, unless
+it is embedded or was asked to stay.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 
 
 class DrainController:
-    """One pass is a call, from one thread; ``begin`` and ``end`` may come from another."""
+    """Advances a drain on each call from one thread. `begin` and `end` may be called from others."""
 
     def __init__(
         self,
@@ -42,19 +42,21 @@ class DrainController:
         self._request: DrainOptions | None = None
         self._started_at = 0.0
         self._completed = False
-        """Whether the end of it was told already."""
+        """Whether the drain's completion has been reported."""
         self._overdue_logged = False
-        """Whether it was told that its deadline has passed, and that runs go on."""
+        """Whether the warning about runs continuing past the deadline has been logged."""
 
     @property
     def active(self) -> bool:
-        """Whether there is one."""
+        """Whether a drain is in effect."""
         return self._request is not None
 
     @property
     def deadline_action(self) -> AtDeadline | None:
-        """What somebody wants to become of runs that are not waited for. None: they are released, and those that wait
-        for a person are the recovery policy's."""
+        """The explicit action for unfinished runs.
+
+        If None, running attempts are released, and those waiting for an answer go to the recovery policy.
+        """
         request, default_action = self._request, self._context.rules.drain_then
         action = None if request is None else request.then
         if action is None and default_action is AtDeadline.FAIL:
@@ -65,19 +67,19 @@ class DrainController:
         return (self._context.rules.drain_then if order.then is None else order.then) is AtDeadline.WAIT
 
     def begin(self, order: DrainOptions) -> None:
-        """A later order takes the place of an earlier one; its deadline counts from now."""
+        """Start a drain, replacing any earlier one. Its deadline counts from now."""
         with self._lock:
             self._request, self._started_at = order, self._context.clock.monotonic()
             self._completed = self._overdue_logged = False
 
     def end(self) -> None:
-        """It is taken back."""
+        """Cancel the drain."""
         with self._lock:
             self._request = None
 
     @property
     def expired(self) -> bool:
-        """Whether its deadline has passed."""
+        """Whether the deadline has passed and the remaining runs must be stopped."""
         with self._lock:
             return self._request is not None and self._is_expired(self._request)
 
@@ -89,17 +91,17 @@ class DrainController:
         return self._context.clock.monotonic() - self._started_at >= deadline.total_seconds()
 
     def __call__(self) -> None:
-        """One pass."""
+        """Close warm agents, then check for completion or the deadline."""
         request = self._request
         if request is None:
             return
-        self._end_parked()  # also when it is over, and the worker stays: what was away may have come back
-        with self._lock:  # ending agents takes a while, in which it may have been taken back
+        self._end_parked()  # repeat even after completion, in case a store has recovered
+        with self._lock:  # the drain may have been cancelled while agents were closing
             if self._request is request and not self._completed:
                 self._advance(request)
 
     def _advance(self, order: DrainOptions) -> None:
-        """With the lock held: what cannot be taken back is done before, or after and not at all."""
+        """Complete the drain or enforce its deadline. Hold the lock, so that a cancelled drain cannot act."""
         if self._empty():
             self._completed = True
             log.info("drained")
@@ -115,7 +117,7 @@ class DrainController:
 
 
 def interrupt_assignments(working: Sequence[Assignment], said: AtDeadline | None) -> None:
-    """End the agents of what still runs, each once; what becomes of the run is its slot's to say."""
+    """Close each active agent once. Its slot thread then determines the run's result."""
     for assignment in working:
         if assignment.give_back:
             continue
@@ -125,9 +127,9 @@ def interrupt_assignments(working: Sequence[Assignment], said: AtDeadline | None
 
 
 UNLIMITED_GRACE = timedelta(days=3650)
-"""The grace of a process whose runs may take as long as they need."""
+"""Effectively unlimited grace period."""
 
 
 def resolve_shutdown_grace(then: AtDeadline, grace: timedelta) -> timedelta:
-    """How long a stop by signal lets runs go on: the second signal ends any."""
+    """Return the grace period for a shutdown signal. A second signal cuts it short."""
     return UNLIMITED_GRACE if then is AtDeadline.WAIT else grace

@@ -1,6 +1,6 @@
-"""The ear: blocks on the worker's control list always, and on the wake lists of its lanes while slots are idle.
+"""Block on the worker's Redis control list and, while slots are idle, on its lanes' wake lists.
 
-Tokens and ``look`` are hints; what they point at lies in SQL. Whatever is missed costs at most one time-out.
+Notifications only prompt a claim or a SQL poll. A lost notification delays work by at most one timeout.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from oah.worker.context import WorkerContext
 log = logging.getLogger(__name__)
 
 MAX_WAIT = timedelta(seconds=5)
-"""One blocking call; then a claim looks whether a token was lost (source: dispatch.md, Ownership)."""
+"""Maximum duration of one blocking call. A claim follows, in case a wake token was lost."""
 
 MIN_POLL_INTERVAL_SECONDS = 1.0
-"""Seconds between two looks into SQL that a nudge of our own may have caused."""
+"""Minimum seconds between SQL polls that the worker's own notifications may have triggered."""
 
 MIN_WAIT = timedelta(milliseconds=50)
 
 
 class DispatchListener(ThreadComponent):
-    """A thread with a blocking connection of its own."""
+    """Listens for notifications on a dedicated thread and Redis connection."""
 
     def __init__(self, context: WorkerContext, claimer: Claimer, *, look: Callable[[], None]) -> None:
         super().__init__("ear")
@@ -38,15 +38,15 @@ class DispatchListener(ThreadComponent):
         self._restart_requested = threading.Event()
         self._polled_at = 0.0
         self.skipping_lanes = False
-        """Whether it listens to control only, because no slot is idle, or not to lanes that too few are idle for."""
+        """Whether the current wait omits lanes for which the worker has no capacity."""
 
     def resume_lanes(self) -> None:
-        """A slot is idle again: listen for work as well (once per wait)."""
+        """Restart the wait after a slot is freed, if it omits any lanes."""
         if self.skipping_lanes:
             self.restart_wait()
 
     def restart_wait(self) -> None:
-        """What is to be listened to has changed: begin the wait anew (once per wait)."""
+        """Interrupt the current wait, at most once, so that the lanes are selected again."""
         if self._restart_requested.is_set():
             return
         self._restart_requested.set()
@@ -56,13 +56,13 @@ class DispatchListener(ThreadComponent):
             log.debug("ear not nudged")
 
     def interrupt(self) -> None:
-        """Let ``stop`` end the wait."""
+        """Unblock the thread so that it can stop."""
         self.skipping_lanes = True
         self._restart_requested.clear()
         self.resume_lanes()
 
     def run(self) -> None:
-        """Until ``stop``; errors of the broker pause it, never end it. Another epoch is the claim's business."""
+        """Listen until stopped, retrying after broker errors. The claimer handles epoch changes."""
         self.mark_started()
         self._claimer.notify_work()
         while not self.stopping.is_set():
@@ -74,15 +74,15 @@ class DispatchListener(ThreadComponent):
                 self._claimer.notify_work()
 
     def _listen(self) -> None:
-        # Deaf is set before it is read again, so that a slot that frees in between is not missed.
+        # Set the flag before reading the lanes, so that a slot freed in between is not missed.
         self._restart_requested.clear()
         self.skipping_lanes = True
         lanes = self._claimer.lanes()
         self.skipping_lanes = len(lanes) < len(self._context.all_lanes)
         kind = self._context.broker.wait(self._context.worker_id, lanes, timeout=self._timeout())
         if kind is WakeKind.WORK and not self._claimer.accepting:
-            # It takes nothing since a moment ago: the token is somebody else's, who would not hear of the work before
-            # the end of a wait.
+            # The worker stopped accepting runs during the wait. Pass the token on, so that other workers need not wait
+            # for their timeout.
             self._context.broker.wake(lanes)
         if self.stopping.is_set():
             return
@@ -93,7 +93,7 @@ class DispatchListener(ThreadComponent):
         self._claimer.notify_work()
 
     def _handle_control(self) -> None:
-        """Our own nudges look like anybody's ``look``; under load they come with every batch, so they are bounded."""
+        """Poll SQL, throttling after self-notifications, which look like any other and occur with every batch."""
         now = self._context.clock.monotonic()
         if self._restart_requested.is_set() and now - self._polled_at < MIN_POLL_INTERVAL_SECONDS:
             return
@@ -102,7 +102,7 @@ class DispatchListener(ThreadComponent):
 
     def _timeout(self) -> timedelta:
         due = self._claimer.next_due
-        # A token that went to a connection nobody reads costs one wait, which shall not be longer than a period.
+        # A token sent to a dead connection delays work by one wait, so limit the wait to one renewal period.
         longest = min(MAX_WAIT, self._context.rules.period)
         if self._claimer.tick_stale:
             longest = min(longest, timedelta(seconds=2))

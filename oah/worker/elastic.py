@@ -1,9 +1,8 @@
-"""The elastic pool of one worker: slots between a minimum and a maximum, and what stops it from taking more.
+"""Scale a worker's slots between a minimum and a maximum, and monitor resource pressure.
 
-Every second: what the machine uses (under pressure nothing is opened and nothing is claimed), and how many slots are to
-be open, by the policy that the fleet is scaled by, a slot being its unit. A slot is only a thread, so slots open at the
-first sign, and close when they have not been used for a while. Work is never interrupted for it. The fleet counts the
-maximum: what opens and closes here is no capacity that comes and goes.
+Each second, the fleet's scaling policy is applied with a slot as its unit. Slots are cheap threads, so they open
+immediately and close after an idle period, without interrupting work. Under pressure, no slots open and no new runs are
+claimed. The fleet always counts the maximum as this worker's capacity.
 """
 
 from __future__ import annotations
@@ -26,21 +25,21 @@ from oah.worker.work import Assignment
 log = logging.getLogger(__name__)
 
 SLOT_SCALE_INTERVAL = timedelta(seconds=1)
-"""How often it looks."""
+"""Interval between scaling passes."""
 WARM_POLL_INTERVAL_SECONDS = 0.25
-"""Seconds between two questions to SQL about warm agents: a pass may follow another at once."""
+"""Minimum seconds between SQL queries about warm agents, since passes can run back to back."""
 MAX_RECENT_CHANGES = 8
-"""Changes that are remembered."""
+"""Number of slot count changes kept for display."""
 
 
 class PressureCallback(Protocol):
-    """Told whether the machine is under pressure."""
+    """Callback for changes in resource pressure."""
 
     def __call__(self, *, under: bool) -> None: ...
 
 
 class SlotScaler:
-    """``__call__`` is one pass, in a thread of its own; others read ``pressure``, ``usage`` and ``view``."""
+    """Resizes the slot pool from its own thread. Other threads may read `pressure`, `usage` and `view`."""
 
     def __init__(
         self,
@@ -61,7 +60,7 @@ class SlotScaler:
             weigh=lambda assignment: self._shares.weight(assignment.started.session.lane.profile),
         )
         self._reserve = context.claim_rules.subagent_reserve
-        """Idle slots that are no one's but the subagents': what else is ready needs others."""
+        """Idle slots reserved for subagents."""
         self._last_used = [-rules.slot_idle.total_seconds()] * rules.slots
         self._polled_at = -WARM_POLL_INTERVAL_SECONDS
         self._history = History()
@@ -69,35 +68,37 @@ class SlotScaler:
         self.usage = Usage()
         self.pressure = Pressure()
         self.on_pressure: PressureCallback = lambda *, under: None
-        """Told when it begins and when it ends."""
+        """Called when resource pressure changes."""
         self.is_accepting: Callable[[], bool] = lambda: True
-        """Whether new runs are taken at all: no slot is opened for a cordoned worker."""
+        """Returns whether the worker accepts new runs. A cordoned worker opens no slots for them."""
         self.resumable_profiles: Callable[[], Sequence[str]] = list
-        """The profiles of runs that waited and may go on: they are no figure of the queue. They get slots from a worker
-        that takes nothing, too, for nobody else has their agents."""
+        """Returns the profiles of runs that can resume, which queue statistics omit.
+
+        They get slots even on a cordoned worker, because no other worker has their agents.
+        """
         self.ready_warm_profiles: Callable[[], Sequence[str]] = list
-        """The profiles of warm agents that have something to run, likewise. Raises Unavailable."""
+        """Returns the profiles of warm agents with queued work. Raises `Unavailable`."""
         self.on_slots_opened: Callable[[], None] = lambda: None
-        """Told when there are more slots."""
+        """Called after slots are opened."""
 
     def __call__(self) -> None:
-        """Raises nothing: without a broker slots stay as they are."""
+        """Update the pressure state and the slot count. Broker outages do not raise."""
         now = self._context.clock.monotonic()
         self._update_pressure(now)
         self._update_size(now)
 
     @property
     def may_open(self) -> bool:
-        """Whether it would open more slots."""
+        """Whether more slots may be opened."""
         return self._slots.size < self._context.rules.slots and not self.pressure and self.is_accepting()
 
     @property
     def short_of_memory(self) -> bool:
-        """Whether warm agents that nobody needs now should give up theirs."""
+        """Whether idle warm agents should be evicted to free memory."""
         return Resource.MEMORY in self.pressure.since
 
     def view(self) -> dict[str, Any]:
-        """For people: the ``/pool`` page of the worker."""
+        """Return the status shown on the worker's `/pool` page."""
         slots, rules = self._slots, self._context.rules
         return {
             "slots": slots.size,
@@ -147,7 +148,7 @@ class SlotScaler:
             self._decide(waiting + self._total_weight(others), self._total_weight(resumes), now, sure=sure)
 
     def _read_local_demand(self) -> tuple[Sequence[str], Sequence[str]]:
-        """The profiles of what only this worker can go on with; the second are those that it does while it takes."""
+        """Return the profiles of work tied to this worker: resumable runs, and queued runs of warm agents."""
         resumes, now = self.resumable_profiles(), self._context.clock.monotonic()
         if not self.may_open or now < self._polled_at + WARM_POLL_INTERVAL_SECONDS:
             return resumes, ()
@@ -178,9 +179,11 @@ class SlotScaler:
             self._resize(size, decision, signals, now)
 
     def _build_rules(self, now: float, size: int, needed: int) -> Rules:
-        """Never fewer than were used lately; under pressure never more than there are, and cordoned no more than what
-        runs here already needs. What is used lately is all the damping there is, and the counts all the pressure: a
-        slot carries one run, and waiting opens no other."""
+        """Build the scaling rules for this pass.
+
+        The minimum is the recent peak usage, which is the only damping. Pressure prevents growth, and a cordon limits
+        growth to the needs of existing runs. Only run counts open slots; wait times do not.
+        """
         rules, idle = self._context.rules, self._context.rules.slot_idle.total_seconds()
         used = self._slots.peak()
         for slot in range(min(used, rules.slots)):
@@ -201,7 +204,7 @@ class SlotScaler:
     def _resize(self, size: int, decision: Decision, signals: Signals, now: float) -> None:
         grows = decision.desired > size
         for slot in range(size, decision.desired):
-            self._last_used[slot] = now  # it is about to be
+            self._last_used[slot] = now  # treat new slots as just used
         self._slots.resize(decision.desired)
         self._context.telemetry.count("oah_worker_slots_changes_total", direction="up" if grows else "down")
         log.info("slots %d → %d (%s)", size, decision.desired, decision.reason)
@@ -219,7 +222,7 @@ class SlotScaler:
             self.on_slots_opened()
 
     def _count_ready(self) -> tuple[Mapping[Lane, int], bool]:
-        """Sessions that could be started, by lane; whether that is known."""
+        """Return claimable session counts by lane, and whether Redis could be read."""
         lanes = set(self._context.all_lanes)
         ready: Counter[Lane] = Counter()
         try:

@@ -1,4 +1,4 @@
-"""Endings of attempts that are no turn: no agent could be opened, the run came too late, a tree stays."""
+"""Build results for attempts that end abnormally: failed launches, late starts, drains and unkillable agents."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from oah.worker.parked import WarmAgents
 from oah.worker.work import Assignment, ExecutionResult, FinishedAttempt, OrphanedAttempt, ReleasedAttempt
 
 CLOSE_GRACE = timedelta(seconds=2)
-"""How politely an agent is ended that is not kept: its turn is over."""
+"""Grace period for closing an agent after its turn."""
 
 NOT_STARTED = ("deadline_passed", "host_away")
-"""Nothing ran, because it was too late or because there was no PTY host: the run is released, nothing is counted."""
+"""Error codes for an expired lease or a missing PTY host. Nothing ran, so the run is released without penalty."""
 
 
 class FailureHandler:
-    """``cordon``: this worker takes no more, and why."""
+    """Builds abnormal attempt results. `cordon` is called with a reason when an agent cannot be killed."""
 
     def __init__(self, context: WorkerContext, parked: WarmAgents, cordon: Callable[[str], None]) -> None:
         self._context = context
@@ -33,7 +33,7 @@ class FailureHandler:
         self._cordon = cordon
 
     def close_warm_agent(self, session_id: SessionId) -> bool:
-        """End the session's warm agent, if it has one. False: its tree could not be emptied."""
+        """Close the session's warm agent, if any. Return False if processes remain."""
         try:
             warm = self._warm_agents.take(session_id)
         except AgentError:
@@ -41,7 +41,7 @@ class FailureHandler:
         return warm is None or warm.close(CLOSE_GRACE)
 
     def handle_launch_error(self, assignment: Assignment, begun: float, error: OahError) -> ExecutionResult:
-        """There is no agent."""
+        """Build the result for an agent that could not be launched."""
         if error.code in NOT_STARTED:
             return ReleasedAttempt(assignment.fence, assignment.ready_class)
         if isinstance(error, Unavailable):
@@ -52,7 +52,7 @@ class FailureHandler:
         return FinishedAttempt(Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun))
 
     def handle_late_start(self, assignment: Assignment, begun: float, reason: TimeoutReason) -> ExecutionResult:
-        """No agent is opened for it; a warm one goes, for parking it again would be a turn of its own."""
+        """Time out a run before launch. Any warm agent is closed, because parking it again requires a turn."""
         if not self.close_warm_agent(assignment.fence.session_id):
             return self.handle_unkillable(assignment, begun, "")
         outcome = Outcome(RunStatus.TIMED_OUT, error=reason.error, agent="")
@@ -61,15 +61,18 @@ class FailureHandler:
     def handle_agent_error(
         self, assignment: Assignment, agent: Agent, kind: str, begun: float, error: AgentError
     ) -> ExecutionResult:
-        """There is an agent, and nothing for it to do."""
+        """Close the agent and fail the attempt before its first turn."""
         if not agent.close(CLOSE_GRACE):
             return self.handle_unkillable(assignment, begun, kind)
         outcome = Outcome(RunStatus.FAILED, error=RunError(error.code, error.message), agent=kind)
         return FinishedAttempt(Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun))
 
     def handle_drain(self, assignment: Assignment, begun: float, kind: str, *, asked: bool) -> ExecutionResult:
-        """Its turn was ended by a drain. ``asked``: in the middle of a question, with which a conversation cannot
-        move: the recovery policy decides, unless whoever drains has said it."""
+        """Build the result for a turn interrupted by a drain.
+
+        `asked` means that a question is open, which cannot move to another worker. The recovery policy then decides,
+        unless the drain specifies an action.
+        """
         self.count_kill("drain")
         if assignment.drained is AtDeadline.FAIL:
             error = RunError("worker_drained", "its worker was drained, and the time given to its runs was over")
@@ -82,7 +85,7 @@ class FailureHandler:
         return ReleasedAttempt(assignment.fence, assignment.ready_class)
 
     def handle_unkillable(self, assignment: Assignment, begun: float, kind: str) -> ExecutionResult:
-        """A tree that cannot be emptied: the run ends, the session is held, this worker takes no more."""
+        """Fail the run, hold the session and cordon the worker because the agent's processes cannot be killed."""
         self.count_kill("unkillable")
         self._cordon(f"the agent of session {assignment.fence.session_id} cannot be killed")
         error = RunError("agent_unkillable", "the agent's process tree could not be killed; the session is held")
@@ -91,9 +94,9 @@ class FailureHandler:
         return FinishedAttempt(settlement, assignment.ready_class, self.elapsed_since(begun))
 
     def count_kill(self, reason: str) -> None:
-        """Count it."""
+        """Increment the counter of killed agents."""
         self._context.telemetry.count("oah_agents_killed_total", reason=reason)
 
     def elapsed_since(self, begun: float) -> float:
-        """Seconds from a monotonic moment on."""
+        """Return the seconds elapsed since a monotonic timestamp."""
         return max(self._context.clock.monotonic() - begun, 0.0)

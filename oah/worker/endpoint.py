@@ -1,7 +1,7 @@
-"""The private endpoint of a worker: its health and figures for everybody, its terminals for whoever has its token.
+"""Serve a worker's health and metrics without authentication, and its terminals with a token.
 
-The token is made anew with every worker and goes, by its report, to the registry and to nobody else: API processes read
-it there. ``GET /sessions/{id}/screen``; WebSockets ``/sessions/{id}/terminal`` and ``/sessions/{id}/keyboard``.
+Each worker generates a token and publishes it only to the registry, where API processes read it. The terminal routes
+are `GET /sessions/{id}/screen` and the WebSockets `/sessions/{id}/terminal` and `/sessions/{id}/keyboard`.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from oah.worker.showing import KeyboardStream, TerminalStream
 from oah.worker.writers import WriteLeases
 
 MAX_VIEWERS = 200
-"""Conversations at once: an API process needs one a terminal and one a writer."""
+"""Maximum WebSocket connections. An API process uses one per terminal and one per writer."""
 _SESSIONS = "sessions"
 
 
 class AttachServer(ThreadComponent):
-    """``address`` is known once it has started."""
+    """The worker's private HTTP and WebSocket server."""
 
     def __init__(
         self,
@@ -58,11 +58,11 @@ class AttachServer(ThreadComponent):
 
     @property
     def address(self) -> tuple[str, int] | None:
-        """Host and port that it listens on."""
+        """The listening host and port, or None before startup."""
         return None if self._server is None else self._server.address
 
     def run(self) -> None:
-        """Serve until `stop`. Raises Unavailable when it cannot listen there at all."""
+        """Serve until stopped. Raises `Unavailable` if no port can be bound."""
         self._server = self._bind()
         self.mark_started()
         if self.stopping.is_set():
@@ -70,7 +70,7 @@ class AttachServer(ThreadComponent):
         self._server.serve()
 
     def _bind(self) -> EndpointServer:
-        """At the port wanted, or any free one when it is taken: further workers of a host are found by the registry."""
+        """Bind the configured port, or any free port if it is taken. Clients find the address in the registry."""
         try:
             return self._open(host=self._host, port=self._port, page=self._handle_request, talk=self._handle_websocket)
         except Unavailable:
@@ -79,14 +79,14 @@ class AttachServer(ThreadComponent):
         return self._open(host=self._host, port=0, page=self._handle_request, talk=self._handle_websocket)
 
     def interrupt(self) -> None:
-        """Hang up on everybody."""
+        """Shut down the server and close all connections."""
         if self._server is not None:
             self._server.shutdown()
 
-    # -- pages ------------------------------------------------------------------------------------------------------
+    # --- HTTP ---
 
     def _handle_request(self, asked: EndpointRequest) -> EndpointResponse | None:
-        """None: a conversation begins."""
+        """Return an HTTP response, or None to accept a WebSocket upgrade."""
         parts = asked.path.strip("/").split("/")
         if parts[0] != _SESSIONS or len(parts) != 3:
             return EndpointResponse(*self._pages.handle(asked.path))
@@ -114,7 +114,7 @@ class AttachServer(ThreadComponent):
             return _problem(409, "writer_present", f"{by} is typing there")
         return None
 
-    # -- conversations ----------------------------------------------------------------------------------------------
+    # --- WebSockets ---
 
     def _handle_websocket(self, connection: EndpointConnection) -> None:
         _, session, resource = connection.request.path.strip("/").split("/")
@@ -166,7 +166,7 @@ class AttachServer(ThreadComponent):
 
 
 def _serialize_screen(live: LiveTerminal) -> dict[str, Any]:
-    """A screen as a document."""
+    """Serialize a terminal's current screen."""
     state, screen = live.state(), live.screen()
     return {
         "lines": list(screen.lines),

@@ -1,7 +1,7 @@
-"""An engine: one thread that carries duties (claimer, settler), each when it has something to do.
+"""Run the claimer and settler on a thread whenever they have work.
 
-On PostgreSQL each duty has an engine of its own; on SQLite, which has one writer, both share one: settle first, so that
-slots are free again for the claim behind it.
+With PostgreSQL, each has its own loop. With SQLite, which allows one writer, they share a loop. The settler then runs
+first to free capacity for the next claim.
 """
 
 from __future__ import annotations
@@ -14,45 +14,45 @@ from oah.runtime.component import ThreadComponent
 
 
 class DispatchTask(Protocol):
-    """Work without a thread of its own."""
+    """A task run by a `DispatchLoop`."""
 
     def pending(self) -> float | None:
-        """Seconds until ``step`` has something to do (0: now); None: not before somebody wakes the engine."""
+        """Return the seconds until `step` is due, or None to wait until the loop is woken."""
 
     def step(self) -> None:
-        """One batch."""
+        """Process one batch."""
 
 
 class DispatchLoop(ThreadComponent):
-    """Steps its duties in order, again and again; sleeps while none is pending."""
+    """Runs its tasks in order, sleeping while none is due."""
 
     def __init__(self, name: str) -> None:
         super().__init__(name)
         self._tasks: Sequence[DispatchTask] = ()
         self._wakeup = threading.Event()
         self.progress_count = 0
-        """Grows with every look at the duties, and whenever one of them that takes long says that it goes on."""
+        """Progress counter read by the liveness check."""
         self.stepping = False
-        """Whether a duty is being carried out now."""
+        """Whether a task is currently running."""
 
     def set_tasks(self, *tasks: DispatchTask) -> None:
-        """Give it its duties, before ``start``."""
+        """Set the tasks. Call this before `start`."""
         self._tasks = tasks
 
     def wake(self) -> None:
-        """Something may be pending now."""
+        """Wake the loop to check for work."""
         self._wakeup.set()
 
     def report_progress(self) -> None:
-        """A duty that waits for something within a step, as long as it takes, still lives."""
+        """Report progress from within a long step, so that the liveness check keeps passing."""
         self.progress_count += 1
 
     def interrupt(self) -> None:
-        """Let ``stop`` end the wait."""
+        """Unblock the thread so that it can stop."""
         self._wakeup.set()
 
     def run(self) -> None:
-        """Until ``stop``."""
+        """Run tasks until stopped."""
         self.mark_started()
         while not self.stopping.is_set():
             self._wakeup.clear()

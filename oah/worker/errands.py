@@ -1,4 +1,4 @@
-"""Commands about single runs and sessions: say something, hurry an end, let a closed session's agent go."""
+"""Handle commands for individual runs and sessions: steer, input, kill, lend and close."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from oah.worker.work import Assignment
 
 
 class RunCommandHandler:
-    """``__call__`` does one, or begins it; ``parked`` is told of every agent that stays warm."""
+    """Dispatches run and session commands. Call `on_parked` for every agent that stays warm."""
 
     def __init__(self, context: WorkerContext, table: LeaseTable, slots: Slots, evictor: WarmAgentEvictor) -> None:
         self._table = table
@@ -26,14 +26,14 @@ class RunCommandHandler:
         self._evictor = evictor
         self.steering = SteeringHandler(context, table, slots)
         self.waiting: Callable[[], list[Assignment]] = list
-        """Runs that wait in no slot."""
+        """Returns the runs that are waiting without a slot."""
         self.lend: Callable[[WorkerCommand], None] = lambda command: None
-        """A run of ours waits for its children."""
+        """Called when a run starts waiting for its children."""
         self._closed: set[SessionId] = set()
-        """Sessions of ours that nobody will give another run."""
+        """Closed sessions that this worker still owns."""
 
     def __call__(self, command: WorkerCommand) -> None:
-        """Does not block."""
+        """Handle a command without waiting for the agent."""
         match command.kind:
             case CommandKind.KILL:
                 self._request_kill(command)
@@ -45,7 +45,7 @@ class RunCommandHandler:
                 self.steering.submit(command)
 
     def on_parked(self, session_id: SessionId, after: RunTransitionResult) -> None:
-        """Its run is settled. The last agent of a closed session has nothing to wait for."""
+        """Close a warm agent if its session is closed and has no more eligible runs."""
         if session_id in self._closed and after.waiting is None:
             self._evict(session_id)
 
@@ -61,5 +61,5 @@ class RunCommandHandler:
             self._evict(session_id)
 
     def _evict(self, session_id: SessionId) -> None:
-        """Nothing, while it is not parked or has been claimed for another run."""
+        """Evict the warm agent in the background. Does nothing if it is running or claimed for another run."""
         threading.Thread(target=self._evictor.evict, args=([session_id],), name="close", daemon=True).start()

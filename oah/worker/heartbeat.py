@@ -1,4 +1,4 @@
-"""The heartbeat: what a worker tells the registry, and its figures with it."""
+"""Report a worker's state and resource usage to the registry."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def send_heartbeat(
     started_at: datetime,
     waits: WaitStats,
 ) -> None:
-    """One report. Raises Unavailable."""
+    """Update the worker gauges and send one heartbeat. Raises `Unavailable`."""
     slots, usage = scaler.slots, scaler.usage
     working = slots.working
     process_stats, telemetry = context.figures(), context.telemetry

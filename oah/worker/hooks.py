@@ -1,7 +1,7 @@
-"""Hooks around the runs of a worker. They never fail a run, and hold it up for their time-out at most.
+"""Run lifecycle hooks. A hook never fails a run, and delays it by at most the hook's timeout.
 
-Only `before_run` is waited for; all others are called by a few threads of their own, from a bounded queue. What did not
-go well becomes a `hook.notice` event of the session, what went well is only counted.
+Only `before_run` hooks block. The others run on a small thread pool with a bounded queue. Failures become `hook.notice`
+session events; successes are only counted.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ log = logging.getLogger(__name__)
 
 THREADS = 4
 MAX_QUEUED_CALLS = 256
-"""Calls that wait for a thread; beyond it they are dropped, with a notice."""
+"""Maximum queued calls. Further calls are dropped and logged."""
 MAX_NOTICE_ATTEMPTS = 5
-"""How often a notice is written to a store that is away, a second apart."""
+"""Attempts to record a notice while SQL is unavailable, one second apart."""
 
 
 class HookRunner:
-    """Thread safe."""
+    """Thread-safe runner for lifecycle hooks."""
 
     def __init__(self, context: WorkerContext) -> None:
         self._context = context
@@ -40,12 +40,12 @@ class HookRunner:
         self._queue: queue.Queue[Callable[[], None]] = queue.Queue(MAX_QUEUED_CALLS)
         self._threads = 0
         self.on_events: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
-        """Told of committed events."""
+        """Called after events are committed."""
 
-    # --- moments ---
+    # --- lifecycle events ---
 
     def before_run(self, assignment: Assignment, *, stop: Callable[[], bool]) -> None:
-        """An attempt begins: wait for its hooks, one after the other, in the slot's thread."""
+        """Run the `before_run` hooks sequentially in the slot thread."""
         for hook in self._select_hooks(assignment, HookTrigger.BEFORE_RUN):
             if stop():
                 return
@@ -53,11 +53,11 @@ class HookRunner:
             self._record_result(assignment, HookTrigger.BEFORE_RUN, hook, self._call(hook, facts, stop))
 
     def on_cancel(self, assignment: Assignment, *, by: str, reason: str) -> None:
-        """Somebody wants the run stopped, and its agent is being told; so are these."""
+        """Queue the `on_cancel` hooks for a run that was asked to stop."""
         self._queue_hooks(assignment, HookTrigger.ON_CANCEL, {"stopped_by": by, "stop_reason": reason})
 
     def after_run(self, item: FinishedAttempt, after: RunTransitionResult) -> None:
-        """An attempt is settled, and with it the run unless it is tried again."""
+        """Queue the `after_run` hooks, and the final-status hooks unless the run will be retried."""
         assignment, outcome = item.assignment, item.settlement.outcome
         if assignment is None:
             return
@@ -70,7 +70,7 @@ class HookRunner:
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is being called or waits for it."""
+        """Whether no background call is running or queued."""
         return not self._queue.unfinished_tasks
 
     # --- calls ---

@@ -1,7 +1,7 @@
-"""A worker's name is a locked directory: ``<data>/workers/<name>/``.
+"""Reserve a worker name by locking a file in `<data>/workers/<name>/`.
 
-Who holds the lock knows that earlier incarnations of this name on this host are gone, and may kill and recover what
-they left. The same name on another host is another worker.
+Holding the lock proves that earlier incarnations on this host have exited, so their processes can be killed and their
+runs recovered. The same name on another host is a different worker.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from oah.core.model.ids import WorkerId
 from oah.errors import Conflict
 
 NAME_SUFFIX_LIMIT = 1_000
-"""How many workers of the same base name one host may have."""
+"""Exclusive upper bound for the numeric suffix of a worker name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A name that is ours until this process ends (the kernel releases the lock)."""
+    """A reserved worker name. The kernel releases its lock when the process exits."""
 
     name: str
     directory: Path
     descriptor: int
 
     def worker_id(self, nonce: str) -> WorkerId:
-        """The id of this incarnation."""
+        """Build the ID of this incarnation."""
         return WorkerId(f"{self.name}.{nonce[:12]}")
 
     def mark_ready(self) -> None:
@@ -37,12 +37,12 @@ class Identity:
             os.pwrite(self.descriptor, f"{os.getpid():<10}".encode(), 0)
 
     def release(self) -> None:
-        """Give the name back before the process ends."""
+        """Release the name before the process exits."""
         os.close(self.descriptor)
 
 
 def reserve_name(data_dir: Path, base: str, *, exact: bool) -> Identity:
-    """Lock ``base``, or with ``exact`` False the next free ``base-N``. Raises Conflict when it is taken."""
+    """Lock `base` or, unless `exact` is set, the next free `base-N`. Raises `Conflict` if none is free."""
     for number in range(1, 2 if exact else NAME_SUFFIX_LIMIT):
         name = base if number == 1 else f"{base}-{number}"
         directory = data_dir / "workers" / name

@@ -1,4 +1,4 @@
-"""What a worker takes, and who listens for it: the claimer and the ear are told together."""
+"""Keep the claimer and listener in sync when the worker's ability to accept runs changes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oah.worker.elastic import SlotScaler
 
 
 class ClaimGate:
-    """From any thread. ``changed``: the registry is to hear of it."""
+    """Thread-safe control over claiming. `changed` triggers a heartbeat."""
 
     def __init__(
         self, claimer: Claimer, listener: DispatchListener, scaler: SlotScaler, *, changed: Callable[[], None]
@@ -23,35 +23,35 @@ class ClaimGate:
 
     @property
     def cordoned(self) -> bool:
-        """Whether somebody does not want it to take new runs."""
+        """Whether the worker is cordoned."""
         return self._claimer.cordoned
 
     @property
     def accepting(self) -> bool:
-        """Whether it takes new runs when a slot is free."""
+        """Whether the worker is neither cordoned nor under resource pressure."""
         return not (self._claimer.cordoned or self._claimer.under_pressure)
 
     def cordon(self, *, cordoned: bool) -> None:
-        """Take no new runs, or take them again."""
+        """Set or clear the cordon."""
         self._claimer.cordoned = cordoned
         self._notify_change()
 
     def set_pressure(self, *, under: bool) -> None:
-        """The machine is under pressure, or no more."""
+        """Set whether the host is under resource pressure."""
         self._claimer.under_pressure = under
         self._notify_change()
 
     def on_slots_opened(self) -> None:
-        """There are more slots."""
+        """Check for work after slots are opened."""
         self._notify_change()
 
     def on_slot_freed(self) -> None:
-        """A slot is idle again."""
+        """Check for work after a slot becomes idle."""
         self._claimer.slot_freed(deaf=self._listener.skipping_lanes)
         self._listener.resume_lanes()
 
     def on_settled(self) -> None:
-        """Outcomes that bounded the claims are gone."""
+        """Resume listening if settling outcomes has freed claim capacity."""
         if self._listener.skipping_lanes and self._claimer.new_run_capacity() > 0:
             self._listener.resume_lanes()
 

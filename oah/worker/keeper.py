@@ -1,8 +1,8 @@
-"""The keeper: ends warm agents that nobody needs, or that keep a run waiting.
+"""Evict warm agents that are unused or that delay a queued run.
 
-A session sticks to the worker that has its agent warm, and no longer than that helps: while every slot is taken it is
-handed on after the affinity window, by a cordoned worker at once, and one that a cap or a pause keeps from starting
-after a few windows (the slot that comes free wakes somebody, not its owner).
+A session stays with the worker that has its warm agent. If it has queued work, it is released after one affinity window
+when all slots are busy, or immediately when the worker is cordoned. If a cap or pause blocks it, it is released after
+several windows, because freed capacity may wake a different worker.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from oah.worker.table import LeaseTable
 from oah.worker.work import EvictedAgent
 
 MAX_BLOCKED_WINDOWS = 5
-"""Affinity windows that a warm agent is kept for a run which something else than slots keeps from starting."""
+"""Affinity windows for which a warm agent is kept while its run is blocked despite idle slots."""
 
 
 class WarmAgentEvictor:
-    """One pass a second."""
+    """Checks warm agents for eviction once a second."""
 
     def __init__(self, context: WorkerContext, table: LeaseTable, slots: Slots, settler: Settler) -> None:
         self._context = context
@@ -35,13 +35,12 @@ class WarmAgentEvictor:
         self._full_since: float | None = None
         self._checked_at = 0.0
         self._blocked: dict[SessionId, float] = {}
-        """Sessions that had something to run at an earlier look, although slots were idle → since when."""
+        """The time each session was first seen with queued work despite idle slots."""
         self.warm_agents: WarmAgents
         self.is_accepting: Callable[[], bool] = lambda: True
-        """Whether this worker claims at all: otherwise nobody else would come for the sessions that it keeps."""
+        """Returns whether the worker accepts runs. If not, parked sessions with work must be released."""
         self.scaler: SlotScaler | None = None
-        """When that is short of memory, agents that nobody needs now give up theirs: one in each pass, the longest idle
-        first."""
+        """Reports memory pressure, under which each pass evicts the least recently used agent."""
         self.cordon: Callable[[str], None] = lambda reason: None
 
     @property
@@ -49,7 +48,7 @@ class WarmAgentEvictor:
         return self._context.clock
 
     def __call__(self) -> None:
-        """End the idle, the superfluous and the dead; hand called sessions on when no slot comes free for them."""
+        """Evict idle, excess and dead agents, and those whose queued runs cannot get a slot."""
         self._context.telemetry.gauge("oah_worker_parked", len(self.warm_agents))
         self.evict(self.warm_agents.expired())
         if self.scaler is not None and self.scaler.short_of_memory:
@@ -68,12 +67,12 @@ class WarmAgentEvictor:
             self.evict(self._ready_session_ids())
 
     def evict(self, sessions: list[SessionId]) -> None:
-        """End warm agents: their sessions are ours until the settler has dropped the owner rows."""
+        """Close warm agents. The worker owns their sessions until the settler removes the owner rows."""
         for session_id in sessions:
             self.warm_agents.evict([session_id])
 
     def on_agent_closed(self, warm: WarmAgent, *, empty: bool) -> None:
-        """Told by ``Parked``, in the thread that ended the agent."""
+        """Pass a closed agent's session to the settler. Called in the thread that closed the agent."""
         if not self._table.set_ending(warm.session_id, warm.token):
             return
         self._table.set_agent(warm.session_id, warm.token, None)
@@ -83,21 +82,21 @@ class WarmAgentEvictor:
         self._settler.queue_results(EvictedAgent(warm.session_id, warm.token, empty))
 
     def ready_profiles(self) -> list[str]:
-        """Of each warm agent that could go on with something. Raises Unavailable."""
+        """Return the profile of each warm agent with an eligible run. Raises `Unavailable`."""
         return [queued.lane.profile for queued in self._load_ready_sessions()] if len(self.warm_agents) else []
 
     def _ready_session_ids(self) -> list[SessionId]:
         return [queued.session_id for queued in self._load_ready_sessions()]
 
     def _load_ready_sessions(self) -> list[QueuedSession]:
-        """Those that have something to run."""
+        """Return the parked sessions that have an eligible run and no hold."""
         sessions = self._context.store.queues.get_queued_sessions(
             self.warm_agents.sessions(), self._context.epochs.current()
         )
         return [queued for queued in sessions if queued.ready_class is not None and not queued.holds]
 
     def _evict_blocked(self, now: float, window: float) -> None:
-        """Slots are idle, so what is called is taken at once, unless something else stands in its way."""
+        """Evict agents whose runs stay queued although slots are idle."""
         if not len(self.warm_agents):
             self._blocked.clear()
             return

@@ -1,9 +1,8 @@
-"""Runs that wait for their children lend their slots: their turns go on, in threads that hold none.
+"""Free the slot of a run while it waits for its children. Its turn continues in its own thread.
 
-The wait is a row in SQL, the command only says that it is there. While it stands the session is parked in the broker,
-as one that waits for a person: it counts against no cap, and is called (class ``resume``) when its last child has
-ended. Then it gets a slot again before anything new does; only then does the run count as running, which is what its
-program waits to see.
+The wait is stored in SQL, and a command announces it. Meanwhile the session is parked in Redis and counts against no
+cap. When the last child ends, it becomes claimable in the `resume` class, ahead of new work. The run returns to
+`running` only once it has a slot, which is the state its agent waits for.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from oah.worker.work import Assignment
 
 
 class ChildWaitHandler:
-    """Thread safe. ``__call__`` is one pass of the loop that looks after all that waits."""
+    """Thread-safe handler that lends the slots of waiting parent runs."""
 
     def __init__(
         self,
@@ -44,22 +43,22 @@ class ChildWaitHandler:
         run_commands.lend = self.lend
         self._lock = threading.Lock()
         self._pending_parks: dict[SessionId, FreeRequest] = {}
-        """Parked here, and not in the broker yet."""
+        """Sessions parked locally but not yet in Redis."""
 
     def __call__(self) -> None:
-        """Raises Unavailable: the loop tries again."""
+        """Retry pending Redis updates and poll all waiting runs. The loop retries on `Unavailable`."""
         self._flush_parks()
         self._waiting()
 
     def lend(self, command: WorkerCommand) -> None:
-        """Nothing when its turn is over. Raises Unavailable: the broker is told later."""
+        """Lend a run's slot unless its turn has ended. On `Unavailable`, Redis is updated later."""
         assignment = self._find_assignment(command)
         if assignment is None or not self._table.set_waiting_for_children(assignment.fence):
             return
         fence = assignment.fence
         assignment.lent = int(command.data["number"])
         self._waiting.add_child_wait(assignment)
-        if not self._slots.lend(assignment):  # it ends at this moment
+        if not self._slots.lend(assignment):  # the turn has just ended
             self._waiting.remove_child_wait(assignment)
             return
         with self._lock:

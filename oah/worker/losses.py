@@ -1,4 +1,4 @@
-"""What SQL tells a worker about its sessions: those that are lost, and runs that somebody wants stopped."""
+"""Handle lost leases and stop requests reported by the SQL liveness mark."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 
 class LeaseLossHandler:
-    """Called in the thread of a witness. ``look``: runs that wait are to be looked at."""
+    """Runs in the liveness mark thread. `poll_waiting` triggers a check of the waiting runs."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class LeaseLossHandler:
         self._poll_waiting = look
 
     def lost(self, entries: list[LeaseEntry]) -> None:
-        """SQL no longer knows these as ours: end their agents, write nothing."""
+        """Close the agents of sessions that this worker no longer owns, without recording outcomes."""
         ids = {(entry.session_id, entry.token) for entry in entries}
         log.warning("sessions lost: %s", ", ".join(sorted(session for session, _ in ids)))
         self._context.telemetry.count("oah_leases_lost_total", len(ids), how="told")
@@ -58,7 +58,7 @@ class LeaseLossHandler:
             threading.Thread(target=self._evictor.evict, args=(warm,), daemon=True).start()
 
     def stop_runs(self, stops: tuple[StopRequest, ...]) -> None:
-        """Somebody wants these runs stopped; their slots see it within a quarter of a second."""
+        """Flag runs to stop. Their slot threads notice within 250 ms."""
         new_stops = {stop.fence: stop for stop in stops if self._table.request_stop(stop)}
         for assignment in [*self._slots.working, *self._waiting.all()] if new_stops else ():
             stop = new_stops.get(assignment.fence)

@@ -1,8 +1,8 @@
-"""Messages in an attempt: taken one at a time, each a turn of its own, before the run's text; a wake has no other.
+"""Deliver a session's messages, one per turn, before the run's own input. Wake runs have only messages.
 
-What is written down about a message is written by the slot thread: there is one in its hands at a time, so a crash at
-any line leaves at most that one in doubt. While SQL is away nothing is taken any more: the run goes on with its text,
-and what was delivered and could not be written down comes again and says so.
+The slot thread handles one message at a time, so a crash leaves at most one delivery uncertain. If SQL is unavailable,
+the run skips the remaining messages. A delivery that could not be recorded is repeated later and marked as a
+redelivery.
 """
 
 from __future__ import annotations
@@ -31,29 +31,29 @@ log = logging.getLogger(__name__)
 
 NO_MESSAGES = "agent_takes_no_messages"
 REJECTED_CODES = frozenset({"input_rejected", "input_too_large", "command_refused", "line_too_long"})
-"""This program will never take this text."""
+"""Error codes for input that the agent will never accept."""
 NOT_ATTEMPTED_CODES = frozenset({"composer_not_empty", "agent_blocked"})
-"""Nothing was typed, for a reason that passes."""
+"""Error codes for temporary conditions in which nothing was typed."""
 WORKER_FAILURE_CODES = frozenset({"host_lost", *NOT_STARTED})
-"""No fault of the run: what becomes of it is a matter of recovery, or it is released."""
+"""Error codes for worker failures, after which the run is recovered or released."""
 DELIVERY_FAILURE_CODES = frozenset({"delivery_failed", "delivery_unconfirmed", "agent_lost"})
 MAX_WRITE_ATTEMPTS = 20
-"""How often what became of a message is written to a store that is away, half a second apart."""
+"""Attempts to record a delivery result while SQL is unavailable, half a second apart."""
 
 
 class NextAction(Enum):
-    """What follows when the turn of a message is over."""
+    """The action to take after a message's turn."""
 
     NEXT = "next"
-    """The next text."""
+    """Continue with the next message or the run's input."""
     END = "end"
-    """The attempt ends with that turn's result."""
+    """End the attempt with this turn's result."""
     BACK = "back"
-    """The run is released: its own text was not given, and its agent is gone."""
+    """Release the run, because the agent is gone and the run's input was not sent."""
 
 
 class MessageDeliverer:
-    """Called from slot threads. ``happened`` is told of committed events."""
+    """Delivers messages from slot threads. `on_events` is called after events are committed."""
 
     def __init__(self, context: WorkerContext) -> None:
         self._context = context
@@ -62,7 +62,10 @@ class MessageDeliverer:
     # --- before an agent is opened ---
 
     def skip_wake(self, assignment: Assignment, *, warm: bool) -> bool:
-        """Whether a wake needs no agent: nothing waits, or a lazy session's agent has gone meanwhile."""
+        """End a wake that needs no agent, and return whether it did.
+
+        This applies if there are no deliverable messages, or a lazy session no longer has a warm agent.
+        """
         session, run = assignment.started.session, assignment.started.run
         if run.kind is not RunKind.WAKE:
             return False
@@ -84,7 +87,10 @@ class MessageDeliverer:
     # --- with an agent ---
 
     def begin(self, assignment: Assignment, agent: Agent, kind: str) -> None:
-        """Before the first look. Raises AgentError: nothing of it can be delivered to this agent, all of it is dead."""
+        """Check that this agent can receive the pending messages, and dead-letter them if not.
+
+        Raises `AgentError` if that leaves a wake with nothing to deliver.
+        """
         session, run = assignment.started.session, assignment.started.run
         assignment.letters = run.kind is RunKind.WAKE or session.unsettled > 0
         if not assignment.letters:
@@ -102,7 +108,7 @@ class MessageDeliverer:
         assignment.letters = accepts_messages and not number
 
     def take_next(self, assignment: Assignment) -> bool:
-        """Take the next one into ``assignment.letter``. False: none is left."""
+        """Load the next message into `assignment.letter`. Return False if none is available."""
         assignment.letter, assignment.typed = None, False
         if not assignment.letters:
             return False
@@ -122,13 +128,13 @@ class MessageDeliverer:
         return True
 
     def format_input(self, message: AgentMessage) -> str:
-        """What the agent is given."""
+        """Format a message as agent input."""
         return format_agent_message(
             message.message_id, message.sender, message.payload.decode("utf-8", "replace"), again=message.redelivered
         )
 
     def build_turn_options(self, assignment: Assignment, message: AgentMessage) -> dict[str, Any]:
-        """What the request of a message's turn has besides. The driver tells without being held up."""
+        """Return the extra turn request fields for a message, including a non-blocking delivery callback."""
 
         def tell(outcome: InjectionOutcome) -> None:
             assignment.typed = True
@@ -143,14 +149,14 @@ class MessageDeliverer:
         return {"one_line": one_line, "goes_on": True, "delivered": tell}
 
     def finish_turn(self, assignment: Assignment, message: AgentMessage, result: TurnResult) -> NextAction:
-        """The turn of a message is over: what became of it is written down first."""
+        """Record the result of a message's turn and decide how the attempt continues."""
         code, status = result.error_code, result.status
         turn_finished = status is TurnStatus.COMPLETED or (status is TurnStatus.FAILED and result.keep_warm)
         cancelled = status is TurnStatus.CANCELLED
         refused = code if code in REJECTED_CODES else None
         untried = not assignment.typed and ((code in NOT_ATTEMPTED_CODES and result.keep_warm) or cancelled)
         failed = code in DELIVERY_FAILURE_CODES or refused is not None or untried
-        # What was typed once is never said to have failed: given again, it says that it may have reached the agent.
+        # Typed text may have reached the agent, so record it as unverified unless it was explicitly rejected.
         outcome = result.delivery or (InjectionOutcome.CONFIRMED if turn_finished else InjectionOutcome.UNVERIFIED)
         if failed:
             outcome = InjectionOutcome.UNVERIFIED if assignment.typed and refused is None else InjectionOutcome.FAILED
@@ -185,13 +191,13 @@ class MessageDeliverer:
         )
         if assignment.is_wake or ends:
             return NextAction.END
-        if untried or result.keep_warm:  # somebody types: the run's own text finds that out by itself
+        if untried or result.keep_warm:  # the run's own turn detects a blocked input itself
             assignment.letters = False
             return NextAction.NEXT
         return NextAction.BACK
 
     def summarize_wake(self, assignment: Assignment, agent: Agent) -> TurnResult:
-        """A wake that has given everything: what was answered, in order."""
+        """Build a completed wake's result from the agent's replies, in order."""
         text = "\n\n".join(assignment.replies)
         cut = text.encode()[:MAX_RESULT_BYTES].decode("utf-8", "ignore")
         warm = agent.warm
@@ -200,7 +206,7 @@ class MessageDeliverer:
         )
 
     def _abandon_wake(self, assignment: Assignment) -> None:
-        """A wake that ends early for a reason that passes: what waits makes another."""
+        """End a wake after a temporary failure. The remaining messages trigger another wake."""
         try:
             self._context.store.agent_messages.end_wake(assignment.fence)
         except OahError as error:

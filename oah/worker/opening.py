@@ -1,7 +1,7 @@
-"""The agent of an attempt: the one that is warm, or one that is opened where the session's conversation is.
+"""Reuse a session's warm agent, or launch one that resumes its conversation.
 
-Two processes never hold one conversation: whoever is here has the session's lease, of which a warm agent's session is
-one as well (parked), and takes the warm agent out before anything is opened.
+Two processes never share a conversation. The caller holds the session's lease, which also covers a warm agent, and
+takes that agent before launching another.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 
 class AgentLauncher:
-    """Called from slot threads."""
+    """Provides agents to slot threads."""
 
     def __init__(self, context: WorkerContext, table: LeaseTable, parked: WarmAgents) -> None:
         self._context = context
@@ -34,8 +34,10 @@ class AgentLauncher:
         self._homes: WeakKeyDictionary[Agent, PreparedHome] = WeakKeyDictionary()
 
     def __call__(self, assignment: Assignment, entry: LeaseEntry) -> tuple[Agent, str]:
-        """The agent and what it is (`warm`, `resumed`, ...). Raises what ports.agent.AgentFactory.open does, and
-        AgentError `home_unavailable`, `secret_missing`."""
+        """Return an agent and its kind, such as `warm` or `resumed`.
+
+        Raises any agent factory error, or `AgentError` (`home_unavailable`, `secret_missing`).
+        """
         run, session = assignment.started.run, assignment.started.session
         agent = self._warm_agents.take(session.id)
         if agent is not None:
@@ -54,7 +56,7 @@ class AgentLauncher:
         return agent, str(kind)
 
     def collect_outcome_fields(self, assignment: Assignment, result: TurnResult, kind: str) -> dict[str, Any]:
-        """What an outcome says of the agent, its conversation and its home, all as they are after the turn."""
+        """Save the home after a turn, and return the outcome fields for the agent, conversation and home."""
         agent, session = assignment.agent, assignment.started.session
         if agent is None:
             return {"agent": kind}
@@ -73,7 +75,7 @@ class AgentLauncher:
             found["home"] = home if home != session.home else None
         return found
 
-    # --- opening ---
+    # --- launching ---
 
     def _launch(self, assignment: Assignment, entry: LeaseEntry) -> Agent:
         session = assignment.started.session
@@ -130,7 +132,7 @@ class AgentLauncher:
         )
 
     def _resolve_env(self, session: Session) -> dict[str, str]:
-        """The session's environment; secrets are looked up now, and nowhere else."""
+        """Build the session's environment. This is the only place where its secrets are resolved."""
         env: dict[str, str] = {}
         for name, value in session.env.items():
             if isinstance(value, str):
@@ -148,7 +150,7 @@ class AgentLauncher:
         return env
 
     def _record_launch(self, assignment: Assignment, agent: Agent, place: PreparedHome) -> None:
-        """Before the turn, for whoever recovers it. What is not recorded now is so with the outcome."""
+        """Store resume state before the turn, for recovery. If this fails, it is stored with the outcome."""
         opening = agent.resume_info
         if not opening.resumable:
             return

@@ -1,4 +1,4 @@
-"""What a worker is told to do: commands are rows in SQL, taken in the order in which they were given."""
+"""Read worker commands from SQL and execute them in order."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ log = logging.getLogger(__name__)
 
 
 class CommandHandler:
-    """``__call__`` reads and obeys; from the ear and from the heartbeat, one after the other: what was said last holds.
+    """Executes commands. Calls from the listener and the heartbeat are serialized to preserve order.
 
-    ``stopping``: its process ends; that cannot be taken back.
+    `stopping` returns whether shutdown has begun, which an uncordon cannot reverse.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class CommandHandler:
         self._lock = threading.Lock()
 
     def __call__(self) -> None:
-        """Raises Unavailable, when all that was taken has been obeyed: nobody is told anything twice."""
+        """Execute all pending commands. Each is read only once, so `Unavailable` is raised after the whole batch."""
         failed: Unavailable | None = None
         with self._lock:
             for command in self._context.store.commands.take_commands(self._context.worker_id):
@@ -53,7 +53,7 @@ class CommandHandler:
                 except Unavailable as error:
                     log.warning("%s by %s: %s", command.kind, command.by, error)
                     failed = failed or error
-                except Exception:  # of another release, perhaps: no reason for the worker to end
+                except Exception:  # e.g. a command from another release; keep running
                     log.exception("%s by %s", command.kind, command.by)
         if failed is not None:
             raise failed
@@ -63,9 +63,9 @@ class CommandHandler:
             case CommandKind.CORDON:
                 self._cordons.begin(command)
             case CommandKind.UNCORDON:
-                # Also the end of a drain that has not ended the process: what is claimed must not be given back.
+                # Also cancel any drain, so that newly claimed runs are not released.
                 self._drains.end()
-                if not self._stopping():  # else runs that wait may still go on
+                if not self._stopping():  # shutdown controls this flag itself
                     self._claimer.stopped = False
                 self._cordons.end()
             case CommandKind.DRAIN:

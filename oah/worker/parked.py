@@ -1,7 +1,7 @@
-"""Warm agents of parked sessions: bounded, least recently used first, ended by a keeper, never by a slot in a hurry.
+"""Keep warm agents in a bounded LRU cache. Eviction runs outside the slot threads.
 
-Whoever takes an agent out of here owns it. While the keeper ends one, a slot that wants the same session waits, so that
-a session never has two trees.
+Taking an agent transfers ownership to the caller. A slot waits while its session's agent is being evicted, so a session
+never has two process trees.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from oah.ports.agent import Agent
 from oah.ports.clock import Clock
 
 CLOSE_GRACE = timedelta(seconds=2)
-"""How politely a warm agent is ended: it is idle, so it has nothing to finish."""
+"""Grace period for closing a warm agent. It is short because the agent is idle."""
 
 
 @dataclass(frozen=True, slots=True)
 class WarmAgent:
-    """One parked agent. ``since`` is monotonic seconds."""
+    """An idle agent. `since` is in monotonic seconds."""
 
     session_id: SessionId
     token: ClaimToken
@@ -33,15 +33,16 @@ class WarmAgent:
 
 
 class EvictionCallback(Protocol):
-    """Told of every agent the keeper has ended."""
+    """Callback for each evicted agent."""
 
     def __call__(self, warm: WarmAgent, *, empty: bool) -> None: ...
 
 
 class WarmAgents:
-    """Thread safe. ``ended`` is told of every agent the keeper has ended: (warm, tree verified empty).
+    """Thread-safe cache of warm agents.
 
-    ``may_end`` is asked before: a session that was claimed for its next run keeps its agent.
+    `may_end` can veto an eviction, so that a session claimed for its next run keeps its agent. `ended` receives each
+    evicted agent and whether its process tree is empty.
     """
 
     def __init__(
@@ -63,14 +64,14 @@ class WarmAgents:
         self._evicting: set[SessionId] = set()
 
     def put(self, session_id: SessionId, token: ClaimToken, agent: Agent) -> None:
-        """Keep an idle agent."""
+        """Add an idle agent."""
         with self._lock:
             self._warm[session_id] = WarmAgent(session_id, token, agent, self._clock.monotonic())
 
     def take(self, session_id: SessionId) -> Agent | None:
-        """The session's warm agent, for its next run; waits while the keeper ends it.
+        """Remove and return the session's warm agent, waiting for any eviction in progress.
 
-        Raises AgentError ``agent_unkillable``: it is of no use any more, and its tree is not empty.
+        Raises `AgentError` (`agent_unkillable`) if the agent is unusable and cannot be killed.
         """
         with self._lock:
             while session_id in self._evicting:
@@ -85,12 +86,12 @@ class WarmAgents:
         return None
 
     def sessions(self) -> list[SessionId]:
-        """Parked sessions, the least recently used first."""
+        """Return the cached sessions, least recently used first."""
         with self._lock:
             return list(self._warm)
 
     def expired(self) -> list[SessionId]:
-        """Those over the capacity, idle for too long, or dead."""
+        """Return the sessions whose agents exceed the capacity, have been idle too long or have died."""
         now = self._clock.monotonic()
         with self._lock:
             excess = max(len(self._warm) - self._capacity, 0)
@@ -101,7 +102,7 @@ class WarmAgents:
             ]
 
     def evict(self, sessions: Iterable[SessionId]) -> None:
-        """End agents: close, verify, tell. Blocks; called by the keeper and by drain."""
+        """Close the agents and report each result. Blocks until they have closed."""
         for session_id in sessions:
             with self._lock:
                 warm = self._warm.get(session_id)

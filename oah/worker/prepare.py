@@ -1,5 +1,7 @@
-"""Before the first claim: known dead needs no waiting. What earlier incarnations of this name left on this host is
-killed, their outcomes are delivered and their runs recovered."""
+"""Clean up after earlier incarnations of this worker before the first claim.
+
+They are known to be dead, so recovery need not wait for their leases to expire.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +27,10 @@ def prepare_worker(
     mark_now: Callable[[], None],
     cordons: Callable[[], None],
 ) -> None:
-    """Sweep, deliver, recover, in this order; then see whether an operator wants it to take nothing. Raises Broken
-    ``agent_unkillable``."""
+    """Kill leftover processes, deliver spooled outcomes, recover runs and load cordons, in that order.
+
+    Raises `Broken` (`agent_unkillable`) if a leftover process survives.
+    """
     swept = context.agent_host.sweep()
     if not swept.clean:
         raise Broken(f"processes of an earlier incarnation cannot be killed: {swept.left}", code="agent_unkillable")
@@ -45,7 +49,7 @@ def prepare_worker(
 
 
 def _retry(operation: Callable[[], object], stopping: threading.Event) -> None:
-    """Until it works or the worker is stopped: nothing is claimed before."""
+    """Repeat an operation after retryable errors until it succeeds or the worker stops."""
     wait = 0.1
     while not stopping.is_set():
         try:

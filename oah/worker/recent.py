@@ -1,4 +1,4 @@
-"""How long the runs that this worker has started lately had been waiting, by class, for the registry."""
+"""Track the queue wait times of recently started runs, by class, for the heartbeat."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from oah.core.policy.quantiles import bucket_index
 from oah.ports.clock import Clock
 
 SLICE_SECONDS = 10.0
-"""Seconds of one piece of what is remembered."""
+"""Duration of one histogram slice, in seconds."""
 SHORT_WINDOW = timedelta(minutes=1)
 LONG_WINDOW = timedelta(minutes=5)
 
 WaitHistograms = Mapping[str, Mapping[int, int]]
-"""Class → buckets of `core/policy/quantiles.py`."""
+"""Histogram buckets by run class. See `oah/core/policy/quantiles.py`."""
 
 
 class WaitStats:
-    """Thread safe. What is older than five minutes is forgotten."""
+    """Thread-safe wait time histograms covering the last five minutes."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -28,7 +28,7 @@ class WaitStats:
         self._slices: deque[tuple[int, Counter[tuple[str, int]]]] = deque()
 
     def add(self, ready_class: str, seconds: float) -> None:
-        """A run of this class was started after so many seconds."""
+        """Record how long a run waited before it started."""
         step = self._current_slice()
         with self._lock:
             if not self._slices or self._slices[-1][0] != step:
@@ -37,7 +37,7 @@ class WaitStats:
             self._slices[-1][1][ready_class, bucket_index(seconds)] += 1
 
     def within(self, duration: timedelta) -> WaitHistograms:
-        """Those of the last `duration`, a piece more or less."""
+        """Return the histograms for the last `duration`, accurate to one slice."""
         oldest = self._current_slice() - round(duration.total_seconds() / SLICE_SECONDS)
         total: dict[str, Counter[int]] = {}
         with self._lock:

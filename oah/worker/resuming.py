@@ -1,4 +1,4 @@
-"""Runs that waited go on: those that were asked for in a slot of their own, those that had lent theirs in it again."""
+"""Give slots back to runs whose question was answered or whose children have finished."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ StartedCallback = Callable[[Sequence[tuple[SessionId, int]]], None]
 
 
 class RunResumer:
-    """Called in the claimer's thread."""
+    """Resumes waiting runs from the claimer's thread."""
 
     def __init__(
         self,
@@ -38,8 +38,11 @@ class RunResumer:
         self._waiting = waiting
 
     def __call__(self, claimed: Sequence[ClaimedSession], started: StartedCallback) -> tuple[list[FreeRequest], bool]:
-        """What is to be parked again, and whether the store has answered. In doubt they are called again: it is found
-        out then. ``started`` is told of the events that say who goes on."""
+        """Resume claimed runs. Return the sessions to park again and whether SQL responded.
+
+        After a SQL failure, the sessions stay claimable so that the resume is retried. `started` receives the resume
+        events.
+        """
         fences = [self._table.get_resuming_fence(claim.session_id, claim.token) for claim in claimed]
         waits = [(fence, self._waiting.get_step_number(fence.session_id)) for fence in fences if fence is not None]
         try:
@@ -58,18 +61,18 @@ class RunResumer:
     def _resume_assignment(
         self, claim: ClaimedSession, fence: RunFence, resumed: ResumedAnswer, started: StartedCallback
     ) -> bool:
-        """False: it waits on, without a word about it."""
+        """Give a resumed run a slot, unless it is being ended. Always returns True."""
         assignment = self._waiting.take(claim.session_id)
         if assignment is None or assignment.fence != fence:
-            return True  # somebody is ending it, and says how
+            return True  # another thread is ending the run
         suspect = assignment.started.run.recovery_attempts > 0
         if self._table.set_running(fence, suspect=suspect) is None:
             assignment.lost = True
-        if assignment.lent is not None:  # its turn has never stopped: from now on it holds a slot again
+        if assignment.lent is not None:  # the turn is still running and only needs its slot back
             assignment.lent = None
             self._slots.reclaim(assignment)
         else:
-            assignment.answer = resumed.answer or None  # answered at the terminal
+            assignment.answer = resumed.answer or None  # empty if answered at the terminal
             self._context.telemetry.count("oah_questions_total", kind=_question_kind(assignment), outcome="answered")
             self._slots.assign(assignment)
         if resumed.event_number:
@@ -78,5 +81,5 @@ class RunResumer:
 
 
 def _question_kind(assignment: Assignment) -> str:
-    assert assignment.waited is not None  # it asked
+    assert assignment.waited is not None  # the run has an open question
     return assignment.waited.question.kind.value

@@ -1,7 +1,7 @@
-"""Retries, as the worker that saw an attempt fail plans them.
+"""Plan the retry of a failed attempt.
 
-The plan travels with the outcome, also to this machine's disk: whoever delivers it later settles a retry. SQL has the
-last word: a cancel that came meanwhile, or the deadline, makes the outcome the run's.
+The plan is part of the settlement, so it survives spooling to disk. SQL discards it if the run was cancelled meanwhile
+or its deadline prevents a retry.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class RetryPlanner:
-    """``rules``: of a profile, over those of the deployment. ``chance``: 0 to 1."""
+    """Applies the retry policy. `rules` returns a profile's rules, and `chance` a random number from 0 to 1."""
 
     rules: Callable[[str], Rules]
     chance: Callable[[], float]
 
     def __call__(self, settlement: Settlement, run: Run, profile: str, *, left: timedelta | None) -> Settlement:
-        """The settlement, with a plan if there is to be another attempt. ``left``: until the run's deadline."""
+        """Add a retry plan to the settlement if one applies. `left` is the time until the run's deadline."""
         rules = apply_retry_options(self.rules(profile), _get_retry_options(run))
         error = settlement.outcome.error
         view = View(
@@ -47,7 +47,7 @@ class RetryPlanner:
 def _get_retry_options(run: Run) -> RetryOptions:
     try:
         options = NO_RETRY_OVERRIDES if run.retry is None else parse_retry_options(run.retry)
-    except InvalidRequest as error:  # accepted by a release that let more through
+    except InvalidRequest as error:  # accepted by a more permissive release
         log.warning("run %s: %s", run.id, error.message)
         options = NO_RETRY_OVERRIDES
     return options if run.max_retries is None else replace(options, max_retries=run.max_retries)

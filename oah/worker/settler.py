@@ -1,7 +1,7 @@
-"""The settler: one thread that records what has ended, in batches without timers.
+"""Record attempt results in batches, from a single thread and with no batching delay.
 
-It takes what is there, commits, frees, and takes what has come meanwhile. Nothing is dropped: while SQL is away the
-outcomes are on this machine's disk and the leases are kept; while Redis is away the freed sessions wait here.
+Each batch is committed to SQL before its sessions are freed in Redis. During a SQL outage, outcomes are spooled to disk
+and their leases are kept. During a Redis outage, settled sessions wait in memory.
 """
 
 from __future__ import annotations
@@ -39,18 +39,18 @@ from oah.worker.work import (
 log = logging.getLogger(__name__)
 
 BATCH_SIZE = 64
-"""Members of one transaction: beyond it the gain is small and the locks are many (measured)."""
+"""Maximum items per transaction. Larger batches hold more locks for little measured gain."""
 
 STUCK_AFTER_SECONDS = 2.0
-"""Seconds without a success, while there is something to record, after which a drain no longer waits for it."""
+"""Seconds without a successful write after which a drain stops waiting for the settler."""
 
 
 ROLLBACK_GRACE = timedelta(seconds=2)
-"""How politely the idle agent of a run that was rolled back is ended."""
+"""Grace period for closing the idle agent of a rolled-back run."""
 
 
 class Settler:
-    """A duty of an engine: ``pending`` says whether ``step`` has something to do."""
+    """Dispatch task that records output and attempt results, then frees their sessions."""
 
     def __init__(
         self,
@@ -74,29 +74,29 @@ class Settler:
         self._chunks: deque[OutputChunk] = deque()
         self._unplaced: list[SettledSession] = []
         self._spooled: set[RunFence] = set()
-        """Outcomes on this machine's disk."""
+        """Fences of the outcomes spooled to disk."""
         self._store_unavailable = False
         self._batch: Sequence[ExecutionResult] = ()
-        """What is being recorded."""
+        """The batch being recorded."""
         self._trying_since: float | None = None
         self._stepping = False
         self._retry_at = 0.0
         self._backoff = 0.0
         self.on_work_ready: Callable[[], None] = lambda: None
-        """Told when a parked session of ours is called already."""
+        """Called when a newly parked session already has more work."""
         self.on_events: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
-        """Told of committed events: (session, last number)."""
+        """Called with (session ID, latest event number) pairs after events are committed."""
         self.on_attempt_settled: Callable[[FinishedAttempt, RunTransitionResult], None] = lambda item, after: None
-        """Told of each attempt that is settled."""
+        """Called for each settled attempt."""
         self.on_parked: Callable[[SessionId, RunTransitionResult], None] = lambda session_id, after: None
-        """Told of each agent that stays warm."""
+        """Called for each agent that stays warm."""
         self.on_batch_settled: Callable[[], None] = lambda: None
-        """Told after each batch: outcomes that bounded the claims are gone."""
+        """Called after each batch, which may have freed claim capacity."""
 
     # --- from other threads ---
 
     def queue_results(self, *results: ExecutionResult) -> None:
-        """Hand over what has ended. While SQL is known to be away it is on the disk when this returns."""
+        """Queue attempt results. During a known SQL outage, spool them to disk first."""
         if self._store_unavailable:
             self._spool(results)
         with self._lock:
@@ -104,50 +104,50 @@ class Settler:
         self._wake()
 
     def queue_output(self, chunk: OutputChunk) -> None:
-        """Hand over text of a running attempt."""
+        """Queue output from an active attempt."""
         with self._lock:
             self._chunks.append(chunk)
         self._wake()
 
     def queue_answer(self, answered: AutoAnswer) -> None:
-        """Hand over what a policy has answered."""
+        """Queue an automatic answer."""
         self._questions.queue_answer(answered)
         self._wake()
 
     @property
     def unsettled(self) -> int:
-        """Endings that are not committed and freed yet."""
+        """The number of results waiting to be committed or freed."""
         with self._lock:
             return len(self._results) + len(self._unplaced)
 
     @property
     def idle(self) -> bool:
-        """Whether no ending waits or is being recorded."""
+        """Whether no result is queued or being recorded."""
         return not self._stepping and self.unsettled == 0
 
     @property
     def stuck(self) -> bool:
-        """Whether a store has not taken anything for a while, by refusing or by silence."""
+        """Whether writes have failed or hung for longer than `STUCK_AFTER_SECONDS`."""
         since = self._trying_since
         return since is not None and self._context.clock.monotonic() - since > STUCK_AFTER_SECONDS
 
     def spool_pending(self) -> None:
-        """Put on the disk whatever is not recorded yet, also what a hanging store may be recording now."""
+        """Spool all unrecorded outcomes to disk, including the batch in progress."""
         with self._lock:
             left = [*self._batch, *self._results]
         self._spool(left)
 
-    # --- the duty ---
+    # --- dispatch task ---
 
     def pending(self) -> float | None:
-        """Seconds until ``step`` has something to do; None: nothing."""
+        """Return the seconds until `step` is due, or None if there is no work."""
         with self._lock:
             if not (self._results or self._chunks or self._unplaced or self._questions.pending):
                 return None
         return max(self._retry_at - self._context.clock.monotonic(), 0.0)
 
     def step(self) -> None:
-        """One batch."""
+        """Record one batch and free its sessions."""
         self._stepping = True
         try:
             self._step()
@@ -174,7 +174,7 @@ class Settler:
             self._batch = ()
 
     def deliver_spooled(self) -> list[SessionId]:
-        """Deliver what an earlier incarnation could not. Raises Unavailable."""
+        """Commit the outcomes spooled by an earlier incarnation. Raises `Unavailable`."""
         spooled = self._context.outcomes.list_pending()
         if spooled:
             self._service.commit(spooled, repeated=True)
@@ -182,7 +182,7 @@ class Settler:
         return [s.fence.session_id for s in spooled]
 
     def _record(self, chunks: Sequence[OutputChunk], batch: Sequence[ExecutionResult]) -> None:
-        """What was said comes before the end, which shuts the fence; what cannot be written stays here, all of it."""
+        """Write output before results, because settling closes the fence. Unwritten items stay queued."""
         try:
             self._write_output(chunks)
             self._questions.flush_answers(self.on_events)
@@ -201,7 +201,7 @@ class Settler:
         self._spool(waiting)
 
     def _spool(self, results: Sequence[ExecutionResult]) -> None:
-        """Each once."""
+        """Write outcomes to disk, skipping those already spooled."""
         items = [item.settlement for item in results if isinstance(item, FinishedAttempt)]
         new = [settlement for settlement in items if settlement.fence not in self._spooled]
         if not new:
@@ -270,7 +270,7 @@ class Settler:
             self._unplaced.append(SettledSession(fence.session_id, fence.token, after, parked=item.agent is not None))
 
     def _close_rolled_back(self, item: FinishedAttempt, agent: Agent, after: RunTransitionResult) -> None:
-        """Rolled back after its turn: what the agent remembers is void. It ends first, then the session is freed."""
+        """Close a rolled-back run's agent, whose context is now invalid, before freeing the session."""
         fence = item.settlement.fence
         self.on_events([(fence.session_id, after.event_number)])
 
@@ -304,9 +304,9 @@ class Settler:
                 self._table.drop(item.fence.session_id, item.fence.token)
 
     def _recover_orphans(self, items: Sequence[OrphanedAttempt]) -> None:
-        """Our own rows, trees verified empty: the policy decides at once, nobody has to wait for the witnesses.
+        """Recover this worker's orphaned runs immediately, since their process trees are verified empty.
 
-        A mark of ours between the look and the compare-and-set refuses it, as it refuses any recoverer: look again.
+        A concurrent liveness mark makes the compare-and-set fail, in which case the item is queued again.
         """
         tokens = {item.fence.session_id: item.fence.token for item in items}
         rows = self._load_owned_rows(tokens)
@@ -324,7 +324,7 @@ class Settler:
                 self._table.drop(item.fence.session_id, item.fence.token)
 
     def _load_owned_rows(self, tokens: Mapping[SessionId, ClaimToken]) -> list[OwnerRow]:
-        """Owner rows that still carry these tokens."""
+        """Return the owner rows that still have these claim tokens."""
         return [
             row for row in self._context.store.owners.get_owners(list(tokens)) if row.token == tokens[row.session_id]
         ]
@@ -334,7 +334,7 @@ class Settler:
 
     def _unpark(self, items: Sequence[EvictedAgent]) -> None:
         for item in items:
-            if not item.empty:  # held before it is free: nobody starts a second tree beside the one that stays
+            if not item.empty:  # hold first, so that no second agent can start
                 self._context.store.sessions.hold_session(item.session_id, None, HoldReason.UNKILLABLE, until_in=None)
         pairs = [(item.session_id, item.token) for item in items]
         for (session_id, token), after in zip(

@@ -1,8 +1,7 @@
-"""How lanes share the idle slots of a worker when their agents weigh differently.
+"""Share a worker's idle slots among lanes with different slot weights.
 
-A claim names only lanes whose agents fit into what is idle, lanes of one weight at a time and each weight in its turn.
-Light runs would take every slot that comes free from under a heavy one: when a heavy lane has waited for a while,
-nothing lighter is claimed until there is room for one of it. A weight is never more than all slots of the worker.
+Each claim covers lanes of one weight that fits, and the weights take turns. To prevent starvation, slots are reserved
+for a lane that has waited too long, until one of its runs fits. Weights are capped at the worker's slot count.
 """
 
 from __future__ import annotations
@@ -14,20 +13,19 @@ from dataclasses import dataclass
 from oah.core.model.lane import Lane
 
 RESERVE_AFTER_SECONDS = 5.0
-"""Seconds that a lane with ready sessions may find too few idle slots before they are saved for it."""
+"""Seconds that a lane with ready sessions may wait before slots are reserved for it."""
 
 
 @dataclass(frozen=True, slots=True)
 class LaneShare:
-    """One claim: its lanes, and how many sessions of them fit. Without lanes it is for sessions that were parked here:
-    their agents are there already."""
+    """The lanes and session count for one claim. Without lanes, it claims only this worker's parked sessions."""
 
     lanes: tuple[Lane, ...]
     want: int
 
 
 class LaneShares:
-    """Thread safe."""
+    """Thread-safe allocation of slots among lanes."""
 
     def __init__(self, lanes: tuple[Lane, ...], weight: Callable[[str], int], *, slots: int) -> None:
         self._slots = slots
@@ -41,41 +39,41 @@ class LaneShares:
         self._waiting_since: dict[int, float] = {}
         self._reserved_weight: int | None = None
         self.max_idle_slots: Callable[[], int] = lambda: slots
-        """How many slots could be idle at once: none are saved for what would not fit then either."""
+        """Returns the most slots that could be idle at once. Larger reservations are ignored."""
 
     def weight(self, profile: str) -> int:
-        """How many slots an agent of this profile takes here."""
+        """Return the number of slots that a profile's agent occupies on this worker."""
         return min(max(self._weight(profile), 1), self._slots)
 
     @property
     def weights(self) -> dict[str, int]:
-        """Of the profiles whose agents take more than one."""
+        """Slot weights of the profiles that need more than one slot."""
         found = {lane.profile: self.weight(lane.profile) for lane in self._lanes}
         return {profile: weight for profile, weight in found.items() if weight > 1}
 
     @property
     def mixed(self) -> bool:
-        """Whether lanes weigh differently."""
+        """Whether the lanes have different weights."""
         return len(self._groups) > 1
 
     @property
     def heaviest(self) -> int:
-        """The most that one agent takes."""
+        """The largest slot weight."""
         return max(self._groups, default=1)
 
     @property
     def reserved_lanes(self) -> tuple[Lane, ...]:
-        """The lanes that slots are saved for."""
+        """The lanes for which slots are reserved."""
         with self._lock:
             return () if self._reserved_weight is None else self._groups[self._reserved_weight]
 
     @property
     def has_remaining(self) -> bool:
-        """Whether lanes of another weight are still to be looked at, since the last ``begin``."""
+        """Whether any weights remain to be tried since the last `begin`."""
         return bool(self._remaining)
 
     def claimable_lanes(self, idle: int) -> tuple[Lane, ...]:
-        """The lanes of which a session could be started now."""
+        """Return the lanes that could start a session in the idle slots."""
         with self._lock:
             if self._reserved_weight is None and self.heaviest <= idle:
                 return self._lanes
@@ -83,7 +81,7 @@ class LaneShares:
         return tuple(lane for lane in self._lanes if self.weight(lane.profile) in fit)
 
     def begin(self) -> None:
-        """There may be something in any lane."""
+        """Start a new round over all weights, rotating which goes first."""
         with self._lock:
             weights = list(self._groups)
             self._turn += 1
@@ -91,7 +89,7 @@ class LaneShares:
             self._remaining = weights[start:] + weights[:start]
 
     def next(self, idle: int) -> LaneShare:
-        """What to claim, of the weights that are left."""
+        """Return the claim for the next remaining weight that fits."""
         with self._lock:
             if not self._remaining and not self.mixed:
                 self._remaining = list(self._groups)
@@ -105,8 +103,11 @@ class LaneShares:
         return LaneShare((), idle)
 
     def update_demand(self, ready: Mapping[Lane, int], *, now: float) -> None:
-        """So many sessions are ready; called every second or so where lanes weigh differently. ``now``: monotonic. A
-        weight that has not had its turn since counts as unmet, also while it would fit: others may be faster."""
+        """Update reservations from ready counts, about once a second. `now` is monotonic.
+
+        A weight counts as waiting until it gets a claim, even if it fits, because other weights may take the slots
+        first.
+        """
         with self._lock:
             for weight, lanes in self._groups.items():
                 if any(ready.get(lane, 0) for lane in lanes):

@@ -1,7 +1,7 @@
-"""Shows a live terminal over a wire, and takes a writer's keys. Each conversation is its own thread's business.
+"""Stream terminal output and keyboard input over WebSockets, with one thread per connection.
 
-A viewer has one number, the offset up to which it was sent everything. When what comes next is no longer kept it is
-told how much it has missed and is given a snapshot: at most five a second, however much the program writes.
+Each viewer has an output offset. A viewer that falls behind the buffer receives the number of skipped bytes and a
+snapshot, at most five times a second.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from oah.ports.wire import EndpointConnection
 from oah.worker.writers import WriteLease, WriteLeases
 
 POLL_INTERVAL = timedelta(seconds=0.25)
-"""How often a quiet terminal's viewer is asked whether it wants something."""
+"""Interval between checks of an idle connection."""
 NO_WAIT = timedelta(0)
 SNAPSHOT_INTERVAL_SECONDS = 0.2
-"""Seconds between two snapshots for one viewer."""
+"""Minimum seconds between snapshots for one viewer."""
 INPUT_TIMEOUT = timedelta(seconds=30)
-"""How long a person's keys wait for a text that is being given to the program."""
+"""How long keyboard input may wait while OAH is sending text to the agent."""
 
 
 class TerminalStream:
-    """One viewer of one terminal. ``run`` until the agent is gone (a note says so), or the viewer is (Hangup)."""
+    """Streams one terminal to one viewer."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class TerminalStream:
         self._sent_notes: dict[str, Note] = {}
 
     def run(self) -> None:
-        """Raises Hangup."""
+        """Stream until the agent exits, then send an `end` note. Raises if the viewer disconnects."""
         while True:
             state = self._live.state()
             self._send_state_changes(state.version)
@@ -90,7 +90,7 @@ class TerminalStream:
         return isinstance(frame, Note) and frame.type == "snapshot"
 
     def _send_state_changes(self, version: int) -> None:
-        """What has changed of size, run and writer since it was told."""
+        """Send any changes to the terminal size, current run or writer."""
         writers = self._writers.version
         if (self._terminal_version, self._writer_version) == (version, writers):
             return
@@ -112,7 +112,7 @@ class TerminalStream:
 
 
 class KeyboardStream:
-    """A writer's keys, for as long as it has the lease. Follows the session from agent to agent."""
+    """Forwards a writer's input while it holds the write lease, even if the session's agent is replaced."""
 
     def __init__(
         self, connection: EndpointConnection, session_id: SessionId, writer: WriteLease, terminals: LiveTerminals
@@ -123,7 +123,7 @@ class KeyboardStream:
         self._terminals = terminals
 
     def run(self) -> None:
-        """Until somebody takes over (a note says who), or the writer is gone (Hangup)."""
+        """Forward input until another writer takes over, then send a note. Raises if the writer disconnects."""
         self._send_note("granted", by=self._writer.by, before=self._writer.before)
         while not self._writer.lost.is_set():
             received = self._connection.receive(POLL_INTERVAL)

@@ -1,8 +1,7 @@
-"""Slots: one thread each, which runs agents and nothing else.
+"""Run assignments in a resizable pool of slot threads.
 
-A slot is idle again when its agent's turn is over and the tree is gone or parked; recording the outcome is the
-settler's business. An assignment takes as many slots as the profile of its agent weighs; its thread is one of them.
-As many slots as ``size`` are open: threads come and go with it.
+A slot becomes idle once the turn has ended and the agent is closed or kept warm. The settler records the outcome
+separately. An assignment uses one thread, but occupies as many slots as its profile's weight.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ from oah.worker.work import Assignment
 
 @dataclass(frozen=True, slots=True)
 class _Stop:
-    """Ends one slot thread."""
+    """Sentinel that stops one slot thread."""
 
 
 class Slots:
-    """Thread safe. ``execute`` runs in slot threads; ``freed`` is called after each, in the slot thread."""
+    """Thread-safe slot pool. Each slot thread calls `execute` and then `freed` for every assignment."""
 
     def __init__(
         self,
@@ -54,14 +53,13 @@ class Slots:
             self._adjust_threads()
 
     def resize(self, count: int) -> None:
-        """Open or close slots. What works goes on; a slot that is in use is closed when it is free."""
+        """Change the slot count. Busy slots close only after their work finishes."""
         with self._lock:
             self._size = count
             self._adjust_threads()
 
     def assign(self, assignment: Assignment) -> None:
-        """Give a started run to an idle slot. Should there be none any more (they were closed meanwhile, or it weighs
-        more than is idle), it runs all the same."""
+        """Run an assignment, even if too few slots are idle because of its weight or a recent resize."""
         with self._lock:
             self._working.append(assignment)
             self._used += self._weigh(assignment)
@@ -70,7 +68,7 @@ class Slots:
         self._queue.put(assignment)
 
     def lend(self, assignment: Assignment) -> bool:
-        """Its run waits and needs no slot, though its thread stays. False: it has ended, or has lent it before."""
+        """Free a waiting run's slots but keep its thread. Return False if it has ended or already lent them."""
         with self._lock:
             if id(assignment) in self._lent or not any(each is assignment for each in self._working):
                 return False
@@ -80,7 +78,7 @@ class Slots:
             return True
 
     def reclaim(self, assignment: Assignment) -> None:
-        """It goes on, should it not have ended."""
+        """Reclaim an assignment's lent slots, unless it has ended."""
         with self._lock:
             if id(assignment) in self._lent:
                 self._lent.discard(id(assignment))
@@ -90,46 +88,45 @@ class Slots:
 
     @property
     def busy(self) -> int:
-        """Assignments that hold slots."""
+        """The number of assignments that hold slots."""
         with self._lock:
             return len(self._working) - len(self._lent)
 
     @property
     def size(self) -> int:
-        """Slots that are open."""
+        """The number of open slots."""
         return self._size
 
     @property
     def used(self) -> int:
-        """Slots that assignments take."""
+        """The number of occupied slots, counted by weight."""
         return self._used
 
     @property
     def idle(self) -> int:
-        """Slots without an assignment."""
+        """The number of unoccupied slots."""
         with self._lock:
             return max(self._size - self._used, 0)
 
     @property
     def working(self) -> list[Assignment]:
-        """The assignments now, also those that have lent their slots."""
+        """All current assignments, including those that have lent their slots."""
         with self._lock:
             return list(self._working)
 
     def peak(self) -> int:
-        """The most that was in use at once since this was last asked."""
+        """Return the peak slot usage since the previous call, and reset it."""
         with self._lock:
             peak, self._peak = self._peak, self._used
             return peak
 
     def wait_idle(self, timeout: float) -> bool:
-        """Wait until no slot works; False when ``timeout`` seconds passed first."""
+        """Wait for all assignments to finish. Return False after `timeout` seconds."""
         with self._lock:
             return self._lock.wait_for(lambda: not self._working, timeout)
 
     def _adjust_threads(self) -> None:
-        """As many threads as slots, besides those of lent ones, and at least one for each assignment. With the lock
-        held."""
+        """Keep one thread per slot and per lending assignment, and at least one per assignment. Requires the lock."""
         if not self._started:
             return
         wanted = max(self._size + len(self._lent), len(self._working))

@@ -1,6 +1,6 @@
-"""The speaker: says texts into live turns. A command names its attempt; it is said once, or not at all.
+"""Deliver steering text and input to active turns, at most once and only to the specified attempt.
 
-Proof takes seconds, so each command has a thread of its own; there are as many as people speak at once.
+Confirming a delivery can take seconds, so each command runs in its own thread.
 """
 
 from __future__ import annotations
@@ -24,26 +24,28 @@ from oah.worker.work import Assignment
 log = logging.getLogger(__name__)
 
 AGENT_WAIT_SECONDS = 2.0
-"""Seconds that a text waits for its run's agent to be open."""
+"""Seconds to wait for the run's agent to launch."""
 CONFIRMATION_TIMEOUT = timedelta(seconds=3)
-"""How long it is waited for the turn to listen and for the terminal to show the text. Both together are less than the
-API waits for the answer (``services/steer.py``)."""
+"""How long to wait for the turn to accept the text and for the terminal to show it.
+
+Together with the launch wait, this must be below the timeout in `oah/services/runs/steer.py`.
+"""
 MAX_WRITE_ATTEMPTS = 3
-"""How often an answer is written to a store that is away; the asker then learns that it is unverified."""
+"""Attempts to record the result while SQL is unavailable. After that, the caller sees it as unverified."""
 
 
 class SteeringHandler:
-    """Thread safe."""
+    """Thread-safe handler for steer and input commands."""
 
     def __init__(self, context: WorkerContext, table: LeaseTable, slots: Slots) -> None:
         self._context = context
         self._table = table
         self._slots = slots
         self.on_events: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
-        """Told of committed events."""
+        """Called after events are committed."""
 
     def submit(self, command: WorkerCommand) -> None:
-        """Say it, in a thread of its own."""
+        """Deliver a command in a new thread."""
         threading.Thread(target=self._handle_command, args=(command,), name="speaker", daemon=True).start()
 
     def _handle_command(self, command: WorkerCommand) -> None:
@@ -69,7 +71,7 @@ class SteeringHandler:
         )
 
     def _resume_run(self, command: WorkerCommand, assignment: Assignment) -> bool:
-        """Whether the run waited and goes on now: before it is told what it waited for, or it could be over sooner."""
+        """Resume the run in SQL and return whether it was waiting. Do this first, since the input may finish it."""
         fence = assignment.fence
         try:
             update = self._context.store.steps.resume_run(RunCaller(fence.run_id, fence=fence, by=command.by))
@@ -81,7 +83,7 @@ class SteeringHandler:
         return bool(update.event_number)
 
     def _find_assignment(self, command: WorkerCommand) -> Assignment | None:
-        """The attempt that the command names, as long as it is this worker's and goes on."""
+        """Return the command's assignment if it is still active on this worker."""
         for assignment in self._slots.working:
             fence = assignment.fence
             if (fence.run_id, fence.attempt) == (command.run_id, command.attempt):
@@ -112,7 +114,7 @@ class SteeringHandler:
     def _record_result(
         self, command: WorkerCommand, assignment: Assignment | None, write: Callable[[], int], delivery: InputDelivery
     ) -> None:
-        """``write``: writes it down; the number of its event."""
+        """Record the delivery result with retries. `write` stores it and returns the event number."""
         log.info("run %s: said by %s: %s", command.run_id, command.by, delivery)
         for _ in range(MAX_WRITE_ATTEMPTS):
             try:
@@ -130,8 +132,8 @@ class SteeringHandler:
     def _record_input(
         self, command: WorkerCommand, assignment: Assignment | None, delivery: InputDelivery, *, resumed: bool
     ) -> int:
-        """There is an event only when the run waits again."""
-        assert command.run_id is not None  # an input is about a run
+        """Record an input's result. This creates an event only if the run goes back to waiting."""
+        assert command.run_id is not None  # input commands always name a run
         inside = RunCaller(command.run_id, fence=None if assignment is None else assignment.fence, by=command.by)
         return self._context.store.steps.complete_input_command(
             inside, command.id, delivery, resumed=resumed
@@ -139,7 +141,7 @@ class SteeringHandler:
 
 
 def _format_input(command: WorkerCommand) -> str:
-    """What is typed; a message with the line that says whose it is."""
+    """Return the text to type, adding a sender line for messages."""
     text, message_id = str(command.data.get("text", "")), command.data.get("message_id")
     if message_id is None:
         return text

@@ -1,6 +1,6 @@
-"""What was claimed becomes assignments, or goes back: the starts of a claim, in one batch.
+"""Turn a batch of claimed sessions into slot assignments, and release those that cannot start.
 
-A start in doubt is looked up until an answer came, and nothing is released meanwhile.
+If the start transaction's result is uncertain, nothing is released until it has been read back.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 
 
 class RunStarter:
-    """Called in the claimer's thread. ``stopped``: nothing is started any more."""
+    """Starts runs from the claimer's thread, until `stopped` returns true."""
 
     def __init__(
         self,
@@ -51,28 +51,29 @@ class RunStarter:
         self._resumer = RunResumer(context, table, slots, waiting)
         self._store_down = False
         self._pending_parks: dict[SessionId, FreeRequest] = {}
-        """Parked sessions that were claimed and not started, which Redis may still have as leased: nobody would be
-        called for them any more."""
+        """Parked sessions that were claimed but not started. They cannot be claimed until Redis parks them again."""
         self.waits = WaitStats(context.clock)
         self.report_progress: Callable[[], None] = lambda: None
-        """Told again and again while it waits to hear what became of a start."""
+        """Reports liveness while an uncertain start is being resolved."""
         self.on_started: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
-        """Told of the sessions of which a run was started, each with the number of that event."""
+        """Called with (session ID, event number) pairs for the started runs."""
 
     @property
     def has_pending_parks(self) -> bool:
-        """Whether the broker is still to hear of something that went back."""
+        """Whether any sessions still have to be parked again in Redis."""
         return bool(self._pending_parks)
 
     def check(self) -> None:
-        """While SQL did not answer the last start nothing is claimed. Raises Unavailable."""
+        """Probe SQL if the last start failed. Raises `Unavailable`, which prevents the next claim."""
         if self._store_down:
             self._context.store.check()
             self._store_down = False
 
     def flush_parks(self) -> None:
-        """Before the next claim, so that no session that is claimed again meanwhile can be parked by it. Raises
-        Unavailable, LeaseError."""
+        """Park pending sessions in Redis. Raises `Unavailable` or `LeaseError`.
+
+        Call this before the next claim, so that it cannot park a session that has been claimed again.
+        """
         if not self._pending_parks:
             return
         frees = list(self._pending_parks.values())
@@ -86,7 +87,10 @@ class RunStarter:
         self._pending_parks.clear()
 
     def __call__(self, claimed: Sequence[ClaimedSession], sent_at: float) -> None:
-        """``sent_at`` (boottime): what its leases are counted from. Raises Unavailable: it has been given back."""
+        """Start or resume the claimed sessions, whose leases are timed from `sent_at` (CLOCK_BOOTTIME).
+
+        If SQL is down, release the claims and raise `Unavailable`.
+        """
         rules = self._context.rules
         begun_at = self._context.clock.boottime()
         deadline = sent_at + (rules.lease - rules.margin).total_seconds()
@@ -104,7 +108,7 @@ class RunStarter:
             self._start_runs(claimed, begun_at)
 
     def _resume(self, claimed: Sequence[ClaimedSession]) -> None:
-        """Runs that waited go on, if somebody has answered."""
+        """Resume the runs whose wait is over, and queue the others to be parked again."""
         frees, store_responded = self._resumer(claimed, self.on_started)
         self._pending_parks.update({free.session_id: free for free in frees})
         self._store_down = self._store_down or not store_responded
@@ -140,7 +144,10 @@ class RunStarter:
             self.on_started([(claim.session_id, reply.event_number) for claim, reply in started])
 
     def _build_claims(self, claimed: Sequence[ClaimedSession]) -> list[StartClaim]:
-        """At most one of them may start a suspect, and only while the worker holds none: the one claimed as such."""
+        """Build the start requests.
+
+        If the worker holds no suspect, one request may start one. A session claimed in the suspect class is preferred.
+        """
         can_take_suspect = self._table.suspects == 0
         chosen = next((c for c in claimed if c.ready_class is ReadyClass.SUSPECT), claimed[0])
         here = self._context.place
@@ -167,7 +174,10 @@ class RunStarter:
         self._drop_claims(claimed, told=self._start.release_claims(claimed))
 
     def _drop_claims(self, claimed: Sequence[ClaimedSession], *, told: bool) -> None:
-        """Not started. What Redis was not told of a new session the next renewal tells it, or the lease's end."""
+        """Update the lease table for claims that did not start.
+
+        If Redis missed the release of a new session, the next renewal or lease expiry frees it.
+        """
         for claim in claimed:
             if not claim.parked:
                 self._table.drop(claim.session_id, claim.token)

@@ -1,5 +1,7 @@
-"""How a worker ends: no more claims; what runs may finish within the grace; the rest is released with nothing counted
-against it; nothing is left behind. Also what a drain by command needs of it, while the worker serves on.
+"""Shut down a worker gracefully.
+
+The worker stops claiming, lets runs finish within the grace period, and by default releases the rest without penalty.
+It then closes all agents. Drain commands reuse these steps while the worker keeps running.
 """
 
 from __future__ import annotations
@@ -27,27 +29,30 @@ from oah.worker.witnesses import HealthMonitor
 log = logging.getLogger(__name__)
 
 TICK_SECONDS = 0.25
-"""Seconds between two answers of the main loop to the watchdog."""
+"""Seconds between the main loop's progress reports to the health monitor."""
 
 CLAIM_TIMEOUT_SECONDS = 5.0
-"""Seconds that a drain waits for a claim or a start that is under way; later ones are left to their lease."""
+"""Seconds to wait for an in-flight claim or start. After that, its leases are left to expire."""
 
 FLUSH_TIMEOUT_SECONDS = 10.0
-"""Seconds that a drain waits for outcomes to be recorded."""
+"""Seconds to wait for outcomes to be recorded."""
 
 HOOK_TIMEOUT_SECONDS = 5.0
-"""Seconds that a drain waits for hooks of runs that have ended."""
+"""Seconds to wait for the hooks of finished runs."""
 
 JOIN_TIMEOUT_SECONDS = 3.0
-"""Seconds that a drain waits for its threads: one that hangs in a store is left behind, it starts nothing any more."""
+"""Seconds to wait for component threads. A thread stuck in a store call is abandoned and starts no more work."""
 
 KILL_TIMEOUT_SECONDS = 30.0
-"""Seconds that a drain waits for slots whose agents were ended."""
+"""Seconds to wait for slots to finish after their agents are closed."""
 
 
 class WorkerShutdown:
-    """``__call__`` is the last thing that the main loop does; it answers the watchdog meanwhile. ``crashed``: nothing
-    more is waited for. ``grace``: how long what runs may go on, which a second signal makes shorter."""
+    """Runs the shutdown sequence on the main thread, reporting progress to the health monitor.
+
+    Waiting for slots ends early if `crashed` returns true. `grace` returns the current grace period, which a second
+    signal shortens.
+    """
 
     def __init__(
         self,
@@ -85,10 +90,10 @@ class WorkerShutdown:
         )
 
     def __call__(self, components: Sequence[Component]) -> None:
-        """``parts``: in the order in which they are told to stop, once everything is recorded."""
+        """Drain the worker, record the outcomes, then stop the components in the given order."""
         self._claimer.draining = True
         log.info("worker %s drains", self._context.worker_id)
-        # A start under way may still bring an assignment.
+        # An in-flight start may still produce an assignment.
         self._wait_until(lambda: not self._claimer.busy, CLAIM_TIMEOUT_SECONDS)
         self._close_warm_agents()
         self.wait_idle(None)
@@ -99,7 +104,7 @@ class WorkerShutdown:
         self._end_waiting(action)
         self.wait_idle(KILL_TIMEOUT_SECONDS)
         self._flush()
-        self._end_waiting(action)  # also of those whose last turn was recorded just now
+        self._end_waiting(action)  # include questions that were just recorded
         self._close_warm_agents()
         self.wait_idle(KILL_TIMEOUT_SECONDS)
         self._flush()
@@ -111,17 +116,20 @@ class WorkerShutdown:
 
     @property
     def _is_empty(self) -> bool:
-        """Nothing runs, waits or is kept, and what has ended is recorded, or a store is away."""
+        """Whether no claims, runs or warm agents remain. Work blocked by a store outage is ignored."""
         done = self._settler.idle or self._settler.stuck
         claims = self._claimer.busy and not self._claimer.backing_off
         return not (claims or self._slots.working or len(self._waiting) or len(self._warm_agents)) and done
 
     def wait_idle(self, limit: float | None) -> bool:
-        """Wait for the slots so many seconds; None: the grace, which a second signal or a drain makes shorter."""
+        """Wait up to `limit` seconds for all runs to end, and return whether they did.
+
+        None uses the grace period, which a second signal or a drain deadline can shorten.
+        """
         started_at = self._context.clock.monotonic()
         while not self._slots.wait_idle(TICK_SECONDS) or len(self._waiting):
             self._health.report_progress()
-            if not self._slots.working:  # people may answer until the grace is over
+            if not self._slots.working:  # questions can still be answered during the grace period
                 threading.Event().wait(TICK_SECONDS)
             longest = limit if limit is not None else 0.0 if self.drains.expired else self._grace().total_seconds()
             if self._context.clock.monotonic() - started_at >= longest or self._crashed():
@@ -129,19 +137,18 @@ class WorkerShutdown:
         return True
 
     def stop_claims(self) -> None:
-        """Nothing that was claimed is started any more."""
+        """Stop claiming, and do not start sessions that are already claimed."""
         self._claimer.stopped = True
 
     def _end_waiting(self, said: AtDeadline | None) -> None:
-        """A conversation cannot move in the middle of a turn: unless somebody has said what becomes of the run, it is
-        the recovery policy's."""
+        """End waiting runs, which cannot move mid-turn. Without an explicit action, the recovery policy decides."""
         for assignment in self._waiting.all():
             assignment.drained = said
             assignment.give_back = True
             self._waiting.end(assignment)
 
     def _close_warm_agents(self) -> None:
-        """All at once, and without keeping the main loop from answering: an agent that ends slowly takes its grace."""
+        """Close all warm agents concurrently, reporting progress while they use their grace period."""
         threads = [
             threading.Thread(target=self._evictor.evict, args=([s],), daemon=True) for s in self._warm_agents.sessions()
         ]
@@ -153,8 +160,10 @@ class WorkerShutdown:
                 thread.join(TICK_SECONDS)
 
     def _flush(self) -> None:
-        """What has ended is recorded: in SQL, or on this machine's disk for the next incarnation. A store that is away
-        is not waited for: SQL hears of it then, and a lease in Redis ends by itself."""
+        """Wait for outcomes to reach SQL, or spool them to disk during an outage.
+
+        The next incarnation delivers spooled outcomes, and Redis leases expire by themselves.
+        """
         self._wait_until(lambda: self._settler.idle or self._settler.stuck, FLUSH_TIMEOUT_SECONDS)
         if not self._settler.idle:
             log.warning("a store is away: what has ended is kept here")
@@ -169,7 +178,7 @@ class WorkerShutdown:
             component.join(timedelta(seconds=max(left, 0.0)))
 
     def _wait_until(self, done: Callable[[], bool], seconds: float) -> None:
-        """At most so long, answering the watchdog."""
+        """Wait for a condition or the timeout, reporting progress to the health monitor."""
         started_at = self._context.clock.monotonic()
         while not done() and self._context.clock.monotonic() - started_at < seconds:
             self._health.report_progress()

@@ -1,8 +1,8 @@
-"""The worker's own table: which sessions it believes to own, and by which confirmations.
+"""Track the sessions that this worker owns and when each lease was last confirmed.
 
-The table is what renewals and marks name, and where deadlines come from: CLOCK_BOOTTIME before sending the later of
-the confirmations (renew or mark) that named this session and token, + lease - margin. It is the only state that
-claimer, slots, settler and witnesses share; every method is one short critical section.
+Redis renewals and SQL liveness marks are built from this table. A session's deadline is the send time (CLOCK_BOOTTIME)
+of its latest confirmed renewal or mark, plus the lease, minus the safety margin. The claimer, slots, settler and
+renewal threads share the table, so each method holds the lock only briefly.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ from oah.ports.store import RunFence, StartedRun, StopRequest
 
 
 class LeasePhase(StrEnum):
-    """How far a session of this worker is."""
+    """The local state of a leased session."""
 
     CLAIMED = "claimed"
     RUNNING = "running"
     ENDING = "ending"
-    """The agent is gone or going; what SQL says of the row is the settler's business."""
+    """The turn is over or the agent is closing. The settler is now responsible for the owner row."""
     PARKED = "parked"
     TAKEN = "taken"
-    """Parked and claimed: its next run is being started, nobody ends its agent meanwhile."""
+    """Parked and claimed for its next run. Its agent must not be evicted."""
     WAITING = "waiting"
-    """Parked with an active run that waits for an answer."""
+    """Parked with an active run that waits for an answer or for its children."""
     RESUMING = "resuming"
-    """Waiting and claimed: it was called, because there may be an answer."""
+    """Waiting and claimed, because its wait may be over."""
 
     @property
     def parked(self) -> bool:
-        """Whether Redis has it as parked."""
+        """Whether the session is parked in Redis."""
         return self in (LeasePhase.PARKED, LeasePhase.WAITING)
 
 
@@ -46,7 +46,7 @@ _PHASE_BEFORE_CLAIM = {LeasePhase.TAKEN: LeasePhase.PARKED, LeasePhase.RESUMING:
 
 @dataclass(slots=True)
 class LeaseEntry:
-    """One session. Moments are CLOCK_BOOTTIME seconds of the sending of a confirmed call."""
+    """One session's lease. Confirmation times are the CLOCK_BOOTTIME seconds at which the call was sent."""
 
     session_id: SessionId
     token: ClaimToken
@@ -60,22 +60,22 @@ class LeaseEntry:
     fence: RunFence | None = None
     suspect: bool = False
     doubted: bool = False
-    """Redis has said "lost": the next mark decides."""
+    """Whether Redis reported the lease as lost. The next SQL mark decides."""
     cancel_requested: bool = False
     kill_after: timedelta | None = None
-    """How long after the cancel its agent is killed, whatever the ladder says."""
+    """Delay between cancellation and a forced kill, overriding signal escalation."""
     stop_reason: StopReason | None = None
     heard_at: float | None = None
-    """When SQL last heard from the run itself: a step, a progress call, or that it waits."""
+    """Time of the run's last activity in SQL: a step, a progress call or a wait."""
 
     @property
     def confirmed_at(self) -> float:
-        """The later confirmation."""
+        """The time of the latest lease confirmation by Redis or SQL."""
         return max(self.redis_at, self.sql_at)
 
 
 class LeaseTable:
-    """Thread safe."""
+    """Thread-safe table of this worker's leases and pending claims."""
 
     def __init__(self, *, lease: timedelta, margin: timedelta) -> None:
         self._safe_ttl = (lease - margin).total_seconds()
@@ -88,7 +88,7 @@ class LeaseTable:
     # --- claims ---
 
     def register_claim(self, request: ClaimToken) -> int:
-        """Enter a claim before it is sent; its number."""
+        """Register a claim before sending it, and return its sequence number."""
         with self._lock:
             self._counter += 1
             self._pending.add(request)
@@ -97,10 +97,10 @@ class LeaseTable:
     def apply_claim(
         self, request: ClaimToken, claimed: Iterable[ClaimedSession], *, sent_at: float
     ) -> list[ClaimedSession]:
-        """The claim was answered: its sessions are ours, and listed from now on. Returns those that may be started.
+        """Add the sessions from a claim reply, and return those that may be started.
 
-        A parked session whose agent is being ended is not among them (its new token comes after the tree's end), nor
-        is one that runs already.
+        Sessions that are already running, or whose warm agent is closing, are excluded. The latter get a new token
+        after the agent has exited.
         """
         with self._lock:
             self._pending.discard(request)
@@ -108,8 +108,7 @@ class LeaseTable:
             return [claim for claim in ours if claim is not None]
 
     def abandon_claim(self, request: ClaimToken) -> None:
-        """The claim is given up (epoch, rebuilding): what it may have taken goes back with the next renewal, whose
-        number is therefore a later one."""
+        """Abandon a claim, advancing the counter so that the next renewal releases any sessions it took."""
         with self._lock:
             self._pending.discard(request)
             self._counter += 1
@@ -118,7 +117,7 @@ class LeaseTable:
     # --- runs ---
 
     def record_start(self, started: StartedRun, token: ClaimToken, *, begun_at: float) -> LeaseEntry:
-        """SQL says that the run is ours, which also is a confirmation by the mark."""
+        """Record a started run. The start also counts as a lease confirmation by SQL."""
         run = started.run
         with self._lock:
             entry = self._entries.get(run.session_id)
@@ -136,14 +135,14 @@ class LeaseTable:
             return entry
 
     def set_agent(self, session_id: SessionId, token: ClaimToken, agent_id: str | None) -> None:
-        """Which tree the deadline of this session is for."""
+        """Set the agent to which the session's deadline applies."""
         with self._lock:
             entry = self._get_owned(session_id, token)
             if entry is not None:
                 entry.agent_id = agent_id
 
     def set_ending(self, session_id: SessionId, token: ClaimToken) -> bool:
-        """The turn is over, or a parked agent is being ended; False when the session is no longer ours."""
+        """Mark a session as ending. Return False if this worker no longer owns it."""
         with self._lock:
             entry = self._get_owned(session_id, token)
             if entry is None:
@@ -152,14 +151,14 @@ class LeaseTable:
             return True
 
     def revert_claim(self, session_id: SessionId, token: ClaimToken) -> None:
-        """Nothing was started, and Redis has it parked again."""
+        """Restore a claimed session's previous phase after Redis has parked it again."""
         with self._lock:
             entry = self._get_owned(session_id, token)
             if entry is not None and entry.phase in _PHASE_BEFORE_CLAIM:
                 entry.phase = _PHASE_BEFORE_CLAIM[entry.phase]
 
     def unpark(self, session_id: SessionId, token: ClaimToken) -> bool:
-        """Its warm agent is to be ended; False: not now, it has been claimed for its next run."""
+        """Reserve a warm agent for eviction. Return False if it is claimed or in use."""
         with self._lock:
             entry = self._get_owned(session_id, token)
             if entry is None:
@@ -170,14 +169,14 @@ class LeaseTable:
             return True
 
     def set_parked(self, session_id: SessionId, token: ClaimToken) -> None:
-        """The run is settled, the agent stays warm."""
+        """Mark a session as parked with a warm agent after its run is settled."""
         with self._lock:
             entry = self._get_owned(session_id, token)
             if entry is not None:
                 entry.phase, entry.fence, entry.suspect = LeasePhase.PARKED, None, False
 
     def set_waiting(self, fence: RunFence) -> LeaseEntry | None:
-        """Its run waits without a slot; None: it is no longer ours. A suspect is none while it does nothing."""
+        """Mark a run as waiting, during which it is not a suspect. Return None if it is no longer owned."""
         with self._lock:
             entry = self._get_owned(fence.session_id, fence.token)
             if entry is None or entry.fence != fence:
@@ -186,7 +185,7 @@ class LeaseTable:
             return entry
 
     def set_waiting_for_children(self, fence: RunFence) -> bool:
-        """Its run waits for its children, in its turn; False: it is over, or no longer ours."""
+        """Mark a run as waiting for its children. Return False if it is no longer running or owned."""
         with self._lock:
             entry = self._get_owned(fence.session_id, fence.token)
             if entry is None or entry.fence != fence or entry.phase is not LeasePhase.RUNNING:
@@ -195,7 +194,7 @@ class LeaseTable:
             return True
 
     def set_running(self, fence: RunFence, *, suspect: bool) -> LeaseEntry | None:
-        """Its run goes on in a slot; None: it is no longer ours."""
+        """Mark a waiting run as running. Return None if it is no longer owned."""
         with self._lock:
             entry = self._get_owned(fence.session_id, fence.token)
             if entry is None or entry.fence != fence:
@@ -204,14 +203,13 @@ class LeaseTable:
             return entry
 
     def get_resuming_fence(self, session_id: SessionId, token: ClaimToken) -> RunFence | None:
-        """The run that waits, of a session that was claimed because it may go on."""
+        """Return the fence of a waiting run that was claimed for resumption."""
         with self._lock:
             entry = self._get_owned(session_id, token)
             return entry.fence if entry is not None and entry.phase is LeasePhase.RESUMING else None
 
     def drop(self, session_id: SessionId, token: ClaimToken) -> LeaseEntry | None:
-        """The session is no longer ours (freed, released, lost). Should Redis think otherwise, the next renewal gives
-        it back, so its number is a later one."""
+        """Remove a session, advancing the counter so that the next renewal releases any leftover Redis lease."""
         with self._lock:
             entry = self._get_owned(session_id, token)
             if entry is None:
@@ -221,23 +219,23 @@ class LeaseTable:
             return self._entries.pop(session_id)
 
     def get(self, session_id: SessionId, token: ClaimToken) -> LeaseEntry | None:
-        """The entry, if it is still ours under this token."""
+        """Return the session's entry if the token matches."""
         with self._lock:
             return self._get_owned(session_id, token)
 
     def has_session(self, session_id: SessionId) -> bool:
-        """Whether the session is listed, under whatever token."""
+        """Return whether the session is in the table under any token."""
         with self._lock:
             return session_id in self._entries
 
     def get_by_fence(self, fence: RunFence) -> LeaseEntry | None:
-        """The entry whose active run this fence names."""
+        """Return the entry whose active attempt matches the fence."""
         with self._lock:
             entry = self._get_owned(fence.session_id, fence.token)
             return entry if entry is not None and entry.fence == fence else None
 
     def request_stop(self, stop: StopRequest) -> bool:
-        """Somebody wants the run stopped. True: that is news, and the run is ours."""
+        """Record a stop request. Return True if it is the first for a run that this worker owns."""
         with self._lock:
             entry = self._get_owned(stop.fence.session_id, stop.fence.token)
             if entry is None or entry.fence != stop.fence or entry.stop_reason is not None:
@@ -246,33 +244,33 @@ class LeaseTable:
             return True
 
     def request_kill(self, fence: RunFence, kill_after: timedelta) -> None:
-        """Somebody wants the run stopped, and its agent killed should that take longer."""
+        """Request cancellation, with a forced kill after `kill_after`."""
         with self._lock:
             entry = self._get_owned(fence.session_id, fence.token)
             if entry is not None and entry.fence == fence:
                 entry.cancel_requested, entry.kill_after = True, kill_after
 
-    # --- witnesses ---
+    # --- lease confirmation ---
 
     @property
     def drop_count(self) -> int:
-        """How often something was given up. Redis may not know it yet: a renewal after the last time finds it."""
+        """The number of claims and sessions dropped so far. A change means that a renewal must update Redis."""
         with self._lock:
             return self._drop_count
 
     def renew_view(self) -> tuple[list[HeldLease], int, list[ClaimToken]]:
-        """What a renewal lists, the number of the last claim, and the requests without an answer."""
+        """Return the held leases, the claim counter and the unanswered claims for a renewal."""
         with self._lock:
             held = [HeldLease(e.session_id, e.token) for e in self._entries.values()]
             return held, self._counter, list(self._pending)
 
     def mark_view(self) -> list[tuple[SessionId, ClaimToken]]:
-        """Sessions with an owner row."""
+        """Return the sessions and tokens that have an owner row in SQL."""
         with self._lock:
             return [(e.session_id, e.token) for e in self._entries.values() if e.phase is not LeasePhase.CLAIMED]
 
     def record_renewal(self, sessions: Iterable[HeldLease], *, sent_at: float) -> None:
-        """Redis has extended these."""
+        """Record the leases that Redis extended."""
         with self._lock:
             for held in sessions:
                 entry = self._get_owned(held.session_id, held.token)
@@ -280,7 +278,7 @@ class LeaseTable:
                     entry.redis_at, entry.doubted = max(entry.redis_at, sent_at), False
 
     def flag_unconfirmed(self, sessions: Iterable[HeldLease]) -> None:
-        """Redis says that these are lost: the mark decides about those with an owner row, the others go."""
+        """Flag leases that Redis reports as lost for a SQL check. Drop those that have no owner row."""
         with self._lock:
             for held in sessions:
                 entry = self._get_owned(held.session_id, held.token)
@@ -293,7 +291,7 @@ class LeaseTable:
                     entry.doubted = True
 
     def record_activity(self, ages: Mapping[SessionId, timedelta], *, begun_at: float) -> None:
-        """How long ago SQL heard from these runs. Before ``marked``, which makes it count."""
+        """Record the runs' last activity. Call this before `apply_mark`, which lets idle checks proceed."""
         with self._lock:
             for session_id, age in ages.items():
                 entry = self._entries.get(session_id)
@@ -304,7 +302,7 @@ class LeaseTable:
     def apply_mark(
         self, view: Iterable[tuple[SessionId, ClaimToken]], confirmed: frozenset[SessionId], *, begun_at: float
     ) -> tuple[list[LeaseEntry], list[LeaseEntry]]:
-        """Apply a mark. Returns the doubted that SQL confirms (restore them) and those it does not know (lost)."""
+        """Apply a SQL liveness mark. Return the entries to restore in Redis and the entries that are lost."""
         to_restore: list[LeaseEntry] = []
         lost: list[LeaseEntry] = []
         with self._lock:
@@ -321,28 +319,28 @@ class LeaseTable:
         return to_restore, lost
 
     def deadlines(self) -> dict[str, float]:
-        """Deadline by agent id, CLOCK_BOOTTIME seconds."""
+        """Return deadlines by agent ID, in CLOCK_BOOTTIME seconds."""
         with self._lock:
             return {
                 e.agent_id: e.confirmed_at + self._safe_ttl for e in self._entries.values() if e.agent_id is not None
             }
 
     def deadline(self, session_id: SessionId, token: ClaimToken) -> float | None:
-        """Until when this session is ours for certain; None: it is not."""
+        """Return the time until which ownership is guaranteed, or None if the session is not owned."""
         with self._lock:
             entry = self._get_owned(session_id, token)
             return entry.confirmed_at + self._safe_ttl if entry is not None else None
 
-    # --- figures ---
+    # --- statistics ---
 
     @property
     def suspects(self) -> int:
-        """Runs with a recovery behind them that this worker holds (at most one)."""
+        """The number of previously recovered runs that this worker is executing."""
         with self._lock:
             return sum(1 for e in self._entries.values() if e.suspect)
 
     def has_unconfirmed(self) -> bool:
-        """Whether the mark has something to decide at once."""
+        """Return whether any lease that Redis reported as lost awaits a SQL check."""
         with self._lock:
             return any(e.doubted for e in self._entries.values())
 
@@ -356,9 +354,9 @@ class LeaseTable:
             self._entries[claim.session_id] = LeaseEntry(
                 claim.session_id, claim.token, LeasePhase.CLAIMED, claim.ready_class, sent_at
             )
-            return replace(claim, parked=False)  # whatever agent it had, it is not ours
+            return replace(claim, parked=False)  # this worker has no warm agent for it
         if entry.token != claim.token:
-            # Redis forgot whose it is. What we own goes on; the start says so, unless SQL knows no owner any more.
+            # Redis lost the existing lease. Keep the entry; the start is refused unless SQL has no owner either.
             return replace(claim, parked=False)
         entry.redis_at = max(entry.redis_at, sent_at)
         if entry.phase.parked:

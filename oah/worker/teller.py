@@ -1,7 +1,7 @@
-"""The teller: says in Redis what nobody has to wait for.
+"""Publish best-effort event notifications to Redis from a background thread.
 
-Hints for event tailers and the heads of hint lists are collected here, so that claimer and settler do not spend a round
-trip on them; what comes while one is under way goes with the next. Losing them costs a tailer's next look into SQL.
+The thread also pops started runs from their sessions' hint lists. Batching both saves the claimer and settler a round
+trip. A lost notification delays an event stream until its next SQL poll.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from oah.worker.context import WorkerContext
 
 
 class Notifier(ThreadComponent):
-    """Thread safe."""
+    """Thread-safe batcher for Redis notifications."""
 
     def __init__(self, context: WorkerContext) -> None:
         super().__init__("teller")
@@ -27,25 +27,25 @@ class Notifier(ThreadComponent):
         self._pending_events: dict[SessionId, int] = {}
 
     def notify_started(self, hints: Iterable[tuple[SessionId, int]]) -> None:
-        """A run of each session was started: one head of its hint list goes, and there is an event."""
+        """Queue an event notification and a hint list pop for each started run."""
         hints = list(hints)
         with self._lock:
             self._started_sessions.extend(session_id for session_id, _ in hints)
         self.notify_events(hints)
 
     def notify_events(self, hints: Iterable[tuple[SessionId, int]]) -> None:
-        """Events up to these numbers are committed."""
+        """Queue notifications that events up to these numbers are committed."""
         with self._lock:
             for session_id, number in hints:
                 self._pending_events[session_id] = max(number, self._pending_events.get(session_id, 0))
         self._wakeup.set()
 
     def interrupt(self) -> None:
-        """Let ``stop`` end the wait."""
+        """Unblock the thread so that it can stop."""
         self._wakeup.set()
 
     def run(self) -> None:
-        """Until ``stop``, and once more."""
+        """Publish until stopped, then flush once more."""
         self.mark_started()
         while not self.stopping.is_set():
             self._wakeup.wait()

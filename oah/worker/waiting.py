@@ -1,12 +1,11 @@
-"""Runs that wait for an answer: parked with their agents, without a slot, for as long as it takes.
+"""Track runs that wait for an answer or for their children without occupying a slot.
 
-Nothing here is evicted: such a run ends by its answer, by somebody who does not want it any more, by a limit, or with
-its worker. A pass looks for answers in SQL and has the sessions called (class ``resume``), again and again until they
-are claimed, so that whatever the broker has forgotten comes back. What is to end does so in a thread of its own: it
-needs no slot.
+Their agents are never evicted. A wait ends with an answer, a cancel, a timeout or worker shutdown. Each pass polls SQL
+and enqueues resumable sessions in the `resume` class until they are claimed, so Redis data loss is harmless. Runs that
+must stop do so in their own threads.
 
-Somebody may have answered at the terminal, or the program itself (a countdown): then the question has left the screen,
-and that is written down as its answer.
+A question that disappears from the screen is recorded as answered at the terminal, whether by a person or by the
+agent's own countdown.
 """
 
 from __future__ import annotations
@@ -30,11 +29,11 @@ from oah.worker.work import Assignment
 log = logging.getLogger(__name__)
 
 REENQUEUE_INTERVAL_SECONDS = 1.0
-"""Seconds after which a session with an answer that nobody has claimed is called once more."""
+"""Seconds before an unclaimed resumable session is enqueued again."""
 
 
 class WaitingRuns:
-    """Thread safe. ``__call__`` is one pass of its loop."""
+    """Thread-safe registry of waiting runs."""
 
     def __init__(self, context: WorkerContext, table: LeaseTable) -> None:
         self._context = context
@@ -43,48 +42,48 @@ class WaitingRuns:
         self._waiting: dict[SessionId, Assignment] = {}
         self._ending: dict[SessionId, Assignment] = {}
         self._lent: dict[SessionId, Assignment] = {}
-        """Those that wait for their children: their turns go on, in threads that hold no slot."""
+        """Runs waiting for their children. Their turns continue in threads that hold no slot."""
         self._enqueued_at: dict[SessionId, float] = {}
         self._off_screen: set[SessionId] = set()
-        """Whose question was not on the screen in the last pass: once may be the middle of a repaint."""
+        """Sessions whose question was off screen in the last pass. A single miss may be a repaint."""
         self.finish: Callable[[Assignment], None] = lambda assignment: None
-        """Ends a turn that waits; called in a thread of its own."""
+        """Ends a waiting turn. Called in a separate thread."""
         self.on_work_ready: Callable[[], None] = lambda: None
-        """Told when a session of ours was called."""
+        """Called after a session is enqueued for resumption."""
 
-    # --- who waits ---
+    # --- registry ---
 
     def put(self, assignment: Assignment) -> None:
-        """Its question is in SQL."""
+        """Add a run whose question has been stored in SQL."""
         with self._lock:
             self._waiting[assignment.fence.session_id] = assignment
 
     def add_child_wait(self, assignment: Assignment) -> None:
-        """It waits for its children, and its turn for it."""
+        """Add a run that is waiting for its children mid-turn."""
         with self._lock:
             self._lent[assignment.fence.session_id] = assignment
 
     def remove_child_wait(self, assignment: Assignment) -> None:
-        """The turn of one that waits for its children is over."""
+        """Remove a run's child wait after its turn has ended."""
         with self._lock:
             if self._lent.get(assignment.fence.session_id) is assignment:
                 del self._lent[assignment.fence.session_id]
                 self._enqueued_at.pop(assignment.fence.session_id, None)
 
     def has_child_wait(self, session_id: SessionId) -> bool:
-        """Whether its run waits for its children."""
+        """Return whether the session's run is waiting for its children."""
         with self._lock:
             return session_id in self._lent
 
     def take(self, session_id: SessionId) -> Assignment | None:
-        """To go on in a slot; None: it is being ended."""
+        """Remove and return a run to resume, or None if it is being ended."""
         with self._lock:
             self._enqueued_at.pop(session_id, None)
             self._off_screen.discard(session_id)
             return self._waiting.pop(session_id, None) or self._lent.pop(session_id, None)
 
     def get_step_number(self, session_id: SessionId) -> int:
-        """The number of its question; 0: it does not wait here."""
+        """Return the step number of the session's question or child wait, or 0 if it is not waiting."""
         with self._lock:
             assignment, lent = self._waiting.get(session_id), self._lent.get(session_id)
         if lent is not None:
@@ -93,25 +92,25 @@ class WaitingRuns:
         return 0 if suspended is None else suspended.number
 
     def all(self) -> list[Assignment]:
-        """Those that wait, and those that are being ended."""
+        """Return the runs that wait for an answer or are being ended."""
         with self._lock:
             return [*self._waiting.values(), *self._ending.values()]
 
     @property
     def resumable_count(self) -> int:
-        """How many have an answer and are called for it."""
+        """The number of runs enqueued for resumption."""
         with self._lock:
             return len(self._enqueued_at)
 
     def resumable_profiles(self) -> list[str]:
-        """Of each of those."""
+        """Return the profile of each run enqueued for resumption."""
         with self._lock:
             resumable = [self._waiting.get(each) or self._lent.get(each) for each in self._enqueued_at]
         return [each.started.session.lane.profile for each in resumable if each is not None]
 
     @property
     def child_wait_count(self) -> int:
-        """How many wait for their children."""
+        """The number of runs waiting for their children."""
         with self._lock:
             return len(self._lent)
 
@@ -119,10 +118,10 @@ class WaitingRuns:
         with self._lock:
             return len(self._waiting) + len(self._ending) + len(self._lent)
 
-    # --- the pass ---
+    # --- polling ---
 
     def __call__(self) -> None:
-        """Raises Unavailable: the loop tries again."""
+        """End stopped runs and enqueue resumable ones. The loop retries on `Unavailable`."""
         with self._lock:
             waiting, lent = list(self._waiting.values()), list(self._lent.values())
         self._context.telemetry.gauge("oah_worker_waiting", len(waiting) + len(lent))
@@ -145,7 +144,7 @@ class WaitingRuns:
         return left is not None and left <= timedelta(0)
 
     def _is_question_gone(self, assignment: Assignment) -> bool:
-        """Whether its question has left the screen, for two passes."""
+        """Return whether the question has been off screen for two consecutive passes."""
         session_id, suspended = assignment.fence.session_id, assignment.waited
         if suspended is None or suspended.agent.has_pending_question():
             self._off_screen.discard(session_id)
@@ -155,7 +154,7 @@ class WaitingRuns:
         return seen_before
 
     def _record_terminal_answer(self, assignment: Assignment) -> None:
-        """Write it down; the run goes on like any that was answered. Raises Unavailable."""
+        """Record that the question was answered at the terminal, so the run can resume. Raises `Unavailable`."""
         fence, suspended = assignment.fence, assignment.waited
         if suspended is None or fence.session_id in self._enqueued_at:
             return
@@ -164,12 +163,12 @@ class WaitingRuns:
             inside = RunCaller(fence.run_id, fence=fence, by=TERMINAL_ACTOR)
             self._context.store.questions.answer_question(inside, suspended.number, "")
         except (Conflict, NotFound) as error:
-            log.debug("run %s: %s", fence.run_id, error)  # somebody was faster, and is heard
+            log.debug("run %s: %s", fence.run_id, error)  # a concurrent answer wins
         else:
             log.info("run %s: its question was answered at the terminal", fence.run_id)
 
     def end(self, assignment: Assignment) -> None:
-        """End its turn, as it is to end; nothing when somebody has taken it meanwhile."""
+        """End a waiting turn in a new thread, unless another thread has already taken it."""
         session_id = assignment.fence.session_id
         with self._lock:
             if self._waiting.get(session_id) is not assignment:
@@ -191,7 +190,7 @@ class WaitingRuns:
         threading.Thread(target=act, name="end-waiting", daemon=True).start()
 
     def _poll_resumable(self, waiting: list[Assignment]) -> None:
-        """Which of them are answered, or have no live children any more: those are called."""
+        """Enqueue the runs that have an answer or no unfinished children."""
         by_run = {each.fence.run_id: each for each in waiting}
         steps = self._context.store.steps.get_open_waits(list(by_run))
         parents = [run_id for run_id, step in steps.items() if "children" in step.data]
@@ -232,7 +231,7 @@ class WaitingRuns:
 
 
 def time_until_deadline(context: WorkerContext, assignment: Assignment) -> timedelta | None:
-    """What is left of the run's deadline: what SQL said at the start, less what has passed since by our clock."""
+    """Return the time until the run's deadline, from SQL's timestamps at start and local elapsed time."""
     run, begun = assignment.started.run, assignment.begun_at
     if run.deadline_at is None or run.started_at is None:
         return None
@@ -241,7 +240,7 @@ def time_until_deadline(context: WorkerContext, assignment: Assignment) -> timed
 
 
 def set_question_number(assignment: Assignment, number: int) -> Assignment:
-    """The same, its question known by its number."""
-    assert assignment.waited is not None  # it asks
+    """Set the question's step number on the assignment, and return the assignment."""
+    assert assignment.waited is not None  # the run has an open question
     assignment.waited = replace(assignment.waited, number=number)
     return assignment

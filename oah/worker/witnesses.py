@@ -1,8 +1,8 @@
-"""The two witnesses of ownership: ``Renew`` speaks to Redis, ``Mark`` to SQL, each in a thread of its own.
+"""Confirm leases independently through Redis renewals and SQL liveness marks.
 
-Neither waits for the other, nor for a writer's queue, nor longer than half a period. Either confirmation moves a
-session's deadline, which is told to the PTY host at once. Both stop when the host no longer acknowledges or the main
-loop hangs: then the trees are killed from here.
+Each has its own thread, bypasses write queues and times out after half a renewal period. Either confirmation extends
+the session's deadline, which is sent to the PTY host immediately. Agents are killed if the host stops acknowledging or
+the main loop hangs. A hung main loop also stops both confirmations.
 """
 
 from __future__ import annotations
@@ -22,12 +22,11 @@ from oah.worker.table import LeaseEntry, LeaseTable
 log = logging.getLogger(__name__)
 
 _IDLE_PASSES = 15
-"""With an empty table, no claim in flight and nothing given up since the last renewal, one only finds what nobody can
-explain: that need not be looked for in every pass."""
+"""An idle worker renews only once in this many passes, since it could find only unexpected leases."""
 
 
 class HealthMonitor:
-    """Says whether this process may go on proving that it owns anything."""
+    """Checks that the main loop and PTY host are healthy enough to keep confirming leases."""
 
     def __init__(self, context: WorkerContext) -> None:
         self._context = context
@@ -37,14 +36,13 @@ class HealthMonitor:
         self.stopped = False
 
     def report_progress(self) -> None:
-        """The main loop lives."""
+        """Record that the main loop is making progress."""
         self._progress_at = self._context.clock.boottime()
 
     def check(self, witness: str) -> bool:
-        """Called by each witness before a pass. False: it must stay silent.
+        """Check health before a renewal or mark. Return False if it must be skipped.
 
-        A pass may follow another at once, when somebody wakes its loop: the host has one period to acknowledge what it
-        was asked first, however often it was asked since.
+        Passes can run back to back, so the host gets one full period from the first unacknowledged request.
         """
         now = self._context.clock.boottime()
         rules, host = self._context.rules, self._context.agent_host
@@ -59,12 +57,12 @@ class HealthMonitor:
                 self._requested_at[witness] = now
         if requested_at is not None and silent and now - requested_at >= rules.period.total_seconds():
             host.abandon("no deadline was acknowledged for one period")
-        host.extend({})  # asks for the acknowledgement that the next pass looks for
+        host.extend({})  # request an acknowledgement for the next pass to check
         return True
 
 
 class LeaseRenewer:
-    """One pass: the worker's own table → extended, expired or lost."""
+    """Renews the worker's Redis leases and handles those reported as lost."""
 
     def __init__(
         self, context: WorkerContext, table: LeaseTable, health: HealthMonitor, *, mark_now: Callable[[], None]
@@ -75,18 +73,18 @@ class LeaseRenewer:
         self._mark_now = mark_now
         self._passes = 0
         self._synced_drop_count = 0
-        """What the table had left when a renewal was last answered."""
+        """The lease table's drop count at the last successful renewal."""
         self._to_restore: list[LeaseEntry] = []
         self._unknown_sessions: tuple[SessionId, ...] = ()
         self._lock = threading.Lock()
 
     def restore(self, entries: list[LeaseEntry]) -> None:
-        """Redis said lost, SQL says ours: with the next pass Redis learns it again."""
+        """Queue leases that Redis lost but SQL confirmed, to be restored on the next pass."""
         with self._lock:
             self._to_restore.extend(entries)
 
     def __call__(self) -> None:
-        """Raises Unavailable: the loop tries again."""
+        """Renew all leases and update the agents' deadlines. The loop retries on `Unavailable`."""
         if not self._health.check("renew"):
             return
         self._restore()
@@ -171,14 +169,14 @@ class LeaseRenewer:
 
 
 class LossListener(Protocol):
-    """What to do with sessions that SQL no longer knows as ours, and with runs to be stopped."""
+    """Receives lost leases and stop requests from the SQL liveness mark."""
 
     def lost(self, entries: list[LeaseEntry]) -> None: ...
     def stop_runs(self, stops: tuple[StopRequest, ...]) -> None: ...
 
 
 class LivenessMarker:
-    """One pass: the liveness mark of every owner row, which also brings what is to be stopped."""
+    """Updates the liveness mark on the worker's owner rows and collects stop requests."""
 
     def __init__(
         self,
@@ -195,7 +193,7 @@ class LivenessMarker:
         self._losses = losses
 
     def __call__(self) -> None:
-        """Raises Unavailable: the loop tries again."""
+        """Mark all owned sessions and update the agents' deadlines. The loop retries on `Unavailable`."""
         if not self._health.check("mark"):
             return
         view = self._table.mark_view()

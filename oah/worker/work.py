@@ -1,4 +1,4 @@
-"""What travels between claimer, slots and settler."""
+"""Assignments and results passed between the claimer, the slots and the settler."""
 
 from __future__ import annotations
 
@@ -16,24 +16,24 @@ from oah.ports.store import RunFence, Settlement, StartedRun
 
 @dataclass(frozen=True, slots=True)
 class SuspendedTurn:
-    """An agent in the middle of a turn, and what it asks. ``number``: of the question in SQL; 0: not there yet."""
+    """A turn suspended on a question. `number` is its step number in SQL, or 0 until it is stored."""
 
     agent: Agent
     kind: str
     question: Question
     key: str
-    """Of this asking, so that a repetition is found."""
+    """Idempotency key for recording the question."""
     number: int = 0
     since: float = 0.0
-    """Monotonic seconds."""
+    """When the wait began, in monotonic seconds."""
 
 
 @dataclass(slots=True)
 class Assignment:
-    """A started run on its way through a slot.
+    """A started run and its execution state.
 
-    ``give_back``: the worker drains, end the agent and release the run. ``lost``: the session is somebody else's, end
-    the agent and write nothing. Both are set by other threads, then ``agent`` is closed by them.
+    `give_back` means that a drain is releasing the run. `lost` means that the lease is lost and nothing may be written.
+    Another thread sets either flag and then closes `agent`.
     """
 
     started: StartedRun
@@ -41,60 +41,60 @@ class Assignment:
     ready_class: ReadyClass
     agent: Agent | None = None
     begun_at: float | None = None
-    """CLOCK_BOOTTIME before the start was sent."""
+    """CLOCK_BOOTTIME just before the start was sent to SQL."""
     give_back: bool = False
     drained: AtDeadline | None = None
-    """With ``give_back``: what somebody said of it. None: released, or the recovery policy decides while it asks."""
+    """The drain's explicit action. None releases the run, or applies the recovery policy if a question is open."""
     lost: bool = False
     said: int = field(default=0)
-    """Bytes of ``run.output`` text so far."""
+    """Bytes of `run.output` text queued so far."""
     waited: SuspendedTurn | None = None
-    """Its turn was left because the program asks: it goes on with that agent, and nothing is begun."""
+    """The suspended turn to resume, if the agent asked a question."""
     answer: str | None = None
-    """What was answered; None: nobody has, the turn is only looked at, because it is to end."""
+    """The answer to type. None if it was given at the terminal or the turn is being ended."""
     lent: int | None = None
-    """It waits for its children in the middle of its turn and has lent its slot: the number of the wait in SQL."""
+    """The step number of the child wait, while the run has lent its slot."""
     spent: timedelta = timedelta(0)
-    """In its turn, without the time that it waited in no slot."""
+    """Time spent in turns, excluding time suspended on questions."""
     letter: AgentMessage | None = None
-    """The message whose turn it is; None: the run's own text."""
+    """The message being delivered, or None for the run's own input."""
     letters: bool = True
-    """Whether it looks for a message before the run's own text."""
+    """Whether to check for more messages before sending the run's input."""
     typed: bool = False
-    """Whether the program was seen to take it, or it was typed at least."""
+    """Whether the current message was typed, with or without confirmation."""
     replies: list[str] = field(default_factory=list)
-    """What the agent answered to messages."""
+    """The agent's replies to messages."""
 
     @property
     def is_wake(self) -> bool:
-        """Its run has no text of its own."""
+        """Whether the run only delivers messages and has no input of its own."""
         return self.started.run.kind is RunKind.WAKE
 
     def is_lost(self) -> bool:
-        """Asked again and again: another thread may have set it."""
+        """Return whether the lease is lost. Another thread may change this at any time."""
         return self.lost
 
     def is_withdrawn(self) -> bool:
-        """The turn is not to begin."""
+        """Return whether a lost lease or a drain prevents further turns."""
         return self.lost or self.give_back
 
 
 @dataclass(frozen=True, slots=True)
 class FinishedAttempt:
-    """An outcome to settle; ``agent`` when it stays warm."""
+    """An outcome to settle. `agent` is set if the agent stays warm."""
 
     settlement: Settlement
     ready_class: ReadyClass
     seconds: float
-    """How long the attempt took."""
+    """Duration of the attempt."""
     agent: Agent | None = None
     assignment: Assignment | None = None
-    """What was executed, for those who are told of its end."""
+    """The executed assignment, for hooks."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReleasedAttempt:
-    """A run to release: its tree is verified empty, nothing is counted."""
+    """A run to release without penalty. Its process tree is verified empty."""
 
     fence: RunFence
     ready_class: ReadyClass
@@ -102,7 +102,7 @@ class ReleasedAttempt:
 
 @dataclass(frozen=True, slots=True)
 class OrphanedAttempt:
-    """A run whose agent was lost under it (host, deadman): tree verified empty, the recovery policy decides."""
+    """A run for the recovery policy, e.g. after PTY host loss or a deadman kill. Its tree is verified empty."""
 
     fence: RunFence
     reason: str
@@ -110,7 +110,7 @@ class OrphanedAttempt:
 
 @dataclass(frozen=True, slots=True)
 class EvictedAgent:
-    """A warm agent was ended: the owner row goes. ``empty`` False: its tree could not be emptied, so it is held."""
+    """A closed warm agent whose owner row must be removed. If `empty` is false, the session is also held."""
 
     session_id: SessionId
     token: ClaimToken
@@ -119,20 +119,20 @@ class EvictedAgent:
 
 @dataclass(frozen=True, slots=True)
 class SuspendedAttempt:
-    """A turn that was left because its program asks: the run waits, and its slot is free."""
+    """An attempt that frees its slot to wait for an answer."""
 
     assignment: Assignment
     waited: SuspendedTurn
 
     @property
     def fence(self) -> RunFence:
-        """Of the attempt."""
+        """The attempt's fence."""
         return self.assignment.fence
 
 
 @dataclass(frozen=True, slots=True)
 class AutoAnswer:
-    """A policy has answered; ``how``: ``allowed`` or ``denied``."""
+    """An automatic answer. `how` is `allowed` or `denied`."""
 
     fence: RunFence
     question: Question

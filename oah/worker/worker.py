@@ -1,8 +1,8 @@
-"""The worker: composes table, slots, claimer, settler, ear and witnesses, and walks through its states.
+"""Assemble the worker's components and manage its lifecycle.
 
-``starting`` → ``idle`` ⇄ ``busy`` → ``stopping``. Before the first claim everything that earlier incarnations left on
-this host is killed, their outcomes are delivered and their runs recovered. A stop is a drain: no more claims, what runs
-may finish within the grace, the rest is released with nothing counted against it.
+A worker moves from `starting` to `idle` or `busy`, and finally to `stopping`. Before the first claim, it kills the
+processes of earlier incarnations, delivers their spooled outcomes and recovers their runs. On shutdown it stops
+claiming, lets runs finish within the grace period and by default releases the rest without penalty.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ log = logging.getLogger(__name__)
 
 
 class Worker(ThreadComponent):
-    """A worker as a component; its thread is the main loop."""
+    """The worker component. Its thread runs the main loop."""
 
     def __init__(self, context: WorkerContext) -> None:
         super().__init__("worker")
@@ -182,16 +182,16 @@ class Worker(ThreadComponent):
             self._dispatch_loops[0].set_tasks(self._settler)
             self._dispatch_loops[1].set_tasks(self._claimer)
 
-    # --- what others see ---
+    # --- status ---
 
     @property
     def id(self) -> WorkerId:
-        """This incarnation."""
+        """The ID of this incarnation."""
         return self._context.worker_id
 
     @property
     def state(self) -> WorkerState:
-        """Busy while a slot works."""
+        """The lifecycle state, which is `busy` while any slot has an assignment."""
         if self._phase is WorkerState.IDLE and self._slots.working:
             return WorkerState.BUSY
         return self._phase
@@ -201,11 +201,11 @@ class Worker(ThreadComponent):
         return self._shutdown.drains.active or self._phase is WorkerState.STOPPING
 
     def ready(self) -> bool:
-        """Whether it takes runs: not while starting, draining or without its stores."""
+        """Return whether the worker has started, is not draining and has no failing loops."""
         return self._phase is WorkerState.IDLE and not self._draining and all(not loop.failures for loop in self._loops)
 
     def report(self) -> None:
-        """The heartbeat: tell the registry. Raises Unavailable."""
+        """Send a heartbeat to the registry. Raises `Unavailable`."""
         send_heartbeat(
             self._context,
             self.state,
@@ -218,10 +218,10 @@ class Worker(ThreadComponent):
             waits=self._claimer.starter.waits,
         )
 
-    # --- life ---
+    # --- lifecycle ---
 
     def run(self) -> None:
-        """Prepare, serve until ``stop``, drain."""
+        """Run startup recovery, serve until stopped, then shut down."""
         self.mark_started()
         self._prepare()
         if self.stopping.is_set():
@@ -260,10 +260,10 @@ class Worker(ThreadComponent):
         with contextlib.suppress(Unavailable):
             self.report()
 
-    # --- told by the parts ---
+    # --- component callbacks ---
 
     def _on_control(self) -> None:
-        """Control said "look": commands and cancels are rows in SQL."""
+        """Poll SQL for stop requests, answers and commands after a control notification."""
         self._mark_loop.wake()
         if len(self._waiting):
             self._waiting_loop.wake()
@@ -274,8 +274,10 @@ class Worker(ThreadComponent):
         self._context.tidy()
 
     def _heartbeat(self) -> None:
-        """Commands are also read here, should a ``look`` have been lost, or the broker be away. Each store is told and
-        asked, whatever became of the other."""
+        """Send a heartbeat, then poll commands and cordons in case a notification was lost.
+
+        Each step runs even if an earlier one fails.
+        """
         try:
             self.report()
         finally:

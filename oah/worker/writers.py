@@ -1,5 +1,7 @@
-"""Who may type into a session's terminal: one at a time, as long as the connection lives; another one takes over only
-when it says so, and both are told."""
+"""Allow one writer per terminal, for the lifetime of its connection.
+
+Another writer must request a takeover explicitly, and both are notified.
+"""
 
 from __future__ import annotations
 
@@ -11,18 +13,18 @@ from oah.core.model.ids import SessionId
 
 @dataclass(frozen=True, slots=True, eq=False)
 class WriteLease:
-    """A lease. Compared by identity: the same person may come twice."""
+    """A terminal write lease. Compared by identity, because one user may connect twice."""
 
     by: str
     lost: threading.Event = field(default_factory=threading.Event)
-    """Set when somebody else has taken over."""
+    """Set when another writer takes over."""
     taken_by: list[str] = field(default_factory=list)
     before: str | None = None
-    """Whose place it took."""
+    """The writer that this one replaced."""
 
 
 class WriteLeases:
-    """Thread safe. ``version`` grows with every change of any session."""
+    """Thread-safe write leases by session. `version` increases with every change."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -30,13 +32,13 @@ class WriteLeases:
         self.version = 0
 
     def get_holder(self, session_id: SessionId) -> str | None:
-        """Who types now."""
+        """Return the name of the current writer, if any."""
         with self._lock:
             writer = self._by_session.get(session_id)
             return None if writer is None else writer.by
 
     def acquire(self, session_id: SessionId, by: str, *, takeover: bool) -> WriteLease | None:
-        """None: somebody else has the lease."""
+        """Acquire the write lease. Return None if it is held and `takeover` is false."""
         with self._lock:
             before = self._by_session.get(session_id)
             if before is not None and not takeover:
@@ -49,7 +51,7 @@ class WriteLeases:
             return writer
 
     def release(self, session_id: SessionId, writer: WriteLease) -> bool:
-        """Whether it still had the lease. Repeatable."""
+        """Release the lease and return whether this writer still held it. Idempotent."""
         with self._lock:
             if self._by_session.get(session_id) is not writer:
                 return False

@@ -1,4 +1,4 @@
-"""The port `blobs` on a directory.
+"""Storage backends that implement the `Blobs` port.
 
-Belongs here: where artifacts lie. Does not belong here: what they mean, how long they are kept.
+They store opaque bytes. Callers decide what a blob contains and how long to keep it.
 """

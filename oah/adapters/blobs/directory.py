@@ -1,5 +1,7 @@
-"""Blobs as files below one directory, which all processes of a deployment share. Replacing is atomic, keys cannot
-leave it."""
+"""Store blobs as files in a directory shared by all processes of a deployment.
+
+Replacing a blob is atomic, and keys cannot escape the directory.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,7 @@ _PARTIAL = ".partial-"
 
 
 class DirectoryBlobs:
-    """ports.blobs.Blobs. `max_bytes` bounds each blob."""
+    """`Blobs` implementation on a directory. `max_bytes` limits the size of each blob."""
 
     def __init__(self, directory: Path, *, max_bytes: int = MAX_BYTES) -> None:
         self._root = directory
@@ -100,7 +102,7 @@ class DirectoryBlobs:
                 path.unlink()
             except FileNotFoundError:
                 return False
-        with contextlib.suppress(OSError):  # others lie in it, mostly
+        with contextlib.suppress(OSError):  # the directory usually still holds other blobs
             path.parent.rmdir()
         return True
 

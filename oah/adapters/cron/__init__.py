@@ -1,4 +1,4 @@
-"""cronsim: when a cron expression fires. The only import of cronsim.
+"""Parse cron expressions and time zones, and compute fire times.
 
-Here belongs what reads expressions and time zones. What becomes of a fire time belongs in `core/policy/schedules.py`.
+This is the only package that imports cronsim. Scheduling policy is in `oah/core/policy/schedules.py`.
 """

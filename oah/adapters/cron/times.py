@@ -1,4 +1,4 @@
-"""Cron expressions over cronsim, which treats changes of the clock as Debian's cron does."""
+"""Evaluate cron expressions with cronsim, which handles daylight saving changes as Debian's cron does."""
 
 from __future__ import annotations
 
@@ -20,29 +20,29 @@ SHORTHANDS = {
     "@annually": "0 0 1 1 *",
 }
 _MACHINE_SPECIFIC_ZONES = frozenset({"localtime", "posixrules", "Factory"})
-"""Names that mean something else on each machine; ``right/`` counts leap seconds besides."""
+"""Zone names rejected because their meaning varies by machine. `right/` zones, which count leap seconds, are too."""
 HINT = "five fields, or six with seconds in front: */5 9-17 * * MON-FRI"
 
 
 class CronSimTimes:
-    """See ports.schedules.CronTimes. Thread safe: it keeps nothing."""
+    """Stateless, thread-safe implementation of the `CronTimes` port."""
 
     def validate(self, cron: str, timezone: str) -> None:
-        """Raises InvalidRequest (``invalid_cron``, ``unknown_timezone``)."""
+        """Validate the expression and time zone. Raises InvalidRequest `invalid_cron` or `unknown_timezone`."""
         now = datetime.now(UTC)
         self._iter_fire_times(cron, timezone, now)
         if self.next(cron, timezone, after=now) is None:
             raise InvalidRequest(f"'{cron}' never fires", code="invalid_cron", hint=HINT)
 
     def next(self, cron: str, timezone: str, *, after: datetime) -> datetime | None:
-        """The first one later than `after`."""
-        # Within an hour that comes twice, cronsim answers with times of its first coming.
+        """Return the first fire time strictly later than `after`, if any."""
+        # During a repeated daylight saving hour, cronsim returns times from the hour's first occurrence.
         found = (timestamp.astimezone(UTC) for timestamp in self._iter_fire_times(cron, timezone, after))
         return next((timestamp for timestamp in found if timestamp > after), None)
 
     def latest(self, cron: str, timezone: str, *, at: datetime) -> datetime | None:
-        """The last one up to and including `at`."""
-        # Backwards cronsim begins below the moment given; of one within a second, with that second.
+        """Return the last fire time at or before `at`, if any."""
+        # In reverse, cronsim includes the starting second only if the timestamp has a fractional part.
         later = (at if at.microsecond else at + timedelta(microseconds=1)) + _fold_offset(
             at.astimezone(load_timezone(timezone))
         )
@@ -50,7 +50,7 @@ class CronSimTimes:
         return next((timestamp for timestamp in found if timestamp <= at), None)
 
     def describe(self, cron: str) -> str:
-        """In words."""
+        """Describe the expression in English."""
         return str(self._iter_fire_times(cron, "UTC", datetime.now(UTC)).explain())
 
     def _iter_fire_times(self, cron: str, timezone: str, timestamp: datetime, *, reverse: bool = False) -> CronSim:
@@ -64,15 +64,17 @@ class CronSimTimes:
 
 
 def _fold_offset(local: datetime) -> timedelta:
-    """Within an hour that comes the second time: how far the clock was put back; all times of its first coming have
-    passed."""
+    """Return how far the clock was set back if `local` is in the second occurrence of a repeated hour, else zero.
+
+    All fire times in the first occurrence have passed by then.
+    """
     before, after = local.replace(fold=0).utcoffset(), local.utcoffset()
     return timedelta(0) if not local.fold or before is None or after is None else before - after
 
 
 @lru_cache(maxsize=256)
 def load_timezone(name: str) -> ZoneInfo:
-    """A time zone by its IANA name. Raises InvalidRequest ``unknown_timezone``."""
+    """Load a time zone by its IANA name. Raises InvalidRequest `unknown_timezone`."""
     try:
         if name in _MACHINE_SPECIFIC_ZONES or name.startswith(("posix/", "right/")):
             raise ValueError(name)

@@ -1,4 +1,4 @@
-"""Redis without an installation: `memory://` (fakeredis in this process) and `embedded://` (a private server process).
+"""Redis servers that need no installation: `memory://` (in-process fakeredis) and `embedded://` (a private process).
 
-Servers only. What is spoken to them is the one implementation in adapters/redis.
+This package only provides the servers. `oah.adapters.redis` is the client for all of them.
 """

@@ -1,12 +1,13 @@
-"""The keeper of the private server: a small process in a session of its own that starts it, watches, and ends it.
+"""Start the embedded Redis server and shut it down once it has had no clients for the idle period.
 
-Run as a file, with the standard library only, so that it needs little memory and no environment::
+The supervisor runs as a script in its own Unix session. It uses only the standard library, so it needs little memory
+and no environment::
 
-    keeper.py <socket> <directory> <idle seconds> [<server binary> <descriptor of the server's lock>]
+    supervisor.py <socket> <directory> <idle seconds> [<server binary> <server lock descriptor>]
 
-The server inherits the lock's descriptor and the keeper closes its own, so the lock lives exactly as long as the
-server, whatever happens to the keeper. Without a binary it watches a server whose keeper has died. One keeper watches
-at a time (a lock of their own); it ends the server when nobody has been connected for the idle time.
+The server inherits the lock descriptor and the supervisor closes its copy. The lock therefore lasts exactly as long as
+the server, even if the supervisor dies. Without a binary, the script adopts a server whose supervisor has died. A
+second lock allows only one supervisor at a time.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ POLL_SECONDS = 1.0
 
 
 def main(path: str, directory: str, idle: float, start: tuple[str, int] | None) -> None:
-    """Start if asked to, then watch until the server is gone."""
+    """Start the server if requested, then monitor it until it exits."""
     for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTSTP):
         signal.signal(number, signal.SIG_IGN)
     server = None
@@ -35,7 +36,8 @@ def main(path: str, directory: str, idle: float, start: tuple[str, int] | None) 
         os.close(lock)
     supervisor_lock = os.open(os.path.join(directory, "keeper.lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        # Who started the server waits for its predecessor; who replaces a lost keeper may find another one here.
+        # A supervisor that started the server waits for its predecessor. A replacement exits if another one holds the
+        # lock.
         fcntl.flock(supervisor_lock, fcntl.LOCK_EX | (fcntl.LOCK_NB if server is None else 0))
     except BlockingIOError:
         return
@@ -45,7 +47,7 @@ def main(path: str, directory: str, idle: float, start: tuple[str, int] | None) 
 
 
 def count_clients(path: str) -> int | None:
-    """How many are connected besides this look; None when nobody answers there."""
+    """Return the number of other connected clients, or None if the server does not respond."""
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
             connection.settimeout(5)
@@ -78,7 +80,7 @@ def _watch(path: str, idle: float, server: subprocess.Popen[bytes] | None) -> No
 
 
 def shutdown_server(path: str) -> None:
-    """End the server there; nothing when there is none."""
+    """Shut down the server at `path`, if it is running."""
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
             connection.settimeout(5)
@@ -86,11 +88,11 @@ def shutdown_server(path: str) -> None:
             connection.sendall(b"SHUTDOWN NOSAVE\r\n")
             connection.recv(1)
     except OSError:
-        return  # it is gone
+        return  # already stopped
 
 
 def _server_arguments(path: str, directory: str) -> list[str]:
-    """Private, empty at every start, and refusing to grow rather than evicting."""
+    """Return server arguments for a private socket, no persistence and no eviction."""
     values = {
         "port": "0",
         "unixsocket": path,
@@ -108,7 +110,7 @@ def _server_arguments(path: str, directory: str) -> list[str]:
 
 if __name__ == "__main__":
     if os.fork():
-        os._exit(0)  # the starter must not be its parent: it would have to reap it
+        os._exit(0)  # daemonise, so that the caller does not have to reap the supervisor
     os.setsid()
     main(
         sys.argv[1],

@@ -1,4 +1,4 @@
-"""`memory://`: an in-process server. It holds no truth and ends with the process."""
+"""In-process fakeredis server for `memory://`. Its data is lost on exit; SQL remains the source of truth."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from fakeredis import FakeRedisConnection, FakeServer
 
 @dataclass(frozen=True, slots=True)
 class MemoryServer:
-    """What adapters/redis needs to reach it (its ``Dial``)."""
+    """Connection settings that the Redis adapter uses to reach the in-process server."""
 
     settings: Mapping[str, Any]
     address: str = "memory://"
@@ -19,9 +19,9 @@ class MemoryServer:
     connection_class: type[Any] | None = FakeRedisConnection
 
     def close(self) -> None:
-        """Nothing to end."""
+        """Do nothing, since there is no process to stop."""
 
 
 def start_memory() -> MemoryServer:
-    """A new, empty one."""
+    """Create an empty in-process server."""
     return MemoryServer({"server": FakeServer(version=(7,), server_type="redis")})

@@ -1,4 +1,4 @@
-"""Which server an address asks this process to start."""
+"""Start the built-in Redis server that a URL selects."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ if TYPE_CHECKING:
 
 
 def open_server(url: str, *, data_dir: Path, binary: str | None = None) -> MemoryServer | PrivateServer | None:
-    """For ``memory://`` and ``embedded://`` the running server; None for addresses of other people's servers.
+    """Return the running server for `memory://` or `embedded://`, or None for an external server's URL.
 
-    What it returns is passed to ``oah.adapters.redis.connect.open_broker`` as ``server``. Every call with ``memory://``
-    makes a new, empty one: call it once in a process. Raises InvalidRequest (no binary) or Unavailable.
+    Pass the result to `open_broker` as `server`. Each call with `memory://` creates an empty server, so call this once
+    per process. Raises InvalidRequest if there is no server binary, or Unavailable.
     """
     match url.partition("://")[0]:
         case "memory":
-            # Only here: fakeredis takes longer to load than the rest of a worker.
+            # Imported lazily, because fakeredis takes longer to load than the rest of a worker.
             from oah.adapters.embedded.memory import start_memory  # noqa: PLC0415
 
             return start_memory()

@@ -1,1 +1,1 @@
-"""Homes of sessions as directories: on this host, on a volume, or packed into blobs."""
+"""Store session home directories on the local host, on a shared volume or as archives in blob storage."""

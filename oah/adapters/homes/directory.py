@@ -1,8 +1,8 @@
-"""ports.homes.Homes on directories.
+"""Manage session homes as directories.
 
-`<data dir>/homes/<workspace>/<session>` is the home of a session, for shared ones the same below the directory that all
-workers mount. Beside it lies a note that says which archive it is a copy of. Each directory of homes carries a mark:
-two hosts with the same mark have the same homes, and a host that lost its disk has another.
+A home is `<data dir>/homes/<workspace>/<session>`. Shared homes use the same layout on a volume that all workers mount.
+A sidecar file records which archive a home corresponds to. Each root directory has a random storage ID in `.mark`:
+hosts with the same ID see the same homes, and a host that loses its disk gets a new ID.
 """
 
 from __future__ import annotations
@@ -27,13 +27,20 @@ from oah.ports.homes import PreparedHome
 
 log = logging.getLogger(__name__)
 TRAVERSABLE_MODE = 0o711
-"""Where agents run as another user they pass through to what is theirs."""
+"""Directory mode that lets agents running as another user traverse to their own directories."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HomeDirectories:
-    """`own`: homes of this host. `shared`: those on the volume, None: there is none. `work`: working directories of
-    sessions that name none. `limit`: bytes of a packed home. `worktrees`: makes those that are to be worktrees."""
+    """Locations and limits of session directories.
+
+    Attributes:
+        own: Root of this host's homes.
+        work: Root of working directories for sessions that do not specify one.
+        shared: Root of homes on the shared volume, if there is one.
+        limit: Maximum size of a home archive, in bytes.
+        worktrees: Creates the working directories that are git worktrees.
+    """
 
     own: Path
     work: Path
@@ -50,7 +57,7 @@ class HomeDirectories:
 
 
 class DirectoryHomes:
-    """See the module. Called from slot threads; no two at once for one session, which the session's lock sees to."""
+    """`Homes` implementation called from slot threads. The session lease serialises calls for one session."""
 
     def __init__(self, directories: HomeDirectories, blobs: Blobs, *, host: str | None = None) -> None:
         self._directories = directories
@@ -59,7 +66,7 @@ class DirectoryHomes:
         self._storage_ids: dict[Path, str] = {}
 
     def mark(self) -> str:
-        """Of the homes of this host. Raises OSError."""
+        """Return the storage ID of this host's homes. Raises OSError."""
         return self._storage_id(self._directories.own)
 
     def prepare(self, session: Session, rules: HomeRules) -> PreparedHome:
@@ -102,10 +109,10 @@ class DirectoryHomes:
         self._prune_archives(session, key, generation)
         return replace(state, archive=key, generation=generation)
 
-    # -- which copy -------------------------------------------------------------------------------------------------
+    # Archives
 
     def _find_or_restore(self, home: Path, session: Session, rules: HomeRules, mark: str) -> bool:
-        """Whether the home of the last run is here now."""
+        """Return whether the previous run's home is available, restoring it from its archive if needed."""
         previous = session.home
         if previous is None:
             return True
@@ -124,15 +131,18 @@ class DirectoryHomes:
         return True
 
     def _prune_archives(self, session: Session, new: str, generation: int) -> None:
-        """Archives before the one that the session names: it is needed until the new one is settled. None of this
-        generation or a later one: where packing took long, the session may be somebody else's by now."""
+        """Delete superseded archives.
+
+        The archive that the session references is needed until the new one is settled. Archives of this generation or
+        later are also kept, because another worker may have taken over the session during slow archiving.
+        """
         kept = (new, None if session.home is None else session.home.archive)
         with contextlib.suppress(OahError, OSError):
             for key in list(self._blobs.keys(home_archive_prefix(session.id))):
                 if key not in kept and key < f"{home_archive_prefix(session.id)}{generation:08d}":
                     self._blobs.delete(key)
 
-    # -- directories ------------------------------------------------------------------------------------------------
+    # Directories
 
     def _root(self, mode: HomeMode) -> Path:
         if mode is not HomeMode.SHARED:
@@ -161,7 +171,7 @@ class DirectoryHomes:
         return str(directory), False
 
     def _storage_id(self, root: Path) -> str:
-        """Of a directory of homes; made with it."""
+        """Return the root directory's storage ID, creating both on first use."""
         found = self._storage_ids.get(root)
         if found is None:
             self._ensure_directory(root)
@@ -170,10 +180,10 @@ class DirectoryHomes:
                 temp_path = path.with_name(f".mark-{secrets.token_hex(4)}")
                 temp_path.write_text(secrets.token_hex(8), encoding="ascii")
                 try:
-                    os.link(temp_path, path)  # whole, and the first one's
+                    os.link(temp_path, path)  # atomic, and the first writer wins
                 except FileExistsError:
                     pass
-                except OSError:  # a volume without links
+                except OSError:  # the volume does not support hard links
                     temp_path.replace(path)
                 temp_path.unlink(missing_ok=True)
             found = self._storage_ids[root] = path.read_text(encoding="ascii").strip()
@@ -186,7 +196,7 @@ class DirectoryHomes:
 
 
 def _resolve_worktree(at: Path, worktree: Worktree | None) -> Worktree | None:
-    """A session stays what it was when its profile says otherwise now."""
+    """Choose the worktree settings. An existing directory keeps its kind even if the profile has since changed."""
     metadata = read_worktree_metadata(at)
     if metadata is not None:
         return Worktree(repo=metadata.repo) if worktree is None or metadata.made else worktree

@@ -1,4 +1,4 @@
-"""ports.homes.Leftovers on the directories of adapters/homes/directory.py."""
+"""Find and remove the home and working directories that sessions leave behind."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from oah.ports.homes import SessionDirectory
 
 log = logging.getLogger(__name__)
 MAX_REMOVALS_PER_PASS = 20_000
-"""Files that one pass removes at most: a program's caches are large, and the disk has others to serve."""
+"""Maximum entries removed per pass, so that deleting large caches does not monopolise the disk."""
 _SESSION = re.compile(r"ses_[A-Za-z0-9]{1,64}\Z")
 _MAX_DEPTH = 64
 
 
 @dataclass(slots=True)
 class DirectoryCleanup:
-    """`homes`: `<workspace>/<session>`; `work`: `<session>`. Everything else in them is let alone."""
+    """Clean up `<homes>/<workspace>/<session>` and `<work>/<session>`, leaving unrelated entries untouched."""
 
     homes: Path
     work: Path
@@ -36,7 +36,7 @@ class DirectoryCleanup:
     _kept: dict[SessionId, str] = field(default_factory=dict)
 
     def empty_trash(self) -> None:
-        """See ports.homes.Leftovers."""
+        """Delete directories marked for deletion, up to the limit per pass."""
         budget = MAX_REMOVALS_PER_PASS
         for root in (self.work, *_list_workspace_dirs(self.homes)):
             for path in _iter_subdirectories(root, lambda name: name.startswith(DELETION_PREFIX)):
@@ -46,7 +46,7 @@ class DirectoryCleanup:
                     return
 
     def next_batch(self, limit: int) -> Sequence[SessionDirectory]:
-        """See ports.homes.Leftovers."""
+        """Return the next `limit` sessions that have directories, rescanning after each full cycle."""
         if not self._lap:
             homes = {
                 SessionId(p.name): p
@@ -61,7 +61,10 @@ class DirectoryCleanup:
         return [SessionDirectory(each, self._age(each)) for each in reversed(chosen)]
 
     def remove(self, session_id: SessionId) -> bool:
-        """See ports.homes.Leftovers."""
+        """Mark a session's directories for deletion and return whether any were removed.
+
+        Nothing is removed if its worktree has unsaved work.
+        """
         if not _is_session(session_id):
             return False
         work, home = self.work / session_id, self._homes.get(session_id)
@@ -82,7 +85,7 @@ class DirectoryCleanup:
         return done or bool(moved)
 
     def _age(self, session_id: SessionId) -> timedelta:
-        """Of the younger of the two."""
+        """Return the time since either the home or the working directory was last modified."""
         changed = 0.0
         for path in (self._homes.get(session_id), self.work / session_id):
             if path is not None:
@@ -103,7 +106,7 @@ def _iter_subdirectories(root: Path, wanted: object) -> Iterator[Path]:
 
 
 def _list_workspace_dirs(root: Path) -> list[Path]:
-    """Of workspaces."""
+    """List the workspace directories."""
     return list(_iter_subdirectories(root, lambda name: not name.startswith(".")))
 
 
@@ -116,8 +119,10 @@ def _try_mark_for_deletion(path: Path) -> bool:
 
 
 def _remove_tree(path: Path, budget: int) -> int:
-    """Remove at most so many entries; what is left of the number. By descriptors: a link is removed, never followed.
-    Raises OSError."""
+    """Remove up to `budget` entries and return the remaining budget.
+
+    Traversal uses descriptors, so symlinks are removed and never followed. Raises OSError.
+    """
     root = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     try:
         budget = _remove_contents(root, root, budget, depth=0)
@@ -137,7 +142,7 @@ def _remove_contents(at: int, root: int, budget: int, *, depth: int) -> int:
             return 0
         if not folder:
             os.unlink(name, dir_fd=at)
-        elif depth >= _MAX_DEPTH:  # nearer to the top, where a next pass finds it
+        elif depth >= _MAX_DEPTH:  # move it to the root, where a later pass will delete it
             os.rename(name, f"{name[:64]}-{secrets.token_hex(4)}", src_dir_fd=at, dst_dir_fd=root)
         else:
             budget = _empty_subdirectory(name, at, root, budget, depth)
@@ -151,7 +156,7 @@ def _remove_contents(at: int, root: int, budget: int, *, depth: int) -> int:
 def _empty_subdirectory(name: str, at: int, root: int, budget: int, depth: int) -> int:
     handle = os.open(name, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=at)
     try:
-        os.chmod(f"/proc/self/fd/{handle}", 0o700)  # an agent may have closed it even to itself
+        os.chmod(f"/proc/self/fd/{handle}", 0o700)  # the agent may have removed even the owner's permissions
         inner = os.open(f"/proc/self/fd/{handle}", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     finally:
         os.close(handle)

@@ -1,5 +1,8 @@
-"""A home as one tar file. What is packed belongs to an agent that is not trusted and may be changing: nothing is
-followed, only regular files, directories and symbolic links of its own user are taken."""
+"""Archive a home as a tar file and restore it.
+
+The files belong to an untrusted agent and may change during archiving. Symlinks are never followed. Only regular files,
+directories and symlinks owned by the agent's user are included.
+"""
 
 from __future__ import annotations
 
@@ -16,23 +19,21 @@ from pathlib import Path
 from oah.adapters.homes.worktree import mark_for_deletion
 
 CACHES = (".cache", ".npm", ".bun", "node_modules", "__pycache__", "*.sock", "*.lock", "Cache", "logs")
-"""Names that are never packed: what programs can do without."""
+"""Name patterns of disposable files, which are never archived."""
 MAX_ARCHIVE_DEPTH = 64
-"""Levels of directories: each costs a descriptor while it is walked, and a walk that nests without bound ends its
-process."""
+"""Maximum directory depth. Each level holds a descriptor open, and unbounded nesting could crash the worker."""
 _MAX_MTIME = 2**33
-"""No file is younger (in seconds): some file systems keep moments that no clock has."""
+"""Upper limit on mtime, in epoch seconds. Some file systems store timestamps outside the supported range."""
 _TOP_LEVEL_EXCLUDES = ("tmp",)
-"""Neither are these, right in the home. Deeper, a program may mean something by such a name: one keeps its
-conversations there."""
+"""Names excluded only at the top level of a home. At least one program stores conversations in a nested `tmp`."""
 
 
 class ArchiveTooLarge(Exception):
-    """More bytes than are allowed, or deeper."""
+    """The home exceeds the size or depth limit."""
 
 
 def pack_home(home: Path, *, limit: int, exclude: Sequence[str], uid: int | None) -> bytes:
-    """The tar. Raises TooLarge, OSError."""
+    """Return the home as a tar archive. Raises ArchiveTooLarge or OSError."""
     buffer = io.BytesIO()
     excluded = (*CACHES, *exclude)
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as tar:
@@ -52,13 +53,15 @@ def pack_home(home: Path, *, limit: int, exclude: Sequence[str], uid: int | None
 
 
 def _pad_to_size(data: bytes, size: int) -> bytes:
-    """A file that became shorter meanwhile."""
+    """Pad the contents of a file that shrank after its size was read."""
     return data.ljust(size, b"\0")
 
 
 def _iter_entries(home: Path, unwanted: Sequence[str], uid: int | None) -> Iterator[tuple[tarfile.TarInfo, int | None]]:
-    """Entries with an open descriptor for files, which the caller closes. Walked by descriptors: a directory that is
-    swapped for a link meanwhile leads nowhere."""
+    """Yield tar entries, with an open descriptor for each regular file. The caller must close it.
+
+    Traversal uses descriptors, so replacing a directory with a symlink cannot redirect it.
+    """
     for folder, folders, files, dir_fd in os.fwalk(home, follow_symlinks=False):
         relative = os.path.relpath(folder, home)
         if relative.count(os.sep) >= MAX_ARCHIVE_DEPTH:
@@ -90,7 +93,7 @@ def _open_entry(path: str, name: str, at: int, uid: int | None) -> tuple[tarfile
             return None
         descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=at)
     except OSError:
-        return None  # gone meanwhile, or not to be read
+        return None  # deleted concurrently or unreadable
     found = os.fstat(descriptor)
     if not stat.S_ISREG(found.st_mode) or (uid is not None and found.st_uid != uid):
         os.close(descriptor)
@@ -104,14 +107,17 @@ def _matches_any(name: str, patterns: Sequence[str]) -> bool:
 
 
 def unpack_home(data: bytes, home: Path, *, uid: int | None, gid: int | None) -> None:
-    """In place of what is there, all or nothing. Links that lead out of it are left out. Raises OSError, TarError."""
+    """Replace the home with the archive's contents once they are fully extracted.
+
+    Links that point outside the home are skipped. Raises OSError or TarError.
+    """
     home.parent.mkdir(parents=True, exist_ok=True)
     staging = home.with_name(f".{home.name}.new")
     shutil.rmtree(staging, ignore_errors=True)
     staging.mkdir(mode=0o700)
     with tarfile.open(fileobj=io.BytesIO(data)) as tar:
         members = tar.getmembers()
-        for member in sorted(members, key=tarfile.TarInfo.issym):  # links last: nothing is ever written through one
+        for member in sorted(members, key=tarfile.TarInfo.issym):  # symlinks last, so nothing is written through one
             if not _is_behind_link(staging, member.name):
                 with contextlib.suppress(tarfile.FilterError):
                     tar.extract(member, staging, filter="data")
@@ -123,7 +129,7 @@ def unpack_home(data: bytes, home: Path, *, uid: int | None, gid: int | None) ->
     old_home = mark_for_deletion(home)
     staging.rename(home)
     if old_home is not None:
-        with contextlib.suppress(RecursionError):  # nested without end: whoever clears what was set aside can do it
+        with contextlib.suppress(RecursionError):  # leave very deep trees to the periodic cleanup
             shutil.rmtree(old_home, ignore_errors=True)
 
 

@@ -1,8 +1,7 @@
-"""Working directories that are git worktrees: made once for a session, on a branch of its own, and removed only where
-nothing is lost by it.
+"""Create a git worktree and branch per session, and remove them only when no work would be lost.
 
-Git runs as the user of agents, who can write what it reads: with a clean environment, no hooks, and a deadline. Beside
-the directory lies a note: without it a directory is none of ours, and while it says so one is only half made.
+Agents can modify the files that git reads, so git runs as the agents' user with a clean environment, no hooks and a
+timeout. A metadata file next to the directory identifies it as managed by OAH and records whether creation finished.
 """
 
 from __future__ import annotations
@@ -27,18 +26,18 @@ from oah.errors import AgentError
 log = logging.getLogger(__name__)
 BRANCH = "oah/{session}"
 DELETION_PREFIX = ".gone-"
-"""Begins the names of directories that are to be cleared."""
+"""Name prefix of directories awaiting deletion."""
 _MAX_ERROR_CHARACTERS = 600
 _OPTIONS = ("-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false", "-c", "safe.directory=*")
 
 
 class _GitFailed(Exception):
-    """What git said."""
+    """A git command failed. The message holds its error output."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorktreeMetadata:
-    """What is known of a worktree. `made`: it was given to an agent, or could have been."""
+    """Contents of a worktree's metadata file. `made` means that creation finished, so an agent may have used it."""
 
     repo: str
     branch: str
@@ -47,7 +46,7 @@ class WorktreeMetadata:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GitWorktrees:
-    """`allowed`: directories of which the repositories may be used. `timeout`: of one call of git."""
+    """Manage worktrees of repositories under the `allowed` directories. `timeout` applies to each git command."""
 
     allowed: tuple[Path, ...] = ()
     path: str = os.defpath
@@ -56,10 +55,12 @@ class GitWorktrees:
     gid: int | None = None
 
     def ensure(self, at: Path, session_id: str, worktree: Worktree) -> None:
-        """Make it, unless it is there. Whatever fails, nothing half-made is used, and no work is thrown away.
+        """Create the worktree unless it exists. A partial worktree is never used, and existing work is never discarded.
 
-        Raises AgentError `repository_not_allowed`, `repository_missing`, `not_a_repository`, `ref_missing`,
-        `worktree_occupied` (something else is in its place), `worktree_failed` (git did not do it)."""
+        Raises:
+            AgentError: With code `repository_not_allowed`, `repository_missing`, `not_a_repository`, `ref_missing`,
+                `worktree_occupied` (the path holds something else) or `worktree_failed` (creation failed).
+        """
         repo = self._resolve_repository(worktree.repo)
         common = self._find_common_dir(repo)
         metadata, branch = read_worktree_metadata(at), BRANCH.format(session=session_id)
@@ -71,12 +72,12 @@ class GitWorktrees:
             raise AgentError(f"{at} is no worktree, and not empty", code="worktree_occupied")
         branch_exists = (
             self._resolve_commit(repo, f"refs/heads/{branch}") is not None
-        )  # of an earlier attempt, maybe elsewhere
+        )  # from an earlier attempt, possibly on another host
         base = None if branch_exists else self._resolve_commit(repo, worktree.ref or "HEAD")
         if not branch_exists and base is None:
             raise AgentError(f"{repo} has no commit {worktree.ref or 'HEAD'}", code="ref_missing")
         try:
-            shutil.rmtree(at, ignore_errors=True)  # half made, or empty
+            shutil.rmtree(at, ignore_errors=True)  # partially created or empty
             _write_metadata(at, WorktreeMetadata(str(repo), branch, made=False))
             self._create(at, repo, branch, base)
             _write_metadata(at, WorktreeMetadata(str(repo), branch, made=True))
@@ -84,8 +85,10 @@ class GitWorktrees:
             raise AgentError(f"no worktree: {error}", code="worktree_failed") from error
 
     def remove(self, at: Path) -> str | None:
-        """Remove a worktree in which nothing is that is nowhere else; its branch goes if another has its commits.
-        Returns why it stays, None: it is gone. Files that git ignores are no work."""
+        """Remove the worktree unless it has unsaved work. Return the reason for keeping it, or None if it was removed.
+
+        Its branch is deleted only if another ref contains its commits. Files that git ignores do not count as work.
+        """
         metadata = read_worktree_metadata(at)
         if metadata is None or not metadata.made:
             return self._remove_partial(at, metadata)
@@ -101,8 +104,10 @@ class GitWorktrees:
         return None
 
     def _unregister(self, at: Path, repo: Path) -> None:
-        """Set aside, for whoever clears it, then forgotten by git: as the user of agents it could empty the directory,
-        and not remove it."""
+        """Mark the directory for deletion, then unregister the worktree from git.
+
+        Git runs as the agents' user, which could empty the directory but not remove it.
+        """
         renamed = mark_for_deletion(at)
         try:
             self._git(repo, "worktree", "remove", "-f", "-f", str(at))
@@ -112,7 +117,7 @@ class GitWorktrees:
                 raise
             log.info("%s is not known to %s", at, repo)
 
-    # -- making -----------------------------------------------------------------------------------------------------
+    # Creation
 
     def _resolve_repository(self, text: str) -> Path:
         repo = Path(os.path.realpath(text))
@@ -130,7 +135,7 @@ class GitWorktrees:
         return any(path.is_relative_to(os.path.realpath(root)) for root in self.allowed)
 
     def _find_common_dir(self, at: Path, *, code: str = "not_a_repository") -> Path:
-        """The repository proper: of this directory, not of one above it."""
+        """Return the directory's git common directory, without searching parent directories."""
         try:
             output = self._git(at, "rev-parse", "--path-format=absolute", "--git-common-dir")
         except _GitFailed as error:
@@ -141,12 +146,12 @@ class GitWorktrees:
         return common
 
     def _create(self, at: Path, repo: Path, branch: str, base: str | None) -> None:
-        """`base` None: the branch is there."""
+        """Add the worktree on a new branch from `base`, or on the existing branch if `base` is None."""
         at.mkdir(parents=True)
         if self.uid is not None:
             os.chown(at, self.uid, -1 if self.gid is None else self.gid)
-        # Locked: where the repository is shared, another host's git would take a directory that it does not see for
-        # one that is gone. Forced: of what an earlier attempt had, its entry may be left.
+        # --lock keeps git on another host from pruning a worktree that it cannot see in a shared repository. -f -f
+        # overrides an entry left by an earlier attempt.
         add = ["worktree", "add", "--quiet", "--lock", "-f", "-f"]
         add += [str(at), branch] if base is None else ["--no-track", "-b", branch, str(at), base]
         try:
@@ -169,7 +174,7 @@ class GitWorktrees:
             return self._git(repo, "rev-parse", "--verify", "--quiet", "--end-of-options", f"{ref}^{{commit}}")
         return None
 
-    # -- removing ---------------------------------------------------------------------------------------------------
+    # Removal
 
     def _remove_partial(self, at: Path, note: WorktreeMetadata | None) -> str | None:
         if note is None:
@@ -191,7 +196,7 @@ class GitWorktrees:
         return None
 
     def _drop_branch(self, repo: Path, branch: str) -> None:
-        """If its commits are in another branch, or in a tag; else it stays, and with it the work."""
+        """Delete the branch only if another branch or a tag contains its commits."""
         ref = f"refs/heads/{branch}"
         tip = self._resolve_commit(repo, ref)
         if tip is None:
@@ -202,10 +207,10 @@ class GitWorktrees:
         else:
             log.info("%s of %s stays: its commits are on no other branch", branch, repo)
 
-    # -- git --------------------------------------------------------------------------------------------------------
+    # Running git
 
     def _git(self, at: Path, *words: str) -> str:
-        """What it said. Raises _GitFailed, also when it takes too long."""
+        """Run git and return its stdout. Raises _GitFailed on failure or timeout."""
         env = {
             "PATH": self.path,
             "HOME": "/nonexistent",
@@ -252,8 +257,10 @@ def _run_command(
 
 
 def mark_for_deletion(path: Path) -> Path | None:
-    """At once for everybody, beside it and so on the same disk; it is cleared later. None: there is no directory.
-    Raises OSError."""
+    """Atomically rename a directory within its parent so that cleanup deletes it later.
+
+    Returns the new path, or None if `path` is not a directory. Raises OSError.
+    """
     try:
         if not stat.S_ISDIR(path.lstat().st_mode):
             return None
@@ -264,7 +271,7 @@ def mark_for_deletion(path: Path) -> Path | None:
     return renamed
 
 
-# -- notes ------------------------------------------------------------------------------------------------------------
+# Metadata files
 
 
 def _metadata_path(at: Path) -> Path:
@@ -272,7 +279,7 @@ def _metadata_path(at: Path) -> Path:
 
 
 def read_worktree_metadata(at: Path) -> WorktreeMetadata | None:
-    """What lies beside it."""
+    """Read the worktree's metadata file. Return None if it is missing or invalid."""
     try:
         found = json.loads(_metadata_path(at).read_text(encoding="utf-8"))
         return WorktreeMetadata(str(found["repo"]), str(found["branch"]), bool(found["made"]))

@@ -1,1 +1,1 @@
-"""Hooks: child processes and HTTP calls around runs. What they mean and when they are due is not known here."""
+"""Execute run hooks as child processes or HTTP requests. The caller decides when each hook runs."""

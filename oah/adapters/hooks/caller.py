@@ -1,7 +1,8 @@
-"""Calls hooks: a command as a child process in a session of its own, a URL by the sender that judges addresses.
+"""Run command hooks as child processes, and send URL hooks through the egress-checked HTTP sender.
 
-A command has no shell, a clean environment and no input but its facts. What it says is read as it comes and thrown
-away beyond an excerpt, so that it never waits for us; when its time is over its whole session is killed.
+A command runs in its own Unix session with no shell or stdin. Its clean environment describes the run in `OAH_*`
+variables. Output is read continuously so that the command never blocks, and only an excerpt is kept. Its process group
+is killed when it exits or times out.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ _POLL_SECONDS = 0.1
 
 
 class HookExecutor:
-    """See ports.hooks.HookCaller."""
+    """`HookCaller` implementation for commands and URLs."""
 
     def __init__(self, sender: HttpSender) -> None:
         self._sender = sender
 
     def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Callable[[], bool] = lambda: False) -> HookResult:
-        """An HTTP call is not interrupted by `stop`: it is bounded by its time-out alone."""
+        """Run the hook. `stop` interrupts only commands; an HTTP request is limited by its timeout alone."""
         if hook.url is not None:
             return self._send(hook, hook.url, facts)
         return _run_command(hook, facts, stop)
@@ -81,8 +82,11 @@ def _environment(facts: Mapping[str, str]) -> dict[str, str]:
 
 
 def _collect_output(child: subprocess.Popen[bytes], end: float, stop: Callable[[], bool]) -> tuple[bytes, str | None]:
-    """Read until it has ended; (the beginning of what it said, why it was given up)."""
-    assert child.stdout is not None  # asked for
+    """Read output until the child exits, times out or is interrupted.
+
+    Returns the start of the output and the reason for aborting, if any.
+    """
+    assert child.stdout is not None  # started with stdout=PIPE
     fd = child.stdout.fileno()
     os.set_blocking(fd, False)
     excerpt = bytearray()
@@ -102,7 +106,7 @@ def _collect_output(child: subprocess.Popen[bytes], end: float, stop: Callable[[
 
 
 def _read(fd: int, said: bytearray, seconds: float) -> bool:
-    """What is there; False at the end."""
+    """Read available output, keeping at most the excerpt size. Return False at EOF."""
     poller = select.poll()
     poller.register(fd, select.POLLIN | select.POLLHUP)
     if not poller.poll(seconds * 1000):
@@ -117,7 +121,7 @@ def _read(fd: int, said: bytearray, seconds: float) -> bool:
 
 
 def _kill_process_group(child: subprocess.Popen[bytes]) -> None:
-    """Nothing of it is left that did not run away into another session."""
+    """Kill the child's process group and reap the child. Processes that left the group survive."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.killpg(child.pid, signal.SIGKILL)
     child.wait()

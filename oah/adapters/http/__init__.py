@@ -1,5 +1,5 @@
-"""Outgoing HTTP calls to where users want them: webhooks and hooks. The only import of httpcore.
+"""Send outgoing HTTP requests to user-supplied webhook and hook URLs.
 
-Here belongs what connects; which addresses are allowed is judged in `core/policy/addresses.py`, what an answer means in
-the policies of who calls. The SDK's calls to our own API are `oah.client`.
+This is the only package that imports httpcore. `oah/core/policy/egress.py` decides which addresses are allowed, and
+callers interpret the responses. Requests to OAH's own API go through `oah.client`.
 """

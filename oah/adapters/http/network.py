@@ -1,7 +1,7 @@
-"""Connections of one call: to an address that was judged, within one deadline for everything.
+"""Network backend that enforces the egress policy and one overall deadline per request.
 
-The name is looked up here, every address is judged, and the very address that passed is connected to: a name that
-leads elsewhere a moment later (DNS rebinding) gains nothing. Host header and TLS still speak of the name.
+The host name is resolved once, and the connection goes to an IP address that passed the policy. This prevents DNS
+rebinding. The Host header and TLS still use the host name.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from oah.core.policy import addresses
 
 
 class EgressDenied(Exception):
-    """The name leads to no address that is allowed."""
+    """The egress policy denies every address of the host."""
 
 
 class HostNotResolved(Exception):
-    """The name leads to no address."""
+    """The host name could not be resolved."""
 
 
 class Deadline:
-    """Seconds that are left of a call."""
+    """Overall deadline of one request."""
 
     def __init__(self, seconds: float) -> None:
         self._end = time.monotonic() + seconds
 
     def remaining(self, kind: type[httpcore.TimeoutException]) -> float:
-        """More than zero. Raises ``kind`` when it has passed."""
+        """Return the remaining seconds, or raise `kind` if the deadline has passed."""
         left = self._end - time.monotonic()
         if left <= 0:
             raise kind("the time of the call is up")
@@ -41,7 +41,7 @@ class Deadline:
 
 
 class EgressCheckedBackend(httpcore.NetworkBackend):
-    """The network as one call sees it."""
+    """httpcore backend for one request, which connects only to allowed addresses."""
 
     def __init__(self, rules: addresses.Rules, deadline: Deadline) -> None:
         self._rules = rules
@@ -56,8 +56,11 @@ class EgressCheckedBackend(httpcore.NetworkBackend):
         local_address: str | None = None,
         socket_options: Iterable[httpcore.SOCKET_OPTION] | None = None,
     ) -> httpcore.NetworkStream:
-        """Connect to the first allowed address that answers: one at which nobody does leaves the next ones their share
-        of the time. Raises Refused, Nowhere and httpcore's errors."""
+        """Connect to the first allowed address that responds.
+
+        The remaining time is split among the addresses, so an unresponsive one cannot use it all. Raises EgressDenied,
+        HostNotResolved or an httpcore error.
+        """
         failure: Exception | None = None
         allowed = self._resolve_allowed(host, port)
         for addresses_left, address in zip(range(len(allowed), 0, -1), allowed, strict=True):
@@ -79,22 +82,21 @@ class EgressCheckedBackend(httpcore.NetworkBackend):
         return allowed
 
     def sleep(self, seconds: float) -> None:
-        """Nothing is repeated here."""
+        """Do nothing, since connections are not retried."""
 
 
 class DeadlineStream(httpcore.NetworkStream):
-    """Every read and write within what is left of the call: a server that answers byte by byte does not hold us."""
+    """Stream that applies the request's deadline to all I/O, so that a trickled response cannot extend it."""
 
     def __init__(self, inner: httpcore.NetworkStream, deadline: Deadline) -> None:
         self._inner = inner
         self._deadline = deadline
 
     def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        """What comes next."""
         return self._inner.read(max_bytes, self._deadline.remaining(httpcore.ReadTimeout))
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:
-        """All of it, in pieces."""
+        """Write the buffer in chunks, checking the deadline before each."""
         for start in range(0, len(buffer), 65_536):
             self._inner.write(buffer[start : start + 65_536], self._deadline.remaining(httpcore.WriteTimeout))
 
@@ -105,19 +107,18 @@ class DeadlineStream(httpcore.NetworkStream):
     def start_tls(
         self, ssl_context: ssl.SSLContext, server_hostname: str | None = None, timeout: float | None = None
     ) -> httpcore.NetworkStream:
-        """TLS for the name that was asked for."""
+        """Perform the TLS handshake for the original host name within the deadline."""
         left = self._deadline.remaining(httpcore.ConnectTimeout)
         return DeadlineStream(self._inner.start_tls(ssl_context, server_hostname, left), self._deadline)
 
     def get_extra_info(self, info: str) -> Any:
-        """As httpcore asks."""
         return self._inner.get_extra_info(info)
 
 
 def resolve_host(host: str, port: int, seconds: float) -> list[str]:
-    """Addresses of a name, each once, in the system's order. Raises Nowhere, ConnectTimeout.
+    """Resolve a host name to unique addresses in resolver order. Raises HostNotResolved or ConnectTimeout.
 
-    The system's look-up has no time-out; one that hangs is left behind.
+    `getaddrinfo` has no timeout, so it runs in a daemon thread that is abandoned if it hangs.
     """
     found: list[str] = []
     failed: list[OSError | UnicodeError] = []

@@ -1,4 +1,7 @@
-"""Calls over httpcore: a connection a call, no redirects, no proxies of the environment, a bounded answer."""
+"""Send HTTP requests with httpcore, using one connection per request.
+
+Redirects are not followed, proxy environment variables are ignored, and only an excerpt of the response is read.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
 
 MAX_RETRY_AFTER_SECONDS = 86_400
 MAX_ERROR_LENGTH = 500
-"""The longest message about a failure."""
+"""Maximum length of a failure message."""
 
 _FAULTS: tuple[tuple[type[Exception], HttpFault], ...] = (
     (EgressDenied, HttpFault.REFUSED),
@@ -35,7 +38,7 @@ _FAULTS: tuple[tuple[type[Exception], HttpFault], ...] = (
 
 
 class HttpCoreSender:
-    """An HttpSender (see ``ports/http.py``). ``tls``: whom to trust; default: the usual authorities."""
+    """`HttpSender` implementation. `tls` overrides the default trusted certificate authorities."""
 
     def __init__(self, rules: addresses.Rules, *, tls: ssl.SSLContext | None = None) -> None:
         self._rules = rules
@@ -43,7 +46,7 @@ class HttpCoreSender:
         self._lock = threading.Lock()
 
     def send(self, call: HttpRequest) -> HttpResponse | HttpFailure:
-        """One call. Connections are not kept: each is to an address that was judged for this call."""
+        """Send one request. Connections are not reused, so the address is checked for every request."""
         begun = time.monotonic()
         try:
             status, text, retry_after = self._request(call)
@@ -54,7 +57,7 @@ class HttpCoreSender:
         return HttpResponse(status, text, timedelta(seconds=time.monotonic() - begun), retry_after)
 
     def send_all(self, calls: Sequence[HttpRequest]) -> list[HttpResponse | HttpFailure]:
-        """A thread each: callers say how many at once."""
+        """Send the requests concurrently, one thread each. The caller must limit the batch size."""
         if len(calls) < 2:
             return [self.send(call) for call in calls]
         with ThreadPoolExecutor(len(calls), thread_name_prefix="send") as threads:
@@ -81,7 +84,7 @@ class HttpCoreSender:
 
 
 def _read_excerpt(response: httpcore.Response, size: int) -> str:
-    """The beginning of the body. One that breaks off does not undo the status."""
+    """Read up to `size` bytes of the body. Read errors are ignored, because the status code is still valid."""
     parts: list[bytes] = []
     read = 0
     try:

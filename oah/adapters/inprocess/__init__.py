@@ -1,4 +1,1 @@
-"""Agents without a process: `noop` for benchmarks, and the one factory that gives each profile to whoever can open it.
-
-Belongs here: what needs neither terminal nor file. Does not belong here: anything that does I/O.
-"""
+"""Adapters that do no I/O: the `noop` benchmark agent, a factory that routes by profile, and an in-memory job queue."""

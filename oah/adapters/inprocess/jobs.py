@@ -1,4 +1,4 @@
-"""Maintenance tasks inside one process: no queue but this memory, which may be lost, because the rows are the truth."""
+"""In-memory queue for maintenance tasks. Losing it is safe, because SQL rows are the source of truth."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ IDLE = timedelta(minutes=1)
 
 
 class InlineJobQueue:
-    """See ``ports/jobs.py``. ``perform`` is for one thread; ``on_work`` is called when it has something to do."""
+    """In-process `JobQueue`. Only one thread may call `perform`. `on_work` is called after each enqueue."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -27,14 +27,14 @@ class InlineJobQueue:
         self.on_work: Callable[[], None] = lambda: None
 
     def enqueue(self, task: str, subject: str, *, delay: timedelta | None = None) -> None:
-        """Repeats are one; the earliest time counts."""
+        """Schedule a task. Duplicates are merged, keeping the earliest due time."""
         due = self._clock.monotonic() + (delay or timedelta(0)).total_seconds()
         with self._lock:
             self._due[task, subject] = min(due, self._due.get((task, subject), due))
         self.on_work()
 
     def perform(self, handlers: TaskHandlers, going_on: Callable[[], bool]) -> timedelta:
-        """Perform what is due, earliest first, each once; how long until the next one."""
+        """Run each due task once, earliest first, and return the delay until the next is due."""
         for task, subject in self._pop_due():
             if not going_on():
                 break

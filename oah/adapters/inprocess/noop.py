@@ -1,4 +1,4 @@
-"""The profile `noop`: answers at once, in memory. What remains of a run is the cost of everything else."""
+"""The `noop` agent, which replies immediately in memory so that benchmarks measure only OAH's overhead."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PROFILE = "noop"
 
 
 class NoopAgent:
-    """ports.agent.Agent. Says what it was told."""
+    """Agent that echoes its input."""
 
     def __init__(self, agent_id: str) -> None:
         self._agent_id = agent_id
@@ -39,14 +39,14 @@ class NoopAgent:
 
     @property
     def resume_info(self) -> ResumeInfo:
-        """It remembers nothing."""
+        """Always a fresh start, since this agent has no conversation state."""
         return ResumeInfo()
 
     def bind(self, *, run_id: str, attempt: int) -> None:
-        """Nothing is recorded."""
+        """Do nothing, since this agent has no recording."""
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
-        """The input is the answer."""
+        """Return the input as the output."""
         fault = find_input_error(request.input, limit=MAX_RESULT_BYTES)
         if fault is not None:
             return TurnResult(status=TurnStatus.FAILED, error_code=fault[0], error_message=fault[1], keep_warm=True)
@@ -55,11 +55,11 @@ class NoopAgent:
         return TurnResult(status=TurnStatus.COMPLETED, output=request.input, exit_code=0, keep_warm=True)
 
     def finish_attempt(self) -> str | None:
-        """Nothing is recorded."""
+        """Return None, since this agent has no recording."""
         return None
 
     def resume(self, request: TurnRequest, answer: str | None, control: TurnControl) -> TurnResult:
-        """It never asks."""
+        """Raise Conflict `not_waiting`, since this agent never asks questions."""
         raise Conflict("no turn of this agent waits", code="not_waiting")
 
     def has_pending_question(self) -> bool:
@@ -67,7 +67,7 @@ class NoopAgent:
         return True
 
     def steer(self, text: str, timeout: timedelta, *, asked_for: bool = False) -> InputDelivery:
-        """It has answered before anybody can speak."""
+        """Report steering as unsupported, since turns finish immediately."""
         return InputDelivery.UNSUPPORTED
 
     def is_alive(self) -> bool:
@@ -79,7 +79,7 @@ class NoopAgent:
 
 
 class NoopAgentFactory:
-    """ports.agent.AgentFactory for `noop`."""
+    """Agent factory for the `noop` profile."""
 
     def profiles(self) -> tuple[str, ...]:
         return (PROFILE,)
@@ -91,7 +91,7 @@ class NoopAgentFactory:
 
 
 class AgentsByProfile:
-    """ports.agent.AgentFactory over several: the first that knows a profile opens it."""
+    """Agent factory that delegates to the first factory that supports a profile."""
 
     def __init__(self, *factories: AgentFactory) -> None:
         self._by_profile: dict[str, AgentFactory] = {}

@@ -1,5 +1,6 @@
-"""Kubernetes: the workload that a controller scales, and the Lease that elects one. The only home of its client.
+"""Scale Kubernetes workloads and elect a leader through a Kubernetes Lease.
 
-An optional extra (`oah[kubernetes]`): nothing here is imported unless a setting asks for it. Every request has a
-time-out; what may be repeated is repeated by the loop that called, never in here.
+This is the only package that imports the Kubernetes client. It needs the `oah[kubernetes]` extra and is imported only
+when configured. Every request has a timeout. The calling loop is responsible for retrying when the server is
+unavailable.
 """

@@ -1,4 +1,4 @@
-"""The API server: few calls on plain documents, each with a time-out, and its errors in the words of this house."""
+"""Minimal Kubernetes API client that returns dictionaries, enforces timeouts and raises OAH errors."""
 
 from __future__ import annotations
 
@@ -37,27 +37,32 @@ _REVIEWS: Any = create_global_resource(
 
 
 class KubernetesNotFound(OahError):
-    """No such object (404)."""
+    """The object does not exist (HTTP 404)."""
 
     code = "kubernetes_absent"
 
 
 class KubernetesConflict(OahError):
-    """The object has changed since it was read, or is there already (409)."""
+    """The object changed since it was read, or already exists (HTTP 409)."""
 
     code = "kubernetes_conflict"
 
 
 class KubernetesRejected(OahError):
-    """The server will not do it, now or later: no credentials, no right, a malformed request (400, 401, 403, 422)."""
+    """The request is unauthenticated, forbidden or malformed, so retrying will not help (such as HTTP 400, 401, 403,
+    422).
+    """
 
     code = "kubernetes_refused"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterOptions:
-    """How to reach the API server. Without `api_url` and `kubeconfig`: as a pod does (its service account), else
-    $KUBECONFIG, else ~/.kube/config. `timeout`: of each request as a whole."""
+    """Connection settings for the API server.
+
+    Without `api_url` or `kubeconfig`, the client tries the pod's service account, $KUBECONFIG and ~/.kube/config in
+    that order. `timeout` covers each request from start to finish.
+    """
 
     namespace: str | None = None
     api_url: str | None = None
@@ -67,20 +72,22 @@ class ClusterOptions:
     context: str | None = None
     timeout: timedelta = timedelta(seconds=3)
     longest_hold: timedelta = timedelta(seconds=4)
-    """However long a server asks to be left alone: a leader must not lose its lease by being polite. Of a lease of 15 s
-    that is renewed every 5 s this leaves two more tries."""
+    """Cap on `Retry-After`, so that backing off does not cost the leader its lease.
+
+    With a 15 s lease renewed every 5 s, the default leaves two more attempts.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class RbacPermission:
-    """What a role must allow."""
+    """An RBAC permission that the controller needs."""
 
     group: str
     resource: str
     verb: str
     subresource: str = ""
     name: str = ""
-    """Of the one object; empty: of any."""
+    """The object's name, or empty for all objects."""
 
     def __str__(self) -> str:
         whole = f"{self.resource}/{self.subresource}" if self.subresource else self.resource
@@ -88,10 +95,13 @@ class RbacPermission:
 
 
 class KubernetesClient:
-    """One namespace of a cluster; from any thread. Raises Absent, Conflicting, Refused, Unavailable."""
+    """Thread-safe client for one namespace.
+
+    Requests raise KubernetesNotFound, KubernetesConflict, KubernetesRejected or Unavailable.
+    """
 
     def __init__(self, options: ClusterOptions, *, monotonic: Callable[[], float] = time.monotonic) -> None:
-        """Raises InvalidRequest when there is no way to reach a cluster."""
+        """Load the cluster configuration. Raises InvalidRequest if it is missing or invalid."""
         self._monotonic = monotonic
         self._backoff_until = 0.0
         self._max_backoff = options.longest_hold
@@ -103,7 +113,7 @@ class KubernetesClient:
                 field_manager="oah",
                 trust_env=options.api_url is None,
             )
-        except Exception as error:  # noqa: BLE001 - whatever the client makes of a file that is no kubeconfig
+        except Exception as error:  # noqa: BLE001 - an invalid kubeconfig can raise any exception
             raise InvalidRequest(
                 f"no way to reach a Kubernetes API server: {_describe_config_error(error, options)}",
                 code="invalid_settings",
@@ -115,27 +125,27 @@ class KubernetesClient:
         self.server = str(self._client.config.cluster.server)
 
     def close(self) -> None:
-        """Let go of the connections."""
+        """Close the connections."""
         self._client.close()
 
     def get_workload(self, kind: str, name: str) -> Document:
-        """The Deployment or StatefulSet."""
+        """Fetch a Deployment or StatefulSet."""
         return self._call(f"{kind} {name}", lambda: _to_document(self._client.get(_WORKLOADS[kind], name)))
 
     def list_workloads(self, kind: str, labels: Mapping[str, str | None]) -> list[Document]:
-        """Those that have these labels (None: with any value)."""
+        """List the workloads with these labels. A value of None matches any value."""
         return self._list(_WORKLOADS[kind], labels)
 
     def list_pods(self, selector: Mapping[str, Any]) -> list[Document]:
-        """Those that a workload's own selector (matchLabels and matchExpressions) selects."""
+        """List the pods that match a workload's selector (matchLabels and matchExpressions)."""
         return self._list(_PODS, _requirements(selector))
 
     def get_scale(self, kind: str, name: str) -> tuple[int, str]:
-        """Size that is asked for, and the version of it that `resize` wants to be told."""
+        """Return the desired replica count and the resource version to pass to `resize`."""
         return self._call(f"{kind}/scale {name}", lambda: _parse_scale(self._client.get(_WORKLOADS[kind].Scale, name)))
 
     def resize(self, kind: str, name: str, *, size: int, version: str) -> None:
-        """Ask for a size, unless the workload has changed since `version`."""
+        """Set the replica count, unless the workload has changed since `version`."""
         body = {"metadata": {"resourceVersion": version}, "spec": {"replicas": size}}
         scale = _WORKLOADS[kind].Scale
         self._call(f"{kind}/scale {name}", lambda: self._client.patch(scale, name, body, patch_type=PatchType.MERGE))
@@ -146,21 +156,21 @@ class KubernetesClient:
         self._call(f"Pod {pod}", lambda: self._client.patch(_PODS, pod, body, patch_type=PatchType.MERGE))
 
     def get_lease(self, name: str) -> Document:
-        """The Lease."""
+        """Fetch a Lease."""
         return self._call(f"Lease {name}", lambda: _to_document(self._client.get(_LEASES, name)))
 
     def create_lease(self, lease: Document) -> Document:
-        """A new Lease; Conflicting when there is one."""
+        """Create a Lease. Raises KubernetesConflict if it exists."""
         name = lease["metadata"]["name"]
         return self._call(f"Lease {name}", lambda: _to_document(self._client.create(_LEASES(lease))))
 
     def replace_lease(self, lease: Document) -> Document:
-        """The Lease as a whole; Conflicting unless its resourceVersion is still the newest."""
+        """Replace a Lease. Raises KubernetesConflict if its resourceVersion is stale."""
         name = lease["metadata"]["name"]
         return self._call(f"Lease {name}", lambda: _to_document(self._client.replace(_LEASES(lease))))
 
     def has_permission(self, permission: RbacPermission) -> bool:
-        """Whether this identity has the right in the namespace."""
+        """Return whether the current identity has the permission in the namespace."""
         attributes = {
             "namespace": self.namespace,
             "group": permission.group,
@@ -174,7 +184,7 @@ class KubernetesClient:
         return bool((response.get("status") or {}).get("allowed"))
 
     def _call(self, what: str, call: Callable[[], T]) -> T:
-        """With the client's errors in our words. A server that has asked to be left alone (``Retry-After``) is."""
+        """Make a request and translate its errors. Fail immediately while a `Retry-After` period is in effect."""
         held = self._backoff_until - self._monotonic()
         if held > 0:
             wait = timedelta(seconds=held)
@@ -193,7 +203,7 @@ class KubernetesClient:
             text = str(error) or type(error).__name__
             raise Unavailable(f"{what}: {text}", code="kubernetes_unreachable") from error
         except (msgspec.MsgspecError, KeyError, TypeError, ValueError, AttributeError) as error:
-            # What the client makes of an answer that no API server gives: an error page of something between, for one.
+            # The client raises these for responses that are not Kubernetes objects, such as a proxy's error page.
             raise Unavailable(f"{what}: unreadable answer ({error!r})", code="kubernetes_unreadable") from error
 
     def _start_backoff(self, response: httpx2.Response) -> None:
@@ -234,7 +244,7 @@ def _load_config(options: ClusterOptions) -> SingleConfig | None:
 
 
 def _to_document(answer: Any) -> Document:
-    """The document, if it is one of Kubernetes: the adapters rely on these parts."""
+    """Convert a response to a dictionary, checking the shape of `metadata`, `spec` and `status`."""
     found = dict(answer)
     parts = (found.get("metadata"), found.get("spec") or {}, found.get("status") or {})
     if not all(isinstance(part, dict) for part in parts):
@@ -243,7 +253,7 @@ def _to_document(answer: Any) -> Document:
 
 
 def _parse_scale(answer: Any) -> tuple[int, str]:
-    size = None if answer.spec is None else answer.spec.replicas  # a size of zero is left out of the answer
+    size = None if answer.spec is None else answer.spec.replicas  # the response omits zero replicas
     return int(size or 0), str(answer.metadata.resourceVersion)
 
 

@@ -1,4 +1,4 @@
-"""What this identity may do in the cluster, and what stands there."""
+"""Collect diagnostics on RBAC permissions, the leader Lease and scaled workloads."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from oah.ports.cluster import ClusterDiagnostics, WorkloadDiagnostics
 def collect_cluster_diagnostics(
     cluster: KubernetesClient, *, lease: str | None, wanted: Mapping[str, WorkloadSelector]
 ) -> ClusterDiagnostics:
-    """``lease``: of the election, if a Lease elects; ``wanted``: what is scaled, by pool. Raises Unavailable."""
+    """Query the cluster for diagnostics. Raises Unavailable.
+
+    `lease` names the election Lease, if one is used. `wanted` maps each pool to its workload selector.
+    """
     needed = [*(election_permissions(lease) if lease else ()), *scaling_permissions(wanted.values())]
     missing = tuple(str(permission) for permission in dict.fromkeys(needed) if not cluster.has_permission(permission))
     return ClusterDiagnostics(
@@ -33,14 +36,14 @@ def collect_cluster_diagnostics(
 
 
 def election_permissions(lease: str) -> Iterator[RbacPermission]:
-    """What a controller needs that is elected by this Lease."""
+    """Yield the permissions needed for leader election through this Lease."""
     group = "coordination.k8s.io"
     yield RbacPermission(group, "leases", "create")
     yield from (RbacPermission(group, "leases", verb, name=lease) for verb in ("get", "update"))
 
 
 def scaling_permissions(wanted: Iterable[WorkloadSelector]) -> Iterator[RbacPermission]:
-    """What a controller needs that scales these. Without a kind it looks for both, and needs both."""
+    """Yield the permissions needed to scale these workloads. A selector without a kind needs them for both kinds."""
     for each in wanted:
         yield RbacPermission("", "pods", "list")
         for kind in each.kinds:

@@ -1,8 +1,8 @@
-"""The leader lease as a Kubernetes Lease.
+"""Leader election through a Kubernetes Lease.
 
-Whether another's lease has ended is judged by our own observation: its record has not changed for its whole duration by
-our CLOCK_BOOTTIME. Clocks of machines are never compared. A holder counts from before its call, an observer from after
-its own, so the holder's time is always over first.
+Another holder's lease counts as expired once its record has been unchanged for the full duration on the local
+CLOCK_BOOTTIME. Clocks of different machines are never compared. The holder measures from before its request and an
+observer from after its own, so the holder always sees the expiry first.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ from oah.ports.clock import Clock
 
 
 def format_micro_time(timestamp: datetime) -> str:
-    """As the API server reads it: exactly six digits, in UTC. `isoformat` leaves out six zeros."""
+    """Format a Kubernetes MicroTime: UTC with exactly six fractional digits, which `isoformat` omits when zero."""
     return timestamp.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 @dataclass(frozen=True, slots=True)
 class _ObservedVersion:
-    """A record of a lease, and when this process saw it first (CLOCK_BOOTTIME)."""
+    """A Lease's resource version and the CLOCK_BOOTTIME at which this process first saw it."""
 
     version: str
     at: float
 
 
 class LeaseElection:
-    """An `Election`. One object for one holder; from one thread, but for `leader`."""
+    """`Election` implementation for one candidate. Only `leader` may be called from other threads."""
 
     def __init__(self, cluster: KubernetesClient, *, name: str, clock: Clock) -> None:
         self._cluster = cluster
@@ -46,27 +46,30 @@ class LeaseElection:
         self._observed: _ObservedVersion | None = None
 
     def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
-        """Take or keep it. Raises Unavailable, also when the server refuses: rights may be given while we wait."""
+        """Acquire or renew the lease.
+
+        Raises Unavailable, even for permission errors, because the permission may be granted later.
+        """
         try:
             return self._acquire_or_renew(holder, lease)
         except KubernetesRejected as error:
             raise _to_unavailable(error) from error
-        except KubernetesNotFound as error:  # where it is to be made: the namespace
+        except KubernetesNotFound as error:  # the namespace does not exist
             raise Unavailable(error.message, code="election_absent", hint="is there such a namespace?") from error
 
     def resign(self, holder: str) -> None:
-        """Write that nobody holds it, so that another need not wait."""
+        """Clear the holder so that another candidate need not wait for expiry."""
         try:
             lease = self._read()
             if lease is not None and _holder(lease) == holder:
                 self._write(lease, holder="", lease=timedelta(seconds=1), taken=False)
         except (KubernetesConflict, KubernetesNotFound):
-            return  # somebody has it already, or deleted it
+            return  # already taken over or deleted
         except KubernetesRejected as error:
             raise _to_unavailable(error) from error
 
     def leader(self) -> str | None:
-        """Who holds it, as far as this process can tell."""
+        """Return the current holder, or None if the lease is free or was seen to expire."""
         try:
             lease = self._read()
         except KubernetesRejected as error:
@@ -76,11 +79,11 @@ class LeaseElection:
         return _holder(lease) or None
 
     def close(self) -> None:
-        """Let go of the connections."""
+        """Close the connections."""
         self._cluster.close()
 
     def _acquire_or_renew(self, holder: str, lease: timedelta) -> bool:
-        for _ in range(2):  # the second time for a record that somebody has labelled between our read and our write
+        for _ in range(2):  # retry once in case of a concurrent edit, such as a new label
             found = self._read()
             if found is None:
                 return self._create(holder, lease)
@@ -129,7 +132,7 @@ class LeaseElection:
         return True
 
     def _write(self, found: Document, *, holder: str, lease: timedelta, taken: bool) -> None:
-        """The record as it was read, with its resourceVersion: who was faster makes this a conflict."""
+        """Update the Lease with the resourceVersion that was read, so that a concurrent write causes a conflict."""
         now = format_micro_time(self._clock.now())
         spec = dict(_spec(found))
         spec |= {

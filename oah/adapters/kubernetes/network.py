@@ -1,7 +1,7 @@
-"""One deadline for everything that a request does: look-up, connecting, TLS, sending, and each piece of the answer.
+"""Apply one deadline to a whole request: DNS, connection, TLS, sending and receiving.
 
-The client's own time-outs are of each step: a server that sends a byte now and then would keep a leader waiting for as
-long as it likes, and the lease would go meanwhile.
+The HTTP client's own timeouts apply per operation. A server that trickles its response could otherwise block the leader
+until its lease expires.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import httpx2
 
 
 class Deadline:
-    """Seconds that are left of what this thread asks for now."""
+    """Per-thread deadline of the current request."""
 
     def __init__(self, seconds: float, monotonic: Callable[[], float]) -> None:
         self._seconds = seconds
@@ -27,7 +27,7 @@ class Deadline:
 
     @contextmanager
     def start(self) -> Iterator[None]:
-        """From now on."""
+        """Apply the deadline to this thread for the duration of the block."""
         self._local.end = self._monotonic() + self._seconds
         try:
             yield
@@ -35,7 +35,7 @@ class Deadline:
             self._local.end = None
 
     def remaining(self, kind: type[httpcore2.TimeoutException]) -> float:
-        """More than zero; all of it outside of a request. Raises ``kind`` when it has passed."""
+        """Return the remaining seconds, or the full timeout outside a request. Raises `kind` after the deadline."""
         end = getattr(self._local, "end", None)
         left = self._seconds if end is None else min(end - self._monotonic(), self._seconds)
         if left <= 0:
@@ -44,8 +44,10 @@ class Deadline:
 
 
 def install_deadline(client: httpx2.Client, deadline: Deadline) -> None:
-    """Let all connections of a client keep to the deadline, by way of what its library keeps to itself: there is no
-    other. It has not been used yet."""
+    """Apply the deadline to all connections of a client that has not been used yet.
+
+    This sets private attributes, because the library has no public way to replace the network backend.
+    """
     for transport in (client._transport, *client._mounts.values()):
         if isinstance(transport, httpx2.HTTPTransport):
             pool: Any = transport._pool
@@ -53,7 +55,7 @@ def install_deadline(client: httpx2.Client, deadline: Deadline) -> None:
 
 
 class DeadlineBackend(httpcore2.NetworkBackend):
-    """The network of a client whose requests have a deadline."""
+    """Network backend that enforces the request deadline."""
 
     def __init__(self, deadline: Deadline) -> None:
         self._deadline = deadline
@@ -67,8 +69,11 @@ class DeadlineBackend(httpcore2.NetworkBackend):
         local_address: str | None = None,
         socket_options: Iterable[httpcore2.SOCKET_OPTION] | None = None,
     ) -> httpcore2.NetworkStream:
-        """Connect to the first address that answers: one at which nobody does leaves the next ones their share of the
-        time. Raises httpcore2's errors."""
+        """Connect to the first address that responds.
+
+        The remaining time is split among the addresses, so an unresponsive one cannot use it all. Raises httpcore2
+        errors.
+        """
         failure: Exception = httpcore2.ConnectError(f"{host} leads to no address")
         addresses = resolve_host(host, port, self._deadline.remaining(httpcore2.ConnectTimeout))
         for addresses_left, address in zip(range(len(addresses), 0, -1), addresses, strict=True):
@@ -82,22 +87,21 @@ class DeadlineBackend(httpcore2.NetworkBackend):
         raise failure
 
     def sleep(self, seconds: float) -> None:
-        """Nothing is repeated here."""
+        """Do nothing, since connections are not retried."""
 
 
 class DeadlineStream(httpcore2.NetworkStream):
-    """Every read and write within what is left."""
+    """Stream that applies the request's deadline to every read and write."""
 
     def __init__(self, inner: httpcore2.NetworkStream, deadline: Deadline) -> None:
         self._inner = inner
         self._deadline = deadline
 
     def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        """What comes next."""
         return self._inner.read(max_bytes, self._deadline.remaining(httpcore2.ReadTimeout))
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:
-        """All of it, in pieces."""
+        """Write the buffer in chunks, checking the deadline before each."""
         for start in range(0, len(buffer), 65_536):
             self._inner.write(buffer[start : start + 65_536], self._deadline.remaining(httpcore2.WriteTimeout))
 
@@ -108,19 +112,18 @@ class DeadlineStream(httpcore2.NetworkStream):
     def start_tls(
         self, ssl_context: ssl.SSLContext, server_hostname: str | None = None, timeout: float | None = None
     ) -> httpcore2.NetworkStream:
-        """TLS for the name that was asked for."""
+        """Perform the TLS handshake for the original host name within the deadline."""
         left = self._deadline.remaining(httpcore2.ConnectTimeout)
         return DeadlineStream(self._inner.start_tls(ssl_context, server_hostname, left), self._deadline)
 
     def get_extra_info(self, info: str) -> Any:
-        """As httpcore asks."""
         return self._inner.get_extra_info(info)
 
 
 def resolve_host(host: str, port: int, seconds: float) -> list[str]:
-    """Addresses of a name, each once, in the system's order. Raises ConnectError, ConnectTimeout.
+    """Resolve a host name to unique addresses in resolver order. Raises ConnectError or ConnectTimeout.
 
-    The system's look-up has no time-out; one that hangs is left behind.
+    `getaddrinfo` has no timeout, so it runs in a daemon thread that is abandoned if it hangs.
     """
     found: list[str] = []
     failed: list[OSError | UnicodeError] = []

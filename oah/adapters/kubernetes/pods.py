@@ -1,7 +1,7 @@
-"""Which pod goes when a workload shrinks: the order of Kubernetes' own controllers, as far as it can be foretold.
+"""Predict which pods Kubernetes removes when a workload is scaled down.
 
-A ReplicaSet's controller removes, in this order: pods without a node, pending ones, unready ones, those of the lowest
-``pod-deletion-cost``; beyond that by figures that only it knows. A StatefulSet's removes the highest ordinals.
+A ReplicaSet removes unscheduled pods first, then pending pods, unready pods and those with the lowest
+`pod-deletion-cost`. Further tie-breaking cannot be predicted here. A StatefulSet removes the highest ordinals.
 """
 
 from __future__ import annotations
@@ -13,18 +13,20 @@ from typing import Any
 
 DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
 MIN_DELETION_COST = "-2147483648"
-"""What is written for a pod that shall go: the lowest there is, so that no cost of somebody's comes before. The only
-value that is taken away again."""
+"""Deletion cost set on pods selected for removal.
+
+It is the minimum, so no user-defined cost sorts before it. It is also the only value that OAH ever clears.
+"""
 
 _ORDINAL = re.compile(r"-(\d+)$")
 _PHASES = {"Pending": 0, "Unknown": 1, "Running": 2}
 READY_RANK = 11
-"""The standing of a pod that runs and is ready; all others go earlier."""
+"""Status rank of a running, ready pod. All other pods rank lower and are removed first."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pod:
-    """What is asked about a pod. Those that end or have ended are none."""
+    """The fields of a live pod that determine its removal order."""
 
     name: str
     assigned: bool
@@ -34,39 +36,41 @@ class Pod:
     marked: bool
     created: str
     template: str
-    """Hash of the template that it was made from: two of them are a rollout."""
+    """Hash of the pod's template. Differing hashes within a workload indicate a rollout."""
 
     @property
     def status_rank(self) -> int:
-        """Lower goes first, whatever the costs are; EARLIER when it runs and is ready."""
+        """Removal rank by status. Lower ranks are removed first, regardless of deletion cost."""
         return 6 * self.assigned + 2 * _PHASES.get(self.phase, 1) + self.ready
 
     def rank(self, cost: int | None = None) -> tuple[int, int]:
-        """Lower goes first; with another cost, if one is given."""
+        """Return the sort key for removal, lowest first. `cost` overrides the pod's deletion cost."""
         return self.status_rank, self.cost if cost is None else cost
 
     @property
     def ordinal(self) -> int:
-        """Of a pod of a StatefulSet; -1: it has none."""
+        """The pod's StatefulSet ordinal, or -1 if it has none."""
         return parse_ordinal(self.name)
 
 
 def parse_ordinal(name: str) -> int:
-    """Of a pod of a StatefulSet, by its name; -1: it has none."""
+    """Return the StatefulSet ordinal in a pod name, or -1 if there is none."""
     found = _ORDINAL.search(name)
     return int(found[1]) if found else -1
 
 
 def parse_workload_pods(documents: Iterable[Mapping[str, Any]], *, kind: str, name: str) -> list[Pod]:
-    """The living pods of a workload, those that would go first before others, newest before oldest among equals."""
+    """Return the workload's live pods in removal order, newest first on ties."""
     found = [_parse_pod(each) for each in documents if _is_alive(each) and _is_owned_by(each, kind=kind, name=name)]
     found.sort(key=lambda pod: pod.created, reverse=True)
     return sorted(found, key=lambda pod: pod.rank())
 
 
 def find_pods_at_risk(pods: Sequence[Pod], *, keep: int, victims: frozenset[str]) -> list[Pod]:
-    """Which of a ReplicaSet's pods may go when `keep` stay and only `victims` have the lowest cost, and are no victims.
-    A mark from a decision that came to nothing is taken away with that."""
+    """Return the pods other than `victims` that a ReplicaSet might remove when scaled to `keep`.
+
+    This assumes that the victims get the minimum deletion cost and that marks from abandoned decisions are cleared.
+    """
 
     def rank(pod: Pod) -> tuple[int, int]:
         if pod.name in victims:
@@ -83,8 +87,11 @@ def _is_alive(document: Mapping[str, Any]) -> bool:
 
 
 def _is_owned_by(document: Mapping[str, Any], *, kind: str, name: str) -> bool:
-    """By its controller. A Deployment's pods belong to a ReplicaSet that is named after it and the template's hash:
-    asking for ReplicaSets would need one more right."""
+    """Return whether the workload controls the pod.
+
+    A Deployment's ReplicaSet is matched by its name, `<deployment>-<hash>`, because fetching it would need another
+    permission.
+    """
     for owner in document["metadata"].get("ownerReferences") or ():
         if not owner.get("controller"):
             continue

@@ -1,8 +1,8 @@
-"""The size of a Deployment or StatefulSet through its ``/scale``, and who goes when it shrinks.
+"""Scale a Deployment or StatefulSet through its `/scale` subresource.
 
-Its specification is the size. A Deployment is told whom to take by ``pod-deletion-cost``; a StatefulSet takes its
-highest ordinals. Before it is made smaller it is looked at once more: when anybody would go who is not known to be
-empty, nothing is written.
+The pool's size is `spec.replicas`. On scale-down, a Deployment's victims are selected with `pod-deletion-cost`, while a
+StatefulSet removes its highest ordinals. Pods are checked again first, and the size is left unchanged if a pod not
+known to be idle could be removed.
 """
 
 from __future__ import annotations
@@ -29,35 +29,47 @@ from oah.ports.scaling import TargetState
 log = logging.getLogger(__name__)
 
 _MAX_WRITE_ATTEMPTS = 3
-"""Writes of a size against a workload that others change: its status does with every pod that becomes ready."""
+"""Attempts to write the replica count.
+
+Conflicts are common, because the status changes whenever a pod becomes ready.
+"""
 COST_PROPAGATION_DELAY = timedelta(seconds=1)
-"""From writing deletion costs to writing the size: the controller of ReplicaSets learns of pods and of sizes on two
-watches, and must have heard of the former first. What it takes is milliseconds; nobody promises that."""
+"""Delay between writing deletion costs and writing the replica count.
+
+The ReplicaSet controller receives them on separate watches and must see the costs first. That normally takes
+milliseconds but is not guaranteed.
+"""
 
 
 class KubernetesTarget:
-    """A `ScaleTarget`. Workers are known by the names of their pods. One thread at a time."""
+    """`ScaleTarget` that identifies workers by pod name. Not thread-safe."""
 
     name = "kubernetes"
 
     def __init__(
         self, cluster: KubernetesClient, wanted: WorkloadSelector, *, pause: Callable[[float], object]
     ) -> None:
-        """`pause`: waits so many seconds."""
+        """Initialise the target. `pause` sleeps for the given number of seconds."""
         self._cluster = cluster
         self._selector = wanted
         self._pause = pause
 
     def read(self) -> TargetState:
-        """Raises Unavailable; Broken when the workload is not exactly one, or may not be read."""
+        """Read the workload's state.
+
+        Raises Unavailable, or Broken if the workload is missing, ambiguous or forbidden.
+        """
         try:
             return self._state(find_workload(self._cluster, self._selector))
         except (KubernetesRejected, KubernetesNotFound) as error:
             raise Broken(error.message, code=error.code, hint=error.hint) from error
 
     def select_for_removal(self, state: TargetState, idle: Sequence[str], count: int) -> Sequence[str]:
-        """Nobody when units are missing that would count as the first to go: a smaller size takes nobody then. Of a
-        Deployment, those that are not ready before those that are: Kubernetes never keeps one of these instead."""
+        """Choose up to `count` pods to remove.
+
+        None are chosen if missing pods would absorb the reduction. For a Deployment, unready pods come first, because
+        Kubernetes always removes them before ready ones.
+        """
         members = list(state.members)
         if state.detail.get("kind") == "StatefulSet":
             return _highest_ordinals(members, int(state.detail.get("first_ordinal") or 0) + state.size, count)
@@ -70,7 +82,12 @@ class KubernetesTarget:
         return members[:count]
 
     def resize(self, state: TargetState, size: int, *, victims: Sequence[str] = ()) -> None:
-        """Raises Unavailable: conflict, no answer, or somebody else would go; Broken: refused for good."""
+        """Set the replica count.
+
+        Raises:
+            Unavailable: On a conflict or timeout, or if a pod other than `victims` could be removed.
+            Broken: If the API server permanently rejects the request.
+        """
         kind, name = str(state.detail["kind"]), str(state.detail["name"])
         try:
             if size < state.size:
@@ -86,7 +103,7 @@ class KubernetesTarget:
             raise Unavailable(error.message, code=error.code) from error
 
     def close(self) -> None:
-        """Let go of the connections."""
+        """Close the connections."""
         self._cluster.close()
 
     def _state(self, workload: Workload) -> TargetState:
@@ -117,11 +134,11 @@ class KubernetesTarget:
         return parse_workload_pods(self._cluster.list_pods(workload.selector), kind=workload.kind, name=workload.name)
 
     def _prepare_scale_down(self, workload: Workload, size: int, victims: frozenset[str]) -> None:
-        """Look once more whether all that will go are victims, and mark these."""
+        """Verify that only victims will be removed, and set their deletion costs."""
         pods = self._verify_victims(workload, size, victims)
         if workload.kind == "Deployment" and self._set_deletion_costs(pods, victims):
             self._pause(COST_PROPAGATION_DELAY.total_seconds())
-            # One that has become unready meanwhile goes before all that are marked.
+            # Check again: a pod that has become unready would be removed before the marked ones.
             self._verify_victims(
                 Workload(workload.kind, workload.name, self._cluster.get_workload(workload.kind, workload.name)),
                 size,
@@ -129,7 +146,7 @@ class KubernetesTarget:
             )
 
     def _verify_victims(self, workload: Workload, size: int, victims: frozenset[str]) -> list[Pod]:
-        """Its pods, when nobody would go but victims. Raises Unavailable."""
+        """Return the workload's pods. Raises Unavailable if a pod other than `victims` could be removed."""
         pods = self._pods(workload)
         if workload.kind == "StatefulSet":
             _require_only_victims(victims, [pod for pod in pods if pod.ordinal >= workload.first_ordinal + size])
@@ -143,7 +160,7 @@ class KubernetesTarget:
         return pods
 
     def _set_deletion_costs(self, pods: Sequence[Pod], victims: frozenset[str]) -> bool:
-        """Deletion costs as they have to be; whether any had to be written."""
+        """Set the minimum deletion cost on victims and clear it from other pods. Return whether anything changed."""
         changed = False
         for pod in pods:
             if pod.name in victims and pod.cost > int(MIN_DELETION_COST):
@@ -153,7 +170,7 @@ class KubernetesTarget:
         return changed
 
     def _clear_deletion_costs(self, kind: str, name: str) -> None:
-        """Who was to go once and stays is no longer first."""
+        """Clear deletion costs left by an abandoned scale-down."""
         if kind == "Deployment":
             self._set_deletion_costs(
                 self._pods(Workload(kind, name, self._cluster.get_workload(kind, name))), frozenset()
@@ -183,7 +200,7 @@ class KubernetesTarget:
 
 
 def _highest_ordinals(members: Sequence[str], end: int, count: int) -> list[str]:
-    """As many as `count` from the highest ordinal downwards, up to the first that is missing."""
+    """Return up to `count` members from the highest ordinal down, stopping at the first gap."""
     by_ordinal = {parse_ordinal(name): name for name in members}
     found = []
     for number in range(end - 1, end - 1 - count, -1):

@@ -1,4 +1,4 @@
-"""The one workload that is scaled, found by its name or by labels that must match exactly one."""
+"""Find the workload to scale, by name or by labels that match exactly one workload."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from oah.errors import Broken, InvalidRequest
 
 @dataclass(frozen=True, slots=True)
 class WorkloadSelector:
-    """`kind`: None, Deployment or StatefulSet, whichever there is. `name`, or else `labels`."""
+    """Selects a workload by `name`, or by `labels` if there is no name. A `kind` of None matches either kind."""
 
     kind: str | None
     name: str | None
@@ -20,7 +20,7 @@ class WorkloadSelector:
 
     @property
     def kinds(self) -> tuple[str, ...]:
-        """Those that are looked at."""
+        """The workload kinds to search."""
         return KINDS if self.kind is None else (self.kind,)
 
     def __str__(self) -> str:
@@ -33,7 +33,7 @@ class WorkloadSelector:
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """What a Deployment or StatefulSet says of itself."""
+    """Read-only view of a Deployment or StatefulSet."""
 
     kind: str
     name: str
@@ -41,37 +41,37 @@ class Workload:
 
     @property
     def size(self) -> int:
-        """The specification's; 1 where it says nothing, as the API server has it."""
+        """The desired replica count. Defaults to 1, as on the API server."""
         replicas = self._spec.get("replicas")
         return 1 if replicas is None else int(replicas)
 
     @property
     def selector(self) -> Mapping[str, Any]:
-        """Of its pods."""
+        """The label selector of the workload's pods."""
         return self._spec.get("selector") or {}
 
     @property
     def first_ordinal(self) -> int:
-        """Of a StatefulSet."""
+        """The StatefulSet's starting ordinal."""
         return int((self._spec.get("ordinals") or {}).get("start") or 0)
 
     @property
     def template(self) -> Mapping[str, Any]:
-        """The specification of its pods."""
+        """The pod spec in the workload's template."""
         return (self._spec.get("template") or {}).get("spec") or {}
 
     def count(self, name: str) -> int:
-        """A figure of its status: ``replicas``, ``readyReplicas``, ``updatedReplicas`` …"""
+        """Return a status counter such as `replicas` or `readyReplicas`, or 0 if it is absent."""
         return int((self.document.get("status") or {}).get(name) or 0)
 
     @property
     def observed(self) -> bool:
-        """Whether its controller has seen the specification as it is."""
+        """Whether the workload's controller has observed the current spec."""
         return self.count("observedGeneration") >= int(self.document["metadata"].get("generation") or 0)
 
     @property
     def rolling(self) -> bool:
-        """Whether not all its pods are of its newest template, as far as its controller has told."""
+        """Whether the status is stale or shows pods from an older template."""
         return not self.observed or self.count("updatedReplicas") < self.count("replicas")
 
     @property
@@ -80,7 +80,7 @@ class Workload:
 
 
 def parse_label_selector(text: str) -> dict[str, str | None]:
-    """``app=oah,process=worker,canary``: equal to a value, or there at all. Raises InvalidRequest."""
+    """Parse a selector such as `app=oah,canary`, where a bare key matches any value. Raises InvalidRequest."""
     found: dict[str, str | None] = {}
     for each in filter(None, (part.strip() for part in text.split(","))):
         key, equals, value = each.partition("=")
@@ -96,7 +96,10 @@ def parse_label_selector(text: str) -> dict[str, str | None]:
 
 
 def find_workload(cluster: KubernetesClient, wanted: WorkloadSelector) -> Workload:
-    """Raises Broken when there is none or more than one, Unavailable, Refused."""
+    """Return the matching workload.
+
+    Raises Broken unless exactly one matches. A failed request raises Unavailable or KubernetesRejected.
+    """
     found = list(_find_by_name(cluster, wanted) if wanted.name is not None else _find_by_labels(cluster, wanted))
     if len(found) == 1:
         return found[0]

@@ -1,5 +1,5 @@
-"""Workers of this machine as a target of scaling: a file in the data directory says which there shall be, and a
-supervisor (`oah up`, `oah worker supervise`) sees to it.
+"""Scale local worker processes through a state file in the data directory.
 
-Belongs here: that file, both of its sides. Does not belong here: starting and ending processes.
+This package reads and writes the file. A supervisor (`oah up` or `oah worker supervise`) starts and stops the processes
+that it lists.
 """

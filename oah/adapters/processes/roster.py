@@ -1,7 +1,8 @@
-"""The roster of a pool on this machine: which workers there shall be, and which there are.
+"""State files that list a local pool's desired and running workers.
 
-A controller writes the first, the one supervisor the second; either may die and come back, neither asks the other.
-Every change is a new file under a lock, and names the version that it was made from.
+The controller writes the desired workers and the supervisor writes the running ones. They never communicate directly,
+so either can restart. Files are replaced atomically, and changes to the desired state take a lock and check its
+version.
 """
 
 from __future__ import annotations
@@ -20,12 +21,12 @@ from urllib.parse import quote
 from oah.errors import Conflict, Unavailable
 
 SUPERVISOR_LOCK_FILE = "supervisor.lock"
-"""Locked for as long as a supervisor lives, whatever ends it."""
+"""Lock file held for the supervisor's lifetime. The kernel releases it however the process exits."""
 
 
 @dataclass(frozen=True, slots=True)
 class DesiredWorkers:
-    """What the file says. `prefix`: of the names of workers; they are numbered from 1."""
+    """The desired workers of a pool. Workers are named `<prefix>-<number>`, starting at 1."""
 
     members: tuple[str, ...] = ()
     version: int = 0
@@ -35,7 +36,7 @@ class DesiredWorkers:
 
 @dataclass(slots=True)
 class PoolStateFile:
-    """Of one pool, below the data directory that controller and supervisor share."""
+    """One pool's state files, in the data directory shared by the controller and the supervisor."""
 
     data_dir: Path
     pool: str
@@ -43,13 +44,13 @@ class PoolStateFile:
 
     @property
     def directory(self) -> Path:
-        """Where it lies."""
+        """The directory that holds the pool's files."""
         return self.data_dir / "pools" / quote(self.pool, safe="")
 
-    # --- both sides ---
+    # Used by both processes
 
     def read(self) -> DesiredWorkers:
-        """Raises Unavailable where there is none."""
+        """Read the desired state. Raises Unavailable if the file is missing or invalid."""
         document = self._read_json("roster.json")
         try:
             return DesiredWorkers(
@@ -59,30 +60,33 @@ class PoolStateFile:
             raise Unavailable(f"{self.directory / 'roster.json'} is no roster", code="no_roster") from error
 
     def running(self) -> dict[str, int]:
-        """Name → process id of those that the supervisor has, the leaving ones included."""
+        """Return the PIDs of supervised workers by name, including workers that are stopping."""
         try:
             return {str(name): int(pid) for name, pid in self._read_json("running.json").items()}
         except (Unavailable, AttributeError, TypeError, ValueError):
             return {}
 
-    # --- the controller's side ---
+    # Used by the controller
 
     def has_supervisor(self) -> bool:
-        """Whether a supervisor lives."""
+        """Return whether a supervisor is running."""
         with self._try_lock(SUPERVISOR_LOCK_FILE, fcntl.LOCK_SH) as free:
             return not free
 
     def update_members(self, entry: DesiredWorkers, members: Sequence[str]) -> None:
-        """From what was read to these. Raises Conflict when it has changed meanwhile."""
+        """Replace the desired workers. Raises Conflict if the file has changed since `entry` was read."""
         with self._write_lock():
             if self.read().version != entry.version:
                 raise Conflict(f"the roster of pool '{self.pool}' has changed meanwhile", code="roster_changed")
             self._write_desired(entry, members, version=entry.version + 1)
 
-    # --- the supervisor's side ---
+    # Used by the supervisor
 
     def supervise(self, count: int, *, prefix: str, host: str) -> DesiredWorkers:
-        """Become the supervisor, until this process ends; begin with so many. Raises Conflict where there is one."""
+        """Take the supervisor lock and set the desired state to `count` workers.
+
+        Raises Conflict if the lock is held.
+        """
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = os.open(self.directory / SUPERVISOR_LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         if not _try_flock(descriptor, fcntl.LOCK_EX, tries=20):
@@ -102,16 +106,16 @@ class PoolStateFile:
         return self.read()
 
     def write_running(self, pids: Mapping[str, int]) -> None:
-        """Which processes there are now."""
+        """Record the running workers and their PIDs."""
         self._write("running.json", dict(pids))
 
     def close(self) -> None:
-        """No longer the supervisor."""
+        """Release the supervisor lock."""
         if self._held is not None:
             os.close(self._held)
             self._held = None
 
-    # --- files ---
+    # File access
 
     def _read_json(self, name: str) -> Any:
         try:
@@ -145,7 +149,7 @@ class PoolStateFile:
         try:
             descriptor = os.open(self.directory / name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError:
-            yield True  # nobody has ever been here
+            yield True  # the pool's directory has not been created yet
             return
         try:
             yield _try_flock(descriptor, how, tries=tries)

@@ -1,4 +1,4 @@
-"""Workers of this machine as a `ScaleTarget`."""
+"""Scale the worker processes on this machine."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oah.ports.scaling import TargetState
 
 
 class ProcessTarget:
-    """Workers are known by their names. Who goes is who is named: nobody else is ever taken."""
+    """`ScaleTarget` that identifies workers by name and removes only the named victims."""
 
     name = "processes"
 
@@ -18,7 +18,7 @@ class ProcessTarget:
         self._state_file = state_file
 
     def read(self) -> TargetState:
-        """Raises Unavailable where nobody supervises."""
+        """Read the pool's state. Raises Unavailable if no supervisor is running."""
         entry = self._state_file.read()
         if not self._state_file.has_supervisor():
             raise Unavailable(
@@ -37,17 +37,17 @@ class ProcessTarget:
         )
 
     def select_for_removal(self, state: TargetState, idle: Sequence[str], count: int) -> Sequence[str]:
-        """As it is wished; then the latest."""
+        """Choose up to `count` workers to remove: those in `idle` first, then the newest."""
         preferred = [name for name in idle if name in state.members]
         return [*preferred, *(name for name in reversed(list(state.members)) if name not in preferred)][:count]
 
     def resize(self, state: TargetState, size: int, *, victims: Sequence[str] = ()) -> None:
-        """Raises Unavailable: it has changed meanwhile, or more would have to go than are named."""
+        """Update the desired workers. Raises Unavailable if the state changed or too few victims were named."""
         members = [name for name in state.members if name not in victims]
         if len(members) > size:
             raise Unavailable("would take workers that are not known to be empty", code="victims_uncertain")
         entry = DesiredWorkers(tuple(state.members), state.detail["version"], state.detail["prefix"], state.host)
-        # A name is free when its process has ended: it has a directory that only one may use.
+        # A name can be reused only after its process exits, because a worker needs exclusive use of its directory.
         taken = {*state.members, *self._state_file.running()}
         number = 1
         while len(members) < size:
@@ -61,4 +61,4 @@ class ProcessTarget:
             raise Unavailable(error.message, code=error.code) from error
 
     def close(self) -> None:
-        """It holds nothing."""
+        """Do nothing, since this target holds no resources."""

@@ -1,4 +1,4 @@
-"""Every metric in one table (`table.py`), the telemetry port on top of it, and the exposition.
+"""Prometheus metric definitions and the implementation of the telemetry port.
 
-A metric that is not in the table does not exist; dashboards and alert rules are checked against it.
+Every metric must be declared in `metrics.py`. Dashboards and alert rules are checked against those declarations.
 """

@@ -1,4 +1,4 @@
-"""What a row of the table of metrics is, and short words to write one."""
+"""Types and helpers for declaring metrics."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from enum import StrEnum
 
 
 class Kind(StrEnum):
-    """What a figure is."""
+    """Prometheus metric type."""
 
     COUNTER = "counter"
     GAUGE = "gauge"
@@ -17,7 +17,7 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """One row: `labels` maps a label to its closed set of values, or to None when it is open."""
+    """A metric definition. `labels` maps each label to its allowed values, or to None if any value is allowed."""
 
     name: str
     kind: Kind
@@ -27,20 +27,20 @@ class Metric:
 
 
 def of(*values: str) -> frozenset[str]:
-    """A closed set of values of a label."""
+    """Return the set of allowed values for a label."""
     return frozenset(values)
 
 
 def counter(name: str, help_: str, /, **labels: frozenset[str] | None) -> Metric:
-    """A figure that only grows. A trailing underscore of a label is dropped."""
+    """Define a counter. Trailing underscores are stripped from label names."""
     return Metric(name, Kind.COUNTER, help_, {key.rstrip("_"): values for key, values in labels.items()})
 
 
 def gauge(name: str, help_: str, /, **labels: frozenset[str] | None) -> Metric:
-    """A level. A trailing underscore of a label is dropped."""
+    """Define a gauge. Trailing underscores are stripped from label names."""
     return Metric(name, Kind.GAUGE, help_, {key.rstrip("_"): values for key, values in labels.items()})
 
 
 def histogram(name: str, help_: str, buckets: tuple[float, ...], /, **labels: frozenset[str] | None) -> Metric:
-    """A distribution over these upper edges. A trailing underscore of a label is dropped."""
+    """Define a histogram with the given upper bucket bounds. Trailing underscores are stripped from label names."""
     return Metric(name, Kind.HISTOGRAM, help_, {key.rstrip("_"): values for key, values in labels.items()}, buckets)

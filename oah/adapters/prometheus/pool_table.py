@@ -1,4 +1,4 @@
-"""Metrics of pools and of waiting times."""
+"""Metrics for pools and queue wait times."""
 
 from __future__ import annotations
 

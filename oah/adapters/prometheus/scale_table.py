@@ -1,4 +1,4 @@
-"""Metrics of whoever scales."""
+"""Autoscaler metrics."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
-"""Every metric of OAH, in one table. What is not here does not exist.
+"""Definitions of all OAH metrics.
 
-Labels are closed sets, or *open*: bounded by configuration (lanes, route templates) and cut off at `OPEN_VALUES`, after
-which further values are counted as `other`. Ids are never labels. Durations are seconds, sizes bytes.
+A label is either closed, with a fixed set of values, or open, with values that depend on configuration (lanes, route
+templates). Open values beyond `MAX_OPEN_LABEL_VALUES` are reported as `other`. IDs are never used as labels. Durations
+are in seconds and sizes in bytes.
 
-Gauges marked "leader" are measured in the stores by the leader alone; no other process shows them.
+Gauges marked "leader" are read from SQL or Redis and exposed only by the leader.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from oah.core.policy.retry import ERROR_CODE_LABELS
 from oah.core.policy.waiting import WaitCode
 
 MAX_OPEN_LABEL_VALUES = 200
-"""Distinct values an open label may take in one process before the rest becomes `other`."""
+"""Maximum distinct values of an open label per process. Further values are reported as `other`."""
 
 OTHER = "other"
 
@@ -354,13 +355,13 @@ STANDARD: frozenset[str] = frozenset(
         "up",
     }
 )
-"""Names that the client library and the scraper add; dashboards may use them too."""
+"""Series added by the client library or the scraper, which dashboards may also use."""
 
 TABLE: Mapping[str, Metric] = {metric.name: metric for metric in METRICS}
 
 
 def exposed_names(metrics: Iterable[Metric] = METRICS) -> frozenset[str]:
-    """Every series name that a query may use: histograms count three times."""
+    """Return all queryable series names, including each histogram's `_bucket`, `_sum` and `_count`."""
     names = set(STANDARD)
     for metric in metrics:
         if metric.kind is Kind.HISTOGRAM:

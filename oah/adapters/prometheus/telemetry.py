@@ -1,7 +1,8 @@
-"""The telemetry port on prometheus_client, with a registry of its own (two of them may live in one test process).
+"""Implement the telemetry port with prometheus_client.
 
-Counters whose labels are closed start at zero, so that a rate exists before the first event. Gauges are shown only once
-they were set: a worker must not say that zero runs are queued.
+Each instance has its own registry, so several can share a test process. Counters with closed labels start at zero, so
+rates exist before the first event. Gauges are exposed only once set, which keeps a worker from reporting zero queued
+runs.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from oah.errors import Broken
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 
 _MAX_INITIAL_SERIES = 128
-"""Label combinations of one counter that are worth a zero from the start."""
+"""Maximum number of label combinations for which a counter is initialised to zero."""
 
 
 class PrometheusTelemetry:
-    """`Telemetry` over one registry; `exposition()` is what `/metrics` answers."""
+    """`Telemetry` backed by one registry. `exposition` produces the `/metrics` response."""
 
     def __init__(self, *, process: str, version: str, metrics: Iterable[Metric] = METRICS) -> None:
         self._registry = CollectorRegistry(auto_describe=False)
@@ -34,7 +35,7 @@ class PrometheusTelemetry:
         self._counters: dict[str, Counter] = {}
         self._gauges: dict[str, Gauge] = {}
         self._histograms: dict[str, Histogram] = {}
-        # Several of these are fed with every run: a series is checked against the table once.
+        # Every run updates several series, so each series is validated once and then cached.
         self._counter_cache: dict[tuple[object, ...], Counter] = {}
         self._histogram_cache: dict[tuple[object, ...], Histogram] = {}
         self._exposed_gauges: set[str] = set()
@@ -45,7 +46,7 @@ class PrometheusTelemetry:
         self.gauge("oah_build_info", 1, version=version, process=process)
 
     def count(self, name: str, value: float = 1, **labels: str) -> None:
-        """Add to a counter. Raises Broken for what the table does not know, or a negative value."""
+        """Increment a counter. Raises Broken for an undeclared metric or label, or a negative value."""
         if value < 0 or math.isnan(value):
             raise Broken(f"counter {name} cannot grow by {value}")
         series = (name, *labels.items())
@@ -59,7 +60,7 @@ class PrometheusTelemetry:
         counter.inc(value)
 
     def gauge(self, name: str, value: float, **labels: str) -> None:
-        """Set a level. Raises Broken for what the table does not know."""
+        """Set a gauge. Raises Broken for an undeclared metric or label."""
         definition = self._get_definition(name, Kind.GAUGE)
         gauge = self._gauges[name]
         checked = self._validate_labels(definition, labels)
@@ -73,7 +74,7 @@ class PrometheusTelemetry:
                 self._registry.register(gauge)
 
     def observe(self, name: str, value: float, **labels: str) -> None:
-        """Add an observation. Raises Broken for what the table does not know."""
+        """Add an observation to a histogram. Raises Broken for an undeclared metric or label."""
         series = (name, *labels.items())
         histogram = self._histogram_cache.get(series)
         if histogram is None:
@@ -85,7 +86,10 @@ class PrometheusTelemetry:
         histogram.observe(value)
 
     def remove_gauge(self, name: str, **labels: str) -> None:
-        """Drop a gauge: one of its series, or without labels the whole of it. Raises Broken for an unknown name."""
+        """Remove one series of a gauge, or all of them if no labels are given.
+
+        Raises Broken for an undeclared metric.
+        """
         definition = self._get_definition(name, Kind.GAUGE)
         gauge = self._gauges[name]
         with self._lock:
@@ -100,11 +104,11 @@ class PrometheusTelemetry:
                 self._registry.unregister(gauge)
 
     def exposition(self) -> tuple[bytes, str]:
-        """The figures as bytes, and their content type."""
+        """Return the serialised metrics and their content type."""
         return generate_latest(self._registry), CONTENT_TYPE
 
     def value(self, name: str, **labels: str) -> float | None:
-        """One figure as it would be exposed, for tests and `oah top`; None when it is not shown."""
+        """Return a sample's current value, or None if it is not exposed."""
         return self._registry.get_sample_value(name, {key.rstrip("_"): text for key, text in labels.items()})
 
     def _add(self, metric: Metric) -> None:
@@ -161,5 +165,5 @@ class PrometheusTelemetry:
 
 
 def _labels_unchanged(checked: Mapping[str, str], labels: Mapping[str, str]) -> bool:
-    """Whether no value was folded into `other`: only then the series are as many as the table allows."""
+    """Return whether no label value was replaced by `other`. Caching only such series keeps the cache bounded."""
     return all(checked[key.rstrip("_")] == value for key, value in labels.items())

@@ -1,5 +1,4 @@
-"""Terminals: the PTY host process, the reader over all terminals, profiles driven through them, recordings.
+"""Run agents in pseudo-terminals: the PTY host process, terminal I/O, drivers and recordings.
 
-Belongs here: everything that touches a pseudo-terminal or a process tree, and the only imports of pexpect and re2.
-Does not belong here: what a screen means (core/dialogue judges that).
+This is the only package that imports pexpect and re2. The pure logic that interprets screens is in `oah.core.dialogue`.
 """

@@ -1,4 +1,4 @@
-"""Agents in terminals: the factory, and what both kinds of agent share."""
+"""Base class and shared dependencies of the PTY drivers."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ from oah.ports.opening import ResumeInfo
 from oah.ports.terminal import ExitCause, SpawnSpec
 
 DRAIN_SECONDS = 2.0
-"""How long after an exit the rest of its output is read."""
+"""Maximum time spent reading the remaining output after the process exits."""
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _MAX_RECORDED_INPUT = 65536
 
 
 @dataclass(frozen=True, slots=True)
 class DriverContext:
-    """What every agent of a worker uses. `scratch_root`: a directory that only this worker uses."""
+    """Dependencies shared by all agents of a worker. `scratch_root` must be private to the worker."""
 
     host: PtyHostClient
     blobs: Blobs
@@ -60,10 +60,10 @@ class DriverContext:
 
 
 class PtyAgent:
-    """One agent's directory, recording and end. Subclasses drive its turns."""
+    """Base driver that manages an agent's process, scratch directory and recording. Subclasses implement turns."""
 
     model: ScreenEmulator | None = None
-    """Its screen, where somebody draws it all the time."""
+    """The screen emulator, if the driver keeps one up to date."""
     live_view: LiveView | None = None
 
     def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
@@ -90,15 +90,15 @@ class PtyAgent:
 
     @property
     def started_process(self) -> PtyProcess:
-        """The process, once there is one."""
+        """The agent's process. Raises Broken if it was never started."""
         if self.process is None:
             raise Broken(f"agent {self.agent_id} was never started")
         return self.process
 
-    # -- start ------------------------------------------------------------------------------------------------------
+    # Startup
 
     def prepare(self) -> None:
-        """Home and scratch directory. Raises AgentError `spawn_failed`."""
+        """Create the home and scratch directories. Raises AgentError `spawn_failed`."""
         try:
             scratch.create_directories(self.spec, self.scratch)
             self.write_scratch_file("boot", self.profile.boot)
@@ -107,11 +107,11 @@ class PtyAgent:
             raise AgentError(f"no directory for the agent: {error}", code="spawn_failed") from error
 
     def write_scratch_file(self, name: str, text: str) -> None:
-        """A file in the scratch directory, readable by the agent only. Raises AgentError `scratch_unwritable`."""
+        """Write a scratch file that only the agent can read. Raises AgentError `scratch_unwritable`."""
         scratch.write_private_file(self.scratch / name, text, uid=self.spec.uid)
 
     def spawn(self, argv: tuple[str, ...], own: Mapping[str, str] | None = None) -> PtyProcess:
-        """Start it, recorded from the first byte. `own`: the environment of the run that it is started for."""
+        """Start the process and attach the recording. `run_env` holds environment variables for the current run."""
         spec, profile = self.spec, self.profile
         values = {
             "{python}": sys.executable,
@@ -164,10 +164,10 @@ class PtyAgent:
         self.context.lives.add(self.live_view)
         return process
 
-    # -- recording --------------------------------------------------------------------------------------------------
+    # Recording
 
     def bind(self, *, run_id: str, attempt: int) -> None:
-        """See ports.agent.Agent. Binding what is bound already changes nothing."""
+        """Switch to a new recording for the attempt, unless that attempt is already being recorded."""
         if (run_id, attempt) == (self._run, self._attempt) and self.recording is not None:
             return
         self._run, self._attempt = run_id, attempt
@@ -175,7 +175,7 @@ class PtyAgent:
         self.begin_recording()
 
     def begin_recording(self) -> None:
-        """A recording for the bound attempt."""
+        """Start recording the bound attempt."""
         recording = Recording(
             self.context.blobs,
             recording_key(self._run, self._attempt),
@@ -193,19 +193,22 @@ class PtyAgent:
             self.live_view.bind_run(self._run, self._attempt)
 
     def write_run_env(self, own: Mapping[str, str]) -> None:
-        """The run's own environment, for a program that stays from run to run: NAME=VALUE, a line each."""
+        """Write the run's environment to `run.env`, for programs that outlive a run.
+
+        The file has one NAME=VALUE per line. Values that contain a newline are skipped.
+        """
         lines = (f"{name}={value}\n" for name, value in own.items() if "\n" not in value)
         self.write_scratch_file("run.env", "".join(lines))
 
     def record_input(self, text: str) -> None:
-        """The run's input as a chapter and as typed text."""
+        """Add the run's input to the recording as a chapter marker and an input event."""
         if self.recording is not None:
             first = text.strip().splitlines()[0][:80] if text.strip() else "(empty)"
             self.recording.mark(f"run {self._run}: {first}")
             self.recording.record_input(text[:_MAX_RECORDED_INPUT])
 
     def finish_recording(self) -> str | None:
-        """Its blob's key; None when there is none or nothing could be stored."""
+        """Finish the recording and return its blob key, or None if there is none or it could not be stored."""
         recording, self.recording = self.recording, None
         if recording is None:
             return None
@@ -219,10 +222,10 @@ class PtyAgent:
         """See ports.agent.Agent."""
         return self.finish_recording()
 
-    # -- the end of a turn ------------------------------------------------------------------------------------------
+    # Turn monitoring and results
 
     def create_monitor(self, process: PtyProcess, request: TurnRequest, control: TurnControl) -> TurnMonitor:
-        """Over a turn that begins now."""
+        """Create the monitor for a turn that starts now."""
         self._attempt_continues = request.goes_on
         profile = self.profile
         return TurnMonitor(
@@ -237,7 +240,7 @@ class PtyAgent:
         )
 
     def create_collector(self, request: TurnRequest, control: TurnControl, watch: TurnMonitor) -> OutputCollector:
-        """A listener for this attempt."""
+        """Create the output collector for this attempt."""
         key = output_key(request.run_id, request.attempt)
 
         def on_text(text: str) -> None:
@@ -247,14 +250,14 @@ class PtyAgent:
         return OutputCollector(control.on_output, self.context.blobs, key, heard=on_text)
 
     def drain(self, matcher: Matcher) -> None:
-        """After the exit: what was still on its way, up to the terminal's end."""
+        """Read the output left after the process exits, until EOF or `DRAIN_SECONDS`."""
         end = time.monotonic() + DRAIN_SECONDS
         while time.monotonic() < end:
             if isinstance(matcher.expect([]), TerminalEof):
                 return
 
     def finish_turn(self, watch: TurnMonitor, collector: OutputCollector, facts: TurnFacts) -> TurnResult:
-        """The result from what was seen. Raises LeaseError `fenced`."""
+        """Build the turn's result, and clean up if the process tree is gone. Raises LeaseError `fenced`."""
         process = self.process
         notice = process.poll() if process is not None else None
         outcome = determine_outcome(facts, failed_code=self.profile.failed_code)
@@ -280,16 +283,16 @@ class PtyAgent:
         )
 
     def resume_hint_text(self) -> str:
-        """What is to be seen of the program, where that may tell how its conversation is called."""
+        """Return screen text that may contain the conversation reference. Empty for drivers without a screen."""
         return ""
 
     def _take_dropped_count(self, process: PtyProcess | None) -> int:
-        """Bytes dropped since the last turn."""
+        """Return the number of output bytes dropped since the previous turn."""
         before, self._dropped = self._dropped, process.terminal.dropped if process is not None else 0
         return self._dropped - before
 
     def collect_facts(self, watch: TurnMonitor, *, status: int | None = None, message: str = "") -> TurnFacts:
-        """What is known now."""
+        """Collect the process and monitor state that determines the turn's outcome."""
         notice = self.process.poll() if self.process is not None else None
         return TurnFacts(
             timed_out=watch.timed_out,
@@ -305,7 +308,7 @@ class PtyAgent:
         )
 
     def fail_turn(self, error: AgentError | Unavailable) -> TurnResult:
-        """A turn that could not begin."""
+        """Kill the process, if any, and return a failed result for a turn that could not start."""
         empty = self.process is None or self.context.host.kill(self.agent_id)
         recording = self.finish_recording()
         if empty:
@@ -319,7 +322,7 @@ class PtyAgent:
         )
 
     def resume(self, request: TurnRequest, answer: str | None, control: TurnControl) -> TurnResult:
-        """See ports.agent.Agent. What has no screen asks nobody."""
+        """Raise Conflict `not_waiting`: only screen drivers can suspend a turn for a question."""
         raise Conflict("no turn of this agent waits", code="not_waiting")
 
     def has_pending_question(self) -> bool:
@@ -330,10 +333,10 @@ class PtyAgent:
         """See ports.agent.Agent."""
         return self.steering.send(text, timeout) if self.profile.steer or asked_for else InputDelivery.UNSUPPORTED
 
-    # -- life -------------------------------------------------------------------------------------------------------
+    # Lifecycle
 
     def resize(self, *, rows: int, columns: int) -> None:
-        """Another size for program and recording."""
+        """Resize the terminal and record the new size."""
         self.started_process.terminal.resize(rows=rows, cols=columns)
         if self.recording is not None:
             self.recording.record_resize(rows=rows, cols=columns)
@@ -355,7 +358,7 @@ class PtyAgent:
         return empty
 
     def release_resources(self) -> None:
-        """Give back terminal and scratch directory: nothing of the agent is left, or nothing can be done about it."""
+        """Release the terminal, live view and scratch directory once the process tree is dead or unkillable."""
         self._closed = True
         if self.process is not None:
             self.process.terminal.close()
@@ -364,7 +367,7 @@ class PtyAgent:
         self.remove_scratch()
 
     def request_quit(self, process: PtyProcess, grace: timedelta) -> None:
-        """Type what makes it leave, and wait for that."""
+        """Type the profile's quit command and wait up to `grace` for the process to exit."""
         try:
             process.terminal.write(self.profile.quit.encode() + b"\n", timedelta(seconds=1))
         except AgentError:

@@ -1,6 +1,7 @@
-"""The question that a turn was left with: does the program still ask it?
+"""Track whether the program still shows the question that suspended a turn.
 
-Judged on the dialog, not on the question's text: what ticks in it is none of what it asks (core/dialogue/ticking.py).
+Dialogs are compared by structure instead of exact text, so a countdown does not turn a dialog into a new question. See
+`oah/core/dialogue/screens/dialog_identity.py`.
 """
 
 from __future__ import annotations
@@ -15,32 +16,38 @@ from oah.core.model.question import Question
 from oah.core.policy.answers import UNKNOWN
 
 MAX_UNPROMPTED_CHANGES = 3
-"""So many times a turn is left and gone on with because its dialog became another of its name with no key pressed;
-then the question stays until the dialog has gone or somebody answers, and what does not fit is asked about anew."""
+"""Maximum consecutive resumptions of a turn because its dialog changed under the same name without a key press.
+
+After that, the question stays pending until the dialog closes or is answered. If the dialog no longer matches when the
+answer arrives, the question is asked again.
+"""
 
 
 class PendingQuestion:
-    """`put` by whoever drives the turn; `asks` from any thread while nobody does."""
+    """The question that a turn is waiting on.
+
+    The thread that drives the turn calls `track`. Any thread may call `is_pending` while the turn is suspended.
+    """
 
     def __init__(self, screen: ScreenTerminal) -> None:
         self.question: Question | None = None
         self.dialog: Dialog | None = None
-        """As it was seen last; None where no rule knows what is asked."""
+        """The dialog as last seen, or None if no profile rule recognises the screen."""
         self._screen = screen
         self._name: str | None = None
         self._shape = ticking.DialogFingerprint(())
-        """Of the whole screen, where no rule knows what is asked."""
+        """Shape of the whole screen, compared when no dialog was recognised."""
         self._changes = -1
-        """What the screen had changed when it asked, or was seen to ask the same."""
+        """The emulator's change counter when the question was last confirmed."""
         self._asked_at = 0.0
         self._seen_at = 0.0
-        """When the dialog was seen last."""
+        """Monotonic time at which the dialog was last seen."""
         self._unprompted_changes = 0
-        """How often in a row its dialog became another one while nobody pressed a key."""
+        """Number of consecutive dialog changes without a key press."""
         self._resumed = False
 
     def track(self, dialog: Dialog | None) -> None:
-        """What it asks now; a question may come of it, unless a policy answers."""
+        """Start tracking the dialog on screen. It becomes a question unless a policy answers it."""
         name = UNKNOWN if dialog is None else dialog.name
         if name != self._name or self._was_key_pressed():
             self._unprompted_changes = 0
@@ -52,12 +59,15 @@ class PendingQuestion:
         self._seen_at = self._asked_at
 
     def mark_resumed(self) -> None:
-        """The turn goes on though nobody has answered through us."""
+        """Record that the turn resumed without OAH typing an answer."""
         self._resumed = True
 
     def is_pending(self) -> bool:
-        """Whether the question is to stay: a program that counts in a form that nobody knows is not asked about for
-        ever."""
+        """Return whether the question should stay pending.
+
+        A dialog that keeps changing by itself eventually counts as unchanged. Otherwise a countdown in an unrecognised
+        format would raise new questions forever.
+        """
         if self.question is None or self.matches_screen():
             return True
         return (
@@ -65,8 +75,10 @@ class PendingQuestion:
         )
 
     def matches_screen(self) -> bool:
-        """Whether an answer to it would be one to what the screen shows. What is seen last is what is compared next: a
-        countdown only goes down."""
+        """Return whether an answer to the question still applies to the screen.
+
+        A match becomes the baseline for the next comparison, because a countdown may only decrease.
+        """
         now, changes = time.monotonic(), self._screen.model.changes
         if changes == self._changes:
             self._seen_at = now
@@ -85,12 +97,12 @@ class PendingQuestion:
         return ticking.fingerprint_dialog([line for line in self._screen.capture().lines if line.strip()])
 
     def _was_key_pressed(self) -> bool:
-        """Whether a key was pressed since it asked, by us or by somebody at the terminal."""
+        """Return whether OAH or an attached user has pressed a key since the question appeared."""
         return max(self._screen.key_at, self._screen.terminal.pressed_at) > self._asked_at
 
 
 def _dialog_name(reading: ScreenClassification) -> str | None:
-    """Of what is asked; None: nothing."""
+    """Return the dialog's name, `UNKNOWN` for an unrecognised screen, or None if there is no question."""
     if reading.dialog is not None:
         return reading.dialog.name
     return UNKNOWN if reading.condition is ScreenState.UNRECOGNISED else None

@@ -1,7 +1,7 @@
-"""Looks after the terminals that no slot thread looks after: of warm agents, and where a turn waits for somebody.
+"""Process terminal output for warm agents and suspended turns, which have no slot thread.
 
-A program must not freeze because nobody reads it, must get its answers from the terminal, and its screen must be right
-when somebody looks. One thread does that for all of a worker's agents; it sleeps while they say nothing.
+An idle program still needs its output consumed, its terminal queries answered and its screen kept current for viewers.
+One thread does this for all agents of a worker and sleeps while there is no output.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ _log = logging.getLogger(__name__)
 
 
 class IdleAgent(Protocol):
-    """An agent that nobody drives at the moment."""
+    """An agent that no slot thread is currently driving."""
 
     def set_output_callback(self, call: Callable[[], None] | None) -> None:
-        """Call this whenever its terminal has something to say (None = nobody). It does not block."""
+        """Set a non-blocking callback for new terminal output, or remove it with None."""
 
     def pump_output(self) -> None:
-        """Take what the terminal has said, answer what it asks. Does not wait."""
+        """Consume buffered output and answer terminal queries, without waiting for more output."""
 
 
 class IdlePump:
-    """Thread safe. Its thread lives while there is somebody to look after."""
+    """Thread-safe output pump for idle agents. Its thread runs only while agents are registered."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -36,7 +36,7 @@ class IdlePump:
         self._thread: threading.Thread | None = None
 
     def register(self, agent: IdleAgent) -> None:
-        """Look after it from now on."""
+        """Start processing the agent's output."""
         with self._changed:
             self._agents.add(agent)
             if self._thread is None:
@@ -46,7 +46,7 @@ class IdlePump:
         self._schedule(agent)
 
     def unregister(self, agent: IdleAgent) -> None:
-        """No more; returns once nothing of it is being done. Repeatable."""
+        """Stop processing the agent's output and wait for any call in progress. Idempotent."""
         agent.set_output_callback(None)
         with self._changed:
             self._agents.discard(agent)
@@ -64,14 +64,14 @@ class IdlePump:
         while (agent := self._next()) is not None:
             try:
                 agent.pump_output()
-            except Exception:  # noqa: BLE001 - one broken agent must not silence the others
+            except Exception:  # noqa: BLE001 - one failing agent must not stall the others
                 _log.exception("an agent could not be looked after")
             with self._changed:
                 self._current = None
                 self._changed.notify_all()
 
     def _next(self) -> IdleAgent | None:
-        """The next that has spoken; None when there is nobody left to look after."""
+        """Wait for an agent with pending output. Return None once no agents are registered."""
         with self._changed:
             while not self._due:
                 if not self._agents:

@@ -1,4 +1,4 @@
-"""One program per run: its exit is the outcome, all it wrote is the answer."""
+"""Driver that starts one process per run. The exit status is the outcome and the output is the result."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from oah.errors import AgentError, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, TurnControl, TurnRequest, TurnResult, TurnStatus
 
 _MAX_ARGUMENT_BYTES = 100_000
-"""Longer inputs go through a file: Linux takes 128 KiB per argument."""
+"""Longer shell input is passed in a file, because Linux limits one argument to 128 KiB."""
 _SHELLS = ("sh", "bash", "dash", "/bin/sh", "/bin/bash")
 
 
 class CommandAgent(PtyAgent):
-    """ports.agent.Agent for profiles of kind `command`. Nothing runs between turns."""
+    """Agent for profiles of kind `command`. No process runs between turns."""
 
     @property
     def warm(self) -> bool:
-        """See ports.agent.Agent. There is nothing to keep."""
+        """Always False: the process exits at the end of each turn."""
         return False
 
     def start(self) -> None:
-        """Only the directories: the program starts with the turn."""
+        """Create the directories and start recording. The process is spawned in `turn`."""
         self.prepare()
         self.begin_recording()
 
@@ -69,7 +69,7 @@ class CommandAgent(PtyAgent):
 
 
 def _parse_json_argv(text: str) -> tuple[str, ...]:
-    """The command when the input is a JSON list of strings, else nothing."""
+    """Parse the input as a JSON list of strings. Return an empty tuple for any other input."""
     if not text.lstrip().startswith("["):
         return ()
     try:

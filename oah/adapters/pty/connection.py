@@ -1,4 +1,4 @@
-"""The connection to one PTY host process: start it, send, hear, notice that it is gone."""
+"""Launch a PTY host process, exchange messages with it and detect its exit."""
 
 from __future__ import annotations
 
@@ -24,9 +24,12 @@ from oah.adapters.pty.terminal import TerminalReader
 from oah.errors import AgentError, Unavailable
 
 MAX_REQUEST = 262144
-"""Bytes of one spawn request; one SEQPACKET message (source: measured, 220,000 fails with default buffers)."""
+"""Maximum bytes per request, which must fit in one SEQPACKET message.
+
+Default socket buffers reject 220,000 bytes, so `_launch` enlarges them.
+"""
 MAX_STRING = 131072
-"""Bytes of one argument or environment entry: Linux's MAX_ARG_STRLEN."""
+"""Maximum bytes per argument or environment entry (Linux's MAX_ARG_STRLEN)."""
 READY_SECONDS = 10.0
 SEND_SECONDS = 2.0
 _MAX_REPLY_BYTES = 65536
@@ -37,7 +40,10 @@ _BOOTSTRAP_CODE = (
 
 
 class Connection:
-    """One host process. `on_message` and `on_gone` are called in the reader thread; `on_gone` once."""
+    """Connection to one PTY host process.
+
+    `on_message` runs in the reader thread. `on_gone` runs once, in the thread that detects the loss of the host.
+    """
 
     def __init__(
         self,
@@ -59,13 +65,13 @@ class Connection:
         self.acknowledged = boottime()
         self.opened = False
         self.recovered = threading.Event()
-        """Set by the owner once everything that this host left was killed."""
+        """Set by the owner when it has finished killing the processes that this host left behind."""
         self._process, self._socket = _launch(margin_seconds=margin_seconds, deadman_enabled=deadman_enabled)
         self._pidfd = open_pidfd_if_supported(self._process.pid)
 
     @property
     def pid(self) -> int:
-        """The host's."""
+        """The PID of the host process."""
         return self._process.pid
 
     @property
@@ -73,7 +79,7 @@ class Connection:
         return self._lost_reason is not None
 
     def open(self) -> None:
-        """Wait until the host is ready, then let the reader thread hear it. Raises Unavailable."""
+        """Wait until the host is ready, then register it with the reader thread. Raises Unavailable."""
         poller = select.poll()
         poller.register(self._socket, select.POLLIN)
         if not poller.poll(READY_SECONDS * 1000) or self._receive() is None:
@@ -91,7 +97,7 @@ class Connection:
             self._reader.watch(self._pidfd, lambda: self.mark_lost("the PTY host ended"))
 
     def mark_lost(self, reason: str) -> None:
-        """This host is lost. Its answers are heard no more; whoever waits is told."""
+        """Stop reading from the host and fail all pending requests with `host_lost`. Idempotent."""
         with self._lock:
             if self._lost_reason is not None:
                 return
@@ -104,7 +110,7 @@ class Connection:
         self._on_gone(self, reason)
 
     def destroy(self) -> None:
-        """SIGKILL the host and wait for it; works on a stopped one too. Closes the connection."""
+        """Kill the host with SIGKILL, reap it and close the connection. This also works on a stopped host."""
         with contextlib.suppress(OSError):
             self._process.kill()
         self._process.wait()
@@ -114,18 +120,21 @@ class Connection:
             self._pidfd = -1
 
     def wait(self, seconds: float) -> bool:
-        """Wait for the host's own end."""
+        """Wait for the host to exit. Return False on timeout."""
         try:
             self._process.wait(seconds)
         except subprocess.TimeoutExpired:
             return False
         return True
 
-    # -- sending ----------------------------------------------------------------------------------------------------
+    # Sending
 
     def request(self, answer: ReplyHandler, kind: str, *arguments: Any) -> Future[Any]:
-        """Send something that is answered by number. `answer` makes the result of the answer, in the reader thread,
-        before any later message is heard. Raises Unavailable `host_lost`, AgentError `spawn_too_large`."""
+        """Send a numbered request and return a future for its result.
+
+        `on_reply` converts the reply to the result. It runs in the reader thread before any later message is handled.
+        Raises Unavailable `host_lost` or AgentError `spawn_too_large`.
+        """
         request_id = next(self._request_ids)
         future: Future[Any] = Future()
         with self._lock:
@@ -141,7 +150,7 @@ class Connection:
         return future
 
     def send(self, kind: str, *arguments: Any) -> None:
-        """Send, waiting at most two seconds for a host that does not read. Raises Unavailable `host_lost`."""
+        """Send a message, waiting up to two seconds for buffer space. Raises Unavailable `host_lost`."""
         data = marshal.dumps((kind, *arguments))
         if len(data) > MAX_REQUEST:
             raise AgentError(f"a request of {len(data)} bytes, more than {MAX_REQUEST}", code="spawn_too_large")
@@ -155,7 +164,10 @@ class Connection:
             poller.poll(left * 1000)
 
     def send_best_effort(self, kind: str, argument: float | Mapping[str, float]) -> None:
-        """Send a deadline or mark; dropped when the host does not read (the next one comes a period later)."""
+        """Send deadlines or a SQL mark without blocking.
+
+        The message is dropped if the host is not reading, because another follows in the next period.
+        """
         request_id = next(self._request_ids)
         with self._lock:
             self._sent[request_id] = boottime()
@@ -177,7 +189,7 @@ class Connection:
             raise Unavailable(f"the PTY host is gone: {error.strerror}", code="host_lost") from error
         return True
 
-    # -- hearing ----------------------------------------------------------------------------------------------------
+    # Receiving
 
     def _read_messages(self) -> None:
         for _ in range(64):
@@ -193,7 +205,7 @@ class Connection:
             self._dispatch(message, fds)
 
     def _receive(self) -> tuple[tuple[Any, ...], list[int]] | None:
-        """One message with its descriptors; an empty one when there is none now; None at the end."""
+        """Receive a message and its file descriptors. Return an empty message if none is ready, or None at EOF."""
         try:
             data, ancillary, _, _ = self._socket.recvmsg(
                 _MAX_REPLY_BYTES, socket.CMSG_SPACE(16), socket.MSG_CMSG_CLOEXEC
@@ -229,12 +241,12 @@ class Connection:
             return
         try:
             future.set_result(on_reply(message, fds))
-        except Exception as error:  # noqa: BLE001 - it belongs to the thread that asked
+        except Exception as error:  # noqa: BLE001 - the future passes it to the requesting thread
             future.set_exception(error)
 
 
 def boottime() -> float:
-    """CLOCK_BOOTTIME in seconds."""
+    """Return CLOCK_BOOTTIME in seconds."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
@@ -255,7 +267,7 @@ def _launch(*, margin_seconds: float, deadman_enabled: bool) -> tuple[subprocess
             env={} if deadman_enabled else {"OAH_TESTING_DEADMAN_OFF": os.environ.get("OAH_TESTING_DEADMAN_OFF", "")},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
-            stderr=None,  # ours: what a dying host has to say belongs into the worker's log
+            stderr=None,  # inherited, so that a host crash appears in the worker's log
         )
     worker_socket.settimeout(0)
     return process, worker_socket

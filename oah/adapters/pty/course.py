@@ -1,6 +1,7 @@
-"""One turn of a full-screen program: find the place to type, give the text, follow it, read what was answered.
+"""Drive one turn of a full-screen program: wait for its input box (the composer), submit text and read the reply.
 
-The loop around the pure judgements of `core/dialogue`. It can be left where the program asks somebody, and continued.
+This is the I/O loop around the pure functions in `oah.core.dialogue`. A turn is suspended when the program asks a
+question and can be resumed later.
 """
 
 from __future__ import annotations
@@ -32,18 +33,21 @@ from oah.ports.agent import TurnControl, TurnRequest
 from oah.ports.commands import InputDelivery
 
 MAX_AUTO_ANSWERS = 100
-"""Questions of one turn that a policy answers; more are for a person."""
+"""Maximum questions per turn that a policy may answer. Further questions go to a user."""
 
 _DIALOG_STATES = (InputReadiness.ASKS, InputReadiness.BLOCKED, InputReadiness.UNKNOWN)
 _KEY_PAUSE = timedelta(seconds=0.1)
 
 
 class InputRefused(AgentError):
-    """The text was not given: nothing was typed, the program is as it was."""
+    """The input was rejected before anything was typed, so the program's state is unchanged."""
 
 
 class ScreenTurn:
-    """`go`, and after a question `answer` and `go` again. Used by one thread at a time."""
+    """State of one turn, used by one thread at a time.
+
+    Call `run`. If it returns a question, call `answer` and then `run` again.
+    """
 
     def __init__(
         self,
@@ -55,16 +59,20 @@ class ScreenTurn:
         *,
         recorded: Callable[[str, str], str | None] = lambda text, shown: None,
     ) -> None:
-        """`recorded`: our text and the end of its reply → all of it, by the program's own record."""
+        """Initialise the turn.
+
+        `recorded` takes the input and the visible end of the reply, and returns the full reply from the program's
+        transcript.
+        """
         self.screen = screen
         self.request = request
         self.collector = collector
         self.throttle = throttle
         self.delivery: InjectionOutcome | None = None
         self.completed = False
-        """The program waits for its next text."""
+        """Whether the program has finished the turn and is ready for more input."""
         self.truncated = False
-        """Of the reply only the end could be read."""
+        """Whether only the end of the reply could be read."""
         self._read_recorded_reply = recorded
         self._steering = steering
         self._pending_question = PendingQuestion(screen)
@@ -80,16 +88,19 @@ class ScreenTurn:
 
     @property
     def question(self) -> Question | None:
-        """What somebody is asked."""
+        """The question awaiting an answer, if any."""
         return self._pending_question.question
 
     def begin(self, watch: TurnMonitor, control: TurnControl) -> None:
-        """Who watches over it from now on."""
+        """Set the monitor and control to use when the turn starts or resumes."""
         self.monitor, self.control = watch, control
         self.collector.set_progress_callback(control.on_output)
 
     def run(self) -> Question | None:
-        """Until it asks somebody, or the turn is over (None). Raises Refused, AgentError."""
+        """Run until the program asks a question and return it, or return None when the turn ends.
+
+        Raises InputRefused or AgentError.
+        """
         self._pending_question.question = None
         if self.delivery is None:
             question = self._submit_when_ready()
@@ -98,7 +109,7 @@ class ScreenTurn:
         self._steering.begin()
         return self._follow_reply()
 
-    # -- before the text --------------------------------------------------------------------------------------------
+    # Submitting the input
 
     def _submit_when_ready(self) -> Question | None:
         wait_for_backoff(self.screen, self.throttle, self._should_stop)
@@ -107,7 +118,7 @@ class ScreenTurn:
             question = self._wait_for_composer()
             if question is not None or self._should_stop():
                 return question
-            with self.screen.terminal.input_lock:  # a person who types meanwhile waits until the text is submitted
+            with self.screen.terminal.input_lock:  # block attached users' keys until the text is submitted
                 if self._is_still_empty():
                     self._submit_input()
                     return None
@@ -120,7 +131,7 @@ class ScreenTurn:
         return not (self.screen.terminal.draft if composer is None else composer.draft)
 
     def _wait_for_echo(self) -> None:
-        """Take what waits; keys that a person pressed a moment ago may not be shown yet."""
+        """Consume pending output, allowing time for a user's recent key presses to appear on screen."""
         self.screen.catch_up()
         while self.screen.echo_pending and self.screen.pump(_KEY_PAUSE):
             pass
@@ -159,7 +170,10 @@ class ScreenTurn:
             self.completed = clear_composer(self.screen)
 
     def _wait_for_composer(self) -> Question | None:
-        """Wait until the composer is there and empty. Raises Refused when somebody else's line stays in it."""
+        """Wait for an empty composer, or return the question that blocks it.
+
+        Raises InputRefused if an unsubmitted draft stays in the composer for too long.
+        """
         self.screen.catch_up()
         draft_since: float | None = None
         while not self._should_stop():
@@ -190,7 +204,7 @@ class ScreenTurn:
     def _should_stop(self) -> bool:
         return self.monitor.poll_finished() or self.monitor.cancelled
 
-    # -- after it ---------------------------------------------------------------------------------------------------
+    # Following the reply
 
     def _follow_reply(self) -> Question | None:
         while not self.monitor.poll_finished():
@@ -233,7 +247,10 @@ class ScreenTurn:
         return verdict
 
     def _publish_progress(self, screen: Screen, reading: ScreenClassification) -> bool:
-        """Show what is new of the reply, a few times a second; whether there is one (or it was interrupted)."""
+        """Publish new reply text, at most a few times per second.
+
+        Return whether there is a reply or a cancellation.
+        """
         if reading.condition is not ScreenState.READY and time.monotonic() - self._shown_at < PROGRESS_SECONDS:
             return False
         self._shown_at = time.monotonic()
@@ -251,19 +268,19 @@ class ScreenTurn:
             raise AgentError("the text was given, and nothing came of it", code="delivery_unconfirmed")
 
     def _extract_reply(self, screen: Screen, *, working: bool = False) -> str:
-        """While it works, what says so ends the reply."""
+        """Extract the reply from the screen. While the program is working, its busy indicator ends the reply."""
         rules = self.screen.rules
         reply_rules = replace(rules.reply, stop=(*rules.reply.stop, *rules.screen.busy)) if working else rules.reply
         return extract_reply(screen, self._text, reply_rules, rules.screen.composer, mark=self._input_line)
 
-    # -- questions --------------------------------------------------------------------------------------------------
+    # Questions
 
     def _handle_dialog(self, dialog: Dialog | None) -> Question | None:
-        """The question, unless a policy answers it. Raises AgentError `agent_blocked`."""
+        """Answer the dialog by policy, or return it as a question. Raises AgentError `agent_blocked`."""
         if dialog is not None and dialog.kind.is_blocking:
             raise AgentError(f"{dialog.name}: {summarize_screen(dialog.text)}", code="agent_blocked")
         if self.monitor.cancelled:
-            return None  # nobody is asked any more: the cancel goes on until the program has left the dialog
+            return None  # cancellation keeps escalating until the program leaves the dialog
         question = dialog.question if dialog is not None else build_unknown_question(self.screen.capture())
         self._pending_question.track(dialog)
         auto_answer = self.control.answer(question) if self._auto_answers < MAX_AUTO_ANSWERS else None
@@ -276,25 +293,25 @@ class ScreenTurn:
         return None
 
     def validate_answer(self, text: str) -> None:
-        """Raises InvalidRequest `answer_unfit` when it is no answer to the question."""
+        """Raise InvalidRequest `answer_unfit` if the text is not a valid answer to the pending question."""
         question = self.question
         if question is None or self._plan_answer_keys(question, text) is None:
             hint = "; ".join(f"{choice.key}: {choice.words}" for choice in question.choices) if question else ""
             raise InvalidRequest("that is no answer to the question", code="answer_unfit", hint=hint or None)
 
     def answer(self, text: str) -> None:
-        """Type the answer to the question, unless somebody has given it at the terminal. Raises AgentError."""
+        """Type the answer, unless the question was already answered at the terminal. Raises AgentError."""
         question = self.question
         typed = self._plan_answer_keys(question, text) if question is not None else None
         if typed is None or not self._type_answer(typed):
             self.resume_without_answer()
 
     def is_question_pending(self) -> bool:
-        """Whether the question still stands. Any thread, while nobody drives the turn."""
+        """Return whether the question is still pending. Safe from any thread while the turn is suspended."""
         return self._pending_question.is_pending()
 
     def resume_without_answer(self) -> None:
-        """Somebody has answered at the terminal: what comes of that is a part of the turn."""
+        """Resume after the question was answered at the terminal. The resulting output belongs to this turn."""
         self._state = replace(turn.record_keystroke(self._state, time.monotonic()), worked=True)
         self._pending_question.mark_resumed()
 
@@ -302,8 +319,11 @@ class ScreenTurn:
         return build_answer_keys(question, text, self.screen.rules.keys, self.screen.rules.injection)
 
     def _type_answer(self, typed: AnswerKeys) -> bool:
-        """False: the question has gone, somebody was faster. Whoever types at the terminal meanwhile waits, so that no
-        key of theirs comes between the look and the answer, nor keeps it waiting for ever."""
+        """Type the answer. Return False if the question is no longer on screen.
+
+        The input lock keeps an attached user from typing between the check and the answer, or delaying the answer
+        indefinitely.
+        """
         with self.screen.terminal.input_lock:
             self._wait_for_echo()
             if not self._pending_question.matches_screen():
@@ -317,11 +337,13 @@ class ScreenTurn:
         self.screen.pump(_KEY_PAUSE)
         return True
 
-    # -- what others say --------------------------------------------------------------------------------------------
+    # Steering
 
     def _process_steering(self, screen: Screen, reading: ScreenClassification) -> None:
-        """Give what waits to be said, while the composer is there and empty: never into a dialog, never into a line
-        that somebody has begun."""
+        """Send the next steering message if the composer is visible and empty.
+
+        Text is never typed into a dialog or appended to a user's draft.
+        """
         composer = reading.composer
         if not self._steering.has_pending or composer is None or composer.draft or self._should_stop():
             return
@@ -368,10 +390,10 @@ class ScreenTurn:
         self._steering.settle(said, InputDelivery.DELIVERED if confirmed else InputDelivery.UNVERIFIED)
         self._state = turn.record_keystroke(self._state, time.monotonic())
 
-    # -- the end ----------------------------------------------------------------------------------------------------
+    # Completion
 
     def finish(self) -> None:
-        """The answer as it stands, exactly; an interrupted program's composer is emptied, or the program ended."""
+        """Collect the final reply. After a cancellation, clear the composer, or kill the program if that fails."""
         screen = self.screen.capture()
         text = self._extract_reply(screen) if self._text else ""
         if not text and not self.completed:
@@ -391,10 +413,10 @@ class ScreenTurn:
 
 
 def summarize_screen(text: str) -> str:
-    """A screen as one line of an error message."""
+    """Join screen text into one line for an error message, keeping the last 600 characters."""
     return " / ".join(line.strip() for line in text.splitlines() if line.strip())[-600:]
 
 
 def _input_line_number(screen: Screen, reading: ScreenClassification) -> int:
-    """The composer's first line, counted from the first line that ever was; without one, the cursor's."""
+    """Return the composer's first line, or the cursor's line if there is none, counting scrolled-off lines."""
     return screen.scrolled + (reading.composer.first if reading.composer is not None else screen.row)

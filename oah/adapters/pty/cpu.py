@@ -1,4 +1,4 @@
-"""What a tree has used of the processors, where that counts as progress."""
+"""Measure the CPU time of a process tree, for profiles that count CPU use as progress."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from oah.adapters.pty.hostside.tree import Scanner, Tree
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 _UTIME, _CSTIME = 11, 15
-"""Positions after the name in /proc/PID/stat: utime, stime, and both of children that were waited for."""
+"""Slice bounds of utime, stime, cutime and cstime among the /proc/PID/stat fields after the command name."""
 
 
 def cpu_seconds(tree: Tree) -> float:
-    """Of all its living processes, and of those of their children that ended."""
-    # A copy: the host's side keeps its own account of the members.
+    """Return the CPU seconds used by the tree's processes and their reaped children."""
+    # Scan a copy: scanning updates the member list, which the host client also uses.
     [members] = Scanner(os.getsid(0)).members([Tree(tree.pid, tree.start, tree.tag)]).values()
     return sum(_read_cpu_ticks(process.pid) for process in members) / _TICKS
 

@@ -1,4 +1,4 @@
-"""Opens agents in terminals by profile."""
+"""Select and start the PTY driver for a profile."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ _DRIVERS: Mapping[Kind, type[PtyDriver]] = {
 
 
 class PtyAgentFactory:
-    """ports.agent.AgentFactory for the profiles of programs in terminals."""
+    """Agent factory for profiles that run in a terminal."""
 
     def __init__(self, profiles: Mapping[str, Profile], context: DriverContext) -> None:
         self._profiles = {name: profile for name, profile in profiles.items() if profile.kind is not Kind.NOOP}
         self._context = context
 
     def prepare(self) -> None:
-        """Remove scratch directories of earlier incarnations. Under the worker name's lock."""
+        """Remove scratch directories left by earlier worker processes. The caller must hold the worker name's lock."""
         shutil.rmtree(self._context.scratch_root, ignore_errors=True)
         self._context.scratch_root.mkdir(parents=True, mode=0o700)
 

@@ -1,4 +1,4 @@
-"""One text on its way into a program: written once, submitted when it was seen, followed until it was taken."""
+"""Send text to a full-screen program: write it once, submit it when it appears, and confirm that it was accepted."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from oah.core.dialogue.reading import classify_screen
 from oah.core.policy.throttle import MIN_INPUT_DELAY, InputBackoff
 
 WRITE_TIMEOUT = timedelta(seconds=5)
-"""How long a program may take to read a text."""
+"""Maximum time for the program to read the text."""
 
 _POLL_INTERVAL = timedelta(seconds=0.05)
 _CLEAR_TIMEOUT_SECONDS = 2.0
@@ -29,8 +29,11 @@ def submit_text(
     unwanted: Callable[[], bool],
     live: bool,
 ) -> InjectionEnded | None:
-    """None: the turn is over (`stop`), or the text is not wanted any more (`unwanted`) and was not submitted. `mark`:
-    the line from which on the text may show; `live`: the program is at work. Raises AgentError."""
+    """Write and submit the text, and return the delivery result.
+
+    `mark` is the first line on which the text may appear. `live` means that the program is already working. Returns
+    None at EOF, when `stop` returns True, or when `is_cancelled` returns True before submission. Raises AgentError.
+    """
     rules = screen.rules.injection
     screen.write(plan.data, WRITE_TIMEOUT, stop=lambda: stop() or unwanted())
     delivery = InjectionState(plan, time.monotonic(), live=live)
@@ -63,7 +66,7 @@ def _observe_screen(screen: ScreenTerminal, plan: InjectionPlan, mark: int, chan
 
 
 def clear_composer(screen: ScreenTerminal) -> bool:
-    """Empty the composer, line by line. False: something is left in it."""
+    """Clear the composer line by line. Return False if it could not be cleared."""
     end = time.monotonic() + _CLEAR_TIMEOUT_SECONDS
     while time.monotonic() < end:
         composer = screen.classify().composer
@@ -76,7 +79,7 @@ def clear_composer(screen: ScreenTerminal) -> bool:
 
 
 def wait_for_backoff(screen: ScreenTerminal, throttle: InputBackoff, stop: Callable[[], bool]) -> None:
-    """Wait as long as earlier failures ask for."""
+    """Wait out the backoff from earlier delivery failures while still reading output."""
     if throttle.delay <= MIN_INPUT_DELAY:
         return
     end = time.monotonic() + throttle.delay.total_seconds()

@@ -1,4 +1,4 @@
-"""Keeping a process's secrets from others of its user."""
+"""Protect a process's secrets from other processes of the same user."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ from oah.adapters.pty.hostside import forking
 
 
 def make_undumpable() -> None:
-    """No core dump, and /proc/PID/{environ,fd,mem} closed to processes of the same user. Each process does it itself,
-    first thing
-    after it has read its settings: exec resets it. It protects secrets, not the process: kill() by the same user still
-    works."""
+    """Disable core dumps and deny same-user access to /proc/PID/{environ,fd,mem}.
+
+    The flag is reset by exec, so each process must call this itself, right after reading its settings. The same user
+    can still send signals to the process.
+    """
     forking.prctl(forking.PR_SET_DUMPABLE, 0)

@@ -1,7 +1,7 @@
-"""A program without its screen: one process per run that is given the text and answers with JSON.
+"""Driver for a program's non-interactive mode: one process per run, which replies in JSON or plain text.
 
-It has a terminal like every agent, so that the host owns its tree and what it says beside its answer is recorded; the
-answer itself goes into a file, which no terminal wraps and no warning runs into.
+The process still has a terminal, so the PTY host owns its tree and its stderr is recorded. Its stdout goes to a file,
+where line wrapping and warnings cannot corrupt the reply.
 """
 
 from __future__ import annotations
@@ -28,21 +28,23 @@ from oah.errors import AgentError, Broken, Unavailable
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
 
 MAX_ARGUMENT_BYTES = 120_000
-"""Longest text given as an argument; Linux takes 128 KiB of one."""
+"""Maximum size of the input argument. Linux allows 128 KiB per argument."""
 MAX_STDOUT_BYTES = 32 * 1024 * 1024
-"""Of a longer answer the end is read."""
+"""Maximum bytes of stdout to read. Longer output is truncated at the start."""
 LAST_CONVERSATION_REF = "last"
-"""The reference of a program that goes on with its last conversation and has no name for it."""
+"""Placeholder reference for programs that can only resume their most recent conversation."""
 
 _REDIRECT_SCRIPT = 'answer=$1; shift; exec "$@" >"$answer" </dev/null'
-"""The answer into a file of its own, and nothing to read: some wait for more text when they could."""
+"""Shell wrapper that redirects stdout to a file.
+
+Stdin is /dev/null, because some programs would wait for more input.
+"""
 _MAX_STDERR_CHARACTERS = 16_384
 _TREE_EXIT_TIMEOUT = timedelta(seconds=10)
 
 
 class HeadlessAgent(PtyAgent):
-    """ports.agent.Agent for profiles of kind `headless`. Nothing runs between turns; the conversation goes on by its
-    reference."""
+    """Agent for profiles of kind `headless`. Each turn starts a process that resumes the conversation by reference."""
 
     def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
         super().__init__(spec, profile, context)
@@ -51,7 +53,7 @@ class HeadlessAgent(PtyAgent):
 
     @property
     def warm(self) -> bool:
-        """See ports.agent.Agent. There is nothing to keep."""
+        """Always False: the process exits at the end of each turn."""
         return False
 
     @property
@@ -61,7 +63,7 @@ class HeadlessAgent(PtyAgent):
         return self.rules.headless
 
     def start(self) -> None:
-        """Only directories and files: the program starts with the turn."""
+        """Prepare directories, files and resume state. The process is spawned in `turn`."""
         self.prepare()
         self.begin_recording()
         try:
@@ -87,16 +89,16 @@ class HeadlessAgent(PtyAgent):
             return TurnResult(status=TurnStatus.CANCELLED, tree_empty=True, recording=recording)
         self.record_input(request.input)
         result = self._run_process(text, request, control)
-        if result is None:  # it does not know the conversation any more: a new one, once
+        if result is None:  # resume was refused: retry once with a new conversation
             self._ref = None
             self.conversation.reset_after_refusal()
             self.conversation.clear_ref()
             result = self._run_process(text, request, control)
-            assert result is not None  # only what went on can be refused
+            assert result is not None  # only a resume can be refused
         return result
 
     def _sanitize_input(self, text: str, *, command: bool) -> str | InputRejection:
-        """The text as an argument that is no option, and no command unless one is meant."""
+        """Validate and escape the input so that it is not parsed as an option, or as a command unless `command` is set."""
         fault = find_input_error(text, limit=MAX_RESULT_BYTES)
         if fault is not None:
             return InputRejection(*fault)
@@ -110,7 +112,7 @@ class HeadlessAgent(PtyAgent):
         return " " + planned.text if planned.text.startswith("-") else planned.text
 
     def _run_process(self, text: str, request: TurnRequest, control: TurnControl) -> TurnResult | None:
-        """One process. None: it refused to go on with the conversation."""
+        """Run one process. Return None if it refused to resume the conversation."""
         stdout_path = self.scratch / "answer"
         try:
             self.write_scratch_file("answer", "")
@@ -162,13 +164,13 @@ class HeadlessAgent(PtyAgent):
         return replace(result, session_ref=self.conversation.update_ref(told=self._ref), exit_code=facts.exit_code)
 
     def _extract_plain_reply(self, written: str) -> str:
-        """All it wrote, but for lines that are none of its reply."""
+        """Return the output without escape sequences and lines that match the profile's noise patterns."""
         noise = self.rules.reply.noise
         lines = strip_escapes(written).splitlines()
         return "\n".join(line for line in lines if not any(pattern.search(line) for pattern in noise)).strip()
 
     def _extract_reference(self, said: tuple[object, ...], *, worked: bool) -> str | None:
-        """The conversation's name: what the program says now, else what was known."""
+        """Return the conversation reference from the program's output, falling back to the previous one."""
         rules = self._headless
         if rules.ref is not None:
             return rules.ref.extract(said) or self._ref
@@ -176,7 +178,7 @@ class HeadlessAgent(PtyAgent):
 
 
 class _StderrListener:
-    """What the program says beside its answer."""
+    """Collect the program's stderr from the terminal and report it as progress."""
 
     def __init__(self, said: BoundedOutput, watch: TurnMonitor) -> None:
         self._buffer, self._monitor = said, watch
@@ -186,11 +188,11 @@ class _StderrListener:
         self._monitor.observe_output(text)
 
     def flush(self) -> None:
-        """For pexpect."""
+        """Do nothing. pexpect requires this method."""
 
 
 def _detect_failure(facts: TurnFacts, reply: str | None, error: str | None, beside: str) -> tuple[str, str] | None:
-    """Why the turn failed, if the program ended by itself."""
+    """Return the error code and message if the program exited by itself and its output shows a failure."""
     if not facts.exited or facts.killed:
         return None
     if error:
@@ -205,7 +207,7 @@ def _detect_failure(facts: TurnFacts, reply: str | None, error: str | None, besi
 
 
 def _report_progress(answer: Path, seen: int, watch: TurnMonitor) -> int:
-    """What was added to the answer is progress."""
+    """Report growth of the stdout file as progress and return its size."""
     try:
         size = answer.stat().st_size
     except OSError:

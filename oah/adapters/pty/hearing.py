@@ -1,5 +1,4 @@
-"""What a slot thread does with an agent's text: the answer, progress events, and a blob for what does not fit into the
-row."""
+"""Collect a turn's output as its result, as progress events and, if it is too large for the run's row, as a blob."""
 
 from __future__ import annotations
 
@@ -14,7 +13,7 @@ from oah.ports.blobs import Blobs
 
 PROGRESS_SECONDS = 0.25
 PROGRESS_CHARACTERS = 1024 * 1024
-"""Progress events: at most four a second and 1 MiB in all; source: architecture, Bounds."""
+"""Limit on a turn's total progress text. Progress events are sent at most four times per second."""
 SPOOL_CHARACTERS = 64 * 1024 * 1024
 _SPOOL_CHUNK = 262144
 
@@ -22,7 +21,7 @@ _log = logging.getLogger(__name__)
 
 
 class OutputCollector:
-    """Listens to one turn. Used by the slot thread only."""
+    """Collect the output of one turn. Used only by the slot thread."""
 
     def __init__(
         self, on_output: Callable[[str], None], blobs: Blobs, key: str, *, heard: Callable[[str], None]
@@ -42,13 +41,13 @@ class OutputCollector:
         self._spooling = False
 
     def write(self, text: str) -> None:
-        """The next piece of decoded output: answer and progress at once."""
+        """Add decoded output to both the result and the progress stream."""
         self._on_text(text)
         self.append_result(text)
         self.append_progress(self._live.feed(text))
 
     def append_result(self, text: str) -> None:
-        """The next piece of the answer."""
+        """Append text to the result, spooling to a blob once it exceeds the inline limit."""
         if not self._spooling and self._result.characters + len(text) > MAX_RESULT_BYTES:
             self._spooling = True
             self._append_to_spool(self._result.text())
@@ -57,21 +56,21 @@ class OutputCollector:
             self._append_to_spool(strip_escapes(text))
 
     def append_progress(self, text: str) -> None:
-        """Progress, as a person reads it."""
+        """Queue human-readable progress text, up to the turn's limit."""
         shown = text[: PROGRESS_CHARACTERS - self._progress_characters]
         self._progress_characters += len(shown)
         self._pending_progress.append(shown)
         self.tick()
 
     def set_progress_callback(self, on_output: Callable[[str], None]) -> None:
-        """Who is told of progress from now on."""
+        """Replace the callback that receives progress text."""
         self._on_output = on_output
 
     def flush(self) -> None:
-        """For pexpect."""
+        """Do nothing. pexpect requires this method."""
 
     def tick(self) -> None:
-        """Show what is new, when it is time."""
+        """Publish queued progress text if the interval has elapsed."""
         if self._pending_progress and time.monotonic() - self._published_at >= PROGRESS_SECONDS:
             self._publish_progress()
 
@@ -82,7 +81,7 @@ class OutputCollector:
             self._on_output(text)
 
     def finish(self) -> tuple[str, str | None]:
-        """(the answer's text, the blob's key when it was longer)."""
+        """Flush all output and return the result text with the overflow blob's key, if there is one."""
         self._publish_progress()
         if self._spooling:
             self._flush_spool()

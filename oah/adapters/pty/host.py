@@ -1,7 +1,7 @@
-"""The PTY host as the worker holds it: spawn, deadlines, kill, and what happens when the host itself fails.
+"""Worker-side client of the PTY host: spawn and kill agents, extend deadlines and recover from host failure.
 
-The worker is a child subreaper and knows pid, start time and tag of each agent, so it can kill every tree without the
-host; it waits for its strays by pid, never for "any child" (which would steal the status of its other children).
+The worker is a child subreaper and knows each agent's PID, start time and tag, so it can kill every tree without the
+host. It reaps orphans only by PID, because waiting for any child would consume the exit status of its other children.
 """
 
 from __future__ import annotations
@@ -35,8 +35,10 @@ _log = logging.getLogger(__name__)
 
 
 class PtyHostClient:
-    """ports.terminal.AgentHost. `margin`: a sixth of the lease. `state_dir`: below the worker name's locked
-    directory."""
+    """`AgentHost` backed by a PTY host process.
+
+    `margin` is one sixth of the lease duration. `state_dir` must be inside the directory locked for this worker name.
+    """
 
     def __init__(
         self,
@@ -68,7 +70,7 @@ class PtyHostClient:
                 "the deadman can only be disarmed with OAH_TESTING_DEADMAN_OFF=1", code="deadman_required"
             )
 
-    # -- life -------------------------------------------------------------------------------------------------------
+    # Lifecycle
 
     def sweep(self) -> SweepReport:
         """See ports.terminal.AgentHost."""
@@ -132,11 +134,11 @@ class PtyHostClient:
 
     @property
     def host_pid(self) -> int:
-        """Pid of the host process, 0 while there is none."""
+        """The PID of the host process, or 0 if none is running."""
         connection = self._connection
         return 0 if connection is None or connection.gone else connection.pid
 
-    # -- spawn ------------------------------------------------------------------------------------------------------
+    # Spawning
 
     def spawn(self, spec: SpawnSpec) -> PtyProcess:
         """See ports.terminal.AgentHost."""
@@ -158,7 +160,7 @@ class PtyHostClient:
         return process
 
     def _next_tag(self) -> int:
-        """One of our block that no living agent carries."""
+        """Return a tag from this worker's block that no live agent uses."""
         tags_in_use = {process.tree.tag for process in self._processes.values()}
         while True:
             self._spawned = self._spawned % (TAG_BLOCK - 1) + 1
@@ -167,7 +169,7 @@ class PtyHostClient:
                 return tag
 
     def _register_process(self, spec: SpawnSpec, tag: int, answer: tuple[Any, ...], fds: list[int]) -> PtyProcess:
-        """In the reader thread: known before its exit can be heard."""
+        """Register a spawned process. This runs in the reader thread, so it precedes the process's exit message."""
         if answer[0] == "refused":
             raise build_spawn_error(spec, str(answer[2]), int(answer[3]))
         terminal = PtyTerminal(fds[0], buffer_bytes=self._buffer_bytes)
@@ -186,13 +188,17 @@ class PtyHostClient:
             process: PtyProcess = future.result(SPAWN_SECONDS)
         except (Unavailable, TimeoutError):
             connection.mark_lost("the PTY host did not answer a spawn")
-            # It may have been forked: only after the recovery nothing of it is left, and its session may move.
+            # The agent may already have been forked. Recovery must kill it before its session can move to another
+            # worker.
             connection.recovered.wait(UNKILLABLE_AFTER.total_seconds())
             raise Unavailable("the PTY host was lost during a spawn", code="host_lost") from None
         return process
 
     def _await_connected(self) -> Connection:
-        """A lost host is being replaced: wait for the next one. Raises Unavailable `host_away`: nothing was started."""
+        """Return the connection, waiting if the host is being restarted.
+
+        Raises Unavailable `host_away` on timeout or shutdown, in which case nothing was spawned.
+        """
         end = time.monotonic() + SPAWN_SECONDS
         while not self._stopping.wait(_POLL_SECONDS if self.host_pid == 0 else 0):
             try:
@@ -208,7 +214,7 @@ class PtyHostClient:
             raise Unavailable("there is no PTY host now", code="host_lost")
         return connection
 
-    # -- deadlines --------------------------------------------------------------------------------------------------
+    # Deadlines
 
     def extend(self, deadlines_boottime: Mapping[str, float]) -> None:
         """See ports.terminal.AgentHost."""
@@ -220,7 +226,7 @@ class PtyHostClient:
                 connection.send_best_effort("extend", dict(entries[first : first + _DEADLINES_PER_MESSAGE]))
 
     def _cache_deadlines(self, deadlines: Mapping[str, float]) -> None:
-        """For agents that are not spawned yet."""
+        """Cache deadlines so that they also apply to agents that have not been spawned yet."""
         now = boottime()
         with self._lock:
             kept = {agent_id: deadline for agent_id, deadline in self._deadlines.items() if deadline > now}
@@ -239,7 +245,7 @@ class PtyHostClient:
         connection = self._connection
         return 0.0 if connection is None else connection.acknowledged
 
-    # -- signals and death ------------------------------------------------------------------------------------------
+    # Signals and exits
 
     def signal(self, agent_id: str, signum: int) -> bool:
         """See ports.terminal.AgentHost."""
@@ -300,7 +306,7 @@ class PtyHostClient:
         else:
             process.mark_empty()
 
-    # -- the host is lost -------------------------------------------------------------------------------------------
+    # Recovery from host loss
 
     def _start_recovery(self, connection: Connection, reason: str) -> None:
         with self._lock:
@@ -328,8 +334,10 @@ class PtyHostClient:
         self._on_lost(HostLost(reason, tuple(process.agent_id for process in processes), unkilled))
 
     def _kill_without_host(self, processes: list[PtyProcess]) -> list[PtyProcess]:
-        """Kill all trees of this incarnation: those we know, and by its block of tags what was forked but never
-        reported."""
+        """Kill all of this worker's process trees and return the agents confirmed dead.
+
+        Scanning for the whole tag block also finds agents that were forked but never reported.
+        """
         scanner = Scanner(os.getsid(0))
         trees = [process.tree for process in processes]
         trees.append(Tree(0, 0, self._incarnation.block, block=True))
@@ -356,7 +364,7 @@ class PtyHostClient:
 
 
 def _reap_orphans(trees: list[Tree]) -> None:
-    """Wait for dead members that came to us when the host died. By pid only."""
+    """Reap, by PID, zombies that were reparented to the worker when the host died."""
     own = os.getpid()
     for tree in trees:
         for pid, start in tree.known.items():

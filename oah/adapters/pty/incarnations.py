@@ -1,9 +1,9 @@
-"""What earlier incarnations of a worker left on this host: recorded before the first fork, killed by the next
-incarnation.
+"""Record a worker's processes on disk so that its successor can kill any that survive.
 
-One file per incarnation below `<directory>`: a line with boot id, worker id and the block of tags its agents carry,
-then a line per host and per agent with pid and start time. The tag finds what forked away; the lines find what could
-not be tagged. A file is removed only once nothing of it was found alive twice.
+Each incarnation (one process lifetime of a worker) creates a file before its first fork. The first line holds the boot
+ID, worker ID and tag block. Each further line holds the PID and start time of a host or agent. Tags find daemonised
+processes, and PIDs find those that could not be tagged. A file from the current boot is removed only after two scans
+find none of its processes alive.
 """
 
 from __future__ import annotations
@@ -26,7 +26,11 @@ _COMPACT_AFTER_LINES = 1000
 
 
 def choose_tag_block() -> int:
-    """First tag of a random block. Inside another agent it must lie below that one's tag, where there is room."""
+    """Return the first tag of a random block.
+
+    Inside another agent, the block is chosen below that agent's tag if there is room, because the limit cannot be
+    raised.
+    """
     hard = resource.getrlimit(tree.RLIMIT_LOCKS)[1]
     blocks = 1 << 40
     if hard != resource.RLIM_INFINITY and hard // tree.TAG_BLOCK > 16:
@@ -35,7 +39,7 @@ def choose_tag_block() -> int:
 
 
 class ProcessJournal:
-    """This one's file. It is rewritten with what still lives whenever it has grown by a thousand lines."""
+    """The current worker's process file. It is compacted to the live entries after about 1,000 appended lines."""
 
     def __init__(self, directory: Path, worker_id: str) -> None:
         self.block = choose_tag_block()
@@ -48,14 +52,14 @@ class ProcessJournal:
         self._written = 0
 
     def begin(self) -> None:
-        """Write the first line, durably: it must be there before anything is forked. Repeatable."""
+        """Durably write the header. This must happen before the first fork. Idempotent."""
         with self._lock:
             if self._file is None:
                 self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
                 self._rewrite()
 
     def record(self, kind: str, pid: int) -> None:
-        """A `host` or an `agent` that was started."""
+        """Record a started process. `kind` is `host` or `agent`."""
         with self._lock:
             line: dict[str, object] = {kind: pid, "start": tree.start_time(pid)}
             self._living[pid] = line
@@ -67,12 +71,12 @@ class ProcessJournal:
                 self._rewrite()
 
     def remove(self, pid: int) -> None:
-        """It and its tree were verified dead."""
+        """Drop a process whose tree is confirmed dead."""
         with self._lock:
             self._living.pop(pid, None)
 
     def end(self) -> None:
-        """Everything was verified dead."""
+        """Delete the file. Call this only after all processes are confirmed dead."""
         with self._lock:
             if self._file is not None:
                 os.close(self._file)
@@ -95,7 +99,10 @@ def _encode_line(line: dict[str, object]) -> bytes:
 
 
 def sweep(directory: Path, *, limit_seconds: float) -> SweepReport:
-    """Kill and verify what the files in `directory` name. Only under the worker name's lock."""
+    """Kill the processes recorded in `directory` and verify that they exited.
+
+    The caller must hold the worker name's lock.
+    """
     incarnations, killed, survivors = 0, 0, set[int]()
     for path in sorted(directory.glob(f"*{_SUFFIX}")):
         incarnations += 1
@@ -142,7 +149,7 @@ def _int_or_zero(value: object) -> int:
 def _read_entries(path: Path) -> list[dict[str, object]]:
     found: list[dict[str, object]] = []
     for text in path.read_text(errors="replace").splitlines():
-        with contextlib.suppress(ValueError):  # the last line of a killed process may be torn
+        with contextlib.suppress(ValueError):  # a killed worker may leave a partial last line
             line = json.loads(text)
             if isinstance(line, dict):
                 found.append(line)

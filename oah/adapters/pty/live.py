@@ -1,7 +1,7 @@
-"""A worker's terminals for those who watch them: found by session, read by offset, typed into by one person at a time.
+"""Expose a worker's terminals to attached users, who read by byte offset and type one at a time.
 
-Reading costs the agent nothing: the terminal keeps its last bytes anyway, and a full-screen agent's screen is drawn
-anyway. Of a line-wise program the screen is drawn when somebody looks, from what is kept.
+Viewing does not slow the agent, because recent output is always buffered and full-screen drivers already maintain a
+screen. For line-oriented programs, the screen is rendered on demand from the buffer.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from oah.ports.viewing import ViewState
 
 _REPLAY_CHUNK_BYTES = 64 * 1024
 _REPLAY_TAIL_BYTES = 64 * 1024
-"""Of a line-wise program's bytes these are drawn when nobody has looked for long: many screens full."""
+"""Bytes of recent output to replay when the on-demand emulator has fallen behind. This covers many screens."""
 _CLEAR_LINE = b"\x15"
 _CLEAR_TIMEOUT = timedelta(seconds=0.5)
 
 
 class Resizable(Protocol):
-    """Whose size a viewer may change."""
+    """An agent whose terminal a viewer can resize."""
 
     def resize(self, *, rows: int, columns: int) -> None: ...
 
 
 class _LazyEmulator:
-    """The screen of a program that nobody draws: caught up with when somebody looks."""
+    """Screen emulator that replays buffered output only when a viewer needs the screen."""
 
     def __init__(self, terminal: PtyTerminal, *, rows: int, columns: int) -> None:
         self._terminal = terminal
@@ -52,7 +52,7 @@ class _LazyEmulator:
             while data := self._terminal.replay(self._offset, _REPLAY_CHUNK_BYTES):
                 self._offset += len(data)
                 self._model.feed(data, upto=self._offset)
-                if self._offset >= first + 2 * _REPLAY_TAIL_BYTES:  # it writes faster than we draw
+                if self._offset >= first + 2 * _REPLAY_TAIL_BYTES:  # output is arriving faster than it can be replayed
                     break
         return self._model
 
@@ -61,7 +61,7 @@ class _LazyEmulator:
 
 
 class LiveView:
-    """ports.viewing.LiveTerminal."""
+    """Live view of one agent's terminal. Implements the port in `oah.ports.attach`."""
 
     def __init__(
         self,
@@ -83,16 +83,16 @@ class LiveView:
         self._ended = False
         self._version = 1
 
-    # -- told by the agent ------------------------------------------------------------------------------------------
+    # Called by the driver
 
     def bind_run(self, run_id: str | None, attempt: int) -> None:
-        """Which run the terminal is at, None: none."""
+        """Set the run that is using the terminal, or None between runs."""
         if self._bound[:2] != (run_id, attempt):
             self._bound = run_id, attempt, self._terminal.end
             self._notify_viewers()
 
     def close(self) -> None:
-        """The agent is gone."""
+        """Notify viewers that the agent has exited."""
         if not self._ended:
             self._ended = True
             self._notify_viewers()
@@ -101,10 +101,10 @@ class LiveView:
         self._version += 1
         self._terminal.notify_waiters()
 
-    # -- viewers ----------------------------------------------------------------------------------------------------
+    # Called by viewers
 
     def state(self) -> ViewState:
-        """See ports.viewing.LiveTerminal."""
+        """Return the terminal's size, current run and state version."""
         version = self._version
         run_id, attempt, since = self._bound
         rows, columns = self._size
@@ -120,19 +120,19 @@ class LiveView:
 
     @property
     def end_offset(self) -> int:
-        """See ports.viewing.LiveTerminal."""
+        """Offset of the next output byte."""
         return self._terminal.end
 
     def read(self, offset: int, limit: int) -> bytes | None:
-        """See ports.viewing.LiveTerminal."""
+        """Read output from `offset`. Return None if it is no longer buffered."""
         return self._terminal.replay(offset, limit)
 
     def snapshot(self) -> Snapshot:
-        """See ports.viewing.LiveTerminal."""
+        """Return the escape sequences that repaint the screen, and the offset at which output continues."""
         return self._current_emulator().snapshot()
 
     def screen(self) -> Screen:
-        """See ports.viewing.LiveTerminal."""
+        """Return the current screen contents."""
         return self._current_emulator().capture()
 
     def _current_emulator(self) -> ScreenEmulator:
@@ -142,13 +142,13 @@ class LiveView:
         return self._model
 
     def wait(self, offset: int, version: int, timeout: timedelta) -> None:
-        """See ports.viewing.LiveTerminal."""
+        """Wait for output beyond `offset`, a state change or the timeout."""
         self._terminal.wait_for_output(offset, lambda: self._version != version, timeout)
 
-    # -- the writer -------------------------------------------------------------------------------------------------
+    # Called by the user with write access
 
     def send_keys(self, data: bytes, timeout: timedelta) -> None:
-        """See ports.viewing.LiveTerminal."""
+        """Write a user's key presses. Raises AgentError if the agent is gone or the input lock stays busy."""
         terminal = self._terminal
         end = time.monotonic() + timeout.total_seconds()
         if self._ended:
@@ -164,7 +164,7 @@ class LiveView:
             terminal.input_lock.release()
 
     def resize(self, *, rows: int, columns: int) -> None:
-        """See ports.viewing.LiveTerminal."""
+        """Resize the terminal and notify viewers."""
         if self._ended or self._size == (rows, columns):
             return
         if self._lazy_emulator is not None:
@@ -174,7 +174,7 @@ class LiveView:
         self._notify_viewers()
 
     def detach_writer(self) -> None:
-        """See ports.viewing.LiveTerminal."""
+        """Restore the original size and clear any unfinished input line of a line-oriented program."""
         self.resize(rows=self._original_size[0], columns=self._original_size[1])
         if self._lazy_emulator is not None and self._terminal.draft and not self._ended:
             with suppress(AgentError):
@@ -182,25 +182,25 @@ class LiveView:
 
 
 class LiveViewRegistry:
-    """ports.viewing.LiveTerminals. Thread safe."""
+    """Thread-safe registry of live views by session."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._by_session: dict[SessionId, LiveView] = {}
 
     def add(self, live: LiveView) -> None:
-        """The session's agent has a terminal now."""
+        """Register the view for its session."""
         with self._lock:
             self._by_session[live.session_id] = live
 
     def remove(self, live: LiveView) -> None:
-        """And no more. Repeatable."""
+        """Unregister and close the view. Idempotent."""
         with self._lock:
             if self._by_session.get(live.session_id) is live:
                 del self._by_session[live.session_id]
         live.close()
 
     def find(self, session_id: SessionId) -> LiveView | None:
-        """See ports.viewing.LiveTerminals."""
+        """Return the session's view, if it has one."""
         with self._lock:
             return self._by_session.get(session_id)

@@ -1,5 +1,4 @@
-"""An interpreter that stays: each run's input is a file that it is told to run, and it says itself when the turn is
-over."""
+"""Driver for a long-lived interpreter that runs each input from a file and prints a marker when the turn ends."""
 
 from __future__ import annotations
 
@@ -32,27 +31,30 @@ from oah.ports.terminal import ExitCause
 _WRITE_TIMEOUT = timedelta(seconds=10)
 _PROMPT_BUSY_CODE = "composer_not_empty"
 _PROMPT_WAIT_SECONDS = 10.0
-"""Seconds that somebody who types at the prompt has to finish the line."""
+"""Seconds to wait for an attached user to finish a line at the prompt."""
 _KEY_QUIET_SECONDS = 0.2
-"""Seconds after a person's last key: of several lines, or a line and ^C, the first may be what it has asked after."""
+"""Seconds to wait after a user's last key press.
+
+If the user sent several lines, or a line and Ctrl-C, the latest prompt may acknowledge only the first of them.
+"""
 _EXIT_TIMEOUT = timedelta(seconds=2)
 _ERROR_EXCERPT_CHARACTERS = 500
-"""Characters of a failed start's output that its error repeats."""
+"""Characters of output to include in a startup error."""
 MAX_INPUT_BYTES = MAX_RESULT_BYTES
 
 
 class _BufferListener:
-    """Text into an answer."""
+    """pexpect listener that appends text to an output buffer."""
 
     def __init__(self, answer: BoundedOutput) -> None:
         self.write = answer.feed
 
     def flush(self) -> None:
-        """For pexpect."""
+        """Do nothing. pexpect requires this method."""
 
 
 class MarkerAgent(PtyAgent):
-    """ports.agent.Agent for profiles of kind `marker`."""
+    """Agent for profiles of kind `marker`."""
 
     _matcher: Matcher
     _turn = 0
@@ -65,8 +67,10 @@ class MarkerAgent(PtyAgent):
         return self._idle and self.is_alive()
 
     def start(self) -> None:
-        """Spawn and wait for the first prompt. Raises what ports.agent.AgentFactory.open says; leaves nothing
-        behind."""
+        """Spawn the program and wait for its first prompt, cleaning up on failure.
+
+        Raises the errors documented on `AgentFactory.open`.
+        """
         self.prepare()
         self.begin_recording()
         try:
@@ -99,7 +103,10 @@ class MarkerAgent(PtyAgent):
                 raise AgentError(f"{reason}: {output.text().strip() or '(no output)'}", code="agent_not_ready")
 
     def _startup_failure(self, *, gone: bool) -> str:
-        """Why it can never be ready, '' while it can. Raises LeaseError `fenced`, Unavailable `host_lost`."""
+        """Return why startup failed, or an empty string if it can still succeed.
+
+        Raises LeaseError `fenced` or Unavailable `host_lost`.
+        """
         process = self.started_process
         notice = process.wait(_EXIT_TIMEOUT) if gone else process.poll()
         if notice is None:
@@ -142,18 +149,18 @@ class MarkerAgent(PtyAgent):
                 return self._abort_before_input(error, cancelled=monitor.cancelled)
             if process.poll() is None:
                 monitor.kill()
-                # A terminal that is gone may be the first sign of a lost host, which is not the agent's fault.
+                # A closed terminal may be the first sign of a lost host, which is not an agent failure.
                 facts = replace(self.collect_facts(monitor), fault=(error.code, error.message))
             else:
                 facts = self.collect_facts(monitor)
         result = self.finish_turn(monitor, collector, facts)
-        if self.steering.may_have_unread_input:  # or the next run would be given what was said to this one
+        if self.steering.may_have_unread_input:  # unread steering text would leak into the next run
             result = replace(result, keep_warm=False)
         self._idle = result.keep_warm
         return result
 
     def _abort_before_input(self, error: AgentError, *, cancelled: bool) -> TurnResult:
-        """Nothing was typed: the program is as it was."""
+        """Return the result of a turn whose input was never typed. The agent stays warm."""
         self._idle, recording = True, self.finish_recording()
         if cancelled:
             return TurnResult(status=TurnStatus.CANCELLED, keep_warm=self.warm, recording=recording)
@@ -185,8 +192,10 @@ class MarkerAgent(PtyAgent):
 
     @contextmanager
     def _lock_idle_prompt(self, watch: TurnMonitor) -> Iterator[None]:
-        """While nobody else types, no line is half typed, and none is at work: what comes before a program asks for the
-        next one, it may throw away. Raises AgentError `composer_not_empty`."""
+        """Hold the input lock once no user is typing, has an unfinished line or is running a command.
+
+        A program may discard input that arrives before its next prompt. Raises AgentError `composer_not_empty`.
+        """
         terminal = self.started_process.terminal
         end = time.monotonic() + _PROMPT_WAIT_SECONDS
         while True:
@@ -229,7 +238,7 @@ class MarkerAgent(PtyAgent):
         return self.collect_facts(watch)
 
     def _handle_eof(self, watch: TurnMonitor) -> None:
-        """Nobody holds the terminal: the program is about to be gone, or has run away from its terminal."""
+        """Wait briefly for the process to exit after EOF, and kill it if it has only detached from its terminal."""
         process = self.started_process
         if process.wait(_EXIT_TIMEOUT) is None:
             watch.kill()

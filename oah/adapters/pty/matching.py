@@ -1,10 +1,7 @@
-"""pexpect's matching over a terminal's bounded buffer.
+"""Match patterns in a terminal's bounded output buffer using pexpect.
 
-Only `read_nonblocking` is replaced. Patterns are RE2 objects given to `expect_list` (a backtracking pattern would hold
-the
-interpreter lock and stop every thread of the worker). pexpect counts time with the wall clock, so waits are cut into
-slices under a
-monotonic deadline of our own.
+Patterns are RE2 objects passed to `expect_list`, because a backtracking regex could hold the GIL and stall every worker
+thread. pexpect measures timeouts with the wall clock, so waits are split into short slices under a monotonic deadline.
 """
 
 from __future__ import annotations
@@ -23,23 +20,23 @@ from oah.errors import InvalidRequest
 from oah.ports.terminal import Terminal
 
 UNMATCHED_CHARACTERS = 262144
-"""pexpect keeps unmatched text for ever; we keep this much."""
+"""Limit on buffered unmatched text, which pexpect would otherwise keep indefinitely."""
 SEARCH_WINDOW = 32768
-"""Twice a read: pexpect looks only into the last so many characters, so a read must not be longer."""
+"""Trailing characters that pexpect searches. A read must fit in the window, so it is twice the read size."""
 SLICE_SECONDS = 0.25
-"""Longest wait before the caller looks at cancel, exit and deadlines again."""
+"""Maximum wait before the caller rechecks cancellation, process exit and deadlines."""
 _READ_SIZE = 16384
 
 
 class Listener(Protocol):
-    """Whoever wants the decoded text as it passes by."""
+    """Receiver of decoded terminal output."""
 
     def write(self, text: str) -> object: ...
 
     def flush(self) -> object: ...
 
 
-if TYPE_CHECKING:  # the stubs make generic what the library does not
+if TYPE_CHECKING:  # SpawnBase is generic only in the type stubs
     _Base = SpawnBase[str]
 else:
     _Base = SpawnBase
@@ -63,7 +60,7 @@ class BufSpawn(_Base):
         self.terminal = terminal
 
     def read_nonblocking(self, size: int = 1, timeout: float | None = None) -> str:
-        """For pexpect: some text, TIMEOUT or EOF."""
+        """Return decoded output, or raise pexpect's TIMEOUT or EOF."""
         if timeout == -1:
             timeout = self.timeout
         if self._before.tell() > UNMATCHED_CHARACTERS:
@@ -86,7 +83,7 @@ class BufSpawn(_Base):
 
 
 class Match:
-    """Which pattern matched, and its groups."""
+    """The index and groups of the pattern that matched."""
 
     __slots__ = ("groups", "index")
 
@@ -95,11 +92,11 @@ class Match:
 
 
 class TerminalEof:
-    """Nobody holds the terminal any more."""
+    """Result indicating that every process has closed the terminal."""
 
 
 def compile_re2(pattern: str) -> Any:
-    """An RE2 object. Raises InvalidRequest `invalid_profile` for what RE2 refuses."""
+    """Compile an RE2 pattern. Raises InvalidRequest `invalid_profile` if RE2 rejects it."""
     options = re2.Options()
     options.log_errors = False
     try:
@@ -110,19 +107,19 @@ def compile_re2(pattern: str) -> Any:
 
 
 class Matcher:
-    """Waits for patterns in what a terminal says."""
+    """Wait for patterns in terminal output."""
 
     def __init__(self, terminal: Terminal) -> None:
         self._spawn = BufSpawn(terminal)
 
     def set_listener(self, listener: Listener | None) -> None:
-        """Who gets the text from now on. What was read beyond the last match is given at once."""
+        """Set the output listener and pass it any text already read beyond the last match."""
         self._spawn.logfile_read = listener
         if listener is not None and self._spawn.buffer:
             listener.write(self._spawn.buffer)
 
     def expect(self, patterns: list[Any], *, seconds: float = SLICE_SECONDS) -> Match | TerminalEof | None:
-        """The first match within a slice; None when there is none yet (what was read is not lost)."""
+        """Wait up to one slice for a match or EOF. Return None on timeout, keeping the text for the next call."""
         end = time.monotonic() + min(seconds, SLICE_SECONDS)
         while True:
             left = max(0.0, end - time.monotonic())

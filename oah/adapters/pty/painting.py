@@ -1,4 +1,4 @@
-"""A screen as bytes that paint it on another terminal: both of its screens, colours, margins, modes and cursor."""
+"""Serialise the main and alternate screens as escape sequences, including colours, margins, modes and the cursor."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from pyte import graphics
 from pyte import modes as pyte_modes
 
 _FORWARDED_MODES = (1, 1000, 1002, 1003, 1004, 1005, 1006, 1007, 2004)
-"""Private modes that are not drawn. A viewer strips what concerns its own mouse and paste."""
+"""Private modes that do not affect rendering. A viewer strips those that control its own mouse and paste handling."""
 _FOREGROUND = {name: code for table in (graphics.FG_ANSI, graphics.FG_AIXTERM) for code, name in table.items()}
 _BACKGROUND = {name: code for table in (graphics.BG_ANSI, graphics.BG_AIXTERM) for code, name in table.items()}
 _FLAGS = {"bold": "1", "italics": "3", "underscore": "4", "blink": "5", "reverse": "7", "strikethrough": "9"}
 
 
 def paint(main: Any, alternate: Any, *, on_other: bool, modes: Mapping[int, bool]) -> bytes:
-    """`main`, `other`: pyte screens."""
+    """Return the bytes that reproduce the given pyte screens on another terminal."""
     parts = ["\x1b[?1049l", _render_grid(main)]
     if on_other:
         parts += ["\x1b[?1049h", _render_grid(alternate)]
@@ -36,7 +36,7 @@ def _render_grid(grid: Any) -> str:
 
 
 def _render_row(grid: Any, row: int, style: str) -> tuple[str, str]:
-    """What paints a row, and the style that is set after it."""
+    """Return the row's text with escape sequences, and the style in effect after it."""
     cells = grid.buffer[row]
     last = max(
         (column for column, cell in cells.items() if cell != grid.default_char and column < grid.columns), default=-1
@@ -71,7 +71,7 @@ def _colour(name: str, table: Mapping[str, int], kind: str) -> list[str]:
 
 
 def _render_cursor(grid: Any) -> str:
-    """Margins, the modes that are drawn, and the cursor, also where it waits at the end of a full line."""
+    """Render the margins, display modes and cursor position, including a pending wrap at the end of a full line."""
     row, column = grid.cursor.y, grid.cursor.x
     top = 0
     parts = []

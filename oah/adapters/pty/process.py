@@ -1,4 +1,4 @@
-"""A spawned agent as the worker knows it."""
+"""Worker-side handle for a spawned agent process."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _log = logging.getLogger(__name__)
 
 
 class PtyProcess:
-    """ports.terminal.AgentProcess. `tree` is what the worker needs to kill it itself when the host fails."""
+    """`AgentProcess` implementation. `tree` lets the worker kill the agent directly if the host fails."""
 
     def __init__(self, agent_id: str, tree: Tree, terminal: PtyTerminal) -> None:
         self._agent_id = agent_id
@@ -40,7 +40,7 @@ class PtyProcess:
 
     @property
     def empty(self) -> bool:
-        """Whether its tree was verified empty."""
+        """Whether all processes in the tree are confirmed dead."""
         return self._empty
 
     def poll(self) -> ExitNotice | None:
@@ -55,7 +55,7 @@ class PtyProcess:
             return self._notice
 
     def wait_empty(self, timeout: timedelta) -> bool:
-        """Wait until its tree was verified empty."""
+        """Wait until all processes in the tree are confirmed dead. Return False on timeout."""
         with self._changed:
             return self._changed.wait_for(lambda: self._empty, timeout.total_seconds())
 
@@ -67,10 +67,10 @@ class PtyProcess:
                 return
         call(self._notice)
 
-    # -- the host's side --------------------------------------------------------------------------------------------
+    # Called by the host client
 
     def mark_exited(self, notice: ExitNotice) -> None:
-        """The root ended. Only the first notice counts."""
+        """Record the exit of the root process and run the callbacks. Only the first notice is kept."""
         with self._changed:
             self._empty = self._empty or notice.tree_empty
             calls, self._exit_callbacks = self._exit_callbacks, []
@@ -80,11 +80,11 @@ class PtyProcess:
         for call in calls:
             try:
                 call(notice)
-            except Exception:  # noqa: BLE001 - an observer's fault is not the host's
+            except Exception:  # noqa: BLE001 - a failing callback must not break the host client
                 _log.exception("an observer of agent %s failed", self._agent_id)
 
     def mark_empty(self) -> None:
-        """The tree was verified empty after all."""
+        """Record that the tree was confirmed dead after the exit notice."""
         with self._changed:
             self._empty = True
             self._changed.notify_all()

@@ -1,5 +1,4 @@
-"""Where profiles come from: the package, then `agents.d/*.toml`, then sections of `oah.toml`; a later one replaces an
-earlier."""
+"""Load profiles from the package, `agents.d/*.toml` and `oah.toml`. Later sources override earlier ones."""
 
 from __future__ import annotations
 
@@ -13,8 +12,10 @@ from oah.core.dialogue.profile import Profile, derive_headless_profile, parse_pr
 
 
 def load_profiles(*directories: Path, sections: Mapping[str, Mapping[str, Any]] | None = None) -> dict[str, Profile]:
-    """All profiles by name, and those of their programs without a screen. Raises InvalidRequest `invalid_profile` for
-    the first bad one."""
+    """Return all profiles by name, including their headless variants.
+
+    Raises InvalidRequest `invalid_profile` for the first invalid profile.
+    """
     found = _read(*directories, sections=sections or {})
     headless_variants = [each for profile in found.values() if (each := derive_headless_profile(profile)) is not None]
     return {**{profile.name: profile for profile in headless_variants}, **found}

@@ -1,6 +1,6 @@
-"""Are the programs of profiles on this machine, and are they the versions that their rules were made for?
+"""Check that each profile's program is installed and has a version that the profile supports.
 
-A program is asked for its version once and then known by its file, because some take seconds to say it.
+Versions are cached per executable file, because some programs take seconds to report them.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from oah.core.dialogue.profile import Profile
 from oah.core.dialogue.versions import extract_version, is_supported_version
 
 VERSION_TIMEOUT = timedelta(seconds=20)
-"""How long one program may take to say its version."""
+"""Timeout for one version command."""
 _CONCURRENCY = 4
 _MAX_OUTPUT_BYTES = 4_096
 _log = logging.getLogger(__name__)
@@ -33,8 +33,11 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProgramInfo:
-    """What was found. `program`: the command, None where OAH brings it. `path`: None when it is not there. `version`:
-    None when it has none, or did not say it (in time)."""
+    """Result of probing a profile's program.
+
+    `program` is the command name, or None if OAH supplies the program. `path` is None if it was not found. `version` is
+    None if it did not report one in time.
+    """
 
     profile: str
     program: str | None = None
@@ -44,19 +47,19 @@ class ProgramInfo:
 
     @property
     def fault(self) -> str | None:
-        """Why it cannot run here."""
+        """The reason the program cannot run on this machine, if any."""
         return f"no program {self.program!r} on the PATH" if self.program is not None and self.path is None else None
 
     @property
     def mismatch(self) -> str | None:
-        """Why its rules may not fit."""
+        """A warning if the profile was not written for the installed version."""
         if self.version is None or is_supported_version(self.version, self.known):
             return None
         return f"version {self.version}; the profile was made for {', '.join(self.known)}"
 
 
 class VersionProbe:
-    """Looks for programs on one PATH. `memory`: a file in which versions are kept, None for nowhere."""
+    """Find programs on a PATH and query their versions. `cache_file` optionally persists the versions."""
 
     def __init__(self, path: str, *, memory: Path | None = None) -> None:
         self._path = path
@@ -65,7 +68,7 @@ class VersionProbe:
         self._probe_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 
     def probe(self, profile: Profile, *, timeout: timedelta = VERSION_TIMEOUT) -> ProgramInfo:
-        """Find a profile's program and ask its version."""
+        """Find the profile's program and query its version."""
         found = self._find(profile)
         if found.path is None:
             return found
@@ -73,7 +76,7 @@ class VersionProbe:
         if not argv:
             return found
         key = _cache_key(found.path)
-        with self._probe_locks[key]:  # profiles of one program come at once, and some take seconds of processor time
+        with self._probe_locks[key]:  # profiles can share a program, and a probe can cost seconds of CPU
             version = self._versions.get(key)
             if version is None:
                 version = _query_version(argv, found.path, {**_env(self._path), **profile.env}, timeout)
@@ -87,7 +90,7 @@ class VersionProbe:
         )
 
     def probe_all(self, profiles: Iterable[Profile], *, within: timedelta) -> dict[str, ProgramInfo]:
-        """All at once, by profile. What has not said its version in this time has none."""
+        """Probe all profiles concurrently. Programs that do not respond in time are reported without a version."""
         chosen = {profile.name: profile for profile in profiles}
         end = time.monotonic() + within.total_seconds()
         pool = ThreadPoolExecutor(_CONCURRENCY, thread_name_prefix="programs")
@@ -139,7 +142,7 @@ def _load_cache(memory: Path | None) -> dict[str, str]:
 
 
 def _cache_key(path: str) -> str:
-    """A program's file as it is now: another version is another file."""
+    """Return a cache key that changes when the executable is replaced: its real path, size and mtime."""
     try:
         real = os.path.realpath(path)
         status = os.stat(real)
@@ -153,7 +156,7 @@ def _env(path: str) -> dict[str, str]:
 
 
 def _query_version(argv: tuple[str, ...], path: str, env: Mapping[str, str], timeout: timedelta) -> str:
-    """Its version, '' when it does not say one. In a home of its own, which it may fill."""
+    """Run the version command in a temporary home directory. Return the version, or an empty string."""
     with tempfile.TemporaryDirectory(prefix="oah-v-", ignore_cleanup_errors=True) as home:
         try:
             with subprocess.Popen(

@@ -1,4 +1,4 @@
-"""The whole of a reply that the screen does not show, from the program's own record."""
+"""Read a reply from the program's own transcript when the screen shows only part of it."""
 
 from __future__ import annotations
 
@@ -10,12 +10,14 @@ from oah.adapters.pty.screen_terminal import PUMP_INTERVAL, ScreenTerminal
 from oah.errors import AgentError
 
 TRANSCRIPT_WAIT_SECONDS = 1.0
-"""How long it is waited for: a program may write it down a moment after it has shown it."""
+"""Maximum wait for the transcript, which a program may write shortly after displaying the reply."""
 
 
 def read_recorded_reply(screen: ScreenTerminal, conversation: Conversation, text: str, shown: str) -> str | None:
-    """What the program has said to our `text`; None where its profile names no record, or none that ends in what is
-    `shown`."""
+    """Return the full reply to `text`.
+
+    Returns None if the profile defines no transcript or no recorded reply ends with `shown`.
+    """
     rules = screen.rules.recorded
     if rules is None:
         return None

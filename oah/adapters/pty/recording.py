@@ -1,11 +1,9 @@
-"""A recording per attempt: asciicast v2, what a terminal showed, typed and how large it was, in a blob that plays in
-asciinema.
+"""Record each attempt's terminal output, input and size changes as an asciicast v2 blob that asciinema can play.
 
-The reader thread only puts bytes into memory; one writer thread encodes and uploads every few seconds, and whoever
-settles the
-attempt finishes it. After the head (64 MiB) only the last 16 MiB are kept, in memory, and written at the end behind a
-marker event
-that says how much is missing. Bytes are cut where a character ends.
+The reader thread only buffers bytes in memory. One writer thread encodes and uploads them every few seconds, and the
+thread that ends the attempt finishes the recording. After the first 64 MiB, only the last 16 MiB are kept. They stay in
+memory and are written at the end, after a marker event that gives the number of omitted bytes. Events are split at
+character boundaries.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ from oah.ports.blobs import Blobs
 
 HEAD_BYTES = 64 * 1024 * 1024
 TAIL_BYTES = 16 * 1024 * 1024
-"""Caps of one attempt; source: the defaults of the protocol (64 + 16 MiB)."""
+"""Default limits per attempt: the first 64 MiB and the last 16 MiB are kept."""
 FLUSH_SECONDS = 2.0
 _EARLY_FLUSH_BYTES = 1024 * 1024
 _PENDING_BYTES = 16 * 1024 * 1024
@@ -31,7 +29,7 @@ _log = logging.getLogger(__name__)
 
 
 class Recording:
-    """One attempt's. `feed` may be called in the reader thread; everything that touches the store happens elsewhere."""
+    """Recording of one attempt. `feed` does no I/O, so the reader thread can call it."""
 
     def __init__(
         self,
@@ -69,26 +67,26 @@ class Recording:
         }
         self._header = json.dumps(header) + "\n"
 
-    # -- events, from any thread ------------------------------------------------------------------------------------
+    # Events (any thread)
 
     def feed(self, data: bytes) -> None:
-        """Output, as read."""
+        """Record terminal output."""
         self._append_event("o", data, len(data))
 
     def record_lost_bytes(self, count: int) -> None:
-        """Bytes that nobody saw."""
+        """Record a marker for dropped output."""
         self.mark(f"{count} bytes lost")
 
     def record_input(self, text: str) -> None:
-        """Input, as given to the program."""
+        """Record input sent to the program."""
         self._append_event("i", text, len(text))
 
     def record_resize(self, *, rows: int, cols: int) -> None:
-        """A new size."""
+        """Record a change of terminal size."""
         self._append_event("r", f"{cols}x{rows}", 16)
 
     def mark(self, label: str) -> None:
-        """A named moment, shown by players as a chapter."""
+        """Record a marker, which players show as a chapter."""
         self._append_event("m", label, len(label))
 
     def _append_event(self, kind: str, data: bytes | str, size: int) -> None:
@@ -111,15 +109,15 @@ class Recording:
                 self._tail_bytes -= len(dropped)
                 self._missing += len(dropped)
 
-    # -- the store --------------------------------------------------------------------------------------------------
+    # Uploading
 
     @property
     def needs_early_flush(self) -> bool:
-        """Whether much waits to be written."""
+        """Whether enough data is buffered to flush before the next interval."""
         return self._pending_bytes > _EARLY_FLUSH_BYTES
 
     def flush(self) -> None:
-        """Write what waits. A store that fails ends the recording, never the run."""
+        """Upload buffered events. A storage error ends the recording but does not fail the run."""
         with self._writing:
             with self._lock:
                 events, self._pending, size = self._pending, deque(), self._pending_bytes
@@ -128,7 +126,7 @@ class Recording:
             self._write(events)
 
     def finish(self) -> str | None:
-        """Write everything, the tail too. The blob's key, None when nothing could be stored. Repeatable."""
+        """Upload all remaining events and return the blob key, or None if storage failed. Idempotent."""
         self.flush()
         with self._writing:
             with self._lock:
@@ -168,7 +166,7 @@ def _encode_event(at: float, kind: str, text: str) -> str:
 
 
 class RecordingWriter:
-    """The thread that writes all open recordings every few seconds, so that a dead worker's recordings can be read."""
+    """Background thread that flushes open recordings every few seconds, so that they survive a worker crash."""
 
     def __init__(self, *, seconds: float = FLUSH_SECONDS) -> None:
         self._seconds = seconds
@@ -181,7 +179,7 @@ class RecordingWriter:
         self._thread.start()
 
     def stop(self) -> None:
-        """Write what is there, end the thread. Repeatable."""
+        """Flush all recordings and stop the thread. Idempotent."""
         self._stop.set()
         if self._thread.is_alive():
             self._thread.join()
@@ -191,7 +189,7 @@ class RecordingWriter:
             self._open.add(recording)
 
     def finish(self, recording: Recording) -> str | None:
-        """Write the rest of this one and forget it. Its blob's key, None when it could not be stored."""
+        """Finish and unregister a recording. Return its blob key, or None if storage failed."""
         with self._lock:
             self._open.discard(recording)
         return recording.finish()

@@ -1,7 +1,7 @@
-"""Going on with a conversation: which one, whether its record is sound, and what it is called now.
+"""Select the conversation to resume, validate or repair its transcript, and track its reference.
 
-The program's files belong to an agent that is not trusted: nothing is followed out of its home, and a file is only
-written where it is a regular one of the agent's user.
+Transcripts are written by an untrusted agent. Links out of its home are never followed, and only regular files owned by
+the agent's user are modified.
 """
 
 from __future__ import annotations
@@ -30,17 +30,20 @@ from oah.ports.agent import AgentSpec
 from oah.ports.opening import RESUME_REFUSED, AgentKind, ResumeInfo
 
 TAIL_BYTES = 8 * 1024 * 1024
-"""So much of the end of a record is judged: damage is at the end."""
+"""Bytes to inspect at the end of a transcript, where an interrupted write leaves damage."""
 UNNAMED_REF = "last"
-"""The name of the last conversation, for a program that has no names for them."""
+"""Placeholder reference for programs that can only resume their most recent conversation."""
 _BACKUP_SUFFIX = ".oah-kept"
 _MAX_TRANSCRIPTS = 10_000
 _MAX_NEW_TRANSCRIPTS = 5
-"""Records of conversations without a name yet in which a reply is looked for."""
+"""Number of new transcripts to search for a reply while the conversation's reference is unknown."""
 
 
 class Conversation:
-    """One agent's. `begin` first; `opening` is what came of it, and may still change with a refusal."""
+    """Resume state of one agent.
+
+    Call `begin` first. `opening` holds the result, which can still change if the program refuses to resume.
+    """
 
     def __init__(self, spec: AgentSpec, tables: Mapping[str, Any], *, source: str) -> None:
         found = tables.get("resume")
@@ -52,16 +55,16 @@ class Conversation:
         self._existing_refs: frozenset[str] = frozenset()
         self._turns = 0
         self._sizes: dict[Path, int] = {}
-        """Of records, when the turn began."""
+        """Transcript sizes at the start of the turn."""
         self.opening = ResumeInfo(reason=spec.fresh_because, resumable=self.rules is not None)
 
     @property
     def is_resuming(self) -> bool:
-        """Whether the program was asked to go on with a conversation."""
+        """Whether the program was asked to resume a conversation."""
         return self.opening.kind is not AgentKind.FRESH
 
     def begin(self) -> tuple[str, ...]:
-        """The arguments to add to the command. Repairs the record where that is to be done."""
+        """Return the command-line arguments that resume or start a conversation, repairing the transcript if needed."""
         rules = self.rules
         if rules is None:
             return ()
@@ -86,22 +89,27 @@ class Conversation:
         return rules.build_arguments(ref, new=False)
 
     def raise_if_refused(self, text: str) -> None:
-        """The program ended before it was ready. Raises AgentError `resume_refused` where it says, or may be taken to
-        say, that it cannot go on."""
+        """Raise AgentError `resume_refused` if the output of a failed start shows that the program cannot resume.
+
+        If the profile has no refusal patterns, every failed start while resuming counts as a refusal.
+        """
         rules = self.rules
         if rules is not None and self.is_resuming and (not rules.refused or rules.is_refusal(text)):
             raise AgentError(f"the program does not go on with {self.opening.session_ref}", code=RESUME_REFUSED)
 
     def reset_after_refusal(self) -> None:
-        """It did not go on; the same agent has begun anew."""
+        """Switch to a new conversation after the program refused to resume."""
         self._start_fresh("refused", before=self.opening.session_ref)
 
     def clear_ref(self) -> None:
-        """A new conversation is not begun under the name of our choice."""
+        """Clear the generated reference when the program will choose its own."""
         self.opening = replace(self.opening, session_ref=None)
 
     def update_ref(self, shown: Callable[[], str] = str, *, told: str | None = None) -> str | None:
-        """What the conversation is called now. `shown`: text that may show it; `told`: what the program says."""
+        """Update and return the conversation reference at the end of a turn.
+
+        `reported` is a reference that the program returned. `shown` returns screen text that may contain one.
+        """
         rules, known = self.rules, self.opening.session_ref
         if rules is None:
             return told
@@ -118,7 +126,7 @@ class Conversation:
         self.opening = replace(self.opening, reason=reason)
         return self.opening.session_ref
 
-    # -- which one --------------------------------------------------------------------------------------------------
+    # Selecting a conversation
 
     def _start_fresh(self, reason: str, *, before: str | None) -> tuple[str, ...]:
         assert self.rules is not None
@@ -130,8 +138,10 @@ class Conversation:
         self.opening = ResumeInfo(kind=kind, reason=reason, session_ref=ref, resumable=True)
 
     def _find_transcripts(self, record: str = "") -> dict[str, Path]:
-        """Records by their names, the newest last; of two of one moment (the clock of files is coarse) the one that is
-        not ours, for it was begun later."""
+        """Return transcript paths by reference, oldest first.
+
+        File timestamps are coarse. On a tie, the current conversation sorts first, because the other one started later.
+        """
         rules = self.rules
         if rules is None or not (record or rules.record):
             return {}
@@ -146,11 +156,14 @@ class Conversation:
                 if len(found) >= _MAX_TRANSCRIPTS:
                     break
         except OSError:
-            pass  # what cannot be read is no record
+            pass  # ignore unreadable transcripts
         return {ref: path for _, _, ref, path in sorted(found)}
 
     def _transcript_location(self, rules: ResumeRules, record: str) -> tuple[Path, str]:
-        """Where records lie: below HOME, or where the session's environment has put them."""
+        """Return the transcripts' base directory and path pattern.
+
+        The session's environment can override HOME as the base.
+        """
         name, beginning = rules.root
         override = self._spec.env.get(name) if name else None
         if not override or not os.path.isabs(override):
@@ -158,23 +171,25 @@ class Conversation:
         return Path(override), record.removeprefix(beginning + "/")
 
     def _latest_ref(self, known: str | None) -> str | None:
-        """The newest record's name, unless it was there before and is not ours."""
+        """Return the newest transcript's reference, unless it is another conversation that predates this agent."""
         newest = _newest(self._find_transcripts())
         return None if newest is None or (newest in self._existing_refs and newest != known) else newest
 
-    # -- what it says -----------------------------------------------------------------------------------------------
+    # Reading replies
 
     def begin_turn(self, rules: TranscriptReplyRules) -> None:
-        """A turn begins: what is recorded by now is none of it."""
+        """Record the transcript sizes so that earlier content is excluded from this turn's reply."""
         self._sizes.clear()
         for path in self._find_transcripts(rules.file).values():
             with suppress(OSError):
                 self._sizes[path] = path.lstat().st_size
 
     def find_reply(self, text: str, shown: str, rules: TranscriptReplyRules) -> str | None:
-        """All that the program has said to this text in this turn, by its record; None where there is none, or where
-        what is `shown` is not its end. A conversation that has no name yet is looked for among the records that are
-        new."""
+        """Return this turn's full reply to `text` from the transcript.
+
+        Newly created transcripts are searched if the known one has no match. Returns None unless exactly one reply ends
+        with `shown`.
+        """
         records = self._find_transcripts(rules.file)
         known = self.opening.session_ref
         known_paths = [path for ref, path in records.items() if ref == known]
@@ -193,15 +208,15 @@ class Conversation:
                 if not self._is_agent_file(path, status):
                     return None
                 begin = max(status.st_size - TAIL_BYTES, self._sizes.get(path, 0))
-                file.seek(max(begin - 1, 0))  # a line that ends there is none of it
+                file.seek(max(begin - 1, 0))  # start one byte early so that only an earlier line is skipped
                 return extract_transcript_reply(file.read(TAIL_BYTES + 1), text, shown, rules, partial=begin > 0)
         except OSError:
-            return None  # what cannot be read is no record
+            return None  # ignore unreadable transcripts
 
-    # -- its record -------------------------------------------------------------------------------------------------
+    # Validation and repair
 
     def _validate_and_repair(self, path: Path) -> TranscriptValidation:
-        """The record, cut back to what is sound where it has to be; the original stays beside it."""
+        """Validate the transcript and truncate any damaged tail, saving the removed bytes next to it."""
         assert self.rules is not None
         if path.suffix != ".jsonl":
             return TranscriptValidation(TranscriptState.SOUND, 0)
@@ -234,7 +249,7 @@ class Conversation:
         return below and own and stat.S_ISREG(status.st_mode) and status.st_nlink == 1
 
     def _back_up_tail(self, path: Path, file: Any, begin: int, status: os.stat_result) -> None:
-        """What is cut off, in a file beside the record that no program takes for one."""
+        """Save the bytes from `begin` onwards in a sibling file that programs will not mistake for a transcript."""
         file.seek(begin)
         rest = file.read()
         for number in range(1, 100):

@@ -1,5 +1,4 @@
-"""Directories of one agent: its home and working directory where they are its own, and the scratch directory that goes
-with it. Its own user can read them, nobody else."""
+"""Create an agent's home, working and scratch directories, and the files it needs at startup."""
 
 from __future__ import annotations
 
@@ -12,7 +11,7 @@ from oah.ports.agent import AgentSpec
 
 
 def create_directories(spec: AgentSpec, scratch: Path) -> None:
-    """Raises OSError."""
+    """Create the agent's directories and assign them to its user. Raises OSError."""
     home = Path(spec.home)
     home.mkdir(parents=True, exist_ok=True)
     cwd = (Path(spec.cwd),) if spec.own_cwd else ()
@@ -21,12 +20,12 @@ def create_directories(spec: AgentSpec, scratch: Path) -> None:
     scratch.mkdir(parents=True, mode=0o700)
     if spec.uid is not None:
         for directory in (home, scratch, *cwd):
-            directory.parent.chmod(0o711)  # to be passed through, not to be read
+            directory.parent.chmod(0o711)  # allow traversal but not listing
             os.chown(directory, spec.uid, -1 if spec.gid is None else spec.gid)
 
 
 def write_private_file(path: Path, text: str, *, uid: int | None) -> None:
-    """A file that the agent alone can read. Raises AgentError `scratch_unwritable`."""
+    """Write a file that only the agent's user can read. Raises AgentError `scratch_unwritable`."""
     try:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as file:
             file.write(text.encode())
@@ -37,5 +36,5 @@ def write_private_file(path: Path, text: str, *, uid: int | None) -> None:
 
 
 def remove_scratch_dir(scratch: Path) -> None:
-    """Whether it is there or not."""
+    """Remove the scratch directory if it exists."""
     shutil.rmtree(scratch, ignore_errors=True)

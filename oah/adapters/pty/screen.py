@@ -1,9 +1,9 @@
-"""The screen of a terminal: bytes are cleaned at once, drawn when somebody looks.
+"""Terminal emulator that parses output immediately and renders it on demand.
 
-Cleaning finds the questions that a program asks, which must be answered at once and at the right cursor; drawing is
-dear (pyte: about 0.5 MB/s), so text waits in a bounded buffer until a judgement, a viewer or a question needs it. What
-waits beyond the bound is skipped up to the next line: a flood costs constant memory, and the screen says `damaged`
-until the program clears it.
+Parsing finds terminal queries, which need an immediate reply with the correct cursor position. Rendering with pyte is
+slow (about 0.5 MB/s), so text is buffered until the driver, a viewer or a query needs the screen. If the buffer
+overflows, older text is dropped at a line boundary. Memory use therefore stays bounded, and the screen is flagged as
+`damaged` until the program clears it.
 """
 
 from __future__ import annotations
@@ -24,24 +24,23 @@ from oah.core.dialogue.frames import Snapshot
 from oah.core.dialogue.screen import Screen
 
 MAX_PENDING_CHARACTERS = 262_144
-"""Text that may wait to be drawn."""
+"""Maximum characters buffered for rendering."""
 
 KEPT_CHARACTERS = 65_536
-"""What of it is drawn after more has come."""
+"""Trailing characters kept when the buffer overflows."""
 
 SCROLLBACK_LINES = 5_000
-"""Lines kept that scrolled off the main screen."""
+"""Lines of scrollback kept for the main screen."""
 
 MAX_COMBINING_MARKS = 8
-"""Combining characters on one cell: an emulator composes all of them anew with each, so a flood of them would take
-hours."""
+"""Maximum combining characters per cell. pyte renormalises the cell for each one, so a flood could take hours."""
 
 _CLEAR_SEQUENCES = ("\x1b[2J", "\x1b[3J", "\x1bc")
 _BRACKETED_PASTE = 2004
 
 
 class _Grid(pyte.Screen):
-    """A pyte screen that hands over what scrolls off its top."""
+    """A pyte screen that saves the lines that scroll off the top."""
 
     def __init__(self, columns: int, rows: int, scrolled_off: deque[str] | None) -> None:
         self._scrolled_off = scrolled_off
@@ -49,8 +48,7 @@ class _Grid(pyte.Screen):
         super().__init__(columns, rows)
 
     def draw(self, data: str) -> None:
-        """Text at the cursor, without what has no width and joins nothing: pyte drops all that follows such a
-        character."""
+        """Draw text, omitting zero-width non-combining characters, after which pyte would drop the remaining text."""
         super().draw(data if data.isascii() else "".join(self._drawable(data)))
 
     def _drawable(self, data: str) -> Iterator[str]:
@@ -65,7 +63,7 @@ class _Grid(pyte.Screen):
                 yield char
 
     def index(self) -> None:
-        """One line down, scrolling at the bottom."""
+        """Move the cursor down one line, scrolling at the bottom margin."""
         top, bottom = self.margins or pyte.screens.Margins(0, self.lines - 1)
         if self._scrolled_off is not None and top == 0 and self.cursor.y == bottom:
             self._scrolled_off.append(_row_text(self, 0))
@@ -73,7 +71,7 @@ class _Grid(pyte.Screen):
         super().index()
 
     def resize(self, lines: int | None = None, columns: int | None = None) -> None:
-        """What is on it stays: lines go at the top only when the cursor would be below the last one."""
+        """Resize the screen, scrolling lines off the top only as needed to keep the cursor visible."""
         rows = lines or self.lines
         if rows < self.lines:
             above = max(self.cursor.y - rows + 1, 0)
@@ -91,7 +89,7 @@ class _Grid(pyte.Screen):
 
 
 class ScreenEmulator:
-    """One terminal's screen. `feed` is for the thread that reads; `look` for any."""
+    """Emulated screen of one terminal. One thread calls `feed`, and any thread may call `capture`."""
 
     def __init__(self, *, rows: int, columns: int) -> None:
         self._lock = threading.Lock()
@@ -109,18 +107,20 @@ class ScreenEmulator:
         self._cached_version = -1
         self._offset = 0
         self.changes = 0
-        """Grows with everything that may change the screen."""
+        """Counter incremented by every event that may change the screen."""
 
     def feed(self, data: bytes, *, upto: int = 0) -> bytes:
-        """Take what the program wrote; returns what the terminal answers to it. `upto`: offset of what comes after it.
-        Never raises."""
+        """Process program output and return the replies to any terminal queries in it.
+
+        `upto` is the stream offset just after `data`. This method never raises.
+        """
         with self._lock:
             self._offset = upto
             answers = [self._handle_token(token) for token in self._cleaner.feed(data)]
         return b"".join(answers)
 
     def capture(self) -> Screen:
-        """The screen now."""
+        """Render pending output and return the current screen."""
         with self._lock:
             if self._cached_screen is not None and self._cached_version == self.changes:
                 return self._cached_screen
@@ -141,7 +141,7 @@ class ScreenEmulator:
             return self._cached_screen
 
     def snapshot(self) -> Snapshot:
-        """The screen as bytes that paint it, and the offset of what comes after it."""
+        """Return the bytes that repaint the screen, and the offset at which output continues."""
         with self._lock:
             self._render_pending()
             alternate_active = self._active is self._alternate
@@ -150,14 +150,14 @@ class ScreenEmulator:
             )
 
     def mark_gap(self) -> None:
-        """Output was lost: what comes next may begin in the middle of anything."""
+        """Reset the parser after lost output, because the next bytes may start inside an escape sequence."""
         with self._lock:
             self._cleaner = EscapeFilter()
             self._buffer_text("\r\n")
             self._damaged = True
 
     def resize(self, *, rows: int, columns: int) -> None:
-        """The terminal has another size; the program will repaint."""
+        """Resize both screens. The program is expected to repaint."""
         with self._lock:
             self._render_pending()
             for grid in (self._main, self._alternate):
@@ -213,12 +213,12 @@ class ScreenEmulator:
             self._damaged = False
         try:
             self._stream.feed(text)
-        except Exception:  # noqa: BLE001 - an emulator's fault never ends a run
+        except Exception:  # noqa: BLE001 - an emulator error must not fail the run
             self._damaged = True
             self._stream = pyte.Stream(self._active)
 
 
 def _row_text(grid: Any, row: int) -> str:
-    """A row as text: the second cell of a wide character is empty."""
+    """Return a row as text. The second cell of a wide character is empty."""
     cells = grid.buffer[row]
     return "".join(cells[column].data for column in range(grid.columns)).rstrip()

@@ -1,7 +1,8 @@
-"""A full-screen program: judged by its screens, given text in two phases, asked about when it asks.
+"""Driver for full-screen programs, which reads their state from the screen and reports dialogs as questions.
 
-During a turn the slot thread looks after the terminal and presses every key, so that nothing interleaves; between
-turns, and while a turn waits for somebody, the attendant does. Every decision is a pure function of `core/dialogue`.
+Input is typed first and submitted once it appears. During a turn, the slot thread does all of the driver's terminal
+I/O, so writes cannot interleave. The idle pump takes over between turns and while a turn waits for an answer. All
+decisions are pure functions in `oah.core.dialogue`.
 """
 
 from __future__ import annotations
@@ -35,11 +36,11 @@ from oah.ports.terminal import ExitCause
 
 _EXIT_TIMEOUT = timedelta(seconds=2)
 _INTERRUPTED = 130
-"""Status of a turn that was interrupted and left a program that is ready again (as shells have it)."""
+"""Status of an interrupted turn after which the program is ready again. Shells use the same value for SIGINT."""
 
 
 class ScreenAgent(PtyAgent):
-    """ports.agent.Agent for profiles of kind `screen`."""
+    """Agent for profiles of kind `screen`."""
 
     _idle = False
     _screen: ScreenTerminal | None = None
@@ -58,7 +59,7 @@ class ScreenAgent(PtyAgent):
 
     @property
     def waiting(self) -> bool:
-        """Whether a turn waits for somebody's answer."""
+        """Whether a turn is waiting for an answer."""
         return self._current_turn is not None and self.is_alive()
 
     def has_pending_question(self) -> bool:
@@ -68,24 +69,26 @@ class ScreenAgent(PtyAgent):
 
     @property
     def screen(self) -> ScreenTerminal:
-        """The terminal and what it shows."""
+        """The terminal with its screen emulator."""
         assert self._screen is not None
         return self._screen
 
     def snapshot(self) -> Screen:
-        """What the terminal shows now; any thread, at any time."""
+        """Return the current screen. Safe to call from any thread."""
         return self.model.capture()
 
     def resize(self, *, rows: int, columns: int) -> None:
-        """Another size for program, screen and recording."""
+        """Resize the emulator and the terminal, and record the new size."""
         self.model.resize(rows=rows, columns=columns)
         super().resize(rows=rows, columns=columns)
 
-    # -- start ------------------------------------------------------------------------------------------------------
+    # Startup
 
     def start(self) -> None:
-        """Spawn and wait until the screen is ready, or asks something. Raises what ports.agent.AgentFactory.open says;
-        leaves nothing behind."""
+        """Spawn the program and wait until it is ready or shows a question, cleaning up on failure.
+
+        Raises the errors documented on `AgentFactory.open`.
+        """
         self.prepare()
         self.begin_recording()
         try:
@@ -123,14 +126,16 @@ class ScreenAgent(PtyAgent):
         )
 
     def _can_assume_ready(self, screen: ScreenTerminal, waited: timedelta) -> bool:
-        """A start that no rule recognises counts as ready one day; what it shows is asked about in the first turn. One
-        that shows nothing has not begun."""
+        """Return whether an unrecognised startup screen has lasted long enough to count as ready.
+
+        The first turn reports that screen as a question. A blank screen never counts as ready.
+        """
         if waited < self.rules.release or screen.quiet_seconds < self.rules.turn.settle.total_seconds():
             return False
         return screen.classify().condition is ScreenState.UNRECOGNISED and bool(screen.capture().text.strip())
 
     def _check_start(self, screen: ScreenTerminal, *, gone: bool, blocked: bool) -> None:
-        """Raises when it can never be ready."""
+        """Raise if the program has exited, closed its terminal or shown a blocking dialog."""
         process = self.started_process
         notice = process.wait(_EXIT_TIMEOUT) if gone else process.poll()
         if notice is None and not gone and not blocked:
@@ -149,7 +154,7 @@ class ScreenAgent(PtyAgent):
         raise self._not_ready_error(f"the program ended before it was ready (exit status {notice.exit_code})")
 
     def resume_hint_text(self) -> str:
-        """Once it is gone: many say at their end how to go on."""
+        """Return the screen text once the program has exited, when many programs print how to resume."""
         return "" if self.is_alive() else self.model.capture().text
 
     def _not_ready_error(self, reason: str) -> AgentError:
@@ -158,7 +163,7 @@ class ScreenAgent(PtyAgent):
             f"{reason}: {summarize_screen(self.model.capture().text) or '(no output)'}", code="agent_not_ready"
         )
 
-    # -- a turn -----------------------------------------------------------------------------------------------------
+    # Turns
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         """See ports.agent.Agent."""
@@ -233,7 +238,7 @@ class ScreenAgent(PtyAgent):
         return self._build_result(screen_turn, facts)
 
     def _ensure_exited(self, screen_turn: ScreenTurn, error: AgentError | None) -> None:
-        """The program has ended, has given its terminal up, or is not fit to go on."""
+        """Make sure that the process is dead after an exit, EOF or error, then read its remaining output."""
         process = self.started_process
         if process.wait(_EXIT_TIMEOUT if error is None else timedelta(0)) is None:
             screen_turn.monitor.kill()
@@ -242,7 +247,7 @@ class ScreenAgent(PtyAgent):
     def _build_result(self, screen_turn: ScreenTurn, facts: TurnFacts) -> TurnResult:
         result = self.finish_turn(screen_turn.monitor, screen_turn.collector, facts)
         result = replace(result, delivery=screen_turn.delivery, output_cut=screen_turn.truncated)
-        if self.steering.may_have_unread_input:  # or the next run would be given what was said to this one
+        if self.steering.may_have_unread_input:  # unread steering text would leak into the next run
             result = replace(result, keep_warm=False)
         self._idle = result.keep_warm
         if self._idle:
@@ -262,15 +267,15 @@ class ScreenAgent(PtyAgent):
             recording=self.finish_recording(),
         )
 
-    # -- between turns ----------------------------------------------------------------------------------------------
+    # Between turns
 
     def set_output_callback(self, call: Callable[[], None] | None) -> None:
-        """See attendant.Attended."""
+        """Set the idle pump's callback for new output."""
         if self.process is not None:
             self.process.terminal.set_output_callback(call)
 
     def pump_output(self) -> None:
-        """See attendant.Attended."""
+        """Consume buffered output for the idle pump."""
         if self._screen is not None:
             with suppress(AgentError):
                 self._screen.catch_up()
@@ -281,7 +286,7 @@ class ScreenAgent(PtyAgent):
         return super().close(grace)
 
     def request_quit(self, process: PtyProcess, grace: timedelta) -> None:
-        """The submit key is pressed alone, as in a turn."""
+        """Type the quit command and wait for the exit. The submit key is sent separately, as in a turn."""
         text, submit = self.profile.quit, self.rules.injection.submit.decode()
         keys = [text.removesuffix(submit), submit] if text.endswith(submit) else [text]
         end = time.monotonic() + grace.total_seconds()

@@ -1,4 +1,4 @@
-"""What must lie in an agent's home before its program starts, so that it asks nothing."""
+"""Write the files that a program needs in its home to skip first-run prompts."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from oah.ports.agent import AgentSpec
 
 
 def write_start_files(spec: AgentSpec, files: Sequence[StartFile]) -> None:
-    """Write those that are not there. Raises AgentError `spawn_failed`."""
+    """Create any missing home files that suppress first-run prompts. Raises AgentError `spawn_failed`."""
     home = Path(spec.home)
     for file in files:
         path = home / file.path

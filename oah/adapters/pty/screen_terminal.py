@@ -1,7 +1,7 @@
-"""A terminal together with its screen: what the program writes is drawn and answered, what we press is remembered.
+"""Connect a terminal to its screen emulator, answer terminal queries and track the times of output and key presses.
 
-Used by one thread at a time: the slot thread during a turn, the attendant otherwise. Only that thread takes and types,
-so that no answer of the terminal lands in the middle of a text.
+One thread at a time reads and types: the slot thread during a turn, and the idle pump otherwise. A reply to a terminal
+query therefore never lands in the middle of input text.
 """
 
 from __future__ import annotations
@@ -20,18 +20,20 @@ from oah.core.dialogue.screen_profile import ScreenProfile
 from oah.errors import AgentError
 
 PUMP_INTERVAL = timedelta(seconds=0.1)
-"""Longest wait before a deadline or a cancel is looked at again."""
+"""Maximum wait before deadlines and cancellation are checked again."""
 
 KEY_TIMEOUT = timedelta(seconds=2)
-"""How long a program may take to read a key."""
+"""Maximum time for the program to read a key press."""
 
 _ECHO_SECONDS = 0.3
-"""Seconds within which a program shows a key."""
+"""Seconds allowed for a key press to appear on screen."""
 _READ_SIZE = 65_536
 _QUERY_REPLY_TIMEOUT = timedelta(seconds=0.2)
 _READ_TIME_RATIO = 3.0
-"""While a program floods, looking costs at most a quarter of the time: after a look it is only read for three times as
-long as the look took."""
+"""Ratio of time spent reading output to time spent inspecting the screen during heavy output.
+
+This limits inspection to about a quarter of the time.
+"""
 _SLOW_INSPECTION_SECONDS = 0.005
 _STALL_SECONDS = 0.2
 _MAX_READ_SECONDS = 0.5
@@ -39,29 +41,30 @@ _MAX_CATCH_UP_READS = 64
 
 
 class ScreenTerminal:
-    """See the module."""
+    """A terminal with its screen emulator and profile rules. Not thread-safe."""
 
     def __init__(self, terminal: PtyTerminal, model: ScreenEmulator, rules: ScreenProfile) -> None:
         self.terminal = terminal
         self.model = model
         self.rules = rules
         self.output_at = self.key_at = time.monotonic()
-        """When the program last wrote, and when we last pressed something (monotonic seconds)."""
+        """Monotonic times of the program's last output and the driver's last key press."""
         self.polled_at = self.output_at
-        """When we last listened to it. What we do between two times of listening, and what others do with our
-        processor meanwhile, is no silence of the program."""
+        """Monotonic time of the last read. Processing and scheduling delays after it do not count as silence."""
         self._lost = 0
         self._dialog_stability: turn.TrackedDialog | None = None
         self._returned_at = time.monotonic()
 
     @property
     def quiet_seconds(self) -> float:
-        """Seconds since the last output or key, as far as we have listened."""
+        """Seconds from the last output or key press to the last read."""
         return max(self.polled_at - max(self.output_at, self.key_at), 0.0)
 
     def stable_seconds(self, reading: ScreenClassification) -> float:
-        """Seconds for which the dialog that it shows has stood, though something in it ticks; without one as `quiet`.
-        For whoever drives the terminal."""
+        """Return how many seconds the dialog has been unchanged, ignoring countdowns.
+
+        Without a dialog, returns `quiet_seconds`. Only the thread that drives the terminal may call this.
+        """
         if reading.dialog is None:
             self._dialog_stability = None
             return self.quiet_seconds
@@ -71,12 +74,14 @@ class ScreenTerminal:
 
     @property
     def echo_pending(self) -> bool:
-        """Whether a person pressed a key so lately that the screen may not show it yet."""
+        """Whether a user pressed a key so recently that the screen may not show it yet."""
         return time.monotonic() - self.terminal.pressed_at < _ECHO_SECONDS
 
     def pump(self, timeout: timedelta) -> bool:
-        """Take what the program wrote, answer what it asks. False at the terminal's end. Raises AgentError when it
-        does not read the answers."""
+        """Read output and answer terminal queries. Return False at EOF.
+
+        Raises AgentError if the program does not read the replies.
+        """
         begun = time.monotonic()
         cost = begun - self._returned_at
         alive, got_data = self._read_chunk(timeout, KEY_TIMEOUT)
@@ -88,7 +93,7 @@ class ScreenTerminal:
         return alive
 
     def catch_up(self) -> bool:
-        """Take what waits, without waiting. False at the terminal's end."""
+        """Consume buffered output without waiting for more. Return False at EOF."""
         alive = True
         for _ in range(_MAX_CATCH_UP_READS):
             alive, got_data = self._read_chunk(timedelta(0), _QUERY_REPLY_TIMEOUT)
@@ -98,18 +103,18 @@ class ScreenTerminal:
         return alive
 
     def drain(self, seconds: float) -> None:
-        """After an exit: what was still on its way, up to the terminal's end."""
+        """Read the output left after the process exits, until EOF or for at most `seconds`."""
         end = time.monotonic() + seconds
         with suppress(AgentError):
             while self.pump(timedelta(seconds=0.05)) and time.monotonic() < end:
                 pass
 
     def _read_chunk(self, timeout: timedelta, patience: timedelta) -> tuple[bool, bool]:
-        """(the terminal has not ended, something was there)."""
+        """Process one chunk of output. Return whether the terminal is still open and whether data was read."""
         begun = time.monotonic()
         data = self.terminal.read(_READ_SIZE, timeout)
         if data is None and time.monotonic() - begun > timeout.total_seconds() + _STALL_SECONDS:
-            data = self.terminal.read(_READ_SIZE, PUMP_INTERVAL)  # who reads for us did not get the processor either
+            data = self.terminal.read(_READ_SIZE, PUMP_INTERVAL)  # the reader thread may have been starved of CPU too
         self.polled_at = time.monotonic()
         if data is None:
             return True, False
@@ -130,14 +135,14 @@ class ScreenTerminal:
         self.key_at = time.monotonic()
 
     def write(self, data: bytes, timeout: timedelta, *, stop: Callable[[], bool]) -> None:
-        """Type a text, in one piece. Raises AgentError; `stop` ends it at once."""
+        """Write text without interleaving other input. `stop` aborts a blocked write. Raises AgentError."""
         self.terminal.write(data, timeout, stop=stop)
         self.key_at = time.monotonic()
 
     def capture(self) -> Screen:
-        """The screen as it is."""
+        """Return the current screen."""
         return self.model.capture()
 
     def classify(self) -> ScreenClassification:
-        """The judgement about it."""
+        """Classify the current screen using the profile's rules."""
         return classify_screen(self.capture(), self.rules.screen)

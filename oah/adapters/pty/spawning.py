@@ -1,4 +1,4 @@
-"""What a PTY host is told to start, and why it refuses."""
+"""Build spawn requests for the PTY host and translate its failures into errors."""
 
 from __future__ import annotations
 
@@ -19,12 +19,14 @@ NONINTERACTIVE_ENV = {
     "GIT_EDITOR": "true",
     "GIT_TERMINAL_PROMPT": "0",
 }
-"""What keeps the tools that an agent calls from waiting for a person. ``CI`` is not among them: with it some programs
-draw no screen."""
+"""Environment that keeps an agent's tools from waiting for a user.
+
+`CI` is omitted because it makes some programs disable their full-screen interface.
+"""
 
 
 def build_spawn_request(spec: SpawnSpec, tag: int) -> dict[str, object]:
-    """The message. Raises AgentError for what cannot be started."""
+    """Validate the spec and build the spawn message. Raises AgentError if the spec is invalid."""
     env = {
         "OAH_SESSION_ID": spec.session_id,
         "OAH_RUN_ID": spec.run_id,
@@ -68,7 +70,7 @@ def _validate_string(text: str) -> None:
 
 
 def build_spawn_error(spec: SpawnSpec, step: str, errno: int) -> AgentError:
-    """What the host's refusal means: the step that failed, and the system's error number."""
+    """Build the error for a failed spawn from the failing step and its errno."""
     reason = os.strerror(errno) if errno else "unknown error"
     match step:
         case "deadline":

@@ -1,7 +1,7 @@
-"""What others say to an agent while its turn runs: typed by the slot thread, once, and proved by what comes back.
+"""Queue steering messages for a running turn and confirm their delivery from the terminal output.
 
-The slot thread owns the terminal during a turn. Whoever speaks leaves the text here and waits; between two slices of
-listening the slot thread types it, and what the terminal shows afterwards is searched for it.
+The slot thread owns the terminal during a turn, so other threads enqueue their text and wait. Between reads, the slot
+thread types each message once and searches later output for its echo.
 """
 
 from __future__ import annotations
@@ -18,16 +18,19 @@ from oah.ports.commands import InputDelivery
 from oah.ports.terminal import Terminal
 
 ECHO_MATCH_CHARACTERS = 80
-"""The end of a text is looked for: screens wrap and cut."""
+"""Trailing characters of a message to search for. Screens may wrap or truncate the full text."""
 UNREAD_INPUT_SECONDS = 2.0
-"""A program that leaves its turn has dropped what it did not read by then; what was typed later may still lie there."""
+"""Unconfirmed text typed this close to the end of a turn may still be unread.
+
+The program is assumed to have discarded older unread input when it ended the turn.
+"""
 _WRITE_TIMEOUT = timedelta(seconds=2)
 _SEEN_CHARACTERS = 65536
 _BLANK = re.compile(r"\s+")
 
 
 class SteeringMessage:
-    """One text, `typed_at` (monotonic seconds) and what became of it."""
+    """A steering message and its delivery status. `typed_at` is in monotonic seconds."""
 
     def __init__(self, text: str) -> None:
         self.text = text
@@ -38,7 +41,10 @@ class SteeringMessage:
 
 
 class SteeringQueue:
-    """Between one slot thread (`begin`, `step`, `heard`, `end`) and any other (`say`)."""
+    """Pass steering messages to the slot thread.
+
+    Any thread may call `send`; the other methods are for the slot thread.
+    """
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -46,12 +52,15 @@ class SteeringQueue:
         self._waiting: deque[SteeringMessage] = deque()
         self._typed: list[SteeringMessage] = []
         self.may_have_unread_input = False
-        """Of the last turn: a text may lie unread in the terminal."""
+        """Whether the last turn may have left unread text in the terminal."""
 
-    # -- any thread -------------------------------------------------------------------------------------------------
+    # Any thread
 
     def send(self, text: str, timeout: timedelta) -> InputDelivery:
-        """See ports.agent.Agent."""
+        """Queue a message and return its delivery status.
+
+        Waits up to `timeout` for the turn to accept messages, and up to `timeout` again for delivery.
+        """
         message = SteeringMessage(text)
         with self._changed:
             if not self._changed.wait_for(lambda: self._accepting, timeout.total_seconds()):
@@ -66,16 +75,16 @@ class SteeringQueue:
                     message.delivery = InputDelivery.UNVERIFIED
             return message.delivery
 
-    # -- the slot thread --------------------------------------------------------------------------------------------
+    # Slot thread
 
     def begin(self) -> None:
-        """The turn listens from now on."""
+        """Start accepting messages for the turn."""
         with self._changed:
             self._accepting, self.may_have_unread_input = True, False
             self._changed.notify_all()
 
     def write_pending(self, terminal: Terminal) -> None:
-        """Type what waits. Blocks for as long as the program does not read, at most two seconds a text."""
+        """Type all queued messages, blocking up to two seconds each if the program is not reading."""
         while (message := self.pop()) is not None:
             try:
                 terminal.write(_encode_line(message.text, canonical=terminal.is_canonical()), _WRITE_TIMEOUT)
@@ -85,11 +94,11 @@ class SteeringQueue:
 
     @property
     def has_pending(self) -> bool:
-        """Whether a text waits to be typed."""
+        """Whether a message is waiting to be typed."""
         return bool(self._waiting)
 
     def pop(self) -> SteeringMessage | None:
-        """The next text to type; whoever takes it types it, or settles it as missed."""
+        """Take the next message. The caller must type it or settle it as missed."""
         with self._changed:
             if not self._waiting:
                 return None
@@ -99,7 +108,7 @@ class SteeringQueue:
             return message
 
     def observe_output(self, text: str) -> None:
-        """What the terminal shows."""
+        """Mark typed messages as delivered when their text appears in the output."""
         if not self._typed:
             return
         shown = _BLANK.sub("", strip_escapes(text))
@@ -110,7 +119,7 @@ class SteeringQueue:
                     self.settle(message, InputDelivery.DELIVERED)
 
     def end(self) -> None:
-        """The turn is over: what was not typed was missed."""
+        """Stop accepting messages. Untyped ones become missed, and unconfirmed ones become unverified."""
         now = time.monotonic()
         with self._changed:
             self._accepting = False
@@ -127,7 +136,7 @@ class SteeringQueue:
             self._changed.notify_all()
 
     def settle(self, said: SteeringMessage, delivery: InputDelivery) -> None:
-        """What became of it. A text that was missed was never typed."""
+        """Set the delivery status and wake the sender. A missed message is treated as never typed."""
         with self._changed:
             said.delivery = said.delivery or delivery
             if delivery is InputDelivery.MISSED:
@@ -136,6 +145,6 @@ class SteeringQueue:
 
 
 def _encode_line(text: str, *, canonical: bool) -> bytes:
-    """As typed: lines end by the return key, which a program that reads by lines gets as a newline."""
+    """Encode the text as a terminated line, using newlines in canonical mode and carriage returns in raw mode."""
     line = text if text.endswith("\n") else text + "\n"
     return line.encode("utf-8", "replace") if canonical else line.replace("\n", "\r").encode("utf-8", "replace")

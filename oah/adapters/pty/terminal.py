@@ -1,8 +1,8 @@
-"""A terminal's worker side, and the one thread that reads them all.
+"""Worker-side PTY I/O, with one thread that reads all terminals.
 
-Reading never waits for a consumer: each terminal keeps a bounded buffer that drops its oldest bytes and counts them.
-Writing is non-blocking, in pieces, with a deadline. Descriptors are non-blocking and are only used and closed under
-the terminal's lock, so a recycled number is never read or written by mistake.
+Reading never waits for a consumer. Each terminal has a bounded buffer that drops and counts its oldest bytes. Writes
+are non-blocking, chunked and subject to a deadline. Descriptors are read, written and closed only under the terminal's
+lock, so a reused descriptor number is never accessed by mistake.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from oah.ports.terminal import OutputSink
 
 BUFFER_BYTES = 1024 * 1024
 WRITE_CHUNK_BYTES = 1024
-"""Bytes per write: a terminal's input queue is 4 KiB (source: facts measured on Linux, docs/explanation)."""
+"""Bytes per write. A Linux terminal's input queue holds 4 KiB."""
 LINE_BYTES = 4095
-"""Longest line a terminal in canonical mode keeps; the kernel drops the rest without a word."""
+"""Maximum line length in canonical mode. The kernel silently drops the excess."""
 _READ_SIZE = 65536
 _PROMPT_BYTES = 4096
-"""More than a program says to ask for a line."""
+"""Upper bound on the length of a prompt."""
 _MAX_READS_PER_EVENT = 16
 _POLL_SECONDS = 0.05
 
@@ -39,7 +39,7 @@ _log = logging.getLogger(__name__)
 
 
 class PtyTerminal:
-    """ports.terminal.Terminal over a PTY master."""
+    """`Terminal` implementation over a PTY master."""
 
     def __init__(self, fd: int, *, buffer_bytes: int = BUFFER_BYTES) -> None:
         os.set_blocking(fd, False)
@@ -51,15 +51,15 @@ class PtyTerminal:
         self._size = 0
         self._replay_buffer = RingBuffer()
         self.position = 0
-        """Offset after the last byte that the consumer has taken; dropped bytes count."""
+        """Stream offset after the last consumed byte, counting dropped bytes."""
         self.input_lock = threading.RLock()
-        """Held by whoever types: one write is never inside another, nor keys of a person inside a text of ours."""
+        """Held while typing, so that input from the driver and from attached users never interleaves."""
         self.pressed_at = float("-inf")
-        """When a person typed last (monotonic seconds)."""
+        """Monotonic time of a user's last key press."""
         self.draft = 0
-        """Characters of a line that a person may have left unfinished, for programs that show none."""
+        """Estimated length of a user's unfinished line, for programs without a visible composer."""
         self.prompt: re.Pattern[bytes] | None = None
-        """What a line-wise program says whenever it asks for a line; None: nobody knows."""
+        """Pattern of a line-oriented program's prompt, or None if unknown."""
         self._submit_offset: int | None = None
         self._dropped = 0
         self._line_length = 0
@@ -69,7 +69,7 @@ class PtyTerminal:
         self._on_output: Callable[[], None] | None = None
         self._on_close: Callable[[PtyTerminal], None] = lambda _: None
 
-    # -- consumer ---------------------------------------------------------------------------------------------------
+    # Consumer
 
     def read(self, size: int, timeout: timedelta | None) -> bytes | None:
         """See ports.terminal.Terminal."""
@@ -97,14 +97,17 @@ class PtyTerminal:
 
     @property
     def awaiting_prompt(self) -> bool:
-        """Whether somebody has given the program a line, and it has not asked for the next one."""
+        """Whether a line was submitted and the program has not prompted for the next one yet."""
         return self._submit_offset is not None
 
     def write(
         self, data: bytes, timeout: timedelta, *, stop: Callable[[], bool] = lambda: False, gives: bool = False
     ) -> None:
-        """See ports.terminal.Terminal. `stop`: asked while the program does not read; True: give up at once. `gives`:
-        see `given`."""
+        """Write input as specified by `Terminal.write`.
+
+        `stop` is polled while the write is blocked and aborts it by returning True. `submits_line` sets
+        `awaiting_prompt`.
+        """
         with self.input_lock:
             self._write(data, timeout, stop, gives=gives)
 
@@ -148,7 +151,7 @@ class PtyTerminal:
         poller.poll(seconds * 1000)
 
     def _check_lines(self, data: bytes) -> None:
-        """Refuse what the line discipline would cut. The rest of an unfinished line counts."""
+        """Reject lines that canonical mode would truncate, counting any unfinished line written earlier."""
         if not self.is_canonical():
             self._line_length = 0
             return
@@ -163,39 +166,42 @@ class PtyTerminal:
         self._line_length = lengths[-1]
 
     def set_output_callback(self, call: Callable[[], None] | None) -> None:
-        """Call this, in the reader thread, whenever there is something to take (None = nobody). It must not block."""
+        """Set a callback for new output or EOF, or remove it with None.
+
+        It runs in the reader thread and must not block.
+        """
         with self._filled:
             self._on_output = call
 
-    # -- viewers ----------------------------------------------------------------------------------------------------
+    # Viewers
 
     @property
     def end(self) -> int:
-        """Offset of the byte that comes next."""
+        """Offset of the next output byte."""
         with self._lock:
             return self._replay_buffer.end
 
     def replay(self, offset: int, limit: int) -> bytes | None:
-        """Bytes from `offset` on that were read lately, taken by the consumer or not; None: no longer kept."""
+        """Return recent output from `offset`, consumed or not. Return None if it is no longer buffered."""
         with self._lock:
             return self._replay_buffer.read(offset, limit)
 
     def oldest_offset(self) -> int:
-        """Offset of the oldest byte that is still kept."""
+        """Return the offset of the oldest buffered byte."""
         with self._lock:
             return self._replay_buffer.start
 
     def wait_for_output(self, offset: int, changed: Callable[[], bool], timeout: timedelta) -> None:
-        """Until bytes after `offset` were read, or `changed` (asked at each `nudge`)."""
+        """Wait for output beyond `offset`, or until `changed` returns True after `notify_waiters`."""
         with self._filled:
             self._filled.wait_for(lambda: self._replay_buffer.end > offset or changed(), timeout.total_seconds())
 
     def notify_waiters(self) -> None:
-        """Something about the terminal has changed: whoever waits looks again."""
+        """Wake waiting threads so that they recheck their conditions."""
         with self._filled:
             self._filled.notify_all()
 
-    # -- the terminal itself ----------------------------------------------------------------------------------------
+    # Terminal control
 
     def resize(self, *, rows: int, cols: int) -> None:
         """See ports.terminal.Terminal."""
@@ -217,7 +223,7 @@ class PtyTerminal:
         return bool(self._local_modes() & termios.ECHO)
 
     def set_echo(self, *, on: bool) -> None:
-        """Whether the kernel echoes input from now on. Programs change it as they like."""
+        """Turn kernel echo on or off. The program may change the setting again."""
         with self._lock:
             if self._closed:
                 return
@@ -238,7 +244,7 @@ class PtyTerminal:
                 return 0
 
     def foreground_group(self) -> int:
-        """Process group that the terminal's keys reach, 0 when there is none."""
+        """Return the terminal's foreground process group, or 0 if there is none."""
         with self._lock:
             if self._closed:
                 return 0
@@ -267,14 +273,14 @@ class PtyTerminal:
         """See ports.terminal.Terminal."""
         return self._closed or (self._ended and not self._chunks)
 
-    # -- reader thread ----------------------------------------------------------------------------------------------
+    # Reader thread
 
     def attach(self, on_close: Callable[[PtyTerminal], None]) -> None:
-        """The reader that reads it, told before the descriptor is closed."""
+        """Set the reader's callback, which runs before the descriptor is closed."""
         self._on_close = on_close
 
     def fill_buffer(self) -> bool:
-        """Read what is there, bounded. False at the end: nobody holds the other side any more."""
+        """Read a bounded amount of available output into the buffer. Return False at EOF."""
         for _ in range(_MAX_READS_PER_EVENT):
             with self._filled:
                 if self._closed:
@@ -293,7 +299,7 @@ class PtyTerminal:
         return True
 
     def _detect_prompt(self, size: int) -> None:
-        """Now, for it is not kept for long; it may have come in pieces."""
+        """Search new output for the prompt before the buffer drops it. The prompt may span several reads."""
         if self._submit_offset is not None and self.prompt is not None:
             begin = max(self._submit_offset, self._replay_buffer.end - size - _PROMPT_BYTES)
             if self.prompt.search(self._replay_buffer.read(begin, size + _PROMPT_BYTES) or b""):
@@ -319,7 +325,7 @@ class PtyTerminal:
 
 
 class TerminalReader:
-    """One epoll thread over all terminals and whatever else is watched (the host's socket and pidfd)."""
+    """One epoll thread that reads all terminals and watches the host's socket and pidfd."""
 
     def __init__(self) -> None:
         self._epoll = select.epoll()
@@ -332,11 +338,11 @@ class TerminalReader:
         self._thread = threading.Thread(target=self._run, name="terminals", daemon=True)
 
     def start(self) -> None:
-        """Begin to read."""
+        """Start the reader thread."""
         self._thread.start()
 
     def stop(self) -> None:
-        """End the thread. Terminals stay open, unread."""
+        """Stop the reader thread, leaving the terminals open."""
         self._stopping = True
         os.eventfd_write(self._wake, 1)
         if self._thread.is_alive() and threading.current_thread() is not self._thread:
@@ -345,20 +351,20 @@ class TerminalReader:
             os.close(self._wake)
 
     def add(self, terminal: PtyTerminal) -> None:
-        """Read this one until its end."""
+        """Register a terminal to be read until EOF."""
         terminal.attach(self._unregister)
         with self._lock:
             self._terminals[terminal.fd] = terminal
             self._epoll.register(terminal.fd, select.EPOLLIN)
 
     def watch(self, fd: int, call: Callable[[], None]) -> None:
-        """Call this, in the reader thread, whenever the descriptor is readable."""
+        """Run `callback` in the reader thread whenever the descriptor is readable."""
         with self._lock:
             self._watched[fd] = call
             self._epoll.register(fd, select.EPOLLIN)
 
     def unwatch(self, fd: int) -> None:
-        """Before the descriptor is closed. Repeatable."""
+        """Stop watching a descriptor. Call this before closing it. Idempotent."""
         with self._lock:
             if self._watched.pop(fd, None) is not None:
                 self._epoll.unregister(fd)
@@ -387,5 +393,5 @@ class TerminalReader:
     def _run_callback(call: Callable[[], None]) -> None:
         try:
             call()
-        except Exception:  # noqa: BLE001 - one broken observer must not blind all terminals
+        except Exception:  # noqa: BLE001 - a failing callback must not stop the reader thread
             _log.exception("an observer in the terminals thread failed")

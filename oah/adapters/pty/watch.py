@@ -1,5 +1,4 @@
-"""Between two slices of waiting: is the run cancelled, has its time passed, has its program ended? And the steps that
-follow."""
+"""Monitor a turn for cancellation, timeouts and process exit, and escalate signals to stop the agent."""
 
 from __future__ import annotations
 
@@ -19,15 +18,15 @@ from oah.ports.terminal import AgentHost, AgentProcess, ExitCause
 
 _KEY_TIMEOUT = timedelta(seconds=0.5)
 CPU_SHARE = 0.05
-"""Of one processor: a tree that uses less between two looks only waits, or redraws its spinner."""
+"""Fraction of one core that counts as progress. A tree that uses less is idle or only redrawing a spinner."""
 CPU_SAMPLES = 8
-"""Looks at the tree's processor time within an idle time-out."""
+"""Number of CPU samples per idle timeout."""
 
 _log = logging.getLogger(__name__)
 
 
 class TurnMonitor:
-    """Over one turn of one process."""
+    """Monitor for one turn of one process, polled between reads."""
 
     def __init__(
         self,
@@ -41,9 +40,11 @@ class TurnMonitor:
         limits: TurnTimeouts,
         cpu_seconds: Callable[[], float] | None = None,
     ) -> None:
-        """`again`: when the interrupt key is pressed once more.
+        """Start monitoring.
 
-        `cpu_seconds`: what the tree has used so far, where that counts as progress."""
+        `repeat_key_after` is the delay before the interrupt key is pressed a second time. `cpu_seconds` returns the
+        tree's total CPU time, if CPU use counts as progress.
+        """
         self._host = host
         self._process = process
         self._request = request
@@ -67,12 +68,11 @@ class TurnMonitor:
 
     @property
     def signalled(self) -> bool:
-        """The cancel has gone beyond the interrupt key."""
+        """Whether cancellation has escalated beyond the interrupt key."""
         return self._step > EscalationStep.KEY
 
     def poll_finished(self) -> bool:
-        """Whether the turn ends here: its tree was killed, or its program ended. Takes the rungs of a cancel that are
-        due."""
+        """Enforce timeouts and escalate any cancellation. Return whether the process has exited or was killed."""
         if self.killed or self._process.poll() is not None:
             return True
         now = time.monotonic()
@@ -86,12 +86,12 @@ class TurnMonitor:
         return self.killed
 
     def observe_output(self, text: str) -> None:
-        """What the terminal says: progress, or only something that moves."""
+        """Reset the idle timer if the output is real progress and not an animation."""
         if self._limits.idle is not None and self._progress.feed(text):
             self._progress_at = time.monotonic()
 
     def record_progress(self) -> None:
-        """Progress was seen."""
+        """Reset the idle timer."""
         self._progress_at = time.monotonic()
 
     def _check_timeouts(self, now: float) -> TimeoutReason | None:
@@ -104,7 +104,7 @@ class TurnMonitor:
         return reason if reason is not TimeoutReason.IDLE or self._confirm_idle(idle, now) else None
 
     def _confirm_idle(self, seen: timedelta, now: float) -> bool:
-        """Whether nothing else was heard from the run either."""
+        """Return whether the idle timeout has passed when the run's activity outside the terminal is also counted."""
         quiet = self._control.idle_for(seen)
         if quiet is None:
             return False
@@ -158,12 +158,12 @@ class TurnMonitor:
                 self.kill()
 
     def kill(self) -> None:
-        """Now, the whole tree, verified."""
+        """Kill the process tree and record whether it is confirmed dead."""
         self.killed = True
         self.empty = self._host.kill(self._process.agent_id)
 
     def raise_if_fenced(self) -> None:
-        """Raises LeaseError when the deadman ended it: the session may already be somebody else's."""
+        """Raise LeaseError `fenced` if the deadman killed the agent, since another worker may now own the session."""
         notice = self._process.poll()
         if notice is not None and notice.cause in (ExitCause.DEADLINE, ExitCause.LATE):
             raise LeaseError(f"the deadman killed agent {notice.agent_id} ({notice.cause})", code="fenced")

@@ -1,8 +1,8 @@
-"""A recording as plain text: what a person who scrolls up would read, line by line.
+"""Convert a terminal recording to plain text by replaying it through the screen emulator.
 
-The terminal is played again through the screen model: what scrolls off the main screen is a line of the text, at the
-end comes the screen as it stood. A full-screen program that draws on its other screen leaves only its last one there.
-Playing is dear (about half a megabyte a second), so of a long recording only the end is played, and the text says so.
+The text is the main screen's scrollback followed by the final screen. A program on the alternate screen contributes
+only its last frame. Replay runs at about 0.5 MB/s, so only the end of a long recording is converted, and a notice
+reports the omission.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from collections.abc import Iterable, Iterator
 from oah.adapters.pty.screen import ScreenEmulator
 
 MAX_REPLAY_BYTES = 2 * 1024 * 1024
-"""Output that is played; earlier bytes are left out."""
+"""Maximum amount of output to replay, taken from the end of the recording."""
 _CHUNK_CHARACTERS = 4_096
-"""Characters between two looks: fewer than the lines that the model keeps."""
+"""Characters fed between captures. Must be less than the emulator's number of scrollback lines."""
 _DEFAULT_SIZE = (40, 100)
 _MAX_DIMENSION = 1_000
 
 
 def render_transcript(recording: Iterable[bytes]) -> Iterator[bytes]:
-    """The text of an asciicast, in UTF-8. What is no event of one is skipped: a recording may end in the middle."""
+    """Yield an asciicast recording as UTF-8 text. Invalid events are skipped, since a recording may be truncated."""
     rows, columns = _DEFAULT_SIZE
     events: deque[tuple[str, str]] = deque()
     size = left_out = 0

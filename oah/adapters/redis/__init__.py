@@ -1,3 +1,4 @@
-"""The only home of the redis client: connection, every key in one file, the Lua scripts and their typed loader, and the
-broker's ports on top. Holds dispatch, never truth.
+"""The Redis broker: connections, key definitions, Lua scripts and the broker ports built on them.
+
+Redis holds only dispatch state; SQL is the source of truth.
 """

@@ -1,4 +1,4 @@
-"""The whole port, composed of its parts."""
+"""Assemble the Redis implementation of the `Broker` port."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _INFO_FIELDS = (
 
 
 class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry):
-    """Everything the broker offers; safe to use from many threads."""
+    """Thread-safe Redis broker."""
 
     def __init__(self, connection: RedisConnection) -> None:
         self._connection = connection
@@ -48,7 +48,7 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry):
         RedisNotifications.__init__(self, connection)
 
     def queue_stats(self) -> BrokerQueueStats:
-        """One round trip, whatever the backlog. What waits for a host is its lane's, too."""
+        """Return queue statistics in one round trip. Host-bound sessions count toward their base lane."""
         leased, due, held, *fields = self._connection.run_scripts(None, [ScriptCall("figures")])[0][1:]
         depths: dict[tuple[Lane, ReadyClass], LaneDepth] = {}
         oldest: timedelta | None = None
@@ -74,7 +74,7 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry):
         )
 
     def list_active_sessions(self, groups: Sequence[Group]) -> list[list[SessionId]]:
-        """Members of the groups' caps."""
+        """Return the sessions that count against each group's cap."""
         found: list[list[SessionId]] = []
         for chunk in chunks(groups):
             for members in self._execute_reads(
@@ -84,11 +84,11 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry):
         return found
 
     def now(self) -> float:
-        """The server's clock, in seconds."""
+        """Return the server time in seconds."""
         return _parse_time(self._execute_reads([["TIME"]])[0])
 
     def server_info(self) -> dict[str, str]:
-        """What INFO says of version, memory, eviction and persistence; ``mode`` says how it is reached."""
+        """Return the connection mode and the INFO fields for version, memory, eviction and persistence."""
         if self._connection.endpoint.in_process:
             return {"mode": "in-process", "address": self._connection.endpoint.address}
         found = self._connection.parse_info(self._execute_reads([["INFO"]])[0])
@@ -96,7 +96,7 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry):
         return {"mode": "server", "address": self._connection.endpoint.address, **info}
 
     def close(self) -> None:
-        """Close all connections; calls in other threads end with Unavailable."""
+        """Close all connections. Calls in progress on other threads raise `Unavailable`."""
         self._connection.close()
         RedisNotifications.close(self)
 

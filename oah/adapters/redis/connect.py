@@ -1,4 +1,4 @@
-"""Where a broker comes from: an address, or a server that somebody else has started in or beside this process."""
+"""Create a broker from a Redis URL or from an already started in-process or embedded server."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ UNSUPPORTED_SCHEMES = ("redis+sentinel", "redis+cluster")
 
 @dataclass(frozen=True, slots=True)
 class UrlEndpoint:
-    """A server named by its address."""
+    """Connection settings parsed from a Redis URL."""
 
     address: str
     settings: Mapping[str, Any] = field(default_factory=dict)
@@ -40,18 +40,20 @@ def open_broker(
     telemetry: Telemetry | None = None,
     server: RedisEndpoint | None = None,
 ) -> Broker:
-    """A broker for ``redis://``, ``rediss://`` or ``unix://``; for ``memory://`` and ``embedded://`` bootstrap starts
-    the server (``oah.adapters.embedded``) and passes it as ``server``.
+    """Create a broker for a `redis://`, `rediss://` or `unix://` URL.
 
-    Nothing is connected yet: the first call is, and raises Unavailable. Raises InvalidRequest for an address that is
-    not supported.
+    For `memory://` and `embedded://`, bootstrap starts the server with `oah.adapters.embedded` and passes it as
+    `server`. The broker connects on its first call, which raises `Unavailable` if that fails.
+
+    Raises:
+        InvalidRequest: If the URL is not supported.
     """
     endpoint = server if server is not None else _parse_endpoint(url)
     return RedisBroker(RedisConnection(endpoint, options or BrokerOptions(), telemetry or NullTelemetry()))
 
 
 def mask_redis_url(url: str) -> str:
-    """The address without its password."""
+    """Return the URL with its password masked."""
     parts = urlsplit(url)
     return url.replace(f":{parts.password}@", ":***@") if parts.password else url
 
@@ -74,7 +76,7 @@ def _parse_endpoint(url: str) -> UrlEndpoint:
 
 
 def open_client(url: str, *, options: BrokerOptions, server: RedisEndpoint | None = None) -> Any:
-    """A plain client of the library for what speaks to Redis by itself (the queue of jobs). Connects when used."""
+    """Create a plain redis-py client for the job queue, which accesses Redis directly. It connects on first use."""
     endpoint = server if server is not None else _parse_endpoint(url)
     settings = {
         "socket_connect_timeout": options.connect_timeout.total_seconds(),

@@ -1,4 +1,4 @@
-"""The epoch key: which incarnation of the broker's data the deployment believes in."""
+"""Manage the epoch key, which identifies the current incarnation of the broker's data."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from oah.errors import EpochMismatch
 
 
 class RedisEpochs:
-    """The ``Epochs`` part of the broker, and the check of a server that has changed."""
+    """Epoch operations, including detection of a restarted or replaced server."""
 
     def __init__(self, connection: RedisConnection) -> None:
         self._connection = connection
 
     def read_epoch(self) -> EpochView:
-        """What the key says and which server this is, in one round trip."""
+        """Return the epoch key's fields and the server's current run ID."""
         if self._connection.endpoint.in_process:
             found, server = self._connection.run_scripts(None, [ScriptCall("epoch_view")])[0], None
         else:
@@ -34,20 +34,23 @@ class RedisEpochs:
         )
 
     def mint(self, new: EpochId, *, seen: EpochId | None) -> bool:
-        """Write a new epoch in state ``rebuilding`` over the one that was seen."""
+        """Replace the expected epoch with a new one in state `rebuilding`, and return whether that succeeded."""
         server = None if self._connection.endpoint.in_process else self._read_run_id()
         reply = self._connection.run_scripts(None, [ScriptCall("epoch_mint", [new, seen, server, SCHEMA])])[0]
         return reply[1] == "1"
 
     def open(self, epoch: EpochId) -> bool:
-        """``rebuilding`` → ``open``, only under this id."""
+        """Move the epoch from `rebuilding` to `open`, or return False if its ID does not match."""
         return self._connection.run_scripts(None, [ScriptCall("epoch_open", [epoch])])[0][1] == "1"
 
     def verify(self) -> None:
-        """Compare the server with the epoch when the link has seen another one. Raises EpochMismatch."""
+        """Raise `EpochMismatch` if the server is not the one on which the epoch was created.
+
+        The check runs only after the connection has detected a possible server change.
+        """
         if not self._connection.needs_verification:
             return
-        self._connection.needs_verification = False  # before looking: a connection made meanwhile may set it again
+        self._connection.needs_verification = False  # clear first: a concurrent reconnect may set it again
         try:
             view = self.read_epoch()
         except BaseException:

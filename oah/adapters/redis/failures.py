@@ -1,4 +1,4 @@
-"""What Redis and its client library raise, as the errors of this project."""
+"""Translate Redis and redis-py errors into OAH errors."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ _UNAVAILABLE_CODES = {
     "WRONGPASS": "connection",
     "UNBLOCKED": "other",
 }
-"""First words of error answers that pass, or that an operator must end, and the kind they are counted as."""
+"""Error codes that are transient or need operator action, mapped to their metric labels."""
 
 
 def classify_error(error: Exception) -> str:
-    """The label under which it is counted."""
+    """Return the metric label for an error."""
     if isinstance(error, foreign.TimeoutError):
         return "timeout"
     if isinstance(error, foreign.BusyLoadingError):
@@ -41,7 +41,7 @@ def classify_error(error: Exception) -> str:
 
 
 def get_error_code(error: Exception) -> str:
-    """The code of an error answer; the client library cuts it off where it has a class for it."""
+    """Return an error reply's code, restoring it where redis-py strips it for a dedicated exception class."""
     if isinstance(error, foreign.ReadOnlyError):
         return "READONLY"
     if isinstance(error, foreign.OutOfMemoryError):
@@ -52,12 +52,12 @@ def get_error_code(error: Exception) -> str:
 
 
 def is_wrong_type(answer: object) -> bool:
-    """Whether the key holds something of another type than the command is for."""
+    """Return whether a reply is a WRONGTYPE error."""
     return isinstance(answer, foreign.ResponseError) and get_error_code(answer) == "WRONGTYPE"
 
 
 def translate(error: Exception, *, address: str) -> OahError:
-    """Connection trouble → Unavailable, over maxmemory → Backpressure, an error of a script → Broken (a bug)."""
+    """Map connection failures to `Unavailable`, OOM to `Backpressure` and script errors to `Broken`."""
     if isinstance(error, OahError):
         return error
     if isinstance(error, foreign.OutOfMemoryError):

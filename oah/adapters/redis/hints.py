@@ -1,6 +1,6 @@
-"""A channel of hints: (name, number) pairs, of which only the highest number of a name counts.
+"""Publish and receive (name, number) notifications, keeping only the highest number per name.
 
-Best effort: what is lost is found in SQL by who listens, a little later.
+Delivery is best effort. Subscribers pick up missed changes on their next SQL poll.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from oah.errors import Unavailable
 
 
 class PubSubChannel:
-    """One channel, with one listener per process."""
+    """A pub/sub channel with one subscriber per process."""
 
     def __init__(self, connection: RedisConnection, key: keys.Key) -> None:
         self._connection = connection
@@ -28,17 +28,20 @@ class PubSubChannel:
         self._lock = threading.Lock()
 
     def publish(self, hints: Sequence[tuple[str, int]]) -> None:
-        """Best effort, within the time that a user's answer may wait."""
+        """Publish notifications with the short timeout for user requests, dropping them if Redis is unavailable."""
         if not hints:
             return
         text = "\n".join(f"{number} {name}" for name, number in hints)
         try:
             self._connection.execute([["PUBLISH", self._name, text.encode("utf-8", "surrogateescape")]], quick=True)
         except Unavailable:
-            return  # counted by the link
+            return  # already counted in the error metrics
 
     def receive(self, *, timeout: timedelta) -> list[tuple[str, int]]:
-        """Block for hints of other processes, then take what else has come. Raises Unavailable."""
+        """Wait for a notification, then drain and return all pending ones.
+
+        Raises `Unavailable` on connection failure.
+        """
         with self._lock:
             try:
                 if self._subscriber is None:
@@ -64,7 +67,7 @@ class PubSubChannel:
                     break
                 continue
             for name, number in self._parse(message["data"]):
-                kind = (name, min(number, 1))  # 0 and less are words, not numbers: each is kept
+                kind = (name, min(number, 1))  # values below 1 are distinct signals, so keep each
                 latest[kind] = max(number, latest.get(kind, number))
         return [(name, number) for (name, _), number in latest.items()]
 
@@ -81,5 +84,5 @@ class PubSubChannel:
             try:
                 self._subscriber.close()
             except (foreign.RedisError, OSError):
-                pass  # it is being thrown away
+                pass  # the subscriber is discarded anyway
             self._subscriber = None

@@ -1,8 +1,8 @@
-"""Every key that exists in Redis, what it means, and who makes it right again after a flush or an old snapshot.
+"""Define every Redis key, its meaning and how it is repaired after a flush or a restore from an old snapshot.
 
-All keys of a dispatch shard share the hash tag ``{<shard>}``, all global ones ``{g}``. Scripts get one key, derive the
-prefix from it, and say ``key_session(sid)``, which the loader replaces from this table: a key that is not listed here
-cannot be named in a script.
+The keys of a dispatch shard share the hash tag `{<shard>}`, and global keys share `{g}`. A script receives one key and
+derives the prefix from it. It refers to other keys through macros such as `key_session(sid)`, which the loader expands
+from this table, so scripts can only name keys listed here.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ GLOBAL = "g"
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """One kind of key. ``pattern`` is what follows the prefix; ``healer`` is the one who rebuilds or removes it."""
+    """Definition of a key. `pattern` follows the prefix, and `healer` describes what rebuilds or removes the key."""
 
     name: str
     pattern: str
@@ -25,9 +25,9 @@ class Key:
     meaning: str
     healer: str
     shared: bool = False
-    """Under the global tag instead of a shard's."""
+    """Whether the key uses the global hash tag instead of a shard's."""
     anywhere: bool = False
-    """Under both."""
+    """Whether the key exists under both the global and the shard hash tags."""
 
     @property
     def parts(self) -> tuple[str, ...]:
@@ -35,7 +35,7 @@ class Key:
         return tuple(field for _, field, _, _ in Formatter().parse(self.pattern) if field)
 
     def build(self, *parts: str, shard: int | None = 0) -> str:
-        """The key itself; ``shard`` None: under the global tag."""
+        """Build the full key name. Pass `shard=None` for the global hash tag."""
         tag = GLOBAL if self.shared or shard is None else str(shard)
         return f"{PREFIX}:{{{tag}}}:{self.pattern.format(**dict(zip(self.parts, parts, strict=True)))}"
 
@@ -88,16 +88,17 @@ EVENTS = Key("events", "events", "channel", "hints of new events", "tailers read
 MAIL = Key("mail", "mail", "channel", "hints of new messages", "readers ask SQL every two seconds", shared=True)
 
 KEYS = tuple(value for value in list(globals().values()) if isinstance(value, Key))
-"""All of them."""
+"""All key definitions."""
 
 
 _KEY_MACRO = re.compile(r"\bkey_(\w+)\(([^()]*)\)")
 
 
 def expand_key_macros(text: str, *, shared: bool) -> str:
-    """Lua text in which every ``key_<name>(…)`` is the key itself, made from PREFIX: no function is made or called.
+    """Expand each `key_<name>(...)` macro in Lua source into an inline concatenation with PREFIX.
 
-    Raises LookupError for a key that is not in the table, or not under the tag the script is sent to.
+    Raises:
+        LookupError: If a key is not defined or does not use the script's hash tag.
     """
     known = {key.name: key for key in KEYS if key.shared == shared or key.anywhere}
 

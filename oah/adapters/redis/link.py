@@ -1,11 +1,11 @@
-"""The connection: one round trip per call, nothing repeated, time-outs explicit.
+"""Send Redis commands with one round trip per call, explicit timeouts and no automatic retries.
 
-The client library would by default repeat a call silently up to ten times; a repeated claim pops twice. So its retries
-are off, and this module speaks to its connections directly: pack, send, read as many answers as commands were sent.
-The one thing repeated is what was certainly not executed: a call that the server answered with NOSCRIPT.
+By default redis-py silently retries a call up to ten times, and a repeated claim could take sessions twice. This module
+disables those retries and uses the connections directly. It retries only after NOSCRIPT, which guarantees that the call
+did not execute.
 
-Every new connection compares the server's run_id with the last one seen: another server (or the same one, restarted
-from an old snapshot) makes the link suspect until somebody has compared it with the epoch.
+Each new connection compares the server's run ID with the last one seen. A different or restarted server may hold stale
+data, so `needs_verification` is set until the server has been checked against the epoch.
 """
 
 from __future__ import annotations
@@ -31,32 +31,32 @@ from oah.ports.telemetry import Telemetry
 CommandArg = str | bytes | int
 Verify = Callable[[], None]
 RedisReply = Any
-"""What the client library parsed: bytes, int, a list of such, or an error answer as an exception object."""
+"""A parsed reply: bytes, an int, a list of replies, or an exception object for an error reply."""
 
 
 class RedisEndpoint(Protocol):
-    """Where and how connections are made."""
+    """Address and connection settings of a Redis server."""
 
     @property
     def address(self) -> str:
-        """For messages: without secrets."""
+        """The address without credentials, for messages."""
 
     @property
     def in_process(self) -> bool:
-        """An in-process server: no run_id, no shebang, no INFO."""
+        """Whether the server runs in this process, and so lacks INFO, a run ID and script shebangs."""
 
     @property
     def connection_class(self) -> type[Any] | None:
-        """Class of the connections; None: what the settings say."""
+        """The connection class, or None for the default."""
 
     @property
     def settings(self) -> Mapping[str, Any]:
-        """Keyword arguments of the connections."""
+        """Keyword arguments for the connection class."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScriptCall:
-    """One call of a script."""
+    """A script name and its arguments."""
 
     script: str
     args: Sequence[Value] = ()
@@ -64,7 +64,7 @@ class ScriptCall:
 
 
 class RedisConnection:
-    """Connections to one Redis: one pool for calls, one for calls a user waits for, one for blocking reads."""
+    """Connection pools for one server: normal calls, short-timeout calls for user requests, and blocking reads."""
 
     def __init__(self, endpoint: RedisEndpoint, options: BrokerOptions, telemetry: Telemetry) -> None:
         self.endpoint = endpoint
@@ -80,9 +80,11 @@ class RedisConnection:
     def run_scripts(
         self, epoch: str | None, calls: Sequence[ScriptCall], *, quick: bool = False, verify: Verify | None = None
     ) -> list[list[str]]:
-        """Call scripts in one round trip (two after the server lost its script cache); answers in order.
+        """Run scripts in one round trip and return their replies in order.
 
-        Raises Unavailable, Backpressure or Broken for the first error among the answers."""
+        A script cache miss costs a second round trip. The first error reply is raised as `Unavailable`, `Backpressure`
+        or `Broken`.
+        """
         replies = self.try_scripts(epoch, calls, quick=quick, verify=verify)
         for reply in replies:
             if isinstance(reply, Exception):
@@ -92,7 +94,7 @@ class RedisConnection:
     def try_scripts(
         self, epoch: str | None, calls: Sequence[ScriptCall], *, quick: bool = False, verify: Verify | None = None
     ) -> list[list[str] | foreign.ResponseError]:
-        """The same, with error answers in their places."""
+        """Run scripts as `run_scripts` does, but return error replies in place instead of raising them."""
         started_at = time.monotonic()
         scripts = [load(call.script) for call in calls]
         commands = [self._build_evalsha(script, epoch, call) for script, call in zip(scripts, calls, strict=True)]
@@ -112,9 +114,11 @@ class RedisConnection:
         blocking: bool = False,
         verify: Verify | None = None,
     ) -> list[RedisReply]:
-        """Send all, read all. Error answers are returned in their places. Raises Unavailable.
+        """Pipeline commands and return their replies, with error replies in place.
 
-        ``verify`` is called before anything is sent over a suspect link, and may raise."""
+        If the server needs verification, `verify` is called first and may raise. Raises `Unavailable` on connection
+        failure.
+        """
         if not commands:
             return []
         pool = self._blocking_pool if blocking else self._quick_pool if quick else self._default_pool
@@ -134,12 +138,12 @@ class RedisConnection:
         return replies
 
     def create_subscriber(self) -> Any:
-        """A pub/sub object on a connection of its own."""
+        """Create a pub/sub object with its own connection."""
         client: Any = redis.Redis(connection_pool=self._blocking_pool)
         return client.pubsub(ignore_subscribe_messages=True)
 
     def parse_run_id(self, info: RedisReply) -> str | None:
-        """The run_id out of the answer of INFO, or master_replid where it is hidden; None where both are."""
+        """Return `run_id` from an INFO reply, falling back to `master_replid`, or None if both are hidden."""
         found = _parse_info(info)
         for name in ("run_id", "master_replid"):
             if found.get(name, "").strip("0"):
@@ -147,28 +151,31 @@ class RedisConnection:
         return None
 
     def parse_info(self, answer: RedisReply) -> dict[str, str]:
-        """The fields of INFO."""
+        """Parse an INFO reply into its fields."""
         return _parse_info(answer)
 
     def evaluate(self, name: str, key: str, words: Sequence[CommandArg]) -> RedisReply:
-        """A script without an epoch, rarely called, under the tag of the key given. Raises Unavailable, Broken."""
+        """Run an infrequent, epoch-free script with EVAL under the hash tag of `key`.
+
+        Raises `Unavailable` or `Broken` on failure.
+        """
         reply = self.execute([["EVAL", self._script_source(load(name)), 1, key, *words]])[0]
         if isinstance(reply, foreign.ResponseError):
             raise failures.translate(reply, address=self.endpoint.address)
         return reply
 
     def save_poison(self, key: str, value: bytes) -> None:
-        """Keep a value that could not be read, for people. Best effort: the reader goes on anyway."""
+        """Save an unreadable value for operators to inspect, ignoring any error reply."""
         script = load("set_aside")
         self.execute([["EVAL", self._script_source(script), 1, script.key, key, value]])
 
     def close(self) -> None:
-        """Close all connections, also those in use by other threads: their reads fail with Unavailable."""
+        """Close all connections. Reads in progress on other threads raise `Unavailable`."""
         for pool in (self._default_pool, self._quick_pool, self._blocking_pool):
             pool.disconnect()
 
     def _acquire_connection(self, pool: redis.ConnectionPool, verify: Verify | None) -> Any:
-        """A connection; if making it has shown another server, that is looked into first."""
+        """Get a pooled connection, first verifying the server if it may have changed."""
         for _ in range(3):
             try:
                 connection: Any = pool.get_connection()
@@ -183,11 +190,11 @@ class RedisConnection:
     def _retry_missing_scripts(
         self, missing: list[int], scripts: list[Script], commands: list[list[CommandArg]], answers: list[RedisReply]
     ) -> None:
-        """The server forgot scripts: load them, and repeat only the calls that it did not execute."""
+        """Reload missing scripts and retry only the calls that failed with NOSCRIPT."""
         self.telemetry.count("oah_redis_errors_total", kind="noscript")
         lost = {scripts[n].name: scripts[n] for n in missing}
         loads: list[list[CommandArg]] = [["SCRIPT", "LOAD", self._script_source(script)] for script in lost.values()]
-        # EVAL, because somebody may empty the cache again between our own two commands.
+        # Use EVAL because the script cache could be flushed again right after SCRIPT LOAD.
         evals = [["EVAL", self._script_source(scripts[n]), *commands[n][2:]] for n in missing]
         retry_replies = self.execute([*loads, *evals])
         for reply in retry_replies[: len(loads)]:
@@ -217,7 +224,7 @@ class RedisConnection:
             demoted = failures.get_error_code(error) == "READONLY"
             if demoted or failures.classify_error(error) == "moved":
                 self.needs_verification = True
-            if demoted:  # the next call must find the new primary, whatever connection it takes
+            if demoted:  # drop idle connections so that the next call reaches the new primary
                 self._default_pool.disconnect(inuse_connections=False)
                 self._quick_pool.disconnect(inuse_connections=False)
 
@@ -240,13 +247,13 @@ class RedisConnection:
         return redis.ConnectionPool(**settings)
 
     def _on_connect(self, connection: Any) -> None:
-        """Log in, and look which server this is."""
+        """Authenticate a new connection and check whether the server's run ID has changed."""
         connection.on_connect()
         connection.send_command("INFO", "server")
         try:
             run_id = self.parse_run_id(connection.read_response())
         except foreign.ResponseError:
-            run_id = None  # hidden from this user
+            run_id = None  # this user may not run INFO
         with self._lock:
             if run_id != self._run_id:
                 self._run_id = run_id

@@ -1,4 +1,4 @@
-"""Values that could not be read: set aside by whoever met them, listed, and carried away."""
+"""List and remove poison values: unreadable Redis values that were moved aside when encountered."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from oah.adapters.redis.link import CommandArg, RedisConnection, RedisReply, Scr
 from oah.ports.broker import PoisonValue
 
 MAX_EXPORT_BYTES = 1024 * 1024
-"""Bytes of a value that are carried away; a longer one stays where it was set aside until it expires."""
+"""Maximum number of bytes exported from a value. A longer value stays in Redis until it expires."""
 SHARDS = (0, None)
-"""The tags under which values are set aside: the dispatch shard's and the global one."""
+"""Hash tags that hold poison values: the dispatch shard's and the global one."""
 
 
 class RedisPoison:
-    """Reading what may be garbage, and what was found to be."""
+    """Access to poison values, and reads that tolerate keys of the wrong type."""
 
     def __init__(self, connection: RedisConnection) -> None:
         self._connection = connection
 
     def peek_poison(self, *, limit: int = 100) -> list[tuple[str, bytes]]:
-        """Values that could not be read, with the key they lay under; those that were no strings as DUMP has them."""
+        """Return poison values with their original keys. Non-string values are in DUMP format."""
         found = [(value.key, value.data) for value in self._iter_poison() if value.data]
         return found[:limit]
 
     def list_poison_values(self) -> list[PoisonValue]:
-        """All of them; one without data has expired and left its name."""
+        """Return all poison entries. An entry whose value has expired has no data."""
         return list(self._iter_poison())
 
     def drop_poison_values(self, values: Sequence[PoisonValue]) -> int:
-        """A place that has got another value since it was read keeps it."""
+        """Remove poison entries and return the count, skipping slots that were reused since they were read."""
         dropped = 0
         for value in values:
             arguments: list[CommandArg] = [value.number, value.turn, int(not value.complete)]
@@ -71,7 +71,7 @@ class RedisPoison:
         )
 
     def _execute_reads(self, commands: list[list[CommandArg]]) -> list[RedisReply]:
-        """Plain reads. What lies under a key in another type is set aside, and the key counts as empty."""
+        """Run read commands. A key of the wrong type is moved to a poison slot and treated as empty."""
         replies = self._connection.execute(commands)
         wrong_type = [
             command for command, reply in zip(commands, replies, strict=True) if failures.is_wrong_type(reply)

@@ -1,4 +1,4 @@
-"""The scripts of the protocol as the ``Dispatch`` port: encode, one round trip, decode."""
+"""Implement the dispatch port with Lua scripts, using one round trip per operation."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ Items = Sequence[Sequence[Value]]
 
 
 class RedisDispatch:
-    """The ``Dispatch`` part of the broker."""
+    """Dispatch operations of the Redis broker."""
 
     def __init__(self, connection: RedisConnection, epochs: RedisEpochs) -> None:
         self._connection = connection
@@ -115,8 +115,8 @@ class RedisDispatch:
             "held": [(held.session_id, held.token) for held in table],
             "agentless": [(session,) for session in agentless],
         }
-        # Also on a server that the epoch was not minted on: its tokens are unique for ever, and with SQL away nobody
-        # mints.
+        # Renew without verifying the server. Tokens are never reused, so this is safe, and no new epoch can be created
+        # while SQL is unavailable.
         call = ScriptCall("renew", [worker_id, as_ms(lease), counter], groups)
         fields = self._check_reply(self._connection.run_scripts(epoch, [call])[0])[1:]
         listed = int(fields[0])
@@ -230,7 +230,7 @@ class RedisDispatch:
         return self._run(epoch, [ScriptCall(script, groups={group: chunk}) for chunk in chunks(items)], quick=quick)
 
     def _run(self, epoch: EpochId, calls: Sequence[ScriptCall], *, quick: bool = False) -> list[str]:
-        """The words of all answers. Raises EpochMismatch, Unavailable, Backpressure."""
+        """Run scripts and concatenate their replies. Raises `EpochMismatch`, `Unavailable` or `Backpressure`."""
         fields: list[str] = []
         for reply in self._connection.run_scripts(epoch, calls, quick=quick, verify=self._epochs.verify):
             fields += self._check_reply(reply)[1:]
@@ -265,7 +265,7 @@ def _encode_class(ready_class: ReadyClass | None) -> str | None:
 
 
 def _decode_bound_session(session: str, lane: str) -> BoundSession:
-    """What has moved on, or cannot be read, waits for no host."""
+    """Decode a host-bound session. A missing or invalid lane becomes an empty lane with no host."""
     try:
         return BoundSession(SessionId(session), Lane.parse(lane))
     except InvalidRequest:
@@ -289,7 +289,7 @@ def _encode_frees(sessions: Sequence[FreeRequest]) -> Items:
 
 
 def _build_ensure_call(chunk: Sequence[EnsureRequest]) -> ScriptCall:
-    """Runs are listed apart, each with the place of its session in the chunk."""
+    """Build an `ensure` call. Runs form a separate group, each with its session's 1-based index in the chunk."""
     sessions = [
         (
             *(s.session_id, str(s.lane), s.workspace_id, s.ready_class.value),

@@ -1,4 +1,4 @@
-"""The ready sets as the ``ReadySets`` port."""
+"""Inspect and clean up the ready sets in Redis."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from oah.ports.ready import EntryConsistency, ReadyEntry, ReadySet
 
 
 class RedisReady(RedisDispatch, RedisPoison):
-    """Reading what a claim takes from, and taking out what does not belong there."""
+    """Operations that list ready sets and remove their stale entries."""
 
     def list_ready_sets(self, workspaces: Sequence[WorkspaceId] = ()) -> list[ReadySet]:
-        """Three round trips, as wide as there are lanes and workspaces."""
+        """List the non-empty ready sets in three round trips, whose size grows with the lanes and workspaces."""
         lanes, capped = self._read_members([["SMEMBERS", keys.LANES.build()], ["SMEMBERS", keys.CAPPED.build()]])
         pairs = [(lane, ready_class) for text in lanes if (lane := _try_parse_lane(text)) for ready_class in ReadyClass]
         rings = self._read_members([["ZRANGE", keys.RING.build(str(lane), cls.value), 0, -1] for lane, cls in pairs])
@@ -34,7 +34,7 @@ class RedisReady(RedisDispatch, RedisPoison):
         return sorted(each for each, size in zip(sets, sizes, strict=True) if size)
 
     def list_ready_entries(self, epoch: EpochId, where: ReadySet, *, first: int, limit: int) -> list[ReadyEntry]:
-        """A call per chunk."""
+        """Return a range of a ready set with each entry's consistency status, using one script call per chunk."""
         calls = [
             ScriptCall("entries", [*_encode_ready_set(where), begin, min(CHUNK_SIZE, first + limit - begin)])
             for begin in range(first, first + limit, CHUNK_SIZE)
@@ -45,7 +45,7 @@ class RedisReady(RedisDispatch, RedisPoison):
         ]
 
     def remove_stray_entries(self, epoch: EpochId, entries: Sequence[ReadyEntry]) -> int:
-        """Each chunk in a step of its own."""
+        """Remove stale entries and return the count. Each chunk is processed atomically."""
         items = [(entry.session_id, *_encode_ready_set(entry.ready_set)) for entry in entries]
         calls = [ScriptCall("weed", groups={"entry": chunk}) for chunk in chunks(items)]
         return sum(int(count) for count in self._run(epoch, calls)) if calls else 0
@@ -70,7 +70,7 @@ def _encode_ready_set(where: ReadySet) -> tuple[str, str, str | None]:
 
 
 def _try_parse_lane(text: str) -> Lane | None:
-    """None for what no figure shows either: it is set aside there."""
+    """Parse a lane, or return None if it is invalid. The statistics query records invalid lanes as poison."""
     try:
         return Lane.parse(text)
     except InvalidRequest:

@@ -1,4 +1,4 @@
-"""Who is alive, by their own report, and who leads."""
+"""Store worker heartbeats and the leader lease in Redis."""
 
 from __future__ import annotations
 
@@ -18,47 +18,49 @@ from oah.core.model.worker import WorkerReport, WorkerState
 
 
 class RedisRegistry:
-    """The ``Registry`` part of the broker."""
+    """Worker registry and leader election operations of the Redis broker."""
 
     def __init__(self, connection: RedisConnection) -> None:
         self._connection = connection
 
     def heartbeat(self, worker: WorkerReport, *, ttl: timedelta, serves: Sequence[Lane] = ()) -> None:
-        """Write the report; it is stamped by Redis and expires after ``ttl``."""
+        """Store a worker's report, timestamped by Redis and expiring after `ttl`."""
         fixed: list[Value] = [worker.id, json.dumps(_encode(worker)), as_ms(ttl)]
         self._connection.run_scripts(None, [ScriptCall("report", fixed, {"lane": [(str(lane),) for lane in serves]})])
 
     def time_since_served(self, lanes: Sequence[Lane]) -> list[timedelta | None]:
-        """By the broker's clock."""
+        """Return the time since a worker last reported serving each lane, by the Redis clock."""
         reply = self._connection.run_scripts(
             None, [ScriptCall("served", groups={"lane": [(str(lane),) for lane in lanes]})]
         )[0]
         return [maybe_from_ms(value) for value in reply[1:]]
 
     def list_workers(self) -> list[WorkerReport]:
-        """All that have not expired, in the order of their last report."""
+        """Return all unexpired reports, least recently updated first."""
         return [report for _, report in self._iter_reports() if report is not None]
 
     def list_expired_workers(self) -> list[WorkerId]:
-        """Those that have."""
+        """Return the workers whose reports have expired."""
         return [worker for worker, report in self._iter_reports() if report is None]
 
     def deregister_worker(self, worker_id: WorkerId) -> None:
-        """Remove the lists of an incarnation that is gone, and its report once it leases nothing any more: while the
-        report is listed, somebody comes back for the lists."""
+        """Remove a departed worker's keys and registry entry once it holds no leases.
+
+        Until then the entry stays listed, so that cleanup is retried.
+        """
         if self._connection.run_scripts(None, [ScriptCall("bury", [worker_id])])[0][1] == "1":
             self._connection.run_scripts(None, [ScriptCall("forget", [worker_id])])
 
     def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
-        """Take or keep the leader lease."""
+        """Acquire or renew the leader lease and return whether `holder` has it."""
         return self._connection.run_scripts(None, [ScriptCall("lead", [holder, as_ms(lease)])])[0][1] == "1"
 
     def resign(self, holder: str) -> None:
-        """Give it up, if it is one's own."""
+        """Release the leader lease if `holder` has it."""
         self._connection.run_scripts(None, [ScriptCall("resign", [holder])])
 
     def leader(self) -> str | None:
-        """Who has it."""
+        """Return the holder of the leader lease, if any."""
         reply = self._connection.execute([["GET", keys.LEADER.build()]])[0]
         return reply.decode("utf-8", "replace") if isinstance(reply, bytes) else None
 

@@ -1,4 +1,4 @@
-"""Between the port's values and the words of the scripts. Times become remaining milliseconds here, and only here."""
+"""Encode script arguments and decode script replies. Durations are passed to scripts as relative milliseconds."""
 
 from __future__ import annotations
 
@@ -14,49 +14,49 @@ from oah.ports.broker import FreeResult, PlacementResult
 T = TypeVar("T")
 
 CHUNK_SIZE = 256
-"""Items per call of a script: a call holds the server for a few milliseconds at most."""
+"""Maximum items per script call, so that a call blocks the server for a few milliseconds at most."""
 
 
 def as_ms(duration: timedelta) -> int:
-    """Whole milliseconds, rounded."""
+    """Round a duration to whole milliseconds."""
     return round(duration / timedelta(milliseconds=1))
 
 
 def maybe_ms(duration: timedelta | None) -> int | None:
-    """The same for an optional one."""
+    """Round an optional duration to whole milliseconds."""
     return None if duration is None else as_ms(duration)
 
 
 def from_ms(text: str) -> timedelta:
-    """A duration out of an answer."""
+    """Parse a duration in milliseconds from a reply."""
     return timedelta(milliseconds=float(text))
 
 
 def maybe_from_ms(text: str) -> timedelta | None:
-    """``-1`` and nothing mean none."""
+    """Parse a duration in milliseconds, treating `-1` and the empty string as None."""
     return None if text in ("-1", "") else from_ms(text)
 
 
 def chunks(items: Sequence[T]) -> Iterator[Sequence[T]]:
-    """In pieces of CHUNK."""
+    """Yield slices of at most `CHUNK_SIZE` items."""
     for start in range(0, len(items), CHUNK_SIZE):
         yield items[start : start + CHUNK_SIZE]
 
 
 def split_rows(words: Sequence[str], width: int) -> Iterator[tuple[str, ...]]:
-    """A flat answer as rows."""
+    """Split a flat reply into rows of `width` fields."""
     return zip(*(iter(words),) * width, strict=True)
 
 
 def decode_placements(words: Sequence[str]) -> list[PlacementResult]:
-    """(state, owner) rows."""
+    """Decode (state, owner) pairs."""
     return [
         PlacementResult(Placement(state), WorkerId(owner) if owner else None) for state, owner in split_rows(words, 2)
     ]
 
 
 def decode_free_results(words: Sequence[str]) -> list[FreeResult]:
-    """(state or 'other', owner) rows."""
+    """Decode (state, owner) pairs in which the state `other` means that another token holds the session."""
     return [
         FreeResult(None if state == "other" else Placement(state), WorkerId(owner) if owner else None)
         for state, owner in split_rows(words, 2)
@@ -64,6 +64,6 @@ def decode_free_results(words: Sequence[str]) -> list[FreeResult]:
 
 
 def encode_group(group: Group) -> str:
-    """A group as scripts name it."""
+    """Encode a group as the name that scripts use."""
     kind = "ws" if group.kind is GroupKind.WORKSPACE else group.kind.value
     return f"{kind}:{group.name}" if group.name else kind

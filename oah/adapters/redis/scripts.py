@@ -1,20 +1,23 @@
-"""The typed loader of the Lua scripts.
+"""Load the Lua scripts and encode their typed arguments.
 
-A script is one file in ``lua/`` with a header of comment lines that this module parses::
+Each script is a file in `lua/` that starts with a comment header::
 
-    -- purpose: what it does, atomically
+    -- purpose: what the script does atomically
     -- keys: shard | global
     -- epoch: required | none
-    -- args: name[:type] ...           fixed arguments, after the epoch id
-    -- each <group>: name[:type] ...   repeated arguments; the body says `for name, … in each_<group>() do`
-    -- repeatable: whether and why a repeated call does no harm
+    -- args: name[:type] ...           fixed arguments, after the epoch ID
+    -- each <group>: name[:type] ...   repeated arguments, read with `for name, ... in each_<group>() do`
+    -- repeatable: whether and why it is safe to repeat a call
     -- over maxmemory: yes | no
-    -- returns: what the caller gets
-    -- uses: library files of lua/lib/ that are prepended
+    -- returns: the fields of the reply
+    -- uses: libraries from lua/lib/ to prepend
 
-so that bodies use names, never positions. Types: ``text`` (default), ``int``, ``flag``, and ``text?``, ``int?`` (nil
-when absent). Real servers get a shebang: with ``allow-oom`` where the header says so, else the server refuses the whole
-script up front when it is over maxmemory, so nothing is half done. fakeredis knows no shebang.
+The loader generates a preamble from the header, so scripts access arguments by name. The types are `text` (the
+default), `int`, `flag`, and `text?` and `int?`, which are nil when absent.
+
+Scripts sent to a real server start with a shebang, with `allow-oom` if the header allows running over maxmemory.
+Without that flag, a full server rejects the script before it runs, which prevents partial writes. fakeredis does not
+support shebangs.
 """
 
 from __future__ import annotations
@@ -44,7 +47,7 @@ class Argument:
     type: str
 
     def encode(self, value: Value) -> str:
-        """What goes over the wire. Raises Broken for a value of another type: that is a bug of the adapter."""
+        """Encode a value for Redis. Raises `Broken` on a type mismatch, which is a bug in the adapter."""
         if value is None and self.type.endswith("?"):
             return ""
         kind = self.type.rstrip("?")
@@ -57,10 +60,10 @@ class Argument:
         raise Broken(f"argument {self.name} of a script must be {self.type}, not {value!r}")
 
     def render_decoder(self, text: str) -> str:
-        """A Lua expression that reads it."""
+        """Return a Lua expression that decodes this argument from the expression `text`."""
         match self.type:
             case "int" | "int?":
-                return f"tonumber({text})"  # '' is no number: nil
+                return f"tonumber({text})"  # tonumber('') is nil
             case "flag":
                 return f"({text} == '1')"
             case "text?":
@@ -84,22 +87,22 @@ class Script:
     real: str
 
     def text(self, *, shebang: bool) -> str:
-        """The body for a kind of server."""
+        """Return the script's source, with or without the shebang."""
         return self.real if shebang else self.plain
 
     def sha(self, *, shebang: bool) -> str:
-        """Its name in the server's cache."""
+        """Return the SHA-1 digest that identifies the script in the server's cache."""
         return _sha(self.text(shebang=shebang))
 
     @property
     def key(self) -> str:
-        """The one key that is declared; it routes the call and gives the prefix."""
+        """The script's only declared key, which routes the call and provides the key prefix."""
         return keys.WORKERS.build() if self.shared else keys.EPOCH.build()
 
     def argv(
         self, epoch: str | None, args: Sequence[Value], groups: Mapping[str, Sequence[Sequence[Value]]]
     ) -> list[str]:
-        """Arguments on the wire. Raises Broken when they do not fit the header."""
+        """Encode the call's ARGV, or raise `Broken` if the arguments do not match the header."""
         if (epoch is None) == self.epoch or len(args) != len(self.args) or groups.keys() != self.groups.keys():
             raise Broken(f"script {self.name} takes {self.header.get('args', '')} and {list(self.groups)}")
         encoded = [] if epoch is None else [epoch]
@@ -113,7 +116,7 @@ class Script:
 
 @cache
 def load(name: str) -> Script:
-    """Read ``lua/<name>.lua``. Raises Broken for a header or a body that does not keep the rules."""
+    """Load and assemble `lua/<name>.lua`, or raise `Broken` if its header or body is invalid."""
     body = _read(f"{name}.lua")
     header, groups = _parse_header(name, body)
     shared = header.get("keys", "shard") == "global"
@@ -139,7 +142,7 @@ def load(name: str) -> Script:
 
 
 def list_script_names() -> list[str]:
-    """All scripts there are."""
+    """Return the names of all scripts."""
     folder = resources.files("oah.adapters.redis").joinpath("lua")
     return sorted(entry.name.removesuffix(".lua") for entry in folder.iterdir() if entry.name.endswith(".lua"))
 
@@ -226,7 +229,7 @@ def _parse_arguments(name: str, text: str) -> tuple[Argument, ...]:
 
 
 def _load_libraries(name: str, wanted: Sequence[str]) -> str:
-    """The library files in order of dependency; each says in its first lines which others it uses."""
+    """Concatenate libraries in dependency order, following their `uses` headers."""
     ordered: list[str] = []
 
     def add(library: str, path: tuple[str, ...]) -> None:
@@ -247,7 +250,7 @@ def _load_libraries(name: str, wanted: Sequence[str]) -> str:
 
 
 def _strip_comments(text: str) -> str:
-    """Without comments: the server compiles what it gets, and error lines are found by content anyway."""
+    """Remove blank and comment lines, so that the server has less to parse."""
     return "\n".join(line for line in text.splitlines() if line.strip() and not line.strip().startswith("--"))
 
 

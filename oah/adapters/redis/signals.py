@@ -1,4 +1,4 @@
-"""Waking workers and telling tailers. Tokens and hints are hints: losing one costs time, never a run."""
+"""Notify workers, event tailers and mailbox readers. A lost notification adds latency but never loses a run."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from oah.ports.broker import WakeKind
 
 
 class RedisNotifications:
-    """The ``Signals`` part of the broker."""
+    """Notification operations of the Redis broker."""
 
     def __init__(self, connection: RedisConnection) -> None:
         self._connection = connection
@@ -25,13 +25,16 @@ class RedisNotifications:
         self._mail = PubSubChannel(connection, keys.MAIL)
 
     def wait(self, worker_id: WorkerId, lanes: Sequence[Lane], *, timeout: timedelta) -> WakeKind | None:
-        """Block for a control entry or a wake token; None on time-out. Raises Unavailable."""
+        """Wait for a control notification or wake token, returning None on timeout.
+
+        Raises `Unavailable` on connection failure.
+        """
         control = keys.CONTROL.build(worker_id)
         names = [control, *(keys.WAKE.build(str(lane)) for lane in lanes)]
         deadline = time.monotonic() + timeout.total_seconds()
         while True:
             remaining = deadline - time.monotonic()
-            block = min(max(remaining, 0.01), self._connection.max_block.total_seconds())  # 0 would mean for ever
+            block = min(max(remaining, 0.01), self._connection.max_block.total_seconds())  # 0 would block forever
             reply = self._connection.execute([["BLPOP", *names, f"{block:.3f}"]], blocking=True)[0]
             if isinstance(reply, foreign.ResponseError):
                 return self._handle_wait_error(names, reply)
@@ -41,7 +44,7 @@ class RedisNotifications:
                 return None
 
     def notify_workers(self, workers: Iterable[WorkerId], *, quick: bool = False) -> None:
-        """Push ``look`` on the control lists; one unread entry is enough."""
+        """Notify workers to poll SQL, unless they already have an unread notification."""
         items = [(worker,) for worker in workers]
         if items:
             self._connection.run_scripts(None, [ScriptCall("look", groups={"worker": items})], quick=quick)
@@ -53,19 +56,19 @@ class RedisNotifications:
             self._connection.run_scripts(None, [ScriptCall("wake", groups={"lane": items})])
 
     def publish_event_hints(self, hints: Sequence[tuple[SessionId, int]]) -> None:
-        """Best effort: tailers read SQL every second anyway."""
+        """Publish best-effort event notifications. Tailers also poll SQL every second."""
         self._events.publish(hints)
 
     def receive_event_hints(self, *, timeout: timedelta) -> list[tuple[SessionId, int]]:
-        """Block for hints of other processes, then take what else has come. Raises Unavailable."""
+        """Wait for an event notification and return all pending ones. Raises `Unavailable` on connection failure."""
         return [(SessionId(name), number) for name, number in self._events.receive(timeout=timeout)]
 
     def publish_mailbox_hints(self, hints: Sequence[tuple[MailboxId, int]]) -> None:
-        """Best effort: readers ask SQL every two seconds anyway."""
+        """Publish best-effort mailbox notifications. Readers also poll SQL every two seconds."""
         self._mail.publish(hints)
 
     def receive_mailbox_hints(self, *, timeout: timedelta) -> list[tuple[MailboxId, int]]:
-        """Block for hints of other processes, then take what else has come. Raises Unavailable."""
+        """Wait for a mailbox notification and return all pending ones. Raises `Unavailable` on connection failure."""
         return [(MailboxId(name), number) for name, number in self._mail.receive(timeout=timeout)]
 
     def close(self) -> None:
@@ -74,7 +77,10 @@ class RedisNotifications:
         self._mail.close()
 
     def _handle_wait_error(self, names: Sequence[str], error: foreign.ResponseError) -> WakeKind | None:
-        """Something that is no list lies under one of the keys: the scripts set it aside as they meet it."""
+        """Recover from WRONGTYPE by running the notification scripts, which move the bad key aside.
+
+        Other errors are raised.
+        """
         if not failures.is_wrong_type(error):
             raise failures.translate(error, address=self._connection.endpoint.address)
         worker = names[0].rsplit(":", 1)[1]

@@ -1,5 +1,5 @@
-"""rq: carries the names of maintenance tasks to a process that performs them. The only import of rq.
+"""Dispatch maintenance tasks to a job process through rq.
 
-Here belongs what speaks to rq. What a task does belongs in `services/`; that its row in SQL is the truth, in
-`ports/jobs.py`.
+This is the only package that imports rq. The queue carries only task names and row IDs, and SQL is the source of truth.
+Task handlers are in `oah.services`.
 """

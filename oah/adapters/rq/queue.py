@@ -1,4 +1,4 @@
-"""The queue of maintenance tasks over rq."""
+"""Maintenance task queue backed by rq."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ from oah.errors import Unavailable
 from oah.ports.jobs import TaskHandlers
 
 QUEUE = "oah"
-"""The name of the one queue, as ``rq info`` shows it."""
+"""The queue name, as shown by `rq info`."""
 FUNCTION = "oah.adapters.rq.queue.perform"
 TIMEOUT = timedelta(minutes=3)
-"""Of one call of a handler: a net for what hangs. Handlers give their turn back long before."""
+"""Timeout for one handler call. It only catches hangs, because handlers normally yield much sooner."""
 FAILURE_TTL = timedelta(days=1)
 RETRY_SECONDS = (1, 5, 15)
-"""Pauses after an exception; then rq keeps it among the failed until the leader tells of it again."""
+"""Retry delays after an exception. The task then stays in rq's failed registry until the leader re-enqueues it."""
 
 
 def perform(task: str, subject: str) -> None:
-    """What rq shows as the function. Only a worker of ours (``TaskJob``) performs it, with its handlers."""
+    """Raise RuntimeError. This placeholder is the function that rq displays; `TaskJob` runs the real handler."""
     raise RuntimeError(f"{task} {subject}: only `oah job run` performs it")
 
 
 class TaskJob(Job):
-    """Performs a handler by its name, and nothing else: whatever function somebody has put into Redis."""
+    """rq job that runs only registered handlers, ignoring the function name stored in Redis."""
 
     handlers: ClassVar[TaskHandlers] = {}
     follow_up: ClassVar[tuple[str, str, timedelta] | None] = None
-    """What the handler that was called last wants to be called for again, and when."""
+    """The (task, subject, delay) to enqueue if the last handler asked to run again."""
 
     def _execute(self) -> Any:
         task, subject = (str(word) for word in self.args)
@@ -47,7 +47,7 @@ class TaskJob(Job):
 
 
 class RqJobQueue:
-    """See ``ports/jobs.py``. ``client``: a client of the Redis that carries them."""
+    """`JobQueue` implementation on rq. `client` is a connection to the Redis server that holds the queue."""
 
     def __init__(self, client: Any, *, address: str = "the Redis of jobs") -> None:
         self.address = address
@@ -60,8 +60,11 @@ class RqJobQueue:
         )
 
     def enqueue(self, task: str, subject: str, *, delay: timedelta | None = None) -> None:
-        """One that waits already stays, unless it would wait longer; one that is known otherwise is replaced: whoever
-        performs it may be gone, and the row is locked by who really does."""
+        """Enqueue a task unless it is already queued or scheduled to run soon enough.
+
+        A job in any other state is replaced, because its worker may have died. This is safe because a live worker holds
+        the lock on the task's SQL row.
+        """
         try:
             self._enqueue(task, subject, delay or timedelta(0))
         except (RedisError, OSError) as error:
@@ -103,5 +106,5 @@ class RqJobQueue:
 
 
 def make_job_id(task: str, subject: str) -> str:
-    """The id of rq's job: the same for the same row."""
+    """Return a deterministic rq job ID for the task and subject."""
     return re.sub(r"[^A-Za-z0-9_-]", "-", f"{task}-{subject}")

@@ -1,6 +1,6 @@
-"""The worker of maintenance tasks: rq's, without a fork per task, in a process of its own.
+"""Run maintenance tasks in a dedicated process, using an rq worker that does not fork per task.
 
-rq's scheduler forks a process beside its worker; here it is a thread, which does the same once a second.
+rq normally forks its scheduler. Here the scheduler is a thread that polls once per second.
 """
 
 from __future__ import annotations
@@ -25,16 +25,17 @@ from oah.ports.jobs import TaskHandlers
 log = logging.getLogger(__name__)
 
 WORKER_TTL_SECONDS = 60
-"""It blocks for a quarter less; a Redis that is gone without a word is noticed after a little more."""
+"""rq's worker TTL. A dequeue blocks for 45 s, so a silently lost connection is detected shortly after that."""
 SCHEDULER_POLL_SECONDS = 1.0
-"""How often what is due is looked at."""
+"""Interval between checks for due tasks."""
 
 SIGNAL_REPEAT_SECONDS = 2.0
-"""After a signal: rq ignores a second one within a second, and takes a later one for "at once"."""
+"""Delay before repeating a stop signal. rq ignores a repeat within one second and treats a later one as a forced stop.
+"""
 
 
 class TaskWorker(SimpleWorker):
-    """Performs tasks one after the other in the main thread of its process."""
+    """rq worker that runs tasks sequentially in the main thread."""
 
     job_class = TaskJob
     log_result_lifespan = False
@@ -44,7 +45,7 @@ class TaskWorker(SimpleWorker):
         self._tasks = tasks
         TaskJob.handlers = handlers
         self.stop_signalled = threading.Event()
-        """Somebody wants it to stop."""
+        """Set when a stop signal is received."""
         super().__init__(
             [tasks.queue],
             name=name,
@@ -57,26 +58,26 @@ class TaskWorker(SimpleWorker):
 
     @property
     def stopping(self) -> bool:
-        """Whether it was asked to stop: a long task gives its turn back."""
+        """Whether a stop was requested, in which case long tasks should yield."""
         return bool(self._stop_requested)
 
     def request_stop(self, signum: Any, frame: Any) -> None:
-        """The first signal. rq raises out of a wait, or ends after the task at hand."""
+        """Handle the first stop signal. rq interrupts an idle wait, or stops after the current task."""
         self.stop_signalled.set()
         base: Any = super()
         base.request_stop(signum, frame)
 
     def execute_job(self, job: Any, queue: Queue) -> None:
-        """And queue the task again when its handler wants it, which rq could not while it was being performed."""
+        """Run the job, then re-enqueue it if its handler asked to. rq cannot enqueue a job that is still running."""
         super().execute_job(job, queue)
         follow_up, TaskJob.follow_up = TaskJob.follow_up, None
         if follow_up is not None:
             task, subject, pause = follow_up
-            with suppress(Unavailable):  # the leader tells of it again
+            with suppress(Unavailable):  # the leader will re-enqueue it
                 self._tasks.enqueue(task, subject, delay=pause)
 
     def heartbeat(self, timeout: int | None = None, pipeline: Any = None) -> None:
-        """Also be known again after a flush."""
+        """Send a heartbeat, registering the worker again if Redis was flushed."""
         if pipeline is None and self.birth_date is not None and not self.connection.hexists(self.key, "birth"):
             self.connection.delete(self.key)
             base: Any = self
@@ -85,8 +86,11 @@ class TaskWorker(SimpleWorker):
 
 
 class StopSignalRepeater(threading.Thread):
-    """Signals once more when the first signal was lost: rq raises an exception out of whatever its thread is in, which
-    may swallow it, or takes a task that is just over for one that goes on; then it waits for the next task."""
+    """Repeat the stop signal if rq misses the first one.
+
+    rq stops by raising an exception that the interrupted code may swallow. It can also mistake a just-finished task for
+    a running one. In both cases it would block until the next task arrives.
+    """
 
     def __init__(self, worker: TaskWorker) -> None:
         super().__init__(name="jobs-reminder", daemon=True)
@@ -94,36 +98,38 @@ class StopSignalRepeater(threading.Thread):
         self._stop_event = threading.Event()
 
     def run(self) -> None:
-        """From the first signal on, until it has stopped."""
+        """Wait for the first stop signal, then send SIGTERM periodically while the worker is not busy."""
         self._worker.stop_signalled.wait()
         while not self._stop_event.wait(SIGNAL_REPEAT_SECONDS):
             if self._worker.get_state() != WorkerStatus.BUSY:
                 os.kill(os.getpid(), signal.SIGTERM)
 
     def stop(self) -> None:
-        """It has stopped."""
+        """End the thread after the worker has stopped."""
         self._stop_event.set()
         self._worker.stop_signalled.set()
 
 
 LOCK_SECONDS = 5
-"""rq's own lock outlives a scheduler that was killed by a minute, in which nothing that is due would be queued. One
-that stands still for longer loses it; two that both believe to have it queue a task twice, of which one finds its row
-taken."""
+"""TTL of the scheduler lock.
+
+rq's own lock outlives a killed scheduler by a minute, during which no due task is queued. With this TTL, a stalled
+scheduler can lose the lock and a task may be queued twice. The duplicate finds its SQL row already claimed.
+"""
 
 
 class _ShortLockScheduler(RQScheduler):
-    """rq's scheduler, whose lock ends soon after it."""
+    """rq scheduler whose locks expire soon after it dies."""
 
     def acquire_locks(self, auto_start: bool = False) -> set[str]:  # noqa: FBT001, FBT002  # rq's signature
-        """And let them end soon."""
+        """Acquire the locks and shorten their TTL."""
         base: Any = super()
         found: set[str] = base.acquire_locks(auto_start)
         self._shorten_lock_ttl()
         return found
 
     def heartbeat(self) -> None:
-        """And let the locks end soon."""
+        """Renew the locks with the short TTL."""
         base: Any = super()
         base.heartbeat()
         self._shorten_lock_ttl()
@@ -134,7 +140,7 @@ class _ShortLockScheduler(RQScheduler):
 
 
 class Scheduler(threading.Thread):
-    """Queues what is due, while this process has rq's scheduler lock."""
+    """Thread that enqueues due tasks while this process holds rq's scheduler lock."""
 
     def __init__(self, tasks: RqJobQueue) -> None:
         super().__init__(name="jobs-scheduler", daemon=True)
@@ -145,7 +151,7 @@ class Scheduler(threading.Thread):
         self._stopping = threading.Event()
 
     def run(self) -> None:
-        """Once a second, whatever Redis answers."""
+        """Poll once per second, continuing after Redis errors."""
         registered = False
         while not self._stopping.wait(SCHEDULER_POLL_SECONDS):
             try:
@@ -160,7 +166,7 @@ class Scheduler(threading.Thread):
             self._scheduler.stop()
 
     def stop(self) -> None:
-        """Ask it to end and wait for it."""
+        """Stop the thread and wait up to five seconds for it."""
         self._stopping.set()
         self.join(timeout=5)
 
@@ -173,8 +179,11 @@ class Scheduler(threading.Thread):
 
 
 def perform_tasks(tasks: RqJobQueue, make_handlers: Callable[[Callable[[], bool]], TaskHandlers], *, name: str) -> None:
-    """Until SIGTERM or SIGINT, from the main thread; then the task at hand comes to its next pause. ``handlers_of``:
-    the handlers, which ask between two pauses whether they may go on. Raises Unavailable."""
+    """Run tasks until SIGTERM or SIGINT, then let the current task reach its next checkpoint.
+
+    Call this from the main thread. `make_handlers` receives a callback that handlers poll to check whether to continue.
+    Raises Unavailable.
+    """
 
     def should_continue() -> bool:
         return not worker.stopping

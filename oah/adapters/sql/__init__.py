@@ -1,4 +1,5 @@
-"""The truth: SQLAlchemy Core tables, statements (one module per aggregate), migrations; PostgreSQL and SQLite.
+"""The SQL store, OAH's source of truth, on PostgreSQL and SQLite.
 
-Every write of an executing run passes the fence here. No ORM, no judgement.
+It contains the SQLAlchemy Core tables, repositories and migrations, and checks the fence on every write by an executing
+run. It uses no ORM and leaves policy decisions to the core.
 """

@@ -1,7 +1,7 @@
-"""Messages for agents as workers, people and the agents themselves see them: taken, delivered, acknowledged, listed.
+"""Claim, deliver, acknowledge and list messages addressed to agents.
 
-``attempts`` is counted and the delivery identity given before anything is typed, one message at a time: whatever dies
-then, at most that one is given again, and it says so.
+Messages are delivered one at a time. The attempt count and delivery ID are committed before any text is typed, so a
+crash repeats at most one message, which is flagged as redelivered.
 """
 
 from __future__ import annotations
@@ -48,15 +48,15 @@ from oah.ports.rows import Page, RunFence
 
 message_columns = agent_messages.c
 MAX_REPLY_CHARS = 2_000
-"""Characters of an agent's answer that the event of its acknowledgement repeats."""
+"""Maximum number of characters of the agent's reply copied into the acknowledgement event."""
 _NO_DELAY = timedelta(0)
 
 
 class AgentMessageRepository(Repository):
-    """See ports.messages.MessageStore."""
+    """Repository for the delivery state of agent messages."""
 
     def get_agent_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> AgentMessage:
-        """With its payload."""
+        """Return a message with its payload, or raise `NotFound`."""
         with self._database.read() as connection:
             row = connection.execute(select(agent_messages).where(message_columns.message_id == message_id)).first()
             if row is None or (workspace_id is not None and row.workspace_id != workspace_id):
@@ -64,7 +64,7 @@ class AgentMessageRepository(Repository):
             return agent_message_from_row(row, _load_contents(connection, [message_id]).get(message_id))
 
     def list_agent_messages(self, where: MessageFilter) -> Page[AgentMessage]:
-        """Newest first."""
+        """List matching messages, newest first."""
         statement = select(agent_messages, message_columns.message_id.label("id"))
         for column, value in (
             (message_columns.workspace_id, where.workspace_id),
@@ -86,14 +86,18 @@ class AgentMessageRepository(Repository):
             )
 
     def get_message_cursors(self, session_id: SessionId) -> Cursors:
-        """Three probes of the session's index."""
+        """Return the session's received, acknowledged and last sequence numbers."""
         with self._database.read() as connection:
             return _read_cursors(connection, session_id)
 
-    # --- the attempt that holds the session ---
+    # --- Called by the attempt that owns the session ---
 
     def take_messages(self, fence: RunFence, *, limit: int, most_attempts: int) -> TakenMessages:
-        """Looked at first without a lock, for those whose senders are to be told that they are dead."""
+        """Claim pending messages for the attempt, dead-lettering those with no attempts left.
+
+        An initial unlocked read finds the senders of exhausted messages, whose sessions must be locked to receive the
+        failure event.
+        """
         with self._database.read() as connection:
             seen = connection.execute(
                 select(message_columns.sender, message_columns.attempts).where(
@@ -131,7 +135,10 @@ class AgentMessageRepository(Repository):
             )
 
     def dead_letter_pending_messages(self, fence: RunFence, *, code: str, after_turns: bool = False) -> int:
-        """With their senders' sessions locked."""
+        """Dead-letter the session's pending messages and return its last event number, or 0.
+
+        The senders' sessions are locked too, so that they receive failure events.
+        """
         with self._database.read() as connection:
             senders = find_sender_sessions(connection, [fence.session_id])
         with self._transaction({fence.session_id, *senders}) as transaction:
@@ -145,13 +152,13 @@ class AgentMessageRepository(Repository):
             return event_numbers.get(fence.session_id, 0)
 
     def end_wake(self, fence: RunFence) -> None:
-        """Behind the fence."""
+        """Clear the session's wake run if the fence still matches."""
         with self._transaction([fence.session_id]) as transaction:
             if _read_fenced_run_kind(transaction, fence) is not None:
                 _clear_wake(transaction, fence)
 
     def record_injections(self, fence: RunFence, done: Sequence[InjectionReport]) -> RecordedInjections:
-        """Each by its delivery identity."""
+        """Record delivery results, ignoring any whose delivery ID is out of date."""
         senders: set[SessionId] = set()
         if any(each.refused is not None for each in done):
             with self._database.read() as connection:
@@ -161,10 +168,10 @@ class AgentMessageRepository(Repository):
             states = tuple(_record_injection(transaction, fence, each, event_numbers) for each in done)
             return RecordedInjections(states, event_numbers.get(fence.session_id, 0))
 
-    # --- the agent itself, and people ---
+    # --- Called by agents and operators ---
 
     def ack_messages(self, session_id: SessionId, *, up_to: int, by: str) -> tuple[Cursors, int]:
-        """In order, as far as they were delivered."""
+        """Acknowledge messages in order through `up_to`, stopping at the first undelivered one."""
         with self._transaction([session_id]) as transaction:
             event_numbers = EventNumbers()
             rows = transaction.connection.execute(
@@ -183,7 +190,7 @@ class AgentMessageRepository(Repository):
             return _read_cursors(transaction.connection, session_id), event_numbers.get(session_id, 0)
 
     def wake_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str) -> WakeResult:
-        """As the rules say, but for what is a matter of patience: a person asks."""
+        """Wake a session manually, overriding lazy mode, the wake interval and the failure limit."""
         with self._transaction([session_id]) as transaction:
             _require_session(transaction, session_id, workspace_id)
             session = reload_session(transaction, session_id)
@@ -219,7 +226,7 @@ class AgentMessageRepository(Repository):
 
 
 def find_sender_sessions(connection: Connection, ids: Sequence[SessionId]) -> set[SessionId]:
-    """The sessions that sent what is not settled in these."""
+    """Return the sessions that sent the unsettled messages of the given sessions."""
     found = connection.execute(
         select(message_columns.sender).where(message_columns.session_id.in_(ids), message_columns.state.in_(UNSETTLED))
     ).scalars()
@@ -228,7 +235,7 @@ def find_sender_sessions(connection: Connection, ids: Sequence[SessionId]) -> se
 
 
 def _claim_message(transaction: Transaction, row: Any, fence: RunFence) -> Any:
-    """Into the hands of this attempt; nothing is typed yet."""
+    """Assign a message to the attempt under a new delivery ID, before any text is typed."""
     values = {
         "delivery_id": new_id("dlv"),
         "attempts": row.attempts + 1,
@@ -261,7 +268,7 @@ def _record_injection(
         connection.execute(update(agent_messages).where(message_columns.message_id == row.message_id).values(**values))
         return state
     if done.outcome == InjectionOutcome.FAILED.value:
-        # It is not in the agent's turn; the attempt that has it gives it back by ending.
+        # The agent did not receive the message. It is released when the attempt ends.
         connection.execute(
             update(agent_messages).where(message_columns.message_id == row.message_id).values(outcome=done.outcome)
         )
@@ -290,7 +297,7 @@ def _record_injection(
 
 
 def _read_fenced_run_kind(transaction: Transaction, fence: RunFence) -> str | None:
-    """Of the run of this attempt; None: it is not ours any more."""
+    """Return the run's kind, or None if the fence no longer matches."""
     kind: str | None = transaction.connection.execute(
         select(runs.c.kind).where(
             runs.c.id == fence.run_id,
@@ -345,7 +352,7 @@ def _load_contents(connection: Connection, ids: Sequence[str]) -> Mapping[str, A
 
 
 def agent_message_from_row(row: Any, content: Any = None) -> AgentMessage:
-    """A row, with its content where that was read."""
+    """Build an `AgentMessage` from a row and, if loaded, its content."""
     sender = decode_json(row.sender) or {}
     return AgentMessage(
         message_id=MessageId(row.message_id),

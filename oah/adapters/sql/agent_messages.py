@@ -1,8 +1,7 @@
-"""Messages for the agents of sessions, inside the transactions of others.
+"""Queue messages for agents within the caller's transaction.
 
-Who sends to a session's mailbox calls ``queue_for_agent`` in the transaction that stores the message. The lock order is
-the store's: session rows in id order, then mailbox rows in id order. Whatever wakes the agent is written here too, so
-that no message is there without the run that is to deliver it.
+A send to a session's mailbox calls `queue_for_agent` in the transaction that stores the message. Any run needed to
+deliver the message is created in that transaction too. Lock order: session rows by ID, then mailbox rows by ID.
 """
 
 from __future__ import annotations
@@ -50,15 +49,22 @@ from oah.ports.mailboxes import AgentDeliveryOptions, NewMessage
 from oah.ports.store import AcceptedRun
 
 DEFAULT_WAKE_INTERVAL = Rules().pause
-"""Between two wakes, where nobody is there who knows the deployment's rule: for what was delayed, redriven, or missed
-by the turn that it was for."""
+"""Interval between wakes when the configured one is not available.
+
+It applies to delayed messages, redriven messages and steer messages that missed their turn.
+"""
 UNSETTLED = (MessageState.QUEUED.value, MessageState.DELIVERED.value)
 
 
 @dataclass(frozen=True, slots=True)
 class QueuedForAgent:
-    """``event_number``: of the last event in the session. ``wake``: a run that was made for it; the broker is to hear
-    of it after the commit (the relay repeats it). ``look``: the worker that is to say it into its live turn."""
+    """Result of queuing a message for an agent.
+
+    Attributes:
+        event_number: Number of the session's last event.
+        wake: Run created for the message. Enqueue it in the broker after the commit; the relay is the fallback.
+        look: Worker to notify so that it steers the message into the active turn.
+    """
 
     event_number: int
     wake: AcceptedRun | None = None
@@ -73,13 +79,17 @@ def queue_for_agent(
     *,
     seq: int | None,
 ) -> QueuedForAgent:
-    """A message for the agent of the mailbox's session, which is locked. ``seq``: the number it has in the mailbox;
-    None: it is delayed, and ``number_for_agent`` is called when it is due.
+    """Queue a message for the agent of the mailbox's session, which must be locked.
 
-    Raises Conflict ``session_closed``, LimitReached ``mailbox_full`` (``mailbox.max_messages`` unsettled ones),
-    InvalidRequest, each before anything was written.
+    `seq` is the message's sequence number in the mailbox. Pass None for a delayed message and call
+    `activate_delayed_message` when it is due. Errors are raised before anything is written.
+
+    Raises:
+        Conflict: With code `session_closed`, if the session is not open.
+        LimitReached: With code `mailbox_full`, if `mailbox.max_messages` messages are unsettled.
+        InvalidRequest: If the payload is not valid text.
     """
-    assert mailbox.session_id is not None  # a session's mailbox
+    assert mailbox.session_id is not None  # only called for session mailboxes
     options = for_agent or AgentDeliveryOptions(mode=MessageMode.WAIT, sender=Sender(by=message.sender or ""))
     session = reload_session(transaction, mailbox.session_id)
     _validate_message(session, mailbox, message, options)
@@ -138,7 +148,7 @@ def activate_delayed_message(
     seq: int,
     pause: timedelta = DEFAULT_WAKE_INTERVAL,
 ) -> QueuedForAgent:
-    """A delayed message is due and has its number; the session is locked."""
+    """Set the sequence number of a delayed message that is due, and route it. The session must be locked."""
     transaction.connection.execute(
         update(agent_messages).where(agent_messages.c.message_id == message_id).values(seq=seq)
     )
@@ -152,9 +162,9 @@ def activate_delayed_message(
 def _route_message(
     transaction: Transaction, session: Session, row: Any, text: str, told_of: EventNumbers, *, pause: timedelta
 ) -> QueuedForAgent:
-    """What follows at once: a run of its own, a text for the live turn, a wake, or nothing yet."""
+    """Route a message by its mode: create a run, steer the active turn, wake the agent, or leave it queued."""
     if row.mode == MessageMode.RUN.value:
-        if session.state is not SessionState.OPEN:  # it was closed while the message was delayed
+        if session.state is not SessionState.OPEN:  # closed while the message was delayed
             return QueuedForAgent(_fail_for_closed_session(transaction, row, told_of))
         run = insert_queued_run(transaction, session, RunKind.PROMPT, text, metadata={"message_id": row.message_id})
         _update_row(transaction, row.message_id, run_id=run.run.id)
@@ -175,7 +185,7 @@ def _fail_for_closed_session(transaction: Transaction, row: Any, told_of: EventN
 
 
 def steer_active_turn(transaction: Transaction, session: Session, row: Any, text: str) -> WorkerId | None:
-    """Ask the worker of the live turn to say it; None: there is none that could."""
+    """Queue a steer command for the active turn and return its worker, or None if no turn can be steered."""
     active = transaction.hot.active_run(session.id)
     if active is None or active.stopping or active.waiting or active.worker_id is None:
         return None
@@ -198,7 +208,10 @@ def wake_or_fail_pending(
     by_run: bool = False,
     repeated: bool = False,
 ) -> AcceptedRun | None:
-    """Make a wake for what waits, or end what can never be delivered. ``repeated``: see core.policy.wake.View."""
+    """Create a wake for pending messages, or dead-letter them if they can never be delivered.
+
+    `repeated` is passed to the policy in `oah.core.policy.wake`.
+    """
     run_class = RunClass.SUBAGENT if by_run else RunClass.INTERACTIVE
     decision, accepted = wake_if_due(transaction, session, pause=pause, run_class=run_class, repeated=repeated)
     if isinstance(decision, Undeliverable):
@@ -209,8 +222,11 @@ def wake_or_fail_pending(
 def fail_pending_messages(
     transaction: Transaction, session_id: SessionId, code: str, *, told_of: EventNumbers, untold: bool = False
 ) -> int:
-    """What waits for the agent of a locked session is dead; how many. What another session has sent that is not locked
-    is left to the sweep, which locks it and tells it. ``untold``: that, too, is dead now."""
+    """Dead-letter the pending messages of a locked session and return their count.
+
+    Messages from sessions that this transaction has not locked are left to the sweep, which can lock and notify the
+    sender. Set `untold` to dead-letter those too.
+    """
     rows = transaction.connection.execute(
         select(agent_messages).where(*match_pending_messages(session_id)).order_by(agent_messages.c.seq)
     ).all()
@@ -225,14 +241,14 @@ def fail_pending_messages(
 
 
 CLAIMED_BY_ENDED_ATTEMPT = and_(agent_messages.c.run_id.is_not(None), ~CLAIMED_BY_ACTIVE_ATTEMPT)
-"""Whoever had it in hands has it no more."""
+"""Matches messages claimed by an attempt that is no longer active."""
 
 
 def release_ended_claims(transaction: Transaction, session_id: SessionId, *, told_of: EventNumbers) -> int:
-    """What attempts that are over had in their hands; how many were delivered and are queued again.
+    """Release messages claimed by ended attempts and return how many went from delivered back to queued.
 
-    What was said into a turn that ended is acknowledged by that end; one that was lost with its worker did not end. A
-    turn of its own that did not end, or a text that nobody says any more, is given again.
+    A delivered steer message is acknowledged when its turn ends, unless the attempt was lost with its worker. All other
+    messages become available for delivery again.
     """
     c, returned = agent_messages.c, 0
     conditions = (
@@ -252,13 +268,13 @@ def release_ended_claims(transaction: Transaction, session_id: SessionId, *, tol
             values["redelivered"] = True
             returned += 1
         elif steered and _was_command_taken(transaction, row):
-            values["redelivered"] = True  # a worker had it, and died before it said what came of it
+            values["redelivered"] = True  # the worker took the command but never reported a result
         _update_row(transaction, row.message_id, **values)
     return returned
 
 
 def _was_attempt_lost(transaction: Transaction, row: Any) -> bool:
-    """Whether nobody can say how the attempt ended that had it."""
+    """Return whether the attempt that claimed the message was lost with its worker."""
     c = run_attempts.c
     outcome = select(c.outcome).where(c.run_id == row.run_id, c.attempt == row.attempt)
     return transaction.connection.execute(outcome).scalar() == WORKER_LOST
@@ -272,8 +288,10 @@ def _was_command_taken(transaction: Transaction, row: Any) -> bool:
 def record_steer_result(
     transaction: Transaction, session_id: SessionId, delivery_id: str, delivery: InputDelivery
 ) -> AcceptedRun | None:
-    """What became of a text for the live turn. One that was not said waits for the next boundary; the wake for it, if
-    there is to be one."""
+    """Record the result of steering a message into an active turn.
+
+    An undelivered message waits for the next turn boundary. Returns the wake run created for it, if any.
+    """
     c = agent_messages.c
     row = transaction.connection.execute(
         select(agent_messages).where(
@@ -286,7 +304,7 @@ def record_steer_result(
     if delivery in (InputDelivery.DELIVERED, InputDelivery.UNVERIFIED):
         outcome = InjectionOutcome.CONFIRMED if delivery is InputDelivery.DELIVERED else InjectionOutcome.UNVERIFIED
         transition_message(transaction, row, MessageState.DELIVERED, told_of=event_numbers, outcome=outcome.value)
-        if row.run_id is None:  # given back meanwhile, and nobody has taken it again: the turn that had it is over
+        if row.run_id is None:  # released and not claimed again, so its turn has ended
             transition_message(
                 transaction,
                 _read_row(transaction, row.message_id),
@@ -302,8 +320,10 @@ def record_steer_result(
 
 
 def withdraw_for_agent(transaction: Transaction, session_id: SessionId, message_id: str) -> bool:
-    """A message is deleted from the mailbox by hand: nobody gets it any more. The session is locked. False: it was
-    settled before, or is being delivered now."""
+    """Withdraw a manually deleted message from a locked session.
+
+    Returns False if it is already settled or is being delivered.
+    """
     row = transaction.connection.execute(
         select(agent_messages).where(
             agent_messages.c.message_id == message_id,
@@ -320,7 +340,7 @@ def withdraw_for_agent(transaction: Transaction, session_id: SessionId, message_
 
 
 def redrive_for_agent(transaction: Transaction, message_id: str, *, by: str) -> AcceptedRun | None:
-    """The same message once more, by hand. Its session is locked. Raises Conflict."""
+    """Requeue a dead or expired message of a locked session, or raise `Conflict`."""
     row = _read_row(transaction, message_id)
     if row is None or row.session_id not in transaction.sessions:
         raise Conflict(f"message {message_id} is not there any more", code="not_redrivable")

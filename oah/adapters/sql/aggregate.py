@@ -1,6 +1,7 @@
-"""What the modules of the store share: the database, and the few statements that every change of a session needs.
+"""Base class and write transaction shared by the SQL repositories.
 
-Ordinary statements are SQLAlchemy Core; ``Transaction`` joins them with the hot statements on one transaction.
+`Transaction` runs SQLAlchemy Core statements and the dialect-specific hot-path statements in one transaction, and
+provides the operations that most session changes need.
 """
 
 from __future__ import annotations
@@ -27,12 +28,12 @@ from oah.ports.telemetry import Telemetry
 
 
 def pick_columns(table: Table, names: Sequence[str]) -> list[ColumnElement[Any]]:
-    """The columns of a table in the order of a column list of ``rows.py``."""
+    """Return the named columns of a table, in the given order."""
     return [table.c[name] for name in names]
 
 
 class Repository:
-    """Base of the store's modules."""
+    """Base class of the SQL repositories."""
 
     def __init__(self, database: Database, telemetry: Telemetry) -> None:
         self._database = database
@@ -40,7 +41,7 @@ class Repository:
 
     @contextmanager
     def _transaction(self, sessions_to_lock: Iterable[SessionId] = ()) -> Iterator[Transaction]:
-        """A write transaction with these session rows locked, in id order."""
+        """Open a write transaction and lock the given session rows in ID order."""
         with self._database.write() as connection:
             transaction = Transaction(self._database, connection, sorted(set(sessions_to_lock)))
             yield transaction
@@ -58,30 +59,30 @@ class Transaction:
         self._counter_shard = database.part
         self._insert = postgresql.insert if database.dialect == "postgresql" else sqlite.insert
         self.sessions: Mapping[str, Sequence[Any]] = self.hot.lock(ids) if ids else {}
-        """The locked rows in the order of SESSION_COLUMNS."""
+        """Locked session rows by ID, with values in `SESSION_COLUMNS` order."""
         self.dead_letter_counts: Counter[tuple[str, str]] = Counter()
-        """Dead letters by kind and what became of them; counted once it is committed."""
+        """Dead letter counts by kind and action, reported to telemetry after the commit."""
         self.queued_deltas: Counter[WorkspaceId] = Counter()
-        """Changes of the counts of workspaces; written last."""
+        """Changes to the workspaces' queued-run counters, written just before the commit."""
 
     def savepoint(self) -> Savepoint:
-        """What is done from now on can be undone."""
+        """Start a savepoint."""
         return Savepoint(self)
 
     def read_queue_state(self, session_id: SessionId) -> SessionQueueState:
-        """The session as this transaction has made it. Raises NotFound."""
+        """Return the session's queue state as seen by this transaction, or raise `NotFound`."""
         found = self.hot.read_queue_states([session_id]).get(session_id)
         if found is None:
             raise NotFound(f"no session {session_id}")
         return found
 
     def now_iso(self) -> str:
-        """The database's clock as text, for what is kept inside JSON."""
+        """Return the database time as an ISO 8601 string, for use in JSON columns."""
         timestamp = self.connection.execute(select(now())).scalar_one()
         return timestamp.astimezone(UTC).isoformat(timespec="microseconds")
 
     def insert_or_ignore(self, table: Table, **row: Any) -> None:
-        """Insert, unless such a row is there."""
+        """Insert a row unless it conflicts with an existing one."""
         self.connection.execute(self._insert(table).values(**row).on_conflict_do_nothing())
 
     def append_event(
@@ -93,7 +94,7 @@ class Transaction:
         attempt: int = 0,
         data: Mapping[str, Any] | None = None,
     ) -> int:
-        """Append an event under the next number of the locked session; webhooks that asked for it are told."""
+        """Append an event to a locked session, enqueue its webhook deliveries and return its number."""
         number = self.connection.execute(
             update(sessions)
             .where(sessions.c.id == session_id)
@@ -107,7 +108,7 @@ class Transaction:
         return int(number)
 
     def allocate_position(self, session_id: SessionId) -> int:
-        """The next position of the locked session."""
+        """Allocate the next queue position of a locked session."""
         taken = self.connection.execute(
             update(sessions)
             .where(sessions.c.id == session_id)
@@ -123,23 +124,22 @@ class Transaction:
         self.connection.execute(insert(run_steps).values(number=number.scalar_subquery(), **values))
 
     def upsert(self, table: Table) -> Any:
-        """An insert of the dialect, which knows ON CONFLICT."""
+        """Return a dialect-specific INSERT that supports ON CONFLICT."""
         return self._insert(table)
 
     def adjust_queued_count(self, session_id: SessionId, workspace_id: WorkspaceId, change: int) -> None:
-        """Change the counts of queued runs of the locked session and of its workspace."""
+        """Adjust the queued-run counts of a locked session and its workspace."""
         self.connection.execute(
             update(sessions).where(sessions.c.id == session_id).values(queued_count=sessions.c.queued_count + change)
         )
         self.adjust_workspace_count(workspace_id, change)
 
     def adjust_workspace_count(self, workspace_id: WorkspaceId, change: int) -> None:
-        """Change the count of queued runs of a workspace, at the end of the transaction."""
+        """Adjust a workspace's queued-run count when the transaction ends."""
         self.queued_deltas[workspace_id] += change
 
     def write_counts(self) -> None:
-        """In the order of the workspaces, as every batch does: two that wait for each other's rows would be a
-        deadlock."""
+        """Write the counter changes in workspace ID order, as all writers do to avoid deadlocks."""
         for workspace_id, change in sorted(self.queued_deltas.items()):
             counter = self._insert(workspace_counters).values(
                 workspace_id=workspace_id, part=self._counter_shard, queued=change
@@ -152,7 +152,7 @@ class Transaction:
             )
 
     def close_if_empty(self, session_id: SessionId) -> None:
-        """``closing`` → ``closed`` once nothing is queued or active."""
+        """Move a session from `closing` to `closed` if it has no queued or active runs."""
         row = self.connection.execute(
             select(sessions.c.state, sessions.c.queued_count).where(sessions.c.id == session_id)
         ).one()
@@ -163,7 +163,7 @@ class Transaction:
 
 
 class Savepoint:
-    """Rows, and what is counted of them at the end, are undone together."""
+    """Savepoint that also rolls back the transaction's in-memory counters."""
 
     def __init__(self, transaction: Transaction) -> None:
         self._transaction = transaction
@@ -174,11 +174,11 @@ class Savepoint:
         self._nested = transaction.connection.begin_nested()
 
     def commit(self) -> None:
-        """Keep it."""
+        """Release the savepoint, keeping its changes."""
         self._nested.commit()
 
     def rollback(self) -> None:
-        """Undo it."""
+        """Undo the row and counter changes made since the savepoint."""
         self._nested.rollback()
         self._transaction.queued_deltas, self._transaction.dead_letter_counts = (
             self._queued_deltas,
@@ -189,7 +189,7 @@ class Savepoint:
 def build_write_result(
     look: SessionQueueState, *, applied: bool, status: RunStatus | None = None, number: int = 0, voided: bool = False
 ) -> RunTransitionResult:
-    """What a session looks like after a write."""
+    """Build the result of a write from the session's resulting queue state."""
     return RunTransitionResult(
         applied=applied,
         waiting=look.waiting,

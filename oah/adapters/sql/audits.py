@@ -1,4 +1,4 @@
-"""Rows of the audit: written by whoever does something that somebody may ask about, listed for who asks."""
+"""Write and query the audit log."""
 
 from __future__ import annotations
 
@@ -18,23 +18,26 @@ from oah.ports.store import Page
 
 
 def build_audit_entry(by: str, action: str, subject: str, data: Mapping[str, Any] | None = None) -> dict[str, Any]:
-    """A row to write; its workspace is the ``workspace_id`` of its data, None where it was about the deployment."""
+    """Build an audit row.
+
+    Its workspace is taken from `data["workspace_id"]` and is None for deployment-wide actions.
+    """
     rest = dict(data or {})
     workspace_id = rest.pop("workspace_id", None)
     return {"actor": by, "action": action, "subject": subject, "workspace_id": workspace_id, "data": rest}
 
 
 def write_audit_entries(connection: Connection, rows: Sequence[Mapping[str, Any]]) -> None:
-    """Write rows of ``entry``, in the transaction of what they tell of."""
+    """Insert rows from `build_audit_entry` in the transaction of the audited action."""
     if rows:
         connection.execute(insert(audit).values(at=now()), list(rows))
 
 
 class AuditRepository(Repository):
-    """The aggregate of the audit."""
+    """Repository for the audit log."""
 
     def list_audit_entries(self, where: AuditFilter) -> Page[AuditRow]:
-        """By their numbers: the order in which they were written."""
+        """List matching audit entries, newest first."""
         if where.limit < 1:
             raise InvalidRequest("limit must be at least 1")
         limit = min(where.limit, MAX_PAGE_SIZE)
@@ -65,7 +68,7 @@ class AuditRepository(Repository):
         return Page(tuple(map(_entry_from_row, rows[:limit])), str(rows[limit - 1].id) if len(rows) > limit else None)
 
     def record_action(self, by: str, action: str, subject: str, data: Mapping[str, Any]) -> None:
-        """A row of its own."""
+        """Write one audit entry in its own transaction."""
         with self._database.write() as connection:
             write_audit_entries(connection, [build_audit_entry(by, action, subject, data)])
 

@@ -1,4 +1,4 @@
-"""What agents start, member by member of one batch: behind the fences of their attempts, within the bounds of trees."""
+"""Check the parent's fence and the run tree limits for child runs in a submit batch."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from oah.ports.children import ParentAttempt
 
 
 class ChildLimits:
-    """The runs whose agents start something here, their sessions locked; where there are none nothing is read.
+    """Child run limits for the parents in one batch, whose sessions must be locked.
 
-    Their own rows are not locked: others lock runs in whatever order they have locked the sessions, so two runs that
-    were locked without these would be a deadlock.
+    The parents' run rows are deliberately not locked. Other transactions lock runs in any order once they hold the
+    session locks, so locking runs without their sessions could deadlock. A batch without parents reads nothing.
     """
 
     def __init__(self, sql: Statements, parents: Iterable[ParentAttempt | None]) -> None:
@@ -24,7 +24,7 @@ class ChildLimits:
         self._admitted: Counter[str] = Counter()
 
     def try_admit(self, parent: ParentAttempt) -> RequestError | None:
-        """One more child; None: it is counted."""
+        """Count one more child and return None, or return the error that rejects it."""
         admitted = self._admitted[parent.run_id]
         try:
             row = require_active_parent(self._rows, parent)
@@ -39,7 +39,7 @@ class ChildLimits:
 
 
 def require_active_parent(rows: Mapping[str, ParentRow], parent: ParentAttempt) -> ParentRow:
-    """The row of that attempt. Raises Conflict: it starts nothing any more."""
+    """Return the parent's row, or raise `Conflict` if its attempt has ended or is stopping."""
     row = rows.get(parent.run_id)
     if row is None or not row.active or (row.attempt, row.token) != (parent.attempt, parent.token):
         raise Conflict("that attempt of the run is over", code="attempt_over")

@@ -1,4 +1,4 @@
-"""Runs whose parent was stopped, found by index, a page at a time; sessions that agents open for children."""
+"""Create child sessions and find the child runs to cancel when their parent is stopped."""
 
 from __future__ import annotations
 
@@ -20,11 +20,14 @@ from oah.ports.children import ChildToCancel, ParentAttempt
 
 LIVE = ("queued", "running", "waiting_tool")
 CASCADING_STOP_REASONS = (StopReason.CANCEL, StopReason.PARENT, StopReason.INTERRUPT, StopReason.ROLLBACK)
-"""Reasons that end a run as cancelled; a run that runs into a time-out leaves its children alone."""
+"""Stop reasons that cancel a run and its children. Timeouts do not cascade."""
 
 
 def find_runs_with_live_children(connection: Connection, of: Sequence[RunId]) -> set[RunId]:
-    """Those of the runs that have live children to wait for: one in the parent's own session begins after its end."""
+    """Return the given runs that have unfinished children in other sessions.
+
+    A child in the parent's own session cannot start until the parent ends, so it does not count.
+    """
     child, parent = runs.alias("c"), runs.alias("p")
     statement = (
         select(child.c.parent_run_id)
@@ -40,10 +43,13 @@ def find_runs_with_live_children(connection: Connection, of: Sequence[RunId]) ->
 
 
 class ChildRunRepository(Repository):
-    """See ports.children.ChildrenStore."""
+    """Repository for child runs and sessions."""
 
     def open_child_session(self, session: Session, parent: ParentAttempt) -> tuple[Session, bool]:
-        """Under the lock of the run's session, which whoever ends the attempt has, too."""
+        """Create a child session and return it with a flag that is True if it already existed.
+
+        The lock on the parent's session prevents the parent's attempt from ending concurrently.
+        """
         require_storable(id=session.id)
         with self._transaction([parent.session_id]) as transaction:
             row = require_active_parent(transaction.hot.read_parents([parent.run_id]), parent)
@@ -60,7 +66,7 @@ class ChildRunRepository(Repository):
             return session_from_row(transaction.connection.execute(statement).one()), False
 
     def list_parents_with_live_children(self, *, after: RunId | None, limit: int) -> list[RunId]:
-        """One walk over the index of live children."""
+        """Return a page of runs with unfinished children that have no stop request yet."""
         statement = (
             select(runs.c.parent_run_id)
             .where(runs.c.parent_run_id.is_not(None), runs.c.status.in_(LIVE), runs.c.cancel_requested_at.is_(None))
@@ -74,14 +80,14 @@ class ChildRunRepository(Repository):
             return [RunId(row[0]) for row in connection.execute(statement)]
 
     def filter_runs_with_live_children(self, runs: Sequence[RunId]) -> set[RunId]:
-        """By the index of live children."""
+        """Return the given runs that have unfinished children in other sessions."""
         if not runs:
             return set()
         with self._database.read() as connection:
             return find_runs_with_live_children(connection, runs)
 
     def list_children_to_cancel(self, parents: Sequence[RunId], *, limit: int) -> list[ChildToCancel]:
-        """In the order in which they were submitted."""
+        """Return the unfinished children of cancelled or stopping parents, in submission order."""
         if not parents:
             return []
         child, parent = runs.alias("c"), runs.alias("p")
@@ -91,7 +97,7 @@ class ChildRunRepository(Repository):
             parent.c.stop_reason.in_(CASCADING_STOP_REASONS),
         )
         ended = and_(parent.c.status == "cancelled", child.c.created_at <= parent.c.ended_at)
-        # By hand, since the parent was cancelled: whatever has become of the run since, somebody wants it.
+        # Exempt children that were manually requeued after the parent was cancelled.
         manually_requeued = exists().where(
             run_steps.c.run_id == child.c.id,
             run_steps.c.name == "run.requeued",

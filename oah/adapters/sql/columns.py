@@ -1,7 +1,8 @@
-"""Column types and expressions that mean the same on both dialects.
+"""Column types and SQL expressions that behave the same on PostgreSQL and SQLite.
 
-Moments are ``timestamptz`` on PostgreSQL and integer microseconds since the epoch on SQLite (3.40 has no clock finer
-than a millisecond; the connection registers ``now_us()``). Both keep microseconds exactly, which compare-and-set needs.
+Timestamps are `timestamptz` on PostgreSQL and integer microseconds since the Unix epoch on SQLite. Both preserve
+microseconds exactly, which compare-and-set requires. The clock of SQLite 3.40 has only millisecond resolution, so each
+connection registers a `now_us()` function.
 """
 
 from __future__ import annotations
@@ -23,42 +24,42 @@ Json = JSON().with_variant(JSONB(), "postgresql")
 
 
 def to_us(timestamp: datetime) -> int:
-    """Microseconds since the epoch, exactly."""
+    """Convert a datetime to microseconds since the Unix epoch, without rounding."""
     return (timestamp - EPOCH) // MICROSECOND
 
 
 def from_us(us: int) -> datetime:
-    """The moment so many microseconds after the epoch."""
+    """Convert microseconds since the Unix epoch to a UTC datetime."""
     return EPOCH + timedelta(microseconds=us)
 
 
 class Timestamp(TypeDecorator[datetime]):
-    """An aware moment, to the microsecond."""
+    """Column type for timezone-aware timestamps with microsecond precision."""
 
     impl = BigInteger
     cache_ok = True
 
     def load_dialect_impl(self, dialect: Dialect) -> TypeEngine[Any]:
-        """The column type of the dialect."""
+        """Return the dialect's underlying column type."""
         if dialect.name == "postgresql":
             return dialect.type_descriptor(TIMESTAMP(timezone=True))
         return dialect.type_descriptor(BigInteger())
 
     def process_bind_param(self, value: datetime | None, dialect: Dialect) -> Any:
-        """An aware datetime as the dialect stores it."""
+        """Convert an aware datetime to its stored form."""
         if value is None or dialect.name == "postgresql":
             return value
         return to_us(value)
 
     def process_result_value(self, value: Any, dialect: Dialect) -> datetime | None:
-        """What the dialect stores as an aware datetime."""
+        """Convert a stored value to an aware datetime."""
         if value is None or isinstance(value, datetime):
             return value
         return from_us(value)
 
 
-class now(FunctionElement[datetime]):  # noqa: N801 - reads as the SQL function it is
-    """The database's clock at this statement, not at the start of the transaction."""
+class now(FunctionElement[datetime]):  # noqa: N801 - named like a SQL function
+    """SQL expression for the current database time, rather than the transaction's start time."""
 
     type = Timestamp()
     inherit_cache = True
@@ -75,7 +76,7 @@ def _now_sqlite(element: now, compiler: SQLCompiler, **kw: Any) -> str:
 
 
 class age_us(FunctionElement[int]):  # noqa: N801
-    """Microseconds from the moment given until now, by the database's clock (negative: it is to come)."""
+    """SQL expression for the microseconds elapsed since a timestamp; negative for a future one."""
 
     type = BigInteger()
     inherit_cache = True
@@ -93,7 +94,7 @@ def _age_sqlite(element: age_us, compiler: SQLCompiler, **kw: Any) -> str:
 
 
 class now_plus_us(FunctionElement[datetime]):  # noqa: N801
-    """So many microseconds after now, by the database's clock."""
+    """SQL expression for the current database time plus a number of microseconds."""
 
     type = Timestamp()
     inherit_cache = True
@@ -110,7 +111,7 @@ def _now_plus_sqlite(element: now_plus_us, compiler: SQLCompiler, **kw: Any) -> 
 
 
 def duration_from_us(us: int | None) -> timedelta | None:
-    """Microseconds as a duration; None stays None."""
+    """Convert optional microseconds to a timedelta."""
     return None if us is None else timedelta(microseconds=us)
 
 

@@ -1,4 +1,4 @@
-"""Commands for workers: rows, because losing one matters. The broker's control list only says "look"."""
+"""Store worker commands durably. The broker's control list only prompts a worker to poll this table."""
 
 from __future__ import annotations
 
@@ -19,26 +19,26 @@ from oah.errors import NotFound
 from oah.ports.commands import CommandKind, InputDelivery, RunCommandStatus, WorkerCommand
 
 _KNOWN_KINDS = frozenset(map(str, CommandKind))
-"""A word of a later release says nothing to a worker of this one: what was given with it counts all the same."""
+"""Command kinds this release supports. Kinds from newer releases are skipped without affecting other commands."""
 WITHDRAWN = {"delivery": InputDelivery.MISSED.value}
 
 
 def insert_worker_command(
     connection: Connection, worker_id: WorkerId, kind: CommandKind, *, by: str, data: Mapping[str, Any] | None = None
 ) -> None:
-    """Write a command and its audit row, in the transaction of what it follows from."""
+    """Insert a command and its audit entry in the caller's transaction."""
     values = {"worker_id": worker_id, "kind": kind.value, "given_by": by, "data": dict(data or {})}
     connection.execute(insert(worker_commands).values(**values, at=now()))
     write_audit_entries(connection, [build_audit_entry(by, f"worker.{kind.value}", worker_id, data)])
 
 
 class CommandRepository(Repository):
-    """See ports.commands.CommandStore."""
+    """Repository for worker commands."""
 
     def send_worker_command(
         self, worker_id: WorkerId, kind: CommandKind, *, by: str, data: Mapping[str, Any] | None = None
     ) -> None:
-        """Write a command, and who gave it."""
+        """Queue a command for a worker and record it in the audit log."""
         require_storable(worker_id=worker_id, by=by)
         with self._database.write() as connection:
             insert_worker_command(connection, worker_id, kind, by=by, data=data)
@@ -53,7 +53,7 @@ class CommandRepository(Repository):
         by: str,
         data: Mapping[str, Any],
     ) -> int:
-        """Its id."""
+        """Queue a command for one attempt of a run and return the command's ID."""
         require_storable(worker_id=worker_id, by=by)
         encode_json("data", data)
         values = {"worker_id": worker_id, "kind": kind.value, "given_by": by, "run_id": run_id, "attempt": attempt}
@@ -62,7 +62,10 @@ class CommandRepository(Repository):
             return int(connection.execute(statement.returning(worker_commands.c.id)).scalar_one())
 
     def send_session_command(self, session_id: SessionId, kind: CommandKind, *, by: str) -> WorkerId | None:
-        """In one statement: an owner that goes meanwhile has no use for it."""
+        """Queue a command for the session's owner and return that worker, or None if there is no owner.
+
+        No lock is needed: the command is irrelevant if the owner gives up the session meanwhile.
+        """
         require_storable(session_id=session_id, by=by)
         with self._database.write() as connection:
             owner = connection.execute(
@@ -75,7 +78,10 @@ class CommandRepository(Repository):
             return WorkerId(owner)
 
     def take_commands(self, worker_id: WorkerId) -> list[WorkerCommand]:
-        """Those nobody has taken, oldest first. Looks before it writes: mostly there are none."""
+        """Mark the worker's pending commands as taken and return them, oldest first.
+
+        There are usually none, so a read precedes the write transaction.
+        """
         waiting = select(worker_commands.c.id).where(
             worker_commands.c.worker_id == worker_id, worker_commands.c.taken_at.is_(None)
         )
@@ -94,7 +100,7 @@ class CommandRepository(Repository):
         return [_command_from_row(worker_id, row) for row in rows if row.kind in _KNOWN_KINDS]
 
     def complete_command(self, command_id: int, delivery: InputDelivery) -> int:
-        """Under the lock of the run's session, which numbers the event."""
+        """Record a steer command's result and return the event number, or 0 if it was already recorded."""
         with self._database.read() as connection:
             row = connection.execute(_select_run_commands().where(worker_commands.c.id == command_id)).first()
         if row is None:
@@ -116,7 +122,7 @@ class CommandRepository(Repository):
             )
 
     def get_command_status(self, request_id: RunId) -> RunCommandStatus | None:
-        """By the index of requests."""
+        """Return the status of the command created for a request, if there is one."""
         c = worker_commands.c
         statement = select(c.id, c.run_id, c.taken_at, c.answer).where(c.request_id == request_id)
         with self._database.read() as connection:
@@ -127,7 +133,7 @@ class CommandRepository(Repository):
         return RunCommandStatus(row.id, RunId(row.run_id), row.taken_at is not None, answer)
 
     def withdraw_command(self, command_id: int) -> bool:
-        """As if a worker had taken it and come too late."""
+        """Mark a command as missed if no worker has taken it, and return whether it was withdrawn."""
         statement = (
             update(worker_commands)
             .where(worker_commands.c.id == command_id, worker_commands.c.taken_at.is_(None))

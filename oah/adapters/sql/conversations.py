@@ -1,5 +1,7 @@
-"""What is recorded when an agent that can go on with a conversation was opened: before its first turn, so that also an
-attempt which is lost in the middle leaves behind where its conversation is."""
+"""Store the state needed to resume an agent.
+
+It is written before the agent's first turn, so the session can be resumed even if that attempt is lost.
+"""
 
 from __future__ import annotations
 
@@ -20,10 +22,13 @@ from oah.ports.rows import RunFence
 
 
 class ConversationRepository(Repository):
-    """Agents as they were opened."""
+    """Repository for the resume state of sessions."""
 
     def unbind_homes(self, sessions_: Sequence[tuple[SessionId, str]]) -> int:
-        """Under the locks: a run that was started meanwhile has said where it is."""
+        """Unbind session homes from the given hosts and return how many changed.
+
+        Each home is rechecked under its session's lock, because a run started meanwhile may have moved it.
+        """
         count = 0
         for session_id, place in sessions_:
             with self._transaction([session_id]) as transaction:
@@ -39,7 +44,7 @@ class ConversationRepository(Repository):
         return count
 
     def record_agent_opened(self, fence: RunFence, agent: OpenedAgent) -> bool:
-        """Fenced like every write of a worker."""
+        """Record how the attempt's agent was launched, or return False if the fence no longer matches."""
         ref, reason = sanitize_optional_text(agent.session_ref), sanitize_optional_text(agent.reason)
         with self._transaction([fence.session_id]) as transaction:
             fence_conditions = (
@@ -51,7 +56,7 @@ class ConversationRepository(Repository):
             )
             if transaction.connection.execute(select(runs.c.id).where(*fence_conditions)).first() is None:
                 return False
-            # A conversation that is given up has no name until the new one is known.
+            # A fresh agent clears the old session reference even if the new one is not known yet.
             changes: dict[str, Any] = {} if ref is None and agent.agent != "fresh" else {"session_ref": ref}
             home = None if agent.home is None else agent.home.to_dict()
             if home is not None:

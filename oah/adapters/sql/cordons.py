@@ -1,4 +1,4 @@
-"""Cordons that outlive a worker, as rows."""
+"""Store cordons that persist across worker restarts."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ IN_EFFECT = or_(table.c.until.is_(None), table.c.until > now())
 
 
 class CordonRepository(Repository):
-    """See ports.cordons.CordonStore."""
+    """Repository for persistent worker cordons."""
 
     def cordon_workers(self, workers: Sequence[WorkerReport], *, lasting: timedelta | None, by: str) -> None:
-        """In the order of the rows' keys; those whose time is over go."""
+        """Cordon the workers, writing rows in primary key order, and delete expired cordons."""
         require_storable(by=by)
         us = None if lasting is None else lasting // MICROSECOND
         command_data = (
@@ -52,7 +52,10 @@ class CordonRepository(Repository):
                 insert_worker_command(transaction.connection, each.id, CommandKind.CORDON, by=by, data=command_data)
 
     def uncordon_workers(self, workers: Sequence[WorkerReport], gone: Sequence[Cordon] = (), *, by: str) -> None:
-        """With the commands, so that who reads its row again because of one finds none."""
+        """Delete cordons and queue uncordon commands.
+
+        Both commit together, so a worker that rereads its cordon on receiving the command finds none.
+        """
         require_storable(by=by)
         worker_keys = {(each.host, each.name) for each in workers} | {(each.host, each.name) for each in gone}
         with self._database.write() as connection:
@@ -65,14 +68,14 @@ class CordonRepository(Repository):
             )
 
     def get_cordon(self, host: str, name: str) -> Cordon | None:
-        """By primary key."""
+        """Return the worker's unexpired cordon, if any."""
         with self._database.read() as connection:
             statement = _select_active_cordons().where(and_(table.c.host == host, table.c.name == name))
             row = connection.execute(statement).first()
         return None if row is None else _cordon_from_row(row)
 
     def list_cordons(self, pool: str | None = None) -> list[Cordon]:
-        """As many as people have made."""
+        """List all unexpired cordons, optionally for one pool."""
         statement = _select_active_cordons().order_by(table.c.name, table.c.host)
         if pool is not None:
             statement = statement.where(table.c.pool == pool)

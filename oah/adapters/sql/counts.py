@@ -1,4 +1,4 @@
-"""Figures: what metrics, health and doctor want to know, and the counters that reconcile sets right."""
+"""Query statistics for metrics, health checks and `oah doctor`, and repair queued-run counters."""
 
 from __future__ import annotations
 
@@ -30,10 +30,13 @@ LANE_RUNS = (
 
 
 class StatsRepository(Repository):
-    """Counting."""
+    """Repository for run and session statistics."""
 
     def get_counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta) -> StoreCounts:
-        """Of a workspace, or of all. Counts rows: for every few seconds, not for every request."""
+        """Count runs and sessions in one workspace or in all.
+
+        This scans rows, so call it every few seconds rather than on every request.
+        """
         workspace_filter: list[ColumnElement[bool]] = (
             [] if workspace_id is None else [runs.c.workspace_id == workspace_id]
         )
@@ -78,7 +81,7 @@ class StatsRepository(Repository):
             )
 
     def count_runs_by_lane(self) -> dict[Lane, LaneRunCounts]:
-        """By the index of active runs."""
+        """Count the running and waiting runs of each lane."""
         found: dict[Lane, Counter[str]] = {}
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
@@ -90,7 +93,7 @@ class StatsRepository(Repository):
         }
 
     def filter_existing_sessions(self, sessions: Sequence[SessionId]) -> set[SessionId]:
-        """By the primary key, some at a time."""
+        """Return the given session IDs that exist, querying in batches."""
         known: set[SessionId] = set()
         with self._database.read() as connection:
             for begin in range(0, len(sessions), LOOKUP_BATCH_SIZE):
@@ -99,7 +102,7 @@ class StatsRepository(Repository):
         return known
 
     def recovery_stats(self, workspace_id: WorkspaceId | None) -> RecoveryStats:
-        """By the index of the runs that recovery met: one group for each state and reason."""
+        """Summarize recovered runs by recovery state and reason."""
         reason = runs.c.recovery["reason"].as_string()
         last = func.max(runs.c.recovery["last_recovered_at"].as_string())
         ended = runs.c.ended_at
@@ -128,7 +131,10 @@ class StatsRepository(Repository):
         )
 
     def recount(self) -> int:
-        """Set the workspaces' counters to what is queued; how many were off. Writers wait meanwhile."""
+        """Recompute the workspaces' queued-run counters and return how many were wrong.
+
+        Writers are blocked meanwhile.
+        """
         with self._database.write() as connection:
             if self._database.dialect == "postgresql":
                 connection.execute(text("LOCK TABLE workspace_counters IN SHARE ROW EXCLUSIVE MODE"))

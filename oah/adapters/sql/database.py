@@ -1,8 +1,8 @@
-"""What the stores need of a dialect: transactions of three kinds, the mark's own connection, a lock for migrations.
+"""The interface that each SQL dialect provides to the repositories.
 
-``hot`` runs the statements that are written per dialect, ``write`` and ``read`` run SQLAlchemy Core. Each is one
-transaction, committed when the block ends and rolled back when it raises. What leaves a block is an error of ours; a
-connection that broke at COMMIT raises InDoubt.
+`hot` runs dialect-specific statements, while `write` and `read` run SQLAlchemy Core. Each opens one transaction, which
+commits when the block ends and rolls back if it raises. Driver exceptions are translated to OAH errors. A connection
+failure during COMMIT raises `InDoubt`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from oah.errors import InDoubt
 
 
 class RunSignal(NamedTuple):
-    """An active run that is to be stopped, or that has said something of itself."""
+    """Stop request and activity status of an active run."""
 
     session: str
     run: str
@@ -31,12 +31,17 @@ class RunSignal(NamedTuple):
     reason: str | None
     by: str | None
     heard_us: int | None
-    """How long ago; 0 while it waits."""
+    """Microseconds since the run last reported activity, or 0 while it is waiting."""
 
 
 class MarkedOwners(NamedTuple):
-    """Sessions whose owner row the mark found, what their runs have to say, and sessions whose row somebody kept
-    locked."""
+    """Result of a liveness mark.
+
+    Attributes:
+        sessions: Sessions whose owner rows were updated.
+        signals: Stop requests and activity of the active runs.
+        unread: Sessions that could not be checked because another transaction held a row lock.
+    """
 
     sessions: set[str]
     signals: list[RunSignal]
@@ -44,44 +49,44 @@ class MarkedOwners(NamedTuple):
 
 
 class Database(ABC):
-    """One database, safe to use from many threads."""
+    """Thread-safe access to one database."""
 
     dialect: str
     url: str
     part: int
-    """This process's part of the workspace counters."""
+    """Shard of the workspace counters that this process updates."""
 
     @abstractmethod
     def hot(self) -> AbstractContextManager[Statements]:
-        """A write transaction on a connection that is kept for the hot statements."""
+        """Open a write transaction for the hot-path statements."""
 
     @abstractmethod
     def write(self) -> AbstractContextManager[Connection]:
-        """A write transaction."""
+        """Open a write transaction."""
 
     @abstractmethod
     def read(self) -> AbstractContextManager[Connection]:
-        """One snapshot, for reading only."""
+        """Open a transaction for reading only."""
 
     @abstractmethod
     def statements(self, connection: Connection) -> Statements:
-        """The hot statements on the transaction of an ordinary connection."""
+        """Return the hot-path statements bound to the connection's transaction."""
 
     @abstractmethod
     def prefer_index_scans(self, connection: Connection) -> None:
-        """For the rest of this transaction, plan for indexes: what statistics say of a queue is soon untrue."""
+        """Prefer index scans for the rest of the transaction, since statistics on queue tables go stale quickly."""
 
     @abstractmethod
     def mark(self, worker: str, table: Sequence[tuple[str, str]], *, timeout: timedelta) -> MarkedOwners:
-        """Touch the owner rows that match (session, token), within the time given, on the mark's own connection."""
+        """Refresh the owner rows that match the (session, token) pairs, on a dedicated connection within `timeout`."""
 
     @abstractmethod
     def migration_transaction(self) -> AbstractContextManager[Connection]:
-        """A write transaction that only one process has at a time, without a time limit on its statements."""
+        """Open a write transaction with the cross-process migration lock and no statement timeout."""
 
     @abstractmethod
     def describe(self) -> dict[str, str]:
-        """Version, durability: what a person or ``oah doctor`` wants to know."""
+        """Return the version and durability settings for diagnostics."""
 
     @abstractmethod
     def close(self) -> None:
@@ -89,7 +94,7 @@ class Database(ABC):
 
 
 def commit_or_raise(commit: Callable[[], Any], broken: Callable[[], bool]) -> None:
-    """Commit. Raises InDoubt when the connection is broken afterwards: the commit may have happened."""
+    """Commit, raising `InDoubt` if the connection fails and the outcome is unknown."""
     try:
         commit()
     except Exception as error:

@@ -1,7 +1,7 @@
-"""Dead letters as operators see them: listed, redriven, purged, and evicted when there are too many.
+"""List, redrive, purge and evict dead letters.
 
-Whatever changes a letter that has a session locks that session first, as every change of a run does: a redrive, a
-requeue by hand and an eviction of one letter come one after the other, and each looks again after it has the lock.
+A change to a dead letter first locks its session, if it has one, and then rereads the row. This serializes redrives,
+manual requeues and evictions of the same dead letter.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ from oah.ports.store import AcceptedRun, Page
 IS_DEAD = text(DEAD)
 INSPECT_HINT = "look at it (oah dead-letter show), then purge it"
 SYSTEM_ACTOR = "system"
-"""Who evicts: nobody asked for it."""
+"""Audit actor for automatic evictions."""
 COLUMNS = (
     "id", "workspace_id", "kind", "subject", "session_id", "state", "code", "reason", "payload", "payload_bytes",
     "attempts", "first_at", "last_at", "redriven_at", "redriven_by", "note",
@@ -78,10 +78,10 @@ DeadLetterAction = Callable[[Transaction, DeadLetter], AcceptedRun | None]
 
 
 class DeadLetterRepository(Repository):
-    """The aggregate of dead letters."""
+    """Repository for dead letters."""
 
     def add_dead_letter(self, letter: NewDeadLetter) -> bool:
-        """With its event, if its session is there."""
+        """Store a dead letter and return whether it is new. A new one adds an event to its session, if that exists."""
         require_storable(id=letter.id, workspace=letter.workspace_id, subject=letter.subject, session=letter.session_id)
         payload = json.loads(encode_json("payload", letter.payload))
         row: dict[str, Any] = {
@@ -106,7 +106,7 @@ class DeadLetterRepository(Repository):
         return new
 
     def list_dead_letters(self, where: DeadLetterFilter) -> Page[DeadLetter]:
-        """By the moment of their last failure."""
+        """List matching dead letters, most recent failure first."""
         statement = _apply_filter(select(*SUMMARY_COLUMNS), where)
         with self._database.read() as connection:
             return fetch_page(
@@ -121,20 +121,20 @@ class DeadLetterRepository(Repository):
             )
 
     def get_dead_letter(self, letter_id: str, workspace_id: WorkspaceId | None) -> DeadLetter:
-        """Raises NotFound."""
+        """Return a dead letter with its payload, or raise `NotFound`."""
         with self._database.read() as connection:
             return _get_dead_letter(connection, letter_id, workspace_id)
 
     def redrive_chunk(
         self, ids: Sequence[str], workspace_id: WorkspaceId | None, *, by: str, fence: JobFence | None = None
     ) -> list[DeadLetterResult]:
-        """A run is queued again, which marks its letter in the same transaction."""
+        """Requeue the subjects of the dead letters and mark them redriven, in one transaction."""
         return self._process_chunk(ids, workspace_id, _make_redrive_action, "redriven", by=by, fence=fence)
 
     def purge_chunk(
         self, ids: Sequence[str], workspace_id: WorkspaceId | None, *, by: str, fence: JobFence | None = None
     ) -> list[DeadLetterResult]:
-        """Rows go, whatever their state; what they were about stays as it is."""
+        """Delete dead letters in any state, leaving their subjects unchanged."""
         return self._process_chunk(ids, workspace_id, _make_purge_action, "purged", by=by, fence=fence)
 
     def _process_chunk(
@@ -163,7 +163,7 @@ class DeadLetterRepository(Repository):
         return done
 
     def evict_dead_letters(self, *, keep: int, since: timedelta | None, limit: int = 500) -> list[EvictedDeadLetter]:
-        """One transaction per workspace and kind that has too many."""
+        """Delete the oldest dead letters beyond `keep`, in one transaction per workspace and kind."""
         with self._database.read() as connection:
             groups = select(dead_letters.c.workspace_id, dead_letters.c.kind).where(IS_DEAD).distinct()
             if since is not None:
@@ -178,7 +178,10 @@ class DeadLetterRepository(Repository):
         return evicted
 
     def _evict(self, workspace_id: str, kind: str, *, keep: int, limit: int) -> list[EvictedDeadLetter]:
-        """Found, their sessions locked, found again: what went or came meanwhile is another pass's."""
+        """Find excess dead letters, lock their sessions, then recheck and delete them.
+
+        Rows of sessions that were not locked are left for the next pass.
+        """
         with self._database.read() as connection:
             rows = _find_excess(connection, workspace_id, kind, keep=keep, limit=limit)
         if not rows:
@@ -210,7 +213,7 @@ class DeadLetterRepository(Repository):
         return done
 
     def count_dead_letters(self) -> Mapping[DeadLetterKind, int]:
-        """By the index of the dead ones alone."""
+        """Count the dead letters that have not been redriven, by kind."""
         counted = select(dead_letters.c.kind, func.count()).where(IS_DEAD).group_by(dead_letters.c.kind)
         with self._database.read() as connection:
             found = {row[0]: int(row[1]) for row in connection.execute(counted)}
@@ -218,7 +221,10 @@ class DeadLetterRepository(Repository):
 
 
 def _find_excess(connection: Connection, workspace_id: str, kind: str, *, keep: int, limit: int) -> Sequence[Any]:
-    """The oldest of those beyond ``keep``: walks of the index of the dead, as long as the bound, not the history."""
+    """Return the oldest dead letters beyond `keep`.
+
+    The partial index excludes redriven rows, so the cost does not grow with history.
+    """
     conditions = (dead_letters.c.workspace_id == workspace_id, dead_letters.c.kind == kind, IS_DEAD)
     at, name = dead_letters.c.last_at, dead_letters.c.id
     newest_first = select(at, name).where(*conditions).order_by(at.desc(), name.desc())
@@ -233,7 +239,7 @@ def _find_excess(connection: Connection, workspace_id: str, kind: str, *, keep: 
 def _process_one(
     transaction: Transaction, letter_id: str, workspace_id: WorkspaceId | None, work: DeadLetterAction
 ) -> DeadLetterResult:
-    """One letter behind a savepoint: what cannot be done of it is its own answer."""
+    """Process one dead letter in a savepoint, returning a request error as its result."""
     savepoint = transaction.savepoint()
     kind: DeadLetterKind | None = None
     try:
@@ -282,7 +288,10 @@ def _make_redrive_action(by: str) -> DeadLetterAction:
 
 
 def _mark_redriven(transaction: Transaction, letter: DeadLetter, *, by: str) -> None:
-    """What it is about goes on; of two at once the second finds that. A run's letter is marked by its requeue."""
+    """Mark a dead letter as redriven, or raise `Conflict` if a concurrent redrive did so first.
+
+    This is not used for runs, whose requeue marks the dead letter.
+    """
     marked = transaction.connection.execute(
         update(dead_letters)
         .where(dead_letters.c.id == letter.id, IS_DEAD)
@@ -324,7 +333,7 @@ def _append_event(
     code: str,
     **more: Any,
 ) -> int:
-    """An event in the session's stream, if there is one; its number."""
+    """Append an event to the session and return its number, or 0 if there is no session."""
     if session_id is None or session_id not in transaction.sessions:
         return 0
     data = {"dead_letter_id": letter_id, "kind": kind.value, "code": code, **more}
@@ -332,7 +341,7 @@ def _append_event(
 
 
 def _record_progress(connection: Connection, fence: JobFence, done: Sequence[DeadLetterResult], what: str) -> None:
-    """How far the job came, with what it did."""
+    """Record the job's progress and per-item results."""
     processed = connection.execute(select(jobs.c.done + jobs.c.failed).where(jobs.c.id == fence.job_id)).scalar() or 0
     failed = sum(each.code is not None for each in done)
     items = [

@@ -1,6 +1,7 @@
-"""The outbox of webhooks after the event: deliveries taken for a try, what came of it, and what operators see of that.
+"""Claim webhook deliveries from the outbox, record their results and list them.
 
-A try is counted and logged before anything is sent, so that one which a crash ends is in the log as well.
+Each attempt is counted and logged before the request is sent, so an attempt cut short by a crash still appears in the
+log.
 """
 
 from __future__ import annotations
@@ -43,13 +44,13 @@ COLUMNS = (
 )  # fmt: skip
 SENDING = "sending"
 INTERRUPTED = "interrupted"
-"""What became of a try whose process did not live to record it."""
+"""Outcome of an attempt whose process exited before recording a result."""
 SYSTEM_ACTOR = "webhooks"
-"""Who switches off."""
+"""Audit actor for automatic deactivations."""
 
 
 class DeliveryRepository(Repository):
-    """The aggregate of deliveries."""
+    """Repository for webhook deliveries."""
 
     def list_deliveries(
         self,
@@ -60,7 +61,7 @@ class DeliveryRepository(Repository):
         cursor: str | None = None,
         limit: int = 100,
     ) -> Page[WebhookDelivery]:
-        """Newest first. Raises NotFound (webhook)."""
+        """List a webhook's deliveries, newest first. Raises `NotFound` if the webhook does not exist."""
         statement = select(*pick_columns(webhook_deliveries, COLUMNS)).where(
             webhook_deliveries.c.webhook_id == webhook_id
         )
@@ -79,13 +80,13 @@ class DeliveryRepository(Repository):
             )
 
     def get_delivery(self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None) -> WebhookDelivery:
-        """Raises NotFound."""
+        """Return a delivery, or raise `NotFound`."""
         with self._database.read() as connection:
             read_webhook(connection, webhook_id, workspace_id)
             return _get_delivery(connection, webhook_id, delivery_id)
 
     def add_test_delivery(self, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str) -> WebhookDelivery:
-        """Of no session; numbered by itself."""
+        """Queue a test delivery. Test deliveries have no session and are numbered per webhook."""
         with self._database.write() as connection:
             webhook = _require_active(lock_webhook(connection, webhook_id, workspace_id))
             last = select(func.coalesce(func.max(webhook_deliveries.c.number), 0)).where(
@@ -111,7 +112,7 @@ class DeliveryRepository(Repository):
     def redeliver(
         self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None, *, by: str
     ) -> WebhookDelivery:
-        """Its dead letter, if it left one, is redriven with it."""
+        """Queue a delivery again and mark its dead letter, if any, as redriven."""
         with self._database.read() as connection:
             read_webhook(connection, webhook_id, workspace_id)
             session_id = _get_delivery(connection, webhook_id, delivery_id).session_id
@@ -121,7 +122,7 @@ class DeliveryRepository(Repository):
             return _get_delivery(transaction.connection, webhook_id, delivery_id)
 
     def list_due_webhooks(self, *, limit: int) -> Sequence[str]:
-        """An index probe per active webhook."""
+        """Return the IDs of active webhooks with due deliveries, using one index probe per webhook."""
         statement = (
             select(webhooks.c.id)
             .where(
@@ -138,7 +139,7 @@ class DeliveryRepository(Repository):
             return list(connection.execute(statement).scalars())
 
     def webhook_backlog(self) -> WebhookBacklog:
-        """By the index of the pending ones."""
+        """Return the pending delivery count, the oldest one's age and the number of deactivated webhooks."""
         oldest = func.min(webhook_deliveries.c.created_at)
         off = select(func.count()).select_from(webhooks).where(webhooks.c.off_reason.is_not(None)).scalar_subquery()
         with self._database.read() as connection:
@@ -146,8 +147,10 @@ class DeliveryRepository(Repository):
         return WebhookBacklog(int(row[0]), timedelta(microseconds=max(0, row[1] or 0)), int(row[2]))
 
     def claim_deliveries(self, webhook_id: str, *, limit: int, hold: timedelta) -> DeliveryBatch:
-        """Looks before it writes: mostly nothing is due. Then under the webhook's lock; what somebody is recording at
-        this moment is passed over."""
+        """Claim due deliveries under the webhook's lock, skipping locked rows.
+
+        Usually nothing is due, so a read precedes the write transaction.
+        """
         try:
             with self._database.read() as connection:
                 wait = _time_until_due(connection, read_webhook(connection, webhook_id, None))
@@ -187,7 +190,10 @@ class DeliveryRepository(Repository):
     def settle_deliveries(
         self, webhook_id: str, tried: Sequence[DeliveryAttemptResult], *, pause: timedelta, off_after: int
     ) -> bool:
-        """Each under the count that its try was taken with."""
+        """Record delivery results and return whether the webhook was deactivated.
+
+        A result is ignored if the delivery's attempt count has changed since it was claimed.
+        """
         dead = [
             each.sending.id
             for each in tried
@@ -212,9 +218,14 @@ class DeliveryRepository(Repository):
 
 
 def requeue_delivery(transaction: Transaction, delivery_id: str, *, by: str) -> None:
-    """Due now under its old id, with all its tries before it. Its session, if it has one, is locked.
+    """Make a delivery due now, keeping its ID and resetting its attempt count.
 
-    Raises NotFound, Conflict ``webhook_inactive``."""
+    Its session, if any, must be locked.
+
+    Raises:
+        NotFound: If the delivery does not exist.
+        Conflict: With code `webhook_inactive`, if the webhook is disabled.
+    """
     connection = transaction.connection
     statement = select(webhook_deliveries.c.webhook_id).where(webhook_deliveries.c.id == delivery_id)
     webhook_id = connection.execute(statement).scalar()
@@ -231,7 +242,7 @@ def requeue_delivery(transaction: Transaction, delivery_id: str, *, by: str) -> 
 
 
 def _clear_backoff(connection: Connection, webhook_id: str) -> None:
-    """Somebody wants to see whether it works: not after a pause."""
+    """Clear the webhook's backoff so that a manually requested delivery is sent immediately."""
     connection.execute(update(webhooks).where(webhooks.c.id == webhook_id).values(not_before=None))
 
 
@@ -242,7 +253,7 @@ def _require_active(webhook: Webhook) -> Webhook:
 
 
 def _time_until_due(connection: Connection, webhook: Webhook) -> timedelta | None:
-    """How long until there may be something to try; None: nothing is pending, or nobody is told."""
+    """Return the time until a delivery is due, or None if none is pending or the webhook is inactive."""
     if not webhook.active:
         return None
     conditions = (webhook_deliveries.c.webhook_id == webhook.id, PENDING)
@@ -291,7 +302,7 @@ def _record_result(transaction: Transaction, webhook: Webhook, tried: DeliveryAt
         return
     log = [dict(entry) for entry in decode_json(row.log)]
     if not log or log[-1].get("outcome") != SENDING:
-        return  # another try of the same count: it was asked for again meanwhile
+        return  # a redelivery reused this attempt number and has already recorded its result
     values: dict[str, Any] = {}
     match tried.verdict:
         case Delivered():
@@ -323,7 +334,7 @@ def _dead_letter_delivery(
         "subject": row.id,
         "session_id": session_id,
         "code": f"webhook_{given_up.code}",
-        # Who reads letters may not read webhooks, whose addresses often carry a secret: the host must do.
+        # Include only the host: webhook URLs often contain secrets that dead letter readers may not see.
         "reason": f"{urlsplit(webhook.url).hostname} did not take it: {entry.get('error') or entry.get('status')}",
         "payload": {"webhook_id": webhook.id, "type": row.type, "body": row.body},
         "attempts": row.attempts,
@@ -352,7 +363,7 @@ def _mark_dead_letter_redriven(
     ).scalar()
     transaction.dead_letter_counts[DeadLetterKind.OUTBOX.value, "redriven"] += letter is not None
     if letter is not None and session_id in transaction.sessions:
-        assert session_id is not None  # it is among the locked ones
+        assert session_id is not None  # implied by membership in the locked sessions
         data = {"dead_letter_id": letter, "kind": DeadLetterKind.OUTBOX.value, "by": by}
         transaction.append_event(session_id, EventType.DEAD_LETTER_REDRIVEN, data=data)
 
@@ -360,7 +371,7 @@ def _mark_dead_letter_redriven(
 def _update_health(
     connection: Connection, webhook: Webhook, tried: Sequence[DeliveryAttemptResult], pause: timedelta, off_after: int
 ) -> bool:
-    """Count the round for or against the webhook. Whether it was switched off."""
+    """Update the webhook's consecutive failure count and return whether it was deactivated."""
     if any(isinstance(each.verdict, Delivered) for each in tried):
         if webhook.failures:
             values = {"failures": 0, "not_before": None}
@@ -394,7 +405,7 @@ def _get_delivery(connection: Connection, webhook_id: str, delivery_id: str) -> 
 
 
 def delivery_from_row(row: Sequence[Any]) -> WebhookDelivery:
-    """A row in the order of COLUMNS."""
+    """Build a delivery from a row in `COLUMNS` order."""
     (
         delivery_id, webhook_id, workspace_id, session_id, number, kind, run_id, state, tries, log, next_at,
         created_at, ended_at,

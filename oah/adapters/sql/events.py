@@ -1,4 +1,7 @@
-"""Events, read after a cursor. They are written where things happen, under the session's lock."""
+"""Read session events after a cursor.
+
+Each event is written under the session's lock by the transaction that causes it.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +17,10 @@ from oah.core.model.ids import RunId, SessionId
 
 
 class EventRepository(Repository):
-    """Reading events."""
+    """Repository for reading session events."""
 
     def list_events(self, session_id: SessionId, *, after: int, limit: int, run_id: RunId | None = None) -> list[Event]:
-        """The session's events (or one run's) with a number above ``after``, in order."""
+        """Return the events of a session, or of one of its runs, numbered above `after`, in order."""
         statement = (
             select(*pick_columns(run_events, EVENT_COLUMNS))
             .where(run_events.c.session_id == session_id, run_events.c.number > after)
@@ -30,13 +33,16 @@ class EventRepository(Repository):
             return [event_from_row(row) for row in connection.execute(statement)]
 
     def list_events_since(self, cursors: Mapping[SessionId, int], *, limit: int) -> list[Event]:
-        """Of each session after its cursor, in one statement; a fair share of ``limit`` each, so none is starved."""
+        """Return each session's events after its cursor, in one query.
+
+        Sessions share `limit` equally so that none is starved.
+        """
         if not cursors:
             return []
         named = values(column("session_id", String), column("behind", BigInteger), name="asked")
         requested = named.data(list(cursors.items())).cte("asked")
         share = max(1, limit // len(cursors))
-        # Numbers have no gaps, so a range is a limit; what retention took lies below the oldest one.
+        # Event numbers have no gaps, so a range acts as a limit. Start above any events that retention has deleted.
         oldest = (
             select(func.coalesce(func.min(run_events.c.number), 1) - 1)
             .where(run_events.c.session_id == requested.c.session_id)

@@ -1,4 +1,4 @@
-"""Starting, settling and releasing runs, their output and their owner's mark: every write behind the fence."""
+"""Start, settle and release run attempts, and record their output and liveness. Every write is fenced."""
 
 from __future__ import annotations
 
@@ -57,15 +57,18 @@ MISSING_SESSION_STATE = SessionQueueState(waiting=None, held=False, holds={}, no
 
 
 class AttemptRepository(Repository):
-    """The hot path after the submit."""
+    """Repository for the hot path of run execution."""
 
     def start(self, worker_id: WorkerId, epoch: EpochId, claims: Sequence[StartClaim]) -> list[StartReply]:
-        """Two statements: lock, then choose and update with a new snapshot."""
+        """Start the next eligible run of each claimed session.
+
+        Locking and starting are separate statements, so the run is chosen from a snapshot taken after the lock.
+        """
         if not claims:
             return []
         try:
             return self._start_batch(worker_id, epoch, claims)
-        except RequestError as error:  # the database refused the batch for one of them
+        except RequestError as error:  # one claim failed the whole batch
             if len(claims) == 1:
                 log.error("session %s cannot be started: %s", claims[0].session_id, error)
                 return [NothingEligible(claims[0].session_id)]
@@ -107,12 +110,12 @@ class AttemptRepository(Repository):
         replies |= {
             session: SessionPaused(SessionId(session))
             for session in paused
-            if isinstance(replies.get(session), SessionSuspect | SessionOnOtherHost)  # a run, and nothing but the pause
+            if isinstance(replies.get(session), SessionSuspect | SessionOnOtherHost)  # otherwise eligible, but paused
         }
         return [replies.get(claim.session_id, NothingEligible(claim.session_id)) for claim in claims]
 
     def resolve_in_doubt_start(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
-        """Under the lock, which waits for a commit still in flight."""
+        """Determine whether an in-doubt start committed. Taking the session lock waits for any commit in flight."""
         if not claims:
             return []
         with self._transaction(claim.session_id for claim in claims) as transaction:
@@ -143,7 +146,10 @@ class AttemptRepository(Repository):
         return StartedRun(session, run, StartReason(reason), number)
 
     def settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
-        """Fenced; the sessions as they stand afterwards. A retry is part of the same transaction."""
+        """Record outcomes under the fence and return each session's resulting state.
+
+        Retries are queued in the same transaction.
+        """
         if not settlements:
             return []
         if any(settlement.retry is not None for settlement in settlements):
@@ -175,14 +181,21 @@ class AttemptRepository(Repository):
         return [replace(each, due=retries[n].due) if n in retries else each for n, each in enumerate(results)]
 
     def resolve_in_doubt_settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
-        """Under the lock. The attempt's record says whether it ended as asked, and not by somebody else's hand."""
+        """Determine whether an in-doubt settle committed.
+
+        Under the session lock, the attempt's row shows whether it ended with the requested outcome or was ended by
+        another process.
+        """
         if not settlements:
             return []
         with self._transaction(settlement.fence.session_id for settlement in settlements) as transaction:
             return [_resolve_settle_outcome(transaction, settlement) for settlement in settlements]
 
     def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
-        """Back to queued; one whose cancel was asked for ends cancelled, for nobody else would do it."""
+        """Return runs to the queue.
+
+        A run with a pending cancel request is cancelled instead, since nothing else would act on the request.
+        """
         if not fences:
             return []
         with self._database.hot() as sql:
@@ -202,7 +215,7 @@ class AttemptRepository(Repository):
     def drop_owner(
         self, worker_id: WorkerId, sessions: Sequence[tuple[SessionId, ClaimToken]]
     ) -> list[RunTransitionResult]:
-        """Refused while a run is active under the row."""
+        """Delete the worker's owner rows, except for sessions with an active run."""
         if not sessions:
             return []
         with self._database.hot() as sql:
@@ -216,7 +229,7 @@ class AttemptRepository(Repository):
         ]
 
     def append_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
-        """Fenced in a statement after the lock."""
+        """Append output events, checking the fence after taking the session locks."""
         if not chunks:
             return []
         rows = [
@@ -236,7 +249,10 @@ class AttemptRepository(Repository):
     def mark(
         self, worker_id: WorkerId, table: Sequence[tuple[SessionId, ClaimToken]], *, timeout: timedelta
     ) -> MarkReply:
-        """Rows that match are ours still. Raises Unavailable after ``timeout``; it confirms nothing then."""
+        """Refresh the worker's owner rows and report which sessions it still owns.
+
+        Raises `Unavailable` after `timeout`, in which case no lease is confirmed.
+        """
         if not table:
             return MarkReply(frozenset())
         marked = self._database.mark(worker_id, table, timeout=timeout)
@@ -253,7 +269,7 @@ class AttemptRepository(Repository):
 
 
 def _find_remote_home_lane(session: Sequence[Any], claim: StartClaim) -> Lane | None:
-    """The lane of the place where its home is, if that is not here."""
+    """Return the host-specific lane if the session's home is bound to another host."""
     if claim.place is None or not session[HOME_INDEX]:
         return None
     home = session_home_from_dict(decode_json(session[HOME_INDEX]))
@@ -265,7 +281,10 @@ def _find_remote_home_lane(session: Sequence[Any], claim: StartClaim) -> Lane | 
 def _build_start_reply(
     session: Sequence[Any], claim: StartClaim, row: StartRow, look: SessionQueueState | None, elsewhere: Lane | None
 ) -> StartReply:
-    """What a start found, the owner first: a held session that runs has to go back to whom it belongs."""
+    """Convert a start row to a reply.
+
+    Ownership is checked before holds, so that a held session with an active run is restored to its owner.
+    """
     if row.run is not None:
         assert row.reason is not None  # set with the run
         before = session_from_row(session)
@@ -293,7 +312,7 @@ def _stop_from_signal(signal: RunSignal) -> StopRequest:
 
 
 def _apply_settlements(sql: Statements, settlements: Sequence[Settlement]) -> list[FencedRow]:
-    """Terminal under the fence; holds what is to be held."""
+    """Settle runs under the fence, enqueue their webhook deliveries and apply any requested holds."""
     rows = [_build_settle_row(settlement) for settlement in settlements]
     done = sql.settle(rows)
     sql.enqueue_webhook_deliveries(
@@ -340,7 +359,7 @@ def _build_settle_row(settlement: Settlement) -> SettleRow:
 
 
 def sanitize_exit_code(exit_code: int | None) -> int | None:
-    """What a process can end with; another number would cost the whole batch."""
+    """Return the exit code, or None if it would overflow the 32-bit column and fail the whole batch."""
     return exit_code if exit_code is not None and -(2**31) <= exit_code < 2**31 else None
 
 

@@ -1,4 +1,4 @@
-"""Foreign exceptions become ours at this rim, by what the catcher should do."""
+"""Translate database exceptions into OAH errors, classified by how the caller should respond."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ ENDED_BY_SERVER = (
     | psycopg.errors.TransactionTimeout
     | psycopg.errors.ReadOnlySqlTransaction
 )
-"""The library calls these internal; they are a transaction that was too slow, and a standby."""
+"""Transient errors that psycopg classifies as internal: transaction timeouts and writes to a standby."""
 NOT_MIGRATED = "the database has no or an older schema"
 MIGRATE_HINT = "run `oah db upgrade`"
 
 
 def translate_sql_error(error: BaseException) -> BaseException:
-    """Our error for a foreign one; what is not the database's stays as it is."""
+    """Return the OAH error for a database exception. Other exceptions are returned unchanged."""
     if isinstance(error, exc.DBAPIError) and error.orig is not None:
         return translate_sql_error(error.orig)
     if isinstance(error, psycopg.Error):
@@ -66,7 +66,7 @@ def _from_sqlite(error: sqlite3.Error) -> OahError:
 
 @contextmanager
 def translate_sql_errors() -> Iterator[None]:
-    """Raise ours for what is raised inside."""
+    """Re-raise database exceptions from the block as OAH errors."""
     try:
         yield
     except Exception as error:

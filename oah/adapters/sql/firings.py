@@ -1,4 +1,4 @@
-"""Firings: the run of a schedule whose time has come, and the row that says so, in one transaction."""
+"""Fire schedules, writing each run and its firing record in one transaction."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ from oah.ports.store import AcceptedRun, SubmitLimits
 
 
 class FiringRepository(Repository):
-    """See ports.schedules.ScheduleStore."""
+    """Repository for schedule firings."""
 
     def firings(self, schedule_id: str, *, limit: int = 100) -> list[Firing]:
-        """Newest first."""
+        """List a schedule's firings, newest first."""
         statement = (
             select(schedule_firings)
             .where(schedule_firings.c.schedule_id == schedule_id)
@@ -40,7 +40,7 @@ class FiringRepository(Repository):
             return [_firing_from_row(row) for row in connection.execute(statement).mappings()]
 
     def list_due_schedules(self, *, limit: int) -> tuple[datetime, list[DueSchedule]]:
-        """By the index of what fires."""
+        """Return the database time and the schedules that are due, earliest first."""
         statement = (
             select(schedules)
             .where(text(FIRING), schedules.c.next_at <= now())
@@ -62,7 +62,11 @@ class FiringRepository(Repository):
         limits: SubmitLimits,
         keep: int,
     ) -> FireResult | None:
-        """Compare-and-set on `next_at` and `updated_at`: its lock is what a second leader waits for."""
+        """Advance a schedule, submit its due run and record the firings.
+
+        A compare-and-set on `next_at` and `updated_at` guards the change: a competing leader waits for the row lock and
+        then gets None.
+        """
         conditions = (
             schedules.c.id == schedule.id,
             schedules.c.next_at == schedule.next_at,
@@ -88,7 +92,7 @@ class FiringRepository(Repository):
             return FireResult(firings=firings, accepted=accepted)
 
     def trigger(self, schedule: Schedule, due: DueRun, *, limits: SubmitLimits, by: str) -> AcceptedRun:
-        """Under the schedule's lock, so that none is left of one that is deleted meanwhile."""
+        """Fire a schedule manually, locking it so that a concurrent delete leaves no orphaned firing."""
         with self._transaction() as transaction:
             found = select(schedules.c.id).where(schedules.c.id == schedule.id).with_for_update()
             if transaction.connection.execute(found).first() is None:
@@ -104,7 +108,7 @@ class FiringRepository(Repository):
 
 
 def _submit_due_run(transaction: Transaction, due: DueRun, limits: SubmitLimits) -> AcceptedRun | RequestError:
-    """Where it is refused, nothing of it is left: the session of its own neither."""
+    """Submit a scheduled run in a savepoint, so that a rejection also rolls back any session created for it."""
     savepoint = transaction.savepoint()
     try:
         if due.session is not None:
@@ -112,7 +116,7 @@ def _submit_due_run(transaction: Transaction, due: DueRun, limits: SubmitLimits)
         result = submit_in_transaction(transaction.hot, due.run, limits)
         if isinstance(result, RequestError):
             raise result
-        if due.session is not None:  # it takes no other run
+        if due.session is not None:  # a per-run session accepts no further runs
             closing = update(sessions).where(sessions.c.id == due.session.id).values(state=SessionState.CLOSING.value)
             transaction.connection.execute(closing)
     except Exception as error:
@@ -126,7 +130,7 @@ def _submit_due_run(transaction: Transaction, due: DueRun, limits: SubmitLimits)
 
 
 def _has_fired(connection: Connection, schedule: Schedule, fire_at: datetime) -> bool:
-    """Whether there is a row of this time: somebody has put the schedule back."""
+    """Return whether this fire time is already recorded, which happens if the schedule was moved back."""
     conditions = (schedule_firings.c.schedule_id == schedule.id, schedule_firings.c.fire_at == fire_at)
     return connection.execute(select(schedule_firings.c.fire_at).where(*conditions)).first() is not None
 

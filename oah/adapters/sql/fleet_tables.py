@@ -1,5 +1,4 @@
-"""The tables of the fleet: what scaling decided, rolling restarts, what is paused or capped, who is cordoned,
-schedules and their firings."""
+"""Tables for scaling decisions, rollouts, pauses, cordons, caps, rate limits and schedules."""
 
 from __future__ import annotations
 
@@ -8,9 +7,9 @@ from sqlalchemy import BigInteger, Boolean, Column, ForeignKey, Index, Integer, 
 from oah.adapters.sql.columns import Json, Timestamp
 from oah.adapters.sql.tables import metadata
 
-# Why the fleet has the size that it has: one row per decision that differs from the last. Bounded by retention.
-# ``inputs``: what the policy was shown. ``outcome``: what came of it at the target. ``going``: name of a worker that
-# will go → since when, which incarnation. ``version``: for compare-and-set.
+# Scaling history: one row per decision that differs from the previous one, pruned by retention. `inputs` holds the
+# policy's inputs and `outcome` the result at the scale target. `going` maps each worker selected for removal to its
+# incarnation and selection time. `version` is for compare-and-set.
 scale_decisions = Table(
     "scale_decisions",
     metadata,
@@ -39,8 +38,8 @@ Index(
     sqlite_where=text(OPEN_DECISION),
 )
 
-# A rolling restart of a pool: this row is the truth, whoever leads goes on with it. ``members``: worker id → where it
-# stands.
+# Rolling restarts. The row holds all state, so any leader can continue one. `members` maps worker IDs to their
+# progress.
 rollouts = Table(
     "rollouts",
     metadata,
@@ -68,7 +67,7 @@ Index(
     sqlite_where=text(OPEN_ROLLOUT),
 )
 
-# What takes no new runs: a workspace, a pool, a profile. (A session is held: sessions.holds.)
+# Paused workspaces, pools and profiles. Individual sessions are paused through `sessions.holds`.
 pauses = Table(
     "pauses",
     metadata,
@@ -80,7 +79,7 @@ pauses = Table(
     PrimaryKeyConstraint("kind", "subject"),
 )
 
-# Workers that an operator has cordoned, through all their lives: by the name that a host knows them by.
+# Operator cordons, keyed by host and worker name so that they survive restarts.
 worker_cordons = Table(
     "worker_cordons",
     metadata,
@@ -94,7 +93,7 @@ worker_cordons = Table(
     PrimaryKeyConstraint("host", "name"),
 )
 
-# How many runs may be active at once: of a profile, or ("all", "") altogether. A workspace's stand with it.
+# Concurrency caps per profile, or overall under the key ("all", ""). Workspace caps are in `workspaces`.
 caps = Table(
     "caps",
     metadata,
@@ -106,7 +105,8 @@ caps = Table(
     PrimaryKeyConstraint("kind", "subject"),
 )
 
-# How far ahead the submits of a workspace with a rate are, in microseconds of the database (core/policy/rate.py).
+# Submit rate limit state: when each workspace's allowance is full again, in microseconds of database time. See
+# `oah/core/policy/rate_limit.py`.
 workspace_rates = Table(
     "workspace_rates",
     metadata,
@@ -114,7 +114,7 @@ workspace_rates = Table(
     Column("full_at", BigInteger, nullable=False, server_default="0"),
 )
 
-# ``next_at``: when it fires next, moved in the transaction that submits the run of the last time.
+# `next_at` is the next fire time. It advances in the transaction that submits the due run.
 schedules = Table(
     "schedules",
     metadata,
@@ -124,7 +124,7 @@ schedules = Table(
     Column("cron", Text, nullable=False),
     Column("timezone", Text, nullable=False, server_default="UTC"),
     Column("overlap", Text, nullable=False, server_default="skip"),
-    # The session that its runs go to; null: each run gets a session of its own, made as ``template.session`` says.
+    # Target session. If null, each run gets a new session built from `template.session`.
     Column("session_id", Text),
     Column("template", Json, nullable=False, server_default="{}"),
     Column("paused", Boolean, nullable=False, server_default=text("false")),
@@ -138,7 +138,7 @@ schedules = Table(
 FIRING = "NOT paused AND next_at IS NOT NULL"
 Index("ix_schedules_next_at", schedules.c.next_at, postgresql_where=text(FIRING), sqlite_where=text(FIRING))
 
-# One row per fire time, whoever fired: its primary key is what makes it once.
+# One row per fire time. The primary key prevents duplicate firings.
 schedule_firings = Table(
     "schedule_firings",
     metadata,

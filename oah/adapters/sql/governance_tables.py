@@ -1,4 +1,4 @@
-"""The tables of governance: what failed finally, what operators asked for, who is told of it outside."""
+"""Tables for dead letters, maintenance jobs, webhooks and the audit log."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from sqlalchemy import (
 from oah.adapters.sql.columns import Json, Timestamp
 from oah.adapters.sql.tables import metadata
 
-# What failed finally: quarantined runs, undeliverable messages, exhausted outbox rows, poison. ``payload`` is the whole
-# of it, ``payload_bytes`` where it is no text. At most one that is dead of a subject.
+# Permanent failures: quarantined runs, undeliverable messages, exhausted outbox rows and poison values. `payload` holds
+# the full item and `payload_bytes` any binary content. A subject has at most one row in state `dead`.
 dead_letters = Table(
     "dead_letters",
     metadata,
@@ -62,7 +62,8 @@ Index(
     sqlite_where=text(DEAD),
 )
 
-# Maintenance jobs: this row is the truth, rq only carries it. ``cursor``: how far it came, written with what it did.
+# Maintenance jobs. This row is the source of truth; rq only dispatches it. `cursor` tracks progress and is committed
+# together with the work.
 jobs = Table(
     "jobs",
     metadata,
@@ -113,7 +114,7 @@ webhooks = Table(
     Column("description", Text),
     Column("active", Boolean, nullable=False, server_default=text("true")),
     Column("timeout_ms", BigInteger, nullable=False),
-    # Rounds in a row that all failed, until when it is left alone for that, and why it was switched off.
+    # Consecutive failed batches, the end of the resulting backoff, and the reason for deactivation.
     Column("failures", Integer, nullable=False, server_default="0"),
     Column("not_before", Timestamp),
     Column("off_reason", Text),
@@ -121,11 +122,11 @@ webhooks = Table(
     Column("created_at", Timestamp, nullable=False),
     Index("ix_webhooks_workspace_id", "workspace_id"),
 )
-# Whether there is any at all is asked by every batch that settles.
+# Every settle batch checks whether any webhook is active.
 Index("ix_webhooks_active", webhooks.c.workspace_id, postgresql_where=text("active"), sqlite_where=text("active"))
 
-# The outbox of webhooks: written in the transaction that writes the event, once per webhook. ``body``: what was sent,
-# from the first time on, so that every time says the same.
+# Webhook outbox: one row per event and webhook, written in the event's transaction. `body` is saved on the first
+# attempt so that retries send the same content.
 webhook_deliveries = Table(
     "webhook_deliveries",
     metadata,
@@ -165,7 +166,7 @@ audit = Table(
     Column("action", Text, nullable=False),
     Column("subject", Text, nullable=False),
     Column("data", Json, nullable=False, server_default="{}"),
-    # None: about the deployment, which only who sees all workspaces may know of.
+    # Null for deployment-wide entries, which are visible only with access to all workspaces.
     Column("workspace_id", Text),
     Index("ix_audit_at", "at"),
     Index("ix_audit_subject", "subject"),

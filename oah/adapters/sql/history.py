@@ -1,7 +1,7 @@
-"""``history.db``: outcomes that a worker could not deliver, and the incarnations that ran beside it.
+"""Spool undelivered run outcomes and record worker incarnations in `history.db`.
 
-One SQLite file in the worker's own directory, never a mirror between processes. ``keep`` returns when the rows are on
-the disk (``synchronous=FULL``).
+The SQLite file lives in the worker's own directory and is not used to share state between processes. Writes return only
+once they are on disk (`synchronous=FULL`).
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ CREATE TABLE IF NOT EXISTS incarnations (
 """
 
 KEPT_INCARNATIONS = 100
-"""Older ones cannot own anything any more: their rows were recovered by those in between."""
+"""Number of recent incarnations to return. Sessions of older ones have been recovered by their successors."""
 
 
 class SqliteOutcomeSpool:
-    """The ``OutcomeLog`` port on a file."""
+    """Outcome spool backed by a SQLite file."""
 
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -47,7 +47,7 @@ class SqliteOutcomeSpool:
         self._db.executescript(_SCHEMA)
 
     def save(self, settlements: Sequence[Settlement]) -> None:
-        """Write outcomes, each once. Raises Unavailable when the disk does not take them."""
+        """Store outcomes, ignoring duplicates. Raises `Unavailable` if the write fails."""
         rows = [
             (s.fence.run_id, s.fence.attempt, s.fence.token, s.fence.session_id, json.dumps(_serialize(s)))
             for s in settlements
@@ -59,7 +59,7 @@ class SqliteOutcomeSpool:
             )
 
     def list_pending(self) -> list[Settlement]:
-        """Oldest first."""
+        """Return the spooled outcomes, oldest first."""
         with self._lock:
             rows = self._db.execute(
                 "SELECT run_id, attempt, token, session_id, body FROM outcomes ORDER BY rowid"
@@ -67,7 +67,7 @@ class SqliteOutcomeSpool:
         return [_deserialize(*row) for row in rows]
 
     def mark_delivered(self, fences: Sequence[RunFence]) -> None:
-        """Forget these."""
+        """Delete outcomes that have been delivered to the store."""
         with self._lock:
             self._db.executemany(
                 "DELETE FROM outcomes WHERE run_id = ? AND attempt = ? AND token = ?",
@@ -75,7 +75,7 @@ class SqliteOutcomeSpool:
             )
 
     def worker_ids(self) -> tuple[str, ...]:
-        """Newest first, bounded."""
+        """Return the IDs of recent worker incarnations, newest first."""
         with self._lock:
             rows = self._db.execute(
                 "SELECT worker_id FROM incarnations ORDER BY rowid DESC LIMIT ?", (KEPT_INCARNATIONS,)
@@ -83,7 +83,7 @@ class SqliteOutcomeSpool:
         return tuple(str(row[0]) for row in rows)
 
     def record_worker_id(self, worker_id: str) -> None:
-        """Record it."""
+        """Record a worker incarnation."""
         with self._lock:
             self._db.execute("INSERT OR IGNORE INTO incarnations (worker_id) VALUES (?)", (worker_id,))
 
@@ -114,7 +114,7 @@ def _serialize(settlement: Settlement) -> dict[str, Any]:
 
 
 def _deserialize(run_id: str, attempt: int, token: str, session_id: str, body: str) -> Settlement:
-    """A kept outcome is delivered by a later incarnation, so the agent is gone: the owner row goes."""
+    """Rebuild a settlement that drops the owner row, since the agent is gone when a later incarnation replays it."""
     data = json.loads(body)
     outcome = Outcome(
         status=RunStatus(data["status"]),

@@ -1,4 +1,7 @@
-"""Rows of maintenance jobs: taken by compare-and-set, written by who holds them, in the transaction of their work."""
+"""Store maintenance jobs.
+
+A job is claimed by compare-and-set, and its holder records progress in the same transaction as the work.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ from oah.ports.store import Page
 OPEN = (JobState.QUEUED.value, JobState.RUNNING.value)
 MAX_ERROR_CHARS = 2_000
 MAX_COMMIT_LAG = timedelta(seconds=3)
-"""Of a commit, at most: an end is counted after it."""
+"""Assumed maximum commit delay. Finished jobs are counted only after it has passed."""
 
 
 def record_job_progress(
@@ -37,10 +40,12 @@ def record_job_progress(
     cursor: str | None = None,
     items: Iterable[JobItem] = (),
 ) -> None:
-    """Write how far a job came, in the transaction of the chunk that was done. Counts are added.
+    """Add to a job's counts and record its progress in the transaction of the processed chunk.
 
-    Raises LeaseError (``job_lost``) when somebody else holds the job: the chunk must be rolled back. Take it first and
-    the row stays locked, so that nobody can take the job over while the chunk is written.
+    This locks the job's row, so calling it first prevents a takeover while the chunk is written.
+
+    Raises:
+        LeaseError: With code `job_lost`, if the caller no longer holds the job. The chunk must be rolled back.
     """
     changed: dict[str, Any] = {
         "done": table.c.done + done,
@@ -67,7 +72,7 @@ def record_job_progress(
 
 
 class JobRepository(Repository):
-    """The aggregate of maintenance jobs."""
+    """Repository for maintenance jobs."""
 
     def create_job(
         self,
@@ -79,7 +84,7 @@ class JobRepository(Repository):
         total: int,
         by: str,
     ) -> Job:
-        """A queued one. Raises InvalidRequest for arguments that cannot be stored."""
+        """Create a queued job. Raises `InvalidRequest` if the arguments cannot be stored."""
         require_storable(by=by)
         row = {"id": job_id, "kind": kind, "workspace_id": workspace_id, "total": total, "created_by": by}
         with self._database.write() as connection:
@@ -88,7 +93,7 @@ class JobRepository(Repository):
             return _get_job(connection, job_id, None)
 
     def get_job(self, job_id: str, workspace_id: WorkspaceId | None) -> Job:
-        """Raises NotFound, also for another workspace's job."""
+        """Return a job, or raise `NotFound` if it is missing or in another workspace."""
         with self._database.read() as connection:
             return _get_job(connection, job_id, workspace_id)
 
@@ -101,7 +106,7 @@ class JobRepository(Repository):
         cursor: str | None = None,
         limit: int = 100,
     ) -> Page[Job]:
-        """Newest first."""
+        """List jobs, newest first."""
         statement = select(table)
         for column, value in ((table.c.workspace_id, workspace_id), (table.c.state, state), (table.c.kind, kind)):
             if value is not None:
@@ -118,7 +123,7 @@ class JobRepository(Repository):
             )
 
     def list_job_items(self, job_id: str, *, after: int = 0, limit: int = 1_000) -> list[JobItem]:
-        """In their order."""
+        """Return a job's items in order."""
         statement = (
             select(job_items.c.number, job_items.c.subject, job_items.c.outcome, job_items.c.detail)
             .where(job_items.c.job_id == job_id, job_items.c.number > after)
@@ -129,7 +134,7 @@ class JobRepository(Repository):
             return [JobItem(*row) for row in connection.execute(statement)]
 
     def claim_job(self, job_id: str, holder: str, *, stale_for: timedelta) -> Job | None:
-        """By compare-and-set: only a job that is open, and that nobody holds or whose holder is silent."""
+        """Claim an unfinished job that has no holder or a stale one; otherwise return None."""
         stale = age_us(table.c.seen_at) > stale_for // MICROSECOND
         is_new_attempt = or_(table.c.state == JobState.QUEUED.value, table.c.holder.is_not(None))
         statement = (
@@ -150,19 +155,19 @@ class JobRepository(Repository):
             return _get_job(connection, job_id, None)
 
     def touch_job(self, fence: JobFence) -> bool:
-        """Seen now; False: another's, or over."""
+        """Refresh `seen_at`, or return False if the job has finished or changed holder."""
         with self._database.write() as connection:
             return bool(connection.execute(_build_fenced_update(fence).values(seen_at=now())).rowcount)
 
     def release_job(self, fence: JobFence) -> None:
-        """Nobody holds it. ``seen_at`` stays: the leader offers it again after a while only."""
+        """Release a job. `seen_at` is refreshed, so the leader re-enqueues it only after a delay."""
         with self._database.write() as connection:
             connection.execute(_build_fenced_update(fence).values(holder=None, seen_at=now()))
 
     def finish_job(
         self, fence: JobFence, state: JobState, *, result: Mapping[str, Any] | None = None, error: str | None = None
     ) -> bool:
-        """False where the fence refused."""
+        """Record a job's final state, or return False if the fence no longer matches."""
         text = sanitize_optional_text(error)
         values = {"state": state.value, "result": result, "error": text and text[:MAX_ERROR_CHARS]}
         with self._database.write() as connection:
@@ -173,7 +178,7 @@ class JobRepository(Repository):
             )
 
     def cancel_job(self, job_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Job:
-        """Raises NotFound."""
+        """Cancel an unheld job, or ask its holder to stop. Raises `NotFound` if the job does not exist."""
         require_storable(by=by)
         with self._database.write() as connection:
             if (job := _get_job(connection, job_id, workspace_id)).state.is_terminal or job.cancel_requested_at:
@@ -196,7 +201,10 @@ class JobRepository(Repository):
             return ended
 
     def job_stats(self, *, since: datetime | None) -> JobStats:
-        """Up to a little before now: what ended at a moment may be committed a little later."""
+        """Count unfinished jobs and those finished after `since`.
+
+        The interval ends `MAX_COMMIT_LAG` before now, to allow for commits in flight.
+        """
         open_query = select(table.c.state, func.count()).where(table.c.state.in_(OPEN)).group_by(table.c.state)
         ended: dict[tuple[str, JobState], int] = {}
         with self._database.read() as connection:
@@ -215,7 +223,7 @@ class JobRepository(Repository):
         return JobStats(queued=queued, running=running, ended=ended, until=until)
 
     def list_stale_jobs(self, *, stale_for: timedelta, limit: int) -> list[str]:
-        """Open jobs that nobody has been seen to hold for so long, oldest first."""
+        """Return unfinished jobs with no activity for `stale_for`, oldest first."""
         last = func.coalesce(table.c.seen_at, table.c.created_at)
         statement = (
             select(table.c.id)

@@ -1,4 +1,4 @@
-"""Workspaces and the keys that open them. Of a key only the digest of its secret is known here."""
+"""Store workspaces and API keys. Only the digest of a key's secret is stored."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ WORKSPACE_CHANGES = frozenset(
 
 
 class AccessRepository(Repository):
-    """Workspaces and API keys."""
+    """Repository for workspaces and API keys."""
 
     def create_workspace(
         self,
@@ -53,7 +53,7 @@ class AccessRepository(Repository):
         recovery_max_attempts: int | None = None,
         by: str = "system",
     ) -> Workspace:
-        """Raises Conflict when the id or the name is taken."""
+        """Create a workspace, or raise `Conflict` if its ID or name is in use."""
         require_storable(id=workspace_id, name=name)
         with self._database.write() as connection:
             taken = select(workspaces.c.id).where(
@@ -86,18 +86,24 @@ class AccessRepository(Repository):
             return _get_workspace(connection, workspace_id)
 
     def list_workspaces(self) -> list[Workspace]:
-        """All, by name."""
+        """List all workspaces, ordered by name."""
         with self._database.read() as connection:
             rows = connection.execute(select(*pick_columns(workspaces, WORKSPACE_COLUMNS)).order_by(workspaces.c.name))
             return [workspace_from_row(row) for row in rows]
 
     def get_workspace(self, id_or_name: str) -> Workspace:
-        """Raises NotFound."""
+        """Return a workspace by ID or name, or raise `NotFound`."""
         with self._database.read() as connection:
             return _get_workspace(connection, id_or_name)
 
     def update_workspace(self, id_or_name: str, changes: Mapping[str, Any], *, by: str = "system") -> Workspace:
-        """Change what stands in ``WORKSPACE_CHANGES``. Raises NotFound, Conflict, InvalidRequest."""
+        """Update a workspace.
+
+        Raises:
+            NotFound: If the workspace does not exist.
+            Conflict: If the new name is in use.
+            InvalidRequest: If a field is not in `WORKSPACE_CHANGES`.
+        """
         if unknown := set(changes) - WORKSPACE_CHANGES:
             raise InvalidRequest(f"a workspace has no {', '.join(sorted(unknown))} to change")
         with self._database.write() as connection:
@@ -116,7 +122,7 @@ class AccessRepository(Repository):
                     [build_audit_entry(by, "workspace.changed", found.id, {"workspace_id": found.id, **changes})],
                 )
             rate = (changes.get(name, getattr(found, name)) for name in ("runs_per_minute", "runs_burst"))
-            if tuple(rate) != (found.runs_per_minute, found.runs_burst):  # what was counted at the old one is void
+            if tuple(rate) != (found.runs_per_minute, found.runs_burst):  # reset usage counted at the old rate
                 connection.execute(delete(workspace_rates).where(workspace_rates.c.workspace_id == found.id))
             return _get_workspace(connection, found.id)
 
@@ -131,7 +137,12 @@ class AccessRepository(Repository):
         expires_at: datetime | None,
         by: str = "system",
     ) -> ApiKey:
-        """Store the sha256 digest of a secret. Raises Conflict when it is stored already, NotFound (workspace)."""
+        """Create an API key from the SHA-256 digest of its secret.
+
+        Raises:
+            Conflict: If the ID or digest already exists.
+            NotFound: If the workspace does not exist.
+        """
         require_storable(name=name, by=by)
         with self._database.write() as connection:
             if workspace_id is not None:
@@ -155,11 +166,11 @@ class AccessRepository(Repository):
             return _get_key(connection, key_id)
 
     def get_key_by_digest(self, digest: str) -> ApiKey | None:
-        """The key with this digest, also an expired or revoked one."""
+        """Return the key with this digest, even if it is expired or revoked."""
         return self.get_keys_by_digest([digest]).get(digest)
 
     def get_keys_by_digest(self, digests: Collection[str]) -> Mapping[str, ApiKey]:
-        """By the unique index."""
+        """Return the matching keys, indexed by digest."""
         if not digests:
             return {}
         statement = select(api_keys.c.digest, *pick_columns(api_keys, KEY_COLUMNS))
@@ -168,7 +179,7 @@ class AccessRepository(Repository):
             return {row[0]: api_key_from_row(row[1:]) for row in rows}
 
     def list_keys(self, workspace_id: WorkspaceId | None) -> list[ApiKey]:
-        """All, or those of a workspace, oldest first."""
+        """List the keys of one workspace or of all, oldest first."""
         statement = select(*pick_columns(api_keys, KEY_COLUMNS)).order_by(api_keys.c.created_at, api_keys.c.id)
         if workspace_id is not None:
             statement = statement.where(api_keys.c.workspace_id == workspace_id)
@@ -176,7 +187,7 @@ class AccessRepository(Repository):
             return [api_key_from_row(row) for row in connection.execute(statement)]
 
     def revoke_key(self, key_id: KeyId, *, by: str = "system") -> ApiKey:
-        """Revoked keys stay listed; the first revocation counts. Raises NotFound."""
+        """Revoke a key, or raise `NotFound`. Revoked keys stay listed, and revoking one again has no effect."""
         with self._database.write() as connection:
             statement = update(api_keys).where(api_keys.c.id == key_id, api_keys.c.revoked_at.is_(None))
             revoked = connection.execute(statement.values(revoked_at=now())).rowcount

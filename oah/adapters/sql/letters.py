@@ -1,7 +1,7 @@
-"""Dead letters inside the transactions of others: written where something failed finally, ended where it goes on.
+"""Write dead letters within the caller's transaction.
 
-A letter is written by the transaction that decides the failure, and becomes ``redriven`` in the one that puts its
-subject back: neither can be there without the other.
+A dead letter commits together with the failure it records, and becomes `redriven` in the transaction that requeues its
+subject.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from oah.ports.dead_letters import DeadLetterKind, DeadLetterState
 
 
 def dead_letter_run(transaction: Transaction, run: Run, *, code: str, reason: str, recovery: Mapping[str, Any]) -> None:
-    """A quarantined run, whole, in the transaction that quarantines it. Its session is locked.
+    """Write the dead letter for a run in the transaction that quarantines it.
 
-    ``attempts`` is the number of the run's attempts, which never restarts; ``first_at`` the end of the first of them:
-    a run that is quarantined again has the history of the letters before.
+    The run's session must be locked. `attempts` and `first_at` cover all attempts of the run, so a run that is
+    quarantined again keeps its earlier history.
     """
     session = session_from_row(transaction.sessions[run.session_id])
     row: dict[str, Any] = {
@@ -56,7 +56,7 @@ def dead_letter_run(transaction: Transaction, run: Run, *, code: str, reason: st
 
 
 def upsert_dead_letter(transaction: Transaction, row: Mapping[str, Any], *, first_at: Any) -> bool:
-    """Write a letter; of a subject that is dead already, what is new of it. Whether it is a new one."""
+    """Insert a dead letter or update the subject's existing one, and return whether it is new."""
     dialect = transaction.connection.dialect.name
     statement = (postgresql.insert if dialect == "postgresql" else sqlite.insert)(dead_letters).values(
         **row, state=DeadLetterState.DEAD.value, first_at=first_at, last_at=now()
@@ -75,8 +75,10 @@ def upsert_dead_letter(transaction: Transaction, row: Mapping[str, Any], *, firs
 
 
 def mark_redriven(transaction: Transaction, runs: Sequence[RunId], *, by: str) -> dict[RunId, str]:
-    """The runs go on: their letters, of those that have one that is dead, have been redriven. Run → letter; the event
-    and the row of the audit are the caller's."""
+    """Mark the runs' dead letters as redriven and return their IDs by run.
+
+    The caller writes the events and audit entries.
+    """
     letters = transaction.connection.execute(
         update(dead_letters)
         .where(
@@ -93,13 +95,13 @@ def mark_redriven(transaction: Transaction, runs: Sequence[RunId], *, by: str) -
 
 
 def audit_dead_letter(transaction: Transaction, by: str, action: str, letter_id: str, **data: Any) -> None:
-    """A row of the audit; what belongs to no workspace is about the deployment."""
+    """Write an audit entry for a dead letter. An entry without a workspace is deployment-wide."""
     data["workspace_id"] = data.get("workspace_id") or None
     write_audit_entries(transaction.connection, [build_audit_entry(by, action, letter_id, data)])
 
 
 def build_run_payload(run: Run, session: Session, recovery: Mapping[str, Any]) -> dict[str, Any]:
-    """Everything that is needed to understand the run and to submit it anew."""
+    """Build a payload with everything needed to diagnose and resubmit the run."""
     return {
         "run_id": run.id,
         "parent_run_id": run.parent_run_id,

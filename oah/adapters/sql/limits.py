@@ -1,6 +1,7 @@
-"""What a limit ends that no worker watches: queued runs past their start time-out or deadline, steps past theirs.
+"""Enforce the timeouts that workers do not monitor: those of queued runs and of steps.
 
-All is judged by the database's clock, under the session's lock, in bounded batches found by partial indexes.
+Candidates are found through partial indexes in bounded batches, using the database clock, and are updated under their
+session's lock.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from oah.core.model.timeout import TimeoutReason
 from oah.ports.steps import ExpiredRun, OverdueStep, StepKind, StepOutcome
 
 TIMEOUT_ACTOR = "time-out"
-"""Who asks for a stop that a limit asks for."""
+"""Actor recorded on stop requests caused by a timeout."""
 _REASONS = {StepKind.MODEL.value: StopReason.MODEL_TIMEOUT, StepKind.WAIT.value: StopReason.WAIT_TIMEOUT}
 _EXPIRED = """
 SELECT id, session_id FROM (SELECT id, session_id FROM runs WHERE status = 'queued' AND start_by <= {now}
@@ -37,10 +38,13 @@ SELECT s.run_id, s.number, r.session_id FROM (SELECT run_id, number FROM run_ste
 
 
 class TimeoutRepository(Repository):
-    """The part of ports.steps.StepStore that a leader calls."""
+    """Timeout enforcement, called by the leader."""
 
     def expire_queued(self, *, limit: int) -> list[ExpiredRun]:
-        """In the order in which their time passed. A run that has begun before may take its time to begin again."""
+        """Time out queued runs that are past their start timeout or deadline.
+
+        The longest overdue are selected first. The start timeout applies only to the first attempt.
+        """
         rows = self._find_due_rows(_EXPIRED, limit)
         if not rows:
             return []
@@ -49,7 +53,7 @@ class TimeoutRepository(Repository):
         return [each for each in found if each is not None]
 
     def stop_overdue(self, *, limit: int) -> list[OverdueStep]:
-        """One stop per run; a step of an attempt that is over is only closed."""
+        """Close overdue steps and request one stop per run. A step of an ended attempt is closed without a stop."""
         rows = self._find_due_rows(_OVERDUE, limit)
         if not rows:
             return []
@@ -58,7 +62,7 @@ class TimeoutRepository(Repository):
         return [each for each in found if each is not None]
 
     def _find_due_rows(self, statement: str, limit: int) -> list[Any]:
-        # A subquery is one value, which an index can be asked for; a volatile function would be compared row by row.
+        # A subquery is evaluated once and can bound an index scan. A bare volatile function is evaluated per row.
         clock = "(SELECT clock_timestamp())" if self._database.dialect == "postgresql" else "(SELECT now_us())"
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
@@ -71,7 +75,7 @@ def _find_run(transaction: Transaction, run_id: RunId) -> Run | None:
 
 
 def _to_optional_int(value: Any) -> int | None:
-    """Null where there is no such limit."""
+    """Convert an age to an integer, keeping None for a limit that is not set."""
     return None if value is None else int(value)
 
 

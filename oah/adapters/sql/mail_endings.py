@@ -1,7 +1,8 @@
-"""Changes of a message for an agent, inside transactions that have locked its session (and that of its sender).
+"""State transitions of agent messages.
 
-Each is one update with one event. What ends takes the message out of the count of unsettled ones; what ends badly is a
-dead letter at once, and is told to the session that sent it.
+The caller must have locked the recipient's and the sender's sessions. Each transition updates the row and appends an
+event. A final state decrements the session's unsettled count. A failure also writes a dead letter and an event in the
+sender's session.
 """
 
 from __future__ import annotations
@@ -34,18 +35,21 @@ REASONS = {
     "run_not_started": "the run that it became was never started",
 }
 EventNumbers = dict[SessionId, int]
-"""The last event number of each session that has something new."""
+"""Highest event number written to each session."""
 
 
 def track_event_number(numbers: EventNumbers, session_id: SessionId, number: int) -> None:
-    """Note it."""
+    """Track the highest event number written to a session."""
     numbers[session_id] = max(number, numbers.get(session_id, 0))
 
 
 def transition_message(
     transaction: Transaction, row: Any, state: MessageState, *, told_of: EventNumbers, **details: Any
 ) -> None:
-    """To another state, where the table allows it. ``facts``: columns, and what the event says."""
+    """Move a message to `state` if its lifecycle allows it.
+
+    Extra keyword arguments become event data; `outcome`, `run_id`, `attempt` and `reason` also update their columns.
+    """
     MESSAGE.require(MessageState(row.state), state)
     values: dict[str, Any] = {"state": state.value}
     if state is MessageState.DELIVERED:
@@ -65,7 +69,7 @@ def transition_message(
 def append_message_event(
     transaction: Transaction, row: Any, kind: EventType, *, told_of: EventNumbers, **details: Any
 ) -> int:
-    """An event of the message, and its callback."""
+    """Append a message event, enqueue any callback and return the event number."""
     data = {"message_id": row.message_id, "seq": row.seq, "mode": row.mode}
     data |= {name: value for name, value in details.items() if value is not None and name not in ("run_id", "attempt")}
     run_id, attempt = details.get("run_id", row.run_id), details.get("attempt", row.attempt)
@@ -78,7 +82,7 @@ def append_message_event(
 
 
 def _enqueue_callback(transaction: Transaction, row: Any, number: int, kind: EventType, run_id: RunId | None) -> None:
-    """Through the webhook that the sender named: its address was judged, and it signs."""
+    """Enqueue a delivery to the sender's chosen webhook, which provides URL validation and signing."""
     active_webhook = select(webhooks.c.id).where(
         webhooks.c.id == row.callback, webhooks.c.workspace_id == row.workspace_id, webhooks.c.active
     )
@@ -99,7 +103,7 @@ def _enqueue_callback(transaction: Transaction, row: Any, number: int, kind: Eve
 
 
 def fail_message(transaction: Transaction, row: Any, code: str, *, told_of: EventNumbers) -> None:
-    """Expired or dead: a dead letter, whole, and the sender is told in its own session."""
+    """Mark a message expired or dead, write its dead letter and notify the sender's session."""
     reason = REASONS.get(code, code)
     state = MessageState.EXPIRED if code == "expired" else MessageState.DEAD
     transition_message(transaction, row, state, told_of=told_of, reason=code, attempts=row.attempts)
@@ -144,7 +148,7 @@ def fail_message(transaction: Transaction, row: Any, code: str, *, told_of: Even
 
 
 def requeue_message(transaction: Transaction, row: Any, *, told_of: EventNumbers, by: str) -> None:
-    """Redriven: the same message under a new delivery identity, its attempts anew and without the old time to live."""
+    """Requeue a redriven message with a new delivery ID, a reset attempt count and no expiry."""
     MESSAGE.require(MessageState(row.state), MessageState.QUEUED)
     values = {
         "state": MessageState.QUEUED.value,
@@ -168,7 +172,7 @@ def requeue_message(transaction: Transaction, row: Any, *, told_of: EventNumbers
 
 
 def insert_agent_message(transaction: Transaction, values: dict[str, Any]) -> None:
-    """A new row; it counts as unsettled."""
+    """Insert a message and increment its session's unsettled count."""
     transaction.connection.execute(insert(agent_messages).values(**values, created_at=now()))
     _adjust_unsettled_count(transaction, values["session_id"], 1)
 

@@ -1,7 +1,7 @@
-"""Queue groups: each message to one member under a lease, for every group anew.
+"""Queue groups: every group receives each message and leases it to one of its members.
 
-A group has a cursor per priority; what lies below it is done, unless a row of ``group_leases`` says that it is held,
-kept back or free again. So a lease costs what it hands out, whatever the group has done before.
+A group has one cursor per priority. Messages up to the cursor are done unless a `group_leases` row marks them as
+leased, delayed or available again. The cost of leasing therefore depends on the batch size, not on the group's history.
 """
 
 from __future__ import annotations
@@ -52,13 +52,13 @@ from oah.errors import InvalidRequest, NotFound
 from oah.ports.mailboxes import MAX_READ_BYTES, LeasedMessage
 
 SEEN_REFRESH_INTERVAL = timedelta(hours=1)
-"""A group that asks in vain is noted so often."""
+"""How often `seen_at` is refreshed for a group whose polls find no messages."""
 ATTEMPTS_SPENT = "attempts_spent"
 ZERO_ATTEMPTS: ColumnElement[int] = literal_column("0", Integer()).label("attempts")
 
 
 class QueueGroupRepository(Repository):
-    """See MailboxStore."""
+    """Repository for queue group cursors and leases."""
 
     def lease_messages(
         self,
@@ -72,7 +72,7 @@ class QueueGroupRepository(Repository):
         priorities: Sequence[Priority] = tuple(Priority),
         most_bytes: int = MAX_READ_BYTES,
     ) -> list[LeasedMessage]:
-        """Asked without a lock first: who waits for messages writes nothing."""
+        """Lease available messages to a group member. An unlocked read comes first, so idle polling does not write."""
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
         if self._is_group_idle(mailbox_id, group, priorities):
@@ -94,7 +94,7 @@ class QueueGroupRepository(Repository):
                     )
                 found = {} if exhausted else load_messages(connection, [candidate.id for candidate in chosen])
                 if not exhausted and (found or not chosen):
-                    break  # none found: they expired just now, and what is behind them is there
+                    break  # otherwise the candidates were exhausted or just expired, so select again
             chosen = [candidate for candidate in chosen if candidate.id in found]
             leases = _create_leases(transaction, mailbox_id, group, chosen, holder, at, lease, most_attempts)
             _advance_cursors(transaction, mailbox_id, group, cursors, chosen, at)
@@ -104,7 +104,7 @@ class QueueGroupRepository(Repository):
         ]
 
     def get_mailbox_for_lease(self, lease_id: str) -> Mailbox:
-        """By the index of lease ids."""
+        """Return the mailbox that a lease belongs to, or raise `NotFound` with code `lease_not_found`."""
         not_found = NotFound("no such lease: it has ended", code="lease_not_found")
         if "\0" in lease_id:
             raise not_found
@@ -126,7 +126,7 @@ class QueueGroupRepository(Repository):
         delay: timedelta = timedelta(0),
         untried: bool = False,
     ) -> bool:
-        """Under the mailbox's lock."""
+        """Acknowledge or release a leased message under the mailbox's lock. Returns False if the lease has ended."""
         if "\0" in lease_id:
             return False
         with self._transaction() as transaction:
@@ -158,7 +158,10 @@ class QueueGroupRepository(Repository):
         return True
 
     def extend_leases(self, holder: str, *, lease: timedelta) -> int:
-        """What somebody else works on just now is ended by that, or extended the next time."""
+        """Extend a holder's unexpired leases and return the count.
+
+        Locked rows are skipped: either the other transaction ends them or the next call extends them.
+        """
         with self._transaction() as transaction:
             connection = transaction.connection
             self._database.prefer_index_scans(connection)
@@ -172,7 +175,7 @@ class QueueGroupRepository(Repository):
             return connection.execute(extended.values(until=at + lease)).rowcount
 
     def release_holder(self, holder: str) -> list[tuple[MailboxId, int]]:
-        """The mailboxes are found first, then locked, then looked at again."""
+        """Release all leases of a holder and return each affected mailbox with its last sequence number."""
         held = select(group_leases.c.mailbox_id).where(group_leases.c.holder == holder).distinct()
         with self._database.read() as connection:
             mailbox_ids = set(connection.execute(held).scalars())
@@ -192,8 +195,10 @@ class QueueGroupRepository(Repository):
         return [(MailboxId(name), boxes[name].last_seq) for name in sorted(touched)]
 
     def _is_group_idle(self, mailbox_id: str, group: str, priorities: Sequence[Priority]) -> bool:
-        """The group is known, has asked not long ago, and there is nothing for it. Raises nothing: who then finds the
-        mailbox gone says so."""
+        """Return whether the group was seen recently and has no messages available.
+
+        Returns False for a missing mailbox, leaving the caller to raise the error.
+        """
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             cursors = _read_cursors(connection, mailbox_id, group)
@@ -209,8 +214,10 @@ class QueueGroupRepository(Repository):
 
 
 def release_group_lease(transaction: Transaction, mailbox: Mailbox, row: Any, *, until: datetime | None) -> bool:
-    """A lease of a locked mailbox is over; free at once, or kept back until then. True: it was the last attempt, and
-    the message is a dead letter of the group."""
+    """End a lease in a locked mailbox, making the message available now or at `until`.
+
+    Returns True if this was the last attempt and the message was dead-lettered instead.
+    """
     if row.attempts >= row.most_attempts:
         dead_letter_lease(transaction, mailbox, row.group_name, row.priority, row.seq, row.attempts)
         return True
@@ -223,7 +230,7 @@ def release_group_lease(transaction: Transaction, mailbox: Mailbox, row: Any, *,
 def dead_letter_lease(
     transaction: Transaction, mailbox: Mailbox, group: str, priority: int, seq: int, attempts: int
 ) -> None:
-    """The group is done with a message of a locked mailbox, which nobody could handle."""
+    """Dead-letter a message for one group and delete its lease. The mailbox must be locked."""
     connection = transaction.connection
     row = connection.execute(
         select(messages.c.id).where(
@@ -249,7 +256,7 @@ def dead_letter_lease(
 
 
 def drop_if_done(connection: Connection, mailbox_id: str, priority: int, seq: int) -> None:
-    """Delete a message of a locked mailbox once every group that the mailbox has had is done with it."""
+    """Delete a message from a locked mailbox once every known group has finished with it."""
     cursor, lease = group_cursors.c, group_leases.c
     pending = exists().where(lease.mailbox_id == mailbox_id, lease.seq == seq, lease.group_name == cursor.group_name)
     unfinished_groups = select(cursor.group_name).where(
@@ -290,7 +297,10 @@ def _cursor_positions(cursors: Mapping[int, Any], priorities: Sequence[Priority]
 def _find_candidates(
     connection: Connection, mailbox_id: str, group: str, after: Mapping[Priority, int], at: datetime, *, limit: int
 ) -> list[MessageCandidate]:
-    """What is free again, and what comes behind the cursors. Of a group that was forgotten both may be the same."""
+    """Return released messages and new messages after the cursors.
+
+    The two sets can overlap if the group's cursors were pruned, so duplicates are removed.
+    """
     arms: list[Select[Any]] = [_select_released(mailbox_id, group, priority, at, limit) for priority in after]
     for arm in select_new_messages(mailbox_id, after, limit):
         arms.append(select(*arm.subquery().c, ZERO_ATTEMPTS))
@@ -346,7 +356,7 @@ def _create_leases(
     lease: timedelta,
     most_attempts: int,
 ) -> dict[str, str]:
-    """Message → lease."""
+    """Create leases and return their IDs by message ID."""
     if not chosen:
         return {}
     ids = {candidate.id: secrets.token_hex(16) for candidate in chosen}
@@ -387,7 +397,7 @@ def _advance_cursors(
     chosen: Sequence[MessageCandidate],
     at: datetime,
 ) -> None:
-    """The cursors pass what was handed out; the group is there from its first question on."""
+    """Advance the cursors past the leased messages, creating them on the group's first poll."""
     reached = {each.value: cursors[each].seq if each in cursors else 0 for each in Priority}
     for candidate in chosen:
         reached[candidate.priority] = max(reached[candidate.priority], candidate.seq)

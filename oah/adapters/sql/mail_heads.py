@@ -1,5 +1,4 @@
-"""What has become of many mailboxes since somebody looked: one statement, a probe of the primary key for each of them,
-and a row for those alone that are not as they were."""
+"""Poll many mailboxes for changes in one query, with one primary key probe each."""
 
 from __future__ import annotations
 
@@ -18,13 +17,13 @@ from oah.ports.mailboxes import MailboxHead
 
 HEAD_COLUMNS = ("id", "last_seq", "turn")
 UNKNOWN_HEAD = MailboxHead(-1, gone=False, turn=-1)
-"""As no mailbox is."""
+"""Sentinel that differs from every real mailbox head."""
 
 
 def find_changed_heads(
     connection: Connection, known: Mapping[MailboxId, MailboxHead | None]
 ) -> dict[MailboxId, MailboxHead]:
-    """See MailboxStore.heads."""
+    """Return the current head of each mailbox that differs from its `known` head."""
     if not known:
         return {}
     postgres = connection.dialect.name == "postgresql"
@@ -32,7 +31,7 @@ def find_changed_heads(
         [(name, head or UNKNOWN_HEAD) for name, head in known.items()]
     )
     m: Any = mailboxes
-    if postgres:  # each is probed, whatever a planner thinks of joining them
+    if postgres:  # LATERAL forces one index probe per mailbox
         wanted = select(m.c.id, m.c.last_seq, m.c.turn, m.c.expires_at).where(m.c.id == previous.c.id)
         m = wanted.limit(1).lateral("box")
     joined = previous.outerjoin(m, true() if postgres else m.c.id == previous.c.id)

@@ -1,7 +1,7 @@
-"""Messages of mailboxes that nobody could handle, as dead letters; and how one is posted again.
+"""Dead-letter and redrive messages that a queue group failed to process.
 
-A letter has the whole message. Posted again it keeps its identity and, in the mailbox where it was, its number: only
-the group that could not handle it gets it once more, under a new lease.
+The dead letter contains the full message. A redrive keeps the message ID and, in the original mailbox, its sequence
+number, so only the group that failed receives it again.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ REASON = "no member of the group was done with it"
 def dead_letter_message(
     transaction: Transaction, mailbox: Mailbox, message: Message, *, group: str, attempts: int, code: str
 ) -> None:
-    """The mailbox is locked; whether the message goes is for the caller to say."""
+    """Write a dead letter for a message in a locked mailbox. The caller decides whether to delete the message."""
     ttl_us = None if message.expires_at is None else (message.expires_at - message.sent_at) // MICROSECOND
     row: dict[str, Any] = {
         "id": f"dl_{message.id}.{secrets.token_hex(4)}",
@@ -71,7 +71,7 @@ def dead_letter_message(
 
 
 def lock_redrive_mailboxes(transaction: Transaction, letters: Sequence[str]) -> None:
-    """The mailboxes that letters are from, and those that have their addresses now, in the order of their ids."""
+    """Lock the dead letters' original mailboxes and any that now have the same addresses, in ID order."""
     connection = transaction.connection
     statement = select(dead_letters.c.workspace_id, dead_letters.c.payload).where(
         dead_letters.c.id.in_(letters),
@@ -88,7 +88,10 @@ def lock_redrive_mailboxes(transaction: Transaction, letters: Sequence[str]) -> 
 
 
 def redrive_group_message(transaction: Transaction, letter: DeadLetter) -> None:
-    """For the group that the letter is of. Raises Conflict ``not_redrivable`` where its mailbox is gone."""
+    """Redrive a message to the group that failed it.
+
+    Raises `Conflict` with code `not_redrivable` if the mailbox no longer exists.
+    """
     connection = transaction.connection
     payload = letter.payload
     mailbox = _lock_target_mailbox(transaction, letter) if "mailbox_id" in payload else None
@@ -105,7 +108,7 @@ def redrive_group_message(transaction: Transaction, letter: DeadLetter) -> None:
     ).scalar()
     if (
         stored_mailbox_id is not None and stored_mailbox_id != mailbox.id
-    ):  # with the old mailbox, which is dead, it would go
+    ):  # the row would be swept with the expired mailbox
         connection.execute(delete(messages).where(messages.c.id == letter.subject))
         stored_mailbox_id = None
     if stored_mailbox_id is None:
@@ -123,7 +126,7 @@ def redrive_group_message(transaction: Transaction, letter: DeadLetter) -> None:
 
 
 def _lock_target_mailbox(transaction: Transaction, letter: DeadLetter) -> Mailbox | None:
-    """Where it was, or what has its address now; locked."""
+    """Lock and return the original mailbox or, if it has expired, the one that now has its address."""
     connection = transaction.connection
     found = lock_mailboxes(connection, [letter.payload["mailbox_id"]])
     for mailbox in found.values():
@@ -155,7 +158,7 @@ def _build_message_row(letter: DeadLetter, mailbox: Mailbox, seq: int, at: datet
 
 
 def _compute_expiry(letter: DeadLetter, at: datetime) -> datetime | None:
-    """It has its whole life once more, also where it lies there still, about to expire or expired just now."""
+    """Return an expiry time that gives the message its full TTL again, even if its row still exists."""
     ttl_us = letter.payload.get("life_us")
     return None if ttl_us is None else at + timedelta(microseconds=ttl_us)
 

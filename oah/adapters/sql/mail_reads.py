@@ -1,7 +1,7 @@
-"""Reading a mailbox by index, and deleting from it.
+"""Read and delete mailbox messages.
 
-Priorities are walked from the highest down, each by the unique index of what is live: a read costs what it returns.
-What is chosen is weighed before its payloads are fetched.
+Reads scan the index of live messages from the highest priority down, so their cost is proportional to the result. The
+byte limit is applied before payloads are fetched.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from oah.ports.rows import Page
 
 
 class MessageCandidate(NamedTuple):
-    """A message that may be read, with its weight. ``attempts``: how often its group was handed it."""
+    """A readable message, with its payload size and the number of times it was delivered to the group."""
 
     priority: int
     seq: int
@@ -47,7 +47,7 @@ class MessageCandidate(NamedTuple):
 
 
 class MessageReadRepository(Repository):
-    """See MailboxStore."""
+    """Repository for reading and deleting mailbox messages."""
 
     def read_messages(
         self,
@@ -58,8 +58,11 @@ class MessageReadRepository(Repository):
         priorities: Sequence[Priority] = tuple(Priority),
         most_bytes: int = MAX_READ_BYTES,
     ) -> list[Message]:
-        """Chosen in one statement, fetched in a second. What is deleted or expires between them is not there; where
-        that was all, it is looked further: a reader takes nothing for the end, and sleeps."""
+        """Return the messages after the given watermarks.
+
+        Selection and fetching are separate queries. If all selected messages are deleted or expire in between, the read
+        is retried, because an empty result would put the reader to sleep.
+        """
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
         while True:
@@ -97,7 +100,7 @@ class MessageReadRepository(Repository):
         tag: str | None = None,
         since: datetime | None = None,
     ) -> Page[Message]:
-        """Priority by priority until the page is full."""
+        """List messages without payloads, by descending priority and then sequence number."""
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
         limit = min(limit, MAX_PAGE_SIZE)
@@ -119,7 +122,7 @@ class MessageReadRepository(Repository):
         return Page(tuple(items[:limit]), None if last is None else f"{last.priority.value}.{last.seq}")
 
     def peek_message(self, mailbox_id: MailboxId, seq: int) -> Message:
-        """By its number."""
+        """Return a message by sequence number without consuming it, or raise `NotFound`."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             _require_mailbox(connection, mailbox_id)
@@ -133,7 +136,7 @@ class MessageReadRepository(Repository):
         return message_from_row(row)
 
     def delete_message(self, mailbox_id: MailboxId, seq: int) -> bool:
-        """What has expired is not deleted by this, but is gone."""
+        """Delete a message and return whether it was deleted. An expired message counts as missing."""
         with self._database.read() as connection:
             statement = select(mailboxes.c.session_id).where(mailboxes.c.id == mailbox_id)
             session = connection.execute(statement).scalar()
@@ -156,7 +159,7 @@ class MessageReadRepository(Repository):
             return delete_message_rows(connection, mailbox_id, [row.id], [seq]) > 0
 
     def purge_messages(self, mailbox_id: MailboxId) -> int:
-        """All of them, in the transaction that counted them."""
+        """Delete all messages in a mailbox and return how many were unexpired."""
         with self._transaction() as transaction:
             connection = transaction.connection
             self._database.prefer_index_scans(connection)
@@ -170,7 +173,7 @@ class MessageReadRepository(Repository):
 
 
 def select_new_messages(mailbox_id: str, after: Mapping[Priority, int], limit: int) -> list[Select[Any]]:
-    """One arm per priority: the first messages behind a number."""
+    """Build one query per priority for the first messages after its sequence number."""
     columns = (messages.c.seq, messages.c.id, func.length(messages.c.payload).label("size"))
     arms = []
     for priority, seq in after.items():
@@ -183,7 +186,7 @@ def select_new_messages(mailbox_id: str, after: Mapping[Priority, int], limit: i
 def take_within_limits(
     candidates: Iterable[MessageCandidate], *, limit: int, most_bytes: int
 ) -> list[MessageCandidate]:
-    """In the order in which they are read, until there are enough of them."""
+    """Take candidates in delivery order up to the count and byte limits. The first is taken regardless of its size."""
     chosen: list[MessageCandidate] = []
     total_bytes = 0
     for candidate in sorted(candidates, key=lambda each: (-each.priority, each.seq)):
@@ -225,7 +228,7 @@ def _build_filters(
 
 
 def has_tag(connection: Connection, tag: str) -> ColumnElement[bool]:
-    """Among the tags of a message."""
+    """Build a condition that matches messages with the tag."""
     if connection.dialect.name == "postgresql":
         return messages.c.tags.op("@>", is_comparison=True)(func.jsonb_build_array(literal(tag)))
     each = func.json_each(messages.c.tags).table_valued("value")
@@ -233,7 +236,7 @@ def has_tag(connection: Connection, tag: str) -> ColumnElement[bool]:
 
 
 def _parse_cursor(cursor: str | None) -> tuple[int, int]:
-    """The priority and the number behind which a page begins."""
+    """Parse a cursor into the priority and sequence number after which the page starts."""
     if cursor is None:
         return max(Priority), 0
     priority, _, seq = cursor.partition(".")

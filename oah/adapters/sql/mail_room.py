@@ -1,10 +1,10 @@
-"""How many mailboxes a workspace may have: one row counts them, changed in the transaction that makes or ends them.
+"""Enforce the limit on mailboxes per workspace.
 
-The count holds what was made and not taken out again: mailboxes that live, and those that have expired since nobody
-looked. A mailbox says itself whether it is counted. Those of sessions never are: they come and go with them.
+One counter row per workspace is updated in the transaction that creates or removes a mailbox. It counts mailboxes with
+the `counted` flag, including expired ones that have not been cleaned up. Session mailboxes are never counted.
 
-The row is the last that a transaction locks, behind the mailboxes, and nothing is waited for once it is held. So
-creates of one workspace follow each other there, and whoever has the row sees what all before it have committed.
+The counter is locked last, after the mailboxes, and a transaction that holds it waits for no other lock. This
+serializes creates within a workspace, so each sees all earlier commits.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ IS_COUNTED = text(COUNTED)
 
 
 def uncount_mailbox(connection: Connection, mailbox_id: str) -> int:
-    """A locked mailbox counts no more: how many less that makes."""
+    """Clear a locked mailbox's `counted` flag and return 1 if it was set, otherwise 0."""
     statement = update(mailboxes).where(mailboxes.c.id == mailbox_id, IS_COUNTED)
     return connection.execute(statement.values(counted=False)).rowcount
 
 
 def delete_mailbox_row(connection: Connection, mailbox_id: str) -> int:
-    """Delete the row of a locked mailbox: how many less that makes."""
+    """Delete a locked mailbox's row and return 1 if it was counted, otherwise 0."""
     statement = delete(mailboxes).where(mailboxes.c.id == mailbox_id).returning(mailboxes.c.counted)
     return int(bool(connection.execute(statement).scalar()))
 
 
 def adjust_mailbox_count(transaction: Transaction, workspace_id: str, change: int) -> int:
-    """Change the count, as the last thing that is done; what it has become."""
+    """Adjust the workspace's mailbox count and return the new value. Call this last in the transaction."""
     row = transaction.upsert(mailbox_counters).values(workspace_id=workspace_id, mailboxes=change)
     added = row.on_conflict_do_update(
         index_elements=["workspace_id"], set_={"mailboxes": mailbox_counters.c.mailboxes + row.excluded.mailboxes}
@@ -41,10 +41,14 @@ def adjust_mailbox_count(transaction: Transaction, workspace_id: str, change: in
 
 
 def reserve_mailbox_quota(transaction: Transaction, workspace_id: str, change: int, most: int | None) -> None:
-    """Count one that was made (``change``: with what it replaces taken out). Raises LimitReached ``mailboxes_full``.
+    """Count a new mailbox against the limit.
 
-    What has expired takes no room, whether or not the sweep has been there: as many are looked for as there are too
-    many, hardly ever more than one, and taken out where nobody is about to do that.
+    `change` is the net change after subtracting any mailbox it replaces. Expired mailboxes do not use quota even before
+    the sweep removes them: enough of them to cover the excess are found and, unless locked by another transaction,
+    uncounted.
+
+    Raises:
+        LimitReached: With code `mailboxes_full`, if the workspace is at its limit.
     """
     counted = adjust_mailbox_count(transaction, workspace_id, change)
     if most is None or counted <= most:

@@ -1,7 +1,7 @@
-"""What the modules of mailboxes share: rows as values, what is alive, and the one lock order.
+"""Row conversion, expiry conditions and locking shared by the mailbox repositories.
 
-Whoever changes a mailbox, its messages or its leases has locked the mailbox's row first, several in the order of their
-ids, and sessions before all of them. The count of a workspace's mailboxes is locked behind all that (``mail_room.py``).
+Lock a mailbox's row before changing the mailbox, its messages or its leases. The lock order is sessions, then mailboxes
+by ID, then the workspace's mailbox counter (see `quota.py`).
 """
 
 from __future__ import annotations
@@ -49,14 +49,17 @@ MESSAGE_SUMMARY_COLUMNS: tuple[ColumnElement[Any], ...] = (
 )
 MESSAGE_COLUMNS: tuple[ColumnElement[Any], ...] = (*MESSAGE_SUMMARY_COLUMNS, messages.c.payload, messages.c.headers)
 TOMBSTONE_SEPARATOR = "#"
-"""No address has it: the name of a mailbox that was deleted or replaced is free at once, its rows go later."""
+"""Separator in the address of a deleted or replaced mailbox.
+
+No valid address contains it, so the rename frees the address before the rows are swept.
+"""
 IS_LIVE = text(LIVE)
 MAILBOX_UNEXPIRED = or_(mailboxes.c.expires_at.is_(None), mailboxes.c.expires_at > now())
 MESSAGE_UNEXPIRED = or_(messages.c.expires_at.is_(None), messages.c.expires_at > now())
 
 
 def mailbox_from_row(row: Any) -> Mailbox:
-    """A row of MAILBOX."""
+    """Build a mailbox from a `MAILBOX_COLUMNS` row."""
     return Mailbox(
         id=MailboxId(row.id),
         workspace_id=WorkspaceId(row.workspace_id),
@@ -75,7 +78,7 @@ def mailbox_from_row(row: Any) -> Mailbox:
 
 
 def message_from_row(row: Any) -> Message:
-    """A row of SUMMARY or WHOLE."""
+    """Build a message from a `MESSAGE_SUMMARY_COLUMNS` or `MESSAGE_COLUMNS` row."""
     return Message(
         id=MessageId(row.id),
         mailbox_id=MailboxId(row.mailbox_id),
@@ -93,13 +96,13 @@ def message_from_row(row: Any) -> Message:
 
 
 def read_database_time(connection: Connection) -> datetime:
-    """The database's clock, as a value: an index can be used with it, and all that is written has the same."""
+    """Read the database time as a value, which can bound an index scan and be shared by several writes."""
     value: datetime = connection.execute(select(now())).scalar_one()
     return value
 
 
 def in_values(connection: Connection, column: ColumnElement[Any], values: Collection[Any]) -> ColumnElement[bool]:
-    """The column is one of the values: one parameter, however many there are."""
+    """Build an IN condition that uses one bind parameter for any number of values."""
     wanted = sorted(values)
     if connection.dialect.name == "postgresql":
         return column == any_(literal(wanted, ARRAY(column.type)))
@@ -108,22 +111,22 @@ def in_values(connection: Connection, column: ColumnElement[Any], values: Collec
 
 
 def mailbox_not_found_error(address: str) -> NotFound:
-    """No such mailbox."""
+    """Build the error for an unknown mailbox address."""
     return NotFound(f"no mailbox {address}", code="mailbox_not_found")
 
 
 def mailbox_expired_error(address: str) -> NotFound:
-    """There was one, until a moment ago."""
+    """Build the error for a mailbox that has expired."""
     return NotFound(f"mailbox {address} has expired", code="mailbox_expired")
 
 
 def mailbox_gone_error(mailbox_id: str) -> NotFound:
-    """Expired, deleted, or never there."""
+    """Build the error for a mailbox ID that is expired, deleted or unknown."""
     return NotFound(f"mailbox {mailbox_id} is gone", code="mailbox_gone")
 
 
 def lock_mailboxes(connection: Connection, ids: Collection[str]) -> dict[str, Mailbox]:
-    """Lock the rows in id order; those that are there, dead or alive."""
+    """Lock mailboxes in ID order and return those that exist, including expired ones."""
     if not ids:
         return {}
     rows = connection.execute(
@@ -136,7 +139,10 @@ def lock_mailboxes(connection: Connection, ids: Collection[str]) -> dict[str, Ma
 
 
 def lock_mailbox(connection: Connection, mailbox_id: str) -> tuple[Mailbox, datetime]:
-    """Lock one that lives, and the moment of that. Raises NotFound ``mailbox_gone``."""
+    """Lock an unexpired mailbox and return it with the database time.
+
+    Raises `NotFound` with code `mailbox_gone` otherwise.
+    """
     mailbox = lock_mailboxes(connection, [mailbox_id]).get(mailbox_id)
     at = read_database_time(connection)
     if mailbox is None or not is_unexpired(mailbox, at):
@@ -145,7 +151,7 @@ def lock_mailbox(connection: Connection, mailbox_id: str) -> tuple[Mailbox, date
 
 
 def lock_standalone_mailbox(connection: Connection, mailbox_id: str) -> tuple[Mailbox, datetime]:
-    """The same, of one whose messages anybody may take. Raises Conflict ``session_mailbox``."""
+    """Lock a mailbox as `lock_mailbox` does, but raise `Conflict` (`session_mailbox`) if it belongs to a session."""
     mailbox, at = lock_mailbox(connection, mailbox_id)
     if mailbox.session_id is not None:
         raise Conflict(
@@ -157,12 +163,12 @@ def lock_standalone_mailbox(connection: Connection, mailbox_id: str) -> tuple[Ma
 
 
 def is_unexpired(mailbox: Mailbox, at: datetime) -> bool:
-    """Whether it has not expired."""
+    """Return whether the mailbox is unexpired at the given time."""
     return mailbox.expires_at is None or mailbox.expires_at > at
 
 
 def load_messages(connection: Connection, ids: Sequence[str]) -> dict[str, Message]:
-    """Whole messages by their ids, those that have not expired."""
+    """Load the unexpired messages with the given IDs, including their payloads."""
     if not ids:
         return {}
     rows = connection.execute(
@@ -174,11 +180,11 @@ def load_messages(connection: Connection, ids: Sequence[str]) -> dict[str, Messa
 def delete_message_rows(
     connection: Connection, mailbox_id: str, ids: Collection[str], numbers: Iterable[int | None]
 ) -> int:
-    """Delete messages of a locked mailbox, their leases with them; how many were there."""
+    """Delete messages and their leases from a locked mailbox, and return the number of messages deleted."""
     if not ids:
         return 0
     count = connection.execute(
-        # The mailbox as no index has it: a planner without statistics would take the one of all that is in it.
+        # The concatenation stops a planner without statistics from scanning the whole mailbox by its index.
         delete(messages).where(
             in_values(connection, messages.c.id, ids), messages.c.mailbox_id.concat("") == mailbox_id
         )
@@ -198,7 +204,7 @@ def delete_message_rows(
 
 
 def mark_mailboxes_changed(connection: Connection, ids: Collection[str]) -> None:
-    """Something in these mailboxes, which are locked, can be read again."""
+    """Increment the change counter of locked mailboxes to signal that messages are available again."""
     if ids:
         connection.execute(
             update(mailboxes).where(in_values(connection, mailboxes.c.id, ids)).values(turn=mailboxes.c.turn + 1)
@@ -206,10 +212,13 @@ def mark_mailboxes_changed(connection: Connection, ids: Collection[str]) -> None
 
 
 def delete_superseded_messages(connection: Connection, mailbox_id: str, newest: dict[str, int]) -> None:
-    """Of each key only the message with this number stays."""
+    """Delete messages superseded by a newer one with the same key.
+
+    `newest` maps each key to the sequence number to keep.
+    """
     if not newest:
         return
-    # Nothing is asked but what the index of keys has: a planner without statistics might take another one.
+    # Filter only on the key index's columns, or a planner without statistics might choose another index.
     conditions = (messages.c.mailbox_id == mailbox_id, in_values(connection, messages.c.key, newest))
     keyed_rows = connection.execute(select(messages.c.id, messages.c.seq, messages.c.key).where(*conditions)).all()
     rows = [row for row in keyed_rows if row.seq is not None and row.seq < newest[row.key]]

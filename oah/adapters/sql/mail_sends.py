@@ -1,7 +1,7 @@
-"""Sending: many messages in one transaction, each refused alone.
+"""Send a batch of messages in one transaction, accepting or rejecting each separately.
 
-Sessions are locked first (the receivers' and, to be told of a failure, the senders'), then mailboxes, each in the order
-of their ids. Numbers are given under the mailbox's lock, so they are dense and in the order of the commits.
+Sessions are locked first, then mailboxes, each in ID order. The senders' sessions are included so that they can receive
+failure events. Sequence numbers are assigned under the mailbox's lock, so they have no gaps and follow commit order.
 """
 
 from __future__ import annotations
@@ -36,25 +36,25 @@ from oah.errors import InvalidRequest, LimitReached, RequestError
 from oah.ports.mailboxes import NewMessage, SendReceipt
 
 MailboxKey = tuple[str, str]
-"""Of a mailbox: workspace, address."""
+"""A mailbox's workspace ID and address."""
 
 
 @dataclass(slots=True)
 class _LockedMailbox:
-    """A locked mailbox, as this transaction has made it so far."""
+    """State of a locked mailbox, including this transaction's changes."""
 
     mailbox: Mailbox
     last_seq: int
     count: int
     known: dict[str, SendReceipt] = field(default_factory=dict)
-    """Answers of dedup keys that are remembered."""
+    """Earlier send results by deduplication key."""
     newest: dict[str, int] = field(default_factory=dict)
-    """Of keys that are replaced: the number that stays."""
+    """Newest sequence number for each replacement key."""
 
 
 @dataclass(slots=True)
 class _PendingWrites:
-    """What is inserted at the end, together."""
+    """Rows to insert together at the end of the batch."""
 
     at: datetime
     rows: list[dict[str, Any]] = field(default_factory=list)
@@ -62,12 +62,12 @@ class _PendingWrites:
 
 
 class MessageSendRepository(Repository):
-    """See MailboxStore."""
+    """Repository for sending messages."""
 
     def send_messages(
         self, messages_: Sequence[NewMessage], *, session_messages: int = 256
     ) -> list[SendReceipt | RequestError]:
-        """One transaction."""
+        """Send messages in one transaction and return a result or error for each."""
         if not messages_:
             return []
         with self._transaction(_collect_session_ids(messages_)) as transaction:
@@ -109,7 +109,7 @@ def _mailbox_key(message: NewMessage) -> MailboxKey:
 def _lock_target_mailboxes(
     transaction: Transaction, messages_: Sequence[NewMessage], session_messages: int
 ) -> tuple[dict[MailboxKey, _LockedMailbox], dict[MailboxKey, RequestError]]:
-    """The mailboxes of all these messages, locked; why those that are not there are not."""
+    """Lock the target mailboxes and return them, along with errors for unavailable ones."""
     names = {_mailbox_key(each) for each in messages_}
     refused: dict[MailboxKey, RequestError] = {}
     for name in sorted(names):
@@ -137,7 +137,7 @@ def _lock_target_mailboxes(
 
 
 def _ensure_session_mailbox(transaction: Transaction, name: MailboxKey, session_messages: int) -> bool:
-    """The mailbox of a session that is locked: there is one as long as there is the session."""
+    """Create a locked session's mailbox if needed, or return False if the workspace has no such session."""
     workspace_id, address = name
     row = transaction.sessions.get(address)
     if row is None or session_from_row(row).workspace_id != workspace_id:
@@ -159,7 +159,7 @@ def _ensure_session_mailbox(transaction: Transaction, name: MailboxKey, session_
 def _load_dedup_keys(
     connection: Connection, messages_: Sequence[NewMessage], boxes: dict[MailboxKey, _LockedMailbox], at: datetime
 ) -> None:
-    """Dedup keys that were used within their window."""
+    """Load earlier results for deduplication keys that are still within their window."""
     keys_by_mailbox: dict[str, set[str]] = {}
     for each in messages_:
         if each.dedup_key is not None and _mailbox_key(each) in boxes:
@@ -211,7 +211,7 @@ def _send(
 def _send_to_agent(
     transaction: Transaction, message: NewMessage, box: _LockedMailbox, at: datetime, session_messages: int
 ) -> SendReceipt:
-    """Behind a savepoint: its row is there before what is made of it, and goes with it. Raises RequestError."""
+    """Insert a message and queue it for the agent, in a savepoint that is rolled back on error."""
     mailbox = replace(box.mailbox, max_messages=session_messages)
     savepoint = transaction.savepoint()
     before = box.last_seq
@@ -230,7 +230,7 @@ def _send_to_agent(
 
 
 def _allocate_seq(box: _LockedMailbox, message: NewMessage) -> int | None:
-    """The next number, which ``_row`` has written already."""
+    """Allocate the sequence number that `_build_message_row` used, or return None for a delayed message."""
     if message.delay:
         return None
     box.last_seq += 1
@@ -258,7 +258,7 @@ def _build_message_row(message: NewMessage, box: _LockedMailbox, at: datetime) -
 
 
 def _require_capacity(connection: Connection, box: _LockedMailbox, at: datetime) -> None:
-    """What has expired takes no room, whether or not the sweep has been there."""
+    """Raise `LimitReached` if the mailbox is still full after deleting its expired messages."""
     mailbox = box.mailbox
     if box.count < mailbox.max_messages:
         return

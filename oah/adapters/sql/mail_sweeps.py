@@ -1,8 +1,8 @@
-"""What time does to mailboxes: delayed messages become due, messages and mailboxes expire, leases end.
+"""Activate delayed messages and clean up expired messages, leases and mailboxes.
 
-Nothing is ever read that has expired, whether or not this has been done; but a delayed message is there only when it
-has its number, and a lost reader hears of a lease that ended from here. Each part finds its rows by an index without
-locking them, locks their mailboxes (sessions before them) in the order of their ids, and looks again.
+Reads exclude expired rows whether or not the sweep has run. However, a delayed message becomes visible only when the
+sweep assigns its sequence number, and the sweep reports expired leases to waiting readers. Each step finds candidates
+by index without locks, then locks sessions before mailboxes, each in ID order.
 """
 
 from __future__ import annotations
@@ -39,18 +39,18 @@ from oah.core.model.ids import MailboxId, MessageId, SessionId
 from oah.core.model.mailbox import Mailbox
 from oah.ports.mailboxes import MailboxSweepResult, SendReceipt
 
-# As the partial indexes have it.
+# These conditions must match the predicates of the partial indexes.
 DELAYED = and_(messages.c.seq.is_(None), messages.c.settled_at.is_(None))
 HAS_EXPIRY = and_(messages.c.expires_at.is_not(None), messages.c.settled_at.is_(None))
 MAX_DELETES_PER_PASS = 5_000
-"""Messages that are deleted in one transaction with the mailbox that they were in."""
+"""Maximum number of messages deleted from expired mailboxes in one pass."""
 GROUP_IDLE_TTL = timedelta(days=7)
-"""A group that nobody has asked for so long is forgotten."""
+"""Idle time after which a queue group's cursors are deleted."""
 
 
 @dataclass(slots=True)
 class _SweepTotals:
-    """What a pass did so far."""
+    """Running totals of one sweep."""
 
     mailboxes: int = 0
     messages: int = 0
@@ -63,10 +63,10 @@ class _SweepTotals:
 
 
 class MessageExpiryRepository(Repository):
-    """See MailboxStore."""
+    """Repository for the mailbox expiry sweep."""
 
     def sweep_mailboxes(self, *, limit: int = 500) -> MailboxSweepResult:
-        """One window of each kind."""
+        """Process one bounded batch of each kind of due or expired row."""
         totals = _SweepTotals()
         self._activate_delayed(totals, limit)
         self._expire_messages(totals, limit)
@@ -85,7 +85,7 @@ class MessageExpiryRepository(Repository):
         )
 
     def find_mailboxes_with_expired_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
-        """As many as a sweep would find."""
+        """Return the given mailboxes that have expired leases."""
         if not mailboxes:
             return set()
         with self._database.read() as connection:
@@ -182,7 +182,10 @@ class MessageExpiryRepository(Repository):
             left -= self._purge_expired_mailbox(done, mailbox_id, left)
 
     def _purge_expired_mailbox(self, done: _SweepTotals, name: str, limit: int) -> int:
-        """Delete messages of a dead mailbox, and the mailbox with the last of them; how many went."""
+        """Delete up to `limit` messages of an expired mailbox and return the count.
+
+        The mailbox is deleted once it is empty.
+        """
         with self._transaction() as transaction:
             connection = transaction.connection
             self._database.prefer_index_scans(connection)
@@ -205,7 +208,7 @@ class MessageExpiryRepository(Repository):
         return len(ids)
 
     def _prune_keys_and_groups(self, limit: int) -> None:
-        """Dedup keys whose window is over, groups that nobody asks for."""
+        """Delete expired deduplication keys and the cursors of idle groups."""
         self._drop_old(message_keys, "until", timedelta(0), limit)
         self._drop_old(group_cursors, "seen_at", GROUP_IDLE_TTL, limit)
 
@@ -226,10 +229,13 @@ class MessageExpiryRepository(Repository):
                 connection.execute(delete(table).where(tuple_(*keys).in_(rows), old))
 
     def _find_due_messages(self, column: Any, condition: Any, limit: int, *, among_all: bool) -> Sequence[Any]:
-        """Messages whose time has come; ``among_all`` False: but those for agents, which end with more than a row."""
+        """Find messages whose timestamp in `column` has passed.
+
+        Unless `among_all` is set, this excludes agent messages, whose expiry also needs events and a dead letter.
+        """
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
-            # No join: a planner might begin with the mailboxes.
+            # Avoid a join, which the planner might drive from the mailboxes table.
             session = select(mailboxes.c.session_id).where(mailboxes.c.id == messages.c.mailbox_id).scalar_subquery()
             statement = (
                 select(messages.c.id, messages.c.mailbox_id, messages.c.seq, session.label("session_id"))
@@ -243,7 +249,7 @@ class MessageExpiryRepository(Repository):
 
 
 def _assign_sequence_numbers(transaction: Transaction, box: Mailbox, rows: Sequence[Any]) -> list[SendReceipt]:
-    """Numbers in the order in which they were due; agents are told."""
+    """Assign sequence numbers in due order and route any agent messages."""
     connection = transaction.connection
     seq, sent, newest = box.last_seq, [], {}
     for row in rows:

@@ -1,4 +1,4 @@
-"""The tables of mailboxes and messages."""
+"""Tables for mailboxes, messages and queue groups."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from sqlalchemy import (
 from oah.adapters.sql.columns import Json, Timestamp
 from oah.adapters.sql.tables import metadata
 
-# One life of a mailbox. A row whose time has passed is as good as gone: the next create replaces it.
+# One row per mailbox incarnation. An expired row counts as deleted and is replaced by the next create.
 mailboxes = Table(
     "mailboxes",
     metadata,
@@ -51,7 +51,7 @@ Index(
     sqlite_where=text(COUNTED),
 )
 
-# How many mailboxes of a workspace have ``counted``: against their limit.
+# Number of mailboxes per workspace that have `counted` set, for the quota.
 mailbox_counters = Table(
     "mailbox_counters",
     metadata,
@@ -59,8 +59,8 @@ mailbox_counters = Table(
     Column("mailboxes", BigInteger, nullable=False, server_default="0"),
 )
 
-# ``seq`` is null while a message is delayed. ``settled_at``: nothing reads it any more but a trace (messages of
-# sessions stay for a while; those of other mailboxes are deleted).
+# `seq` is null while a message is delayed. Once `settled_at` is set, only traces read the row. Settled messages of
+# sessions are retained for a while; those of other mailboxes are deleted.
 messages = Table(
     "messages",
     metadata,
@@ -111,7 +111,7 @@ Index(
     sqlite_where=text("key IS NOT NULL"),
 )
 
-# A sender's own keys, remembered longer than the messages.
+# Deduplication keys supplied by senders. They can outlive their messages.
 message_keys = Table(
     "message_keys",
     metadata,
@@ -124,8 +124,7 @@ message_keys = Table(
     Index("ix_message_keys_until", "until"),
 )
 
-# How far each queue group has been handed messages, by priority; ``seen_at``: of groups that nobody asks for any more
-# nothing is remembered.
+# Last sequence number delivered to each queue group, per priority. `seen_at` is used to prune idle groups.
 group_cursors = Table(
     "group_cursors",
     metadata,
@@ -138,8 +137,8 @@ group_cursors = Table(
     Index("ix_group_cursors_seen_at", "seen_at"),
 )
 
-# What is below a group's cursor and not done: held until then (``lease_id``), kept back until then (none), or free
-# (``until`` null). No row: the group is through with it.
+# Unfinished messages up to a group's cursor. With a `lease_id`, the message is leased until `until`. Without one, it is
+# delayed until then, or available if `until` is null. No row means that the group has finished with it.
 group_leases = Table(
     "group_leases",
     metadata,
@@ -159,7 +158,7 @@ group_leases = Table(
     Index("ix_group_leases_until", "until"),
 )
 
-# Messages for the agents of sessions, by (session, number): the truth of what became of each.
+# Authoritative delivery state of each message addressed to a session's agent.
 agent_messages = Table(
     "agent_messages",
     metadata,

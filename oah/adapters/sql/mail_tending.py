@@ -1,8 +1,7 @@
-"""What time and lost runs ask for of messages for agents: found by index, done session by session under its lock.
+"""Expire agent messages and repair deliveries interrupted by failures.
 
-Nothing here rests on what was found: under the lock everything is looked at again, so two leaders at once do the same
-as one. What a crash left behind between two transactions of somebody else is put right here: a delivery whose run is
-over, a wake that failed, a wake that is missing.
+The sweep handles messages whose run has ended, failed wakes and missing wakes. Candidate sessions are found by index
+and rechecked under their locks, so concurrent leaders have the same effect as one.
 """
 
 from __future__ import annotations
@@ -41,11 +40,11 @@ from oah.ports.messages import AgentMessageSweepResult, OverdueMessages
 from oah.ports.store import AcceptedRun
 
 WITH_MAIL = text(f"({HAS_PENDING_MAIL})")
-"""As the partial index has it, word for word: SQLite takes it for nothing else."""
+"""Must match the partial index's predicate exactly, or SQLite will not use the index."""
 QUEUED, DELIVERED = MessageState.QUEUED.value, MessageState.DELIVERED.value
 UNSETTLED = message_columns.state.in_([QUEUED, DELIVERED])
 OVERDUE_REPORTED = "overdue"
-"""In the reason of a queued message: its event was written."""
+"""Value of `reason` on a queued message whose overdue event has been written."""
 _RUN_STARTED_OR_ENDED = exists().where(
     runs.c.id == message_columns.run_id, or_(runs.c.attempt > 0, runs.c.status.not_in(LIVE))
 )
@@ -53,7 +52,7 @@ _RUN_STARTED_OR_ENDED = exists().where(
 
 @dataclass(slots=True)
 class _SweepTotals:
-    """What one pass has done."""
+    """Running totals of one sweep."""
 
     told: EventNumbers = field(default_factory=dict)
     wakes: list[AcceptedRun] = field(default_factory=list)
@@ -65,10 +64,10 @@ class _SweepTotals:
 
 
 class MessageRecoveryRepository(Repository):
-    """The part of ports.messages.MessageStore that is the leader's."""
+    """Recovery operations for agent messages, called by the leader."""
 
     def sweep_messages(self, rules: Rules, *, limit: int = 500) -> AgentMessageSweepResult:
-        """A transaction per session that something is to be done about."""
+        """Expire and recover messages, in one transaction per affected session."""
         with self._database.read() as connection:
             found = _find_sessions_to_sweep(connection, limit)
         totals = _SweepTotals()
@@ -89,7 +88,10 @@ class MessageRecoveryRepository(Repository):
         )
 
     def flag_overdue_messages(self, *, longer_than: timedelta, limit: int = 100) -> list[OverdueMessages]:
-        """Of open sessions without a hold and an active run whose agent may be started, or is there."""
+        """Return sessions with overdue messages, writing one event per newly overdue message.
+
+        Only open, unheld sessions with no active run count, and their agent must be alive or allowed to wake.
+        """
         cutoff = now_plus_us(-(longer_than // MICROSECOND))
         statement = select_overdue_sessions(longer_than, stopped=False).limit(limit)
         with self._database.read() as connection:
@@ -120,8 +122,10 @@ _EAGER = and_(sessions.c.wake == WakeMode.EAGER.value, sessions.c.wake_stopped.i
 
 
 def select_overdue_sessions(longer_than: timedelta, *, stopped: bool) -> Select[Any]:
-    """Sessions whose agent could be given what has been queued for so long: nothing holds them, nobody works in them.
-    ``stopped``: also where too many wakes have failed."""
+    """Build a query for idle, unheld sessions with deliverable messages older than `longer_than`.
+
+    Set `stopped` to include sessions whose wakes were disabled after repeated failures.
+    """
     cutoff = now_plus_us(-(longer_than // MICROSECOND))
     owned = exists().where(session_owners.c.session_id == sessions.c.id)
     active = exists().where(runs.c.session_id == sessions.c.id, runs.c.status.in_(ACTIVE))
@@ -152,7 +156,7 @@ def select_overdue_sessions(longer_than: timedelta, *, stopped: bool) -> Select[
 
 
 def _find_sessions_to_sweep(connection: Connection, limit: int) -> list[SessionId]:
-    """Sessions, by five probes of small indexes."""
+    """Find sessions that need message recovery, using several queries on small indexes."""
     by_message = select(message_columns.session_id).where(text(OPEN))
     has_pending = exists().where(
         message_columns.session_id == sessions.c.id,
@@ -198,12 +202,12 @@ def _find_sessions_to_sweep(connection: Connection, limit: int) -> list[SessionI
 
 
 _SENDER_VOIDED = exists().where(runs.c.id == message_columns.sender["run_id"].as_string(), runs.c.voided)
-"""The run that sent it was rolled back."""
+"""Matches messages whose sending run was rolled back."""
 _RUN_STATE_CHANGED = or_(
     and_(message_columns.state == QUEUED, exists().where(runs.c.id == message_columns.run_id, runs.c.attempt > 0)),
     ~exists().where(runs.c.id == message_columns.run_id, runs.c.status.in_(LIVE)),
 )
-"""A run that a message became has begun since, or is over."""
+"""Matches run-mode messages whose run has since started or ended."""
 
 
 def _sweep_session(transaction: Transaction, session_id: SessionId, rules: Rules, done: _SweepTotals) -> None:
@@ -240,7 +244,7 @@ def _sweep_session(transaction: Transaction, session_id: SessionId, rules: Rules
 
 
 def _sync_with_run(transaction: Transaction, row: Any, done: _SweepTotals) -> None:
-    """A message that became a run is as that is."""
+    """Update a run-mode message to match the state of its run."""
     run = transaction.connection.execute(select(runs.c.status, runs.c.attempt).where(runs.c.id == row.run_id)).first()
     ended = run is None or run.status not in LIVE
     if run is not None and run.attempt > 0 and row.state == QUEUED:
@@ -260,7 +264,10 @@ def _sync_with_run(transaction: Transaction, row: Any, done: _SweepTotals) -> No
 
 
 def _clear_ended_wake(transaction: Transaction, session_id: SessionId, rules: Rules, done: _SweepTotals) -> None:
-    """A wake that did not look for the last time: failed ones are counted, others were somebody's wish."""
+    """Clear a wake run that ended without its final poll.
+
+    Only failures and timeouts count toward the failure limit; cancellations do not.
+    """
     session = reload_session(transaction, session_id)
     if session.wake_run_id is None:
         return
@@ -273,7 +280,7 @@ def _clear_ended_wake(transaction: Transaction, session_id: SessionId, rules: Ru
     failures = session.wake_failures + failed
     values: dict[str, Any] = {"wake_run_id": None, "wake_failures": failures}
     if failed and session.wake_stopped is None and should_disable_wakes(failures, rules):
-        assert run is not None  # it failed
+        assert run is not None  # implied by `failed`
         values["wake_stopped"] = f"{failures} wakes in a row failed, the last one with {run.error_code or run.status}"
         data = {"failures": failures, "code": run.error_code, "run_id": session.wake_run_id}
         number = transaction.append_event(session_id, EventType.WAKE_STOPPED, data=data)

@@ -1,4 +1,4 @@
-"""Where a message has been: everything that names it, for people who ask."""
+"""Collect the delivery history of a message for diagnostics."""
 
 from __future__ import annotations
 
@@ -24,10 +24,13 @@ MAX_EVENTS = 200
 
 
 class MessageTraceRepository(Repository):
-    """See ports.traces.TraceStore."""
+    """Repository for message traces."""
 
     def trace_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> MessageTrace:
-        """One look each at what names it. A workspace sees what is its own."""
+        """Return a message's delivery state, dead letters and events.
+
+        Raises `NotFound` if it is unknown or belongs to another workspace.
+        """
         hint = "what was deleted from a mailbox leaves no trace"
         unknown = NotFound(f"no message {message_id}", code="message_not_found", hint=hint)
         if "\0" in message_id:
@@ -69,7 +72,10 @@ def _find_agent_message(connection: Connection, message_id: str) -> AgentMessage
 
 
 def _read_group_states(connection: Connection, message: Message) -> Sequence[GroupDelivery]:
-    """By the cursors of the groups; what lies below one and has no row is done."""
+    """Return the message's state in each queue group.
+
+    It is done if the cursor has reached it and it has no lease row.
+    """
     c, held = group_cursors.c, group_leases.c
     cursors: dict[str, int] = {}
     for row in connection.execute(select(c.group_name, c.priority, c.seq).where(c.mailbox_id == message.mailbox_id)):
@@ -115,7 +121,7 @@ def _read_dead_letters(
 
 
 def _read_events(connection: Connection, agent: AgentMessage) -> Sequence[Event]:
-    """Of the session that it is for, and of the one that it came from."""
+    """Return the message's events from the recipient's and the sender's sessions."""
     sessions = {agent.session_id, *([agent.sender.session_id] if agent.sender.session_id else [])}
     c = run_events.c
     rows = connection.execute(

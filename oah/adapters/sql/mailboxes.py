@@ -1,4 +1,8 @@
-"""Mailboxes: made once under a name, replaced when they have expired, deleted at once and emptied later."""
+"""Create, list, poll and delete mailboxes.
+
+Creation is idempotent per address and replaces an expired mailbox. Deletion takes effect immediately, and the sweep
+removes the rows later.
+"""
 
 from __future__ import annotations
 
@@ -32,14 +36,17 @@ from oah.ports.mailboxes import CreateMailboxResult, MailboxHead, MailboxStats, 
 from oah.ports.rows import Page
 
 MAX_CREATE_ATTEMPTS = 5
-"""Of a create against others that delete the same name."""
+"""Number of times to try a create that races with deletes of the same address."""
 
 
 class MailboxRepository(Repository):
-    """The aggregate of mailboxes."""
+    """Repository for mailboxes."""
 
     def create_mailbox(self, new: NewMailbox, *, most: int | None = None) -> CreateMailboxResult:
-        """Whoever inserts the row made it; the others read it."""
+        """Create a mailbox or return the existing one.
+
+        Among concurrent callers, only the one that inserts it gets `new=True`.
+        """
         require_storable(address=new.address, description=new.description)
         with self._transaction() as transaction:
             connection = transaction.connection
@@ -65,7 +72,7 @@ class MailboxRepository(Repository):
         raise Broken(f"mailbox {new.address} is made and deleted all the time")
 
     def get_mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
-        """By its name."""
+        """Return a mailbox by address, or raise `NotFound` if it is missing or expired."""
         if "\0" in address:
             raise mailbox_not_found_error(address)
         with self._database.read() as connection:
@@ -81,7 +88,7 @@ class MailboxRepository(Repository):
     def list_mailboxes(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100, public: bool = True
     ) -> Page[Mailbox]:
-        """In the order of the unique index; the cursor is the last address (of all workspaces: with the workspace)."""
+        """List unexpired mailboxes by workspace and address. The cursor is the last item's `workspace/address`."""
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
         limit = min(limit, MAX_PAGE_SIZE)
@@ -107,7 +114,7 @@ class MailboxRepository(Repository):
         return Page(tuple(items), f"{items[-1].workspace_id}/{items[-1].address}" if more else None)
 
     def delete_mailbox(self, workspace_id: WorkspaceId, address: str) -> bool:
-        """Its name is free at once; the sweep deletes its rows."""
+        """Delete a mailbox, freeing its address immediately. The sweep removes its rows later."""
         if "\0" in address:
             return False
         with self._transaction() as transaction:
@@ -124,13 +131,13 @@ class MailboxRepository(Repository):
         return True
 
     def get_changed_heads(self, known: Mapping[MailboxId, MailboxHead | None]) -> Mapping[MailboxId, MailboxHead]:
-        """In one statement."""
+        """Return the heads that differ from `known`, in one query."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             return find_changed_heads(connection, known)
 
     def mailbox_stats(self) -> MailboxStats:
-        """Of the rows of mailboxes alone."""
+        """Count unexpired mailboxes and their messages, reading only the mailboxes table."""
         counted = select(func.count(), func.coalesce(func.sum(mailboxes.c.messages), 0)).where(MAILBOX_UNEXPIRED)
         with self._database.read() as connection:
             row = connection.execute(counted).one()
@@ -164,7 +171,10 @@ def _require_workspace(connection: Connection, workspace_id: WorkspaceId) -> Non
 
 
 def _tombstone(connection: Connection, mailbox: Mailbox) -> int:
-    """A locked one is dead from now on, under a name that nobody can ask for; how many less are counted."""
+    """Expire a locked mailbox and rename it to free its address.
+
+    Returns 1 if it counted against the quota, otherwise 0.
+    """
     connection.execute(
         update(mailboxes)
         .where(mailboxes.c.id == mailbox.id)

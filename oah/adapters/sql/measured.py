@@ -1,4 +1,4 @@
-"""A database whose transactions are timed and whose failures are counted, whatever the dialect."""
+"""Record transaction durations and error counts for any database dialect."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class InstrumentedDatabase(Database):
-    """Passes everything on. Errors of callers inside a transaction (a conflict, bad input) are not the database's."""
+    """Database wrapper that records metrics. Request errors such as conflicts and invalid input are not counted."""
 
     def __init__(self, database: Database, telemetry: Telemetry) -> None:
         self._database = database
@@ -27,36 +27,36 @@ class InstrumentedDatabase(Database):
         self.dialect, self.url, self.part = database.dialect, database.url, database.part
 
     def hot(self) -> AbstractContextManager[Statements]:
-        """Timed as `hot`."""
+        """Open a hot-path transaction, timed with the label `hot`."""
         return self._timed("hot", self._database.hot())
 
     def write(self) -> AbstractContextManager[Connection]:
-        """Timed as `write`."""
+        """Open a write transaction, timed with the label `write`."""
         return self._timed("write", self._database.write())
 
     def read(self) -> AbstractContextManager[Connection]:
-        """Timed as `read`."""
+        """Open a read transaction, timed with the label `read`."""
         return self._timed("read", self._database.read())
 
     def statements(self, connection: Connection) -> Statements:
-        """As they are: their transaction is timed."""
+        """Return the hot-path statements. The enclosing transaction is already timed."""
         return self._database.statements(connection)
 
     def prefer_index_scans(self, connection: Connection) -> None:
-        """Within a transaction that is timed."""
+        """Prefer index scans for the rest of the transaction."""
         self._database.prefer_index_scans(connection)
 
     def mark(self, worker: str, table: Sequence[tuple[str, str]], *, timeout: timedelta) -> MarkedOwners:
-        """Timed as `mark`."""
+        """Refresh owner rows, timed with the label `mark`."""
         with self._measure("mark"):
             return self._database.mark(worker, table, timeout=timeout)
 
     def migration_transaction(self) -> AbstractContextManager[Connection]:
-        """As it is: it happens once."""
+        """Open a migration transaction, which is not timed."""
         return self._database.migration_transaction()
 
     def describe(self) -> dict[str, str]:
-        """As they are."""
+        """Return the wrapped database's diagnostics."""
         return self._database.describe()
 
     def close(self) -> None:

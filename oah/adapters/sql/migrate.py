@@ -1,6 +1,6 @@
-"""Bringing the schema to this release's version, from inside the program.
+"""Check and upgrade the database schema.
 
-Alembic is loaded only by who has something to migrate: every process looks at the schema when it starts.
+Every process checks the schema at startup, so Alembic is imported only when an upgrade is needed.
 """
 
 from __future__ import annotations
@@ -21,14 +21,17 @@ _VERSION_TABLE = "alembic_version"
 
 
 def migrate(database: Database) -> None:
-    """To the newest version; nothing where it is there. Raises Broken when the schema is of a newer release."""
+    """Upgrade the schema to the latest revision if needed. Raises `Broken` if it is from a newer release."""
     with database.migration_transaction() as connection:
         if not check_schema_current(connection):
             _upgrade(connection)
 
 
 def check_schema_current(connection: Connection) -> bool:
-    """Whether the schema is the newest. Raises Broken when it is none that this release knows."""
+    """Return whether the schema is at the latest revision.
+
+    Raises `Broken` if this release does not know its revision.
+    """
     current, known = _read_current_revision(connection), list_revisions()
     if current is not None and current not in known:
         raise Broken(
@@ -40,13 +43,13 @@ def check_schema_current(connection: Connection) -> bool:
 
 
 def read_schema_versions(connection: Connection) -> dict[str, str]:
-    """``schema``: what the database has (absent when nothing); ``schema_wanted``: this release's."""
+    """Return this release's revision as `schema_wanted` and the database's, if any, as `schema`."""
     current = _read_current_revision(connection)
     return {"schema_wanted": list_revisions()[-1]} | ({} if current is None else {"schema": current})
 
 
 def list_revisions() -> tuple[str, ...]:
-    """What this release knows, the oldest first: the file of 0001 is called v0001_what_it_does.py."""
+    """Return the known revisions, oldest first, parsed from file names such as `v0001_description.py`."""
     return tuple(sorted(path.stem[1:].partition("_")[0] for path in (MIGRATIONS / "versions").glob("v*.py")))
 
 
@@ -66,7 +69,7 @@ def _upgrade(connection: Connection) -> None:
 
 
 def alembic_configuration() -> Config:
-    """What Alembic has to know."""
+    """Build the Alembic configuration for the packaged migrations."""
     from alembic.config import Config  # noqa: PLC0415
 
     configuration = Config()

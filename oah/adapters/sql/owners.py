@@ -1,4 +1,4 @@
-"""Owner rows: who says that it runs or keeps a session, when it said so last, and with which run."""
+"""Read owner rows, which record the worker that owns each session and its last liveness mark."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ ACTIVE = ("running", "waiting_tool")
 
 
 class OwnerRepository(Repository):
-    """Reading owner rows."""
+    """Repository for reading session owners."""
 
     def list_owners(
         self, *, stale_for: timedelta | None = None, limit: int = 1_000, after: SessionId | None = None
     ) -> list[OwnerRow]:
-        """In the order of their sessions, from ``after`` on; only those whose mark is at least ``stale_for`` old."""
+        """Return a page of owner rows in session ID order, optionally only those unmarked for at least `stale_for`."""
         statement = _select_owners().limit(limit)
         if stale_for is not None:
             statement = statement.where(age_us(session_owners.c.seen_at) >= stale_for // MICROSECOND)
@@ -39,18 +39,18 @@ class OwnerRepository(Repository):
             return read_owners(self._database, connection, statement)
 
     def get_owners(self, sessions: Sequence[SessionId]) -> list[OwnerRow]:
-        """Those of the sessions given that have an owner row."""
+        """Return the owner rows of the given sessions."""
         with self._database.read() as connection:
             return read_session_owners(self._database, connection, sessions)
 
     def list_owners_by_worker(self, workers: Sequence[WorkerId]) -> list[OwnerRow]:
-        """All rows of these incarnations."""
+        """Return all owner rows of the given worker incarnations."""
         statement = _select_owners().where(session_owners.c.worker_id.in_(workers))
         with self._database.read() as connection:
             return read_owners(self._database, connection, statement)
 
     def filter_names_owning_sessions(self, names: Collection[str], *, host: str | None = None) -> set[str]:
-        """Those of which any incarnation (on this host) owns sessions."""
+        """Return the worker names of which any incarnation owns a session, optionally on one host."""
         statement = select(workers.c.name).join(session_owners, session_owners.c.worker_id == workers.c.id).distinct()
         statement = statement.where(workers.c.name.in_(list(names)))
         if host is not None:
@@ -60,13 +60,13 @@ class OwnerRepository(Repository):
 
 
 def read_session_owners(database: Database, connection: Connection, ids: Iterable[str]) -> list[OwnerRow]:
-    """The owner rows of these sessions, read on this connection."""
+    """Read the owner rows of the given sessions on an existing connection."""
     statement = _select_owners().where(session_owners.c.session_id.in_(list(ids)))
     return read_owners(database, connection, statement)
 
 
 def read_owners(database: Database, connection: Connection, statement: Select[Any]) -> list[OwnerRow]:
-    """Rows of ``_owners()``, with the class to restore or recover into."""
+    """Run a `_select_owners` query and add the ready class to use when restoring or recovering each session."""
     rows = connection.execute(statement).all()
     idle_sessions = [row.session_id for row in rows if row.run_id is None]
     queue_states = database.statements(connection).read_queue_states(idle_sessions) if idle_sessions else {}
@@ -77,12 +77,12 @@ def read_owners(database: Database, connection: Connection, statement: Select[An
 
 
 def is_cancellation(stop_reason: str | None) -> bool:
-    """Whether somebody wants the run to end; the limit of a step or a call is one of the attempt, and ends with it."""
+    """Return whether a stop applies to the whole run. A step or model timeout applies only to its attempt."""
     return TimeoutReason.from_stop_reason(None if stop_reason is None else StopReason(stop_reason)) is None
 
 
 def parse_seen_at(text: str) -> datetime:
-    """The moment that an OwnerRow carries, exactly as it was read."""
+    """Parse an owner row's `seen_at` without losing precision."""
     return datetime.fromisoformat(text)
 
 

@@ -1,4 +1,4 @@
-"""Cursors of listings: newest first, by the moment of creation and the id."""
+"""Keyset pagination by timestamp and ID, newest first."""
 
 from __future__ import annotations
 
@@ -17,16 +17,19 @@ from oah.ports.store import Page
 T = TypeVar("T")
 
 MAX_PAGE_SIZE = 1_000
-"""The longest page anybody gets."""
+"""Maximum number of items in a page."""
 
 
 def encode_cursor(created_at: datetime, row_id: str) -> str:
-    """An opaque cursor that stands behind the row."""
+    """Encode an opaque cursor that points after the row."""
     return base64.urlsafe_b64encode(f"{to_us(created_at)}|{row_id}".encode()).decode().rstrip("=")
 
 
 def after_cursor(table: Table, cursor: str, *, by: str = "created_at") -> ColumnElement[bool]:
-    """The condition for rows behind the cursor; ``by``: the column of their order. Raises InvalidRequest."""
+    """Build the condition for rows after the cursor, ordered by column `by`.
+
+    Raises `InvalidRequest` for a malformed cursor.
+    """
     try:
         text = base64.urlsafe_b64decode(cursor + "=" * (-len(cursor) % 4)).decode()
         us, _, row_id = text.partition("|")
@@ -48,7 +51,7 @@ def fetch_page(
     limit: int,
     by: str = "created_at",
 ) -> Page[T]:
-    """A page of the statement, newest first; ``by``: the moment that says so."""
+    """Fetch one page of a query, newest first by the timestamp column `by`."""
     if limit < 1:
         raise InvalidRequest("limit must be at least 1")
     limit = min(limit, MAX_PAGE_SIZE)

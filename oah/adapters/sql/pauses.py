@@ -1,4 +1,4 @@
-"""Pauses and caps, as rows: few, read whole."""
+"""Store pauses and concurrency caps. Both tables are small and are read in full."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ from oah.errors import InvalidRequest, NotFound
 
 NO_WORKSPACE = WorkspaceId("")
 CAPPABLE_KINDS = (GroupKind.ALL, GroupKind.PROFILE)
-"""Kinds whose caps stand here."""
+"""Group kinds whose caps are stored in the `caps` table."""
 
 
 class PauseRepository(Repository):
-    """See ports.pauses.PauseStore."""
+    """Repository for pauses and concurrency caps."""
 
     def list_pauses(self) -> list[Pause]:
-        """All, in the order of their groups."""
+        """List all pauses, ordered by group."""
         with self._database.read() as connection:
             rows = connection.execute(select(pauses).order_by(pauses.c.kind, pauses.c.subject))
             return [_pause_from_row(row) for row in rows]
 
     def pause_group(self, group: Group, *, by: str, reason: str | None = None) -> Pause:
-        """A second pause changes nothing."""
+        """Pause a group, or return its existing pause unchanged."""
         require_storable(name=group.name, by=by, reason=reason)
         with self._database.write() as connection:
             if group.kind is GroupKind.WORKSPACE:
@@ -49,17 +49,17 @@ class PauseRepository(Repository):
             return _pause_from_row(connection.execute(_select_group(pauses, group)).one())
 
     def resume_group(self, group: Group, *, by: str) -> bool:
-        """Whether it was paused."""
+        """Resume a group and return whether it was paused."""
         return self._drop(pauses, group, by, "resumed")
 
     def list_caps(self) -> list[Cap]:
-        """All but those of workspaces."""
+        """List the global and per-profile caps. Workspace caps are stored with the workspace."""
         with self._database.read() as connection:
             rows = connection.execute(select(caps).order_by(caps.c.kind, caps.c.subject))
             return [_cap_from_row(row) for row in rows]
 
     def set_cap(self, group: Group, max_active_runs: int, *, by: str) -> Cap:
-        """The same cap again is no change."""
+        """Set a group's cap. Setting the same value again has no effect."""
         require_storable(name=group.name, by=by)
         if group.kind not in CAPPABLE_KINDS:
             raise InvalidRequest(f"a {group.kind} has no cap here", hint="profiles, and all together")
@@ -73,7 +73,7 @@ class PauseRepository(Repository):
             return _cap_from_row(connection.execute(_select_group(caps, group)).one())
 
     def drop_cap(self, group: Group, *, by: str) -> bool:
-        """Whether it had one."""
+        """Remove a group's cap and return whether it had one."""
         return self._drop(caps, group, by, "cap_dropped")
 
     def _drop(self, table: Table, group: Group, by: str, action: str) -> bool:
@@ -87,18 +87,18 @@ class PauseRepository(Repository):
 
 @dataclass(frozen=True, slots=True)
 class PausesAndCaps:
-    """What is paused and capped, and how many runs hold a slot: by profile, where there are caps."""
+    """Snapshot of pauses and caps. `running` counts runs that hold a slot, by profile, and is empty without caps."""
 
     pauses: tuple[Pause, ...]
     caps: tuple[Cap, ...]
     running: Mapping[str, int]
 
     def find_pause(self, lane: Lane, workspace_id: WorkspaceId) -> Pause | None:
-        """That of all first, then in the order of the kinds."""
+        """Return the first pause that applies, checking the global pause before the other kinds."""
         return next((each for each in self.pauses if each.group.contains(lane, workspace_id)), None)
 
     def find_caps(self, lane: Lane) -> tuple[waiting.CapUsage, ...]:
-        """That of the profile, then that of all."""
+        """Return the caps that apply to a lane: the profile's, then the global one."""
         found = []
         for cap in reversed(self.caps):
             kind = cap.group.kind
@@ -109,7 +109,7 @@ class PausesAndCaps:
 
 
 def read_pauses_and_caps(connection: Connection) -> PausesAndCaps:
-    """One statement, and a second one where caps stand: it counts what runs."""
+    """Read all pauses and caps in one query, and count running runs in a second if there are caps."""
     nulls = literal(None, Text), literal(None, Integer)
     of_pauses = select(pauses.c.kind, pauses.c.subject, pauses.c.by, pauses.c.at, pauses.c.reason, nulls[1])
     of_caps = select(caps.c.kind, caps.c.subject, caps.c.by, caps.c.at, nulls[0], caps.c.max_active_runs)
@@ -126,7 +126,7 @@ def read_pauses_and_caps(connection: Connection) -> PausesAndCaps:
 
 
 def find_paused_sessions(rows: Sequence[tuple[str, str]], sessions_: Mapping[str, Sequence[Any]]) -> set[str]:
-    """Those of the locked sessions that are of a paused group."""
+    """Return the locked sessions that belong to a paused group."""
     if not rows:
         return set()
     groups = [Group(GroupKind(kind), subject) for kind, subject in rows]
@@ -141,7 +141,7 @@ def _group_key(each: Pause | Cap) -> Group:
 
 
 def _count_running(connection: Connection) -> dict[str, int]:
-    """Runs that hold a slot, by profile: by the index of what is active."""
+    """Count the runs that hold a slot, by profile, using the index of active runs."""
     statement = (
         select(sessions.c.agent, func.count())
         .select_from(runs.join(sessions, sessions.c.id == runs.c.session_id))

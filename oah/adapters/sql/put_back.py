@@ -1,6 +1,6 @@
-"""Ended runs become eligible again, in the transaction of whoever has locked their sessions.
+"""Requeue finished runs within a transaction that has locked their sessions.
 
-The statements are about sets, because an operator may ask for thousands.
+The statements are batched because an operator may requeue thousands of runs.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from oah.ports.store import AcceptedRun
 
 @dataclass(frozen=True, slots=True)
 class RequeueOrigin:
-    """Who wants it, why, and in which job."""
+    """The actor, reason and job behind a manual requeue."""
 
     by: str
     reason: str | None = None
@@ -38,19 +38,21 @@ class RequeueOrigin:
 
     @property
     def data(self) -> dict[str, Any]:
-        """For events, steps and the audit."""
+        """Fields to include in events, steps and audit entries."""
         more = {"reason": self.reason, "job_id": self.job_id}
         return {"requeued_by": self.by, **{name: value for name, value in more.items() if value is not None}}
 
 
 def get_session_states(transaction: Transaction) -> dict[SessionId, SessionState]:
-    """Of the sessions that are locked."""
+    """Return the state of each locked session."""
     return {session.id: session.state for session in map(session_from_row, transaction.sessions.values())}
 
 
 def check_requeue(run_id: RunId, run: Run | None, states: Mapping[SessionId, SessionState]) -> RequeueResult:
-    """Whether a run may be put back. One whose session is not among those looked at came into the world after the
-    look: it is not what was meant."""
+    """Decide whether a run can be requeued.
+
+    A run whose session is missing from `states` was created after the initial read and is reported as not found.
+    """
     if run is None or run.session_id not in states:
         return RequeueResult(run_id, RequeueOutcome.NOT_FOUND)
     if not run.status.terminal:
@@ -61,7 +63,7 @@ def check_requeue(run_id: RunId, run: Run | None, states: Mapping[SessionId, Ses
 
 
 def requeue_locked_run(transaction: Transaction, run: Run, *, by: str, reason: str | None = None) -> AcceptedRun:
-    """One, in a transaction that has read the run under its session's lock. Raises Conflict."""
+    """Requeue one run that was read under its session's lock, or raise `Conflict`."""
     states = get_session_states(transaction)
     match check_requeue(run.id, run, states).outcome:
         case RequeueOutcome.INVALID_STATUS:
@@ -76,15 +78,17 @@ def requeue_locked_run(transaction: Transaction, run: Run, *, by: str, reason: s
 
 
 def requeue_locked_runs(transaction: Transaction, found: Sequence[Run], wish: RequeueOrigin) -> list[AcceptedRun]:
-    """Ended runs of locked, open sessions, in the order in which they shall wait. Of each: a place at the end of its
-    session's queue, counters anew, totals kept in ``recovery.total``, a step, an event, a row of the audit; and its
-    dead letter, if it has one, is redriven. The runs that are returned are as good as read again."""
+    """Append finished runs to the queues of their locked, open sessions, in the given order.
+
+    Each run's failure and recovery counters are added to `recovery.total` and reset. It gets a step, an event and an
+    audit entry, and any dead letter is marked redriven. The returned runs are updated in memory rather than reread.
+    """
     if not found:
         return []
     connection = transaction.connection
     for session_id in {run.session_id for run in found}:
         if session_from_row(transaction.sessions[session_id]).holds:
-            clear_backoff(transaction, session_id)  # by hand means now
+            clear_backoff(transaction, session_id)  # a manual requeue skips the retry backoff
     letters = mark_redriven(transaction, [run.id for run in found], by=wish.by)
     numbers = _SequenceAllocator(connection, {run.session_id for run in found})
     events: list[dict[str, Any]] = []
@@ -127,7 +131,7 @@ def requeue_locked_runs(transaction: Transaction, found: Sequence[Run], wish: Re
 
 
 class _SequenceAllocator:
-    """The next places and event numbers of locked sessions."""
+    """In-memory allocator of queue positions and event numbers for locked sessions."""
 
     def __init__(self, connection: Connection, ids: Iterable[SessionId]) -> None:
         statement = select(sessions.c.id, sessions.c.next_position, sessions.c.event_seq).where(
@@ -137,19 +141,19 @@ class _SequenceAllocator:
         self._added: Counter[SessionId] = Counter()
 
     def allocate_position(self, session_id: SessionId) -> int:
-        """A place; one more run is queued."""
+        """Allocate a queue position and count one more queued run."""
         self._added[session_id] += 1
         taken: int = self._next[session_id][0]
         self._next[session_id][0] += 1
         return taken
 
     def allocate_event_number(self, session_id: SessionId) -> int:
-        """The number of an event."""
+        """Allocate an event number."""
         self._next[session_id][1] += 1
         return int(self._next[session_id][1])
 
     def write(self, connection: Connection) -> None:
-        """What was taken."""
+        """Write the updated counters to the session rows."""
         connection.execute(
             update(sessions)
             .where(sessions.c.id == bindparam("the_session"))
@@ -178,7 +182,7 @@ def _adjust_workspace_counts(transaction: Transaction, found: Sequence[Run]) -> 
 def _insert_requeue_steps(
     connection: Connection, found: Sequence[Run], event_data: Mapping[RunId, Mapping[str, Any]]
 ) -> None:
-    """A step each, under the number after its last."""
+    """Append a `run.requeued` step to each run."""
     last = select(run_steps.c.run_id, func.max(run_steps.c.number)).where(
         run_steps.c.run_id.in_([run.id for run in found])
     )
@@ -228,8 +232,10 @@ def _build_recovery_record(run: Run, by: str) -> dict[str, Any]:
 
 
 def _build_requeue_update() -> Any:
-    """The update of many runs, each with its place and its record. A deadline that has passed, and a wait that was
-    limited, would end the run again at once: who puts it back wants it to run."""
+    """Build the bulk UPDATE that requeues runs.
+
+    It clears start timeouts and past deadlines, which would otherwise end the runs again immediately.
+    """
     cleared: dict[str, Any] = dict.fromkeys(
         (
             "due_at", "start_by", "started_at", "ended_at", "cancel_requested_at", "cancel_requested_by", "error_code",

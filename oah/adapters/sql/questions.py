@@ -1,6 +1,6 @@
-"""Questions of programs: the run waits without a slot until somebody has answered, once.
+"""Store agent questions. The run waits without a slot until its question is answered, which can happen only once.
 
-A question lies in its wait's row: ``data.question`` with ``data.key`` of its asking, later ``data.answer``.
+A question is a wait step with `data.question`, an idempotency key in `data.key` and, later, `data.answer`.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ from oah.ports.steps import NewStep, RunCaller, StepKind, StepOutcome
 
 
 class QuestionRepository(StepRepository):
-    """See ports.questions.QuestionStore."""
+    """Repository for agent questions and their answers."""
 
     def record_questions(self, asked: Sequence[NewQuestion]) -> list[RecordedQuestion]:
-        """One transaction; what an earlier call has written is found by its key."""
+        """Record questions in one transaction, deduplicating repeated calls by key."""
         if not asked:
             return []
         with self._transaction(each.fence.session_id for each in asked) as transaction:
@@ -63,14 +63,17 @@ class QuestionRepository(StepRepository):
         )
 
     def get_open_question(self, inside: RunCaller) -> Step | None:
-        """The latest open wait, if it is a question."""
+        """Return the run's latest open wait step if it is a question."""
         with self._fenced_run(inside, active=False):
             pass
         step = self.get_open_waits([inside.run_id]).get(inside.run_id)
         return step if step is not None and "question" in step.data else None
 
     def answer_question(self, inside: RunCaller, number: int, answer: str) -> WorkerId | None:
-        """The question stands no longer than to its answer, whenever the run goes on."""
+        """Store an answer and return the run's worker.
+
+        This clears the question's deadline, so it cannot time out while the run waits to resume.
+        """
         require_storable(answer=answer)
         with self._fenced_run(inside, active=False) as (transaction, run):
             step = _find_open_question(transaction, run)
@@ -87,7 +90,7 @@ class QuestionRepository(StepRepository):
             return run.worker_id
 
     def resume_answered(self, worker_id: WorkerId, waits: Sequence[tuple[RunFence, int]]) -> list[ResumedAnswer | None]:
-        """One transaction."""
+        """Resume runs whose waits have been satisfied, in one transaction."""
         if not waits:
             return []
         with self._transaction(fence.session_id for fence, _ in waits) as transaction:
@@ -116,14 +119,14 @@ class QuestionRepository(StepRepository):
         )
 
     def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
-        """Under the lock."""
+        """Append an answer event and return its number, or 0 if the fence no longer matches."""
         with self._transaction([fence.session_id]) as transaction:
             run = _find_fenced_run(transaction, fence)
             return 0 if run is None else append_run_event(transaction, run, EventType.RUN_ANSWERED, data)
 
 
 def _find_fenced_run(transaction: Transaction, fence: RunFence) -> Run | None:
-    """The run, if that attempt of it is under way."""
+    """Return the run if the fenced attempt is still active."""
     if fence.session_id not in transaction.sessions:
         return None
     try:
@@ -134,14 +137,14 @@ def _find_fenced_run(transaction: Transaction, fence: RunFence) -> Run | None:
 
 
 def _open_question(transaction: Transaction, run: Run, asked: NewQuestion) -> tuple[int, int]:
-    """The question's number and that of its event; 0 for one that was told before."""
+    """Record a question and return its step and event numbers. The event number is 0 for a duplicate."""
     before = _find_open_question(transaction, run)
     if before is not None and before.data.get("key") == asked.key:
         return before.number, 0
     question = dict(asked.question)
     reason = sanitize_text(asked.reason)
     wait = NewStep(StepKind.WAIT, reason, data={"question": question, "key": asked.key})
-    # Without a limit: the steps before it may be the run's own doing, and those who ask are a worker's whole batch.
+    # Skip the step limit: a run that has used up its steps must not fail the worker's whole batch.
     step = insert_step(transaction, run, wait, asked.timeout, bounded=False)
     set_run_status(transaction, run, RunStatus.WAITING_TOOL)
     set_parked(transaction, asked.fence, parked=True)
@@ -151,7 +154,7 @@ def _open_question(transaction: Transaction, run: Run, asked: NewQuestion) -> tu
 
 
 def _find_open_question(transaction: Transaction, run: Run) -> Step | None:
-    """The latest open wait of the attempt, if it is a question."""
+    """Return the attempt's latest open wait step if it is a question."""
     c = run_steps.c
     waits = (c.run_id == run.id, c.attempt == run.attempt, c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
     statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(*waits).order_by(c.number.desc()).limit(1)
@@ -168,7 +171,7 @@ def _find_step(transaction: Transaction, run: Run, number: int) -> Step | None:
 
 
 def _find_answer(transaction: Transaction, run: Run, step: Step) -> dict[str, Any] | None:
-    """What lets it go on: its answer, or that its last child has ended."""
+    """Return the step's answer, or an empty answer if it waits for children and all have ended."""
     found: dict[str, Any] | None = step.data.get("answer")
     if found is None and "children" in step.data and not find_runs_with_live_children(transaction.connection, [run.id]):
         return {"text": "", "by": "children"}
@@ -189,6 +192,6 @@ def _end_waits(transaction: Transaction, run: Run) -> None:
 
 
 def _build_choice_data(step: Step, answer: str) -> dict[str, Any]:
-    """Which choice it was; what was typed freely is not repeated in the event."""
+    """Return event data with the selected choice. Free-text answers are left out of events."""
     keys = {str(each.get("key")) for each in step.data.get("question", {}).get("choices", ())}
     return {"choice": answer} if answer in keys else {}

@@ -1,6 +1,6 @@
-"""What the broker ought to know: sessions with queued runs, delayed runs, runs it has not heard of.
+"""Read the state that the broker mirrors: queued sessions, delayed runs and runs pending enqueue.
 
-Nothing here sorts or counts the backlog: the walk over sessions jumps from one to the next in an index.
+No query sorts or counts the whole backlog. Sessions are enumerated with an index skip scan.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.ports.store import AcceptedRun, DeferredRun, OwnerRow, QueuedSession
 
-# From one session with queued runs to the next: one probe of ix_runs_waiting each.
+# Skip scan over sessions with queued runs: one probe of ix_runs_waiting per session.
 SESSION_SKIP_SCAN = text("""
 WITH RECURSIVE w(session_id) AS (
   SELECT * FROM (SELECT session_id FROM runs WHERE status = 'queued' AND session_id > :after
@@ -46,18 +46,21 @@ SELECT id FROM (SELECT id FROM runs WHERE status = 'queued' AND {} AND created_a
   ORDER BY dispatched_epoch, created_at LIMIT :limit) AS {}
 """
 MAX_SORTED_PAGES = 4
-"""So many pages of runs with a wrong epoch are read and sorted; beyond, all sessions are walked."""
+"""Maximum pages of wrong-epoch runs to sort in memory. Beyond this, all queued sessions are scanned instead."""
 CLOCK_TOLERANCE_US = 100_000
-"""A hold that ends within this is over: the broker's clock said so, and the clocks may differ a little."""
+"""A hold that ends within this many microseconds counts as expired, to allow for clock skew with the broker."""
 
 
 class QueueRepository(Repository):
-    """Reading queues for reconcile, rehydrate and relay; promoting what is due."""
+    """Repository for the queue queries of reconcile, rehydrate and relay, and for promoting due runs."""
 
     def list_queued_sessions(
         self, epoch: EpochId, *, after: SessionId | None, limit: int, wrong_epoch_only: bool = False
     ) -> list[QueuedSession]:
-        """In the order of their ids. With ``wrong_epoch_only`` only those the broker has not heard of in this epoch."""
+        """Return a page of sessions with queued runs, in ID order.
+
+        `wrong_epoch_only` restricts it to those not yet enqueued in this epoch.
+        """
         with self._indexed_read() as connection:
             if not wrong_epoch_only:
                 return self._load_queued_sessions(connection, _scan_session_ids(connection, after, limit), epoch)
@@ -76,12 +79,12 @@ class QueueRepository(Repository):
             return found[:limit]
 
     def get_queued_sessions(self, sessions: Sequence[SessionId], epoch: EpochId) -> list[QueuedSession]:
-        """The sessions given as they stand, also those without queued runs."""
+        """Return the queue state of the given sessions, including those without queued runs."""
         with self._indexed_read() as connection:
             return self._load_queued_sessions(connection, sorted(set(sessions)), epoch)
 
     def list_deferred_runs(self, *, after: RunId | None, limit: int) -> list[DeferredRun]:
-        """In the order of their ids."""
+        """Return a page of deferred runs, in ID order."""
         statement = (
             select(
                 runs.c.id,
@@ -101,7 +104,7 @@ class QueueRepository(Repository):
             return [_deferred_run_from_row(row) for row in connection.execute(statement)]
 
     def pending_enqueue(self, epoch: EpochId, *, older_than: timedelta, limit: int) -> list[AcceptedRun]:
-        """Queued runs of which the broker has not heard in this epoch, oldest first within what it heard last."""
+        """Return queued runs not yet enqueued in this epoch, ordered by their last epoch and then oldest first."""
         before = (
             "clock_timestamp() - :age * interval '1 microsecond'"
             if self._database.dialect == "postgresql"
@@ -119,7 +122,10 @@ class QueueRepository(Repository):
             return self._load_pending_runs(connection, ids)
 
     def promote(self, runs: Sequence[RunId], holds_ended: Sequence[SessionId], epoch: EpochId) -> list[QueuedSession]:
-        """That a run is due, or a hold over, was judged by the broker's clock; here it only becomes true."""
+        """Make due runs eligible and remove expired holds.
+
+        The caller determines what is due from the broker's clock.
+        """
         with self._database.read() as connection:
             of_runs = set(connection.execute(_select_run_sessions(runs)).scalars()) if runs else set()
         session_ids = sorted({SessionId(session) for session in of_runs} | set(holds_ended))
@@ -179,7 +185,7 @@ def _select_run_sessions(ids: Sequence[RunId]) -> Any:
 
 
 def _select_queue_heads(ids: Sequence[str]) -> Any:
-    """Per session its lane and its first eligible run, each by a probe of ix_runs_eligible."""
+    """Build a query for each session's lane and first eligible run, using probes of ix_runs_eligible."""
 
     def first(column: Any) -> Any:
         return (
@@ -252,8 +258,10 @@ def _pending_run_from_row(row: Any, look: SessionQueueState) -> AcceptedRun:
 
 
 def _promote(transaction: Transaction, ids: Sequence[RunId], epoch: EpochId) -> None:
-    """``deferred`` off with a new place, in the order in which they were due. A strict retry is not among them: it is
-    never deferred, its session is held."""
+    """Clear `deferred` and assign new queue positions in due order.
+
+    Strict-order retries are never deferred; they hold their session instead.
+    """
     if not ids:
         return
     due = transaction.connection.execute(

@@ -1,4 +1,4 @@
-"""Rates of submits, member by member of one batch, under the locks of their workspaces' rows."""
+"""Apply workspace rate limits to each run in a submit batch, under row locks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ RATE_LIMITED = "rate_limited"
 
 
 class BatchRateLimiter:
-    """Of the workspaces of these sessions; where none has a rate nothing is locked or written."""
+    """Rate limiter for one batch. It locks and writes nothing if no workspace in the batch has a rate limit."""
 
     def __init__(self, sql: Statements, sessions: Iterable[SubmitSession]) -> None:
         self._sql = sql
@@ -22,7 +22,7 @@ class BatchRateLimiter:
         self._updated: dict[str, int] = {}
 
     def try_admit(self, workspace_id: WorkspaceId) -> LimitReached | None:
-        """One more run; None: it is counted."""
+        """Count one more run and return None, or return the error that rejects it."""
         rate = self._rates.get(workspace_id)
         if rate is None:
             return None
@@ -39,6 +39,6 @@ class BatchRateLimiter:
         return None
 
     def write(self) -> None:
-        """What was taken."""
+        """Save the state of the rate limits that were used."""
         if self._updated:
             self._sql.save_rates(self._updated)

@@ -1,7 +1,7 @@
-"""Applying what recovery decided, by compare-and-set, and the epochs of dispatch.
+"""Apply recovery decisions by compare-and-set, and store dispatch epochs.
 
-The owner row is deleted only while it carries the ``seen_at`` that was read: a mark that came since refuses it. The run
-is changed only in the status and attempt and under the token that were read. Either refusal undoes the other.
+An owner row is deleted only if its `seen_at` is unchanged, so a newer liveness mark aborts the recovery. The run is
+updated only if its status, attempt and token are unchanged. If either check fails, both changes are rolled back.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ from oah.ports.store import RecoveryAction, RecoveryWrite, RunTransitionResult
 
 log = logging.getLogger(__name__)
 MAX_HISTORY_ENTRIES = 10
-"""Recoveries that a run's record tells one by one; the counts tell of all."""
+"""Number of recent recoveries listed in a run's record. The counters include all recoveries."""
 MISSING_SESSION_STATE = SessionQueueState(waiting=None, held=False, holds={}, now_us=0, number=0)
 
 
 class RecoveryRepository(Repository):
-    """What the leader and a starting worker write."""
+    """Repository for the recovery and epoch writes of the leader and of starting workers."""
 
     def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult]:
-        """Each in a savepoint: one that lost its race, or fails, leaves the others alone."""
+        """Apply each recovery in its own savepoint, so that a conflict or error does not affect the others."""
         if not writes:
             return []
         with self._transaction(write.owner.session_id for write in writes) as transaction:
@@ -64,14 +64,17 @@ class RecoveryRepository(Repository):
         return build_write_result(transaction.read_queue_state(session_id), applied=True, status=status, number=number)
 
     def current_epoch(self) -> EpochId | None:
-        """The newest one."""
+        """Return the newest epoch, if any."""
         statement = select(dispatch_epochs.c.id).order_by(dispatch_epochs.c.number.desc()).limit(1)
         with self._database.read() as connection:
             newest = connection.execute(statement).scalar()
         return None if newest is None else EpochId(newest)
 
     def mint_epoch(self, new: EpochId, *, over: EpochId | None) -> bool:
-        """False when the newest is another one by now, also when somebody mints at this very moment."""
+        """Create an epoch if the expected one is still the newest.
+
+        Returns False if another process created one first.
+        """
         statement = select(dispatch_epochs.c.number, dispatch_epochs.c.id).order_by(dispatch_epochs.c.number.desc())
         with self._database.write() as connection:
             newest = connection.execute(statement.limit(1)).first()
@@ -86,18 +89,18 @@ class RecoveryRepository(Repository):
             return True
 
     def has_epoch(self, epoch: EpochId) -> bool:
-        """Whether it was ever minted here."""
+        """Return whether this database has ever recorded the epoch."""
         with self._database.read() as connection:
             return bool(connection.execute(select(exists().where(dispatch_epochs.c.id == epoch))).scalar())
 
     def record_worker(self, worker_id: WorkerId, name: str, host: str) -> None:
-        """That an incarnation has started; once more changes nothing."""
+        """Record the start of a worker incarnation, ignoring duplicates."""
         with self._transaction() as transaction:
             transaction.insert_or_ignore(workers, id=worker_id, name=name, host=host, started_at=now())
 
 
 def _apply(transaction: Transaction, write: RecoveryWrite) -> tuple[RunStatus | None, int] | None:
-    """The status after and the last event's number; None: the compare-and-set lost."""
+    """Apply a recovery and return the new status and last event number, or None if the compare-and-set failed."""
     owner = write.owner
     deleted = transaction.connection.execute(
         delete(session_owners).where(
@@ -119,7 +122,7 @@ def _apply(transaction: Transaction, write: RecoveryWrite) -> tuple[RunStatus | 
     cancel_requested = run.cancel_requested_at is not None and is_cancellation(run.stop_reason)
     action = RecoveryAction.CANCEL if cancel_requested else write.action
     if action is RecoveryAction.DROP_OWNER:
-        return None  # the row of a run that is active cannot go without a word about the run
+        return None  # dropping only the owner row would orphan the active run
     transaction.connection.execute(
         update(run_attempts)
         .where(run_attempts.c.run_id == run.id, run_attempts.c.attempt == run.attempt)
@@ -180,7 +183,7 @@ def _build_run_changes(run: Run, write: RecoveryWrite, action: RecoveryAction, t
 
 
 def _build_recovery_record(run: Run, write: RecoveryWrite, action: RecoveryAction, timestamp: str) -> dict[str, Any]:
-    """What is told of the run's recoveries: the last one, the counts, and the last few one by one."""
+    """Build the run's recovery record: the latest recovery, the counters and recent history."""
     before = run.recovery or {}
     history_entry = {
         "attempt": run.attempt,
@@ -208,7 +211,7 @@ def _build_recovery_record(run: Run, write: RecoveryWrite, action: RecoveryActio
 def _append_recovery_events(
     transaction: Transaction, run: Run, write: RecoveryWrite, action: RecoveryAction, record: Mapping[str, Any]
 ) -> int:
-    """Events and steps, and the dead letter; the number of the last event."""
+    """Write the recovery's events and any step or dead letter, and return the last event number."""
 
     def event(kind: EventType, data: dict[str, Any]) -> int:
         return transaction.append_event(

@@ -1,7 +1,7 @@
-"""Requeue by hand: one run, some, or all that a job has listed.
+"""Requeue finished runs manually: singly, in batches or through a maintenance job.
 
-A job first writes down what it is about to do, as its items, so that what fails again meanwhile is not taken twice;
-then it does them in their order, as many at a time as one transaction should.
+A job first records the matching runs as its items, so a run that fails again meanwhile is not requeued twice. It then
+processes the items in order, one chunk per transaction.
 """
 
 from __future__ import annotations
@@ -37,12 +37,17 @@ ENDED = ("completed", "failed", "cancelled", "timed_out")
 
 
 class RequeueRepository(Repository):
-    """The aggregate of requeues."""
+    """Repository for manual requeues."""
 
     def requeue(
         self, run_id: RunId, workspace_id: WorkspaceId | None, *, by: str, reason: str | None = None
     ) -> AcceptedRun:
-        """Raises NotFound, Conflict."""
+        """Requeue a finished run.
+
+        Raises:
+            NotFound: If the run does not exist.
+            Conflict: If the run has not finished or its session is not open.
+        """
         require_storable(by=by, reason=reason)
         with self._database.read() as connection:
             found = _load_runs(connection, [run_id], workspace_id).get(run_id)
@@ -63,7 +68,7 @@ class RequeueRepository(Repository):
         reason: str | None = None,
         dry_run: bool = False,
     ) -> list[RequeueResult]:
-        """In one transaction; what cannot be put back is its own answer."""
+        """Requeue runs in one transaction and return an outcome for each."""
         require_storable(by=by, reason=reason)
         unique_ids = list(dict.fromkeys(run_ids))
         with self._database.read() as connection:
@@ -80,7 +85,7 @@ class RequeueRepository(Repository):
         return [results[run_id] for run_id in unique_ids]
 
     def count_requeue(self, where: RequeueFilter, *, sample: int = 20) -> RequeueCount:
-        """In the order in which they would be put back."""
+        """Count the matching runs and return a sample in requeue order."""
         with self._database.read() as connection:
             total = connection.execute(_apply_filter(select(func.count()), where)).scalar_one()
             first = (
@@ -91,7 +96,7 @@ class RequeueRepository(Repository):
             return RequeueCount(int(total), [run_from_row(row) for row in connection.execute(first)])
 
     def stage_requeue_by_filter(self, fence: JobFence, where: RequeueFilter, *, last: str, limit: int = 5_000) -> None:
-        """By keyset over (session, position)."""
+        """Add the next page of matching runs to the job's items, paginating by session and position."""
         with self._database.write() as connection:
             job = connection.execute(select(jobs).where(jobs.c.id == fence.job_id)).one()
             statement = _apply_filter(select(runs.c.id, runs.c.session_id, runs.c.position), where).where(
@@ -109,7 +114,7 @@ class RequeueRepository(Repository):
     def stage_requeue_by_ids(
         self, fence: JobFence, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, last: str
     ) -> None:
-        """At once."""
+        """Add the given runs to the job's items in one transaction."""
         unique_ids = dict.fromkeys(run_ids)
         with self._database.write() as connection:
             statement = select(runs.c.id).where(runs.c.id.in_(list(unique_ids)))
@@ -123,7 +128,7 @@ class RequeueRepository(Repository):
     def requeue_items(
         self, fence: JobFence, workspace_id: WorkspaceId | None, *, by: str, reason: str | None, limit: int = 100
     ) -> list[AcceptedRun] | None:
-        """The items that wait, in their order."""
+        """Requeue the job's next chunk of items, or return None if none are left."""
         waiting = (
             select(job_items.c.number, job_items.c.subject)
             .where(job_items.c.job_id == fence.job_id, job_items.c.number > _select_processed_count(fence))
@@ -149,19 +154,22 @@ class RequeueRepository(Repository):
                     for row, each in zip(items, ordered_results, strict=True)
                 ],
             )
-            # Last: it refuses, and undoes all of it, when somebody else has taken the job over.
+            # Check the fence last. If the job was taken over, this raises and rolls back the chunk.
             record_job_progress(transaction.connection, fence, done=len(accepted), failed=len(items) - len(accepted))
         return accepted
 
     def count_job_outcomes(self, job_id: str) -> Mapping[str, int]:
-        """By the items."""
+        """Count a job's items by outcome."""
         statement = select(job_items.c.outcome, func.count()).where(job_items.c.job_id == job_id)
         with self._database.read() as connection:
             return {row[0]: int(row[1]) for row in connection.execute(statement.group_by(job_items.c.outcome))}
 
 
 def _select_processed_count(fence: JobFence) -> Any:
-    """Items are done in their order, so the job's counts say how far it came."""
+    """Build a subquery for the last processed item number.
+
+    Items are processed in order, so it equals done plus failed.
+    """
     return select(jobs.c.done + jobs.c.failed).where(jobs.c.id == fence.job_id).scalar_subquery()
 
 
@@ -199,7 +207,7 @@ def _apply_filter(statement: Select[Any], where: RequeueFilter) -> Select[Any]:
 
 
 def _load_runs(connection: Connection, run_ids: Sequence[str], workspace_id: WorkspaceId | None) -> dict[RunId, Run]:
-    """Those of the workspace, as excerpts."""
+    """Load the given runs of the workspace, with truncated input and no result."""
     statement = select(*EXCERPT_COLUMNS).where(runs.c.id.in_(run_ids))
     if workspace_id is not None:
         statement = statement.where(runs.c.workspace_id == workspace_id)
@@ -209,7 +217,7 @@ def _load_runs(connection: Connection, run_ids: Sequence[str], workspace_id: Wor
 def _requeue_eligible(
     transaction: Transaction, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, wish: RequeueOrigin
 ) -> dict[RunId, RequeueResult]:
-    """Judge each under the lock, then put back all that may be, in their order inside each session."""
+    """Check each run under its session's lock and requeue the eligible ones, preserving their order per session."""
     found = _load_runs(transaction.connection, run_ids, workspace_id)
     states = get_session_states(transaction)
     results = {run_id: check_requeue(run_id, found.get(run_id), states) for run_id in run_ids}

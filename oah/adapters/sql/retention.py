@@ -1,8 +1,8 @@
-"""Deletes of what has aged out, a window at a time.
+"""Delete rows past their retention period, one bounded window at a time.
 
-A window is chosen by an index on age and a limit, never by what may go: a lap costs what is old, not what there is.
-The sessions of ended runs are locked before these go: a requeue either comes before and keeps its run, or finds none.
-Events go as a prefix of their session: the numbers that are left have no gaps.
+A window is selected by an age index and a limit, not by whether its rows can be deleted, so the cost of a pass depends
+only on the number of old rows. Sessions are locked before their runs are deleted, so a concurrent requeue either keeps
+its run or finds none. Events are deleted from the start of a session's stream, which leaves no gaps in the numbering.
 """
 
 from __future__ import annotations
@@ -51,14 +51,19 @@ from oah.ports.retention import (
 Condition = ColumnElement[bool] | TextClause
 UNFINISHED = text("runs.status NOT IN ('completed', 'failed', 'cancelled', 'timed_out')")
 MAX_EVENTS_PER_SESSION = 5_000
-"""Events that one window takes from one session at most."""
+"""Maximum number of events deleted from one session per window."""
 
 
 @dataclass(frozen=True, slots=True)
 class PruneRule:
-    """A table whose rows go by themselves: ``at`` orders them (an index begins with it), ``keys`` name one.
+    """Rule for pruning a table by age.
 
-    ``among``: what the index is restricted to; ``may_go``: what must be true of a row at the moment of its end."""
+    Attributes:
+        at: Timestamp column, which must be the first column of an index.
+        keys: Columns that identify a row.
+        among: Predicate of the index, if it is partial.
+        may_go: Builds a condition from the cutoff that a row must meet when it is deleted.
+    """
 
     table: Table
     at: str
@@ -113,7 +118,7 @@ TABLES: Mapping[RetentionKind, PruneRule] = {
 
 
 class RetentionRepository(Repository):
-    """Pruning."""
+    """Repository for retention pruning."""
 
     def prune(
         self,
@@ -125,7 +130,7 @@ class RetentionRepository(Repository):
         keep: Collection[str] = (),
         dry_run: bool = False,
     ) -> PruneResult:
-        """One window, one transaction."""
+        """Prune one window of rows in one transaction."""
         if what in (RetentionKind.RUNS, RetentionKind.RECORDINGS, RetentionKind.HOMES):
             raise Broken(f"{what} go with their blobs: aged_…")
         with self._database.read() if dry_run else self._database.write() as connection:
@@ -138,7 +143,7 @@ class RetentionRepository(Repository):
     def find_expired_recordings(
         self, age: timedelta, *, after: RetentionCursor | None, limit: int
     ) -> ExpiredRecordingBatch:
-        """By the index of ended runs and the key of their attempts."""
+        """Return the recordings of one window of runs that ended more than `age` ago."""
         named = select(run_attempts.c.run_id, run_attempts.c.attempt, run_attempts.c.recording_blob)
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
@@ -152,7 +157,7 @@ class RetentionRepository(Repository):
         )
 
     def clear_recording_refs(self, recordings: Sequence[ExpiredRecording]) -> None:
-        """Their blobs are gone."""
+        """Clear the references to recordings whose blobs have been deleted."""
         with self._database.write() as connection:
             self._database.prefer_index_scans(connection)
             for each in recordings:
@@ -169,7 +174,7 @@ class RetentionRepository(Repository):
     def find_expired_archives(
         self, age: timedelta, *, after: RetentionCursor | None, limit: int
     ) -> ExpiredArchiveBatch:
-        """By the index of closed sessions."""
+        """Return the sessions with a home archive in one window of sessions closed more than `age` ago."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             window = _read_window(
@@ -181,7 +186,7 @@ class RetentionRepository(Repository):
         return ExpiredArchiveBatch(tuple(SessionId(each) for each in archived), _next_cursor(window, limit))
 
     def clear_archive_refs(self, sessions_: Sequence[SessionId]) -> None:
-        """Their blobs are gone: nobody has their homes."""
+        """Clear the archive and location of session homes whose blobs have been deleted."""
         with self._database.write() as connection:
             homes = select(sessions.c.id, sessions.c.home).where(sessions.c.id.in_(sessions_))
             for row in connection.execute(homes.with_for_update()).all():
@@ -189,7 +194,10 @@ class RetentionRepository(Repository):
                 connection.execute(update(sessions).where(sessions.c.id == row.id).values(home=home))
 
     def find_removable_sessions(self, sessions_: Sequence[SessionId], age: timedelta) -> RemovableSessions:
-        """By their ids."""
+        """Find which of the sessions closed more than `age` ago and which do not exist.
+
+        Sessions with an owner or an unkillable hold are excluded.
+        """
         if not sessions_:
             return RemovableSessions()
         with self._database.read() as connection:
@@ -212,7 +220,7 @@ class RetentionRepository(Repository):
     def find_prunable_runs(
         self, age: timedelta, *, after: RetentionCursor | None, limit: int, with_events: bool = False
     ) -> PrunableRunBatch:
-        """By the index of ended runs; what keeps one is looked up by index as well."""
+        """Return the unreferenced runs in one window of old runs, with their blob keys."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             window = _read_ended_runs(connection, _read_cutoff(connection, age), after, limit=limit)
@@ -230,8 +238,10 @@ class RetentionRepository(Repository):
         return PrunableRunBatch(tuple(RunId(row.id) for row in deletable), tuple(blobs), _next_cursor(window, limit))
 
     def prune_runs(self, runs_: Sequence[RunId], age: timedelta) -> int:
-        """Their sessions are locked as for every change of a run, but not waited for: one that somebody works on keeps
-        its old runs until the next lap."""
+        """Delete old runs under their sessions' locks and return the count.
+
+        Locked sessions are skipped until the next pass.
+        """
         if not runs_:
             return 0
         with self._database.write() as connection:
@@ -254,7 +264,7 @@ class RetentionRepository(Repository):
 
 
 def _read_cutoff(connection: Connection, age: timedelta) -> datetime:
-    """A value, not an expression: the clock moves while a statement runs, so no index could be used with it."""
+    """Read the cutoff as a value. A clock expression is volatile and could not bound an index scan."""
     cutoff: datetime = connection.execute(select(now_plus_us(-(age // MICROSECOND)))).scalar_one()
     return cutoff
 
@@ -262,14 +272,14 @@ def _read_cutoff(connection: Connection, age: timedelta) -> datetime:
 def _read_ended_runs(
     connection: Connection, cutoff: datetime, after: RetentionCursor | None, *, limit: int
 ) -> Sequence[Any]:
-    """A window of ended runs, oldest end first."""
+    """Return a window of finished runs, earliest end first."""
     return _read_window(connection, PruneRule(runs, "ended_at", among=text(ENDED)), cutoff, after, limit=limit)
 
 
 def _read_window(
     connection: Connection, spec: PruneRule, cutoff: datetime, after: RetentionCursor | None, *, limit: int
 ) -> Sequence[Any]:
-    """Rows (keys, then the moment as ``at``) that are old enough, in the order of their age."""
+    """Return a window of rows older than the cutoff, oldest first, as key columns followed by `at`."""
     at = spec.table.c[spec.at]
     keys = [spec.table.c[name] for name in spec.keys]
     statement = select(*keys, at.label("at")).where(at < cutoff).order_by(at, *keys).limit(limit)
@@ -316,7 +326,7 @@ def _prune_table(
     deleted = connection.execute(delete(spec.table).where(*conditions).returning(keys[0])).scalars().all()
     if spec.table is agent_messages:
         connection.execute(delete(messages).where(messages.c.id.in_(deleted)))
-    if spec.table is sessions:  # the mailbox sweep deletes it, with what is in it
+    if spec.table is sessions:  # expire their mailboxes for the sweep to delete
         related = update(mailboxes).where(mailboxes.c.session_id.in_(deleted))
         connection.execute(related.values(session_id=None, expires_at=now()))
     return PruneResult(len(deleted), next_cursor)
@@ -325,7 +335,7 @@ def _prune_table(
 def _prune_events(
     connection: Connection, cutoff: datetime, after: RetentionCursor | None, *, limit: int, dry_run: bool
 ) -> PruneResult:
-    """Of a window of sessions, in the order of their ids: what is old at the beginning of each one's stream."""
+    """Delete the oldest expired events of one window of sessions, in session ID order."""
     statement = select(sessions.c.id).order_by(sessions.c.id).limit(limit)
     if after is not None:
         statement = statement.where(sessions.c.id > after.keys[0])
@@ -353,7 +363,7 @@ def _prune_events(
 
 
 def _prune_stream(connection: Connection, session_id: str, cutoff: datetime, *, dry_run: bool) -> int:
-    """Up to the first event that is young or belongs to a run that has not ended."""
+    """Delete a session's events up to the first that is recent or belongs to an unfinished run."""
     related = select(runs.c.id).where(runs.c.session_id == session_id)
     open_runs = [related.where(text(QUEUED)), related.where(text(ACTIVE))]
     ids = [name for each in open_runs for name in connection.execute(each).scalars()]

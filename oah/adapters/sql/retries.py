@@ -1,8 +1,8 @@
-"""A failed attempt that is followed by another: its end and the run's place in the queue are one transaction.
+"""End a failed attempt and queue its retry in one transaction.
 
-The fence is the settle's: run, attempt and token must match while the run is active. Beyond that a retry is refused
-where somebody wants the run to end (unless a limit of one attempt asked for it) or where it would begin at or after
-the run's deadline, by the database's clock: then the outcome is the run's.
+As for a settle, the run must be active with a matching attempt and token. The retry is also rejected if no retries are
+left, if the run has a stop request other than a per-attempt timeout, or if it would start at or after the run's
+deadline by the database clock. The attempt's outcome then becomes the run's final outcome.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from oah.ports.rows import DeferredRun, RetryPlan
 
 @dataclass(frozen=True, slots=True)
 class QueuedRetry:
-    """What was written: the number of the last event, and what the broker has to hear of a run that is deferred."""
+    """Result of queuing a retry: the last event number and any deferred run to enqueue in the broker."""
 
     number: int
     due: DeferredRun | None
 
 
 def queue_retry(transaction: Transaction, row: SettleRow, plan: RetryPlan) -> QueuedRetry | None:
-    """Queue the run again instead of ending it; None: refused, nothing was changed."""
+    """Queue the run for another attempt, or return None without changes if the retry is rejected."""
     run = _find_fenced_run(transaction, row)
     if run is None or not _can_retry(run, plan):
         return None
@@ -54,7 +54,7 @@ def queue_retry(transaction: Transaction, row: SettleRow, plan: RetryPlan) -> Qu
 
 
 def find_deferred_run(transaction: Transaction, session_id: str, run_id: str) -> DeferredRun | None:
-    """What the broker is told of a run that is not due yet; None: it is not deferred."""
+    """Return the data needed to enqueue a deferred run in the broker, or None if it is not deferred."""
     columns = (runs.c.workspace_id, runs.c["class"].label("run_class"), age_us(runs.c.due_at).label("age"))
     statement = select(*columns).where(runs.c.id == run_id, runs.c.status == "queued", runs.c.deferred)
     row = transaction.connection.execute(statement).first()
@@ -117,7 +117,7 @@ def _requeue_run(transaction: Transaction, row: SettleRow, plan: RetryPlan, due_
         "error_message": row.error_message,
     }
     if deferred:
-        change["dispatched_epoch"] = ""  # the relay says it, should the settler not come to it
+        change["dispatched_epoch"] = ""  # lets the relay enqueue the run if the settler does not
     transaction.connection.execute(update(runs).where(runs.c.id == row.run_id).values(**change))
 
 

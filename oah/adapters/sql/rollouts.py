@@ -1,4 +1,7 @@
-"""Rolling restarts: one row each, moved by compare-and-set, the commands in the same transaction."""
+"""Store rolling restarts.
+
+Each is one row, updated by compare-and-set in the same transaction as its worker commands.
+"""
 
 from __future__ import annotations
 
@@ -28,12 +31,12 @@ _MAX_ERROR_CHARS = 2_000
 
 
 class RolloutRepository(Repository):
-    """See ports.rollouts.RolloutStore."""
+    """Repository for rollouts."""
 
     def create_rollout(
         self, rollout_id: str, pool: str, members: Sequence[Member], rules: RolloutRules, *, by: str, reason: str | None
     ) -> Rollout:
-        """The unique index keeps a second one of the pool out."""
+        """Create a rollout, or raise `Conflict` if the pool has one in progress. A unique index enforces this."""
         require_storable(pool=pool, by=by)
         row = {
             "id": rollout_id,
@@ -59,12 +62,12 @@ class RolloutRepository(Repository):
             return _get_rollout(connection, rollout_id)
 
     def get_rollout(self, rollout_id: str) -> Rollout:
-        """Raises NotFound."""
+        """Return a rollout, or raise `NotFound`."""
         with self._database.read() as connection:
             return _get_rollout(connection, rollout_id)
 
     def list_rollouts(self, *, pool: str | None = None, cursor: str | None = None, limit: int = 100) -> Page[Rollout]:
-        """Newest first."""
+        """List rollouts, newest first."""
         statement = select(table)
         if pool is not None:
             statement = statement.where(table.c.pool == pool)
@@ -80,13 +83,13 @@ class RolloutRepository(Repository):
             )
 
     def list_open_rollouts(self) -> list[Rollout]:
-        """By the partial index."""
+        """List the rollouts in progress, oldest first."""
         statement = select(table).where(table.c.ended_at.is_(None)).order_by(table.c.created_at, table.c.id)
         with self._database.read() as connection:
             return [_rollout_from_row(row) for row in connection.execute(statement)]
 
     def save_rollout(self, rollout: Rollout, orders: Sequence[NewWorkerCommand], *, by: str) -> bool:
-        """Only the revision that was read, and only one that goes on."""
+        """Save a rollout and queue its commands, or return False if it has changed or ended since it was read."""
         changed = {
             "state": rollout.state.value,
             "members": _serialize_members(rollout.members),
@@ -132,7 +135,7 @@ def _serialize_rules(rules: RolloutRules) -> dict[str, Any]:
 
 
 def _serialize_members(members: Sequence[Member]) -> dict[str, Any]:
-    """By worker id, with a number: JSONB keeps no order."""
+    """Serialize members by worker ID, each with its index because JSONB does not preserve key order."""
     return {member.worker_id: {"number": number, **_serialize_member(member)} for number, member in enumerate(members)}
 
 

@@ -1,4 +1,7 @@
-"""Rows of either dialect as the nouns of the core. The column lists fix the order in which statements return them."""
+"""Convert rows from either dialect to core model objects.
+
+The column lists define the order that queries must return.
+"""
 
 from __future__ import annotations
 
@@ -60,12 +63,12 @@ STEP_COLUMNS = (
 
 
 def join_columns(columns: Sequence[str], prefix: str = "") -> str:
-    """The columns as SQL text, each with the prefix (``r.``)."""
+    """Join column names for use in SQL, each with an optional prefix such as `r.`."""
     return ", ".join(prefix + column for column in columns)
 
 
 def to_optional_datetime(value: Any) -> datetime | None:
-    """A moment of either dialect."""
+    """Convert a nullable timestamp from either dialect to a UTC datetime."""
     if value is None:
         return None
     if isinstance(value, int):
@@ -75,33 +78,33 @@ def to_optional_datetime(value: Any) -> datetime | None:
 
 
 def to_datetime(value: Any) -> datetime:
-    """A moment that cannot be missing."""
+    """Convert a non-null timestamp from either dialect to a UTC datetime."""
     found = to_optional_datetime(value)
     assert found is not None  # the column is NOT NULL
     return found
 
 
 def duration_from_ms(milliseconds: int | None) -> timedelta | None:
-    """A duration of either dialect."""
+    """Convert optional milliseconds to a timedelta."""
     return None if milliseconds is None else timedelta(milliseconds=milliseconds)
 
 
 def decode_json(value: Any) -> Any:
-    """A JSON column of either dialect."""
+    """Decode a JSON column unless the driver has already done so."""
     if isinstance(value, str):
         return {} if value == "{}" else json.loads(value)
     return value
 
 
 def decode_holds(value: Any) -> dict[HoldReason, datetime | None]:
-    """The holds column: reason → its end."""
+    """Decode the `holds` column into a mapping from reason to end time."""
     if value in ("{}", {}, None):
         return {}
     return {HoldReason(reason): to_optional_datetime(end) for reason, end in decode_json(value).items()}
 
 
 def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
-    """A row in the order of RUN_COLUMNS. ``heartbeat``: the owner row's ``seen_at``."""
+    """Build a run from a row in `RUN_COLUMNS` order. `heartbeat` is the owner row's `seen_at`."""
     (
         run_id, session_id, workspace_id, position, run_class, status, text, created, queued, deferred, due, attempt,
         recoveries, failures, retries, timeout_ms, deadline, parent, worker, token, cancel_at, cancel_by, result, blob,
@@ -157,7 +160,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
 
 
 def session_from_row(row: Sequence[Any]) -> Session:
-    """A row in the order of SESSION_COLUMNS."""
+    """Build a session from a row in `SESSION_COLUMNS` order."""
     (
         session_id, workspace_id, pool, agent, state, created, queued_count, event_seq, holds, session_ref, home, cwd,
         env, title, labels, metadata, closed, worktree, wake, wake_failures, wake_after, wake_stopped, wake_run,
@@ -192,7 +195,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
 
 
 def workspace_from_row(row: Sequence[Any]) -> Workspace:
-    """A row in the order of WORKSPACE_COLUMNS."""
+    """Build a workspace from a row in `WORKSPACE_COLUMNS` order."""
     (
         workspace_id,
         name,
@@ -225,7 +228,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
 
 
 def api_key_from_row(row: Sequence[Any]) -> ApiKey:
-    """A row in the order of KEY_COLUMNS."""
+    """Build an API key from a row in `KEY_COLUMNS` order."""
     key_id, name, workspace_id, scopes, created, expires, revoked = row
     return ApiKey(
         id=KeyId(key_id),
@@ -239,7 +242,7 @@ def api_key_from_row(row: Sequence[Any]) -> ApiKey:
 
 
 def event_from_row(row: Sequence[Any]) -> Event:
-    """A row in the order of EVENT_COLUMNS."""
+    """Build an event from a row in `EVENT_COLUMNS` order."""
     session_id, number, run_id, attempt, kind, data, at = row
     found: Mapping[str, Any] = decode_json(data)
     run = None if run_id is None else RunId(run_id)
@@ -247,14 +250,14 @@ def event_from_row(row: Sequence[Any]) -> Event:
 
 
 def step_from_row(row: Sequence[Any]) -> Step:
-    """A row in the order of STEP_COLUMNS."""
+    """Build a step from a row in `STEP_COLUMNS` order."""
     run_id, number, attempt, kind, name, data, at, deadline, ended, outcome = row
     when = (to_datetime(at), to_optional_datetime(deadline), to_optional_datetime(ended))
     return Step(RunId(run_id), number, attempt, kind, name, decode_json(data) or {}, *when, outcome)
 
 
 def attempt_from_row(row: Sequence[Any]) -> Attempt:
-    """A row in the order of ATTEMPT_COLUMNS."""
+    """Build an attempt from a row in `ATTEMPT_COLUMNS` order."""
     run_id, attempt, reason, worker, agent, home, recording, started, ended, outcome, agent_reason = row
     return Attempt(
         run_id=RunId(run_id),

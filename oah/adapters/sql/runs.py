@@ -1,4 +1,4 @@
-"""Runs as people and the API see them: read, listed, cancelled, requeued, annotated."""
+"""Read, list, cancel and annotate runs."""
 
 from __future__ import annotations
 
@@ -41,15 +41,15 @@ ACTIVE = ("running", "waiting_tool")
 
 
 class RunRepository(Repository):
-    """The aggregate of a run's row outside its execution."""
+    """Repository for run operations other than submission and execution."""
 
     def get_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
-        """Raises NotFound, also for another workspace's run."""
+        """Return a run, or raise `NotFound` if it is missing or in another workspace."""
         with self._database.read() as connection:
             return _get_run(connection, run_id, workspace_id)
 
     def list_runs(self, where: RunFilter) -> Page[Run]:
-        """Newest first."""
+        """List matching runs, newest first."""
         statement = _select_runs(EXCERPT_COLUMNS)
         for column, value in (
             (runs.c.workspace_id, where.workspace_id),
@@ -77,7 +77,7 @@ class RunRepository(Repository):
             )
 
     def list_session_queue(self, session_id: SessionId, *, limit: int) -> list[Run]:
-        """The active run, then the queued ones in their order; deferred ones keep their place until they are due."""
+        """Return the session's active run, then its queued runs by position, with deferred runs last."""
         statement = (
             _select_runs(EXCERPT_COLUMNS)
             .where(runs.c.session_id == session_id, runs.c.status.in_([*ACTIVE, "queued"]))
@@ -88,7 +88,7 @@ class RunRepository(Repository):
             return [_run_with_heartbeat(row) for row in connection.execute(statement)]
 
     def list_attempts(self, run_id: RunId) -> list[Attempt]:
-        """In their order."""
+        """Return a run's attempts in order."""
         statement = (
             select(*pick_columns(run_attempts, ATTEMPT_COLUMNS))
             .where(run_attempts.c.run_id == run_id)
@@ -98,7 +98,7 @@ class RunRepository(Repository):
             return [attempt_from_row(row) for row in connection.execute(statement)]
 
     def list_steps(self, run_id: RunId) -> list[Step]:
-        """In their order."""
+        """Return a run's steps in order."""
         statement = (
             select(*pick_columns(run_steps, STEP_COLUMNS))
             .where(run_steps.c.run_id == run_id)
@@ -115,7 +115,10 @@ class RunRepository(Repository):
         by: str,
         reason: StopReason = StopReason.CANCEL,
     ) -> CancelReply:
-        """Remove a queued run at once; mark an active one, its owner ends it. The first mark stays."""
+        """Cancel a queued run immediately, or ask the owner of an active run to stop it.
+
+        An earlier cancel request is kept.
+        """
         require_storable(by=by)
         with self._locked_run(run_id, workspace_id) as (transaction, run):
             lane = session_from_row(transaction.sessions[run.session_id]).lane
@@ -147,7 +150,7 @@ class RunRepository(Repository):
 
     @contextmanager
     def _locked_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Iterator[tuple[Transaction, Run]]:
-        """The run with its session locked, read after the lock."""
+        """Lock the run's session and yield the transaction with the run as read under the lock."""
         with self._database.read() as connection:
             session_id = _get_run(connection, run_id, workspace_id).session_id
         with self._transaction([session_id]) as transaction:
@@ -155,8 +158,10 @@ class RunRepository(Repository):
 
 
 def request_run_stop(transaction: Transaction, run_id: RunId, *, by: str, reason: StopReason) -> None:
-    """Ask the owner of an active run to end it. Who asked first stays; but a limit of one attempt, after which the run
-    may be tried again, gives way to somebody who does not want it any more."""
+    """Record a stop request on an active run.
+
+    The first request wins, except that a cancellation overrides a per-attempt timeout, which would allow a retry.
+    """
     overridable = [] if reason.is_attempt_timeout else [each for each in StopReason if each.is_attempt_timeout]
     transaction.connection.execute(
         update(runs)
@@ -166,7 +171,7 @@ def request_run_stop(transaction: Transaction, run_id: RunId, *, by: str, reason
 
 
 def cancel_queued_run(transaction: Transaction, run: Run, *, by: str, reason: StopReason) -> int:
-    """End a queued run of a locked session; the number of its last event."""
+    """Cancel a queued run of a locked session and return the event number."""
     transaction.connection.execute(
         update(runs)
         .where(runs.c.id == run.id)
@@ -191,7 +196,7 @@ def cancel_queued_run(transaction: Transaction, run: Run, *, by: str, reason: St
 
 
 def clear_backoff_for_run(transaction: Transaction, run: Run) -> bool:
-    """A session held for the retry of this run is held for nothing once the run is gone. True: the hold ended."""
+    """Remove the session's backoff hold if it is for this run's retry. Returns True if that removed the last hold."""
     holds = transaction.read_queue_state(run.session_id).holds
     end = holds.get(HoldReason.BACKOFF.value)
     if end is None or run.order_mode is not OrderMode.STRICT or run.due_at != from_us(end):
@@ -200,7 +205,7 @@ def clear_backoff_for_run(transaction: Transaction, run: Run) -> bool:
 
 
 def clear_backoff(transaction: Transaction, session_id: SessionId) -> bool:
-    """Whatever the session waits for a retry of need wait no longer. True: it is held for nothing any more."""
+    """Remove the session's backoff hold. Returns True if that removed the last hold."""
     holds = transaction.read_queue_state(session_id).holds
     left = {name: end for name, end in holds.items() if name != HoldReason.BACKOFF.value}
     if left != holds:

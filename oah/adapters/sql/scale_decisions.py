@@ -1,4 +1,4 @@
-"""Decisions of scaling, as rows."""
+"""Store autoscaling decisions."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from oah.ports.store import Page
 
 
 class ScalingRepository(Repository):
-    """See ports.scaling.ScalingStore."""
+    """Repository for scaling decisions."""
 
     def list_scale_decisions(self, where: DecisionFilter) -> Page[ScaleDecision]:
-        """By the index of times, of the pool or of all."""
+        """List the decisions for one pool or for all, newest first."""
         statement = select(table)
         if where.pool is not None:
             statement = statement.where(table.c.pool == where.pool)
@@ -44,7 +44,7 @@ class ScalingRepository(Repository):
             )
 
     def get_open_decision(self, pool: str) -> ScaleDecision | None:
-        """By the index of open ones."""
+        """Return the pool's decision in progress, if any."""
         with self._database.read() as connection:
             row = connection.execute(select(table).where(table.c.pool == pool, text(OPEN_DECISION))).first()
         return None if row is None else _decision_from_row(row)
@@ -52,7 +52,10 @@ class ScalingRepository(Repository):
     def add_decision(
         self, decision: NewDecision, *, over: ScaleDecision | None = None, orders: Sequence[NewWorkerCommand] = ()
     ) -> ScaleDecision:
-        """The index of open ones lets one of two leaders win."""
+        """Insert a decision and queue its commands.
+
+        A unique index allows one open decision per pool, so a competing leader gets `Conflict`.
+        """
         values = {
             "id": decision.id,
             "pool": decision.pool,
@@ -90,7 +93,7 @@ class ScalingRepository(Repository):
         by: str,
         orders: Sequence[NewWorkerCommand] = (),
     ) -> ScaleDecision:
-        """By compare-and-set of the version."""
+        """Update a decision and queue its commands, or raise `Conflict` if its version has changed."""
         values = {"outcome": outcome.value, "detail": dict(detail), "going": _serialize_removals(going)}
         statement = _build_versioned_update(decision).values(**values, version=decision.version + 1).returning(table)
         with self._database.write() as connection:

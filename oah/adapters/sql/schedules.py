@@ -1,4 +1,4 @@
-"""Schedules, as rows."""
+"""Store cron schedule definitions."""
 
 from __future__ import annotations
 
@@ -27,10 +27,13 @@ UPDATABLE_FIELDS = frozenset({"name", "cron", "timezone", "overlap", "session_id
 
 
 class ScheduleRepository(Repository):
-    """See ports.schedules.ScheduleStore."""
+    """Repository for schedule definitions."""
 
     def create_schedule(self, schedule: NewSchedule, *, most: int = 1_000) -> Schedule:
-        """Two at once may make one more than `most`: it is there to bound what a leader has to look after."""
+        """Create a schedule.
+
+        Concurrent creates can slightly exceed the workspace's limit, which only serves to bound the leader's work.
+        """
         require_storable(
             id=schedule.id, name=schedule.name, cron=schedule.cron, timezone=schedule.timezone, by=schedule.by
         )
@@ -63,7 +66,7 @@ class ScheduleRepository(Repository):
             )
             try:
                 connection.execute(statement)
-            except IntegrityError as error:  # two at once under one name
+            except IntegrityError as error:  # concurrent create with the same name
                 raise _name_conflict(schedule.name) from error
             created = _get_schedule(connection, schedule.id, None)
             audit_schedule(connection, created, schedule.by, "created")
@@ -72,7 +75,7 @@ class ScheduleRepository(Repository):
     def list_schedules(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100
     ) -> Page[Schedule]:
-        """Newest first."""
+        """List schedules, newest first."""
         statement = select(schedules)
         if workspace_id is not None:
             statement = statement.where(schedules.c.workspace_id == workspace_id)
@@ -88,7 +91,7 @@ class ScheduleRepository(Repository):
             )
 
     def get_schedule(self, named: str, workspace_id: WorkspaceId | None) -> Schedule:
-        """By id, or by name."""
+        """Return a schedule by ID or name, or raise `NotFound`."""
         with self._database.read() as connection:
             return _get_schedule(connection, named, workspace_id)
 
@@ -101,7 +104,7 @@ class ScheduleRepository(Repository):
         by: str,
         seen: datetime | None = None,
     ) -> Schedule:
-        """Under the row's lock."""
+        """Update a schedule under its row lock."""
         if unknown := set(changes) - UPDATABLE_FIELDS:
             raise InvalidRequest(f"a schedule has no {', '.join(sorted(unknown))} to change")
         values = dict(changes)
@@ -123,7 +126,7 @@ class ScheduleRepository(Repository):
             return _get_schedule(connection, before.id, None)
 
     def delete_schedule(self, schedule_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Schedule:
-        """With its firings."""
+        """Delete a schedule and its firings."""
         with self._database.write() as connection:
             found = _get_schedule(connection, schedule_id, workspace_id, lock=True)
             connection.execute(delete(schedule_firings).where(schedule_firings.c.schedule_id == found.id))
@@ -135,11 +138,14 @@ class ScheduleRepository(Repository):
 def _get_schedule(
     connection: Connection, named: str, workspace_id: WorkspaceId | None, *, lock: bool = False
 ) -> Schedule:
-    """Raises NotFound; of several workspaces' schedules of one name, none is meant."""
+    """Return a schedule by ID or name.
+
+    Raises `NotFound` if there is none or the name matches in several workspaces.
+    """
     statement = select(schedules).where((schedules.c.id == named) | (schedules.c.name == named))
     if workspace_id is not None:
         statement = statement.where(schedules.c.workspace_id == workspace_id)
-    # One may be named as another's id is: an id is meant before a name.
+    # A name can equal another schedule's ID. The ID match takes precedence.
     statement = statement.order_by((schedules.c.id == named).desc(), schedules.c.id).limit(2)
     rows = connection.execute(statement.with_for_update() if lock else statement).mappings().all()
     if rows and rows[0]["id"] == named:
@@ -162,7 +168,7 @@ def _name_conflict(name: str) -> Conflict:
 
 
 def schedule_from_row(row: RowMapping) -> Schedule:
-    """The schedule of a row."""
+    """Build a schedule from a row."""
     return Schedule(
         id=row["id"],
         workspace_id=WorkspaceId(row["workspace_id"]),
@@ -182,6 +188,6 @@ def schedule_from_row(row: RowMapping) -> Schedule:
 
 
 def audit_schedule(connection: Connection, schedule: Schedule, by: str, what: str, **data: Any) -> None:
-    """Leave a row in the audit."""
+    """Write an audit entry for a schedule."""
     audit_data = {"workspace_id": schedule.workspace_id, "name": schedule.name, "cron": schedule.cron, **data}
     write_audit_entries(connection, [build_audit_entry(by, f"schedule.{what}", schedule.id, audit_data)])

@@ -1,4 +1,4 @@
-"""Sessions as people see them: created, changed, held, closed."""
+"""Create, update, hold and close sessions."""
 
 from __future__ import annotations
 
@@ -25,7 +25,12 @@ UPDATABLE_FIELDS = frozenset({"title", "labels", "metadata", "cwd", "env", "sess
 
 
 def insert_session(connection: Connection, session: Session) -> None:
-    """Open, in a transaction of others. Raises NotFound (workspace) and Conflict (the id is taken)."""
+    """Insert an open session in the caller's transaction.
+
+    Raises:
+        NotFound: If the workspace does not exist.
+        Conflict: If the session ID is in use.
+    """
     require_storable(id=session.id, title=session.title, cwd=session.cwd, session_ref=session.session_ref)
     for name, value in (("env", session.env), ("labels", session.labels), ("metadata", session.metadata)):
         encode_json(name, value)
@@ -53,16 +58,16 @@ def insert_session(connection: Connection, session: Session) -> None:
 
 
 class SessionRepository(Repository):
-    """The aggregate of a session's own columns."""
+    """Repository for sessions."""
 
     def create_session(self, session: Session) -> Session:
-        """Raises NotFound (workspace) and Conflict (the id is taken)."""
+        """Create a session. Raises `NotFound` for an unknown workspace and `Conflict` for a duplicate ID."""
         with self._database.write() as connection:
             insert_session(connection, session)
             return _get_session(connection, session.id, session.workspace_id)
 
     def get_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
-        """Raises NotFound, also for another workspace's session."""
+        """Return a session, or raise `NotFound` if it is missing or in another workspace."""
         with self._database.read() as connection:
             return _get_session(connection, session_id, workspace_id)
 
@@ -74,7 +79,7 @@ class SessionRepository(Repository):
         cursor: str | None = None,
         limit: int = 100,
     ) -> Page[Session]:
-        """Newest first."""
+        """List sessions, newest first."""
         statement = select(*pick_columns(sessions, SESSION_COLUMNS))
         if workspace_id is not None:
             statement = statement.where(sessions.c.workspace_id == workspace_id)
@@ -94,7 +99,7 @@ class SessionRepository(Repository):
     def update_session(
         self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any]
     ) -> Session:
-        """Change ``title``, ``labels``, ``metadata``, ``cwd``, ``env`` or ``session_ref``."""
+        """Update the session fields listed in `UPDATABLE_FIELDS`."""
         if unknown := set(changes) - UPDATABLE_FIELDS:
             raise InvalidRequest(f"a session has no {', '.join(sorted(unknown))} to change")
         values = dict(changes)
@@ -112,7 +117,11 @@ class SessionRepository(Repository):
     def close_session(
         self, session_id: SessionId, workspace_id: WorkspaceId | None, *, cancelling: bool = False
     ) -> Session:
-        """``closing`` while it has runs, else ``closed``; once more changes nothing. Conflict ``session_busy``."""
+        """Close a session, or mark it `closing` while it still has runs.
+
+        Repeated calls have no effect. Raises `Conflict` with code `session_busy` if a run is active and `cancelling` is
+        not set.
+        """
         with self._locked_session(session_id, workspace_id) as transaction:
             if not cancelling and transaction.hot.active_sessions([session_id]):
                 raise Conflict(f"session {session_id} has an active run", code="session_busy", hint="cancel it first")
@@ -127,7 +136,7 @@ class SessionRepository(Repository):
     def hold_session(
         self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason, *, until_in: timedelta | None
     ) -> Session:
-        """Hold it for one more reason, or give that reason a new end. None: without an end of its own."""
+        """Add a hold or change its end time. If `until_in` is None, the hold does not expire."""
         with self._locked_session(session_id, workspace_id) as transaction:
             queue_state = transaction.read_queue_state(session_id)
             end = None if until_in is None else queue_state.now_us + until_in // MICROSECOND
@@ -135,7 +144,7 @@ class SessionRepository(Repository):
             return _get_session(transaction.connection, session_id, workspace_id)
 
     def unhold_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason) -> Session:
-        """End one reason; nothing where it does not stand."""
+        """Remove the hold with the given reason, if present."""
         with self._locked_session(session_id, workspace_id) as transaction:
             holds = dict(transaction.read_queue_state(session_id).holds)
             if holds.pop(reason.value, "absent") != "absent":

@@ -1,7 +1,7 @@
-"""The hot statements as a contract: each dialect writes them once, the stores above give them their meaning.
+"""The protocol and row types of the hot-path statements that each dialect implements.
 
-All run inside a transaction that somebody else opened and will commit. Values cross as the driver has them; what they
-mean is made of them in ``rows.py``.
+All statements run in a transaction that the caller opens and commits. They return raw driver values, which `rows.py`
+converts to model objects.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from oah.ports.store import RunFence
 
 @dataclass(slots=True)
 class SubmitSession:
-    """A locked session with what a submit counts on; mutable, because members of one batch follow each other."""
+    """A locked session and its counters, updated as each run in a submit batch is accepted."""
 
     session: Session
     next_position: int
@@ -29,14 +29,20 @@ class SubmitSession:
     queued: int
     number: int
     front: int = 0
-    """The next position before all others; counts down."""
+    """Next position at the front of the queue; counts down."""
     rate: Rate | None = None
-    """Of its workspace."""
+    """The workspace's submit rate limit."""
 
 
 class ParentRow(NamedTuple):
-    """A run whose agent starts others. ``depth``: runs above it; ``live``, ``in_all``: its children; ``opened``:
-    sessions that it has opened."""
+    """A run that submits child runs.
+
+    Attributes:
+        depth: Number of ancestors.
+        live: Number of unfinished children.
+        in_all: Total number of children.
+        opened: Number of sessions it has created.
+    """
 
     attempt: int
     token: str | None
@@ -49,7 +55,7 @@ class ParentRow(NamedTuple):
 
 
 class IdempotencyKeyRow(NamedTuple):
-    """An idempotency key to take."""
+    """An idempotency key to reserve."""
 
     workspace_id: str
     key: str
@@ -58,7 +64,7 @@ class IdempotencyKeyRow(NamedTuple):
 
 
 class RunRow(NamedTuple):
-    """A run to insert; moments as datetimes, JSON as text."""
+    """A run to insert, with timestamps as datetimes and JSON as text."""
 
     id: str
     session_id: str
@@ -88,7 +94,7 @@ class RunRow(NamedTuple):
 
 
 class InsertedRun(NamedTuple):
-    """What the database decided about an inserted run."""
+    """Timing values that the database computed for an inserted run."""
 
     created_at: datetime
     due_at: datetime | None
@@ -97,8 +103,10 @@ class InsertedRun(NamedTuple):
 
 
 class ActiveRow(NamedTuple):
-    """The active run of a session, as a submit finds it. ``stopping``: somebody has asked it to stop before;
-    ``waiting``: it waits for somebody's answer."""
+    """A session's active run at submit time.
+
+    `stopping` means that it has a stop request, and `waiting` that it is waiting for an answer.
+    """
 
     run_id: str
     attempt: int
@@ -110,7 +118,7 @@ class ActiveRow(NamedTuple):
 
 
 class CommandRow(NamedTuple):
-    """A text for an active run. ``data`` is JSON."""
+    """A command that sends text to an active run. `data` is JSON."""
 
     worker_id: str
     kind: str
@@ -122,7 +130,7 @@ class CommandRow(NamedTuple):
 
 
 class ClaimRow(NamedTuple):
-    """A session to start under a token; ``held``: only say who has it."""
+    """A claimed session to start. If `held` is set, only its owner is reported and no run starts."""
 
     session_id: str
     token: str
@@ -131,8 +139,10 @@ class ClaimRow(NamedTuple):
 
 
 class StartRow(NamedTuple):
-    """What a start found: the owner (of the row, else of the active run), the first eligible run, and the run if it
-    was started."""
+    """Result of a start: the owner, the first eligible run and the started run, if any.
+
+    The owner comes from the owner row or, failing that, from the active run.
+    """
 
     session_id: str
     owner_worker: str | None
@@ -147,7 +157,7 @@ class StartRow(NamedTuple):
 
 
 class SettleRow(NamedTuple):
-    """A fenced outcome; texts are clean, ``data`` is the event's JSON."""
+    """An outcome to write under the fence. Text is already sanitized, and `data` is the event's JSON."""
 
     session_id: str
     run_id: str
@@ -166,13 +176,15 @@ class SettleRow(NamedTuple):
     agent_reason: str | None = None
     home_mode: str | None = None
     session_ref: str | None = None
-    """None: the session's stays; so does its ``home`` (JSON)."""
+    """None leaves the session's value unchanged. The same applies to `home`, which is JSON."""
     home: str | None = None
 
 
 class FencedRow(NamedTuple):
-    """What a fenced write did: the status now (None: refused), its event's number, and whether the run was rolled
-    back meanwhile."""
+    """Result of a fenced write: the new status, the event number and whether the run was voided.
+
+    The status is None if the fence did not match.
+    """
 
     status: str | None
     number: int
@@ -191,7 +203,7 @@ class OutputRow(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SessionQueueState:
-    """A session as it stands now: the highest waiting class and the holds, against the database's clock."""
+    """A session's highest waiting class and holds, with the database time at which they were read."""
 
     waiting: ReadyClass | None
     held: bool
@@ -199,21 +211,21 @@ class SessionQueueState:
     now_us: int
     number: int
     priority: int = 0
-    """Of the first eligible run."""
+    """Priority of the first eligible run."""
 
     @property
     def reasons(self) -> tuple[HoldReason, ...]:
-        """Why it is held."""
+        """The reasons the session is held."""
         return tuple(HoldReason(reason) for reason in self.holds) if self.held else ()
 
     @property
     def until_in(self) -> timedelta | None:
-        """When the last hold ends by itself; None: one of them never does, or there is none."""
+        """Time until the last hold expires, or None if there are no holds or one is indefinite."""
         return remaining_hold_time(self.holds, self.now_us) if self.held else None
 
 
 def remaining_hold_time(holds: Mapping[str, int | None], now_us: int) -> timedelta | None:
-    """Time until the last of the holds has ended, never negative; None where one of them has no end."""
+    """Return the non-negative time until the last hold expires, or None if there are none or one is indefinite."""
     ends = list(holds.values())
     if not ends or any(end is None for end in ends):
         return None
@@ -224,7 +236,7 @@ def remaining_hold_time(holds: Mapping[str, int | None], now_us: int) -> timedel
 def build_queue_state(
     waiting: str | None, held: int, holds: Any, now_us: int, number: int, priority: int = 0
 ) -> SessionQueueState:
-    """A Look of raw columns."""
+    """Build a `SessionQueueState` from raw column values."""
     found = decode_json(holds) if held else {}
     return SessionQueueState(
         None if waiting is None else ReadyClass(waiting), bool(held), found, now_us, number, priority
@@ -232,57 +244,57 @@ def build_queue_state(
 
 
 class Statements(Protocol):
-    """What both dialects offer inside an open transaction. Session ids come sorted and without repeats."""
+    """Hot-path statements within an open transaction. Session IDs must be sorted and unique."""
 
     def lock(self, sessions: Sequence[str]) -> dict[str, Sequence[Any]]:
-        """Lock the rows in id order; those that exist, in the order of SESSION_COLUMNS."""
+        """Lock sessions in ID order and return the existing rows, with values in `SESSION_COLUMNS` order."""
         ...
 
     def read_pauses(self) -> list[tuple[str, str]]:
-        """Kind and subject of what is paused, at the time of the last lock."""
+        """Return the kind and subject of every pause as of the last `lock` call."""
         ...
 
     def lock_only(self, sessions: Sequence[str]) -> None:
-        """Lock the rows in id order and read nothing of them."""
+        """Lock sessions in ID order without reading them."""
         ...
 
     def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]: ...
     def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
-        """Take the keys (waiting for whoever is taking one of them); returns those that were taken before."""
+        """Reserve idempotency keys, waiting for concurrent reservations, and return those that already existed."""
         ...
 
     def release_keys(self, keys: Sequence[IdempotencyKeyRow]) -> None: ...
     def lock_rates(self, workspaces: Sequence[str]) -> tuple[dict[str, int], int]:
-        """How far ahead each is, locked in the order given (sorted), and the database's clock, in microseconds."""
+        """Lock the sorted workspaces' rate limits and return their `full_at` and the database time, in microseconds."""
         ...
 
     def save_rates(self, full_at: Mapping[str, int]) -> None:
-        """Of those that are locked."""
+        """Update the locked rate limit rows."""
         ...
 
     def read_parents(self, runs: Sequence[str]) -> dict[str, ParentRow]:
-        """Counted under the locks of their sessions."""
+        """Read parent runs with their depth and child counts. Their sessions must be locked."""
         ...
 
     def active_sessions(self, sessions: Sequence[str]) -> set[str]:
-        """Those with an active run."""
+        """Return the given sessions that have an active run."""
         ...
 
     def active_run(self, session: str) -> ActiveRow | None:
-        """Its active run."""
+        """Return the session's active run, if any."""
         ...
 
     def stop_run(self, run: str, by: str, reason: str, *, void: bool) -> None:
-        """Ask an active run to stop, unless somebody has; ``void`` what it did in any case."""
+        """Request a stop of an active run, keeping any earlier cancel request. `void` applies either way."""
         ...
 
     def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
-        """An event under a number that the caller has counted; the session counts it too."""
+        """Append an event with a number assigned by the caller, and increment the session's event counter."""
         ...
 
     def insert_command(self, command: CommandRow) -> None: ...
     def find_steer_targets(self, requests: Sequence[str]) -> dict[str, str]:
-        """The runs into which these requests went, of those that became a command."""
+        """Return the target run of each request that became a steer command."""
         ...
 
     def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, InsertedRun]: ...
@@ -292,19 +304,21 @@ class Statements(Protocol):
     def release(self, fences: Sequence[RunFence]) -> list[FencedRow]: ...
     def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]: ...
     def enqueue_webhook_deliveries(self, events: Sequence[tuple[str, int]]) -> None:
-        """A delivery for each active webhook that asked for one of these events (session, number), once, in this
-        transaction. Without webhooks: one probe."""
+        """Insert one delivery per (session, number) event and subscribed active webhook.
+
+        With no active webhooks, this costs one index probe.
+        """
         ...
 
     def read_queue_states(self, sessions: Sequence[str]) -> dict[str, SessionQueueState]: ...
     def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
-        """Write the holds (reason → its end in microseconds) and what is derived from them."""
+        """Replace a session's holds, given as end times in microseconds by reason, and update its `held` flag."""
         ...
 
     def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
-        """Rows in the order of RUN_COLUMNS."""
+        """Return run rows by ID, with values in `RUN_COLUMNS` order."""
         ...
 
     def drop_owners(self, worker: str, sessions: Sequence[tuple[str, str]]) -> set[str]:
-        """Delete owner rows without an active run behind them; the sessions whose row went."""
+        """Delete the owner rows that have no active run and return their session IDs."""
         ...

@@ -1,4 +1,4 @@
-"""Rows of steps inside a run and its waits, written behind the fence of its attempt."""
+"""Store a run's steps and waits, under the fence of its attempt."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ ACTIVE = ("running", "waiting_tool")
 
 
 class StepRepository(Repository):
-    """See ports.steps.StepStore."""
+    """Repository for run steps and waits."""
 
     def get_active_fence(self, run_id: RunId) -> RunFence | None:
-        """By the key of the run."""
+        """Return the fence of the run's active attempt, if any."""
         return self.get_active_fences([run_id]).get(run_id)
 
     def get_active_fences(self, runs_: Collection[RunId]) -> Mapping[RunId, RunFence]:
-        """By the keys of the runs."""
+        """Return the fence of each given run that is active."""
         if not runs_:
             return {}
         c = runs.c
@@ -57,14 +57,14 @@ class StepRepository(Repository):
             }
 
     def begin_step(self, inside: RunCaller, step: NewStep) -> Step:
-        """Numbers go on through all attempts, system steps among them."""
+        """Start a step. Step numbers continue across attempts and include system steps."""
         require_storable(name=step.name)
         with self._fenced_run(inside) as (transaction, run):
             record_activity(transaction, run)
             return insert_step(transaction, run, step, step.timeout or run.step_timeout)
 
     def end_step(self, inside: RunCaller, number: int, outcome: StepOutcome, data: Mapping[str, Any]) -> Step:
-        """The first end stays."""
+        """Finish a step. A step that has already ended keeps its outcome."""
         with self._fenced_run(inside) as (transaction, run):
             record_activity(transaction, run)
             step = _get_step(transaction, run.id, number)
@@ -76,7 +76,7 @@ class StepRepository(Repository):
             return _get_step(transaction, run.id, number)
 
     def record_progress(self, inside: RunCaller, data: Mapping[str, Any]) -> RunUpdateResult:
-        """The owner row keeps when the run was heard from last."""
+        """Append a progress event, unless the owner row shows that the run reported activity very recently."""
         with self._fenced_run(inside) as (transaction, run):
             last = select(age_us(session_owners.c.heard_at)).where(session_owners.c.session_id == run.session_id)
             age = transaction.connection.execute(last).scalar()
@@ -88,7 +88,7 @@ class StepRepository(Repository):
     def wait_run(
         self, inside: RunCaller, reason: str, *, timeout: timedelta | None, children: bool = False
     ) -> RunUpdateResult:
-        """The wait is a step, too: its row says since when and why."""
+        """Put a run into the waiting state, recording the start time and reason as a wait step."""
         require_storable(reason=reason)
         with self._fenced_run(inside, write="wait") as (transaction, run):
             if run.status is RunStatus.WAITING_TOOL:
@@ -104,7 +104,7 @@ class StepRepository(Repository):
             return RunUpdateResult(read_run(transaction, run.id), number)
 
     def resume_run(self, inside: RunCaller) -> RunUpdateResult:
-        """What it waited for is over."""
+        """End a run's wait. A run that waits for children resumes only when its worker has a free slot."""
         with self._fenced_run(inside, write="resume") as (transaction, run):
             if _answer_child_wait(transaction, run, by=inside.by):
                 return RunUpdateResult(run)
@@ -112,7 +112,7 @@ class StepRepository(Repository):
             return _resume(transaction, run, {"by": inside.by} if inside.by else {})
 
     def get_open_waits(self, runs: Sequence[RunId]) -> Mapping[RunId, Step]:
-        """By the key of the steps; an earlier attempt's wait stands before the later one's."""
+        """Return the latest open wait step of each run."""
         if not runs:
             return {}
         c = run_steps.c
@@ -122,7 +122,10 @@ class StepRepository(Repository):
             return {step.run_id: step for step in map(step_from_row, connection.execute(statement))}
 
     def send_input_command(self, inside: RunCaller, text: str, *, request_id: RunId) -> WorkerId | None:
-        """Under the session's lock, so that it names the attempt that waits."""
+        """Queue an input command for a waiting run and return its worker.
+
+        The session lock ensures that the command targets the waiting attempt.
+        """
         with self._fenced_run(inside, active=False) as (transaction, run):
             if run.status is not RunStatus.WAITING_TOOL:
                 raise Conflict(f"the run is {run.status}, it does not wait for input", code="run_not_waiting")
@@ -144,7 +147,11 @@ class StepRepository(Repository):
     def complete_input_command(
         self, inside: RunCaller, command_id: int, delivery: InputDelivery, *, resumed: bool
     ) -> RunUpdateResult:
-        """What was not typed leaves the run waiting, as before; one that somebody else's input has resumed goes on."""
+        """Record the result of an input command.
+
+        If the command resumed the run but its text was not typed, the run waits again. A run resumed by other input
+        keeps running.
+        """
         with self._fenced_run(inside, active=False) as (transaction, run):
             answered = (
                 update(worker_commands)
@@ -161,10 +168,10 @@ class StepRepository(Repository):
             )
 
     def record_hook_notice(self, session_id: SessionId, run_id: RunId, attempt: int, data: Mapping[str, Any]) -> int:
-        """Under the session's lock."""
+        """Append a hook notice event and return its number, or 0 if the session no longer exists."""
         with self._transaction([session_id]) as transaction:
             if session_id not in transaction.sessions:
-                return 0  # retention took it
+                return 0  # deleted by retention
             kind = EventType.HOOK_NOTICE
             return transaction.append_event(session_id, kind, run_id=run_id, attempt=attempt, data=data)
 
@@ -172,7 +179,10 @@ class StepRepository(Repository):
     def _fenced_run(
         self, inside: RunCaller, *, active: bool = True, write: str = "step"
     ) -> Iterator[tuple[Transaction, Run]]:
-        """The run that may be written to, its session locked and read after the lock."""
+        """Lock the run's session, reread the run and yield the transaction and run.
+
+        If `active` is set, check the fence first.
+        """
         where = (runs.c.id == inside.run_id,)
         with self._database.read() as connection:
             row = connection.execute(select(runs.c.session_id, runs.c.workspace_id).where(*where)).first()
@@ -189,13 +199,13 @@ class StepRepository(Repository):
 
 
 def matches_fence(run: Run, fence: RunFence | None) -> bool:
-    """Whether the attempt that the fence names is under way; an ordinary key names none."""
+    """Return whether the run is active and matches the fence. Callers with an ordinary API key have no fence."""
     return run.status.active and (fence is None or (run.attempt, run.claim_token) == (fence.attempt, fence.token))
 
 
 def _lend_slot(transaction: Transaction, run: Run, step: Step, *, by: str) -> None:
-    """Parked, and its worker told."""
-    assert run.claim_token is not None  # it is active
+    """Park the session and queue a command for its worker to lend out the slot."""
+    assert run.claim_token is not None  # the run is active
     set_parked(transaction, RunFence(run.session_id, run.id, run.attempt, run.claim_token), parked=True)
     command = {"worker_id": run.worker_id, "kind": CommandKind.LEND.value, "given_by": by, "at": now()}
     target = {"run_id": run.id, "attempt": run.attempt, "data": {"number": step.number}}
@@ -203,7 +213,10 @@ def _lend_slot(transaction: Transaction, run: Run, step: Step, *, by: str) -> No
 
 
 def _answer_child_wait(transaction: Transaction, run: Run, *, by: str) -> bool:
-    """Whether it waits for its children: then it goes on when its worker has a slot for it, whatever they do."""
+    """Mark the run's wait for children as answered, and return whether it has such a wait.
+
+    The run then resumes when its worker has a free slot, even if the children are unfinished.
+    """
     c = run_steps.c
     open_waits = (c.run_id == run.id, c.attempt == run.attempt, c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
     statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(*open_waits).order_by(c.number.desc()).limit(1)
@@ -217,13 +230,13 @@ def _answer_child_wait(transaction: Transaction, run: Run, *, by: str) -> bool:
 
 
 def set_parked(transaction: Transaction, fence: RunFence, *, parked: bool) -> None:
-    """Whether its owner keeps it without a slot."""
+    """Set whether the owner holds the session without using a slot."""
     owner = (session_owners.c.session_id == fence.session_id, session_owners.c.claim_token == fence.token)
     transaction.connection.execute(update(session_owners).where(*owner).values(parked=parked))
 
 
 def _require_unparked(transaction: Transaction, run: Run) -> None:
-    """What waits without a slot goes on by the answer to its question, and nothing else."""
+    """Raise `Conflict` if the run is parked on a question, since only an answer can resume it."""
     c = session_owners.c
     statement = select(c.parked).where(c.session_id == run.session_id, c.claim_token == run.claim_token)
     if run.status is RunStatus.WAITING_TOOL and transaction.connection.execute(statement).scalar():
@@ -250,7 +263,7 @@ def _resume(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> RunU
 
 
 def _reopen_wait(transaction: Transaction, run: Run) -> RunUpdateResult:
-    """The wait that an input has ended goes on: nothing was said after all."""
+    """Reopen the last wait after the input that ended it could not be delivered."""
     waits = (
         run_steps.c.run_id == run.id,
         run_steps.c.attempt == run.attempt,
@@ -267,7 +280,7 @@ def _reopen_wait(transaction: Transaction, run: Run) -> RunUpdateResult:
 
 
 def read_run(transaction: Transaction, run_id: RunId) -> Run:
-    """As this transaction has made it. Raises NotFound."""
+    """Return the run as seen by this transaction, or raise `NotFound`."""
     found = transaction.hot.read_runs([run_id])
     if run_id not in found:
         raise NotFound(f"no run {run_id}")
@@ -277,7 +290,7 @@ def read_run(transaction: Transaction, run_id: RunId) -> Run:
 def insert_step(
     transaction: Transaction, run: Run, step: NewStep, timeout: timedelta | None, *, bounded: bool = True
 ) -> Step:
-    """Under the next number. Raises LimitReached, when `bounded`."""
+    """Insert a step with the next number. If `bounded` is set, raises `LimitReached` at the step limit."""
     last = select(func.coalesce(func.max(run_steps.c.number), 0)).where(run_steps.c.run_id == run.id)
     number = int(transaction.connection.execute(last).scalar_one()) + 1
     if bounded and number > MAX_STEPS_PER_RUN:
@@ -308,22 +321,22 @@ def _get_step(transaction: Transaction, run_id: RunId, number: int) -> Step:
 
 
 def update_step(transaction: Transaction, run_id: RunId, number: int, values: dict[str, Any]) -> None:
-    """Some of its columns."""
+    """Update the given columns of a step."""
     conditions = (run_steps.c.run_id == run_id, run_steps.c.number == number)
     transaction.connection.execute(update(run_steps).where(*conditions).values(**values))
 
 
 def set_run_status(transaction: Transaction, run: Run, status: RunStatus) -> None:
-    """The status alone; owner and fence stay."""
+    """Set the run's status, leaving its owner and fence unchanged."""
     transaction.connection.execute(update(runs).where(runs.c.id == run.id).values(status=status))
 
 
 def record_activity(transaction: Transaction, run: Run) -> None:
-    """The run has said something of itself, for its idle time-out."""
+    """Record activity by the run, which resets its idle timeout."""
     owner = (session_owners.c.session_id == run.session_id, session_owners.c.claim_token == run.claim_token)
     transaction.connection.execute(update(session_owners).where(*owner).values(heard_at=now()))
 
 
 def append_run_event(transaction: Transaction, run: Run, kind: EventType, data: Mapping[str, Any]) -> int:
-    """An event of the attempt; its number."""
+    """Append an event for the run's current attempt and return its number."""
     return transaction.append_event(run.session_id, kind, run_id=run.id, attempt=run.attempt, data=data)

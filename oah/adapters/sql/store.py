@@ -1,4 +1,4 @@
-"""The store, put together: ``open_store`` and one object per process."""
+"""Assemble the SQL store from its repositories. Each process opens one with `open_store`."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ from oah.ports.telemetry import NullTelemetry, Telemetry
 
 
 class SqlStore:
-    """Everything the port asks for, over one database."""
+    """Implementation of the `Store` port on one SQL database."""
 
     def __init__(self, database: Database, telemetry: Telemetry) -> None:
         self._database = database
@@ -100,22 +100,22 @@ class SqlStore:
         self.message_recovery = MessageRecoveryRepository(database, telemetry)
 
     def migrate(self) -> None:
-        """Bring the schema to this release's version. Raises Broken for a newer one."""
+        """Upgrade the schema to this release's version. Raises `Broken` if it is newer."""
         migrate(self._database)
 
     def check(self) -> None:
-        """Raises Unavailable where the database does not answer or has no schema."""
+        """Raise `Unavailable` if the database is unreachable or has no schema."""
         with self._database.read() as connection:
             connection.exec_driver_sql("SELECT 1 FROM workspaces LIMIT 1").all()
 
     def now(self) -> float:
-        """The database's clock in seconds since the epoch."""
+        """Return the database time in seconds since the Unix epoch."""
         with self._database.read() as connection:
             timestamp = connection.execute(select(now())).scalar_one()
         return to_us(timestamp) / 1_000_000
 
     def server_info(self) -> dict[str, str]:
-        """What a person wants to know of the database, its schema included."""
+        """Return database diagnostics, including the schema version."""
         with self._database.read() as connection:
             versions = read_schema_versions(connection)
         return {**self._database.describe(), **versions}
@@ -126,9 +126,17 @@ class SqlStore:
 
 
 def open_store(url: str, *, telemetry: Telemetry | None = None, pool: int = 8) -> Store:
-    """The store at ``sqlite:///path`` or ``postgresql://…``. Connects when it is used; ``migrate`` makes the schema.
+    """Create a store that connects on first use.
 
-    ``pool``: the most connections of a kind; further callers wait. Raises InvalidRequest for an address it cannot use.
+    Call `migrate` on it to create the schema.
+
+    Args:
+        url: A `sqlite:///path` or `postgresql://...` URL.
+        telemetry: Receiver of the store's metrics.
+        pool: Size of each connection pool. Further callers wait for a connection.
+
+    Raises:
+        InvalidRequest: If the URL is invalid or unsupported.
     """
     telemetry = telemetry or NullTelemetry()
     return SqlStore(InstrumentedDatabase(_open_database(url, pool), telemetry), telemetry)

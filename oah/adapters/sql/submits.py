@@ -1,4 +1,4 @@
-"""Accepting runs: one transaction a batch, an answer a member."""
+"""Submit runs in batches, with one transaction per batch and one result per run."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ MILLISECOND = timedelta(milliseconds=1)
 
 
 class BatchItem(NamedTuple):
-    """A run to accept whose texts are known to be storable."""
+    """A submitted run that has been validated for storage."""
 
     new: NewRun
     metadata: str
@@ -46,14 +46,14 @@ class BatchItem(NamedTuple):
 
     @property
     def key(self) -> tuple[str, str] | None:
-        """Its idempotency key, within its workspace."""
+        """The workspace ID and idempotency key, or None if the run has no key."""
         if self.new.idempotency_key is None:
             return None
         return (self.new.workspace_id, self.new.idempotency_key)
 
 
 def validate_new_run(new: NewRun) -> BatchItem | RequestError:
-    """The member, or why the database would refuse it."""
+    """Return the validated batch item, or the error that prevents storing the run."""
     try:
         require_storable(
             input=new.input,
@@ -84,7 +84,7 @@ def validate_new_run(new: NewRun) -> BatchItem | RequestError:
 
 
 class SubmitBatch:
-    """One transaction's worth of submits: decides member by member, in order, against the locked sessions."""
+    """Submits processed in one transaction, evaluated in order against the locked sessions."""
 
     def __init__(self, sql: Statements, members: Sequence[BatchItem], limits: SubmitLimits) -> None:
         self._sql = sql
@@ -100,7 +100,7 @@ class SubmitBatch:
         self._child_limits = ChildLimits(sql, ())
 
     def run(self) -> list[AcceptedRun | RequestError]:
-        """Decide and write."""
+        """Evaluate each item, write the accepted runs and return all results."""
         first_by_key = self._index_keys()
         self._replay(first_by_key)
         busy = self._find_busy_sessions()
@@ -118,7 +118,7 @@ class SubmitBatch:
         return found if found is not None and found.session.workspace_id == item.new.workspace_id else None
 
     def _index_keys(self) -> dict[tuple[str, str], int]:
-        """The first member of each key; members without a session here are refused at once."""
+        """Return the index of the first item with each idempotency key, and reject items with an unknown session."""
         first_by_key: dict[tuple[str, str], int] = {}
         for index, item in enumerate(self._items):
             if self._find_session(item) is None:
@@ -128,7 +128,7 @@ class SubmitBatch:
         return first_by_key
 
     def _replay(self, first_by_key: dict[tuple[str, str], int]) -> None:
-        """Take the keys; answer those that somebody has taken before."""
+        """Reserve idempotency keys and resolve the items whose key was already used."""
         if not first_by_key:
             return
         keys = [
@@ -152,7 +152,10 @@ class SubmitBatch:
     def _load_earlier_steers(
         self, taken: Mapping[tuple[str, str], IdempotencyKeyRow], runs: dict[str, Sequence[Any]]
     ) -> set[str]:
-        """Requests that were said into a run instead of becoming one: ``runs`` gets those runs under their ids."""
+        """Return the earlier requests that steered a run instead of creating one.
+
+        Their target runs are added to `runs` under the request IDs.
+        """
         missing = [row.run_id for row in taken.values() if row.run_id not in runs]
         targets = self._sql.find_steer_targets(missing) if missing else {}
         live = self._sql.read_runs(list(targets.values())) if targets else {}
@@ -160,7 +163,7 @@ class SubmitBatch:
         return set(targets)
 
     def _lock_rate_limits(self) -> BatchRateLimiter:
-        """Of those that are still to be decided: what was accepted before counts no second time."""
+        """Lock the rate limits of undecided items only, so that replayed requests are not counted twice."""
         open_ = {item.new.session_id for item in self._undecided_items()}
         return BatchRateLimiter(self._sql, [self._sessions[session] for session in sorted(open_)])
 
@@ -173,7 +176,7 @@ class SubmitBatch:
 
     def _decide(self, index: int, item: BatchItem, busy: set[str]) -> None:
         state = self._find_session(item)
-        assert state is not None  # refused before
+        assert state is not None  # unknown sessions were rejected earlier
         new = item.new
         active = self._sql.active_run(new.session_id) if new.on_busy in NEEDS_ACTIVE else None
         steers = new.on_busy is OnBusy.STEER and active is not None and not active.stopping
@@ -229,7 +232,7 @@ class SubmitBatch:
         self._queued_by_workspace[new.workspace_id] += 1
 
     def _stop(self, new: NewRun, active: ActiveRow, state: SubmitSession) -> InterruptedRun:
-        """Ask the active run to stop for this one; a rollback voids what it did, whoever asked it first."""
+        """Request a stop of the active run. A rollback voids it even if a stop was already requested."""
         void = new.on_busy is OnBusy.ROLLBACK
         reason = StopReason.ROLLBACK if void else StopReason.INTERRUPT
         self._sql.stop_run(active.run_id, new.by, reason, void=void)
@@ -243,7 +246,7 @@ class SubmitBatch:
         return InterruptedRun(RunId(active.run_id), None if active.worker_id is None else WorkerId(active.worker_id))
 
     def _steer(self, new: NewRun, active: ActiveRow) -> AcceptedRun:
-        """The text goes to the active run's worker, under the id that a run of its own would have had."""
+        """Queue the input as a steer command, using the submitted run's ID as the request ID."""
         data = json.dumps({"text": new.input}, ensure_ascii=False)
         worker = active.worker_id or ""
         command = CommandRow(worker, CommandKind.STEER, new.by, active.run_id, active.attempt, data, new.id)
@@ -280,7 +283,7 @@ class SubmitBatch:
             self._results[index] = replace(accepted, stopped=self._stopped.get(index))
 
     def _release_unused_keys(self, first_by_key: dict[tuple[str, str], int]) -> None:
-        """Keys whose first run was refused here are free again; one that somebody took before stays theirs."""
+        """Release the idempotency keys that this batch reserved for runs it then rejected."""
         unused = [
             IdempotencyKeyRow(key[0], key[1], "", self._items[index].new.id)
             for key, index in first_by_key.items()
@@ -292,14 +295,14 @@ class SubmitBatch:
     def _resolve_result(
         self, index: int, item: BatchItem, first_by_key: dict[tuple[str, str], int]
     ) -> AcceptedRun | RequestError:
-        """The member's answer; a later one with a key of this batch repeats the first of it."""
+        """Return an item's result. An item that repeats a key within the batch replays the first item's result."""
         result = self._results[index]
         if result is not None:
             return result
-        assert item.key is not None  # only such members are left without an answer
+        assert item.key is not None  # only items with a duplicate key have no result yet
         first = first_by_key[item.key]
         earlier, original = self._results[first], self._items[first].new
-        assert earlier is not None  # the first of a key was decided
+        assert earlier is not None  # the first item with each key has a result
         same = (original.request_hash, original.session_id) == (item.new.request_hash, item.new.session_id)
         if isinstance(earlier, RequestError):
             return earlier
@@ -313,16 +316,19 @@ class SubmitBatch:
 
 
 def submit_in_transaction(sql: Statements, new: NewRun, limits: SubmitLimits) -> AcceptedRun | RequestError:
-    """One run in a transaction of others. What the database refuses of it is raised."""
+    """Submit one run in the caller's transaction. Rejections are returned, while database errors are raised."""
     item = validate_new_run(new)
     return SubmitBatch(sql, [item], limits).run()[0] if isinstance(item, BatchItem) else item
 
 
 class SubmissionRepository(Repository):
-    """``submit`` and ``heard``."""
+    """Repository for submitting runs and marking them as enqueued."""
 
     def submit(self, runs: Sequence[NewRun], *, limits: SubmitLimits) -> list[AcceptedRun | RequestError]:
-        """One transaction. Where the database refuses the batch for what a member contains, each gets its own."""
+        """Submit runs in one transaction.
+
+        If one run's data makes the database reject the batch, each run is retried in its own transaction.
+        """
         items = [validate_new_run(new) for new in runs]
         valid = [item for item in items if isinstance(item, BatchItem)]
         results = iter(self._submit_batch(valid, limits))
@@ -341,7 +347,7 @@ class SubmissionRepository(Repository):
         return results
 
     def mark_enqueued(self, runs: Sequence[RunId], epoch: EpochId) -> None:
-        """Mark what the broker has heard of; skips what somebody is changing."""
+        """Mark runs as enqueued in the broker in this epoch, skipping locked rows."""
         if runs:
             with self._database.hot() as sql:
                 sql.mark_enqueued(sorted(set(runs)), epoch)
@@ -377,7 +383,7 @@ def _build_run(new: NewRun, row: RunRow, made: InsertedRun) -> Run:
 
 
 def _initial_wait_code(new: NewRun, state: SubmitSession, before: int) -> WaitCode | None:
-    """Why it will not run at once, as far as the submit knows; who asks for the run later is told all."""
+    """Return the wait reason known at submit time, if any. Querying the run later gives the full reason."""
     if new.delay is not None or new.due_at is not None:
         return WaitCode.DELAYED
     if state.session.holds:
@@ -392,7 +398,7 @@ def _run_waiting_conflict(active: ActiveRow) -> Conflict:
 
 
 def _check_stop_permission(new: NewRun, active: ActiveRow | None) -> Forbidden | None:
-    """An agent stops no run in a session that it has opened but its own child."""
+    """Return an error if an agent's submit would stop a run that is not its own child."""
     if (
         new.parent is None
         or not new.on_busy.stops_active_run

@@ -1,7 +1,7 @@
-"""The tables. Names and meanings are those of the design; what only one dialect can do is said with its prefix.
+"""Tables for workspaces, sessions, runs, workers and API keys.
 
-No update of a run can be a heap-only one (its status stands in the predicates of the partial indexes), so only the
-sessions, the owner rows and the counters leave room on their pages.
+A run's status appears in partial index predicates, so PostgreSQL cannot use heap-only updates when it changes. A
+reduced fill factor is therefore set only on sessions, attempts, owner rows and counters.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ metadata = MetaData(
 )
 
 CLASS_RANKS = {RunClass.INTERACTIVE: 0, RunClass.SUBAGENT: 1, RunClass.BACKGROUND: 2}
-"""The order of the classes of runs, as ``class_rank`` has it."""
+"""Sort order of the run classes, as stored in `class_rank`."""
 QUEUED = "status = 'queued'"
 ELIGIBLE = "status = 'queued' AND NOT deferred"
 ACTIVE = "status IN ('running', 'waiting_tool')"
@@ -44,10 +44,10 @@ HAS_DEADLINE = "status = 'queued' AND deadline_at IS NOT NULL"
 CLOSED = "state = 'closed'"
 HAS_PENDING_MAIL = "unsettled > 0 OR wake_run_id IS NOT NULL"
 ATTEMPT_TIMEOUT_REASONS = tuple(each.value for each in StopReason if each.is_attempt_timeout)
-"""Stop reasons that go with the attempt, and are nobody's wish about the run."""
+"""Stop reasons that end only the current attempt and do not cancel the run."""
 IS_ATTEMPT_TIMEOUT = "stop_reason IN (" + ", ".join(f"'{each}'" for each in ATTEMPT_TIMEOUT_REASONS) + ")"
 WORKER_LOST = "worker_lost"
-"""Outcome of an attempt whose owner went away, and the error code of a run that failed by it."""
+"""Outcome of an attempt whose worker was lost, and the error code of a run that fails as a result."""
 OPEN_STEP = "ended_at IS NULL AND deadline_at IS NOT NULL"
 
 workspaces = Table(
@@ -61,16 +61,16 @@ workspaces = Table(
     Column("created_at", Timestamp, nullable=False),
     Column("recovery_strategy", Text),
     Column("recovery_max_attempts", Integer),
-    # Which questions of agents a rule answers; null: none.
+    # Rules for answering agent questions automatically, or null for none.
     Column("answers", Json),
     Column("worktree", Json),
-    # Runs that may be submitted per minute, and how many of them at once; null: any.
+    # Submit rate limit and burst size. Null means unlimited.
     Column("runs_per_minute", Integer),
     Column("runs_burst", Integer),
 )
 
-# How many runs of a workspace are queued, in parts: each process adds to a part of its own, so that a submit and a
-# start of one workspace do not wait for each other's commit. The sum is the figure; reconcile recomputes it.
+# Sharded count of each workspace's queued runs; the total is the sum over `part`. Processes update different shards so
+# that submits and starts in one workspace do not wait for each other's commits.
 workspace_counters = Table(
     "workspace_counters",
     metadata,
@@ -90,15 +90,15 @@ sessions = Table(
     Column("agent", Text, nullable=False),
     Column("state", Text, nullable=False, server_default="open"),
     Column("next_position", BigInteger, nullable=False, server_default="1"),
-    # Of runs that go before all others (on_busy=interrupt); counts down.
+    # Next position for runs inserted at the front of the queue (on_busy=interrupt); counts down.
     Column("front_position", BigInteger, nullable=False, server_default="0"),
     Column("event_seq", BigInteger, nullable=False, server_default="0"),
     Column("queued_count", Integer, nullable=False, server_default="0"),
-    # Reason → microseconds since the epoch at which it ends by itself, or null. "held" is derived: 1 while any stands.
+    # Maps each hold reason to its end in Unix microseconds, or null if indefinite. `held` is 1 while any exists.
     Column("holds", Json, nullable=False, server_default="{}"),
     Column("held", SmallInteger, nullable=False, server_default="0"),
     Column("session_ref", Text),
-    # Where the program's own files of the conversation are (core/model/home.py).
+    # Location of the agent's own session files. See `oah/core/model/home.py`.
     Column("home", Json),
     Column("cwd", Text),
     Column("worktree", Json),
@@ -108,23 +108,23 @@ sessions = Table(
     Column("metadata", Json, nullable=False, server_default="{}"),
     Column("created_at", Timestamp, nullable=False),
     Column("closed_at", Timestamp),
-    # Whether a message starts the agent; wakes that failed in a row, when the next may be, and why there is none.
+    # Wake mode, consecutive wake failures, earliest time of the next wake, and the reason wakes are disabled.
     Column("wake", Text, nullable=False, server_default="lazy"),
     Column("wake_failures", Integer, nullable=False, server_default="0"),
     Column("wake_after", Timestamp),
     Column("wake_stopped", Text),
-    # The wake that has promised to deliver whatever is queued: cleared when it finds nothing more.
+    # The wake run responsible for the queued messages. It is cleared when that run finds none left.
     Column("wake_run_id", Text),
-    # Messages for its agent that are neither acknowledged nor given up.
+    # Number of agent messages that are queued or delivered but not yet acknowledged.
     Column("unsettled", Integer, nullable=False, server_default="0"),
-    # The run whose agent opened it.
+    # The run whose agent created this session.
     Column("parent_run_id", Text),
     Index("ix_sessions_workspace_id_created_at", "workspace_id", "created_at"),
-    # By age, for retention.
+    # Used by retention.
     Index("ix_sessions_closed_at", "closed_at", postgresql_where=text(CLOSED), sqlite_where=text(CLOSED)),
-    # Few at a time; looked through by the diagnosis.
+    # Used by diagnostics. Few sessions are held at a time.
     Index("ix_sessions_held", "id", postgresql_where=text("held = 1"), sqlite_where=text("held = 1")),
-    # Those that messages wait for, and whose wake is under way.
+    # Sessions with unsettled messages or a wake in progress.
     Index("ix_sessions_unsettled", "id", postgresql_where=text(HAS_PENDING_MAIL), sqlite_where=text(HAS_PENDING_MAIL)),
     postgresql_with={"fillfactor": "60"},
 )
@@ -144,16 +144,16 @@ runs = Table(
     Column("status", Text, nullable=False),
     Column("deferred", Boolean, nullable=False, server_default=text("false")),
     Column("due_at", Timestamp),
-    # The epoch under which the broker has heard of the run; '' = of none. This is the outbox of runs.
+    # Epoch in which the run was enqueued in the broker, or '' if it was not. This column is the run outbox.
     Column("dispatched_epoch", Text, nullable=False, server_default=text("''")),
     Column("attempt", Integer, nullable=False, server_default="0"),
-    # Why the next start happens; run_attempts gets it.
+    # Reason for the next start, copied to run_attempts.
     Column("queued_reason", Text, nullable=False, server_default="first"),
     Column("claim_token", Text),
     Column("worker_id", Text),
     Column("recovery_attempts", Integer, nullable=False, server_default="0"),
     Column("failed_attempts", Integer, nullable=False, server_default="0"),
-    # Null: nobody has said so for this run, the rules of its profile hold.
+    # Null means that the profile's retry policy applies.
     Column("max_retries", Integer),
     Column("timeout_ms", BigInteger),
     Column("deadline_at", Timestamp),
@@ -180,10 +180,11 @@ runs = Table(
     Column("recovery_max_attempts", Integer),
     Column("stop_reason", Text),
     Column("voided", Boolean, nullable=False, server_default=text("false")),
-    # "prompt", or "wake": it gives the session's messages to its agent and has no text of its own. That one is enough
-    # is a matter of sessions.wake_run_id: one that has looked for the last time may be queued again beside the next.
+    # "prompt", or "wake" for a run without input that delivers the session's messages. Wakes are deduplicated by
+    # sessions.wake_run_id rather than by a constraint, because one that has made its final poll may be requeued
+    # alongside the next.
     Column("kind", Text, nullable=False, server_default="prompt"),
-    # Within its workspace: sessions whose first run has a higher one are taken first.
+    # Within a workspace, sessions whose first run has a higher priority are claimed first.
     Column("priority", SmallInteger, nullable=False, server_default="0"),
 )
 Index("ux_runs_active", runs.c.session_id, unique=True, postgresql_where=text(ACTIVE), sqlite_where=text(ACTIVE))
@@ -194,7 +195,7 @@ Index(
     postgresql_where=text(ELIGIBLE),
     sqlite_where=text(ELIGIBLE),
 )
-# The highest waiting class of a session is its first entry; also the walk over sessions with queued runs.
+# A session's first entry gives its highest waiting class. Also used to scan sessions with queued runs.
 Index(
     "ix_runs_waiting",
     runs.c.session_id,
@@ -210,14 +211,14 @@ Index(
     postgresql_where=text(QUEUED),
     sqlite_where=text(QUEUED),
 )
-# Runs that wait for their time: small, walked by rehydrate and reconcile.
+# Small index of deferred runs, scanned by rehydrate and reconcile.
 Index(
     "ix_runs_deferred",
     runs.c.id,
     postgresql_where=text("status = 'queued' AND deferred"),
     sqlite_where=text("status = 'queued' AND deferred"),
 )
-# Queued runs that may not wait for ever: small, read once a second by the leader.
+# Small indexes of queued runs with a start timeout or deadline, polled once a second by the leader.
 Index(
     "ix_runs_start_by", runs.c.start_by, postgresql_where=text(HAS_START_TIMEOUT), sqlite_where=text(HAS_START_TIMEOUT)
 )
@@ -225,12 +226,12 @@ Index("ix_runs_deadline_at", runs.c.deadline_at, postgresql_where=text(HAS_DEADL
 CHILD = "parent_run_id IS NOT NULL"
 Index("ix_runs_parent_run_id", runs.c.parent_run_id, postgresql_where=text(CHILD), sqlite_where=text(CHILD))
 Index("ix_sessions_parent_run_id", sessions.c.parent_run_id, postgresql_where=text(CHILD), sqlite_where=text(CHILD))
-# What goes with its parent: walked by the leader.
+# Unfinished child runs, scanned by the leader to cascade cancellations.
 LIVE_CHILD = f"{CHILD} AND status IN ('queued', 'running', 'waiting_tool')"
 Index("ix_runs_live_children", runs.c.parent_run_id, postgresql_where=text(LIVE_CHILD), sqlite_where=text(LIVE_CHILD))
-# By age, for retention.
+# Used by retention.
 Index("ix_runs_ended_at", runs.c.ended_at, postgresql_where=text(ENDED), sqlite_where=text(ENDED))
-# What recovery did, for those who look after it; most runs never meet it.
+# The few runs that went through recovery, for operator queries.
 RECOVERED = "recovery_state IS NOT NULL"
 Index(
     "ix_runs_recovery_state",
@@ -239,9 +240,9 @@ Index(
     postgresql_where=text(RECOVERED),
     sqlite_where=text(RECOVERED),
 )
-# Not by position: the eligible ones alone are found by it, or a plan could walk the history of a session.
+# Only eligible runs are indexed by position. Otherwise a plan could scan a session's whole history.
 Index("ix_runs_session_id_created_at", runs.c.session_id, runs.c.created_at)
-# No index but the primary key contains the id: a plan made on an empty table could take it for a way to a run.
+# Keep `id` out of these indexes: a plan made on an empty table could use them instead of the primary key.
 Index("ix_runs_workspace_id_created_at", runs.c.workspace_id, runs.c.created_at)
 Index("ix_runs_workspace_id_status", runs.c.workspace_id, runs.c.status)
 
@@ -264,7 +265,7 @@ run_attempts = Table(
     postgresql_with={"fillfactor": "70"},
 )
 
-# Narrow on purpose: the mark rewrites every row of a worker each few seconds. seen_at stands in no index.
+# Kept narrow, with `seen_at` unindexed, because a worker's liveness mark rewrites all its rows every few seconds.
 session_owners = Table(
     "session_owners",
     metadata,
@@ -273,7 +274,7 @@ session_owners = Table(
     Column("claim_token", Text, nullable=False),
     Column("parked", Boolean, nullable=False, server_default=text("false")),
     Column("seen_at", Timestamp, nullable=False),
-    # When the run itself was last heard from (a step, progress), for its idle time-out.
+    # Time of the run's last step or progress report, for its idle timeout.
     Column("heard_at", Timestamp),
     Index("ix_session_owners_worker_id", "worker_id"),
     postgresql_with={"fillfactor": "50"},
@@ -308,7 +309,7 @@ run_steps = Table(
     Column("outcome", Text),
     PrimaryKeyConstraint("run_id", "number"),
 )
-# Steps under way that may not take longer: read once a second by the leader.
+# Open steps with a deadline, polled once a second by the leader.
 Index(
     "ix_run_steps_deadline_at", run_steps.c.deadline_at, postgresql_where=text(OPEN_STEP), sqlite_where=text(OPEN_STEP)
 )
@@ -347,7 +348,7 @@ api_keys = Table(
     "api_keys",
     metadata,
     Column("id", Text, primary_key=True),
-    # sha256 of the secret, hexadecimal; the secret itself is shown once and stored nowhere.
+    # Hex SHA-256 of the secret. The secret itself is shown once and never stored.
     Column("digest", Text, nullable=False, unique=True),
     Column("name", Text, nullable=False),
     Column("workspace_id", Text, ForeignKey("workspaces.id")),
@@ -366,13 +367,13 @@ worker_commands = Table(
     Column("given_by", Text, nullable=False),
     Column("at", Timestamp, nullable=False),
     Column("taken_at", Timestamp),
-    # Of a command about a run (input, steer): which attempt, what to say to it, and what came of it.
+    # For run commands such as input and steer: the target attempt, the payload and the result.
     Column("run_id", Text),
     Column("attempt", Integer, nullable=False, server_default="0"),
     Column("data", Json, nullable=False, server_default="{}"),
     Column("answer", Json),
     Column("answered_at", Timestamp),
-    # The run that a steer would have become, had none been active: under it a repeated request finds its command.
+    # The run ID that a steer request would have had with no run active. A repeated request finds its command by it.
     Column("request_id", Text),
 )
 Index("ix_worker_commands_at", worker_commands.c.at)

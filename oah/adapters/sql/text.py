@@ -1,6 +1,7 @@
-"""Text that both databases take: no NUL (PostgreSQL refuses it), no lone surrogates (no encoding has them).
+"""Validate and sanitize text for storage in either database.
 
-Cleaned or refused before a batch is built, so that one member's bad text never fails its neighbours.
+PostgreSQL rejects NUL characters, and lone surrogates cannot be encoded. Text is checked before a batch is built, so
+that one bad item cannot fail the others.
 """
 
 from __future__ import annotations
@@ -13,13 +14,13 @@ from typing import Any
 from oah.errors import InvalidRequest
 
 ESCAPED_NUL = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")
-"""A NUL as JSON writes it, and not the text of that escape."""
+"""Matches a JSON-escaped NUL, but not an escaped backslash followed by `u0000`."""
 HINT = "send valid Unicode text without NUL"
 REPLACEMENT = "\ufffd"
 
 
 def is_storable(text: str) -> bool:
-    """Whether both databases store the text as it is."""
+    """Return whether both databases can store the text unchanged."""
     if "\0" in text:
         return False
     try:
@@ -30,19 +31,19 @@ def is_storable(text: str) -> bool:
 
 
 def sanitize_text(text: str) -> str:
-    """The text with what cannot be stored replaced: for what agents print, which is never refused."""
+    """Replace characters that cannot be stored. Use this for agent output, which is never rejected."""
     if is_storable(text):
         return text
     return text.replace("\0", REPLACEMENT).encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
 def sanitize_optional_text(text: str | None) -> str | None:
-    """``cleaned``, and None stays None."""
+    """Apply `sanitize_text` unless the value is None."""
     return None if text is None else sanitize_text(text)
 
 
 def require_storable(**texts: str | None) -> None:
-    """Raise InvalidRequest that names the first text which cannot be stored: for what people send."""
+    """Raise `InvalidRequest` naming the first argument that cannot be stored. Use this for user input."""
     for name, text in texts.items():
         if text is not None and not is_storable(text):
             raise InvalidRequest(
@@ -51,7 +52,7 @@ def require_storable(**texts: str | None) -> None:
 
 
 def encode_json(name: str, value: Mapping[str, Any] | None) -> str:
-    """JSON text of a mapping. Raises InvalidRequest where it cannot be stored."""
+    """Serialize a mapping to JSON, or raise `InvalidRequest` if it cannot be stored."""
     if not value:
         return "{}"
     try:

@@ -1,4 +1,4 @@
-"""Why runs wait, and what has not moved for too long. Reads only; every statement is bounded and goes by an index."""
+"""Find why runs are waiting and which work is stuck, using bounded, indexed, read-only queries."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ from oah.ports.waits import Diagnosis, StuckItem, WaitDetails
 
 _SQLITE_HAS_HOLD = "json_type(sessions.holds, '$.' || :held_for) IS NOT NULL"
 MAX_SCANNED_RUNS = 10_000
-"""Queued runs that are looked through for those that have waited for long, from the oldest on."""
+"""Maximum number of queued runs scanned for long waits, oldest first."""
 _ELIGIBLE = "{0}.status = 'queued' AND NOT {0}.deferred"
 
 
 class WaitReasonRepository(Repository):
-    """Reading what stands in the way."""
+    """Repository for wait reasons and stuck-work diagnostics."""
 
     def get_wait_details(self, runs: Sequence[RunId]) -> dict[RunId, WaitDetails]:
-        """Of those of the runs that are queued."""
+        """Return the data needed to explain the wait of each given run that is queued."""
         if not runs:
             return {}
         with self._database.read() as connection:
@@ -50,7 +50,7 @@ class WaitReasonRepository(Repository):
         waiting_for: timedelta,
         limit: int,
     ) -> Diagnosis:
-        """Of a workspace, or of all: one entry more than ``limit`` is read, so that a cut is known."""
+        """Find stuck work in one workspace or in all. Each query reads one row beyond `limit` to detect truncation."""
         workspace_filter: list[ColumnElement[bool]] = (
             [] if workspace_id is None else [sessions.c.workspace_id == workspace_id]
         )
@@ -72,7 +72,7 @@ class WaitReasonRepository(Repository):
 
 
 def _select_wait_state(ids: Sequence[RunId]) -> Any:
-    """Per run its session and workspace, the active run, and the eligible run before it, each by an index probe."""
+    """Build a query for each run's session and workspace, the active run and the eligible run ahead of it."""
     other = runs.alias("other")
 
     def active(column: Any) -> Any:
@@ -123,7 +123,7 @@ def _select_wait_state(ids: Sequence[RunId]) -> Any:
 
 
 def _count_running(connection: Connection, names: set[str]) -> dict[str, int]:
-    """Runs that hold a slot, of these workspaces."""
+    """Count the runs that hold a slot in each of the workspaces."""
     if not names:
         return {}
     statement = (
@@ -182,7 +182,7 @@ def _select_overdue_stops(min_age: timedelta, ours: list[ColumnElement[bool]], l
 
 
 def _select_unkillable(dialect: str, ours: list[ColumnElement[bool]], limit: int) -> Any:
-    """Which of the few held sessions (ix_sessions_held) are held for this; since when nobody has written down."""
+    """Build a query for sessions with an unkillable hold. Their age is 0 because a hold's start time is not stored."""
     has = "jsonb_exists(sessions.holds, :held_for)" if dialect == "postgresql" else _SQLITE_HAS_HOLD
     present = text(f"sessions.held = 1 AND {has}").bindparams(held_for=HoldReason.UNKILLABLE.value)
     null_text, unknown = literal(None, Text), literal(0)
@@ -206,7 +206,7 @@ def _select_undelivered(min_age: timedelta, ours: list[ColumnElement[bool]], lim
 
 
 def _select_long_waiting(dialect: str, min_age: timedelta, workspace_id: WorkspaceId | None, limit: int) -> Any:
-    """The oldest eligible runs, of each epoch that the broker may have heard of them under."""
+    """Build a query for the oldest eligible runs that were enqueued in the current epoch or not at all."""
     current = select(dispatch_epochs.c.id).order_by(dispatch_epochs.c.number.desc()).limit(1).scalar_subquery()
     parts = [_select_oldest_queued(dialect, which, min_age).subquery() for which in ("", current)]
     both = union_all(*(select(part) for part in parts)).subquery()
@@ -217,7 +217,7 @@ def _select_long_waiting(dialect: str, min_age: timedelta, workspace_id: Workspa
 
 
 def _select_oldest_queued(dialect: str, epoch: Any, min_age: timedelta) -> Any:
-    """A stretch of ix_runs_dispatched: who was queued lately is not looked at, and never more than ``SCANNED``."""
+    """Build a range scan of ix_runs_dispatched that skips recent runs and reads at most `MAX_SCANNED_RUNS`."""
     before = "now() - :us * interval '1 microsecond'" if dialect == "postgresql" else "now_us() - :us"
     return (
         select(

@@ -1,8 +1,8 @@
-"""Wakes inside the transactions of others: what a locked session's rows say, and the run that follows from it.
+"""Decide whether a locked session needs a wake run, and create it in the caller's transaction.
 
-The wake is written by the transaction that queues the message, so neither is there without the other. A session's
-``wake_run_id`` names the wake that will look once more; it is cleared in the transaction in which that look finds
-nothing, so that a message which comes later makes another.
+A wake commits together with the message that triggers it. The session's `wake_run_id` identifies the wake that will
+poll for messages at least once more. It is cleared in the transaction in which that poll finds nothing, so a later
+message creates a new wake.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ CLAIMED_BY_ACTIVE_ATTEMPT = exists().where(
     runs.c.attempt == agent_messages.c.attempt,
     runs.c.status.in_(ACTIVE),
 )
-"""An attempt that goes on has taken the message, and says what becomes of it."""
+"""Matches messages claimed by an active attempt, which is responsible for their outcome."""
 NOT_EXPIRED = or_(agent_messages.c.expires_at.is_(None), agent_messages.c.expires_at > now())
 
 
 def match_pending_messages(session_id: SessionId) -> tuple[ColumnElement[bool], ...]:
-    """The messages of a session that somebody has to deliver."""
+    """Build the conditions that match a session's unclaimed, deliverable messages."""
     c = agent_messages.c
     return (
         c.session_id == session_id,
@@ -53,7 +53,7 @@ def match_pending_messages(session_id: SessionId) -> tuple[ColumnElement[bool], 
 
 
 def reload_session(transaction: Transaction, session_id: SessionId) -> Session:
-    """The locked session as this transaction has made it."""
+    """Reread a locked session, including this transaction's changes."""
     row = transaction.connection.execute(
         select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == session_id)
     ).one()
@@ -61,7 +61,7 @@ def reload_session(transaction: Transaction, session_id: SessionId) -> Session:
 
 
 def evaluate_wake_policy(transaction: Transaction, session: Session, *, repeated: bool = False) -> Decision:
-    """What is to be done about the session's messages now. Of a wake that is under way nothing more need be known."""
+    """Apply the wake policy to a session, skipping the other queries if a wake is already in progress."""
     if session.state is SessionState.OPEN and session.wake_run_id is not None:
         live = select(runs.c.id).where(runs.c.id == session.wake_run_id, runs.c.status.in_(LIVE))
         if transaction.connection.execute(live).first() is not None:
@@ -100,11 +100,11 @@ HAS_COMPLETED_TURN = exists().where(
     run_attempts.c.attempt == runs.c.attempt,
     run_attempts.c.agent != "",
 )
-"""There was a conversation: a turn of an agent that ended."""
+"""Matches sessions in which an agent has completed a turn."""
 
 
 def has_completed_turn(connection: Connection, session_id: SessionId) -> bool:
-    """Whether there was a conversation that can be lost."""
+    """Return whether an agent has completed a turn in the session, so that it has context to lose."""
     found = select(sessions.c.id).where(sessions.c.id == session_id, HAS_COMPLETED_TURN)
     return connection.execute(found).first() is not None
 
@@ -117,7 +117,7 @@ def wake_if_due(
     run_class: RunClass = RunClass.INTERACTIVE,
     repeated: bool = False,
 ) -> tuple[Decision, AcceptedRun | None]:
-    """Make the wake that the rules ask for, if they do."""
+    """Create a wake if the policy calls for one, and return the decision with the new run."""
     decision = evaluate_wake_policy(transaction, session, repeated=repeated)
     if not isinstance(decision, Wake):
         return decision, None
@@ -133,8 +133,10 @@ def create_wake_run(
     run_class: RunClass = RunClass.INTERACTIVE,
     by: str | None = None,
 ) -> AcceptedRun:
-    """A run without a text of its own, and the next pause. It is not tried again by the rules of runs: those of wakes
-    say when there is another."""
+    """Create a wake run and set the earliest time of the next.
+
+    The run has no input and no retries; the wake policy decides when to try again.
+    """
     metadata = {} if by is None else {"by_hand": by}
     accepted = insert_queued_run(
         transaction, session, RunKind.WAKE, "", after=after, run_class=run_class, max_retries=0, metadata=metadata
@@ -155,7 +157,7 @@ def insert_queued_run(
     max_retries: int | None = None,
     metadata: dict[str, Any] | None = None,
 ) -> AcceptedRun:
-    """A queued run of a locked session, with its event and its counts."""
+    """Insert a queued run into a locked session, append its event and update the counters."""
     connection, deferred = transaction.connection, after > timedelta(0)
     run_id = new_id("run")
     values = {
@@ -189,12 +191,12 @@ def insert_queued_run(
 
 
 def new_id(kind: str) -> str:
-    """An id of the store's own making."""
+    """Generate a random ID with the given prefix."""
     return f"{kind}_{secrets.token_hex(13)}"
 
 
 def match_ended_wakes() -> ColumnElement[bool]:
-    """Sessions whose wake ended without having looked for the last time."""
+    """Build a condition for sessions whose wake run ended without its final poll."""
     return and_(
         sessions.c.wake_run_id.is_not(None),
         ~exists().where(runs.c.id == sessions.c.wake_run_id, runs.c.status.in_(LIVE)),

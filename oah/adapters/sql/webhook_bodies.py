@@ -1,6 +1,6 @@
-"""What a webhook is told: of the event as it was written, and of its run as the attempt's record has it.
+"""Build webhook payloads from an event and its run attempt.
 
-Made once, when a delivery is tried first, and kept: a run that goes on meanwhile does not change what was said.
+A payload is built on the first delivery attempt and stored, so later changes to the run do not affect retries.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from oah.adapters.sql.tables import run_attempts, run_events, runs, sessions
 from oah.core.policy.webhooks import RUN_END_EVENTS
 
 MAX_EVENT_DATA_BYTES = 64 * 1024
-"""Of an event's data in a body; beyond it the receiver asks the API."""
+"""Maximum JSON size of event data in a payload. Receivers must fetch larger data from the API."""
 
 _COLUMNS = (
     webhook_deliveries.c.id,
@@ -45,7 +45,7 @@ _COLUMNS = (
 
 
 def build_webhook_payload(connection: Connection, delivery_id: str) -> str:
-    """The JSON text of a delivery. What retention took is left out."""
+    """Build a delivery's JSON body, omitting data that retention has deleted."""
     row = connection.execute(
         select(*_COLUMNS)
         .select_from(webhook_deliveries)

@@ -1,4 +1,4 @@
-"""Rows of webhooks. Whatever locks a webhook and deliveries locks sessions first, then the webhook, deliveries last."""
+"""Store webhook endpoints. Lock order: sessions, then the webhook, then its deliveries."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ MILLISECOND = timedelta(milliseconds=1)
 
 
 class WebhookRepository(Repository):
-    """The aggregate of webhooks."""
+    """Repository for webhook endpoints."""
 
     def create_webhook(self, webhook: NewWebhook) -> Webhook:
-        """Raises NotFound (workspace)."""
+        """Create a webhook. Raises `NotFound` if the workspace does not exist."""
         require_storable(url=webhook.url, description=webhook.description, secret=webhook.secret, by=webhook.by)
         with self._database.write() as connection:
             known = select(workspaces.c.id).where(workspaces.c.id == webhook.workspace_id)
@@ -60,7 +60,7 @@ class WebhookRepository(Repository):
     def list_webhooks(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100
     ) -> Page[Webhook]:
-        """Newest first."""
+        """List webhooks, newest first."""
         statement = select(*pick_columns(webhooks, COLUMNS))
         if workspace_id is not None:
             statement = statement.where(webhooks.c.workspace_id == workspace_id)
@@ -76,14 +76,14 @@ class WebhookRepository(Repository):
             )
 
     def get_webhook(self, webhook_id: str, workspace_id: WorkspaceId | None) -> Webhook:
-        """Raises NotFound."""
+        """Return a webhook, or raise `NotFound`."""
         with self._database.read() as connection:
             return read_webhook(connection, webhook_id, workspace_id)
 
     def update_webhook(
         self, webhook_id: str, workspace_id: WorkspaceId | None, changes: Mapping[str, Any], *, by: str
     ) -> Webhook:
-        """Switched on again it begins anew."""
+        """Update a webhook. Reactivating it resets its failure state and makes its pending deliveries due."""
         if unknown := set(changes) - UPDATABLE_FIELDS:
             raise InvalidRequest(f"a webhook has no {', '.join(sorted(unknown))} to change")
         values = dict(changes)
@@ -107,7 +107,7 @@ class WebhookRepository(Repository):
             return read_webhook(connection, webhook_id, None)
 
     def delete_webhook(self, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Webhook:
-        """With its deliveries."""
+        """Delete a webhook and its deliveries."""
         with self._database.write() as connection:
             found = lock_webhook(connection, webhook_id, workspace_id)
             connection.execute(delete(webhooks).where(webhooks.c.id == webhook_id))
@@ -117,7 +117,7 @@ class WebhookRepository(Repository):
 
 
 def webhook_from_row(row: Sequence[Any]) -> Webhook:
-    """A row in the order of COLUMNS."""
+    """Build a webhook from a row in `COLUMNS` order."""
     (
         webhook_id, workspace_id, url, events, description, active, timeout_ms, failures, not_before, off_reason,
         created_by, created_at,
@@ -139,12 +139,12 @@ def webhook_from_row(row: Sequence[Any]) -> Webhook:
 
 
 def read_webhook(connection: Connection, webhook_id: str, workspace_id: WorkspaceId | None) -> Webhook:
-    """Raises NotFound, also for another workspace's."""
+    """Return a webhook, or raise `NotFound` if it is missing or in another workspace."""
     return _fetch_webhook(connection, select(*pick_columns(webhooks, COLUMNS)), webhook_id, workspace_id)
 
 
 def lock_webhook(connection: Connection, webhook_id: str, workspace_id: WorkspaceId | None) -> Webhook:
-    """The same, its row locked."""
+    """Lock and return a webhook, or raise `NotFound` if it is missing or in another workspace."""
     return _fetch_webhook(
         connection, select(*pick_columns(webhooks, COLUMNS)).with_for_update(), webhook_id, workspace_id
     )
@@ -160,7 +160,7 @@ def _fetch_webhook(
 
 
 def audit_webhook(connection: Connection, webhook: Webhook, by: str, what: str, **data: Any) -> None:
-    """A row of the audit."""
+    """Write an audit entry for a webhook."""
     write_audit_entries(
         connection,
         [build_audit_entry(by, f"webhook.{what}", webhook.id, {"workspace_id": webhook.workspace_id, **data})],

@@ -1,4 +1,4 @@
-"""Who typed into a session's terminal, as events of the session and as rows of the audit."""
+"""Record write access to session terminals as session events and audit entries."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oah.ports.viewing import WriterEvent
 
 
 class TerminalAuditRepository(Repository):
-    """See ports.viewing.WriterStore."""
+    """Repository for the terminal access audit trail."""
 
     def record_writer_event(
         self,
@@ -23,11 +23,11 @@ class TerminalAuditRepository(Repository):
         attempt: int,
         before: str | None = None,
     ) -> int:
-        """Under the session's lock."""
+        """Record a change of terminal writer and return the event number, or 0 if the session no longer exists."""
         data = {"by": by} if before is None else {"by": by, "before": before}
         with self._transaction([session_id]) as transaction:
             if session_id not in transaction.sessions:
-                return 0  # retention took it
+                return 0  # deleted by retention
             audit_data = {**data, "workspace_id": workspace_id, "run_id": run_id, "attempt": attempt}
             write_audit_entries(transaction.connection, [build_audit_entry(by, note.value, session_id, audit_data)])
             kind = EventType(note.value)

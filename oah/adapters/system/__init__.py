@@ -1,1 +1,1 @@
-"""This machine: clocks, ids and nonces, process figures (psutil). The only home of chance and of the time of day."""
+"""Operating system adapters for clocks, IDs, randomness, secrets, and process and host statistics."""

@@ -1,25 +1,25 @@
-"""The clocks of this machine."""
+"""System clocks."""
 
 from __future__ import annotations
 
 import time
 from datetime import UTC, datetime
 
-# macOS has no CLOCK_BOOTTIME; its CLOCK_MONOTONIC is the one that goes on during sleep there.
+# macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC advances during sleep.
 _BOOT = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 class SystemClock:
-    """`Clock` on the clocks of the kernel."""
+    """`Clock` implementation that reads the kernel's clocks."""
 
     def now(self) -> datetime:
-        """The moment, aware, UTC."""
+        """Return the current time as a timezone-aware UTC datetime."""
         return datetime.now(UTC)
 
     def monotonic(self) -> float:
-        """CLOCK_MONOTONIC in seconds."""
+        """Return CLOCK_MONOTONIC in seconds."""
         return time.monotonic()
 
     def boottime(self) -> float:
-        """CLOCK_BOOTTIME in seconds (on macOS CLOCK_MONOTONIC, which counts sleep there)."""
+        """Return CLOCK_BOOTTIME in seconds, or CLOCK_MONOTONIC on macOS. Both include time spent suspended."""
         return time.clock_gettime(_BOOT)

@@ -1,4 +1,4 @@
-"""Figures of this process and its machine, for the registry's heartbeat and `oah top`."""
+"""Collect process and host statistics for worker heartbeats and `oah top`."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ import psutil
 
 @dataclass(frozen=True, slots=True)
 class ProcessStats:
-    """`cpu_percent`: of one core, since the last look, this process alone. `tree_*`: with all living descendants
-    (agents). `load`: 1-minute load average per core. `open_files`: 0 where they cannot be seen. Memory in bytes."""
+    """Resource usage of a process and its host.
+
+    `cpu_percent` is this process's share of one core since the previous sample. The `tree_*` fields include all live
+    descendants, such as agents. `load` is the one-minute load average per core. `open_files` is 0 if access is denied.
+    """
 
     cpu_percent: float
     rss_bytes: int
@@ -28,19 +31,19 @@ def _count_open_files(process: psutil.Process) -> int:
     try:
         return process.num_fds()
     except psutil.AccessDenied:
-        # A process that drives agents closes its /proc to its own user as well.
+        # A worker makes itself non-dumpable, which hides its /proc entries even from its own user.
         return 0
 
 
 class ProcessStatsSampler:
-    """Measures one process. Keep one instance: CPU is a difference between two looks. Used by one thread."""
+    """Sample one process from one thread. Reuse the instance, because CPU use is measured between samples."""
 
     def __init__(self, pid: int | None = None) -> None:
         self._process = psutil.Process(pid)
         self._process.cpu_percent(None)
 
     def read(self) -> ProcessStats:
-        """A look. A descendant that ends meanwhile is left out; so is what this user may not see."""
+        """Take a sample, skipping descendants that have exited or cannot be inspected."""
         process = self._process
         with process.oneshot():
             cpu, rss, threads = process.cpu_percent(None), process.memory_info().rss, process.num_threads()

@@ -1,8 +1,9 @@
-"""Ids, nonces and chance.
+"""Generate IDs, nonces and random numbers.
 
-An id is 48 bits of milliseconds and 80 bits that are random at the start of each millisecond and counted up inside it,
-written in Crockford's base 32 (lower case): ids of one process sort in the order they were made, ids of several by the
-millisecond. A clock that steps back does not break the order; the last millisecond is kept until it is reached again.
+An ID is a 48-bit millisecond timestamp followed by 80 bits, encoded in lower-case Crockford base 32. Those bits start
+at a random value each millisecond and are incremented within it. IDs from one process sort in creation order, and IDs
+from different processes sort by millisecond. If the clock steps back, the last timestamp is reused until the clock
+catches up.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _LENGTH = 26
 
 
 class SystemIds:
-    """`Ids` from the operating system's randomness. Thread safe."""
+    """Thread-safe `Ids` implementation that uses the operating system's random source."""
 
     def __init__(self, *, milliseconds: Callable[[], int] = lambda: time.time_ns() // 1_000_000) -> None:
         self._milliseconds = milliseconds
@@ -29,12 +30,12 @@ class SystemIds:
         self._random = random.SystemRandom()
 
     def new(self, kind: str) -> str:
-        """A unique, sortable id `<kind>_<26 characters>`."""
+        """Return a unique, sortable ID of the form `<kind>_<26 characters>`."""
         with self._lock:
             now_ms = self._milliseconds()
             if now_ms > self._last_ms:
                 self._last_ms = now_ms
-                # The top bit stays free, so that counting up inside a millisecond cannot overflow.
+                # Leave the top bit clear so that incrementing within a millisecond cannot overflow.
                 self._tail = secrets.randbits(_RANDOM_BITS - 1)
             else:
                 self._tail += 1
@@ -42,11 +43,11 @@ class SystemIds:
         return f"{kind}_{_base32(number)}"
 
     def nonce(self) -> str:
-        """128 random bits as 32 hex digits."""
+        """Return 128 random bits as 32 hex digits."""
         return secrets.token_hex(16)
 
     def random_fraction(self) -> float:
-        """A random number in [0, 1)."""
+        """Return a random number in [0, 1)."""
         return self._random.random()
 
 

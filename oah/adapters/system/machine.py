@@ -1,8 +1,7 @@
-"""What a machine uses of its memory, processors and disk: for the pressure that stops a worker from taking more.
+"""Measure host memory, CPU load and disk usage, so that a worker under pressure can stop claiming runs.
 
-Memory is that of the machine or of the control group that this process is in, whichever is fuller: in a container the
-machine's own figures say nothing of its limit. File pages that are no longer in use do not count, as they are given up
-first.
+Memory usage is the highest of the host's and the enclosing cgroups', because host statistics do not reflect a
+container's limit. Inactive file pages are excluded, since the kernel reclaims them first.
 """
 
 from __future__ import annotations
@@ -21,11 +20,14 @@ log = logging.getLogger(__name__)
 CGROUPS = Path("/sys/fs/cgroup")
 MEMBERSHIP = Path("/proc/self/cgroup")
 UNLIMITED = 1 << 60
-"""A limit of version 1 beyond this is none."""
+"""cgroup v1 limits at or above this value mean unlimited."""
 
 
 class HostStatsSampler:
-    """``read`` costs a few small files. ``directory``: whose disk counts; the next that exists above it serves, too."""
+    """Sample host usage by reading a few small files.
+
+    Disk usage is measured at `directory`, or at its nearest existing ancestor.
+    """
 
     def __init__(self, directory: Path, *, groups: Path = CGROUPS, membership: Path = MEMBERSHIP) -> None:
         self._directory = directory
@@ -33,19 +35,20 @@ class HostStatsSampler:
         self._cores = os.cpu_count() or 1
 
     def read(self) -> Usage:
-        """A look; what cannot be measured is None."""
+        """Take a sample. Values that cannot be measured are None."""
         return Usage(memory=_try_measure(self._memory), load=_try_measure(self._load), disk=_try_measure(self._disk))
 
     def _memory(self) -> float:
         memory = psutil.virtual_memory()
-        groups = [share for group in self._groups if (share := _try_measure(group)) is not None]  # one may have gone
+        # a cgroup may have been removed
+        groups = [share for group in self._groups if (share := _try_measure(group)) is not None]
         return max([1 - memory.available / memory.total, *groups])
 
     def _load(self) -> float:
         return os.getloadavg()[0] / self._cores
 
     def _disk(self) -> float:
-        """Of what may be used by others than root; a file system may also run out of names."""
+        """Return the used fraction of the blocks or inodes available to non-root users, whichever is higher."""
         directory = next(each for each in (self._directory, *self._directory.parents) if each.exists())
         stats = os.statvfs(directory)
         used = stats.f_blocks - stats.f_bfree
@@ -63,8 +66,10 @@ def _try_measure(measure: Callable[[], float]) -> float | None:
 
 
 def _cgroup_readers(groups: Path, membership: Path) -> Iterator[Callable[[], float]]:
-    """The group of this process and those around it. In a container the path of the group may not be there: its own
-    group is then the top."""
+    """Yield memory usage readers for this process's cgroup and its ancestors.
+
+    In a container, the cgroup path may not exist. The root of the hierarchy is then the process's own cgroup.
+    """
     version_2 = (groups, ("memory.max", "memory.high"), "memory.current", "inactive_file")
     version_1 = (groups / "memory", ("memory.limit_in_bytes",), "memory.usage_in_bytes", "total_inactive_file")
     for line in _read_text(membership).splitlines():
@@ -78,7 +83,7 @@ def _cgroup_readers(groups: Path, membership: Path) -> Iterator[Callable[[], flo
 def _hierarchy_readers(
     top: Path, limits: tuple[str, ...], used: str, free: str, path: str
 ) -> Iterator[Callable[[], float]]:
-    """Beyond ``memory.high`` nobody is killed, and nothing gets on."""
+    """Yield a reader for each limit in one hierarchy. `memory.high` counts because exceeding it stalls processes."""
     own = top / path.strip("/")
     for directory in (own, *own.parents) if own.is_dir() else (top,):
         if not directory.is_relative_to(top):
@@ -89,7 +94,7 @@ def _hierarchy_readers(
 
 
 def _make_usage_reader(limit: Path, used: Path, details: Path, free: str) -> Callable[[], float]:
-    """A limit may be changed while its processes live."""
+    """Return a function that reads the used fraction of a limit. It rereads the limit, which can change at runtime."""
 
     def read_usage() -> float:
         limit_text = limit.read_text().strip()

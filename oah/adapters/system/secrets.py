@@ -1,6 +1,6 @@
-"""Secrets of a worker's own: from its environment (`OAH_SECRET_NAME`), or files of a directory as clusters mount them.
+"""Read a worker's secrets from `OAH_SECRET_<NAME>` variables or from a mounted directory.
 
-Read when they are asked for, so that a file that was replaced is the new secret for the next agent.
+Files are read on each lookup, so a rotated secret applies to the next agent that starts.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ MAX_BYTES = 64 * 1024
 
 
 class WorkerSecrets:
-    """ports.secrets.Secrets. In the directory `<workspace>/NAME` goes before `NAME`, both before the environment."""
+    """`Secrets` implementation that tries the file `<workspace>/NAME`, then the file `NAME`, then the environment."""
 
     def __init__(self, directory: Path | None = None, told: Mapping[str, str] | None = None) -> None:
         self._directory = directory
@@ -35,13 +35,13 @@ class WorkerSecrets:
 
 
 def pop_env_secrets(environment: MutableMapping[str, str]) -> dict[str, str]:
-    """The secrets of an environment, which has them no longer: children inherit it."""
+    """Remove the secrets from the environment and return them, so that child processes do not inherit them."""
     names = [name for name in environment if name.startswith(PREFIX) and len(name) > len(PREFIX)]
     return {name.removeprefix(PREFIX): environment.pop(name) for name in names}
 
 
 def _read(path: Path) -> str | None:
-    """A file without its last newline; None where there is none, or none that may be read."""
+    """Read a secret without its trailing newline. Return None if the file is missing, unreadable or too large."""
     try:
         with path.open("rb") as file:
             data = file.read(MAX_BYTES + 1)

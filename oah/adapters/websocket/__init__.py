@@ -1,4 +1,5 @@
-"""The only home of `websockets` on the server's side: a worker's private endpoint, and how an API process reaches it.
+"""WebSocket transport between API processes and each worker's private endpoint.
 
-What is said over it is not known here: frames are `core/dialogue/frames.py`, conversations are in `worker/` and `api/`.
+This is the only server-side package that imports `websockets`. Frames are defined in `oah/core/dialogue/frames.py` and
+handled in `oah.worker` and `oah.api`.
 """

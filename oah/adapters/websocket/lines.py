@@ -1,4 +1,4 @@
-"""How an API process reaches the private endpoints of workers: one connection a terminal, one a writer."""
+"""Connect an API process to workers' private endpoints, with one connection per terminal and one per writer."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ _MAX_QUEUED_FRAMES = 64
 
 
 class WebSocketClientConnection:
-    """ports.viewing.Line."""
+    """A WebSocket connection to a worker."""
 
     def __init__(self, connection: ClientConnection) -> None:
         self._connection = connection
 
     async def receive(self) -> Frame | None:
-        """See ports.viewing.Line."""
+        """Return the next valid frame, or None once the connection is closed."""
         while True:
             try:
                 frame = decoded(await self._connection.recv())
@@ -36,11 +36,11 @@ class WebSocketClientConnection:
                 return frame
 
     async def send_note(self, kind: str, data: Mapping[str, Any]) -> None:
-        """See ports.viewing.Line."""
+        """Send a control frame. Raises Unavailable if the connection is closed."""
         await self._send(encoded(Note(kind, data)))
 
     async def send_keys(self, data: bytes) -> None:
-        """See ports.viewing.Line."""
+        """Send key presses. Raises Unavailable if the connection is closed."""
         await self._send(data)
 
     async def _send(self, message: bytes | str) -> None:
@@ -51,24 +51,23 @@ class WebSocketClientConnection:
 
 
 class WebSocketWorkerClient:
-    """ports.viewing.WorkerLines."""
+    """WebSocket implementation of the worker client port in `oah.ports.attach`."""
 
     @asynccontextmanager
     async def open_output(self, place: TerminalLocation) -> AsyncIterator[WorkerConnection]:
-        """See ports.viewing.WorkerLines."""
+        """Open a connection that streams the session's terminal output."""
         async with self._open(place, "terminal", {}) as connection:
             yield connection
 
     @asynccontextmanager
     async def open_input(self, place: TerminalLocation, *, by: str, takeover: bool) -> AsyncIterator[WorkerConnection]:
-        """See ports.viewing.WorkerLines."""
+        """Open a connection for typing into the session's terminal."""
         query = {"by": by, **({"takeover": "1"} if takeover else {})}
         async with self._open(place, "keyboard", query) as connection:
             yield connection
 
     async def fetch_screen(self, place: TerminalLocation) -> Mapping[str, Any]:
-        """See ports.viewing.WorkerLines. The worker shows it as the first note of a conversation, so that one client
-        library is enough."""
+        """Fetch the current screen. The worker sends it as the first WebSocket frame, so no HTTP client is needed."""
         async with self._open(place, "screen", {}) as connection:
             frame = await connection.receive()
         if not isinstance(frame, Note):

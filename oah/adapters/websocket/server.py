@@ -1,6 +1,7 @@
-"""HTTP pages and WebSockets on one port, a thread per connection: there are few, and none may hold the agents up.
+"""Serve HTTP and WebSockets on one port, with a thread per connection.
 
-A peer that does not read blocks its own thread alone, and is hung up on after half a minute.
+Connections are few and must never block agents. A peer that stops reading blocks only its own thread and is
+disconnected after 30 seconds.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _library_log.setLevel(logging.ERROR)
 
 
 class WebSocketServer:
-    """ports.wire.WireServer over a bound socket."""
+    """Implementation of the server port in `oah.ports.worker_server` on a bound socket."""
 
     def __init__(
         self,
@@ -63,15 +64,15 @@ class WebSocketServer:
 
     @property
     def address(self) -> tuple[str, int]:
-        """See ports.wire.WireServer."""
+        """The host and port that the server listens on."""
         return self._address
 
     def serve(self) -> None:
-        """See ports.wire.WireServer. Called in a daemon thread, conversations are daemons too."""
+        """Serve until shutdown. If called from a daemon thread, the connection threads are daemons too."""
         self._server.serve_forever()
 
     def shutdown(self) -> None:
-        """See ports.wire.WireServer."""
+        """Shut down the server, waiting at most two seconds."""
         shutdown_thread = threading.Thread(target=self._server.shutdown, name="endpoint-shut", daemon=True)
         shutdown_thread.start()
         shutdown_thread.join(_SHUTDOWN_SECONDS)
@@ -101,27 +102,26 @@ class WebSocketServer:
             self._websocket_handler(websocket)
         except PeerDisconnected:
             pass
-        except Exception:  # noqa: BLE001 - one broken conversation ends alone
+        except Exception:  # noqa: BLE001 - a failing handler closes only its own connection
             _log.exception("a conversation at %s failed", websocket.request.path)
             websocket.close(1011, "broken")
 
 
 class WebSocketServerConnection:
-    """ports.wire.Wire."""
+    """Server side of one WebSocket connection."""
 
     def __init__(self, connection: ServerConnection, asked: EndpointRequest) -> None:
         self._connection = connection
         self.request = asked
 
     def send(self, message: bytes | str) -> None:
-        """See ports.wire.Wire."""
         try:
             self._connection.send(message)
         except (ConnectionClosed, OSError) as error:
             raise PeerDisconnected(str(error)) from error
 
     def receive(self, timeout: timedelta) -> bytes | str | None:
-        """See ports.wire.Wire."""
+        """Return the next message, or None on timeout."""
         try:
             return self._connection.recv(timeout=timeout.total_seconds())
         except TimeoutError:
@@ -130,7 +130,7 @@ class WebSocketServerConnection:
             raise PeerDisconnected(str(error)) from error
 
     def close(self, code: int = 1000, reason: str = "") -> None:
-        """See ports.wire.Wire."""
+        """Close the connection, truncating the reason to 100 characters."""
         self._connection.close(code, reason[:100])
 
 
@@ -141,7 +141,7 @@ def open_server(
     page: Callable[[EndpointRequest], EndpointResponse | None],
     talk: Callable[[EndpointConnection], None],
 ) -> WebSocketServer:
-    """See ports.wire.OpenServer."""
+    """Bind the address and return a server. Raises Unavailable `address_taken`."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         bound = socket.create_server((host, port), family=family)

@@ -1,4 +1,4 @@
-"""One module per noun of the HTTP interface: parse, call a service, answer.
+"""HTTP routes, with one module for each resource.
 
-The contract with users is docs/reference/http.md.
+The public contract is documented in docs/reference/http.md.
 """

@@ -1,4 +1,4 @@
-"""/v1/dead-letters: what failed finally, and what to do about it."""
+"""Routes for listing, redriving and purging dead letters."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ router = APIRouter(prefix="/v1", tags=["dead letters"])
 
 Since = AwareDatetime | None
 TEXT_PREVIEW_BYTES = 64 * 1024
-"""Bytes of an unreadable value that are also shown as text."""
+"""Maximum number of bytes of a binary payload that are also shown as text."""
 
 
 class LetterFilterBody(Body):
-    """Which letters; what is absent restricts nothing."""
+    """Filter for dead letters. Omitted fields match everything."""
 
     workspace: str | None = None
     kind: DeadLetterKind | None = None
@@ -48,7 +48,7 @@ class LetterFilterBody(Body):
 
 
 class RedriveBody(Body):
-    """POST /dead-letters/redrive: ids, or a filter ({} = all that are dead)."""
+    """Dead letters to redrive, by ID or by filter. An empty filter matches all in state `dead`."""
 
     ids: list[str] | None = Field(default=None, max_length=MAX_DEAD_LETTERS_PER_JOB)
     filter: LetterFilterBody | None = None
@@ -68,7 +68,7 @@ def listing(
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
-    """Dead letters without their payloads, those that died last first."""
+    """List dead letters without their payloads, most recent failure first."""
     filters = LetterFilterBody(workspace=workspace, kind=kind, session=session, code=code, since=since, state=state)
     found = api_state.context.store.dead_letters.list_dead_letters(
         replace(_build_filter(api_state, caller, filters), cursor=cursor, limit=limit)
@@ -78,7 +78,7 @@ def listing(
 
 @router.get("/dead-letters/{dead_letter}", **needs_scope(Scope.READ))
 def show(dead_letter: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
-    """One letter, whole."""
+    """Get a dead letter with its payload."""
     return json_response(
         dead_letter_detail_document(
             api_state.context.store.dead_letters.get_dead_letter(dead_letter, caller.workspace_id)
@@ -88,7 +88,7 @@ def show(dead_letter: PathId, api_state: ApiStateDep, caller: Caller) -> Respons
 
 @router.post("/dead-letters/redrive", **needs_scope(Scope.OPERATE))
 def redrive(body: RedriveBody, api_state: ApiStateDep, caller: Caller) -> Response:
-    """Let what they are about go on: a run is queued again as itself. Many at a time become a job (202)."""
+    """Redrive dead letters. A run is requeued under its original ID. Large requests return 202 with a job."""
     if (body.ids is None) == (body.filter is None):
         raise InvalidRequest("give ids or a filter", hint='{"ids": [...]} or {"filter": {...}}; {} is all')
     selection: list[str] | DeadLetterFilter
@@ -115,7 +115,7 @@ def purge(
     everything: Annotated[bool, Query(alias="all")] = False,  # noqa: FBT002 - a query parameter is named by its alias
     dry_run: bool = False,  # noqa: FBT001, FBT002
 ) -> Response:
-    """Delete letters by id, or by a filter (`all=true` for one that restricts nothing). Many at a time become a job."""
+    """Delete dead letters by ID, by filter, or with `all=true`. Large requests return 202 with a job."""
     filters = LetterFilterBody(workspace=workspace, kind=kind, session=session, code=code, since=since, state=state)
     restricts = bool(filters.model_dump(exclude_none=True))
     if ids is not None and restricts:
@@ -182,7 +182,7 @@ def _job_document(job: Job) -> Document:
 
 
 def dead_letter_document(letter: DeadLetter) -> Document:
-    """A letter in a list. Poison belongs to no workspace."""
+    """Serialize a dead letter without its payload. Poison values have no workspace."""
     return {
         "id": letter.id,
         "workspace_id": None if letter.workspace_id == NO_WORKSPACE else letter.workspace_id,
@@ -202,7 +202,7 @@ def dead_letter_document(letter: DeadLetter) -> Document:
 
 
 def dead_letter_detail_document(letter: DeadLetter) -> Document:
-    """With its payload; bytes in base64, and as text as far as they are."""
+    """Serialize a dead letter with its payload. Binary data is given as base64 and as a text preview."""
     document: dict[str, Any] = {
         **dead_letter_document(letter),
         "payload": dict(letter.payload),

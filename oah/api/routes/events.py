@@ -1,4 +1,4 @@
-"""Event streams of sessions and runs (SSE)"""
+"""Routes that stream session and run events over SSE."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ LastEventId = Annotated[str | None, Header(alias="Last-Event-ID")]
 KeepAlive = Annotated[int | None, Query(ge=1, le=60, description="seconds between comments on an idle stream")]
 
 NO_CONTENT = 204
-"""What a browser's EventSource understands as "do not connect again"."""
+"""Status that tells a browser's EventSource not to reconnect."""
 
 
 @router.get("/sessions/{session_id}/events", **needs_scope(Scope.READ))
@@ -45,7 +45,7 @@ async def of_session(
     last_event_id: LastEventId = None,
     keep_alive: KeepAlive = None,
 ) -> Response:
-    """Everything that happens in a session, without end."""
+    """Stream a session's events until the client disconnects."""
     return await _open_stream(
         state, caller, SessionId(session_id), None, _parse_position(after, last_event_id), keep_alive
     )
@@ -60,12 +60,12 @@ async def of_run(
     last_event_id: LastEventId = None,
     keep_alive: KeepAlive = None,
 ) -> Response:
-    """What happens to a run; ends after its terminal event. 204: that was sent before."""
+    """Stream a run's events up to its terminal event. Returns 204 if the client already has that event."""
     return await _open_stream(state, caller, None, RunId(run_id), _parse_position(after, last_event_id), keep_alive)
 
 
 def _parse_position(after: int | None, last_event_id: str | None) -> int | None:
-    """The header wins: a browser that reconnects repeats the query of its first connection."""
+    """Return the resume position. The header wins because a reconnecting browser repeats its original query."""
     if last_event_id is None or not last_event_id.strip():
         return after
     if not (last_event_id.isascii() and last_event_id.isdigit()) or int(last_event_id[:20]) > MAX_EVENT_NUMBER:
@@ -99,7 +99,7 @@ async def _open_stream(
 
 
 class _EventStreamResponse(StreamingResponse):
-    """A stream that has its place until it has been sent."""
+    """An SSE response that counts against the reader limit until it ends."""
 
     def __init__(self, frames: AsyncIterator[bytes], place: ExitStack) -> None:
         headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
@@ -121,7 +121,7 @@ def _resolve_subject(
 async def _stream_while_authorized(
     frames: AsyncGenerator[bytes, None], check: Callable[[], None]
 ) -> AsyncIterator[bytes]:
-    """As long as the caller's key is good: what comes after that is not sent. A store that is away ends nothing."""
+    """Yield frames while the caller's key is valid. A store outage does not fail the check."""
     clock = asyncio.get_running_loop().time
     checked_at = clock()
     async with aclosing(frames):

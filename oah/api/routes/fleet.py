@@ -1,4 +1,4 @@
-"""/v1/workers, /v1/cordons, /v1/recovery, /v1/diagnosis, /v1/controller, /v1/agents"""
+"""Routes for workers, cordons, recovery, diagnosis, the controller and agent profiles."""
 
 from __future__ import annotations
 
@@ -30,20 +30,20 @@ router = APIRouter(prefix="/v1", tags=["fleet"])
 
 @router.get("/workers", **needs_scope(Scope.OPERATE))
 def workers(state: ApiStateDep, caller: Caller) -> Response:
-    """Workers that are alive by their own report."""
+    """List workers with a recent heartbeat."""
     found = sorted(state.context.broker.list_workers(), key=lambda worker: worker.id)
     return page_response(worker_document(worker, sessions=caller.admin) for worker in found)
 
 
 @router.get("/workers/{worker_id}", **needs_scope(Scope.OPERATE))
 def worker(worker_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """One worker, by id or name."""
+    """Get a worker by ID or name."""
     return json_response(worker_document(commands.find_worker(state.context.broker, worker_id), sessions=caller.admin))
 
 
 @router.get("/cordons", **needs_scope(Scope.OPERATE))
 def list_cordons(state: ApiStateDep, caller: Caller) -> Response:
-    """Workers that an operator has cordoned, by name and host, also those that are gone (`alive`)."""
+    """List operator cordons by worker name and host. `alive` is false if the worker has exited."""
     context = state.context
     return page_response(
         {
@@ -99,8 +99,10 @@ def _send_pool_command(
 
 @router.post("/workers/{worker_id}/cordon", status_code=202, **needs_scope(Scope.ADMIN))
 def cordon(worker_id: PathId, state: ApiStateDep, caller: Caller, body: CordonBody | None = None) -> Response:
-    """Take no new runs, in this life and the next ones of that name, until it is uncordoned or `for_seconds` are
-    over."""
+    """Stop a worker from taking new runs.
+
+    The cordon survives restarts under the same name. It lasts until it is removed or `for_seconds` has elapsed.
+    """
     context = state.context
     result = cordons.cordon(
         context.store.cordons, context.broker, worker_id, lasting=_get_cordon_duration(body), by=caller.actor
@@ -110,7 +112,7 @@ def cordon(worker_id: PathId, state: ApiStateDep, caller: Caller, body: CordonBo
 
 @router.post("/workers/{worker_id}/uncordon", status_code=202, **needs_scope(Scope.ADMIN))
 def uncordon(worker_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """Take new runs again; of a worker that is gone, what was kept for its successor."""
+    """Let a worker take new runs again. If it has exited, remove the cordon kept for its successor."""
     context = state.context
     return _cordon_response(
         cordons.uncordon(context.store.cordons, context.broker, worker_id, by=caller.actor), CommandKind.UNCORDON
@@ -119,9 +121,11 @@ def uncordon(worker_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
 
 @router.post("/workers/{worker_id}/drain", status_code=202, **needs_scope(Scope.ADMIN))
 def drain(worker_id: PathId, state: ApiStateDep, caller: Caller, body: DrainBody | None = None) -> Response:
-    """Finish current runs, then stop. Runs that still run at the deadline may go on (`wait`), go back to the head of
-    their queue with nothing counted (`requeue`), or fail (`fail`). With `stay` the worker takes nothing and does not
-    end."""
+    """Let a worker finish its current runs and then stop.
+
+    At the deadline, unfinished runs continue (`wait`), return to the head of their queue without counting against their
+    limits (`requeue`), or fail (`fail`). With `stay`, the drained worker keeps running but takes no runs.
+    """
     return _send_command(
         state, caller, worker_id, CommandKind.DRAIN, commands.DEFAULT_DRAIN if body is None else body.drain
     )
@@ -129,7 +133,7 @@ def drain(worker_id: PathId, state: ApiStateDep, caller: Caller, body: DrainBody
 
 @router.post("/pools/{pool}/cordon", status_code=202, **needs_scope(Scope.ADMIN))
 def cordon_pool(pool: PathId, state: ApiStateDep, caller: Caller, body: CordonBody | None = None) -> Response:
-    """Every worker of the pool that is alive now takes no new runs, nor do those of their names that follow."""
+    """Cordon every live worker in a pool. The cordons survive restarts under the same names."""
     context = state.context
     result = cordons.cordon_pool(
         context.store.cordons, context.broker, pool, lasting=_get_cordon_duration(body), by=caller.actor
@@ -139,7 +143,7 @@ def cordon_pool(pool: PathId, state: ApiStateDep, caller: Caller, body: CordonBo
 
 @router.post("/pools/{pool}/uncordon", status_code=202, **needs_scope(Scope.ADMIN))
 def uncordon_pool(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """Every worker of the pool takes new runs again; what was kept for those that are gone is taken back, too."""
+    """Remove the cordons of all workers in a pool, including those that have exited."""
     context = state.context
     return _pool_cordon_response(
         pool, cordons.uncordon_pool(context.store.cordons, context.broker, pool, by=caller.actor), CommandKind.UNCORDON
@@ -148,7 +152,7 @@ def uncordon_pool(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
 
 @router.post("/pools/{pool}/drain", status_code=202, **needs_scope(Scope.ADMIN))
 def drain_pool(pool: PathId, state: ApiStateDep, caller: Caller, body: DrainBody | None = None) -> Response:
-    """Every worker of the pool finishes its runs, then stops, all at once; one batch after the other: a rollout."""
+    """Drain all workers in a pool at once. Use a rollout to drain them in batches."""
     return _send_pool_command(
         state, caller, pool, CommandKind.DRAIN, commands.DEFAULT_DRAIN if body is None else body.drain
     )
@@ -156,7 +160,7 @@ def drain_pool(pool: PathId, state: ApiStateDep, caller: Caller, body: DrainBody
 
 @router.get("/recovery", **needs_scope(Scope.READ))
 def recovery(state: ApiStateDep, caller: Caller) -> Response:
-    """What recovery did with the runs of the caller's workspace, or of all."""
+    """Get recovery statistics for the workspaces that the caller can access."""
     context = state.context
     return json_response(
         recovery_overview_document(
@@ -174,8 +178,11 @@ def diagnosis(
     waiting_seconds: Annotated[float, Query(ge=0, le=2_592_000)] = explain.LONG_WAIT.total_seconds(),
     limit: Limit = 20,
 ) -> Response:
-    """What has not moved for too long in the caller's workspace, or in all: silent owners, unheeded cancels, sessions
-    held for an unkillable process, and runs that are eligible and wait, each with its reason."""
+    """Report stalled work in the workspaces that the caller can access.
+
+    The report covers unresponsive owners, overdue cancellations, sessions held for an unkillable process, and
+    long-waiting eligible runs with their wait reasons.
+    """
     context = state.context
     found = explain.diagnose(
         context.store.wait_reasons,
@@ -188,13 +195,13 @@ def diagnosis(
     )
     document = explain.serialize_diagnosis(found)
     if not caller.admin:
-        document["unserved_lanes"] = []  # of all workspaces together
+        document["unserved_lanes"] = []  # This list aggregates all workspaces.
     return json_response(document)
 
 
 @router.get("/controller", **needs_scope(Scope.OPERATE))
 def controller(state: ApiStateDep, caller: Caller) -> Response:
-    """Who leads, and the epoch both stores believe in."""
+    """Get the current leader and the epoch recorded in SQL and in Redis."""
     view = inspect.load_controller_view(state.context.store.recovery, state.context.broker)
     return json_response(
         {
@@ -213,6 +220,6 @@ def controller(state: ApiStateDep, caller: Caller) -> Response:
 
 @router.get("/agents", **needs_scope(Scope.READ))
 def agents(state: ApiStateDep, caller: Caller) -> Response:
-    """Agents that sessions may be created for, and how many live workers serve each."""
+    """List available agent profiles and the number of live workers that serve each."""
     known = inspect.count_workers_by_agent(state.context.profiles(), state.context.broker)
     return page_response({"name": name, "workers": count} for name, count in known.items())

@@ -1,4 +1,4 @@
-"""/v1/pauses, /v1/caps: what takes no new runs, or only so many at once."""
+"""Routes for pauses and concurrency caps."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ router = APIRouter(prefix="/v1", tags=["governance"])
 
 
 class GroupBody(Body):
-    """A group of sessions: ``name`` of a workspace (the caller's own when absent), a pool or a profile."""
+    """A group of sessions. `name` identifies a pool, a profile or a workspace (by default the caller's)."""
 
     kind: GroupKind
     name: str | None = None
 
 
 class PauseBody(GroupBody):
-    """POST /pauses"""
+    """A group to pause, with an optional reason."""
 
     reason: str | None = None
 
 
 class CapBody(GroupBody):
-    """PUT /caps; ``max_active_runs`` null: no cap."""
+    """A concurrency cap. Set `max_active_runs` to null to remove it."""
 
     max_active_runs: int | None = Field(ge=1)
 
@@ -59,7 +59,7 @@ def _build_pause_service(state: ApiState, caller: Principal) -> PauseService:
 
 @router.get("/pauses", **needs_scope(Scope.OPERATE))
 def pauses(state: ApiStateDep, caller: Caller) -> Response:
-    """What is paused: of the caller's workspace, or all. Sessions are not among them: they are held."""
+    """List the pauses visible to the caller. A paused session appears as a hold on that session instead."""
     found = state.context.store.pauses.list_pauses()
     own_group = Group(GroupKind.WORKSPACE, caller.workspace_id or "")
     return page_response(
@@ -69,28 +69,34 @@ def pauses(state: ApiStateDep, caller: Caller) -> Response:
 
 @router.post("/pauses", status_code=201, **needs_scope(Scope.OPERATE))
 def pause(body: PauseBody, state: ApiStateDep, caller: Caller) -> Response:
-    """Start no run of a group; what runs goes on. Pools, profiles and all need a key of all workspaces."""
+    """Stop starting runs in a group. Active runs continue.
+
+    Pausing a pool, a profile or everything requires a key with access to all workspaces.
+    """
     group = resolve_group(state.context.store.access, body.kind, body.name, bound_to=caller.workspace_id)
     return json_response(_pause_document(_build_pause_service(state, caller).pause(group, body.reason)), 201)
 
 
 @router.post("/pauses/resume", **needs_scope(Scope.OPERATE))
 def resume(body: GroupBody, state: ApiStateDep, caller: Caller) -> Response:
-    """Undo a pause."""
+    """Resume a paused group."""
     group = resolve_group(state.context.store.access, body.kind, body.name, bound_to=caller.workspace_id)
     return json_response({**_group_document(group), "was_paused": _build_pause_service(state, caller).resume(group)})
 
 
 @router.get("/caps", **needs_scope(Scope.OPERATE))
 def caps(state: ApiStateDep, caller: Caller) -> Response:
-    """Caps of profiles and of all; a workspace's stands with the workspace. Keys of one workspace see none."""
+    """List profile and global caps.
+
+    The list is empty for a key bound to one workspace. A workspace's cap is a field of the workspace.
+    """
     found = state.context.store.pauses.list_caps() if caller.workspace_id is None else []
     return page_response(map(_cap_document, found))
 
 
 @router.put("/caps", **needs_scope(Scope.ADMIN))
 def cap(body: CapBody, state: ApiStateDep, caller: Caller) -> Response:
-    """How many runs of a profile, or of all, may hold a slot at once."""
+    """Set how many runs may hold a slot at once, for a profile or globally."""
     group = resolve_group(state.context.store.access, body.kind, body.name, bound_to=None)
     updated = _build_pause_service(state, caller).cap(group, body.max_active_runs)
     return json_response(

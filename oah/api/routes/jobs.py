@@ -1,4 +1,4 @@
-"""/v1/jobs: maintenance jobs; /v1/audit: who did what"""
+"""Routes for maintenance jobs and the audit log."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def jobs(
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
-    """Maintenance jobs, newest first: those that were asked for in the caller's workspace, or all."""
+    """List maintenance jobs in the workspaces that the caller can access, newest first."""
     found = api_state.context.store.jobs.list_jobs(
         caller.workspace_id, state=state, kind=kind, cursor=cursor, limit=limit
     )
@@ -42,7 +42,7 @@ def jobs(
 
 @router.get("/jobs/{job_id}", **needs_scope(Scope.OPERATE))
 def job(job_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
-    """One job: how far it came, and what became of how many."""
+    """Get a job with its progress and outcome counts."""
     found = api_state.context.store.jobs.get_job(job_id, caller.workspace_id)
     return json_response(
         {**job_document(found), "outcomes": dict(api_state.context.store.requeues.count_job_outcomes(found.id))}
@@ -53,7 +53,7 @@ def job(job_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
 def items(
     job_id: PathId, api_state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Limit = 100
 ) -> Response:
-    """What became of each subject of a job, in its order."""
+    """List the outcome of each item of a job, in processing order."""
     found = api_state.context.store.jobs.get_job(job_id, caller.workspace_id)
     if cursor is not None and not (cursor.isdigit() and len(cursor) < 10):
         raise InvalidRequest("the cursor is none that was handed out", code="invalid_cursor")
@@ -64,14 +64,17 @@ def items(
 
 @router.post("/jobs/{job_id}/cancel", status_code=202, **needs_scope(Scope.OPERATE))
 def cancel_job(job_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
-    """A job that waits ends now, one at work after its chunk; what it did stays done."""
+    """Cancel a job.
+
+    A queued job ends immediately and a running job ends after its current chunk. Completed work is not undone.
+    """
     return json_response(
         job_document(api_state.context.store.jobs.cancel_job(job_id, caller.workspace_id, by=caller.actor)), 202
     )
 
 
 def job_document(job: Job) -> Document:
-    """A job. ``failed``: subjects that could not be done, as the items say."""
+    """Serialize a job. `failed` is the number of items that could not be processed."""
     return {
         "id": job.id,
         "kind": job.kind,
@@ -94,12 +97,12 @@ def job_document(job: Job) -> Document:
 
 
 def _summarize_long_list(value: object) -> object:
-    """Thousands of ids are what the items are for."""
+    """Replace a long list of IDs with its length. The IDs are available as job items."""
     return {"count": len(value)} if isinstance(value, list) and len(value) > MAX_INLINE_IDS else value
 
 
 def item_document(item: JobItem) -> Document:
-    """What became of one subject."""
+    """Serialize the outcome of one job item."""
     return {"number": item.number, "subject": item.subject, "outcome": item.outcome, "detail": item.detail}
 
 
@@ -122,7 +125,7 @@ def audit(
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
-    """Who did what to what, newest first. ``action=run.`` finds every action on runs."""
+    """List audit records, newest first. A prefix such as `action=run.` matches every action on runs."""
     store = api_state.context.store
     workspace_id = caller.workspace_id
     if workspace is not None:
@@ -142,7 +145,7 @@ def audit(
 
 
 def audit_document(row: AuditRow) -> Document:
-    """One deed."""
+    """Serialize an audit record."""
     return {
         "id": row.id,
         "at": format_timestamp(row.at),

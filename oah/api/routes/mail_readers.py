@@ -1,4 +1,4 @@
-"""/v1/mailboxes/…/subscribe, /receive and /leases: all of a mailbox for everybody, or shared out in groups"""
+"""Routes for mailbox subscriptions, queue group receives and message leases."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ PriorityFilter = Annotated[list[str] | None, Query(max_length=len(Priority))]
 
 
 class ReceiveBody(Body):
-    """POST /mailboxes/{address}/receive. `holder`: a name of the member, to prolong its leases by."""
+    """Options for receiving messages. `holder` names the group member so that it can extend its leases."""
 
     group: str = Field(default="default", min_length=1, max_length=MAX_IDENTIFIER_LENGTH)
     limit: int = Field(default=1, ge=1, le=MAX_RECEIVE_BATCH)
@@ -55,13 +55,13 @@ class ReceiveBody(Body):
 
 
 class NackBody(Body):
-    """POST /mailboxes/leases/{lease}/nack"""
+    """Options for returning a message to its group."""
 
     delay_seconds: Number = Field(default=0, ge=0)
 
 
 class HolderBody(Body):
-    """POST /mailboxes/leases/extend"""
+    """The holder whose leases to extend."""
 
     holder: str = Field(min_length=1, max_length=MAX_HOLDER_LENGTH)
 
@@ -78,8 +78,10 @@ async def subscribe(
     last_event_id: LastEventId = None,
     keep_alive: KeepAlive = None,
 ) -> Response:
-    """Every message that is there, then each as it comes (SSE). `Last-Event-ID`, or `after`, goes on where it was; an
-    event `gone` ends the stream when the mailbox has expired or was deleted."""
+    """Stream existing and new messages over SSE.
+
+    Resume with `Last-Event-ID` or `after`. A `gone` event ends the stream when the mailbox expires or is deleted.
+    """
     mailbox = await run_in_threadpool(get_readable_mailbox, state, caller, workspace, address)
     position = last_event_id if last_event_id is not None and last_event_id.strip() else after
     watermarks = parse_position(position, mailbox.id)
@@ -103,9 +105,14 @@ async def receive(
     caller: Caller,
     workspace: WorkspaceParam = None,
 ) -> Response:
-    """The next messages that nobody of the group has, each under a lease: acknowledge it, or delete the message,
-    before the lease ends, or another member gets it. Waits up to `wait_seconds` (60 at most) for the first one. With
-    `Accept: application/octet-stream` one message's payload, its lease in `OAH-Lease-Id`; 204 when there is none."""
+    """Lease the next available messages for a queue group.
+
+    Acknowledge or delete each message before its lease expires, or it is redelivered. The request waits up to
+    `wait_seconds` (at most 60) for the first message.
+
+    With `Accept: application/octet-stream`, returns one raw payload with its lease in `OAH-Lease-Id`, or 204 if there
+    is no message.
+    """
     raw = OCTET_STREAM in request.headers.get("accept", "")
     if raw and body.limit != 1:
         raise InvalidRequest("as plain bytes there is one message at a time", hint="leave limit out, or ask for JSON")
@@ -140,7 +147,7 @@ async def receive(
 
 @router.post("/leases/extend", **needs_mailbox_access(Scope.RUN))
 def extend(body: HolderBody, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
-    """What a holder has is its for another lease. `extended`: how many messages that are; 0 when all were over."""
+    """Renew all of a holder's leases. `extended` is the number renewed, or 0 if all had expired."""
     holder = qualify_holder(resolve_caller_workspace(state, caller, workspace), body.holder)
     service = state.context.post
     return json_response({"extended": service.extend(holder), "lease_seconds": to_seconds(service.rules.lease)})
@@ -148,13 +155,16 @@ def extend(body: HolderBody, state: ApiStateDep, caller: Caller, workspace: Work
 
 @router.post("/leases/{lease_id}/ack", **needs_mailbox_access(Scope.RUN))
 def ack(lease_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """The group is done with the message. 404 or 409 when the lease is over: another member may have it by now."""
+    """Acknowledge a message for its group.
+
+    Returns 404 or 409 if the lease has ended, in which case another member may have the message.
+    """
     return _settle_lease(state, caller, lease_id, ack=True)
 
 
 @router.post("/leases/{lease_id}/nack", **needs_mailbox_access(Scope.RUN))
 def nack(lease_id: PathId, state: ApiStateDep, caller: Caller, body: NackBody | None = None) -> Response:
-    """Give the message back, for the next member, after `delay_seconds`."""
+    """Return a message to its group for redelivery after `delay_seconds`."""
     delay = to_timedelta(body.delay_seconds if body else 0, "delay_seconds") or timedelta(0)
     return _settle_lease(state, caller, lease_id, ack=False, delay=delay)
 

@@ -1,4 +1,4 @@
-"""/v1/mailboxes: make them, send to them, look into them"""
+"""Routes for managing mailboxes and for sending and reading messages."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ SEND_ROUTE_OPTIONS["openapi_extra"]["requestBody"] = openapi_request_body()
 
 
 class MailboxBody(Body):
-    """POST /mailboxes. With an `address` it is public, without it is private and given one that nobody can guess."""
+    """A mailbox to create. It is public if `address` is set, and otherwise private with an unguessable address."""
 
     address: str | None = None
     ttl_seconds: Number | None = None
@@ -50,7 +50,7 @@ class MailboxBody(Body):
 
 @router.post("", status_code=201, **needs_mailbox_access(Scope.RUN))
 def create_mailbox(body: MailboxBody, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
-    """A mailbox, public under a chosen address or private. One that is there stays as it is: 200, `new` false."""
+    """Create a public or private mailbox. An existing one is returned unchanged, with 200 and `new` false."""
     created = state.context.post.create(
         resolve_caller_workspace(state, caller, workspace),
         address=body.address,
@@ -74,7 +74,7 @@ def list_mailboxes(
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
-    """Public mailboxes, by address; with `private=true` also those with secret addresses (scope `operate`)."""
+    """List public mailboxes by address. `private=true` includes private ones and requires the `operate` scope."""
     if private:
         require_scope(caller, Scope.OPERATE)
     found = state.context.post.mailboxes(
@@ -85,13 +85,13 @@ def list_mailboxes(
 
 @router.get("/{address}", **needs_mailbox_access(Scope.READ))
 def show_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
-    """One mailbox. 404 `mailbox_not_found`, or `mailbox_expired` as long as its end is remembered."""
+    """Get a mailbox. Returns 404 with `mailbox_not_found`, or with `mailbox_expired` if it expired recently."""
     return json_response(mailbox_document(get_readable_mailbox(state, caller, workspace, address)))
 
 
 @router.delete("/{address}", **needs_scope(Scope.RUN))
 def delete_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
-    """Delete a mailbox with its messages; who reads it is told. 409 for a session's."""
+    """Delete a mailbox and its messages, and notify its readers. Returns 409 for a session mailbox."""
     workspace_id = resolve_caller_workspace(state, caller, workspace)
     if not state.context.post.delete_mailbox(workspace_id, address):
         raise NotFound(f"no mailbox '{address}'", code="mailbox_not_found")
@@ -102,11 +102,16 @@ def delete_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspa
 async def send_message(
     address: Address, request: Request, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None
 ) -> Response:
-    """Store a message. As JSON, or the payload itself as the body (any other content type) with `OAH-Priority`,
-    `OAH-TTL-Seconds`, `OAH-Delay-Seconds`, `OAH-Key`, `OAH-Tags` and `OAH-Header-NAME`. Repeated under the same
-    `Idempotency-Key` it is answered by the first one (200). 413, 429 `mailbox_full`."""
+    """Send a message to a mailbox.
+
+    The body is JSON or, with any other content type, the raw payload. Raw messages take their options from the headers
+    `OAH-Priority`, `OAH-TTL-Seconds`, `OAH-Delay-Seconds`, `OAH-Key`, `OAH-Tags` and `OAH-Header-NAME`.
+
+    Repeating an `Idempotency-Key` returns the original result with 200. Returns 413 if the payload is too large, or 429
+    with `mailbox_full`.
+    """
     if not is_json_request(request):
-        # JSON a page of another origin cannot send without asking us first; everything else it can.
+        # Cross-origin JSON needs a CORS preflight, but some other content types do not.
         require_same_origin(request, state.context.auth)
     workspace_id = await run_in_threadpool(resolve_caller_workspace, state, caller, workspace)
     message = await parse_message_request(request, workspace_id, address, build_sender(caller))
@@ -137,7 +142,7 @@ def list_messages(
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
-    """What is in it, in the order in which it is read, without payloads; it disturbs nobody."""
+    """List messages in delivery order, without their payloads and without consuming them."""
     mailbox = get_readable_mailbox(state, caller, workspace, address)
     found = state.context.post.list_messages(mailbox.id, cursor=cursor, limit=limit, key=key, tag=tag, since=since)
     return page_response(map(message_metadata_document, found.items), found.next_cursor)
@@ -145,7 +150,7 @@ def list_messages(
 
 @router.delete("/{address}/messages", **needs_scope(Scope.RUN))
 def purge_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
-    """Delete all messages, delayed ones too; the mailbox stays. 409 for a session's."""
+    """Delete all messages, including delayed ones, but keep the mailbox. Returns 409 for a session mailbox."""
     mailbox = get_readable_mailbox(state, caller, workspace, address)
     return json_response({"address": address, "deleted": state.context.post.purge(mailbox.id)})
 
@@ -154,8 +159,10 @@ def purge_mailbox(address: Address, state: ApiStateDep, caller: Caller, workspac
 def read_message(
     address: Address, seq: Seq, request: Request, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None
 ) -> Response:
-    """One message, whole; it stays. With `Accept: application/octet-stream` its payload as it was sent, and the rest
-    in headers."""
+    """Get a message without consuming it.
+
+    With `Accept: application/octet-stream`, returns the raw payload with the metadata in headers.
+    """
     mailbox = get_readable_mailbox(state, caller, workspace, address)
     message = state.context.post.peek(mailbox.id, seq)
     if OCTET_STREAM in request.headers.get("accept", ""):
@@ -167,6 +174,6 @@ def read_message(
 def delete_message(
     address: Address, seq: Seq, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None
 ) -> Response:
-    """Delete one message for everybody; `deleted` says whether there was something to delete."""
+    """Delete a message for all readers. `deleted` reports whether it existed."""
     mailbox = get_readable_mailbox(state, caller, workspace, address)
     return json_response({"address": address, "seq": seq, "deleted": state.context.post.delete(mailbox.id, seq)})

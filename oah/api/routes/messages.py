@@ -1,4 +1,4 @@
-"""/v1/messages: one message, wherever it was sent"""
+"""Route for tracing a message by ID."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ router = APIRouter(prefix="/v1/messages", tags=["messages"])
 
 @router.get("/{message_id}/trace", **needs_scope(Scope.READ))
 def trace_message(message_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """Where a message has been: every hop with its time, and what the queue groups did with it. What was deleted from
-    a mailbox leaves no trace; messages for agents do, until retention takes them."""
+    """Get a message's delivery history and its state in each queue group.
+
+    A deleted mailbox message has no trace. Messages for agents can be traced until retention removes them.
+    """
     found = state.context.store.message_traces.trace_message(MessageId(message_id), caller.workspace_id)
     return json_response(trace_document(found))

@@ -1,4 +1,4 @@
-"""/v1/queue, /v1/pools, /v1/controller/decisions"""
+"""Routes for queue health, pools and scaling decisions."""
 
 from __future__ import annotations
 
@@ -26,8 +26,10 @@ def _build_pool_service(state: ApiState) -> PoolQueries:
 
 @router.get("/queue", **needs_scope(Scope.OPERATE))
 def queue(state: ApiStateDep, caller: Caller) -> Response:
-    """The health snapshot of queue and fleet, with the pools. What is counted in SQL (depths, runs) is anew each time
-    while counting is quick; else it is at most twenty times as old as counting takes."""
+    """Get a health snapshot of the queue, workers and pools.
+
+    SQL counts are fresh while counting is fast. A slow count is cached for up to 20 times as long as it took.
+    """
     context = state.context
     counts = state.counts()
     broker_state = BrokerSnapshot(context.broker.queue_stats(), context.broker.list_workers())
@@ -48,14 +50,16 @@ def queue(state: ApiStateDep, caller: Caller) -> Response:
 
 @router.get("/pools", **needs_scope(Scope.OPERATE))
 def pools(state: ApiStateDep, caller: Caller) -> Response:
-    """Pools in which anything waits, runs or serves: load, slots, and what was wanted last. The cost is that of lanes,
-    workers and active runs, whatever the backlog."""
+    """List pools that have work or workers, with their load, slots and desired size.
+
+    The cost depends on the number of lanes, workers and active runs, not on the backlog.
+    """
     return page_response(pool_document(pool) for pool in _build_pool_service(state).all())
 
 
 @router.get("/pools/{pool}", **needs_scope(Scope.OPERATE))
 def pool(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """One pool, with its workers and the last decisions about its size, newest first."""
+    """Get a pool with its workers and recent scaling decisions, newest first."""
     found = _build_pool_service(state).get(pool)
     return json_response(
         {
@@ -68,8 +72,12 @@ def pool(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
 
 @router.get("/pools/{pool}/metric", **needs_scope(Scope.OPERATE))
 def pool_metric(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """For an autoscaler: `value` is what waits for a slot plus what runs in one, at least 1 while an agent waits for an
-    answer, and 0 only when nothing would be interrupted. 503 while it could be too little: an autoscaler then holds."""
+    """Get a pool's load for an autoscaler.
+
+    `value` is ready plus running work, in slots. It is at least 1 while an agent waits for input, and 0 only if
+    stopping the pool would interrupt nothing. Returns 503 if the value might be too low, so that the autoscaler keeps
+    the current size.
+    """
     return json_response(pool_metric_document(_build_pool_service(state).get_reliable_view(pool)))
 
 
@@ -77,7 +85,9 @@ def pool_metric(pool: PathId, state: ApiStateDep, caller: Caller) -> Response:
 def decisions(
     state: ApiStateDep, caller: Caller, pool: Filter = None, cursor: Cursor = None, limit: Limit = 100
 ) -> Response:
-    """What was decided about the sizes of pools, newest first: what the policy was shown, why it decided so, and what
-    came of it. One row per decision that changes something; they age out."""
+    """List scaling decisions with their inputs, reasons and outcomes, newest first.
+
+    Only decisions that change something are recorded. Old records are pruned.
+    """
     found = state.context.store.scaling.list_scale_decisions(DecisionFilter(pool=pool, cursor=cursor, limit=limit))
     return page_response(map(scale_decision_document, found.items), found.next_cursor)

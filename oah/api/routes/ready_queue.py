@@ -1,4 +1,4 @@
-"""/v1/queue/faults, /v1/queue/repair, /v1/queue/sessions/{session_id}: SQL against the broker, shown and mended."""
+"""Routes for finding and repairing inconsistencies between SQL and the broker."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ REPAIR_AUDIT_ACTION = "queue.repaired"
 
 
 class QueueRepairBody(Body):
-    """One page of the walk. ``reconcile``: tell the broker of every session of it once more, wrong or not."""
+    """One page of a repair scan. `reconcile` sends every session on it to the broker again, even if consistent."""
 
     cursor: str | None = None
     limit: Annotated[int, Field(ge=1, le=500)] = 500
@@ -48,15 +48,19 @@ def _scan_document(look: ScanPage, repaired: Sequence[SessionId] = (), reconcile
 
 @router.get("/faults", **needs_scope(Scope.ADMIN))
 def faults(state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Limit = 500) -> Response:
-    """A page of the walk over sessions with queued runs, owners and entries of the ready sets, of all workspaces: what
-    was wrong on two looks two seconds apart."""
+    """Scan one page of queued sessions, owners and ready-set entries across all workspaces.
+
+    A fault is reported only if two checks, two seconds apart, both find it.
+    """
     return json_response(_scan_document(_build_repair_service(state).check_page(cursor, limit=limit)))
 
 
 @router.post("/repair", **needs_scope(Scope.ADMIN))
 def repair(state: ApiStateDep, caller: Caller, body: QueueRepairBody) -> Response:
-    """The same page, with what is wrong put right: sessions get their place again, entries that nothing confirms go.
-    Faults of ownership are the leader's."""
+    """Scan one page and repair its faults.
+
+    Missing sessions are restored in the broker and stale entries are removed. Ownership faults are left to the leader.
+    """
     queue = _build_repair_service(state)
     reconciled = queue.reconcile(body.cursor, limit=body.limit) if body.reconcile else 0
     scan = queue.check_page(body.cursor, limit=body.limit)
@@ -70,7 +74,7 @@ def repair(state: ApiStateDep, caller: Caller, body: QueueRepairBody) -> Respons
 
 @router.get("/sessions/{session_id}", **needs_scope(Scope.OPERATE))
 def session(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """Where both stores have a session: its owner in SQL, its place in the broker."""
+    """Get a session's owner in SQL and its placement in the broker."""
     context = state.context
     found = context.store.sessions.get_session(SessionId(session_id), caller.workspace_id)
     owner, view = get_session_ownership(context.store.owners, context.store.recovery, context.broker, found.id)

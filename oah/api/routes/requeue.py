@@ -1,4 +1,4 @@
-"""/v1/runs/{id}/requeue, /v1/runs/requeue: ended runs wait again"""
+"""Routes for requeueing finished runs."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ router = APIRouter(prefix="/v1", tags=["runs"])
 
 
 class ReasonBody(Body):
-    """POST /runs/{id}/requeue; may be left out."""
+    """An optional reason for a requeue."""
 
     reason: str | None = None
 
 
 class RequeueFilterBody(Body):
-    """Which ended runs; what is absent does not matter. ``since`` and ``until``: when they ended."""
+    """Filter for finished runs. `since` and `until` apply to the end time."""
 
     status: list[RunStatus] | RunStatus | None = None
     error_code: str | None = None
@@ -45,7 +45,7 @@ class RequeueFilterBody(Body):
 
 
 class RequeueBody(Body):
-    """POST /runs/requeue: by id, or by filter."""
+    """Runs to requeue, by ID or by filter."""
 
     run_ids: Annotated[list[str], Field(max_length=requeue.MAX_REQUEUE_IDS)] | None = None
     filter: RequeueFilterBody | None = None
@@ -55,7 +55,7 @@ class RequeueBody(Body):
 
 @router.post("/runs/{run_id}/requeue", status_code=202, **needs_scope(Scope.OPERATE))
 def requeue_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: ReasonBody | None = None) -> Response:
-    """A terminal run becomes eligible again now, with a new place; its counters restart."""
+    """Requeue a finished run at a new queue position, with its retry and recovery counters reset."""
     context = state.context
     reason = _validate_reason(state, None if body is None else body.reason)
     accepted = requeue.requeue(
@@ -66,7 +66,11 @@ def requeue_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: Reason
 
 @router.post("/runs/requeue", **needs_scope(Scope.OPERATE))
 def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Response:
-    """Some by id: answered one by one. Many, or what a filter finds: 202 with a job to poll. Dry: what would happen."""
+    """Requeue runs by ID or by filter.
+
+    A short list of IDs returns one result per run. A long list or a filter returns 202 with a job to poll. `dry_run`
+    previews the result.
+    """
     if (body.run_ids is None) == (body.filter is None):
         raise InvalidRequest("give run_ids or a filter")
     reason = _validate_reason(state, body.reason)
@@ -155,7 +159,7 @@ def _job_response(job: Document) -> Response:
 
 
 def requeued_document(each: RequeueResult) -> Document:
-    """What became of one run."""
+    """Serialize the requeue outcome of one run."""
     run = each.accepted.run if each.accepted is not None else each.run
     return {
         "id": each.run_id,

@@ -1,4 +1,4 @@
-"""/v1/rollouts: rolling restarts"""
+"""Routes for rolling restarts."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _validate_reason(text: str | None) -> str | None:
 
 
 class RolloutBody(Body):
-    """POST /rollouts. ``deadline_seconds`` and ``then`` as of a drain."""
+    """Options for a rollout. `deadline_seconds` and `then` apply to each worker's drain."""
 
     pool: str = Field(max_length=64)
     batch: int = Field(default=1, ge=1, le=1000)
@@ -42,7 +42,7 @@ class RolloutBody(Body):
 
     @property
     def rules(self) -> RolloutRules:
-        """What is asked for."""
+        """The request as rollout rules."""
         deadline = self.deadline_seconds
         return RolloutRules(
             batch=self.batch,
@@ -57,17 +57,19 @@ class RolloutBody(Body):
 def rollouts(
     state: ApiStateDep, caller: Caller, pool: Filter = None, cursor: Cursor = None, limit: Limit = 100
 ) -> Response:
-    """Rolling restarts, newest first."""
+    """List rollouts, newest first."""
     found = state.context.store.rollouts.list_rollouts(pool=pool, cursor=cursor, limit=limit)
     return page_response((rollout_document(each, named=caller.admin) for each in found.items), found.next_cursor)
 
 
 @router.post("/rollouts", status_code=201, **needs_scope(Scope.ADMIN))
 def restart(body: RolloutBody, state: ApiStateDep, caller: Caller) -> Response:
-    """Drain the workers of a pool a batch at a time and wait until their successors are healthy: of the same name on
-    the same host, serving what they served, for `settle_seconds`, within `health_seconds`, of `version` if that is
-    said. What fails ends the rollout and leaves the rest alone. Whoever supervises the worker processes starts them
-    again."""
+    """Start a rolling restart of a pool.
+
+    Workers drain one batch at a time, and their process supervisor must restart them. Each successor must have the same
+    name and host, serve the same profiles, and run `version` if one is given. It must stay healthy for
+    `settle_seconds`, within `health_seconds`. A failure ends the rollout and leaves the remaining workers untouched.
+    """
     context = state.context
     found = service.restart(
         context.store.rollouts, context.broker, context.ids, body.pool, body.rules, by=caller.actor, reason=body.reason
@@ -77,20 +79,20 @@ def restart(body: RolloutBody, state: ApiStateDep, caller: Caller) -> Response:
 
 @router.get("/rollouts/{rollout_id}", **needs_scope(Scope.OPERATE))
 def rollout(rollout_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """One rolling restart: where each worker stands."""
+    """Get a rollout with the stage of each worker."""
     return json_response(rollout_document(state.context.store.rollouts.get_rollout(rollout_id), named=caller.admin))
 
 
 @router.post("/rollouts/{rollout_id}/abort", **needs_scope(Scope.ADMIN))
 def abort(rollout_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """No more of it: workers that drain serve again, those that were not restarted never are."""
+    """Abort a rollout. Draining workers return to service and no more workers are restarted."""
     context = state.context
     ended = service.abort(context.store, context.broker, rollout_id, by=caller.actor)
     return json_response(rollout_document(ended, named=caller.admin))
 
 
 def rollout_document(found: Rollout, *, named: bool) -> Document:
-    """A rolling restart. ``named``: whether the caller may see who wanted it and why."""
+    """Serialize a rollout, including its creator and reason only for callers allowed to see them."""
     rules = found.rules
     return {
         "id": found.id,

@@ -1,4 +1,4 @@
-"""/v1/runs, and submitting to a session"""
+"""Routes for inspecting, cancelling and annotating runs."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def listing(
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
-    """Runs, newest first; with the key of a run its children."""
+    """List runs, newest first. A run key lists only that run's children."""
     store = state.context.store
     workspace_id = (
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
@@ -83,7 +83,7 @@ def listing(
 
 @router.get("/runs/{run_id}", **needs_scope_or_parent(Scope.READ))
 def show(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """One run, with the reason why it waits."""
+    """Get a run with its wait reason and pending question."""
     run = get_visible_run(state, caller, run_id)
     reasons = explain.get_wait_reasons(
         state.context.store.wait_reasons, state.context.store.steps, state.read_dispatch_state, [run]
@@ -94,7 +94,7 @@ def show(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
 
 @router.get("/runs/{run_id}/result", **needs_scope_or_parent(Scope.READ))
 def result(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """The agent's answer as text; null until the run has one."""
+    """Get a run's result. `output` is null until the run has produced one."""
     run = get_visible_run(state, caller, run_id)
     return json_response(
         {
@@ -110,7 +110,7 @@ def result(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
 
 @router.get("/runs/{run_id}/output", **needs_scope_or_parent(Scope.READ))
 def output(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """The whole answer as plain text, also where the result shows only a part of it."""
+    """Get a run's full output as plain text, even if the result contains only part of it."""
     run = get_visible_run(state, caller, run_id)
     blobs, key = state.context.blobs, run.result_blob
     if key is not None and blobs.size(key) is not None:
@@ -122,14 +122,14 @@ def output(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
 
 @router.get("/runs/{run_id}/attempts", **needs_scope_or_parent(Scope.READ))
 def attempts(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """Every execution, and why it was started."""
+    """List a run's attempts and why each was started."""
     run = get_visible_run(state, caller, run_id)
     return page_response(map(attempt_document, state.context.store.runs.list_attempts(run.id)))
 
 
 @router.get("/runs/{run_id}/steps", **needs_scope_or_parent(Scope.READ))
 def steps(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """What the run did in steps, and what was done to it, e.g. the system step `run.requeued`."""
+    """List a run's steps, including system steps such as `run.requeued`."""
     run = get_visible_run(state, caller, run_id)
     return page_response(step_document(step, run) for step in state.context.store.runs.list_steps(run.id))
 
@@ -142,7 +142,7 @@ def transcript(
     attempt: Annotated[int | None, Query(ge=1, le=2**31)] = None,
     form: Annotated[Literal["cast", "text"], Query(alias="format")] = "cast",
 ) -> Response:
-    """The recording of an attempt (the last one by default): as asciicast v2, or as plain text."""
+    """Get an attempt's recording as asciicast v2 or plain text. Defaults to the latest recorded attempt."""
     run = get_visible_run(state, caller, run_id)
     recorded = [
         one for one in state.context.store.runs.list_attempts(run.id) if attempt is None or one.attempt == attempt
@@ -163,8 +163,10 @@ def transcript(
 
 @router.post("/runs/{run_id}/cancel", status_code=202, **needs_scope_or_parent(Scope.RUN))
 def cancel_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: CancelBody | None = None) -> Response:
-    """A queued run ends now, an active one is ended by its worker; of an ended one nothing changes. Its live children
-    go with it."""
+    """Cancel a run and its unfinished children.
+
+    A queued run is cancelled immediately, an active run is stopped by its worker, and a finished run is unchanged.
+    """
     context = state.context
     found = cancel.cancel(
         context.store,
@@ -181,7 +183,7 @@ def cancel_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: CancelB
 
 @router.patch("/runs/{run_id}", **needs_scope(Scope.OPERATE))
 def annotate(run_id: PathId, body: RunChanges, state: ApiStateDep, caller: Caller) -> Response:
-    """Write an operator's note."""
+    """Set the operator note on a run."""
     note = admission.validate_text(body.note, what="note", limit=state.context.rules.note_bytes)
     return json_response(
         run_document(state.context.store.runs.annotate_run(RunId(run_id), caller.workspace_id, note, by=caller.actor))

@@ -1,4 +1,4 @@
-"""/v1/schedules: runs that time submits."""
+"""Routes for cron schedules."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ router = APIRouter(prefix="/v1", tags=["schedules"])
 
 
 class ScheduledRun(Body):
-    """The run of every fire time; members as in POST /sessions/{id}/runs."""
+    """Template for scheduled runs. Fields are as in POST /sessions/{id}/runs."""
 
     input: str
     run_class: RunClass = Field(default=RunClass.BACKGROUND, alias="class")
@@ -40,7 +40,7 @@ class ScheduledRun(Body):
 
 
 class ScheduledSession(Body):
-    """What each run's own session is made of; members as in POST /sessions. Secrets of its environment by name."""
+    """Template for each run's own session. Fields are as in POST /sessions; refer to secrets by name."""
 
     agent: str
     pool: str = "default"
@@ -52,7 +52,7 @@ class ScheduledSession(Body):
 
 
 class ScheduleBody(Body):
-    """POST /schedules. One of ``session_id`` (all runs go there) and ``session`` (each run gets its own)."""
+    """A schedule to create. Set either `session_id` to reuse one session, or `session` to create one per run."""
 
     name: str
     cron: str = Field(max_length=200)
@@ -66,7 +66,7 @@ class ScheduleBody(Body):
 
 
 class ScheduleChanges(Body):
-    """PATCH /schedules/{id}; what is absent stays."""
+    """Changes to a schedule. Omitted fields are unchanged."""
 
     name: str = ""
     cron: str = Field(default="", max_length=200)
@@ -79,7 +79,7 @@ class ScheduleChanges(Body):
 
 
 class SchedulePreviewBody(Body):
-    """POST /schedules:preview"""
+    """A cron expression to preview."""
 
     cron: str = Field(max_length=200)
     timezone: str = Field(default="UTC", max_length=100)
@@ -88,7 +88,7 @@ class SchedulePreviewBody(Body):
 
 @router.post("/schedules", status_code=201, **needs_scope(Scope.RUN))
 def create_schedule(body: ScheduleBody, state: ApiStateDep, caller: Caller) -> Response:
-    """A new schedule; it fires at the first time from now on."""
+    """Create a schedule. It first fires at the next matching time."""
     request = ScheduleRequest(
         workspace_id=workspaces.resolve(state.context.store.access, body.workspace, caller.workspace_id),
         name=body.name,
@@ -106,7 +106,7 @@ def create_schedule(body: ScheduleBody, state: ApiStateDep, caller: Caller) -> R
 
 @router.post("/schedules:preview", **needs_scope(Scope.READ))
 def preview(body: SchedulePreviewBody, state: ApiStateDep, caller: Caller) -> Response:
-    """When a cron expression would fire, and what it says in words. Nothing is kept."""
+    """Describe a cron expression and list its next fire times, without creating a schedule."""
     service = build_schedule_service(state)
     service.times.validate(body.cron, body.timezone)
     found: list[str | None] = []
@@ -126,7 +126,7 @@ def preview(body: SchedulePreviewBody, state: ApiStateDep, caller: Caller) -> Re
 def list_schedules(
     state: ApiStateDep, caller: Caller, workspace: Filter = None, cursor: Cursor = None, limit: Limit = 100
 ) -> Response:
-    """Schedules, newest first."""
+    """List schedules, newest first."""
     store = state.context.store
     where = (
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
@@ -137,7 +137,7 @@ def list_schedules(
 
 @router.get("/schedules/{schedule_id}", **needs_scope(Scope.READ))
 def show_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """One schedule, by id or name."""
+    """Get a schedule by ID or name."""
     return json_response(
         schedule_document(state.context.store.schedules.get_schedule(schedule_id, caller.workspace_id))
     )
@@ -145,7 +145,7 @@ def show_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Re
 
 @router.patch("/schedules/{schedule_id}", **needs_scope(Scope.RUN))
 def change_schedule(schedule_id: PathId, body: ScheduleChanges, state: ApiStateDep, caller: Caller) -> Response:
-    """Change a schedule, pause it or let it go on. What was missed meanwhile is not made up for."""
+    """Update, pause or resume a schedule. Fire times missed while it was paused are skipped."""
     changes = {name: getattr(body, name) for name in body.model_fields_set}
     for name in ("run", "session"):
         if name in changes:
@@ -159,7 +159,7 @@ def change_schedule(schedule_id: PathId, body: ScheduleChanges, state: ApiStateD
 
 @router.delete("/schedules/{schedule_id}", **needs_scope(Scope.RUN))
 def delete_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """Delete a schedule. Its runs stay."""
+    """Delete a schedule but keep its runs."""
     return json_response(
         schedule_document(
             state.context.store.schedules.delete_schedule(schedule_id, caller.workspace_id, by=caller.actor)
@@ -169,7 +169,7 @@ def delete_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> 
 
 @router.post("/schedules/{schedule_id}/trigger", status_code=202, **needs_scope(Scope.RUN))
 def trigger_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """Make its run now, besides its times."""
+    """Submit a schedule's run now, in addition to its regular fire times."""
     return json_response(
         firing_document(build_schedule_service(state).trigger(schedule_id, caller.workspace_id, by=caller.actor)), 202
     )
@@ -177,14 +177,14 @@ def trigger_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) ->
 
 @router.get("/schedules/{schedule_id}/firings", **needs_scope(Scope.READ))
 def list_firings(schedule_id: PathId, state: ApiStateDep, caller: Caller, limit: Limit = 100) -> Response:
-    """What came of its fire times, newest first."""
+    """List a schedule's firings and their outcomes, newest first."""
     store = state.context.store
     found = store.firings.firings(store.schedules.get_schedule(schedule_id, caller.workspace_id).id, limit=limit)
     return page_response(map(firing_document, found))
 
 
 def build_schedule_service(state: ApiState) -> ScheduleService:
-    """Who makes and fires them here."""
+    """Build the schedule service from the API's dependencies."""
     context = state.context
     return ScheduleService(
         store=context.store,
@@ -208,12 +208,12 @@ def _dump_template(body: Body | None) -> dict[str, Any] | None:
 
 
 def _dump_run_class(body: Body) -> dict[str, Any]:
-    """Said even when it is the default: the default of a submit is another."""
+    """Return the run class even if it was not set, because schedules and submits have different defaults."""
     return {"class": str(body.run_class)} if isinstance(body, ScheduledRun) else {}
 
 
 def schedule_document(schedule: Schedule) -> Document:
-    """A schedule; its times in UTC."""
+    """Serialize a schedule, with times in UTC."""
     return {
         "id": schedule.id,
         "workspace_id": schedule.workspace_id,
@@ -234,7 +234,7 @@ def schedule_document(schedule: Schedule) -> Document:
 
 
 def firing_document(firing: Firing) -> Document:
-    """What came of one fire time."""
+    """Serialize the outcome of one firing."""
     return {
         "fire_at": format_timestamp(firing.fire_at),
         "outcome": firing.outcome,

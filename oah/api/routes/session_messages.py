@@ -1,4 +1,4 @@
-"""/v1/sessions/{session_id}/messages: for the agent of a session, and what became of it; wakes"""
+"""Routes for sending messages to a session's agent and waking it."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ IdempotencyKey = Annotated[str | None, Header(alias="Idempotency-Key")]
 
 
 class AgentMessageBody(Body):
-    """POST /sessions/{id}/messages. ``callback``: a webhook of the workspace that is told of each later change."""
+    """A message for an agent. `callback` is a webhook in the workspace to notify of later state changes."""
 
     text: str
     mode: MessageMode = MessageMode.WAIT
@@ -42,7 +42,7 @@ class AgentMessageBody(Body):
 
 
 class AckBody(Body):
-    """POST /sessions/{id}/messages/ack"""
+    """The highest sequence number to acknowledge."""
 
     up_to: int = Field(ge=0, le=MAX_SEQ)
 
@@ -51,8 +51,11 @@ class AckBody(Body):
 def send(
     session_id: PathId, body: AgentMessageBody, api_state: ApiStateDep, caller: Caller, key: IdempotencyKey = None
 ) -> Response:
-    """A message for the session's agent: when this is answered, it is stored. The answer says how far it has come; with
-    `mode=steer` it waits for what the terminal shows. The key of a run may send, not make runs."""
+    """Send a message to a session's agent.
+
+    The message is stored before the response, which reports its delivery state. With `mode=steer`, the request waits
+    for the worker's delivery result. A run key cannot use `mode=run`.
+    """
     session = _get_session(api_state, caller, session_id)
     if body.mode is MessageMode.RUN:
         require_scope(caller, Scope.RUN)
@@ -85,7 +88,7 @@ def send(
 
 
 def _wait_for_steer_result(api_state: ApiState, sent: SendReceipt, session_id: SessionId) -> None:
-    """Until the worker has said it, or cannot, or patience is at its end."""
+    """Wait until the worker reports the steering result or the timeout expires."""
 
     def about_it(event: Event) -> bool:
         return event.type == EventType.RUN_STEERED and event.data.get("message_id") == sent.message_id
@@ -114,8 +117,10 @@ def listing(
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
-    """Messages for the session's agent, newest first, without their texts; how far they have come. The key of a run
-    sees those of its own session."""
+    """List a session's messages and their delivery states, newest first and without text.
+
+    A run key can list only its own session.
+    """
     session = _get_own_session(api_state, caller, session_id)
     store = api_state.context.store
     found = store.agent_messages.list_agent_messages(
@@ -132,7 +137,7 @@ def listing(
 
 @router.get("/{session_id}/messages/{message_id}", **needs_mailbox_access(Scope.READ))
 def show(session_id: PathId, message_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
-    """One message, whole."""
+    """Get a session message with its text."""
     session = _get_own_session(api_state, caller, session_id)
     found = api_state.context.store.agent_messages.get_agent_message(MessageId(message_id), None)
     if found.session_id != session.id:
@@ -142,8 +147,10 @@ def show(session_id: PathId, message_id: PathId, api_state: ApiStateDep, caller:
 
 @router.post("/{session_id}/messages/ack", **needs_mailbox_access(Scope.RUN))
 def ack(session_id: PathId, body: AckBody, api_state: ApiStateDep, caller: Caller) -> Response:
-    """The agent has everything up to a number: cumulative; what was never delivered is not skipped. With the key of the
-    session's own run."""
+    """Acknowledge all messages up to a sequence number.
+
+    Undelivered messages are not skipped. A run key can acknowledge only for its own session.
+    """
     session = _get_own_session(api_state, caller, session_id)
     cursors, number = api_state.context.store.agent_messages.ack_messages(session.id, up_to=body.up_to, by=caller.actor)
     if number:
@@ -153,7 +160,7 @@ def ack(session_id: PathId, body: AckBody, api_state: ApiStateDep, caller: Calle
 
 @router.post("/{session_id}/wake", status_code=202, **needs_scope(Scope.RUN))
 def wake_up(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
-    """Start the agent for the messages that wait, whatever failed before; also where the session is lazy."""
+    """Start the agent to deliver pending messages, even if earlier wakes failed or the wake mode is lazy."""
     context = api_state.context
     woken = wake.wake(
         context.store, context.broker, api_state.epoch(), SessionId(session_id), caller.workspace_id, by=caller.actor
@@ -174,14 +181,14 @@ def _get_session(api_state: ApiState, caller: Principal, session_id: str) -> Ses
 
 
 def _get_own_session(api_state: ApiState, caller: Principal, session_id: str) -> Session:
-    """Of a run's key its own session alone."""
+    """Load a session, restricting a run key to its own session."""
     if caller.fence is not None and caller.fence.session_id != session_id:
         raise NotFound(f"no session {session_id}")
     return _get_session(api_state, caller, session_id)
 
 
 def message_document(message: AgentMessage, *, whole: bool) -> Document:
-    """A message for an agent. ``whole``: with its text."""
+    """Serialize an agent message, optionally with its text and priority."""
     document: Document = {
         "id": message.message_id,
         "session_id": message.session_id,

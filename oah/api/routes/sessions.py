@@ -1,4 +1,4 @@
-"""/v1/sessions"""
+"""Routes for managing sessions."""
 
 from __future__ import annotations
 
@@ -27,8 +27,11 @@ IdempotencyKey = Annotated[str | None, Header(alias="Idempotency-Key")]
 
 @router.post("", status_code=201, **needs_scope_or_parent(Scope.RUN))
 def create(body: SessionBody, api_state: ApiStateDep, caller: Caller, key: IdempotencyKey = None) -> Response:
-    """A new conversation with an agent; pool and agent fix its lane. With the key of a run it is one for children of
-    that run, and an idempotency key finds the one that the run has opened before."""
+    """Create a session. Its pool and agent determine its lane.
+
+    With a run key, the session is for that run's children, and repeating an idempotency key returns the session that
+    the run created earlier.
+    """
     context = api_state.context
 
     def agents() -> frozenset[str]:
@@ -68,7 +71,7 @@ def _created_response(session: Session, *, before: bool) -> Response:
 def _build_session_request(
     body: SessionBody, workspace_id: WorkspaceId, own: Session | None
 ) -> sessions.SessionRequest:
-    """`own`: the session whose agent asks; its agent and pool are those of what it opens."""
+    """Build a session request. The agent and pool default to those of `parent_session`, if given."""
     agent, pool = body.agent, body.pool
     if own is not None:
         agent, pool = agent or own.lane.profile, pool or own.lane.pool
@@ -89,7 +92,7 @@ def _build_session_request(
 
 
 def _convert_env(env: Mapping[str, str | SecretRef]) -> dict[str, EnvValue]:
-    """Of secrets only what they are called."""
+    """Convert the request's environment, keeping secrets as references by name."""
     return {name: {"secret": value.secret} if isinstance(value, SecretRef) else value for name, value in env.items()}
 
 
@@ -102,7 +105,7 @@ def listing(
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
-    """Sessions, newest first."""
+    """List sessions, newest first."""
     store = api_state.context.store
     workspace_id = (
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
@@ -113,13 +116,13 @@ def listing(
 
 @router.get("/{session_id}", **needs_scope_or_parent(Scope.READ))
 def show(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
-    """One session."""
+    """Get a session."""
     return json_response(session_document(get_visible_session(api_state, caller, session_id)))
 
 
 @router.patch("/{session_id}", **needs_scope(Scope.RUN))
 def change(session_id: PathId, body: SessionChanges, api_state: ApiStateDep, caller: Caller) -> Response:
-    """Change title, labels, metadata."""
+    """Update a session's title, labels, metadata or wake mode."""
     changes = body.model_dump(exclude_unset=True)
     context = api_state.context
     session = sessions.update(
@@ -132,7 +135,7 @@ def change(session_id: PathId, body: SessionChanges, api_state: ApiStateDep, cal
 def close(
     session_id: PathId, api_state: ApiStateDep, caller: Caller, *, cancel: Annotated[bool, Query()] = False
 ) -> Response:
-    """Take no more runs; 409 while one is active, unless `?cancel=true`."""
+    """Close a session to new runs. Returns 409 if a run is active, unless `cancel=true`."""
     context = api_state.context
     found = get_visible_session(api_state, caller, session_id)
     session = sessions.close(
@@ -150,7 +153,7 @@ def close(
 
 @router.get("/{session_id}/queue", **needs_scope(Scope.READ))
 def queue(session_id: PathId, api_state: ApiStateDep, caller: Caller, limit: Limit = 100) -> Response:
-    """Queued and active runs in the order in which they will run, each with the reason why it waits."""
+    """List a session's active and queued runs in execution order, with their wait reasons."""
     context = api_state.context
     session = context.store.sessions.get_session(SessionId(session_id), caller.workspace_id)
     runs = context.store.runs.list_session_queue(session.id, limit=limit)
@@ -162,7 +165,7 @@ def queue(session_id: PathId, api_state: ApiStateDep, caller: Caller, limit: Lim
 
 @router.post("/{session_id}/pause", **needs_scope(Scope.RUN))
 def pause(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
-    """Start no further run of this session."""
+    """Stop starting runs in a session. An active run continues."""
     context = api_state.context
     session = sessions.pause(
         context.store.sessions, context.broker, api_state.epoch(), SessionId(session_id), caller.workspace_id
@@ -174,8 +177,11 @@ def pause(session_id: PathId, api_state: ApiStateDep, caller: Caller) -> Respons
 def resume(
     session_id: PathId, api_state: ApiStateDep, caller: Caller, *, unkillable: Annotated[bool, Query()] = False
 ) -> Response:
-    """Undo a pause; with `?unkillable=true` also the hold for a process that could not be killed: you have looked
-    (scope `operate`)."""
+    """Resume a paused session.
+
+    `unkillable=true` also clears the hold for a process that could not be killed, and requires the `operate` scope.
+    Check that the process is gone first.
+    """
     if unkillable:
         require_scope(caller, Scope.OPERATE)
     context = api_state.context

@@ -1,6 +1,6 @@
-"""Inside a run: /v1/runs/{id}/steps, /progress, /wait, /resume, /input
+"""Routes for an active run's steps, progress, waits and input.
 
-The first four are for the agent itself: they are opened by the key of its run, and by ordinary keys that may run.
+All but `/input` are meant for the agent. They accept the run's own key or any key with the `run` scope.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ router = APIRouter(prefix="/v1/runs/{run_id}", tags=["steps"])
 
 
 class StepState(StrEnum):
-    """What is told of a step."""
+    """The reported state of a step."""
 
     STARTED = "started"
     FINISHED = "finished"
 
 
 class StepBody(Body):
-    """POST /runs/{id}/steps. ``number`` names the step that is finished; without it the step begins and ends now."""
+    """A step report. `number` identifies the step to finish; without it, a finished step starts and ends now."""
 
     state: StepState = StepState.STARTED
     name: str | None = None
@@ -49,14 +49,14 @@ class StepBody(Body):
 
 
 class ProgressBody(Body):
-    """POST /runs/{id}/progress"""
+    """A progress report."""
 
     text: str | None = None
     percent: Number | None = None
 
 
 class WaitBody(Body):
-    """POST /runs/{id}/wait. ``children``: until no child of the run lives any more; its slot is free meanwhile."""
+    """Options for a wait. With `children`, the run lends out its slot until all child runs finish."""
 
     reason: str | None = None
     children: bool = False
@@ -72,7 +72,7 @@ def _build_step_service(state: ApiState, caller: Principal, run_id: str) -> Step
 
 @router.post("/steps", status_code=201, **needs_run_access())
 def step(run_id: PathId, body: StepBody, state: ApiStateDep, caller: Caller) -> Response:
-    """A step of the run begins (a call of a tool or a model, or anything else), or has ended."""
+    """Record the start or end of a step, such as a tool or model call."""
     service = _build_step_service(state, caller, run_id)
     number = body.number
     if body.state is StepState.STARTED and number is not None:
@@ -89,16 +89,18 @@ def step(run_id: PathId, body: StepBody, state: ApiStateDep, caller: Caller) -> 
 
 @router.post("/progress", status_code=202, **needs_run_access())
 def progress(run_id: PathId, body: ProgressBody, state: ApiStateDep, caller: Caller) -> Response:
-    """A sign of life, for the idle time-out; at most four a second become events."""
+    """Report progress and reset the idle timeout. At most four reports per second become events."""
     result = _build_step_service(state, caller, run_id).progress(body.text, body.percent)
     return json_response({**_status_document(result.run), "event": result.event_number or None}, 202)
 
 
 @router.post("/wait", status_code=202, **needs_run_access())
 def wait(run_id: PathId, body: WaitBody, state: ApiStateDep, caller: Caller) -> Response:
-    """The run waits for a person or for something outside: its slot stays occupied. With `children` it waits for its
-    child runs, its slot is free, and it is `running` again when they have ended and a slot of its worker is; where
-    none lives it does not wait at all."""
+    """Mark a run as waiting for a person or an external event. The run keeps its slot.
+
+    With `children`, the run instead lends out its slot while it waits for its child runs. It returns to `running` when
+    they have finished and its worker has a free slot. It does not wait if all children have already finished.
+    """
     reason = body.reason if body.reason is not None or not body.children else "child runs"
     if reason is None:
         raise InvalidRequest("a wait needs a reason")
@@ -110,15 +112,18 @@ def wait(run_id: PathId, body: WaitBody, state: ApiStateDep, caller: Caller) -> 
 
 @router.post("/resume", status_code=202, **needs_run_access())
 def resume(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """What the run waited for is over."""
+    """End a run's wait."""
     return json_response(_status_document(_build_step_service(state, caller, run_id).resume().run), 202)
 
 
 @router.post("/input", status_code=202, **needs_scope(Scope.RUN))
 def give_input(run_id: PathId, body: InputBody, state: ApiStateDep, caller: Caller) -> Response:
-    """Answer a run that waits. What its program asks is answered by the key or the words of a choice, or by any text
-    where it takes that, and the run goes on when a slot is free for it. What the run itself has said that it waits for
-    is typed to its agent at once. 409 for one that does not wait."""
+    """Send input to a waiting run.
+
+    Answer a question with a choice's key or label, or with free text if the question allows it. The run resumes when a
+    slot is free. If the run declared the wait itself, the input is typed into its terminal immediately. Returns 409 if
+    the run is not waiting.
+    """
     service = _build_question_service(state, caller, run_id)
     question = service.question()
     if question is not None:

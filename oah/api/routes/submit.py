@@ -1,4 +1,4 @@
-"""Giving work to a session: one run or many, and what becomes of a session that is busy."""
+"""Routes for submitting runs and steering busy sessions."""
 
 from __future__ import annotations
 
@@ -35,9 +35,11 @@ IdempotencyKey = Annotated[str | None, Header(alias="Idempotency-Key")]
 def submit(
     session_id: PathId, body: RunBody, state: ApiStateDep, caller: Caller, key: IdempotencyKey = None
 ) -> Response:
-    """Accept a run: when this is answered, its row is committed. With `on_busy=steer` the text may be said into the
-    session's live run instead. With the key of a run it is a child of that run, in a session that the run has
-    opened."""
+    """Submit a run. It is committed before the response is sent.
+
+    With `on_busy=steer`, the text may be delivered to the session's active run instead. With a run key, the new run is
+    a child of that run and must use a session that the run created.
+    """
     new_run = _prepare(state, caller, body, session_id, key)
     if new_run.on_busy is OnBusy.STEER:
         with state.reserve_steer():
@@ -83,7 +85,7 @@ def _interrupt_active_run(state: ApiState, new: NewRun, accepted: AcceptedRun) -
 
 
 def _deliver_steer(state: ApiState, accepted: AcceptedRun, request: RunId) -> InputDelivery:
-    """What became of the text: known at once when it was asked before, else when the worker's event comes."""
+    """Notify the worker and return the steering result, waiting for it unless it is already recorded."""
     context, session_id = state.context, accepted.run.session_id
 
     def about_it(event: Event) -> bool:
@@ -102,11 +104,11 @@ def _deliver_steer(state: ApiState, accepted: AcceptedRun, request: RunId) -> In
 
 
 def _submit_missed_steer(state: ApiState, new: NewRun, request: RunId) -> AcceptedRun:
-    """The live run was over before it could be said: the text becomes a run, once."""
+    """Submit the text as a new run, at most once, because the active run ended before delivery."""
     try:
         return _accept(state, steer.build_fallback_run(new, request))
     except Conflict:
-        run = state.context.store.runs.get_run(request, new.workspace_id)  # a repetition of this request was faster
+        run = state.context.store.runs.get_run(request, new.workspace_id)  # A concurrent retry created it first.
         session = state.context.store.sessions.get_session(run.session_id, None)
         return steer.build_replayed_result(run, session)
 
@@ -128,7 +130,7 @@ def _prepare(state: ApiState, caller: Principal, body: RunBody, session_id: str,
 
 @router.post("/runs:batch", status_code=202, **needs_scope_or_parent(Scope.RUN))
 def submit_many(body: BatchBody, state: ApiStateDep, caller: Caller) -> Response:
-    """Accept many runs; each item is answered by its run or by its problem, in the order given."""
+    """Submit a batch of runs. Returns a run or an error for each item, in request order."""
     if len(body.items) > state.context.batch_runs:
         raise PayloadTooLarge(f"a batch has at most {state.context.batch_runs} runs", code="batch_too_large")
     prepared = [_prepare_batch_item(state, caller, item) for item in body.items]

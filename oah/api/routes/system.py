@@ -1,4 +1,4 @@
-"""/healthz, /readyz, /metrics: open to whoever can connect, they say nothing about sessions"""
+"""Unauthenticated health and metrics routes. They expose no session data."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ router = APIRouter(tags=["system"])
 
 @router.get("/healthz")
 async def healthz(api_state: ApiStateDep) -> Response:
-    """The process is alive: 503 when a worker inside it is stuck."""
+    """Check liveness. Returns 503 if an embedded worker is stuck."""
     stuck = list(api_state.context.stuck())
     if stuck:
         return json_response({"status": "stuck", "reasons": stuck, "version": api_state.context.version}, 503)
@@ -23,7 +23,7 @@ async def healthz(api_state: ApiStateDep) -> Response:
 
 @router.get("/readyz")
 def readyz(api_state: ApiStateDep) -> Response:
-    """Whether the process can serve: every dependency answers, and it does not go away."""
+    """Check readiness. Returns 503 if a dependency or background thread has failed, or during shutdown."""
     checks: dict[str, str] = {}
     for name, check in api_state.context.ready.items():
         try:
@@ -54,6 +54,6 @@ def _describe_not_ready(checks: dict[str, str], *, stopping: bool) -> str:
 
 @router.get("/metrics")
 async def metrics(api_state: ApiStateDep) -> Response:
-    """Every figure of this process, for Prometheus."""
+    """Get this process's metrics in Prometheus format."""
     body, content_type = api_state.context.exposition()
     return Response(body, media_type=content_type)

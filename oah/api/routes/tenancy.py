@@ -1,4 +1,4 @@
-"""/v1/workspaces, /v1/keys"""
+"""Routes for workspaces and API keys."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ router = APIRouter(prefix="/v1", tags=["tenancy"])
 
 @router.post("/workspaces", status_code=201, **needs_scope(Scope.ADMIN))
 def create_workspace(body: WorkspaceBody, state: ApiStateDep, caller: Caller) -> Response:
-    """A new workspace."""
+    """Create a workspace."""
     created = workspaces.create(
         state.context.store.access,
         state.context.ids,
@@ -39,14 +39,14 @@ def create_workspace(body: WorkspaceBody, state: ApiStateDep, caller: Caller) ->
 
 @router.get("/workspaces", **needs_scope(Scope.READ))
 def list_workspaces(state: ApiStateDep, caller: Caller, cursor: Cursor = None, limit: Limit = 100) -> Response:
-    """The workspaces that the caller sees."""
+    """List the workspaces that the caller can access."""
     found = state.context.store.access.list_workspaces()
     return page_response(workspace_document(one) for one in found if caller.workspace_id in (None, one.id))
 
 
 @router.get("/workspaces/{workspace}", **needs_scope(Scope.READ))
 def show_workspace(workspace: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """One workspace, by id or name."""
+    """Get a workspace by ID or name."""
     store = state.context.store
     return json_response(
         workspace_document(store.access.get_workspace(workspaces.resolve(store.access, workspace, caller.workspace_id)))
@@ -55,7 +55,7 @@ def show_workspace(workspace: PathId, state: ApiStateDep, caller: Caller) -> Res
 
 @router.patch("/workspaces/{workspace}", **needs_scope(Scope.ADMIN))
 def change_workspace(workspace: PathId, body: WorkspaceChanges, state: ApiStateDep, caller: Caller) -> Response:
-    """Change weight, caps, the rate of submits, and what it says about recovery."""
+    """Update a workspace's weight, limits, recovery policy, auto-answer rules or worktree."""
     store = state.context.store
     found = workspaces.resolve(store.access, workspace, caller.workspace_id)
     changes = body.model_dump(exclude_unset=True)
@@ -67,7 +67,7 @@ def change_workspace(workspace: PathId, body: WorkspaceChanges, state: ApiStateD
 
 @router.post("/keys", status_code=201, **needs_scope(Scope.ADMIN))
 def create_key(body: KeyBody, state: ApiStateDep, caller: Caller) -> Response:
-    """A new key; its secret is in this answer and nowhere else."""
+    """Create an API key. Its secret is returned only in this response."""
     store = state.context.store
     scopes = frozenset(body.scopes)
     requested = body.workspace
@@ -90,7 +90,7 @@ def create_key(body: KeyBody, state: ApiStateDep, caller: Caller) -> Response:
 
 @router.get("/keys", **needs_scope(Scope.ADMIN))
 def list_keys(state: ApiStateDep, caller: Caller, workspace: Filter = None) -> Response:
-    """Keys without their secrets, revoked ones included."""
+    """List API keys, including revoked ones, without their secrets."""
     store = state.context.store
     workspace_id = (
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
@@ -100,7 +100,7 @@ def list_keys(state: ApiStateDep, caller: Caller, workspace: Filter = None) -> R
 
 @router.delete("/keys/{key}", **needs_scope(Scope.ADMIN))
 def revoke_key(key: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """End a key: here at once, in other processes within two seconds."""
+    """Revoke an API key. It stops working immediately in this process and within two seconds in others."""
     revoked = keyring.revoke(state.context.store.access, key_id(key), by=caller.actor)
     state.keyring.evict(revoked.id)
     return json_response(key_document(revoked))

@@ -1,4 +1,4 @@
-"""Live terminals: as a WebSocket, and as one screen"""
+"""Routes for terminal snapshots and live WebSocket attachments."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ Flag = Annotated[bool, Query()]
 
 @router.get("/runs/{run_id}/screen", **needs_scope(Scope.READ))
 async def run_screen(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """What the terminal of a run shows now. 404 `no_terminal` while its agent has none, 409 once it has ended."""
+    """Get a run's current screen. Returns 404 `no_terminal` if it has no terminal, or 409 if it has finished."""
     run = await run_in_threadpool(get_attachable_run, state.context.store.runs, RunId(run_id), caller.workspace_id)
     screen = await _fetch_screen(state, run.session_id, f"run {run.id}")
     if screen["run_id"] != run.id or screen["attempt"] != run.attempt:
@@ -43,7 +43,7 @@ async def run_screen(run_id: PathId, state: ApiStateDep, caller: Caller) -> Resp
 
 @router.get("/sessions/{session_id}/screen", **needs_scope(Scope.READ))
 async def session_screen(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """What the terminal of a session's agent shows now, also between two runs. 404 `no_terminal` while it has none."""
+    """Get a session's current screen, even between runs. Returns 404 `no_terminal` if it has no terminal."""
     store = state.context.store
     session = await run_in_threadpool(store.sessions.get_session, SessionId(session_id), caller.workspace_id)
     return json_response(await _fetch_screen(state, session.id, f"session {session.id}"))
@@ -63,7 +63,7 @@ async def _fetch_screen(state: ApiState, session_id: SessionId, what: str) -> di
 
 @router.websocket("/runs/{run_id}/terminal")
 async def run_terminal(socket: WebSocket, run_id: str, *, write: Flag = False, takeover: Flag = False) -> None:
-    """Ends with the run."""
+    """Attach to a run's terminal until the run ends."""
 
     def find(state: ApiState, caller: Principal) -> tuple[SessionId, Run | None]:
         run = get_attachable_run(state.context.store.runs, RunId(run_id), caller.workspace_id)
@@ -74,7 +74,7 @@ async def run_terminal(socket: WebSocket, run_id: str, *, write: Flag = False, t
 
 @router.websocket("/sessions/{session_id}/terminal")
 async def session_terminal(socket: WebSocket, session_id: str, *, write: Flag = False, takeover: Flag = False) -> None:
-    """Follows the session from run to run."""
+    """Attach to a session's terminal across runs."""
 
     def find(state: ApiState, caller: Principal) -> tuple[SessionId, Run | None]:
         return state.context.store.sessions.get_session(SessionId(session_id), caller.workspace_id).id, None
@@ -86,7 +86,7 @@ TargetResolver = Callable[[ApiState, Principal], tuple[SessionId, Run | None]]
 
 
 async def _serve_viewer(socket: WebSocket, find: TargetResolver, *, write: bool, takeover: bool) -> None:
-    """What is refused, is refused as a problem, before the handshake."""
+    """Authorize and serve a viewer. Rejections are sent as problem responses before the handshake."""
     state = cast(ApiState, socket.app.state.oah)
     caller = cast(Principal, socket.state.principal)
     try:

@@ -1,4 +1,4 @@
-"""/v1/webhooks: who outside is told of what ended, and the log of that."""
+"""Routes for webhooks and their deliveries."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ router = APIRouter(prefix="/v1", tags=["webhooks"])
 
 
 class WebhookBody(Body):
-    """POST /webhooks"""
+    """A webhook to create."""
 
     url: str
     events: list[str] | None = Field(default=None, max_length=50)
@@ -31,7 +31,7 @@ class WebhookBody(Body):
 
 
 class WebhookChanges(Body):
-    """PATCH /webhooks/{id}; what is absent stays."""
+    """Changes to a webhook. Omitted fields are unchanged."""
 
     url: str = ""
     events: list[str] = Field(default_factory=list, max_length=50)
@@ -43,7 +43,7 @@ class WebhookChanges(Body):
 
 @router.post("/webhooks", status_code=201, **needs_scope(Scope.OPERATE))
 def create_webhook(body: WebhookBody, api_state: ApiStateDep, caller: Caller) -> Response:
-    """A new webhook; its secret is in this answer and nowhere else."""
+    """Create a webhook. Its secret is returned only in this response."""
     context = api_state.context
     created = webhooks.create(
         context.store.webhooks,
@@ -65,7 +65,7 @@ def create_webhook(body: WebhookBody, api_state: ApiStateDep, caller: Caller) ->
 def list_webhooks(
     api_state: ApiStateDep, caller: Caller, workspace: Filter = None, cursor: Cursor = None, limit: Limit = 100
 ) -> Response:
-    """Webhooks, newest first."""
+    """List webhooks, newest first."""
     store = api_state.context.store
     workspace_id = (
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
@@ -76,7 +76,7 @@ def list_webhooks(
 
 @router.get("/webhooks/{webhook_id}", **needs_scope(Scope.OPERATE))
 def show_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
-    """One webhook, without its secret."""
+    """Get a webhook without its secret."""
     return json_response(
         webhook_document(api_state.context.store.webhooks.get_webhook(webhook_id, caller.workspace_id))
     )
@@ -84,7 +84,7 @@ def show_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -> 
 
 @router.patch("/webhooks/{webhook_id}", **needs_scope(Scope.OPERATE))
 def change_webhook(webhook_id: PathId, body: WebhookChanges, api_state: ApiStateDep, caller: Caller) -> Response:
-    """Change a webhook. Switched on again it begins anew: what is pending is due at once."""
+    """Update a webhook. Reactivating it makes its pending deliveries due immediately."""
     context = api_state.context
     changes = body.model_dump(exclude_unset=True)
     return json_response(
@@ -108,7 +108,7 @@ def delete_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -
 
 @router.post("/webhooks/{webhook_id}/test", status_code=202, **needs_scope(Scope.OPERATE))
 def test_webhook(webhook_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
-    """Send something now, once: the delivery shows how it went."""
+    """Send a test event without retries. Poll the returned delivery for the result."""
     context = api_state.context
     created = webhooks.send_test(
         context.store.deliveries, context.jobs, webhook_id, caller.workspace_id, by=caller.actor
@@ -125,7 +125,7 @@ def list_deliveries(
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
-    """Deliveries with every try, newest first."""
+    """List a webhook's deliveries and their attempts, newest first."""
     found = api_state.context.store.deliveries.list_deliveries(
         webhook_id, caller.workspace_id, state=state, cursor=cursor, limit=limit
     )
@@ -134,7 +134,7 @@ def list_deliveries(
 
 @router.get("/webhooks/{webhook_id}/deliveries/{delivery_id}", **needs_scope(Scope.OPERATE))
 def show_delivery(webhook_id: PathId, delivery_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
-    """One delivery."""
+    """Get a webhook delivery."""
     return json_response(
         delivery_document(api_state.context.store.deliveries.get_delivery(webhook_id, delivery_id, caller.workspace_id))
     )
@@ -142,7 +142,7 @@ def show_delivery(webhook_id: PathId, delivery_id: PathId, api_state: ApiStateDe
 
 @router.post("/webhooks/{webhook_id}/deliveries/{delivery_id}/redeliver", status_code=202, **needs_scope(Scope.OPERATE))
 def redeliver(webhook_id: PathId, delivery_id: PathId, api_state: ApiStateDep, caller: Caller) -> Response:
-    """Deliver once more, under the same id, whatever became of it before."""
+    """Send a delivery again under the same ID, regardless of its earlier outcome."""
     context = api_state.context
     delivery = webhooks.redeliver(
         context.store.deliveries, context.jobs, webhook_id, delivery_id, caller.workspace_id, by=caller.actor
@@ -151,7 +151,7 @@ def redeliver(webhook_id: PathId, delivery_id: PathId, api_state: ApiStateDep, c
 
 
 def webhook_document(webhook: Webhook) -> Document:
-    """A webhook; never its secret."""
+    """Serialize a webhook without its secret."""
     return {
         "id": webhook.id,
         "workspace_id": webhook.workspace_id,
@@ -169,7 +169,7 @@ def webhook_document(webhook: Webhook) -> Document:
 
 
 def delivery_document(delivery: WebhookDelivery) -> Document:
-    """A delivery with its log."""
+    """Serialize a delivery with its attempt log."""
     return {
         "id": delivery.id,
         "webhook_id": delivery.webhook_id,

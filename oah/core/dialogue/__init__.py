@@ -1,4 +1,5 @@
-"""A conversation with an agent program as functions over screens: readiness, echo, busy or idle, completion, injection.
+"""Pure logic for driving an agent's terminal: readiness, input, turn completion and reply extraction.
 
-What differs between agents is data in `profiles/`. Terminals, processes and patterns' engines belong to adapters/pty.
+Agent-specific rules are data in `profiles/`. Terminals, processes and the regular expression engine are in
+`oah.adapters.pty`.
 """

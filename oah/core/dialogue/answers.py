@@ -1,7 +1,7 @@
-"""What a terminal answers to what a program asks it. Pure: the bytes follow from the question and the screen.
+"""Build replies to terminal queries.
 
-A program that asks and hears nothing starts late or gives up; one that hears of abilities that nobody here has sends
-sequences for them. So the answers describe a plain xterm with 256 colours, and say "no" to everything else.
+A program whose queries go unanswered may start late or exit. Advertising an unsupported feature would make it emit
+sequences that the emulator cannot handle. The replies therefore describe a plain 256-colour xterm and nothing more.
 """
 
 from __future__ import annotations
@@ -12,15 +12,18 @@ from dataclasses import dataclass, field
 from oah.core.dialogue.escapes import Query, QueryKind
 
 CELL_WIDTH, CELL_HEIGHT = 8, 16
-"""Pixels of a cell, for programs that ask for the size in pixels."""
+"""Cell size in pixels, reported in reply to pixel size queries."""
 
 FOREGROUND, BACKGROUND = "rgb:d0d0/d0d0/d0d0", "rgb:1010/1010/1010"
-"""Light on dark: programs that choose colours by the background choose those of a dark one."""
+"""Light text on a dark background, so that programs pick their dark theme."""
 
 
 @dataclass(frozen=True, slots=True)
 class TerminalState:
-    """What of a screen is asked for. `row` and `column` count from 1; `modes`: private modes known to be on or off."""
+    """Terminal state that a program can query.
+
+    `row` and `column` are the 1-based cursor position. `modes` holds the private modes whose state is known.
+    """
 
     rows: int
     columns: int
@@ -30,7 +33,7 @@ class TerminalState:
 
 
 def reply_to_query(query: Query, terminal: TerminalState) -> bytes:
-    """The answer; empty where a plain terminal says nothing."""
+    """Return the reply to a query, or empty bytes if a plain terminal would not reply."""
     return _REPLY_BUILDERS[query.ask](query.argument, terminal).encode("ascii")
 
 

@@ -1,25 +1,31 @@
-"""Whether somebody's half-typed line stands in a line-wise program: judged by the keys, for such a program shows no
-composer."""
+"""Track partially typed input in line-oriented programs.
+
+These programs have no input box to inspect, so the draft's length is estimated from keystrokes.
+"""
 
 from __future__ import annotations
 
 import re
 
 _LINE_RESET_KEYS = b"\r\n\x03\x04\x15"
-"""Return, newline, ^C, ^D, ^U: afterwards the line is empty."""
+"""Keys that leave the line empty: Return, newline, ^C, ^D and ^U."""
 _BACKSPACE_KEYS = b"\x08\x7f"
 _SUBMIT_KEYS = re.compile(rb"[\r\n\x03]")
 
 
 def submits_line(keys: bytes) -> bool:
-    """Whether a line-wise program gets something to do by these keys. It asks for the next line when that is done, and
-    may throw away what it was sent before."""
+    """Return whether the keys submit or interrupt the current line.
+
+    The program prompts again once it has handled the line, and may discard input sent before that prompt.
+    """
     return _SUBMIT_KEYS.search(keys) is not None
 
 
 def estimate_draft_length(draft: int, data: bytes) -> int:
-    """How many characters may stand in the line after these keys; `draft`: before them. Anything that is no known end
-    counts, a key for history too."""
+    """Estimate the draft's length after typing `data`, given its previous length `draft`.
+
+    Every byte other than a backspace or line reset counts as a character, including history keys.
+    """
     for byte in data:
         if byte in _LINE_RESET_KEYS:
             draft = 0

@@ -1,10 +1,9 @@
-"""What a program writes to its terminal, cut into text to draw, modes it sets, and questions it asks.
+"""Split terminal output into drawable text, mode changes and queries.
 
-A state machine that lets a whitelist through and drops everything else: escape sequences that no emulator here knows
-are neither drawn as rubbish nor given to one that raises on them. State is kept over chunks, so it does not matter
-where a read cuts; what is dropped (titles, images, payloads) is never buffered, so a flood costs no memory.
+Only allowlisted escape sequences pass through, so unknown ones cannot corrupt the screen or crash the emulator.
+Sequences may span reads. Discarded data such as titles and images does not accumulate in memory.
 
-Sources of the grammar: ECMA-48 and ECMA-35; of the sequences in use: recordings of the programs themselves.
+The grammar follows ECMA-48 and ECMA-35. The allowlist is based on recordings of agent programs.
 """
 
 from __future__ import annotations
@@ -15,17 +14,17 @@ from dataclasses import dataclass
 from enum import Enum, StrEnum, auto
 
 MAX_CSI_LENGTH = 256
-"""Characters of a control sequence; a longer one is none."""
+"""Control sequences whose parameters reach this many characters are discarded."""
 
 MAX_QUERY_LENGTH = 128
-"""Characters kept of an OSC or DCS string: what is asked fits; anything longer says something and asks nothing."""
+"""Maximum characters in an OSC or DCS query. Longer strings are ignored."""
 
 MAX_PARAMETER_VALUE = 9_999
-"""Larger parameters mean this (as xterm's emulators have it)."""
+"""Numeric parameters are clamped to this value, as in xterm emulators."""
 
 
 class QueryKind(StrEnum):
-    """Questions a program may ask its terminal."""
+    """Kinds of query that a program can send to its terminal."""
 
     STATUS = "status"
     CURSOR = "cursor"
@@ -46,7 +45,7 @@ class QueryKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """A question; `argument`: of what (the number of a mode or colour, the name of a capability)."""
+    """A terminal query. `argument` is the mode number, colour number or capability name, if any."""
 
     ask: QueryKind
     argument: str = ""
@@ -54,14 +53,14 @@ class Query:
 
 @dataclass(frozen=True, slots=True)
 class ModeSet:
-    """Private modes that are switched on or off, e.g. 2004 (bracketed paste), 1049 (the other screen)."""
+    """A change of private modes, such as 2004 (bracketed paste) or 1049 (alternate screen)."""
 
     modes: tuple[int, ...]
     on: bool
 
 
 TerminalToken = str | Query | ModeSet
-"""Text with whitelisted sequences only, to be drawn; or something to know or answer at exactly this point."""
+"""Sanitized text to draw, or a query or mode change to handle at this point in the stream."""
 
 
 class _State(Enum):
@@ -84,14 +83,14 @@ _PARAMETERS = {
     "J": 1,
     "K": 1,
 }
-"""Finals that are drawn and how many parameters they take at most."""
+"""Maximum parameter count for each supported CSI final byte."""
 
 _ERASE = {"J": frozenset((0, 1, 2, 3)), "K": frozenset((0, 1, 2)), "g": frozenset((0, 3))}
-"""Finals whose parameter is a choice."""
+"""Allowed parameter values for the erase sequences."""
 
 _ALTERNATE_SCREEN_MODES = frozenset((47, 1047, 1049))
 _RENDERING_MODES = frozenset((5, 6, 7, 25))
-"""Private modes that change what is drawn: reverse video, origin, wrapping, the cursor."""
+"""Private modes that affect rendering: reverse video, origin, autowrap and cursor visibility."""
 
 _CSI_QUERIES = {
     "5n": Query(QueryKind.STATUS),
@@ -113,7 +112,7 @@ _PALETTE_QUERY = re.compile(r"4;(\d{1,3});\?\Z")
 
 
 class EscapeFilter:
-    """`feed` bytes as they were read; one per terminal."""
+    """Incremental parser and filter for the output of one terminal."""
 
     def __init__(self) -> None:
         self._decode = codecs.getincrementaldecoder("utf-8")("replace")
@@ -124,7 +123,7 @@ class EscapeFilter:
         self._text: list[str] = []
 
     def feed(self, data: bytes) -> list[TerminalToken]:
-        """What these bytes add, in order. Never raises."""
+        """Parse the next chunk and return its tokens in order. Malformed input never raises."""
         text = self._decode.decode(data)
         index = 0
         while index < len(text):
@@ -134,7 +133,7 @@ class EscapeFilter:
         return pieces
 
     def _step(self, text: str, at: int) -> int:
-        """Take one character, or a run of them that mean the same; where the next begins."""
+        """Consume one character or a run of plain characters, and return the next index."""
         run = None
         if self._state is _State.GROUND:
             run = _PLAIN.match(text, at)
@@ -149,7 +148,7 @@ class EscapeFilter:
         _STATE_HANDLERS[self._state](self, text[at])
         return at + 1
 
-    # --- states ---
+    # State handlers
 
     def _ground(self, char: str) -> None:
         if char == "\x1b":
@@ -174,7 +173,7 @@ class EscapeFilter:
                 self._text.append(char)
 
     def _intermediate(self, char: str) -> None:
-        """Character sets and the like: dropped whole."""
+        """Discard a sequence with intermediate bytes, such as a character set selection."""
         if char == "\x1b":
             self._state, self._buffer = _State.ESCAPE, ""
         elif not "\x20" <= char <= "\x2f":
@@ -204,7 +203,7 @@ class EscapeFilter:
             self._finish_string()
 
     def _string_escape(self, char: str) -> None:
-        """A string ends with ESC and a backslash; another ESC sequence ends it as well, unsaid."""
+        """Finish the string on ESC followed by a backslash. Any other escape sequence discards it."""
         if char == "\\":
             self._state = _State.GROUND
             self._finish_string()
@@ -212,10 +211,10 @@ class EscapeFilter:
             self._state, self._buffer = _State.ESCAPE, ""
             self._escape(char)
 
-    # --- what was said ---
+    # Completed sequences
 
     def _finish_string(self) -> None:
-        """An OSC or DCS string has ended: some ask."""
+        """Emit a query if the completed OSC or DCS string contains one."""
         body = self._buffer
         if len(body) > MAX_QUERY_LENGTH:
             return
@@ -255,7 +254,7 @@ class EscapeFilter:
             self._text.append(f"\x1b[4{final}")
 
     def _emit_sgr(self, body: str) -> None:
-        """Sub-parameters are rewritten to what every emulator knows; private forms are none of colour."""
+        """Emit an SGR sequence with its sub-parameters in portable form. Private forms are dropped."""
         if body and not all(char.isascii() and (char.isdigit() or char in ";:") for char in body):
             return
         parts = [_normalize_sgr_parameter(part) for part in body.split(";")]
@@ -289,7 +288,7 @@ _STATE_HANDLERS = {
 
 
 def toggles_alternate_screen(piece: ModeSet) -> bool:
-    """Whether the program goes to its other screen, or comes back."""
+    """Return whether a mode change enters or leaves the alternate screen."""
     return any(mode in _ALTERNATE_SCREEN_MODES for mode in piece.modes)
 
 
@@ -302,7 +301,10 @@ def _parse_parameters(body: str) -> list[int]:
 
 
 def _normalize_sgr_parameter(part: str) -> str | None:
-    """One parameter of SGR: `4:3` (curly) is `4`, `38:2::r:g:b` is `38;2;r;g;b`; None: nothing to say."""
+    """Normalize one SGR parameter, or return None to drop it.
+
+    For example, `4:3` (curly underline) becomes `4`, and `38:2::r:g:b` becomes `38;2;r;g;b`.
+    """
     if ":" not in part:
         return part[:4] or "0"
     kind, *rest = part.split(":")

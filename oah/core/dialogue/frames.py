@@ -1,11 +1,11 @@
-"""What travels between a terminal and those who watch it: binary frames of its bytes, JSON frames about it.
+"""WebSocket frames for streaming a terminal from a worker, through the API, to viewers.
 
-The same frames go from a worker to an API process and from there to a viewer. A binary frame is one letter, an offset
-(8 bytes, big endian) and bytes: `S` a snapshot (paints the whole screen; output that follows begins at the offset), `O`
-output (its first byte has the offset). Whoever has painted a snapshot ignores output before its offset.
+A binary frame consists of a type byte, an 8-byte big-endian offset and a payload. Type `S` is a snapshot that repaints
+the screen; subsequent output starts at its offset. Type `O` is output whose first byte is at the offset. After painting
+a snapshot, a viewer must ignore output before the snapshot's offset.
 
-JSON frames carry a `type`. From the terminal: `size`, `bound`, `unbound`, `skipped`, `writer`, `granted`, `taken_over`,
-`refused`, `waiting`, `end`. From a viewer: `snapshot` (send one), `resize`.
+JSON frames have a `type` field. The server sends `size`, `bound`, `unbound`, `skipped`, `writer`, `granted`,
+`taken_over`, `refused`, `waiting` and `end`. Viewers send `snapshot` (to request one) and `resize`.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from dataclasses import dataclass
 from typing import Any
 
 SUBPROTOCOL = "oah.terminal.v1"
-"""Name of this form among WebSocket's subprotocols."""
+"""The WebSocket subprotocol name."""
 BEARER = "bearer."
-"""Browsers cannot set headers: a key may stand among the subprotocols offered, behind this."""
+"""Prefix for passing an API key as a subprotocol, because browsers cannot set WebSocket headers."""
 
 LONGEST_INPUT = 64 * 1024
-"""Bytes of one frame that a viewer types."""
+"""Maximum bytes in one input frame from a viewer."""
 LONGEST_FRAME = 8 * 1024 * 1024
 PIECE = 64 * 1024
-"""Output bytes of one frame at most."""
+"""Maximum output bytes in one frame."""
 MOST_ROWS = 500
 MOST_COLUMNS = 1_000
 
@@ -35,7 +35,7 @@ _SNAPSHOT, _OUTPUT = b"S", b"O"
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """The whole screen as bytes that paint it."""
+    """Bytes that repaint the whole screen."""
 
     offset: int
     paint: bytes
@@ -43,19 +43,19 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class Output:
-    """What the program wrote."""
+    """A chunk of terminal output starting at `offset`."""
 
     offset: int
     data: bytes
 
     def after(self, offset: int) -> bytes:
-        """What of it has this offset or a later one."""
+        """Return the part of the chunk at or after the given stream offset."""
         return self.data[max(offset - self.offset, 0) :]
 
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """A JSON frame."""
+    """A JSON control frame."""
 
     type: str
     data: Mapping[str, Any]
@@ -65,7 +65,7 @@ Frame = Snapshot | Output | Note
 
 
 def encoded(frame: Frame) -> bytes | str:
-    """As sent: bytes for a binary frame, text for a JSON one."""
+    """Encode a binary frame as bytes, or a JSON frame as text."""
     match frame:
         case Snapshot():
             return _HEADER.pack(_SNAPSHOT, frame.offset) + frame.paint
@@ -76,7 +76,7 @@ def encoded(frame: Frame) -> bytes | str:
 
 
 def decoded(message: bytes | str) -> Frame | None:
-    """None: no frame of ours."""
+    """Decode a WebSocket message, or return None if it is not a valid frame."""
     if isinstance(message, str):
         return _decode_note(message)
     if len(message) < _HEADER.size:
@@ -99,7 +99,7 @@ def _decode_note(text: str) -> Note | None:
 
 
 def size_of(data: Mapping[str, Any]) -> tuple[int, int] | None:
-    """Rows and columns of a `resize`; None when it names none that a terminal can have."""
+    """Return the rows and columns of a `resize` frame, or None if they are missing or out of range."""
     rows, columns = data.get("rows"), data.get("cols")
     if not isinstance(rows, int) or not isinstance(columns, int):
         return None

@@ -1,9 +1,8 @@
-"""What a program without a screen has said: JSON on its output, read by paths.
+"""Extract values from an agent's JSON output with path selectors.
 
-A *spot* is a path of keys, dotted, through objects and (transparently) lists; it may name conditions on the document
-it stands in: ``item.text if item.type=agent_message``, ``result if is_error=true and result^=Error`` (``^=``: begins
-with). Of a stream of documents the last one that has something at a spot says it, so that what an agent said while it
-worked is not its reply.
+A selector is a dotted path of object keys; lists are traversed implicitly. It may add conditions on the document, as in
+`item.text if item.type=agent_message` or `result if is_error=true and result^=Error`, where `^=` tests for a prefix. In
+a stream of documents the last match wins, so intermediate messages are not mistaken for the reply.
 """
 
 from __future__ import annotations
@@ -14,32 +13,32 @@ from dataclasses import dataclass
 from typing import Any
 
 _JSON_OPENERS = "{["
-"""First characters of a document that stands among other lines."""
+"""Characters that can start a JSON document embedded in other output."""
 
 
 @dataclass(frozen=True, slots=True)
 class PathCondition:
-    """`path` is, or begins with, `value`."""
+    """A test that the value at `path` equals `value`, or starts with it if `prefix` is set."""
 
     path: tuple[str, ...]
     value: str
     prefix: bool = False
 
     def matches(self, document: Any) -> bool:
-        """Whether some value there is so."""
+        """Return whether any value at the path satisfies the condition."""
         values = [_to_text(value) for value in _iter_values(document, self.path)]
         return any(value.startswith(self.value) if self.prefix else value == self.value for value in values)
 
 
 @dataclass(frozen=True, slots=True)
 class JsonSelector:
-    """See the module."""
+    """A path into a JSON document, with conditions that the document must satisfy."""
 
     path: tuple[str, ...]
     conditions: tuple[PathCondition, ...] = ()
 
     def extract(self, documents: Sequence[Any]) -> str | None:
-        """The text at this spot; None where there is none."""
+        """Return the text at this path in the last matching document, or None."""
         for document in reversed(documents):
             if all(condition.matches(document) for condition in self.conditions):
                 texts = [_to_text(value) for value in _iter_values(document, self.path)]
@@ -49,7 +48,11 @@ class JsonSelector:
 
 
 def parse_selector(text: str) -> JsonSelector | None:
-    """From a profile's words; None for none. Raises ValueError."""
+    """Parse a selector, or return None for an empty string.
+
+    Raises:
+        ValueError: If the selector is malformed.
+    """
     if not text:
         return None
     path, _, rest = text.partition(" if ")
@@ -74,7 +77,7 @@ def _parse_path(text: str) -> tuple[str, ...]:
 
 
 def parse_documents(text: str) -> tuple[Any, ...]:
-    """All JSON documents of an output: the whole of it, or a line each, or one that begins at a line among others."""
+    """Parse output as one JSON value, as a value that follows other text, or as JSON Lines."""
     whole = _try_parse_json(text)
     if whole is None:
         whole = _parse_trailing_document(text)
@@ -84,7 +87,7 @@ def parse_documents(text: str) -> tuple[Any, ...]:
 
 
 def _parse_trailing_document(text: str) -> Any:
-    """A document of several lines after lines that are none."""
+    """Parse a multi-line JSON document that follows non-JSON lines."""
     lines = text.splitlines()
     openings = [at for at, line in enumerate(lines) if line.strip() in tuple(_JSON_OPENERS) and line[:1] != " "]
     return next((found for at in openings[:8] if (found := _try_parse_json("\n".join(lines[at:]))) is not None), None)

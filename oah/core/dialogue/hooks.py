@@ -1,4 +1,4 @@
-"""Hooks as people write them: tables of a profile, or of the settings of a deployment."""
+"""Parse hook definitions from a profile or from the deployment settings."""
 
 from __future__ import annotations
 
@@ -11,13 +11,17 @@ from oah.core.model.hook import Hook, HookTrigger
 from oah.errors import InvalidRequest
 
 MAX_HOOK_TIMEOUT_SECONDS = 3600.0
-"""Seconds: what takes longer is no hook, but a run."""
+"""Maximum hook timeout. Longer work should be submitted as a run."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}\Z")
 _KEYS = {"name", "when", "command", "url", "timeout_seconds"}
 
 
 def parse_hooks(tables: Sequence[Mapping[str, Any]], *, source: str) -> tuple[Hook, ...]:
-    """Raises InvalidRequest `invalid_hook` that says where and why."""
+    """Parse and validate a list of hook tables.
+
+    Raises:
+        InvalidRequest: With code `invalid_hook`, naming the hook and the problem.
+    """
     return tuple(_parse_hook(table, f"{source}: hook {number}") for number, table in enumerate(tables, 1))
 
 

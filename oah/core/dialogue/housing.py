@@ -1,11 +1,13 @@
-"""What a profile says about where its program lives: its home, and the bounds of its processes.
+"""Parse the home directory, worktree and resource limit tables of a profile.
 
-* ``[home]`` ``mode``: ``local``, ``archived`` or ``shared`` (see model/home.py; left out: as the deployment says);
-  ``exclude``: names (globs) that need not be packed.
-* ``[worktree]`` ``repo``, ``ref``: sessions that name no working directory get a git worktree of that repository.
-* ``[limits]`` ``open_files``, ``processes`` (of its user), ``memory_bytes`` (address space), ``file_bytes`` (of any
-  file it writes), ``cpu_seconds``, ``core_bytes``: bounds of each process, as setrlimit has them; what is left out
-  is as the worker's own, but for core dumps, of which there are none.
+`[home]`: `mode` is `local`, `archived` or `shared` (see `HomeMode`) and defaults to the deployment's setting. `exclude`
+lists globs to leave out of archives.
+
+`[worktree]`: sessions without a working directory get a git worktree of `repo`, starting at `ref`.
+
+`[limits]`: setrlimit values for each process. The keys are `open_files`, `processes` (per user), `memory_bytes`
+(address space), `file_bytes` (per file), `cpu_seconds` and `core_bytes`. Core dumps are disabled by default; other
+limits are inherited from the worker.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ LIMITS = ("open_files", "processes", "memory_bytes", "file_bytes", "cpu_seconds"
 
 
 def parse_home_rules(table: Mapping[str, Any], default: HomeMode) -> HomeRules:
-    """From the tables of a profile that was checked."""
+    """Build the home rules from the tables of a validated profile."""
     section, resume = table.get("home", {}), table.get("resume", {})
     return HomeRules(
         mode=HomeMode(section.get("mode", default)),
@@ -31,12 +33,16 @@ def parse_home_rules(table: Mapping[str, Any], default: HomeMode) -> HomeRules:
 
 
 def parse_resource_limits(table: Mapping[str, Any]) -> dict[str, int]:
-    """Bounds by their names."""
+    """Return the profile's resource limits by name."""
     return {"core_bytes": 0, **table.get("limits", {})}
 
 
 def validate_home_and_limits(table: Mapping[str, Any], *, source: str) -> None:
-    """Raises InvalidRequest `invalid_profile` that names file and key."""
+    """Validate the `[home]`, `[worktree]` and `[limits]` tables.
+
+    Raises:
+        InvalidRequest: With code `invalid_profile`, naming the file and key.
+    """
     section = table.get("home", {})
     unknown = sorted(set(section) - {"mode", "exclude"})
     if unknown:

@@ -1,9 +1,11 @@
-"""Text for a program at its terminal: made harmless, cut into writes, and followed until it was seen to be taken.
+"""Sanitize text, plan how to type it into an agent, and verify that it was submitted.
 
-Text is never a key and never a command: control characters go, pasted text is framed where the program asked for it.
-It is written once. What follows is judged on the screen, in two phases: *staged*, our text stands in the composer; then
-the submit key, alone; then *submitted*, the composer is empty or the program works. The submit key may be repeated, the
-text never. A text that a program would take for a command is refused, unless a command is meant.
+Control characters are removed, and bracketed paste is used if the program enabled it. Text that the program would
+interpret as a command is guarded or rejected unless the caller allows commands.
+
+Injection has two phases. Staging waits for the text to appear in the composer (the input box). Submitting sends the
+submit key on its own, then waits for the composer to empty or the program to start working. The submit key may be
+repeated, but the text is written only once.
 """
 
 from __future__ import annotations
@@ -19,26 +21,25 @@ from oah.core.model.delivery import InjectionOutcome
 
 PASTE_BEGIN, PASTE_END = b"\x1b[200~", b"\x1b[201~"
 MAX_LINE_BYTES = 4_095
-"""Longest line that a terminal collects; the kernel drops the rest without a word."""
+"""Longest line in canonical terminal mode. The kernel silently drops the excess."""
 
 _TAB = "    "
-"""A tab that is not in a paste is the key that completes words."""
+"""Replaces tabs outside a bracketed paste, where they would trigger completion."""
 
 _INVISIBLE_CHARS = " \t\n\v\f\u00a0\u1680\u2028\u2029\u202f\u205f\u2060\u3000\ufeff" + "".join(
     map(chr, range(0x2000, 0x2010))
 )
-"""What stands before a command without hiding it: blanks, and characters of no width."""
+"""Whitespace and zero-width characters that programs skip when detecting a command."""
 
 SAMPLE_LENGTH = 48
-"""Folded characters of head and tail by which a staged text is found again."""
+"""Number of folded characters from each end of the text used to find it on screen."""
 
 _MIN_SUFFIX_LENGTH = 8
-"""Folded characters of an end that stand for the whole."""
+"""Minimum number of folded characters for a visible suffix to count as the whole text."""
 
 
 def sanitize_input(text: str) -> str:
-    """The text without anything that a terminal or a program takes for a key: line ends are LF, tabs stay, every other
-    control character goes, the C1 ones included."""
+    """Normalize line endings to LF and remove other control characters, including C1. Tabs are kept."""
     lines = text.replace("\r\n", "\n").replace("\r", "\n")
     return "".join(char for char in lines if char in "\n\t" or not _is_control(char))
 
@@ -49,16 +50,23 @@ def _is_control(char: str) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InjectionRules:
-    """How a program takes text. `submit`: the key. `clear`: the key that empties a line of the composer.
+    """Rules for typing text into a program.
 
-    `commands`: first characters that make a text a command; `words`: what is one as a whole text (``exit``), and always
-    refused. `guard`: what is put before a text of the first kind so that it is none (of programs where that was seen to
-    help); without one it is refused. `multiline`: whether line ends may stand in a
-    text that is not framed as a paste. `placeholders`: what a composer shows instead of a large paste, group 1 (if any)
-    its lines or characters. `blind`: submit although the text was not seen in a composer (plain prompts), `glance`
-    later. `window`: how long the text, and then its submission, is looked for. `patience`: how long a line that
-    somebody else has begun may stand in the composer before a text is refused. `again`: how long after a submit key
-    that changed nothing it is pressed again, `submits` times at most."""
+    Attributes:
+        submit: Key that submits the text.
+        clear: Key that clears one line of the composer.
+        commands: Leading characters that make a text a command.
+        words: Whole texts that are commands, such as `exit`. The guard does not apply to them.
+        guard: Prefix that neutralizes a leading command character. Without one, such text is rejected.
+        multiline: Whether newlines are allowed outside a bracketed paste.
+        placeholders: Patterns shown in place of a large paste. Optional group 1 is its line or character count.
+        blind: Submit without seeing the text in a composer, for plain prompts.
+        glance: Maximum wait before a blind submit.
+        window: Timeout for each of the two phases.
+        patience: How long another user's draft may occupy the composer before the text is rejected.
+        again: Delay before repeating a submit key that had no effect.
+        submits: Maximum number of submit key presses.
+    """
 
     submit: bytes = b"\r"
     clear: bytes = b"\x15"
@@ -80,7 +88,7 @@ class InjectionRules:
 
 @dataclass(frozen=True, slots=True)
 class InjectionPlan:
-    """What to write, and how long to wait at least before the submit key. `text`: as the program will show it."""
+    """The text as it will be displayed, the bytes to write, and the minimum delay before the submit key."""
 
     text: str
     data: bytes
@@ -89,7 +97,7 @@ class InjectionPlan:
 
 @dataclass(frozen=True, slots=True)
 class InputRejection:
-    """Why a text is not given; nothing was typed."""
+    """The reason that a text was rejected before anything was typed."""
 
     code: str
     reason: str
@@ -104,9 +112,16 @@ def plan_injection(
     command: bool = False,
     one_line: bool = False,
 ) -> InjectionPlan | InputRejection:
-    """What to write for a text. `bracketed`: the program asked for framed pastes. `canonical`: the terminal collects
-    whole lines. `command`: the text may be one. `one_line`: where the program takes one line at a time, the text is one
-    whose line end may be a blank."""
+    """Prepare a text for typing, or return the reason that it cannot be typed.
+
+    Args:
+        text: The raw input.
+        rules: The program's input rules.
+        bracketed: Whether the program has enabled bracketed paste.
+        canonical: Whether the terminal is line-buffered.
+        command: Allow text that the program interprets as a command.
+        one_line: Replace newlines with spaces if the program accepts only one line.
+    """
     clean = sanitize_input(text).rstrip("\n")
     if not clean.strip():
         return InputRejection("input_rejected", "the text is empty")
@@ -132,7 +147,7 @@ def plan_injection(
 
 
 def _prepare_unbracketed(clean: str, rules: InjectionRules, *, canonical: bool, one_line: bool) -> str:
-    """What is not in a paste is keys: a tab completes words, a line end may submit."""
+    """Adapt text for typing without bracketed paste, where a tab completes and a newline may submit."""
     text = clean if canonical else clean.replace("\t", _TAB)
     return text.replace("\n", " ") if one_line and not rules.multiline else text
 
@@ -144,15 +159,15 @@ def _reject_command(what: str) -> InputRejection:
 
 
 def _is_command(clean: str, rules: InjectionRules) -> bool:
-    """Programs look past blanks, and past characters that nobody sees."""
+    """Return whether the first visible character is a command prefix."""
     return clean.lstrip(_INVISIBLE_CHARS)[:1] in tuple(rules.commands)
 
 
-# --- what is seen of it ---
+# Finding the text on screen
 
 
 def is_staged(text: str, composer: Composer | None, rules: InjectionRules) -> bool:
-    """Whether the composer holds this text: its head and its tail, or a placeholder of its size."""
+    """Return whether the composer shows the text, or a paste placeholder of matching size."""
     if composer is None or not composer.draft:
         return False
     if any(_matches_placeholder(pattern, composer.draft, text) for pattern in rules.placeholders):
@@ -171,8 +186,11 @@ def _matches_placeholder(pattern: Pattern, draft: str, text: str) -> bool:
 
 
 def _draft_matches(seen: str, wanted: str) -> bool:
-    """A long draft may be scrolled inside the composer: then its end is what shows. A text without a letter or digit
-    is not looked for: the composer was empty before."""
+    """Return whether a folded draft matches the expected text.
+
+    A suffix is enough, because a long draft may scroll inside the composer. Text without letters or digits always
+    matches, because the composer was empty beforehand.
+    """
     if not wanted:
         return True
     if wanted[-SAMPLE_LENGTH:] in seen and wanted[:SAMPLE_LENGTH] in seen:
@@ -181,8 +199,7 @@ def _draft_matches(seen: str, wanted: str) -> bool:
 
 
 def is_shown(text: str, screen: Screen, mark: int) -> bool:
-    """Whether the text stands anywhere from this line on (programs without a known composer). `mark`: see
-    `Screen.since`."""
+    """Return whether the text appears at or after absolute line `mark`, for programs without a known composer."""
     lines = "".join(screen.lines_since(mark))
     seen, expected = fold_text(lines), fold_text(text)
     if not expected:
@@ -190,11 +207,11 @@ def is_shown(text: str, screen: Screen, mark: int) -> bool:
     return expected[:SAMPLE_LENGTH] in seen and expected[-SAMPLE_LENGTH:] in seen
 
 
-# --- the delivery as a state machine ---
+# Injection state machine
 
 
 class Phase(StrEnum):
-    """How far a delivery is."""
+    """The phase of an injection."""
 
     STAGING = "staging"
     SUBMITTING = "submitting"
@@ -202,8 +219,11 @@ class Phase(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class InjectionState:
-    """One text on its way. Moments are seconds of a monotonic clock; `at`: when the text was written, or the submit
-    key was first pressed. `live`: the program was at work before, so that work proves nothing."""
+    """State of an injection in progress. Timestamps are monotonic seconds.
+
+    `at` is the start of the current phase. `live` means that the program was already working, so a busy screen does not
+    confirm the submission.
+    """
 
     plan: InjectionPlan
     at: float
@@ -215,8 +235,11 @@ class InjectionState:
 
 @dataclass(frozen=True, slots=True)
 class ScreenObservation:
-    """The screen as it is. `shown`: the text stands somewhere on it (`is_shown`; looked at for blind programs only).
-    `moved`: something changed since the submit key."""
+    """The current screen, as input to the state machine.
+
+    `shown` is the result of `is_shown` and is used only in blind mode. `moved` means that the screen has changed since
+    the submit key.
+    """
 
     reading: ScreenClassification
     shown: bool = False
@@ -225,7 +248,7 @@ class ScreenObservation:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Look again when the screen changes, at the latest after a short while."""
+    """Check again when the screen changes or after a short timeout."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,7 +258,7 @@ class Submit:
 
 @dataclass(frozen=True, slots=True)
 class InjectionEnded:
-    """The delivery is over; `reason` says why it is not confirmed."""
+    """The injection has finished. If it was not confirmed, `reason` explains why."""
 
     outcome: InjectionOutcome
     reason: str = ""
@@ -247,7 +270,7 @@ InjectionAction = Wait | Submit | InjectionEnded
 def advance_injection(
     delivery: InjectionState, seen: ScreenObservation, *, now: float, rules: InjectionRules
 ) -> tuple[InjectionState, InjectionAction]:
-    """What to do next."""
+    """Return the injection's new state and the next action."""
     match delivery.phase:
         case Phase.STAGING:
             return _advance_staging(delivery, seen, now=now, rules=rules)

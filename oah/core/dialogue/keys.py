@@ -1,4 +1,4 @@
-"""What to type for an answer to a question."""
+"""Convert an answer to an agent's question into keystrokes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from oah.core.model.question import Question
 
 @dataclass(frozen=True, slots=True)
 class AnswerKeys:
-    """`text` first, then, after a pause, `key`; either may be empty."""
+    """Input to send as `text`, a pause, then `key`. Either part may be empty."""
 
     text: bytes = b""
     key: bytes = b""
@@ -20,8 +20,11 @@ class AnswerKeys:
 def build_answer_keys(
     question: Question, answer: str, keys: Mapping[str, Mapping[str, str]], rules: InjectionRules
 ) -> AnswerKeys | None:
-    """None: it is no answer. `keys`: dialog name → choice key → what to type; without an entry the choice's key. Free
-    text is one line, harmless, and followed by the submit key."""
+    """Return the keystrokes for an answer, or None if the question does not accept it.
+
+    `keys` maps a dialog name and choice key to the input to type, which defaults to the choice key. Free text is
+    sanitized, joined into one line and followed by the submit key.
+    """
     choice = question.match_choice(answer)
     if choice is not None:
         return AnswerKeys(key=keys.get(question.name, {}).get(choice.key, choice.key).encode())

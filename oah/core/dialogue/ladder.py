@@ -1,4 +1,4 @@
-"""Ending a turn step by step: the program's interrupt key, SIGINT, SIGTERM, and SIGKILL of the tree."""
+"""Signal escalation for stopping a turn: the interrupt key, SIGINT, SIGTERM, then SIGKILL of the process tree."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from enum import IntEnum
 
 
 class EscalationStep(IntEnum):
-    """In the order in which they are tried."""
+    """Escalation steps in the order they are tried."""
 
     NONE = 0
     KEY = 1
@@ -19,7 +19,7 @@ class EscalationStep(IntEnum):
 def select_escalation_step(
     elapsed: timedelta, *, key: timedelta, interrupt: timedelta, terminate: timedelta
 ) -> EscalationStep:
-    """The highest rung that is due this long after the cancel: each grace is the time its rung gets before the next."""
+    """Return the step that is due `elapsed` after the cancel, given each step's grace period."""
     if elapsed < key:
         return EscalationStep.KEY
     if elapsed < key + interrupt:

@@ -1,4 +1,4 @@
-"""How long a turn may take, and how long it may go without progress: a judgement over elapsed times, no clock here."""
+"""Check a turn's elapsed time against its run timeout, deadline and idle timeout."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from oah.core.model.timeout import TimeoutReason
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TurnTimeouts:
-    """Of one turn; None: no such limit. ``deadline``: what is left of the run's deadline when the turn begins."""
+    """Time limits for one turn. None disables a limit.
+
+    `deadline` is the time left until the run's deadline when the turn starts.
+    """
 
     run: timedelta | None = None
     deadline: timedelta | None = None
@@ -19,14 +22,14 @@ class TurnTimeouts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Elapsed:
-    """``turn``: since it began. ``idle``: since the last progress anybody knows of."""
+    """Time since the turn started (`turn`) and since it last made progress (`idle`)."""
 
     turn: timedelta
     idle: timedelta
 
 
 def find_expired_timeout(limits: TurnTimeouts, elapsed: Elapsed) -> TimeoutReason | None:
-    """The limit that is passed; where several are, the one whose moment came first."""
+    """Return the timeout that expired first, or None if none has expired."""
     overdue = [
         (over, reason)
         for limit, spent, reason in (

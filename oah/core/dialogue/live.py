@@ -1,18 +1,21 @@
-"""A reply as it grows on a screen: the lines that stand, each shown once."""
+"""Stream a reply line by line while it is being drawn on screen."""
 
 from __future__ import annotations
 
 
 class PartialReply:
-    """`look` with the reply as it stands now; what is new of it, as far as it will stay."""
+    """Tracks successive versions of a reply and emits each stable line once."""
 
     def __init__(self) -> None:
         self._last: list[str] = []
         self._emitted: list[str] = []
 
     def update(self, reply: str) -> str:
-        """New lines that stood already when it was last looked; the last line may still grow. A program that redraws
-        what was shown adds nothing until the end."""
+        """Return the lines not yet emitted that are unchanged since the previous update.
+
+        The last line is withheld because it may still grow. Nothing is returned while the reply differs from the lines
+        already emitted.
+        """
         lines = reply.split("\n") if reply else []
         last, self._last = self._last, lines
         stable = _common_prefix_length(lines, last)
@@ -20,7 +23,7 @@ class PartialReply:
         return self._emit(lines, stable)
 
     def finish(self, reply: str) -> str:
-        """The rest, with the reply as it ended; all of it when it is another than was shown."""
+        """Return the rest of the final reply, or all of it if lines already emitted have changed."""
         lines = reply.split("\n") if reply else []
         if self._emitted and _common_prefix_length(lines, self._emitted) < len(self._emitted):
             self._emitted = []
@@ -36,7 +39,6 @@ class PartialReply:
 
 
 def _common_prefix_length(lines: list[str], others: list[str]) -> int:
-    """How many lines they begin with in common."""
     count = 0
     for line, other in zip(lines, others, strict=False):
         if line != other:

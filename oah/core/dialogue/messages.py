@@ -1,8 +1,7 @@
-"""A message as its recipient's program is given it: one line of ours, then the text.
+"""Format a mailbox message as agent input: a header line followed by the text.
 
-The line says who sent it and which message it is, as we know it; nothing in the text can change that, and nothing in
-the text is a mark that we act on. It also says how many lines are the message's, so that a text which contains such a
-line itself is seen to.
+The header gives the message ID and the authenticated sender. OAH never interprets the text. The header also gives the
+line count, so a recipient can recognize a forged header inside the text.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ REDELIVERY_NOTICE = "it may have reached you before"
 
 
 def format_agent_message(message_id: str, sender: Sender, text: str, *, again: bool = False) -> str:
-    """The whole text. ``again``: an earlier attempt may have given it."""
+    """Return the header and sanitized text. Set `again` if an earlier attempt may have delivered the message."""
     body = sanitize_input(text).rstrip("\n")
     lines = body.count("\n") + 1 if body else 0
     summary = f"Message {message_id} from {_format_sender(sender)}, {lines} {'line' if lines == 1 else 'lines'}"
@@ -23,7 +22,7 @@ def format_agent_message(message_id: str, sender: Sender, text: str, *, again: b
 
 
 def _format_sender(sender: Sender) -> str:
-    """One line, whatever a name contains."""
+    """Format the sender as a single sanitized line."""
     name = f"session {sender.session_id}" if sender.session_id is not None else sender.by or "somebody"
     if sender.run_id is not None:
         name += f" (run {sender.run_id})"

@@ -1,4 +1,4 @@
-"""What a finished turn means for its run."""
+"""Determine a run's outcome from how its turn ended."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from oah.core.model.timeout import TimeoutReason
 
 
 class Verdict(StrEnum):
-    """Terminal statuses of a run, as an agent can cause them."""
+    """Terminal run statuses that a turn can produce."""
 
     COMPLETED = "completed"
     FAILED = "failed"
@@ -19,14 +19,20 @@ class Verdict(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TurnFacts:
-    """What was seen. `status`: the turn's own, by its end marker. `exited`: the program ended, with `exit_code` (None
-    unknown, -N
-    signal N). `killed`: we killed the tree; `empty` says whether that was verified."""
+    """Observations about the end of a turn.
+
+    Attributes:
+        status: Exit status from the turn's end marker.
+        exited: Whether the program exited.
+        exit_code: The program's exit code, -N for signal N, or None if unknown.
+        killed: Whether OAH killed the process tree.
+        empty: Whether the killed tree was verified to be empty.
+    """
 
     timed_out: TimeoutReason | None = None
     cancelled: bool = False
     signalled: bool = False
-    """The cancel has gone beyond the interrupt key."""
+    """Whether cancellation escalated from the interrupt key to a signal."""
     status: int | None = None
     message: str = ""
     exited: bool = False
@@ -39,7 +45,7 @@ class TurnFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """The run's end, and whether the agent may be kept."""
+    """The result of a turn, and whether the agent can be kept warm."""
 
     verdict: Verdict
     error_code: str | None = None
@@ -49,9 +55,11 @@ class Outcome:
 
 
 def determine_outcome(facts: TurnFacts, *, failed_code: str = "exit_nonzero") -> Outcome:
-    """The first rule that applies: a lost host, an unkillable tree, a timeout, a cancel, a fault of ours, the turn's
-    own status, the
-    program's exit."""
+    """Determine the outcome of a turn.
+
+    The order of precedence is: lost host, unkillable process tree, timeout, cancellation, driver error, the turn's
+    status, and the program's exit code.
+    """
     if facts.host_lost:
         return _build_failure("host_lost", "the process that owns the agent was lost; the agent was killed")
     if facts.killed and not facts.empty:
@@ -70,8 +78,11 @@ def determine_outcome(facts: TurnFacts, *, failed_code: str = "exit_nonzero") ->
 
 
 def _finished_before_cancel(facts: TurnFacts) -> bool:
-    """A turn that says of itself that all went well while it had been asked by its interrupt key alone was over before
-    that: a cancelled run is never one that was executed in full. What is interrupted ends with another status."""
+    """Return whether the turn succeeded before the interrupt key took effect.
+
+    An interrupted turn has a nonzero status. Status 0 without a signal means that the turn ran in full, so it must not
+    be reported as cancelled.
+    """
     if facts.killed or facts.signalled:
         return False
     return facts.exit_code == 0 if facts.exited else facts.status == 0

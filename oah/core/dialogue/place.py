@@ -1,4 +1,4 @@
-"""Whether a text can be given now: is the composer there, empty, and the program willing?"""
+"""Decide from the screen whether an agent is ready for input."""
 
 from __future__ import annotations
 
@@ -11,24 +11,26 @@ from oah.core.dialogue.turn import TurnRules
 
 
 class InputReadiness(StrEnum):
-    """What the screen says to somebody who wants to type."""
+    """Whether text can be typed now, or the reason that it cannot."""
 
     FREE = "free"
     TAKEN = "taken"
-    """Somebody else's half-typed line stands in the composer."""
+    """The composer contains another user's draft."""
     ASKS = "asks"
     BLOCKED = "blocked"
     UNKNOWN = "unknown"
-    """Quiet for long, and no rule knows what it shows."""
+    """The screen matches no rule and has been quiet for too long."""
     WAIT = "wait"
 
 
 def check_input_readiness(
     reading: ScreenClassification, *, quiet: float, settle: timedelta, rules: TurnRules, blind: bool = False
 ) -> InputReadiness:
-    """The judgement. `quiet`: seconds since the last output or key. `settle`: how long a place must have been free (a
-    program that starts shows its composer before it listens). `blind`: a program that shows none is free when it is
-    quiet."""
+    """Classify the agent's readiness after `quiet` seconds without output or keystrokes.
+
+    A ready screen must stay quiet for `settle`, because a starting program draws its composer before it reads input.
+    With `blind`, a program without a composer is ready once it is quiet.
+    """
     match reading.condition:
         case ScreenState.READY:
             if quiet < settle.total_seconds():

@@ -1,35 +1,42 @@
-"""A profile: what OAH knows about driving one agent program, as data. Parsed from TOML; reading the file is the
-adapters' part.
+"""Parse agent profiles: TOML descriptions of how to drive an agent program.
 
-Keys of the TOML (all but `name`, `kind` optional):
+Every profile needs a `name` and a `kind`.
 
-* ``kind``: ``screen`` = a full-screen program, driven by what it shows (screen_profile.py; with a ``[headless]`` table
-  the profile gives a second agent, NAME-headless: one process per run); ``marker`` = an interpreter that stays, told by
-  `inject` to run the input file, and says by markers when a turn begins and ends; ``command`` = one program per run,
-  its exit is the outcome; ``noop`` = in process, answers at once.
-* ``argv``: the command. ``{python}`` is OAH's interpreter, ``{scratch}`` a private directory of the agent, ``{input}``
-  (command only) the run's input.
-* ``boot``: text written to ``{scratch}/boot`` before the start. ``inject``: the line typed for a turn (see
-`marker.injection`).
-* ``interrupt_key``, ``quit``: what to type to interrupt a turn, to leave; ``interrupt_again_seconds``: the key is
-  pressed once more after so long, for programs that want to be sure. ``ready_seconds``: how long the start may
-take.
-* ``[recovery]`` ``strategy``, ``max_attempts``: what becomes of a run whose worker is lost; a run may say otherwise.
-* ``[retry]`` ``max_retries``, ``initial_seconds``, ``factor``, ``max_seconds``, ``jitter``, ``on``: whether and when a
-  failed attempt is followed by another; a run may say otherwise.
-* ``[[hooks]]`` ``name``, ``when``, ``command`` or ``url``, ``timeout_seconds``: called around its runs (hooks.py).
-* ``idle_timeout_seconds``: how long a turn may go without progress (no limit when left out); ``cpu_is_progress``:
-whether the processor time of its tree counts as progress.
-* ``slot_weight``: how many slots of a worker one of its agents takes (1): an agent of 700 MB is not one of 50 MB.
-* ``[home]``, ``[limits]``: see housing.py. ``[resume]``: see resuming.py. ``[record]``: see recorded_reply.py.
-* ``steer``: whether a text may be typed to it while it works; it drops at the end of a turn what it did not read.
-* ``messages``: whether messages for its sessions may be given to it as texts; without the key to all but interpreters
-  and commands, which would execute what anybody sends.
-* ``[[answers]]`` ``action``, ``names``, ``kinds``, ``matches``, ``answer``: which of its questions are answered without
-  a person (core/policy/answers.py); ``wait_timeout_seconds``: how long a question stands.
-* ``env``, ``rows``, ``cols``; ``failed_code``: error code of a turn whose status is not 0.
+Kinds:
+    screen: A full-screen program. A `[headless]` table adds the agent NAME-headless, with one process per run.
+    marker: A long-lived interpreter that runs an input file and prints markers around each turn.
+    command: One process per run, whose exit code is the outcome.
+    noop: An in-process agent that replies immediately.
 
-A turn that its interrupt key has interrupted ends with a status other than 0: with 0 it was faster than the cancel.
+Keys:
+    argv: The command line.
+    boot: Text written to `{scratch}/boot` before startup.
+    inject: The line typed to start a marker turn.
+    interrupt_key, quit: Input that interrupts a turn, and input that exits the program.
+    interrupt_again_seconds: Delay before a second interrupt key, for programs that ask for confirmation.
+    ready_seconds: Startup timeout.
+    idle_timeout_seconds: Maximum time without progress. Unlimited by default.
+    cpu_is_progress: Whether CPU use by the process tree counts as progress.
+    slot_weight: Worker slots used by one agent (default 1). Raise it for agents that need more memory.
+    steer: Whether text may be typed during a turn. The program must discard unread input when the turn ends.
+    messages: Whether the agent receives messages. Off by default for marker and command agents.
+    wait_timeout_seconds: Maximum wait for the answer to a question.
+    env, rows, cols: Environment and terminal size.
+    failed_code: Error code for a turn with a nonzero status.
+
+Tables:
+    recovery: `strategy` and `max_attempts` for runs whose worker is lost. Runs can override them.
+    retry: `max_retries`, `initial_seconds`, `factor`, `max_seconds`, `jitter`, `on`. Runs can override them.
+    hooks: Entries with `name`, `when`, `command` or `url`, and `timeout_seconds`.
+    answers: Entries with `action`, `names`, `kinds`, `matches`, `answer`. See `core/policy/auto_answer.py`.
+    screen: See `screen_profile.py`.
+    home, limits: See `home_and_limits.py`.
+    resume, record: See `transcripts/resume_rules.py` and `transcripts/reply.py`.
+
+In `argv`, `{python}` is OAH's interpreter, `{scratch}` is the agent's private directory, and `{input}` is the run's
+input (command profiles only).
+
+An interrupted turn must end with a nonzero status. Status 0 means that it finished before the cancel.
 """
 
 from __future__ import annotations
@@ -53,11 +60,11 @@ _NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}\Z")
 
 
 HEADLESS_SUFFIX = "-headless"
-"""After the name of a profile: its program without a screen."""
+"""Name suffix of a profile's headless variant."""
 
 
 class Kind(StrEnum):
-    """How a profile is driven."""
+    """The driver that a profile uses."""
 
     MARKER = "marker"
     COMMAND = "command"
@@ -68,7 +75,7 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
-    """See the module. `source` says where it came from, for messages."""
+    """A parsed agent profile. `source` identifies its origin in error messages."""
 
     name: str
     kind: Kind
@@ -95,17 +102,21 @@ class Profile:
     wait: timedelta | None = None
     slot_weight: int = 1
     tables: Mapping[str, Any] = field(default_factory=dict)
-    """What others read (`screen_profile.py`, `resuming.py`, `housing.py`)."""
+    """Raw tables for the screen, resume and home parsers."""
     source: str = ""
 
     @property
     def accepts_messages(self) -> bool:
-        """Whether messages may be given to it: what an interpreter is given it executes."""
+        """Whether the agent receives messages. Off by default for agents that would execute them as code."""
         return self.kind not in (Kind.MARKER, Kind.COMMAND) if self.messages is None else self.messages
 
 
 def parse_profile(text: str, *, source: str) -> Profile:
-    """One profile from the text of its file. Raises InvalidRequest `invalid_profile` that names file and key."""
+    """Parse a profile from TOML text.
+
+    Raises:
+        InvalidRequest: With code `invalid_profile`, naming the file and key.
+    """
     try:
         table = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -114,7 +125,7 @@ def parse_profile(text: str, *, source: str) -> Profile:
 
 
 def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
-    """One profile from an already parsed table (a file, or a section of `oah.toml`)."""
+    """Build and validate a profile from a decoded TOML file or a section of `oah.toml`."""
     unknown = sorted(set(table) - set(_TYPES))
     if unknown:
         raise _invalid(source, f"unknown key {unknown[0]!r}")
@@ -171,7 +182,7 @@ def _get_duration(table: Mapping[str, Any], key: str) -> timedelta | None:
 
 
 def derive_headless_profile(profile: Profile) -> Profile | None:
-    """The same program without its screen, under a name of its own; None when the profile does not say how."""
+    """Return the headless variant of a screen profile, or None if it has no `[headless]` table."""
     section = profile.tables.get("headless")
     if profile.kind is not Kind.SCREEN or not isinstance(section, Mapping):
         return None
@@ -179,7 +190,7 @@ def derive_headless_profile(profile: Profile) -> Profile | None:
 
 
 def _parse_recovery(section: Mapping[str, Any], *, source: str) -> tuple[RecoveryStrategy | None, int | None]:
-    """The ``[recovery]`` table."""
+    """Parse the `[recovery]` table."""
     unknown = sorted(set(section) - {"strategy", "max_attempts"})
     if unknown:
         raise _invalid(source, f"unknown key 'recovery.{unknown[0]}'")
@@ -192,7 +203,7 @@ def _parse_recovery(section: Mapping[str, Any], *, source: str) -> tuple[Recover
 
 
 def _parse_retry(section: Mapping[str, Any], *, source: str) -> RetryOptions:
-    """The ``[retry]`` table."""
+    """Parse the `[retry]` table."""
     try:
         return parse_retry_options(section)
     except InvalidRequest as error:

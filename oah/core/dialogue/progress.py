@@ -1,8 +1,8 @@
-"""Is what a terminal says progress, or only something that moves? A spinner that redraws its line says nothing new.
+"""Distinguish progress in terminal output from animation such as spinners.
 
-Plain text that is appended is progress. Text that is drawn over (after a carriage return, a backspace, a move of the
-cursor or on a full screen) is progress only when it has not been seen lately: its words count, and numbers that are
-percentages; decorations, counters and elapsed seconds do not.
+Appended text always counts as progress. Redrawn text (after a carriage return, backspace or cursor movement, or in
+full-screen mode) counts only if it has not been seen recently. The comparison uses words and percentages, and ignores
+decoration, counters and elapsed time.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from collections import OrderedDict
 from collections.abc import Sequence
 
 MAX_FINGERPRINTS = 512
-"""Shapes of drawn lines that are known: more than the words a spinner chooses from."""
+"""Number of line fingerprints to keep. This must exceed the number of phrases that a spinner cycles through."""
 _MAX_LINE_LENGTH = 400
-"""Characters of a drawn line that are compared."""
+"""Maximum characters compared per redrawn line."""
 
 _TOKENS = re.compile(
     "(?P<plain>\r?\n)"
@@ -28,13 +28,12 @@ _WORDS = re.compile(r"[^\W\d_]+|\d+(?=\s*%)")
 
 
 def fingerprint_line(line: str) -> str:
-    """What of a drawn line counts: its words and percentages. Empty: nothing but decoration."""
+    """Reduce a line to its words and percentages. A purely decorative line gives an empty string."""
     return " ".join(_WORDS.findall(line[:_MAX_LINE_LENGTH]))
 
 
 class ScreenProgress:
-    """Follows the looks at a full screen: lines that scroll away, a reply that changes and words that were not seen
-    lately are progress; what only moves is none."""
+    """Detects progress on a full screen from scrolling, reply changes and words not seen recently."""
 
     def __init__(self) -> None:
         self._scrolled = 0
@@ -42,7 +41,7 @@ class ScreenProgress:
         self._seen = _RecentFingerprints()
 
     def update(self, lines: Sequence[str], *, scrolled: int, said: str) -> bool:
-        """Whether there is progress since the last look. `said`: the reply as it stands."""
+        """Return whether the screen or the reply shows progress since the previous update."""
         new = scrolled > self._scrolled or said != self._reply
         self._scrolled, self._reply = scrolled, said
         for line in lines:
@@ -51,13 +50,13 @@ class ScreenProgress:
 
 
 class _RecentFingerprints:
-    """What was seen lately, bounded."""
+    """A bounded LRU set of line fingerprints."""
 
     def __init__(self) -> None:
         self._seen: OrderedDict[str, None] = OrderedDict()
 
     def add(self, known: str) -> bool:
-        """Whether it is new; an empty one never is."""
+        """Record a fingerprint and return whether it is new. Empty fingerprints are ignored."""
         if not known:
             return False
         new = known not in self._seen
@@ -69,21 +68,21 @@ class _RecentFingerprints:
 
 
 class StreamProgress:
-    """Follows the decoded output of one turn."""
+    """Detects progress in the decoded output stream of one turn."""
 
     def __init__(self) -> None:
         self._pending = ""
         self._line = ""
         self._above = 0
-        """How many lines the cursor is above the lowest one: they are drawn over."""
+        """Rows between the cursor and the lowest line. Text written above that line is a redraw."""
         self._drawing = False
-        """The current line was begun again."""
+        """Whether the current line is being overwritten."""
         self._screen = False
-        """A full-screen program: everything is drawn."""
+        """Whether the program is in full-screen mode, where all text counts as a redraw."""
         self._seen = _RecentFingerprints()
 
     def feed(self, text: str) -> bool:
-        """The next piece; whether there is progress in it."""
+        """Process the next chunk and return whether it shows progress."""
         text = self._pending + text
         unfinished = _UNFINISHED.search(text, max(0, len(text) - _MAX_PENDING_CHARS))
         cut = len(text) if unfinished is None else unfinished.start()
@@ -98,7 +97,7 @@ class StreamProgress:
         return self._write(text[at:cut]) or new
 
     def _write(self, text: str) -> bool:
-        """Text at the cursor. Drawn text is judged when its line is over."""
+        """Return whether the text is progress. Redrawn text is buffered until its line ends."""
         if self._is_redraw:
             self._line = (self._line + text)[:_MAX_LINE_LENGTH]
             return False
@@ -129,7 +128,7 @@ class StreamProgress:
             case "H" | "f" | "d" | "r":
                 new = self._finish_line()
                 self._screen = True
-            case "J" if args in ("2", "3"):  # a cleared screen is a new page
+            case "J" if args in ("2", "3"):  # clearing the screen starts a new page
                 new = self._finish_line()
                 self._screen, self._above = False, 0
             case "h" | "l" if args in ("?1049", "?1047", "?47"):
@@ -146,6 +145,6 @@ class StreamProgress:
         return new
 
     def _finish_line(self) -> bool:
-        """The drawn line is over: has it been seen lately?"""
+        """Finish the redrawn line and return whether it is new."""
         line, self._line = self._line, ""
         return self._seen.add(fingerprint_line(line))

@@ -1,9 +1,11 @@
-"""What a screen says about the program that drew it: ready, working, asking somebody, blocked, or not recognised.
+"""Classify an agent's screen as ready, working, asking, blocked or unrecognised.
 
-Three rules keep it honest. What is *asked* counts only while the composer (the place where one types) is not there, and
-only inside the dialog's own rows, so that a text which quotes a dialog is no dialog and no part of one. *Working*
-counts only in the program's own rows around the composer, so that what it has said says nothing. And what fits no rule
-is `unrecognised`, never ready: the caller lets that pass after a deadline, a blocked screen never.
+Dialogs are detected only when the composer (the input box) is absent, and only within the dialog's own rows. Busy
+indicators are detected only near the composer. These rules keep quoted text from being mistaken for the program's
+interface.
+
+A screen that matches no rule is unrecognised. Callers may proceed past it after a timeout, but never past a blocked
+screen.
 """
 
 from __future__ import annotations
@@ -20,13 +22,13 @@ from oah.core.model.question import Choice, DialogKind, Question
 
 
 class PatternMatch(Protocol):
-    """A match of a pattern."""
+    """A regular expression match."""
 
     def group(self, number: int, /) -> str | None: ...
 
 
 class Pattern(Protocol):
-    """A compiled pattern; which library compiled it is the adapters' business (RE2, which cannot backtrack)."""
+    """A compiled regular expression. Adapters supply RE2 patterns, which do not backtrack."""
 
     @property
     def groups(self) -> int: ...
@@ -35,7 +37,7 @@ class Pattern(Protocol):
 
 
 class ScreenState(StrEnum):
-    """What the program is doing, as far as its screen says."""
+    """The program's state as shown on its screen."""
 
     READY = "ready"
     WORKING = "working"
@@ -46,14 +48,19 @@ class ScreenState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DialogRule:
-    """Lines that must all be in the dialog. `choice`: a line that offers one, group 1 its key, group 2 its words.
-    `offers`: its choices where no line of their own says them. `free`: any text is an answer.
+    """Patterns that identify a dialog.
 
-    `ticks`: lines that only count or move, besides those that any dialog may have (ticking.py): they are none of what
-    is asked.
+    The dialog extends upwards from the lowest `end` line (or the bottom of the screen), across `inside` lines, to a
+    `top` line. Without `inside`, it extends downwards from the lowest matches of `lines`.
 
-    Where it is: from the lowest `end` line (without one: from the bottom) up, over lines that are all `inside`, to a
-    line that is `top`. Without `inside`: from the lowest lines that ask down. `at_cursor`: it is the cursor's line."""
+    Attributes:
+        lines: Patterns that must all match within the dialog.
+        choice: Matches a choice. Group 1 is its key and group 2 its label.
+        offers: Fixed choices, for dialogs that do not list one per line.
+        free: Whether free text is a valid answer.
+        at_cursor: Whether the dialog is just the cursor's line.
+        ticks: Animated lines to ignore, in addition to those that `dialog_identity.py` recognizes.
+    """
 
     name: str
     kind: DialogKind
@@ -70,10 +77,18 @@ class DialogRule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ComposerRule:
-    """Where one types. `start`: its first line, group 1 (if any) what stands in it. `above`, `end`: the lines around
-    it. `never`: a first line that only looks like one. `hints`: what an empty one shows. `footer`: at most so many
-    lines that are not blank lie below. `at_cursor`: it is where the cursor is (plain prompts). `stacked`: each of its
-    lines begins like the first."""
+    """Patterns that locate the composer, the program's input box.
+
+    Attributes:
+        start: Matches its first line. Optional group 1 is the draft text.
+        above: Matches the line above it.
+        end: Matches the line below it.
+        never: Excludes false matches of `start`.
+        hints: Placeholder text shown when it is empty.
+        footer: Maximum number of non-blank lines below it.
+        at_cursor: Whether it must be on the cursor's line, as with plain prompts.
+        stacked: Whether all of its lines match `start`.
+    """
 
     start: Pattern
     above: Pattern | None = None
@@ -87,9 +102,11 @@ class ComposerRule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScreenRules:
-    """What a profile knows of its program's screens. `near`: how many lines that are not blank count as the bottom.
-    `busy_above`: a line that says that it works stands at most so many rows above the composer, or below it; None:
-    anywhere near the bottom."""
+    """A profile's rules for classifying screens.
+
+    `near` is the number of non-blank lines searched from the bottom. A busy indicator must be below the composer or at
+    most `busy_above` rows above it. If `busy_above` is None, it may be anywhere near the bottom.
+    """
 
     composer: ComposerRule
     busy: tuple[Pattern, ...] = ()
@@ -100,7 +117,7 @@ class ScreenRules:
 
 @dataclass(frozen=True, slots=True)
 class Composer:
-    """The composer as it stands: rows `first` to `last`, and the draft in it."""
+    """The composer's inclusive row range and current draft."""
 
     first: int
     last: int
@@ -109,8 +126,11 @@ class Composer:
 
 @dataclass(frozen=True, slots=True)
 class Dialog:
-    """A dialog on the screen, its lines and its choices. `whole`: all of its lines are there, and no others. `rows`:
-    its lines as they stand, but for those that tick: what it is known by."""
+    """A dialog found on screen.
+
+    `whole` means that `text` contains the entire dialog and nothing else. `rows` omits animated lines and is used to
+    compare dialogs.
+    """
 
     name: str
     kind: DialogKind
@@ -122,25 +142,25 @@ class Dialog:
 
     @property
     def fingerprint(self) -> ticking.DialogFingerprint:
-        """What it asks, without what ticks."""
+        """The dialog's content with timers and spinners masked."""
         return ticking.fingerprint_dialog(self.rows or self.text.splitlines(), self.choices)
 
     @property
     def question(self) -> Question:
-        """What somebody is asked."""
+        """The dialog as a question for the user."""
         return Question(
             name=self.name, kind=self.kind, text=self.text, choices=self.choices, free=self.free, whole=self.whole
         )
 
 
 def build_unknown_question(screen: Screen) -> Question:
-    """What somebody is asked about a screen that no rule recognises: to look at it, and to type."""
+    """Build a free-text question that shows an unrecognised screen to the user."""
     return Question(name="unknown", kind=DialogKind.QUESTION, text=screen.text, free=True, whole=False)
 
 
 @dataclass(frozen=True, slots=True)
 class ScreenClassification:
-    """The judgement about one screen."""
+    """The result of classifying a screen."""
 
     condition: ScreenState
     composer: Composer | None = None
@@ -148,7 +168,7 @@ class ScreenClassification:
 
 
 def classify_screen(screen: Screen, rules: ScreenRules) -> ScreenClassification:
-    """Judge one screen."""
+    """Classify a screen and locate its composer or dialog."""
     composer = find_composer(screen, rules.composer)
     if composer is None:
         dialog = next(
@@ -168,15 +188,18 @@ def classify_screen(screen: Screen, rules: ScreenRules) -> ScreenClassification:
 def is_dialog_still_shown(
     asked: Dialog | None, reading: ScreenClassification, *, passed: timedelta | None = None
 ) -> bool:
-    """Whether the screen still asks this; None: what no rule knew. A choice that is marked and not yet taken, a text
-    that is being typed, or a clock that goes on changes nothing. `passed`: since it was seen asking this."""
+    """Return whether the screen still shows a dialog first seen `elapsed` ago.
+
+    Pass None for a question about an unrecognised screen. Moving the selection, typing an answer and running timers do
+    not count as changes.
+    """
     if asked is None:
         return reading.condition is ScreenState.UNRECOGNISED
     return reading.dialog is not None and is_same_dialog(asked, reading.dialog, passed=passed)
 
 
 def is_same_dialog(asked: Dialog, now: Dialog, *, passed: timedelta | None = None) -> bool:
-    """Whether an answer to the one, seen first, is one to the other, seen so much later."""
+    """Return whether an answer to the original dialog also applies to the one seen `elapsed` later."""
     if now.name != asked.name:
         return False
     is_open = asked.free and asked.kind is DialogKind.QUESTION
@@ -186,7 +209,7 @@ def is_same_dialog(asked: Dialog, now: Dialog, *, passed: timedelta | None = Non
 
 
 def find_composer(screen: Screen, rule: ComposerRule) -> Composer | None:
-    """The lowest place that the rule describes, if it is near enough to the bottom."""
+    """Return the lowest composer that matches the rule, if it is close enough to the bottom."""
     lowest = max(screen.last_nonblank_row, screen.row) if rule.at_cursor else screen.last_nonblank_row
     for first in range(min(lowest, len(screen.lines) - 1), -1, -1):
         found = _match_composer_start(screen, rule, first)
@@ -221,7 +244,10 @@ def _find_composer_top(screen: Screen, rule: ComposerRule, first: int) -> int:
 
 
 def _find_composer_end(screen: Screen, rule: ComposerRule, first: int) -> int | None:
-    """The last row of the composer; None where its lower border is missing. Without one it ends before a blank line."""
+    """Return the composer's last row, or None if its bottom border is missing.
+
+    If the rule defines no border, the composer ends before the next blank line.
+    """
     if rule.end is None:
         row = first
         while not rule.at_cursor and row + 1 < len(screen.lines) and screen.lines[row + 1].strip():
@@ -245,7 +271,7 @@ def _extract_draft(screen: Screen, rule: ComposerRule, first: int, last: int) ->
 
 
 def _is_busy(screen: Screen, rules: ScreenRules, composer: Composer | None) -> bool:
-    """What is typed in the composer says nothing about the program."""
+    """Return whether a busy indicator is visible outside the composer."""
     rows = [row for row, line in enumerate(screen.lines) if line.strip()]
     if composer is not None:
         rows = [row for row in rows if not composer.first <= row <= composer.last]
@@ -259,18 +285,18 @@ def _is_busy(screen: Screen, rules: ScreenRules, composer: Composer | None) -> b
 
 
 _STATUS_LINES = 3
-"""Lines of its own that a program may have at the bottom while it shows no composer, besides those above that."""
+"""Bottom lines searched in addition to `busy_above` when no composer is visible."""
 
 
-# --- dialogs ---
+# Dialog detection
 
 _MAX_DIALOG_FOOTER = 4
-"""Lines that are not blank below the lower border of a dialog, at most."""
+"""Maximum number of non-blank lines below a dialog's bottom border."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Region:
-    """Rows of a dialog: from `first` up to the one before `end`. `whole`: see Dialog."""
+    """A dialog's rows, from `first` to `end` (exclusive). See `Dialog` for `whole`."""
 
     first: int
     end: int
@@ -310,15 +336,14 @@ def _find_region(rule: DialogRule, screen: Screen, near: int) -> _Region | None:
 
 
 def _find_frameless_region(rule: DialogRule, screen: Screen, near: int) -> _Region | None:
-    """A dialog without a frame: what is above its highest line that asks may be anybody's."""
+    """Locate a frameless dialog. Rows above its first matching line may be unrelated and are excluded."""
     found = [_find_lowest_match(pattern, screen, near=near) for pattern in rule.lines]
     rows = [row for row in found if row is not None]
     return _Region(min(rows), screen.last_nonblank_row + 1) if rows and len(rows) == len(found) else None
 
 
 def _find_framed_region(rule: DialogRule, inside: Pattern, lines: Sequence[str], bottom: int) -> _Region | None:
-    """Where two lines could be its first, what is between them may be anybody's; where none is, a part of it may have
-    scrolled away: then it is not whole."""
+    """Locate a framed dialog. It is marked incomplete if its top border is ambiguous or has scrolled away."""
     first = bottom if rule.end is not None else bottom + 1
     while first and inside.search(lines[first - 1]):
         first -= 1
@@ -333,7 +358,7 @@ def _find_framed_region(rule: DialogRule, inside: Pattern, lines: Sequence[str],
 
 
 def _find_lowest_match(pattern: Pattern, screen: Screen, *, near: int) -> int | None:
-    """The lowest row that matches, among so many that are not blank."""
+    """Return the lowest matching row among the last `near` non-blank rows."""
     rows = [row for row, line in enumerate(screen.lines) if line.strip()]
     return next((row for row in reversed(rows[-near:]) if pattern.search(screen.lines[row])), None)
 
@@ -342,7 +367,7 @@ _FRAME = " │╭╮╰╯─┌┐└┘"
 
 
 def _parse_choices(rule: DialogRule, lines: Sequence[str]) -> tuple[Choice, ...]:
-    """The last list of choices: one that begins anew with the first key is another."""
+    """Parse the last list of choices. A repeat of the first key starts a new list."""
     choices: list[Choice] = []
     if rule.choice is None:
         return rule.offers

@@ -1,11 +1,10 @@
-"""The reply of a program, read from the record that it keeps of its conversation: whole where its screen was cut.
+"""Read a complete reply from the agent's JSON Lines transcript when the screen shows only part of it.
 
-A record is a file of JSON documents, one a line. It counts only where it is seen to be the same turn: the last text of
-a user in it that is the one we gave, and after it words whose end is what the screen shows, letter for letter (how they
-were wrapped, framed or coloured says nothing). Else there is nothing here, and what was read from the screen stays.
+The transcript is used only if it contains the same turn: a user message must match the submitted text, and the reply
+after it must end with the text on screen, ignoring formatting.
 
-The table ``[record]`` of a profile: ``said``, ``told``: where a line has what the program said and what a user told it
-(`headless.Spot`); ``file``: the record, a glob below HOME with ``{ref}`` (default: that of ``[resume]``).
+In the profile's `[record]` table, `said` and `told` are JSON selectors for agent and user text. `file` is a glob under
+HOME that contains `{ref}`, and defaults to `resume.record`.
 """
 
 from __future__ import annotations
@@ -21,14 +20,14 @@ from oah.core.dialogue.screen import fold_text
 from oah.errors import InvalidRequest
 
 SUFFIX_MATCH_LENGTH = 40
-"""Folded characters at the end that are enough to know the reply by; a shorter one must be there as a whole."""
+"""Number of trailing folded characters that must match. A shorter reply must match in full."""
 _MAX_LINES = 20_000
-"""Looked at from the end of a record."""
+"""Maximum lines scanned from the end of a transcript."""
 
 
 @dataclass(frozen=True, slots=True)
 class TranscriptReplyRules:
-    """See the module."""
+    """The transcript's location and the selectors for agent text (`said`) and user text (`told`)."""
 
     said: JsonSelector
     told: JsonSelector
@@ -38,8 +37,10 @@ class TranscriptReplyRules:
 def extract_transcript_reply(
     data: bytes, text: str, shown: str, rules: TranscriptReplyRules, *, partial: bool = False
 ) -> str | None:
-    """All that was said since `text`, if its end is that of `shown`. `partial`: the first line may be the rest of
-    one."""
+    """Return the agent's text after the prompt `text`, or None if its ending does not match `shown`.
+
+    Set `partial` if `data` may start in the middle of a line.
+    """
     expected = fold_text(text)
     lines = [line for line in data.split(b"\n")[1 if partial else 0 :] if line.strip()]
     parts: list[str] = []
@@ -47,7 +48,7 @@ def extract_transcript_reply(
         document = parse_transcript_line(line)
         if document is None:
             if number == 0:
-                continue  # it is being written
+                continue  # the last line may still be being written
             return None
         user_text = rules.told.extract([document])
         if user_text is not None and expected and fold_text(user_text) == expected:
@@ -71,7 +72,11 @@ def _join_if_matching(said: list[str], shown: str) -> str | None:
 
 
 def parse_transcript_reply_rules(table: Mapping[str, Any], *, record: str, source: str) -> TranscriptReplyRules:
-    """From the table. `record`: that of ``[resume]``. Raises InvalidRequest `invalid_profile`."""
+    """Parse the `[record]` table, using `record` as the default file.
+
+    Raises:
+        InvalidRequest: With code `invalid_profile`.
+    """
     unknown = sorted(set(table) - {"said", "told", "file"})
     if unknown:
         raise _invalid(source, f"unknown key 'record.{unknown[0]}'")

@@ -1,8 +1,7 @@
-"""The record that an agent program keeps of a conversation, judged before the program is asked to go on with it.
+"""Validate an agent's append-only JSON Lines transcript before resuming from it.
 
-A record is a file of JSON documents, one a line, that only grows. A program that was killed leaves two kinds of damage:
-a last line that is not whole, and a call of a tool that nobody answered, which makes the model's API refuse every later
-request. Both are at the end: cutting back to before them is a repair. Anything else that is wrong is no work for us.
+A killed agent can leave an incomplete last line or a tool call without a result. The latter makes the model API reject
+every later request. Both can be repaired by truncating the file. Any other damage makes the transcript unusable.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ _STEP = re.compile(r"(\w+)(?:\[(\w+)=([\w.-]+)\])?\Z")
 
 @dataclass(frozen=True, slots=True)
 class PathSegment:
-    """One key of a path; of a list, every entry. ``field``: only entries whose field has this value."""
+    """One key of a path. If `field` is set, only entries where it equals `value` are followed."""
 
     key: str
     field: str = ""
@@ -31,8 +30,10 @@ IdPath = tuple[PathSegment, ...]
 
 @dataclass(frozen=True, slots=True)
 class TranscriptRules:
-    """Where in a line the ids of calls and of their answers are. ``cut``: whether a call without an answer may be cut
-    off with all that follows; else such a record is of no use."""
+    """Paths to the IDs of tool calls and their results in a transcript line.
+
+    `cut` allows truncating before an unanswered call. Without it, such a transcript is unusable.
+    """
 
     calls: tuple[IdPath, ...] = ()
     answers: tuple[IdPath, ...] = ()
@@ -40,17 +41,17 @@ class TranscriptRules:
 
 
 class TranscriptState(StrEnum):
-    """What a record is good for."""
+    """Whether a transcript can be resumed."""
 
     SOUND = "sound"
     CUT = "cut"
-    """Sound when it is as long as the judgement says (and ends in a newline)."""
+    """Usable after truncating to `keep` bytes and adding any missing newline."""
     BROKEN = "broken"
 
 
 @dataclass(frozen=True, slots=True)
 class TranscriptValidation:
-    """``keep``: how many bytes of what was judged are sound. ``newline``: one is missing after them."""
+    """A validation result. The first `keep` bytes are valid; `newline` means that one must be appended."""
 
     state: TranscriptState
     keep: int
@@ -59,7 +60,7 @@ class TranscriptValidation:
 
 
 def parse_id_path(text: str) -> IdPath | None:
-    """``a.b[type=call].id``; None where it is no path."""
+    """Parse a path such as `a.b[type=call].id`, or return None if it is malformed."""
     steps = []
     for part in text.split("."):
         found = _STEP.match(part)
@@ -70,7 +71,7 @@ def parse_id_path(text: str) -> IdPath | None:
 
 
 def validate_transcript(data: bytes, rules: TranscriptRules, *, partial: bool = False) -> TranscriptValidation:
-    """The record, or its end: with ``partial`` the first line may be the rest of one."""
+    """Validate a transcript or its tail. Set `partial` if `data` may start in the middle of a line."""
     lines = _split_lines(data)
     if partial and lines:
         lines.pop(0)
@@ -101,7 +102,10 @@ def _trim_dangling_calls(
     why: str = "",
     newline: bool = False,
 ) -> TranscriptValidation:
-    """Back to where every call has its answer: what is cut off may have held the answer of an earlier one."""
+    """Find the longest prefix in which every tool call has a result.
+
+    This repeats because a truncation may remove the result of an earlier call.
+    """
     found = [
         (offset, set(_iter_ids(document, rules.calls)), set(_iter_ids(document, rules.answers)))
         for offset, document in documents
@@ -134,7 +138,7 @@ def _split_lines(data: bytes) -> list[tuple[int, bytes]]:
 
 
 def parse_transcript_line(line: bytes) -> Any:
-    """The object of a line of a record; None for what is none."""
+    """Parse a transcript line, or return None if it is not a JSON object."""
     try:
         found = json.loads(line)
     except (ValueError, RecursionError):

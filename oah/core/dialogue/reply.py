@@ -1,7 +1,7 @@
-"""The reply of a program, read from its screens: what stands between our text and the composer.
+"""Extract an agent's reply from the screen, between the echoed prompt and the composer.
 
-A best effort by nature: a program wraps and frames what it says, and one that draws on its other screen scrolls it out
-of reach. A program's own record, or its headless mode, says it exactly; profiles name those.
+This is best effort: programs wrap and decorate their output, and the alternate screen has no scrollback. For exact
+replies, a profile can configure a transcript or headless mode.
 """
 
 from __future__ import annotations
@@ -16,9 +16,15 @@ from oah.core.dialogue.screen import Screen, fold_text
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplyRules:
-    """`echo`: a line of our own text as the program shows it, group 1 the text. `begin`: the first line of what the
-    program says, group 1 its text. `noise`: lines that are none of it. `stop`: a line that ends it.
-    `trim`: what is drawn beside its text (a scroll bar), group 1 the text."""
+    """Patterns that delimit a reply. In `echo`, `begin` and `trim`, group 1 captures the text.
+
+    Attributes:
+        echo: A line of the echoed prompt.
+        begin: The first line of the reply.
+        noise: Lines to skip.
+        stop: Lines that end the reply.
+        trim: A line with decoration to remove, such as a scroll bar.
+    """
 
     echo: Pattern | None = None
     begin: Pattern | None = None
@@ -28,34 +34,39 @@ class ReplyRules:
 
 
 def extract_reply(screen: Screen, text: str, rules: ReplyRules, composer: ComposerRule, *, mark: int) -> str:
-    """What the program said to `text`. `mark`: the line (counted from the first that ever was) from which on it was
-    given; a program on its other screen counts anew with each repaint, so there it says nothing."""
+    """Extract the reply to the prompt `text`.
+
+    `mark` is the absolute line number where the prompt was entered. It is ignored on the alternate screen, where line
+    numbers do not survive a repaint.
+    """
     lines = _trim_lines(screen.lines if screen.alternate else screen.lines_since(mark), rules)
     found = find_composer(screen, composer)
     if found is not None:
         above = found.first - (1 if composer.above is not None else 0)
         lines = lines[: max(len(lines) - len(screen.lines) + above, 0)]
     reply_lines = _collect_reply_lines(lines[_find_echo_end(lines, text, rules, first=composer.at_cursor) :], rules)
-    if not reply_lines and rules.begin is not None:  # it repaints all it ever said: the last of it is the reply
+    if not reply_lines and rules.begin is not None:  # history was repainted: use the last reply
         visible = _trim_lines(screen.lines[: found.first] if found is not None else screen.lines, rules)
         begins = [at for at, line in enumerate(visible) if rules.begin.search(line)]
         reply_lines = _collect_reply_lines(visible[begins[-1] :], rules) if begins else []
         if not begins and _starts_off_screen(screen, visible, rules, mark=mark):
-            rest = lines[_find_echo_end(lines, text, rules, first=False) :]  # its beginning has scrolled out of reach
+            rest = lines[_find_echo_end(lines, text, rules, first=False) :]  # the start has scrolled away
             reply_lines = _collect_reply_lines(rest, replace(rules, begin=None))
             return textwrap.dedent("\n".join(reply_lines)).strip("\n")
     return _dedent_reply(reply_lines, rules).strip("\n")
 
 
 TRUNCATION_NOTICE = "[... the beginning has scrolled off the program's screen; the recording has it ...]"
-"""Before a reply of which only the end could be read."""
+"""Prepended to a reply whose beginning could not be read."""
 _MIN_SUFFIX_LENGTH = 8
-"""Folded characters at the end of our text by which it is known to stand there."""
+"""Number of trailing folded characters needed to recognize the prompt."""
 
 
 def is_reply_truncated(screen: Screen, text: str, rules: ReplyRules, composer: ComposerRule, *, mark: int) -> bool:
-    """Whether the beginning of a reply is out of reach: on a program's other screen nothing that scrolls away is kept,
-    so the reply is whole only where what stands before it still shows."""
+    """Return whether the beginning of the reply is no longer available.
+
+    The alternate screen has no scrollback, so a reply there is complete only if the text before it is still visible.
+    """
     if not screen.alternate:
         return _exceeds_scrollback(screen, mark=mark)
     found = find_composer(screen, composer)
@@ -69,7 +80,7 @@ def is_reply_truncated(screen: Screen, text: str, rules: ReplyRules, composer: C
 
 
 def _exceeds_scrollback(screen: Screen, *, mark: int) -> bool:
-    """Whether lines since the mark are kept no more."""
+    """Return whether any lines after `mark` have been dropped from the scrollback."""
     return screen.scrolled - mark > len(screen.above)
 
 
@@ -80,12 +91,12 @@ def _starts_off_screen(screen: Screen, visible: Sequence[str], rules: ReplyRules
 
 
 def _match_first_line(lines: Sequence[str], begin: Pattern) -> list[bool]:
-    """Whether the first of them that is not blank is the first of what the program says."""
+    """Test the first non-blank line against `begin`. The result is empty if all lines are blank."""
     return [begin.search(line) is not None for line in lines if line.strip()][:1]
 
 
 def _shows_prompt_suffix(wanted: str, lines: Sequence[str]) -> bool:
-    """Whether the end of our text is among them: its beginning may have scrolled away before the reply began."""
+    """Return whether a line shows the end of the prompt, whose beginning may have scrolled away."""
     seen = [fold_text(line) for line in lines]
     return any(len(line) >= min(_MIN_SUFFIX_LENGTH, len(wanted)) and wanted.endswith(line) for line in seen if line)
 
@@ -98,7 +109,7 @@ def _trim_lines(lines: Sequence[str], rules: ReplyRules) -> list[str]:
 
 
 def _dedent_reply(said: Sequence[str], rules: ReplyRules) -> str:
-    """Without the indent that all lines have; what follows a first line that was cut free of its mark has its own."""
+    """Remove common indentation. A first line matched by `begin` has lost its prefix and is left alone."""
     if rules.begin is None or not said:
         return textwrap.dedent("\n".join(said))
     rest = textwrap.dedent("\n".join(said[1:]))
@@ -106,8 +117,10 @@ def _dedent_reply(said: Sequence[str], rules: ReplyRules) -> str:
 
 
 def _find_echo_end(lines: Sequence[str], text: str, rules: ReplyRules, *, first: bool) -> int:
-    """The line after the lowest echo of our text (`first`: the highest, of programs that may say the same); 0 where
-    there is none (shown shortened, or gone)."""
+    """Return the index of the line after the prompt's last echo, or 0 if the echo is missing or abbreviated.
+
+    Set `first` to use the first echo, for programs whose reply may repeat the prompt.
+    """
     expected = fold_text(text)
     for at in range(len(lines)) if first else reversed(range(len(lines))):
         end = _match_echo(lines, at, expected, rules)
@@ -117,7 +130,7 @@ def _find_echo_end(lines: Sequence[str], text: str, rules: ReplyRules, *, first:
 
 
 def _match_echo(lines: Sequence[str], at: int, wanted: str, rules: ReplyRules) -> int | None:
-    """Where our text ends if it begins in this line, however it was wrapped."""
+    """Match a possibly wrapped echo starting at row `at`, and return the row after it or None."""
     left = wanted
     for row in range(at, len(lines)):
         seen = fold_text(_extract_echo_text(lines[row], rules))
@@ -139,7 +152,7 @@ def _extract_echo_text(line: str, rules: ReplyRules) -> str:
 
 
 def _is_scrolled(lines: Sequence[str], rules: ReplyRules) -> bool:
-    """Whether our text has scrolled away, or stays on top while what follows it scrolls."""
+    """Return whether the prompt has scrolled away or is pinned to the top line."""
     shown = [line for line in lines if line.strip()]
     return rules.echo is not None and not any(rules.echo.search(line) for line in shown[1:])
 

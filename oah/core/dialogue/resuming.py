@@ -1,17 +1,15 @@
-"""How a program is asked to go on with a conversation: the part of a profile that says so (``[resume]``).
+"""Parse a profile's `[resume]` table, which describes how to resume the agent's conversation.
 
-* ``new``, ``argv``: arguments that start a conversation under a name of our choice (``{ref}``, a UUID), and that go on
-  with one. Without ``new`` the program names it itself.
-* ``capture``: a pattern whose group 1 is the name, looked for on the screen.
-* ``record``: the program's own file of the conversation, a glob below HOME with ``{ref}``. Where there is one, a UUID
-  in its place names the conversation, and the file is judged before it is gone on with (records.py).
-* ``calls``, ``answers``: where in a line of the record the ids of tool calls and of their answers are
-  (``message.content[type=tool_use].id``); ``dangling``: ``cut`` where a call without an answer may be cut off, else
-  (``fresh``) such a conversation is given up.
-* ``refused``: lines that say that it cannot go on.
-* ``root``: ``NAME=DIRECTORY``: a variable of the environment that names another place for that beginning of the
-  record's path.
-* ``any_cwd``: its conversations are not bound to the directory in which they began.
+Keys:
+    argv: Arguments that resume the conversation with ID `{ref}`.
+    new: Arguments that start a conversation with a generated UUID as `{ref}`. If unset, the agent picks the ID.
+    capture: Pattern whose group 1 captures the ID from the screen.
+    record: Glob under HOME for the transcript, where `{ref}` matches a UUID. It is validated before resuming.
+    calls, answers: Paths to the IDs of tool calls and results, such as `message.content[type=tool_use].id`.
+    dangling: `cut` truncates the transcript before an unanswered call; `fresh` starts a new conversation.
+    refused: Patterns for lines that report a failure to resume.
+    root: `NAME=DIRECTORY`, where the environment variable NAME relocates that prefix of `record`.
+    any_cwd: Whether a conversation can be resumed from a different working directory.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ _KEYS = frozenset({"new", "argv", "capture", "record", "calls", "answers", "dang
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResumeRules:
-    """See the module."""
+    """The parsed `[resume]` table of a profile."""
 
     argv: tuple[str, ...]
     new: tuple[str, ...] = ()
@@ -45,16 +43,16 @@ class ResumeRules:
     root: tuple[str, str] = ("", "")
 
     def build_arguments(self, ref: str, *, new: bool) -> tuple[str, ...]:
-        """What is added to the command."""
+        """Return the extra command-line arguments that start or resume conversation `ref`."""
         return tuple(part.replace(REF_PLACEHOLDER, ref) for part in (self.new if new else self.argv))
 
     def is_refusal(self, text: str) -> bool:
-        """Whether a screen says that the program cannot go on."""
+        """Return whether the screen text reports a failure to resume."""
         lines = text.splitlines()
         return any(pattern.search(line) for pattern in self.refused for line in lines)
 
     def capture_ref(self, text: str) -> str | None:
-        """The last name that a screen shows."""
+        """Return the last valid conversation ID in the screen text, or None."""
         if self.capture is None:
             return None
         found = [match.group(1) for line in text.splitlines() if (match := self.capture.search(line)) is not None]
@@ -62,12 +60,12 @@ class ResumeRules:
 
 
 def is_valid_session_ref(text: str) -> bool:
-    """Whether it may be given to a program as a conversation's name: it comes from the program, or from its files."""
+    """Return whether an untrusted conversation ID from the agent is safe to use as an argument."""
     return _SAFE.match(text) is not None
 
 
 def extract_ref_from_path(record: str, path: str) -> str | None:
-    """The name in a record's path, relative to HOME with slashes; None where it is no record of that kind."""
+    """Extract the conversation ID from a POSIX path relative to HOME, or return None if it does not match `record`."""
     pieces = []
     for part in re.split(r"(\*\*/|\*|\{ref\})", record):
         match part:
@@ -84,7 +82,11 @@ def extract_ref_from_path(record: str, path: str) -> str | None:
 
 
 def parse_resume_rules(table: Mapping[str, Any], compile_: Callable[[str], Pattern], *, source: str) -> ResumeRules:
-    """From the table. Raises InvalidRequest `invalid_profile` that names file and key."""
+    """Parse and validate the `[resume]` table.
+
+    Raises:
+        InvalidRequest: With code `invalid_profile`, naming the file and key.
+    """
     unknown = sorted(set(table) - _KEYS)
     if unknown:
         raise _invalid(source, f"unknown key 'resume.{unknown[0]}'")

@@ -1,4 +1,4 @@
-"""A terminal's screen as a value: what a person would see now, and what has scrolled away above it."""
+"""An immutable snapshot of a terminal's screen and scrollback."""
 
 from __future__ import annotations
 
@@ -8,12 +8,16 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Screen:
-    """`lines` from the top, without trailing blanks; `row` and `column` of the cursor count from 0.
+    """The contents and state of a terminal screen.
 
-    `above`: lines that scrolled off the top of the main screen, the newest last, bounded. `scrolled`: how many did in
-    all, so that a place can be named that a later screen still finds. `alternate`: the program draws on its other
-    screen, where nothing scrolls away. `damaged`: something was skipped or could not be drawn since the last full
-    repaint; judgements that need every line wait for the next one.
+    Attributes:
+        lines: Visible lines from the top, without trailing whitespace.
+        row: Cursor row, counted from 0.
+        column: Cursor column, counted from 0.
+        above: Bounded scrollback of the main screen, newest last.
+        scrolled: Total lines scrolled off, which gives each line a stable absolute number.
+        alternate: Whether the alternate screen, which has no scrollback, is active.
+        damaged: Whether output was lost since the last full repaint. Checks that need every line await the next.
     """
 
     lines: tuple[str, ...]
@@ -37,12 +41,11 @@ class Screen:
         return next((index for index in range(len(self.lines) - 1, -1, -1) if self.lines[index].strip()), -1)
 
     def lines_since(self, mark: int) -> tuple[str, ...]:
-        """The lines from `mark` on (counted from the first that ever was), as far as they are kept."""
+        """Return the retained lines from absolute line number `mark` onwards."""
         scrollback = min(max(self.scrolled - mark, 0), len(self.above))
         return (*self.above[len(self.above) - scrollback :], *self.lines[max(mark - self.scrolled, 0) :])
 
 
 def fold_text(text: str) -> str:
-    """Letters and digits only, without case and compatibility forms: what stays of a text however a program wraps,
-    frames and colours it."""
+    """Reduce text to case-folded NFKC letters and digits, so that comparisons ignore wrapping and decoration."""
     return "".join(char for char in unicodedata.normalize("NFKC", text).casefold() if char.isalnum())

@@ -1,25 +1,28 @@
-"""The part of a profile that describes a full-screen program: TOML into rules; the caller compiles patterns.
+"""Parse the tables of a `kind = "screen"` profile. Only `screen.composer.start` is required.
 
-Tables of the profile (`kind = "screen"`), all but `screen.composer.start` optional:
+`[screen]`: see `ScreenRules` for `busy`, `busy_above` and `near`. See `TurnRules` for `settle_seconds`,
+`unseen_seconds`, `unknown_seconds` (0 disables it) and `still_seconds` (disabled by default). `ready_without` is the
+number of seconds after which an unrecognised startup screen counts as ready.
 
-* ``[screen]`` ``busy``: lines that are there while it works; ``busy_above``: at most so many rows above the composer,
-  or below it (default: anywhere near the bottom); ``near``: how many lines count as the bottom; ``settle_seconds``,
-  ``unseen_seconds``, ``unknown_seconds`` (0: never), ``still_seconds`` (default never): see `turn.TurnRules`;
-  ``ready_without``: a start that is never recognised counts as ready after so many seconds.
-* ``[screen.composer]`` ``start``, ``above``, ``end``, ``never``, ``hints``, ``footer``, ``at_cursor``, ``stacked``: see
-  `reading.ComposerRule`.
-* ``[[screen.dialogs]]`` ``name``, ``kind``, ``lines``, ``choice``, ``free``, ``offers`` (key = words), ``top``,
-  ``inside``, ``end``, ``at_cursor``, ``ticks``: see `reading.DialogRule`; ``keys``: what to type for a choice (default:
-  its key).
-* ``[screen.submit]`` ``key``, ``clear``, ``commands``, ``words``, ``guard``, ``multiline``, ``placeholders``,
-  ``blind``, ``window_seconds``, ``patience_seconds``: see `injection.InjectionRules`.
-* ``[screen.reply]`` ``echo``, ``begin``, ``noise``, ``stop``, ``trim``: see `reply.ReplyRules`.
-* ``[[files]]`` ``path`` (below HOME), ``text``: written before the start unless it is there; ``{cwd}`` and ``{home}``
-  are replaced.
-* ``[resume]``: see `resuming.py`. ``[record]``: see `recorded_reply.py`.
-* ``[headless]`` ``argv``, ``resume``: one process per run that is given ``{input}``; ``reply``, ``ref``, ``error``:
-  where in its JSON they stand (`headless.Spot`; without ``reply`` all it writes is the reply); ``env``: for this mode.
-* ``[version]`` ``argv``, ``known``: how it says its version, and which prefixes of it the rules were made for.
+`[screen.composer]`: the fields of `ComposerRule`.
+
+`[[screen.dialogs]]`: the fields of `DialogRule`. `offers` maps choice keys to labels. `keys` maps choice keys to the
+input to type, which defaults to the key itself.
+
+`[screen.submit]`: `key`, `clear`, `commands`, `words`, `guard`, `multiline`, `placeholders`, `blind`, `window_seconds`
+and `patience_seconds`. See `InjectionRules`.
+
+`[screen.reply]`: the fields of `ReplyRules`.
+
+`[[files]]`: `text` is written to `path` under HOME before startup, unless the file exists. `{cwd}` and `{home}` are
+substituted.
+
+`[resume]` and `[record]`: see `transcripts/resume_rules.py` and `transcripts/reply.py`.
+
+`[headless]`: `argv`, `resume` and `env` start one process per run, with the prompt as `{input}`. `reply`, `ref` and
+`error` are JSON selectors into its output. Without `reply`, all output is the reply.
+
+`[version]`: `argv` prints the program's version, and `known` lists the supported version prefixes.
 """
 
 from __future__ import annotations
@@ -42,12 +45,12 @@ from oah.errors import InvalidRequest
 Compile = Callable[[str], Pattern]
 
 ASSUME_READY_SECONDS = 60.0
-"""Seconds after which a start that no rule recognises counts as ready (a blocked one never does)."""
+"""Default wait before an unrecognised startup screen counts as ready. A blocked screen never does."""
 
 
 @dataclass(frozen=True, slots=True)
 class StartFile:
-    """A file below the agent's home that lets the program start without questions."""
+    """A file created in the agent's home to suppress first-run prompts."""
 
     path: str
     text: str
@@ -55,8 +58,10 @@ class StartFile:
 
 @dataclass(frozen=True, slots=True)
 class HeadlessRules:
-    """The program without a screen: one process a run, JSON on its output. `resume`: arguments of a run that goes on
-    with a conversation; without ``{ref}`` in them the program goes on with its last one."""
+    """Rules for headless mode, which starts one process per run and reads JSON output.
+
+    `resume` holds the arguments for resuming. If they lack `{ref}`, the program resumes its latest conversation.
+    """
 
     argv: tuple[str, ...]
     resume: tuple[str, ...] = ()
@@ -68,14 +73,14 @@ class HeadlessRules:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScreenProfile:
-    """Everything a driver of screens needs to know, compiled."""
+    """The compiled rules used by the screen driver."""
 
     screen: ScreenRules
     injection: InjectionRules
     reply: ReplyRules
     turn: TurnRules
     keys: Mapping[str, Mapping[str, str]]
-    """Dialog name → choice key → what to type."""
+    """Input to type, by dialog name and choice key."""
     files: tuple[StartFile, ...] = ()
     resume: ResumeRules | None = None
     recorded: TranscriptReplyRules | None = None
@@ -86,7 +91,7 @@ class ScreenProfile:
 
 
 class _TableReader:
-    """A TOML table that knows where it stands, and what of it was read."""
+    """Reads typed values from a TOML table, tracking its path and unread keys for error messages."""
 
     def __init__(self, table: object, where: str, source: str) -> None:
         if not isinstance(table, Mapping):
@@ -130,7 +135,11 @@ class _TableReader:
 
 
 def parse_screen_profile(table: Mapping[str, Any], compile_: Compile, *, source: str) -> ScreenProfile:
-    """From the tables of a profile. Raises InvalidRequest `invalid_profile` that names file and key."""
+    """Parse a profile's screen tables and compile their patterns.
+
+    Raises:
+        InvalidRequest: With code `invalid_profile`, naming the file and key.
+    """
     top = _TableReader({key: table[key] for key in _TABLES if key in table}, "profile", source)
     screen = top.pop_table("screen")
     patterns = _PatternCompiler(compile_)

@@ -1,17 +1,17 @@
-"""The last bytes of a terminal by their offsets: many readers, each of them only a number, nobody ever waits.
+"""A bounded buffer of recent terminal output, addressed by byte offset.
 
-Offsets count every byte since the terminal was opened. What is older than the tape holds is gone; a reader that needs
-it has fallen behind and starts again from a snapshot.
+Offsets count from when the terminal was opened. Each reader tracks its own offset, so readers never block the writer. A
+reader that falls behind the buffer must restart from a snapshot.
 """
 
 from __future__ import annotations
 
 RING_BUFFER_BYTES = 256 * 1024
-"""Kept at least, once so much was written; at most twice as much."""
+"""Bytes retained after trimming. The buffer grows to twice this size between trims."""
 
 
 class RingBuffer:
-    """Not thread safe: whoever owns it, locks it."""
+    """Buffer of the most recent output bytes. Not thread-safe; the owner must lock it."""
 
     def __init__(self, *, keep: int = RING_BUFFER_BYTES, start: int = 0) -> None:
         self._keep = keep
@@ -20,7 +20,7 @@ class RingBuffer:
 
     @property
     def start(self) -> int:
-        """Offset of the oldest byte that is there."""
+        """Offset of the oldest retained byte."""
         return self._start
 
     @property
@@ -29,7 +29,7 @@ class RingBuffer:
         return self._start + len(self._buffer)
 
     def append(self, data: bytes) -> None:
-        """What was written next."""
+        """Append output, discarding the oldest bytes if the buffer is full."""
         self._buffer += data
         if len(self._buffer) > 2 * self._keep:
             excess = len(self._buffer) - self._keep
@@ -37,15 +37,17 @@ class RingBuffer:
             self._start += excess
 
     def read(self, offset: int, limit: int) -> bytes | None:
-        """At most so many bytes from `offset` on, b'' at the end. None: they are gone, or never were."""
+        """Read up to `limit` bytes from `offset`. Returns empty bytes at the end and None if out of range."""
         if not self._start <= offset <= self.end:
             return None
         at = offset - self._start
         return bytes(self._buffer[at : at + limit])
 
     def write_at(self, offset: int, data: bytes) -> bool:
-        """Bytes whose offset is known: what is there already is not taken twice. False: some before them are missing,
-        so the tape begins anew with them."""
+        """Write bytes at a known offset, skipping any that are already buffered.
+
+        If they are not contiguous with the buffer, they replace its contents and False is returned.
+        """
         if offset > self.end or offset + len(data) < self._start:
             self.restart(offset)
             self._buffer += data
@@ -55,6 +57,6 @@ class RingBuffer:
         return True
 
     def restart(self, offset: int) -> None:
-        """Forget everything; the next byte has this offset."""
+        """Clear the buffer and set the offset of the next byte."""
         self._buffer = bytearray()
         self._start = offset

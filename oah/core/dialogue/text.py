@@ -1,7 +1,6 @@
-"""Terminal output as plain text: escape sequences out, line ends normal, what a line overwrote gone. Bounded, head and
-tail kept.
+"""Convert terminal output to plain text of bounded size, keeping its head and tail.
 
-Good for programs that write lines (shells, interpreters, commands). Full-screen programs need a screen, not this.
+This suits line-oriented programs such as shells and interpreters. Full-screen programs need the terminal emulator.
 """
 
 from __future__ import annotations
@@ -9,7 +8,7 @@ from __future__ import annotations
 import re
 
 MAX_RESULT_BYTES = 1024 * 1024
-"""UTF-8 bytes of an answer kept in the row; source: the defaults of the protocol."""
+"""Maximum UTF-8 bytes of output stored in a run's row."""
 
 # Each alternative is linear: no nested repetition.
 _ESCAPES = re.compile(
@@ -24,8 +23,7 @@ _MAX_PENDING_CHARS = 4096
 
 
 def strip_escapes(text: str) -> str:
-    """Text without escape sequences and control characters; `\\r\\n` is `\\n`, an overwritten beginning of a line is
-    gone."""
+    """Remove escape sequences, control characters and overwritten text, and convert CRLF to LF."""
     if "\x08" in text:
         text = re.sub("[^\n]\x08", "", text)
     text = _strip_controls(text)
@@ -43,19 +41,19 @@ def _strip_controls(text: str) -> str:
 
 
 def _last_written(line: str) -> str:
-    """What a line shows when each return began it anew."""
+    """Return the last non-empty segment of a line split at carriage returns."""
     parts = [part for part in line.split("\r") if part]
     return parts[-1] if parts else ""
 
 
 class StreamCleaner:
-    """Cleans a stream piece by piece for progress events: a sequence or line end that is cut in two is held back."""
+    """Cleans streamed output for progress events, buffering incomplete escape sequences and line endings."""
 
     def __init__(self) -> None:
         self._pending = ""
 
     def feed(self, text: str) -> str:
-        """What can be shown now."""
+        """Process a chunk and return the text that is ready to display."""
         text = self._pending + text
         cut = len(text)
         unfinished = _UNFINISHED.search(text, max(0, cut - _MAX_PENDING_CHARS))
@@ -70,10 +68,9 @@ class StreamCleaner:
 
 
 class BoundedOutput:
-    """Collects an answer of any length in bounded memory: the first and the last half of the limit, and how much was
-    between.
+    """Collects output in bounded memory by keeping its head and tail.
 
-    Cleaning happens once, at the end; a flood costs only slicing.
+    Text is cleaned only when it is read, so collecting a large amount of output is cheap.
     """
 
     def __init__(self, limit: int = MAX_RESULT_BYTES) -> None:
@@ -85,7 +82,7 @@ class BoundedOutput:
         self.characters = 0
 
     def feed(self, text: str) -> None:
-        """The next piece."""
+        """Append a chunk of output."""
         self.characters += len(text)
         room = self._limit - self._head_size
         if room > 0:
@@ -108,8 +105,7 @@ class BoundedOutput:
         return self.characters == self._head_size + self._tail_size
 
     def text(self) -> str:
-        """The cleaned answer, at most the limit in UTF-8 bytes, with a line in the middle that says how much is
-        missing."""
+        """Return the cleaned output within the byte limit, with a notice in place of any omitted text."""
         head, tail = "".join(self._head), "".join(self._tail)
         dropped = self.characters - len(head) - len(tail)
         if dropped == 0:
@@ -118,7 +114,7 @@ class BoundedOutput:
 
 
 def truncate_middle(head: str, tail: str = "", *, dropped: int = 0, limit: int = MAX_RESULT_BYTES) -> str:
-    """Head and tail together in at most `limit` bytes, cut in the middle at character boundaries."""
+    """Join head and tail into at most `limit` bytes, cutting out the middle at character boundaries."""
     first, last = head.encode(errors="replace"), tail.encode(errors="replace")
     if not dropped and len(first) + len(last) <= limit:
         return (first + last).decode()

@@ -1,14 +1,12 @@
-"""Whether two dialogs ask the same, though one of them has gone on counting.
+"""Compare dialogs while ignoring their timers and spinners.
 
-A countdown ("Continuing in 9 s…") or a spinner inside a dialog is none of what it asks. All else is, to the last blank:
-two commands that differ in a number, a slash or an indent are two questions, for an answer to the one must never reach
-the other. So a number ticks only where it cannot be a part of what is to be allowed: in a line of its own that says how
-long the dialog stays or has stayed, in brackets after a choice or after the question mark of the program's own line, or
-as an item of its own below the choices. In doubt nothing ticks, and somebody is asked anew. A countdown that is longer
-than it was began anew, and a clock that has moved further than time has passed is another one: those are other
-questions, too.
+Everything else must match exactly, including whitespace. Approval of one command must never apply to another that
+differs by a number, slash or indent. A number therefore counts as a timer only where it cannot be part of the request:
+on a dedicated timer line, in brackets after a choice or the title's question mark, or as a separate item below the
+choices.
 
-Other forms are for profiles to name (`ticks` of a dialog's rule).
+Ambiguous changes make it a new dialog, and the user is asked again. So does a countdown that increases, or a timer that
+moves further than the elapsed time. Profiles can declare other animated lines in a dialog's `ticks`.
 """
 
 from __future__ import annotations
@@ -21,19 +19,18 @@ from datetime import timedelta
 from oah.core.model.question import Choice
 
 _MASK = "\0"
-"""In the place of what ticks; no screen shows it."""
+"""Placeholder for animated content. It never occurs on a screen."""
 _MAX_LINE_LENGTH = 200
-"""Characters of a line in which something is looked for."""
+"""Longer lines are not searched for timers."""
 _TIMER_TOLERANCE = timedelta(seconds=3)
-"""By so much a clock may have moved further than time has passed, and be over longer: it shows whole seconds, and a
-machine that stalls shows it late."""
+"""Allowed drift between a displayed timer and real time, to cover rounding and stalled rendering."""
 
 _SPINNERS = "".join(map(chr, range(0x2800, 0x2900))) + "✻✽✶✢✳✺✹✸✷∗◐◓◑◒◴◷◶◵◰◳◲◱▖▘▝▗⏳⌛"
 _BARS = "─━═╌╍┄┅┈┉│┃║╭╮╰╯┌┐└┘├┤" + "".join(map(chr, range(0x2580, 0x25A0))) + "■□⬝▪▫"
 _UNIT = "(?:s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?)"
 _TIME = rf"(?:\d{{1,4}} ?{_UNIT}(?: ?\d{{1,2}} ?{_UNIT})*|\d{{1,2}}(?::\d\d){{1,2}})(?![\w:])"
 _SECONDS = r"(?:(?:\d{1,2} ?m(?:in(?:ute)?s?)? ?)?\d{1,4} ?s(?:ec(?:ond)?s?)?|\d{1,2}(?::\d\d){1,2})(?![\w:])"
-"""Who counts down shows seconds: a link that "expires in 2 hours" is what is asked about."""
+"""A countdown must include seconds. Text such as "expires in 2 hours" is part of the question."""
 _WORDS = r"[A-Za-z][A-Za-z'’ ,-]*"
 _REST = r"(?P<rest>[A-Za-z'’ ,.…·—-]*)"
 _AUTO_ACTION = re.compile(
@@ -41,18 +38,18 @@ _AUTO_ACTION = re.compile(
     r"|(?:contin|proceed|accept|approv|allow|confirm|declin|deny|reject|cancel|dismiss|clos|skip|default|select|choos|expir"
     r"|resum)\w*(?:ing|s)\b.*)\Z"
 )
-"""What a program says that it is about to do; an order ("Cancel the meeting in 9 s") is none of that."""
+"""Matches an announced automatic action, but not an imperative such as "Cancel the meeting in 9 s"."""
 _TIMER_LINES = [
-    # as in: Continuing in 9 s…, Closes automatically in 5
+    # Examples: "Continuing in 9 s…", "Closes automatically in 5"
     re.compile(rf"(?i)(?P<fate>{_WORDS}) in (?P<down>{_SECONDS}|\d{{1,4}}(?=\W*\Z)){_REST}"),
-    # as in: 9 s left, Time remaining 0:09
+    # Examples: "9 s left", "Time remaining 0:09"
     re.compile(rf"(?i)(?P<down>{_SECONDS}) (?:left|remaining|to go){_REST}"),
     re.compile(rf"(?i)(?:time (?:left|remaining)|countdown):? (?P<down>{_SECONDS})"),
-    # as in: Waiting for you… 12s, 12 s elapsed
+    # Examples: "Waiting for you… 12s", "12 s elapsed"
     re.compile(rf"(?i)(?:waiting|waited|pending|elapsed)(?: [A-Za-z'’ ,-]*)?[….:]* ?(?P<up>{_TIME})"),
     re.compile(rf"(?i)(?P<up>{_TIME}) elapsed"),
 ]
-"""Lines that are nothing but a clock, once decoration is stripped."""
+"""Patterns for lines that contain only a timer and decoration."""
 _EDGES = _SPINNERS + " \t│┃|/\\-()[]….·"
 
 _BRACKET = re.compile(
@@ -62,20 +59,22 @@ _SPINNER_LABEL = re.compile(rf"{_MASK}[A-Za-z'’ ,.…-]*")
 _QUESTION_END = re.compile(r"\?\s*(?:[(\[][A-Za-z/]{1,9}[)\]]\s*)?\Z")
 _ITEM = re.compile(rf"(?:(?<=[·•,(|])|^)(?P<blank>\s*)(?P<time>{_TIME})(?=\s*(?:[·•,)|]|\Z))")
 _MARKED_TIMER = re.compile(rf"{_MASK}(?P<time>[^{_MASK}]+){_MASK}")
-"""A clock that `titled` has found."""
+"""Matches a timer marked by `mark_title_timer`."""
 
 
 @dataclass(frozen=True, slots=True)
 class DialogTimer:
-    """What one shows, in seconds, and how many of them its next tick is. ``down``: it counts down; else nobody knows
-    which way, or it begins anew with any key."""
+    """A displayed timer's value and resolution (`tick`), in seconds.
+
+    `down` is set for known countdowns. Other timers may run in either direction or reset on a keystroke.
+    """
 
     seconds: int
     tick: int
     down: bool
 
     def is_consistent_with(self, now: DialogTimer, passed: timedelta | None) -> bool:
-        """Whether it may show ``now`` after so long a time; None: nobody knows how long."""
+        """Return whether this timer could show `current` after `elapsed`, which is None if unknown."""
         if self.down and now.seconds > self.seconds:
             return False
         if passed is None or now == self:
@@ -87,14 +86,14 @@ class DialogTimer:
 
 @dataclass(frozen=True, slots=True)
 class DialogFingerprint:
-    """What of a dialog is asked. ``rows``: without what ticks; ``clocks``: its times, from the first to the last."""
+    """A dialog's rows with animated content masked, and its timers from top to bottom."""
 
     rows: tuple[str, ...]
     clocks: tuple[DialogTimer, ...] = ()
 
 
 def fingerprint_dialog(rows: Sequence[str], choices: Sequence[Choice] = ()) -> DialogFingerprint:
-    """Of the rows of a dialog, of which the last list of choices is its own."""
+    """Build a fingerprint from a dialog's rows, matching its choices from the bottom up."""
     masked: list[str] = []
     clocks: list[DialogTimer] = []
     unmatched = list(choices)
@@ -111,7 +110,7 @@ def fingerprint_dialog(rows: Sequence[str], choices: Sequence[Choice] = ()) -> D
 
 
 def mark_title_timer(row: str) -> str:
-    """A row by which the program asks, with a clock in brackets behind its question mark known as one."""
+    """Mark a bracketed timer that follows the question mark in a dialog's title."""
     found = _BRACKET.search(row) if len(row) <= _MAX_LINE_LENGTH else None
     if found is None or not _QUESTION_END.search(row[: found.start()]):
         return row
@@ -119,13 +118,16 @@ def mark_title_timer(row: str) -> str:
 
 
 def fingerprints_match(asked: DialogFingerprint, now: DialogFingerprint, *, passed: timedelta | None = None) -> bool:
-    """Whether ``now``, seen so much later, still asks what ``asked`` did."""
+    """Return whether two fingerprints taken `elapsed` apart belong to the same dialog."""
     return asked.rows == now.rows and _timers_match(asked, now, passed)
 
 
 def matches_with_typing(asked: DialogFingerprint, now: DialogFingerprint, *, passed: timedelta | None = None) -> bool:
-    """The same, where a text is being typed in: one row may have grown or shrunk at its end, and rows may have been
-    added; the first says what is asked, unless it is the only one."""
+    """Compare fingerprints, allowing for a partially typed answer.
+
+    One row may grow or shrink at its end, and rows may be added. The first row holds the question and may change only
+    if it is the only row.
+    """
     if not _timers_match(asked, now, passed):
         return False
     pairs = list(zip(asked.rows, now.rows, strict=False))
@@ -138,19 +140,19 @@ def matches_with_typing(asked: DialogFingerprint, now: DialogFingerprint, *, pas
 
 
 def _timers_match(asked: DialogFingerprint, now: DialogFingerprint, passed: timedelta | None) -> bool:
-    """The clocks that both have, from the first on: a text that looks like one may have been typed below them."""
+    """Compare timers pairwise from the top. Extra timers are ignored because they may be typed text."""
     return all(was.is_consistent_with(is_, passed) for was, is_ in zip(asked.clocks, now.clocks, strict=False))
 
 
 def _find_last_choice(rows: Sequence[str], choices: Sequence[Choice]) -> int:
-    """The lowest row that offers the last of them; -1: none does."""
+    """Return the lowest row that shows the last choice, or -1."""
     if not choices:
         return -1
     return next((at for at in reversed(range(len(rows))) if _is_choice_row(rows[at].rstrip(), choices[-1])), -1)
 
 
 def _is_choice_row(row: str, choice: Choice) -> bool:
-    """Whether it is nothing but this choice, marked or not."""
+    """Return whether the row contains only this choice, ignoring a selection marker."""
     text = row.rstrip(_BARS + " ")
     if not choice.words or not text.endswith(choice.words):
         return False
@@ -158,7 +160,7 @@ def _is_choice_row(row: str, choice: Choice) -> bool:
 
 
 def _mask_row(row: str, clocks: list[DialogTimer], *, below: bool) -> str:
-    """The row without what ticks in it."""
+    """Mask a row's animated content and collect its timers."""
     known = _MARKED_TIMER.search(row)
     if known is not None:
         clocks.append(_parse_timer(known["time"]))
@@ -181,7 +183,7 @@ def _mask_row(row: str, clocks: list[DialogTimer], *, below: bool) -> str:
 
 
 def _mask_timer_line(row: str, clocks: list[DialogTimer]) -> str | None:
-    """A row that is a clock and nothing else."""
+    """Mask a row that contains only a timer. Returns None for any other row."""
     text = row.strip(_EDGES)
     for pattern in _TIMER_LINES:
         found = pattern.fullmatch(text)
@@ -198,7 +200,7 @@ def _mask_timer_line(row: str, clocks: list[DialogTimer]) -> str | None:
 
 
 def _mask_spinner(row: str) -> str:
-    """A spinner before a text is none of it."""
+    """Mask a leading spinner character."""
     inner = row.lstrip(" │┃")
     if len(inner) > 1 and inner[0] in _SPINNERS and inner[1] == " ":
         return _MASK + inner[1:]
@@ -216,7 +218,7 @@ def _mask_bracketed_timer(found: re.Match[str], clocks: list[DialogTimer]) -> st
 
 
 def _parse_timer(text: str, *, down: bool = False) -> DialogTimer:
-    """``1m 5s``, ``0:09``, ``9 seconds`` or a bare number."""
+    """Parse `1m 5s`, `0:09`, `9 seconds` or a bare number."""
     if ":" in text:
         total = 0
         for part in text.split(":"):

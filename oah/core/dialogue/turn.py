@@ -1,8 +1,7 @@
-"""When a turn of a full-screen program is over: judged on its screens, never on silence alone.
+"""Detect the end of a full-screen program's turn.
 
-Over means: ready, nothing in the composer, quiet for a while since the last output *and* the last key, and that the
-program was seen to work or to have answered since the submit, because a screen that has not moved yet is still the one
-from before.
+Silence alone is not enough. The screen must be ready, with an empty composer and no recent output or keystrokes. The
+program must also have worked or replied since the submit; otherwise the screen may still show the previous turn.
 """
 
 from __future__ import annotations
@@ -16,12 +15,16 @@ from oah.core.dialogue.reading import Dialog, ScreenClassification, ScreenState,
 
 @dataclass(frozen=True, slots=True)
 class TurnRules:
-    """`settle`: quiet after which a ready screen is over (the longest silence of a working program was measured at
-    0.4 s). `asked`: how long a dialog must stand before somebody is asked; `repeat`: and one that has been answered
-    and still stands. `unseen`: quiet after which a turn is over of which nothing was seen, neither work nor an answer.
-    `unknown`: quiet after which somebody is asked about a screen that no rule recognises; None: never (programs that
-    work in silence). `still`: quiet after which that goes for a line that says that the program works, too: its own
-    moves, a reply that quotes it does not; None: never."""
+    """Timing thresholds for detecting the end of a turn.
+
+    Attributes:
+        settle: Quiet time before a ready screen ends the turn. Working programs were measured pausing up to 0.4 s.
+        asked: How long a dialog must be visible before it is reported.
+        repeat: How long an answered dialog must remain before it is reported again.
+        unseen: Quiet time before ending a turn that showed neither work nor a reply.
+        unknown: Quiet time before asking the user about an unrecognised screen. None suits silent programs.
+        still: Quiet time before asking about a frozen busy indicator, which may be quoted text. None disables it.
+    """
 
     settle: timedelta = timedelta(milliseconds=800)
     asked: timedelta = timedelta(milliseconds=500)
@@ -33,8 +36,11 @@ class TurnRules:
 
 @dataclass(frozen=True, slots=True)
 class TurnState:
-    """One turn since its submit. Moments are seconds of a monotonic clock. `changed_at`: the last output or key.
-    `answered`: the dialog that was answered last."""
+    """State of a turn since it was submitted.
+
+    `changed_at` is the monotonic time of the last output or keystroke, in seconds. `answered` is the most recently
+    answered dialog.
+    """
 
     changed_at: float
     worked: bool = False
@@ -43,22 +49,26 @@ class TurnState:
 
 @dataclass(frozen=True, slots=True)
 class TrackedDialog:
-    """A dialog and the moment since which it has stood, whatever in it ticks. `shown`: since when there has been one of
-    its name, whatever else has changed in it."""
+    """A visible dialog and its timestamps.
+
+    `since` is when its content last changed, ignoring animation. `shown` is when a dialog with this name appeared.
+    """
 
     dialog: Dialog
     since: float
     shown: float
 
     def stable_seconds(self, now: float, rules: TurnRules) -> float:
-        """Seconds for which it has. One that never rests, in a way that nobody knows, counts as well after a while."""
+        """Return how long the dialog has been stable.
+
+        One that keeps changing counts as stable after `rules.repeat`.
+        """
         shown = now - self.shown
         return max(now - self.since, shown if shown >= rules.repeat.total_seconds() else 0.0)
 
 
 def track_dialog(before: TrackedDialog | None, dialog: Dialog, *, output_at: float, key_at: float) -> TrackedDialog:
-    """After another look. `output_at`, `key_at`: the last output and the last key (a dialog after a key is a new
-    one)."""
+    """Update a dialog's timestamps from the times of the last output and keystroke. A keystroke resets both."""
     last = max(output_at, key_at)
     if before is None or before.dialog.name != dialog.name:
         return TrackedDialog(dialog, last, last)
@@ -68,57 +78,60 @@ def track_dialog(before: TrackedDialog | None, dialog: Dialog, *, output_at: flo
 
 @dataclass(frozen=True, slots=True)
 class TurnInProgress:
-    """Not over; look again after `seconds` at the latest."""
+    """The turn is still in progress. Check again within `seconds`."""
 
     seconds: float
 
 
 @dataclass(frozen=True, slots=True)
 class TurnFinished:
-    """The program waits for the next text."""
+    """The turn has finished and the program is ready for input."""
 
 
 @dataclass(frozen=True, slots=True)
 class NeedsAnswer:
-    """The program waits for an answer of somebody, or cannot go on. `dialog` None: no rule knows what it shows."""
+    """The program needs an answer or is blocked. `dialog` is None if the screen is unrecognised."""
 
     dialog: Dialog | None
 
 
 @dataclass(frozen=True, slots=True)
 class NoActivity:
-    """Ready and quiet, but neither work nor an answer was ever seen."""
+    """The program is ready and quiet, but showed neither work nor a reply."""
 
 
 TurnStatus = TurnInProgress | TurnFinished | NeedsAnswer | NoActivity
 
 
 def record_output(turn: TurnState, now: float) -> TurnState:
-    """The program wrote something."""
+    """Record that the program produced output."""
     return replace(turn, changed_at=max(turn.changed_at, now))
 
 
 def record_keystroke(turn: TurnState, now: float) -> TurnState:
-    """We pressed something: what the screen shows is from before."""
+    """Record a keystroke, which restarts the quiet period."""
     return replace(turn, changed_at=max(turn.changed_at, now))
 
 
 def record_answer(turn: TurnState, dialog: Dialog | None, now: float) -> TurnState:
-    """Somebody's answer to this dialog was typed."""
+    """Record that an answer to the dialog was typed."""
     return replace(record_keystroke(turn, now), answered=dialog)
 
 
 def evaluate_turn(
     turn: TurnState, reading: ScreenClassification, *, answered: bool, now: float, rules: TurnRules, stood: float = 0.0
 ) -> tuple[TurnState, TurnStatus]:
-    """What the screen says now. `answered`: a reply stands there that did not before the submit. `stood`: how long the
-    dialog has stood, should something in it tick (`Standing`)."""
+    """Return the turn's new state and status for the current screen.
+
+    `answered` means that a new reply has appeared since the submit. `stable_for` is the number of seconds that the
+    dialog has been unchanged apart from animation.
+    """
     quiet = now - turn.changed_at
     match reading.condition:
         case ScreenState.WORKING:
             return replace(turn, worked=True, answered=None), _evaluate_working(reading, quiet=quiet, rules=rules)
         case ScreenState.ASKING | ScreenState.BLOCKED:
-            assert reading.dialog is not None  # only a dialog makes these
+            assert reading.dialog is not None  # these states imply a dialog
             again = turn.answered is not None and is_same_dialog(turn.answered, reading.dialog)
             remaining = (rules.repeat if again else rules.asked).total_seconds() - max(quiet, stood)
             return turn, TurnInProgress(remaining) if remaining > 0 else NeedsAnswer(reading.dialog)

@@ -1,4 +1,4 @@
-"""Which version a program says it is, and whether the rules of its profile were made for it."""
+"""Parse an agent program's version and check that its profile supports it."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ _VERSION = re.compile(r"(?<![\w.])v?(\d+(?:\.\d+)+[\w.+-]*)")
 
 
 def extract_version(text: str) -> str | None:
-    """The first version in what a program says, without the words around it."""
+    """Return the first version number in the text, or None."""
     found = _VERSION.search(text)
     return found.group(1).rstrip(".") if found is not None else None
 
 
 def is_supported_version(version: str, known: Sequence[str]) -> bool:
-    """Whether one of these beginnings is its. Without any, every version is."""
+    """Return whether the version matches a known prefix. An empty list accepts every version."""
     return not known or any(f"{version}.".startswith(prefix) for prefix in known)

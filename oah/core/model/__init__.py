@@ -1,4 +1,4 @@
-"""The nouns: ids, session, run, worker, lease, message, event … as frozen slotted dataclasses and StrEnums.
+"""Domain types such as sessions, runs, workers and messages, as frozen dataclasses and enums.
 
-No behaviour beyond what a value knows of itself; judgements live in policy, storage in adapters.
+Decision logic is in `oah.core.policy`, and persistence is in the adapters.
 """

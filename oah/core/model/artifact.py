@@ -1,7 +1,6 @@
-"""What an attempt leaves beside its rows: where its recording and the rest of a long answer lie among the blobs.
+"""Blob keys for recordings, long output and home archives.
 
-Rows name the blob that counts. A lost attempt's recording, and the long answer of one that was tried again, are named
-by no row; whoever removes a run finds them by these names.
+Blobs from lost or retried attempts may not be referenced by any row, so cleanup finds them by key prefix.
 """
 
 from __future__ import annotations
@@ -10,22 +9,22 @@ import re
 
 
 def recording_key(run_id: str, attempt: int) -> str:
-    """Of the recording of an attempt."""
+    """Return the blob key of an attempt's terminal recording."""
     return f"recordings/{_sanitize_segment(run_id)}/{attempt}.cast"
 
 
 def output_key(run_id: str, attempt: int) -> str:
-    """Of an answer that is longer than its row takes."""
+    """Return the blob key for output that is too long to store in the run's row."""
     return f"outputs/{_sanitize_segment(run_id)}/{attempt}.txt"
 
 
 def run_blob_prefixes(run_id: str) -> tuple[str, ...]:
-    """Of all keys of a run."""
+    """Return the key prefixes that cover all of a run's blobs."""
     return (f"recordings/{_sanitize_segment(run_id)}/", f"outputs/{_sanitize_segment(run_id)}/")
 
 
 def home_archive_prefix(session_id: str) -> str:
-    """Of all packed homes of a session."""
+    """Return the key prefix of a session's home archives."""
     return f"homes/{session_id}/"
 
 

@@ -1,4 +1,4 @@
-"""A cordon that an operator wants kept: of the name of a worker, through all its lives."""
+"""Operator cordons that persist across worker restarts."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ from oah.core.model.ids import WorkerId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cordon:
-    """The worker of this name on this host takes no new runs, nor do those that come after it. `worker_id`: which was
-    alive when it was told. `until` None: until somebody uncordons it."""
+    """Stops any worker with this name and host from accepting new runs.
+
+    `worker_id` is the incarnation that was running when the cordon was set. If `until` is None, the cordon lasts until
+    it is removed.
+    """
 
     host: str
     name: str
@@ -21,4 +24,4 @@ class Cordon:
     at: datetime
     until: datetime | None = None
     left: timedelta | None = None
-    """Until it ends, when it was read, by the database's clock."""
+    """Time remaining when the row was read, by the database clock."""

@@ -1,4 +1,4 @@
-"""How the delivery of a text to a program ended, as far as its terminal showed."""
+"""Outcomes of typing text into an agent's terminal."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from enum import StrEnum
 
 
 class InjectionOutcome(StrEnum):
-    """What is known of a text that was typed."""
+    """The result of an injection, as observed on the terminal."""
 
     CONFIRMED = "confirmed"
-    """It was seen to be taken."""
+    """The agent visibly accepted the text."""
     UNVERIFIED = "unverified"
-    """It was typed, and nothing says what became of it."""
+    """The text was typed, but acceptance could not be verified."""
     FAILED = "failed"
-    """It did not appear, or was not taken."""
+    """The text did not appear or was not accepted."""

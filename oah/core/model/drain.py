@@ -1,4 +1,4 @@
-"""A drain: no new runs, those that run finish; how long they may, and what becomes of them then."""
+"""Options for draining a worker, which stops accepting runs and finishes its active ones."""
 
 from __future__ import annotations
 
@@ -10,23 +10,24 @@ from typing import Any
 
 
 class AtDeadline(StrEnum):
-    """What becomes of runs that still run at the deadline of a drain."""
+    """The action taken on runs that are still active at the drain deadline."""
 
     WAIT = "wait"
-    """They may take as long as they need: the deadline is only told."""
+    """Report the missed deadline and let the runs finish."""
     REQUEUE = "requeue"
-    """Their agents end, and they are back at the head of their session's queue. Nothing is counted against them.
-    Said by somebody, and not only by the settings, it is also for those that wait for a person."""
+    """Stop the agents and return the runs to the head of their queues, without counting against their limits.
+
+    If requested explicitly rather than through settings, this includes runs waiting for a user.
+    """
     FAIL = "fail"
-    """Their agents end, and they fail with ``worker_drained``."""
+    """Stop the agents and fail the runs with `worker_drained`."""
 
 
 @dataclass(frozen=True, slots=True)
 class DrainOptions:
-    """What an operator wishes; None: as the worker's own settings have it.
+    """Options of a drain request. Fields left as None use the worker's settings.
 
-    ``stay``: the worker does not end when it is empty, it stays as it is, taking nothing, until somebody ends it or
-    uncordons it.
+    With `stay`, the drained worker remains idle until it is stopped or uncordoned.
     """
 
     deadline: timedelta | None = None
@@ -34,7 +35,7 @@ class DrainOptions:
     stay: bool = False
 
     def to_payload(self) -> dict[str, Any]:
-        """As a command carries it."""
+        """Serialize the options as a command payload."""
         payload: dict[str, Any] = {}
         if self.deadline is not None:
             payload["deadline_ms"] = round(self.deadline.total_seconds() * 1000)
@@ -44,7 +45,7 @@ class DrainOptions:
 
 
 def parse_drain_options(data: Mapping[str, Any]) -> DrainOptions:
-    """What a command carries. A word that this release does not know says nothing."""
+    """Parse a drain command's payload, ignoring unknown values."""
     deadline, then = data.get("deadline_ms"), data.get("then")
     return DrainOptions(
         deadline=timedelta(milliseconds=deadline) if isinstance(deadline, int | float) else None,

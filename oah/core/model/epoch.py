@@ -1,4 +1,4 @@
-"""The epoch: which incarnation of the broker's data the deployment believes in."""
+"""Epochs identify one lifetime of the broker's data. A new epoch means that the data is rebuilt from SQL."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SCHEMA = 1
 
 
 class EpochState(StrEnum):
-    """Whether claims are answered."""
+    """Whether the broker accepts claims or is being rebuilt."""
 
     OPEN = "open"
     REBUILDING = "rebuilding"
@@ -21,14 +21,14 @@ class EpochState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class EpochView:
-    """What the broker says of itself. ``id`` is None when the epoch key is missing (flushed, new)."""
+    """Epoch state reported by the broker. `id` is None if the broker is new or was flushed."""
 
     id: EpochId | None
     state: EpochState | None
     run_id: str | None
-    """The server's run_id (or master_replid) that was written when the epoch was minted; None in process."""
+    """The server's run_id (or master_replid) when the epoch was created. None for the in-process broker."""
     server_run_id: str | None
-    """The server's run_id now; None where it is hidden."""
+    """The server's current run_id, or None if it is not exposed."""
     schema: int | None
     open_for: timedelta | None
-    """How long it has been open, by the broker's clock."""
+    """Time since the epoch opened, by the broker's clock."""

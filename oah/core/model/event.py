@@ -1,4 +1,4 @@
-"""Events: what happened to a session, numbered without gaps under the session's row lock."""
+"""Session events, numbered without gaps under the session's row lock."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from oah.core.model.ids import RunId, SessionId
 
 
 class EventType(StrEnum):
-    """The types that the outside interface names."""
+    """Event types in the public API."""
 
     RUN_QUEUED = "run.queued"
     RUN_STARTED = "run.started"
@@ -20,7 +20,7 @@ class EventType(StrEnum):
     RUN_WAITING_TOOL = "run.waiting_tool"
     RUN_RESUMED = "run.resumed"
     RUN_ANSWERED = "run.answered"
-    """A policy has answered what the program asked; the run did not wait."""
+    """A rule answered the agent's question, so the run did not wait."""
     RUN_RECOVERED = "run.recovered"
     RUN_RELEASED = "run.released"
     RUN_COMPLETED = "run.completed"
@@ -29,14 +29,14 @@ class EventType(StrEnum):
     RUN_TIMED_OUT = "run.timed_out"
     RUN_QUARANTINED = "run.quarantined"
     RUN_RETRYING = "run.retrying"
-    """A failed attempt that is followed by another; the run is not over."""
+    """An attempt failed and the run will be retried."""
     RUN_PROGRESS = "run.progress"
     RUN_STEERED = "run.steered"
     RUN_VOIDED = "run.voided"
     RUN_AGENT = "run.agent"
-    """The agent of an attempt was opened: it went on with the conversation, or began anew, and why."""
+    """An attempt's agent was started. The event says whether it resumed or started fresh, and why."""
     TERMINAL_ATTACHED = "terminal.attached"
-    """Somebody types into the terminal."""
+    """A user attached to the terminal with write access."""
     TERMINAL_TAKEN_OVER = "terminal.taken_over"
     TERMINAL_DETACHED = "terminal.detached"
     HOOK_NOTICE = "hook.notice"
@@ -47,23 +47,23 @@ class EventType(StrEnum):
     QUEUE_UPDATED = "queue.updated"
     MESSAGE_QUEUED = "message.queued"
     MESSAGE_DELIVERED = "message.delivered"
-    """Typed to the agent; ``outcome`` says what its terminal showed of it."""
+    """The message was typed into the agent. `outcome` says whether the terminal confirmed it."""
     MESSAGE_ACKED = "message.acked"
     MESSAGE_RETURNED = "message.returned"
-    """Its delivery came to nothing: it is queued again."""
+    """Delivery failed and the message was requeued."""
     MESSAGE_EXPIRED = "message.expired"
     MESSAGE_DEAD = "message.dead"
     MESSAGE_FAILED = "message.failed"
-    """In the stream of the session that sent it: it expired, or is dead."""
+    """Emitted on the sending session when its message expires or is dead-lettered."""
     MESSAGE_OVERDUE = "message.overdue"
-    """Its recipient is ready, and nobody delivers it."""
+    """The message is still undelivered although its recipient is ready."""
     WAKE_STOPPED = "wake.stopped"
-    """Starting the agent for its messages failed too often: they start it no more."""
+    """Automatic wakes were disabled after repeated failures."""
     WAKE_RESUMED = "wake.resumed"
 
     @property
     def ends_run(self) -> bool:
-        """The last event of a run, after which its stream ends."""
+        """Whether this event ends a run's event stream."""
         return self in (
             EventType.RUN_COMPLETED,
             EventType.RUN_FAILED,
@@ -74,7 +74,7 @@ class EventType(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One row of ``run_events``; ``number`` is the session's sequence."""
+    """A row of `run_events`. `number` is the sequence number within the session."""
 
     session_id: SessionId
     number: int

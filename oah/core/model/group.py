@@ -1,4 +1,4 @@
-"""Groups of sessions that can be paused or capped: all of them, those of a workspace, a pool or a profile."""
+"""Groups of sessions that can be paused or capped: a workspace, a pool, a profile or the whole deployment."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from oah.core.model.lane import Lane
 
 
 class GroupKind(StrEnum):
-    """What its sessions have in common."""
+    """The attribute that defines a group."""
 
     ALL = "all"
     WORKSPACE = "workspace"
@@ -21,7 +21,7 @@ class GroupKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, order=True)
 class Group:
-    """``name``: a workspace's id, a pool's or a profile's name; empty for all."""
+    """A group of sessions. `name` is a workspace ID, pool name or profile name, and is empty for `ALL`."""
 
     kind: GroupKind
     name: str = ""
@@ -30,7 +30,7 @@ class Group:
         return f"{self.kind} {self.name}" if self.name else str(self.kind)
 
     def contains(self, lane: Lane, workspace_id: WorkspaceId) -> bool:
-        """Whether a session of that lane and workspace is one of them."""
+        """Return whether the group includes sessions with this lane and workspace."""
         names = {
             GroupKind.ALL: "",
             GroupKind.WORKSPACE: workspace_id,
@@ -44,23 +44,23 @@ ALL = Group(GroupKind.ALL)
 
 
 def group_for_workspace(workspace_id: WorkspaceId) -> Group:
-    """Its sessions."""
+    """Return the group of a workspace's sessions."""
     return Group(GroupKind.WORKSPACE, workspace_id)
 
 
 def group_for_profile(name: str) -> Group:
-    """Sessions of every pool whose agent it is."""
+    """Return the group of a profile's sessions across all pools."""
     return Group(GroupKind.PROFILE, name)
 
 
 def group_for_pool(name: str) -> Group:
-    """Sessions of all its profiles."""
+    """Return the group of a pool's sessions across all profiles."""
     return Group(GroupKind.POOL, name)
 
 
 @dataclass(frozen=True, slots=True)
 class Cap:
-    """So many runs of a group hold a slot at once, no more."""
+    """A limit on how many of a group's runs may hold a slot at once."""
 
     group: Group
     max_active_runs: int
@@ -70,7 +70,7 @@ class Cap:
 
 @dataclass(frozen=True, slots=True)
 class Pause:
-    """No run of a group starts."""
+    """A pause that prevents a group's runs from starting."""
 
     group: Group
     by: str

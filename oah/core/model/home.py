@@ -1,4 +1,4 @@
-"""Homes: where the files lie in which an agent program keeps a session's conversation."""
+"""Session home directories, where agents store their conversation state."""
 
 from __future__ import annotations
 
@@ -10,31 +10,30 @@ from typing import Any
 
 
 class HomeMode(StrEnum):
-    """How far a session's home reaches."""
+    """How a session's home is made available across hosts."""
 
     LOCAL = "local"
-    """One host; elsewhere the conversation begins anew."""
+    """Kept on one host. On any other host the conversation starts fresh."""
     ARCHIVED = "archived"
-    """Packed after each run, unpacked by whichever host goes on."""
+    """Archived after each run and restored on the host that resumes the session."""
     SHARED = "shared"
     """On a volume that all workers mount at the same path."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Worktree:
-    """A working directory that is a git worktree of `repo`, on a branch of its own that begins at `ref` (None: at what
-    the repository has checked out)."""
+    """A git worktree of `repo` on its own branch, which starts at `ref` (HEAD if None)."""
 
     repo: str
     ref: str | None = None
 
     def to_dict(self) -> dict[str, Any]:
-        """As it is stored and shown."""
+        """Serialize for storage and API responses."""
         return {"repo": self.repo} if self.ref is None else {"repo": self.repo, "ref": self.ref}
 
 
 def worktree_from_dict(document: Mapping[str, Any] | None) -> Worktree | None:
-    """From what `Worktree.document` made."""
+    """Deserialize the output of `Worktree.to_dict`, or return None if it is empty."""
     return Worktree(repo=document["repo"], ref=document.get("ref")) if document else None
 
 
@@ -42,14 +41,19 @@ _REF = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./+@-]{0,254}\Z")
 
 
 def is_valid_git_ref(text: str) -> bool:
-    """Whether it can name a commit, and can be no option, range or expression."""
+    """Return whether the text is a plain git ref, rather than an option, range or expression."""
     return _REF.match(text) is not None and ".." not in text and "@{" not in text
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HomeRules:
-    """What a profile says of its homes. `exclude`: names (globs) that are not packed. `same_cwd`: its conversations
-    are bound to the working directory in which they began. `worktree`: of sessions that name no working directory."""
+    """A profile's home directory settings.
+
+    Attributes:
+        exclude: Globs to leave out of archives.
+        same_cwd: Whether resuming requires the original working directory.
+        worktree: Default for sessions that specify no working directory.
+    """
 
     mode: HomeMode = HomeMode.LOCAL
     exclude: tuple[str, ...] = ()
@@ -59,11 +63,14 @@ class HomeRules:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionHome:
-    """Where a session's home was when its last run was given to an agent.
+    """The location of a session's home as of its last run.
 
-    `host` is for people; `place` is the mark of the directory of homes and decides whether it is the same one.
-    `archive`: blob key of the last packed copy, the `generation`-th. `bound`: its runs wait for that place; False: it
-    was gone for too long.
+    Attributes:
+        host: Host name, for display only.
+        place: ID of the homes directory, used to compare locations.
+        archive: Blob key of the latest archive.
+        generation: Sequence number of that archive.
+        bound: Whether runs wait for this location. Cleared when it has been unavailable for too long.
     """
 
     mode: HomeMode
@@ -76,17 +83,17 @@ class SessionHome:
 
     @property
     def pinned_location(self) -> str | None:
-        """The place without which the conversation begins anew; None: it goes on anywhere, or is lost."""
+        """The only location where the session can resume, or None if its home is portable or lost."""
         local = self.mode is HomeMode.LOCAL or (self.mode is HomeMode.ARCHIVED and self.archive is None)
         return self.place or None if local and self.bound else None
 
     def to_dict(self) -> dict[str, Any]:
-        """As it is stored."""
+        """Serialize for storage."""
         return {**asdict(self), "mode": str(self.mode)}
 
 
 def session_home_from_dict(document: Mapping[str, Any] | None) -> SessionHome | None:
-    """From what `SessionHome.document` made; None where there is none or it is of another kind."""
+    """Deserialize the output of `SessionHome.to_dict`, or return None if it is missing or invalid."""
     if not document:
         return None
     known = {name: document[name] for name in SessionHome.__slots__ if name in document}

@@ -10,10 +10,10 @@ from oah.core.model.run import RunStatus
 
 
 class HookTrigger(StrEnum):
-    """The moments at which hooks are called."""
+    """Points in a run's lifecycle that trigger hooks."""
 
     BEFORE_RUN = "before_run"
-    """Before an attempt's agent is opened: the attempt waits for it, at most for its time-out."""
+    """Before an attempt's agent starts. The attempt waits for the hook, up to the hook's timeout."""
     AFTER_RUN = "after_run"
     """After each attempt."""
     ON_CANCEL = "on_cancel"
@@ -25,13 +25,13 @@ class HookTrigger(StrEnum):
 
     @classmethod
     def for_status(cls, status: RunStatus) -> HookTrigger | None:
-        """The moment of a run that is over; None: it is not."""
+        """Return the trigger for a terminal status, or None for any other status."""
         return cls(f"on_{status.value}") if status.terminal else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hook:
-    """One of `command` (an argument list, no shell) and `url` (POST of a JSON document) is given."""
+    """A hook with either a `command` (run without a shell) or a `url` (sent a JSON POST request)."""
 
     name: str
     when: frozenset[HookTrigger]

@@ -1,4 +1,4 @@
-"""Identifiers. Distinct types so that a session is never passed where a run is meant."""
+"""Distinct identifier types, so that the type checker catches mixed-up IDs."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ RunId = NewType("RunId", str)
 WorkerId = NewType("WorkerId", str)
 """A worker incarnation: ``<name>.<boot nonce>``. The name survives a restart, the id does not."""
 ClaimToken = NewType("ClaimToken", str)
-"""128-bit nonce (32 hex digits) given by the caller of a claim; unique for ever, compared for equality only."""
+"""A unique 128-bit nonce (32 hex digits) supplied by the claimer. Compared only for equality."""
 EpochId = NewType("EpochId", str)
 KeyId = NewType("KeyId", str)
 MailboxId = NewType("MailboxId", str)
-"""One life of a mailbox: a mailbox created again under the same address is another one."""
+"""Identifies a mailbox. Recreating a mailbox at the same address gives it a new ID."""
 MessageId = NewType("MessageId", str)
 DeliveryId = NewType("DeliveryId", str)
-"""One attempt to give a message to an agent; what comes back under an older one is ignored."""
+"""Identifies one attempt to deliver a message to an agent. Results with an older ID are ignored."""
 
 
 def worker_name(worker_id: WorkerId) -> str:
-    """The name part of a worker id."""
+    """Return the name part of a worker ID."""
     return worker_id.rpartition(".")[0] or worker_id

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from oah.errors import InvalidRequest
 
 NAME_PATTERN = re.compile(r"^[a-z0-9][a-z0-9._-]{0,62}\Z")
-"""Names of pools, profiles and workspaces: what is safe in a Redis key, a path and a label."""
+"""Valid pool, profile and workspace names. They are safe in Redis keys, paths and metric labels."""
 
 
 _HOST = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z")
@@ -16,7 +16,10 @@ _HOST = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z")
 
 @dataclass(frozen=True, slots=True, order=True)
 class Lane:
-    """Which workers can take a session. `host`: only those where its home is; a session's own lane has none."""
+    """Selects the workers that can claim a session.
+
+    `host` restricts the lane to workers that have the session's home. It is empty in the lane stored on the session.
+    """
 
     pool: str
     profile: str
@@ -26,12 +29,12 @@ class Lane:
         return f"{self.pool}/{self.profile}@{self.host}" if self.host else f"{self.pool}/{self.profile}"
 
     def with_host(self, host: str) -> Lane:
-        """The same on one host."""
+        """Return this lane restricted to one host."""
         return Lane(self.pool, self.profile, host)
 
     @classmethod
     def parse(cls, text: str) -> Lane:
-        """Read ``pool/profile``. Raises InvalidRequest."""
+        """Parse `pool/profile` or `pool/profile@host`. Raises `InvalidRequest` if it is malformed."""
         name, at, host = text.partition("@")
         pool, slash, profile = name.partition("/")
         if (

@@ -1,4 +1,4 @@
-"""Mailboxes: ordered durable inboxes of a name, of nobody in particular, or of a session."""
+"""Mailboxes: ordered, durable message queues that are named, private or owned by a session."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from oah.core.model.ids import MailboxId, SessionId, WorkspaceId
 from oah.errors import InvalidRequest
 
 MAX_ADDRESS_LENGTH = 128
-"""Characters, as in the published protocol."""
+"""Maximum characters in an address, as set by the mq9 protocol."""
 PRIVATE_PREFIX = "m-"
 SESSION_PREFIX = "ses_"
 RESERVED = frozenset({"normal", "urgent", "critical"})
-"""An address may not end with one of these as its last token: subjects name priorities there."""
+"""Not allowed as the last token of an address, because subjects use that position for the priority."""
 
 _TOKEN = re.compile(r"[a-z0-9_-]+\Z")
 
@@ -26,26 +26,30 @@ class Mailbox:
     id: MailboxId
     workspace_id: WorkspaceId
     address: str
-    """What senders know: a chosen name, 128 random bits, or the id of a session."""
+    """A chosen name, a random 128-bit name, or a session ID."""
     public: bool
     created_at: datetime
     description: str = ""
     session_id: SessionId | None = None
     ttl: timedelta | None = None
-    """As asked for first; None: it lives until it is deleted."""
+    """The TTL requested at creation. None keeps the mailbox until it is deleted."""
     expires_at: datetime | None = None
     max_messages: int = 0
-    """Refuse further messages beyond so many."""
+    """Capacity. Further messages are rejected."""
     last_seq: int = 0
-    """The number of the newest message it has ever had."""
+    """The highest sequence number assigned so far."""
     messages: int = 0
-    """How many it has, by the last count."""
+    """The most recent message count."""
     turn: int = 0
-    """How often something that it had could be read again."""
+    """Incremented when existing messages become readable again."""
 
 
 def require_public_address(address: str) -> None:
-    """Whether a name may be chosen for a mailbox. Raises InvalidRequest ``invalid_address`` that says what is wrong."""
+    """Validate a user-chosen mailbox address.
+
+    Raises:
+        InvalidRequest: With code `invalid_address`.
+    """
     if not address or len(address) > MAX_ADDRESS_LENGTH:
         raise _invalid(f"an address has 1 to {MAX_ADDRESS_LENGTH} characters, this one has {len(address)}")
     tokens = address.split(".")

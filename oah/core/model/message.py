@@ -1,4 +1,4 @@
-"""Messages: items of a mailbox, and what became of those that are for a session's agent."""
+"""Mailbox messages and the delivery state of messages for agents."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from oah.errors import InvalidRequest
 
 
 class Priority(IntEnum):
-    """Higher first; first in, first out within one."""
+    """Message priority. Higher priorities are delivered first, and each priority is FIFO."""
 
     NORMAL = 0
     URGENT = 1
@@ -21,12 +21,12 @@ class Priority(IntEnum):
 
     @property
     def label(self) -> str:
-        """As subjects, headers and documents have it."""
+        """The lowercase name used in subjects, headers and JSON."""
         return self.name.lower()
 
 
 def parse_priority(word: str | None) -> Priority:
-    """The priority of a word; None is normal. Raises InvalidRequest."""
+    """Parse a priority name, defaulting to normal. Raises `InvalidRequest` if it is unknown."""
     try:
         return Priority.NORMAL if word is None else Priority[word.upper()]
     except KeyError:
@@ -35,22 +35,22 @@ def parse_priority(word: str | None) -> Priority:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Message:
-    """A row of ``messages``. In lists ``payload`` is empty where only the metadata were asked for."""
+    """A row of `messages`. `payload` is empty in metadata-only listings."""
 
     id: MessageId
     mailbox_id: MailboxId
     seq: int
-    """Dense in the mailbox, in the order of commits; the ``msg_id`` of the protocol."""
+    """Gapless sequence number within the mailbox, in commit order. The protocol calls it `msg_id`."""
     priority: Priority
     sent_at: datetime
     payload: bytes = b""
     headers: bytes = b""
-    """Lines ``Name: value`` as they came, each with its CRLF."""
+    """Raw `Name: value` lines, each ending in CRLF."""
     size: int = 0
-    """Bytes of the payload."""
+    """Payload size in bytes."""
     sender: str | None = None
     key: str | None = None
-    """Only the newest message of a key stays."""
+    """Compaction key. Only the newest message with a given key is kept."""
     tags: tuple[str, ...] = ()
     expires_at: datetime | None = None
 
@@ -59,32 +59,32 @@ class MessageMode(StrEnum):
     """How a message reaches a session's agent."""
 
     WAIT = "wait"
-    """At the next boundary where the agent is idle, before the next run's prompt."""
+    """Delivered when the agent is next idle, before the next run's prompt."""
     STEER = "steer"
-    """Into the turn that is going on."""
+    """Typed into the current turn."""
     RUN = "run"
-    """As a run of the session."""
+    """Submitted as a run on the session."""
 
 
 class MessageState(StrEnum):
-    """What became of a message for an agent."""
+    """Delivery state of a message for an agent."""
 
     QUEUED = "queued"
     DELIVERED = "delivered"
-    """Typed to the agent, whose turn goes on; what the terminal showed of it is the ``outcome``."""
+    """Typed into the agent, whose turn is still in progress."""
     ACKED = "acked"
-    """The turn that it began has ended, or the agent has said that it has it."""
+    """The turn that the message started has ended, or the agent acknowledged it."""
     EXPIRED = "expired"
     DEAD = "dead"
 
     @property
     def settled(self) -> bool:
-        """Cursors pass it."""
+        """Whether the state is final, so that the acknowledgement cursor can advance past it."""
         return self in (MessageState.ACKED, MessageState.EXPIRED, MessageState.DEAD)
 
 
 class WakeMode(StrEnum):
-    """Whether a message starts a session's agent that does not run."""
+    """Whether a message starts the session's agent if it is not running."""
 
     EAGER = "eager"
     LAZY = "lazy"
@@ -92,7 +92,7 @@ class WakeMode(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sender:
-    """Who sent a message, as far as we know it ourselves; nothing that a sender could claim."""
+    """The authenticated sender of a message. No field is supplied by the sender."""
 
     by: str
     """The key or user."""
@@ -108,7 +108,7 @@ class AgentMessage:
     workspace_id: WorkspaceId
     session_id: SessionId
     seq: int | None
-    """None: it is delayed."""
+    """None while the message is delayed."""
     mode: MessageMode
     state: MessageState
     delivery_id: DeliveryId
@@ -116,11 +116,11 @@ class AgentMessage:
     sender: Sender
     created_at: datetime
     outcome: str | None = None
-    """``confirmed``, ``unverified`` or ``failed``: what the terminal showed of the latest injection."""
+    """Result of the latest injection: `confirmed`, `unverified` or `failed`."""
     redelivered: bool = False
-    """It may have reached the agent before."""
+    """Whether the agent may have received the message before."""
     run_id: RunId | None = None
-    """The run during which it was delivered, or which it became."""
+    """The run that delivered the message or was created from it."""
     callback: str | None = None
     expires_at: datetime | None = None
     delivered_at: datetime | None = None
@@ -134,8 +134,11 @@ class AgentMessage:
 
 @dataclass(frozen=True, slots=True)
 class Cursors:
-    """How far a session's messages are: everything up to ``acked`` is settled, ``received`` is the newest that was
-    delivered, ``last`` the newest there is."""
+    """Positions in a session's message sequence.
+
+    All messages up to `acked` are settled. `received` is the newest delivered message, and `last` is the newest stored
+    one.
+    """
 
     received: int
     acked: int

@@ -1,4 +1,4 @@
-"""What a program asks of a person: a dialog on its screen, as data that can be stored, shown and answered."""
+"""Questions that an agent asks the user through on-screen dialogs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 
 class DialogKind(StrEnum):
-    """What kind of answer a dialog wants."""
+    """The purpose of a dialog."""
 
     PERMISSION = "permission"
     TRUST = "trust"
@@ -20,13 +20,13 @@ class DialogKind(StrEnum):
 
     @property
     def is_blocking(self) -> bool:
-        """Whether no answer of a user can help: the program is not set up, or cannot go on."""
+        """Whether the dialog reports a setup problem or fatal error that no answer can resolve."""
         return self in (DialogKind.LOGIN, DialogKind.FATAL)
 
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """One answer that a dialog offers: `key` names it, `words` say what it means."""
+    """A choice in a dialog, with its key and label (`words`)."""
 
     key: str
     words: str
@@ -34,9 +34,14 @@ class Choice:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Question:
-    """`name`: of the profile's rule, `unknown` when no rule knows the dialog. `text`: the screen's lines that ask.
-    `free`: whether any text is an answer (then `choices` may be empty). `whole`: `text` is all that asks, and nothing
-    else that the screen shows; what is stored does not say so."""
+    """A question from an agent.
+
+    Attributes:
+        name: Name of the matching dialog rule, or `unknown`.
+        text: The dialog's lines.
+        free: Whether free text is accepted. If so, `choices` may be empty.
+        whole: Whether `text` is the entire dialog and nothing else. Not persisted.
+    """
 
     name: str
     kind: DialogKind
@@ -46,8 +51,7 @@ class Question:
     whole: bool = True
 
     def match_choice(self, answer: str) -> Choice | None:
-        """The choice that an answer means: by its key, else by its words, whatever the case; or the only one that
-        begins with these words."""
+        """Match an answer to a choice by key, then label, then unique label prefix, ignoring case."""
         normalized = " ".join(answer.split()).casefold()
         for choice in self.choices:
             if normalized == choice.key.casefold():
@@ -60,11 +64,11 @@ class Question:
         return prefix_matches[0] if len(prefix_matches) == 1 else None
 
     def accepts(self, answer: str) -> bool:
-        """Whether it is an answer at all."""
+        """Return whether the answer is valid for this question."""
         return self.match_choice(answer) is not None or (self.free and bool(answer.strip()))
 
     def to_dict(self) -> dict[str, Any]:
-        """As it is stored and shown: JSON."""
+        """Serialize for storage and API responses."""
         choices = [{"key": each.key, "words": each.words} for each in self.choices]
         return {
             "name": self.name,
@@ -76,7 +80,7 @@ class Question:
 
 
 def question_from_dict(document: Mapping[str, Any]) -> Question:
-    """What ``document`` wrote; what a later release adds is not looked at."""
+    """Deserialize the output of `Question.to_dict`, ignoring unknown fields."""
     kind = document.get("kind")
     return Question(
         name=str(document.get("name") or "unknown"),

@@ -1,7 +1,7 @@
-"""What somebody wishes about retries: a run, a profile or the deployment, each in the same words.
+"""Retry options for runs, profiles and the deployment.
 
-Keys: `max_retries`, `initial_seconds`, `factor`, `max_seconds`, `jitter`, `on`. What is absent is the next one's: the
-run's wish comes before the profile's, the profile's before the deployment's.
+The keys are `max_retries`, `initial_seconds`, `factor`, `max_seconds`, `jitter` and `on`. For each key, a run overrides
+its profile, which overrides the deployment.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from typing import Any
 from oah.errors import InvalidRequest
 
 MAX_RETRIES = 100
-"""So many further attempts may be asked for."""
+"""Upper limit for `max_retries`."""
 MAX_RETRY_DELAY = timedelta(days=7)
-"""The longest pause that may be asked for."""
+"""Upper limit for `initial_seconds` and `max_seconds`."""
 MAX_RETRY_CODES = 64
 _CODE = re.compile(r"[a-z0-9][a-z0-9_.-]{0,63}\Z")
 
@@ -33,12 +33,12 @@ NON_RETRYABLE_CODES = frozenset(
         "host_lost",
     }
 )
-"""Error codes that no rule can make retryable: the run was not to go on, or recovery and not a retry decides."""
+"""Error codes that are never retried, because the run must stop or because recovery handles them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryOptions:
-    """None: not said here."""
+    """Retry overrides. Fields left as None are inherited."""
 
     max_retries: int | None = None
     initial: timedelta | None = None
@@ -53,7 +53,11 @@ NO_RETRY_OVERRIDES = RetryOptions()
 
 
 def parse_retry_options(words: Mapping[str, Any]) -> RetryOptions:
-    """The wish in the words of a request body or a TOML table. Raises InvalidRequest, naming the key."""
+    """Parse retry options from a request body or TOML table.
+
+    Raises:
+        InvalidRequest: If a key is unknown or its value is invalid.
+    """
     unknown = sorted(set(words) - {"max_retries", "initial_seconds", "factor", "max_seconds", "jitter", "on"})
     if unknown:
         raise InvalidRequest(f"retry: unknown key {unknown[0]!r}")

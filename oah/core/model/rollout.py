@@ -1,4 +1,4 @@
-"""A rolling restart: every worker of a pool is drained and started again, one batch after the other."""
+"""Rollouts, which drain and restart a pool's workers one batch at a time."""
 
 from __future__ import annotations
 
@@ -12,47 +12,47 @@ from oah.core.model.ids import WorkerId
 
 
 class RolloutState(StrEnum):
-    """``running`` → one of the others, which are final."""
+    """State of a rollout. Every state except `running` is final."""
 
     RUNNING = "running"
     COMPLETED = "completed"
     FAILED = "failed"
-    """A worker did not end, or its successor was not healthy in time. Those not restarted yet were left alone."""
+    """A worker did not exit, or its successor was not healthy in time. The remaining workers were not restarted."""
     ABORTED = "aborted"
-    """An operator wanted no more of it."""
+    """An operator aborted the rollout."""
 
     @property
     def is_active(self) -> bool:
-        """Whether it goes on."""
+        """Whether the rollout is still running."""
         return self is RolloutState.RUNNING
 
 
 class Stage(StrEnum):
-    """Where one worker stands: ``pending`` → ``draining`` → ``starting`` → ``settling`` → ``done``."""
+    """A worker's progress through a rollout: pending, draining, starting, settling, done."""
 
     PENDING = "pending"
     DRAINING = "draining"
-    """It finishes its runs, and ends."""
+    """The worker is finishing its runs before it exits."""
     STARTING = "starting"
-    """It is gone; a healthy successor is waited for."""
+    """The worker has exited and has no healthy successor yet."""
     SETTLING = "settling"
-    """Its successor serves; it must go on to for a while."""
+    """The successor is serving and must stay healthy for the settle period."""
     DONE = "done"
     SKIPPED = "skipped"
     """There was nothing to restart; ``reason`` says why."""
     FAILED = "failed"
     RELEASED = "released"
-    """The rollout ended while it drained: the drain was taken back."""
+    """The drain was cancelled because the rollout ended."""
 
     @property
     def in_progress(self) -> bool:
-        """It takes a place in the batch."""
+        """Whether the worker counts towards the batch size."""
         return self in (Stage.DRAINING, Stage.STARTING, Stage.SETTLING)
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One worker, as it was when the rollout began. Its successor is the one of the same name on the same host."""
+    """A worker included in a rollout. Its successor is the next worker with the same name and host."""
 
     worker_id: WorkerId
     name: str
@@ -60,14 +60,14 @@ class Member:
     version: str
     profiles: tuple[str, ...]
     cordoned: bool = False
-    """It was cordoned, and not by an operator for its name: it is again should the rollout be taken back."""
+    """Whether the worker had a non-persistent cordon, which is restored if its drain is cancelled."""
     stage: Stage = Stage.PENDING
     since: datetime | None = None
-    """When it came to this stage."""
+    """When the worker entered its current stage."""
     told_at: datetime | None = None
-    """When it was last told to drain; before, when it was first seen to be drained by somebody else."""
+    """When the last drain command was sent. While pending, when an unrelated drain was first observed."""
     gone_at: datetime | None = None
-    """When it was first seen to be gone: its successor's time begins."""
+    """When the worker was first found missing. The successor's health timeout starts here."""
     successor: WorkerId | None = None
     successor_version: str | None = None
     reason: str | None = None
@@ -75,20 +75,20 @@ class Member:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RolloutRules:
-    """What was asked for. ``version``: successors must be of this one; None: of any."""
+    """Options of a rollout. If `version` is set, successors must report that version."""
 
     batch: int = 1
     drain: DrainOptions = field(default_factory=DrainOptions)
     settle: timedelta = timedelta(seconds=5)
     """How long a successor must serve before it counts as healthy."""
     health: timedelta = timedelta(seconds=120)
-    """How long a successor has to come up."""
+    """Maximum wait for a healthy successor."""
     version: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Rollout:
-    """A row of ``rollouts``. ``revision``: for compare-and-set."""
+    """A row of `rollouts`. `revision` is used for compare-and-set updates."""
 
     id: str
     pool: str
@@ -99,12 +99,12 @@ class Rollout:
     updated_at: datetime
     state: RolloutState = RolloutState.RUNNING
     reason: str | None = None
-    """Why somebody wanted it."""
+    """The operator's reason for the rollout."""
     error: str | None = None
     """Why it failed, or was aborted."""
     ended_at: datetime | None = None
     revision: int = 0
 
     def count(self, stages: Sequence[Stage]) -> int:
-        """How many of its workers stand there."""
+        """Count the workers in any of the given stages."""
         return sum(1 for member in self.members if member.stage in stages)

@@ -1,4 +1,4 @@
-"""Runs: one unit of work on a session, and what can be said about it."""
+"""Runs, the units of work on a session, and their attempts, steps and outcomes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, Workspace
 
 
 class RunStatus(StrEnum):
-    """Where a run is in its life. The transitions are in ``core/lifecycle.py``."""
+    """Status of a run. The transitions are listed in `core/lifecycle.py`."""
 
     QUEUED = "queued"
     RUNNING = "running"
@@ -25,17 +25,17 @@ class RunStatus(StrEnum):
 
     @property
     def active(self) -> bool:
-        """A worker owns the run now."""
+        """Whether a worker currently owns the run."""
         return self in (RunStatus.RUNNING, RunStatus.WAITING_TOOL)
 
     @property
     def terminal(self) -> bool:
-        """Nothing more will happen without an operator."""
+        """Whether the run has ended. Only an operator can requeue it."""
         return self in (RunStatus.COMPLETED, RunStatus.FAILED, RunStatus.CANCELLED, RunStatus.TIMED_OUT)
 
 
 class RunClass(StrEnum):
-    """The class a run is submitted in."""
+    """The scheduling class of a run."""
 
     INTERACTIVE = "interactive"
     SUBAGENT = "subagent"
@@ -43,23 +43,23 @@ class RunClass(StrEnum):
 
 
 class ReadyClass(StrEnum):
-    """The class a session waits in: that of the highest waiting run, or an internal one."""
+    """The scheduling class of a ready session: that of its most urgent waiting run, or an internal class."""
 
     RESUME = "resume"
     INTERACTIVE = "interactive"
     SUBAGENT = "subagent"
     BACKGROUND = "background"
     SUSPECT = "suspect"
-    """The first eligible run has a recovery behind it; never raised out of it by a further run."""
+    """The first eligible run was previously recovered. Later runs do not promote the session out of this class."""
 
 
 class RunKind(StrEnum):
-    """Where a run's text comes from."""
+    """The source of a run's input."""
 
     PROMPT = "prompt"
-    """It was submitted."""
+    """The input was submitted with the run."""
     WAKE = "wake"
-    """It has none of its own: it gives the session's messages to its agent."""
+    """The run has no input and delivers the session's messages to its agent."""
 
 
 class OnBusy(StrEnum):
@@ -73,43 +73,43 @@ class OnBusy(StrEnum):
 
     @property
     def stops_active_run(self) -> bool:
-        """The active run is asked to stop, and the new one goes before all others."""
+        """Whether the active run is stopped and the new run goes to the front of the queue."""
         return self in (OnBusy.INTERRUPT, OnBusy.ROLLBACK)
 
 
 class OrderMode(StrEnum):
-    """What later runs of the session do while this one waits for its retry."""
+    """How a run waiting for a retry affects later runs in its session."""
 
     STRICT = "strict"
-    """They wait: the session is held, the retry keeps its place."""
+    """Later runs wait. The session is held and the retry keeps its position."""
     SKIP_FAILED = "skip_failed"
-    """They go on: the retry gets a new place when it is due."""
+    """Later runs proceed. The retry gets a new position when it is due."""
 
 
 class StopReason(StrEnum):
-    """Why an active run was asked to stop; ``runs.stop_reason``, set with the cancel mark."""
+    """Why an active run was asked to stop. Stored in `runs.stop_reason` with the cancel request."""
 
     CANCEL = "cancel"
-    """Somebody asked for it."""
+    """A user cancelled the run."""
     PARENT = "parent"
-    """The run that had started it was cancelled."""
+    """The parent run was cancelled."""
     INTERRUPT = "interrupt"
-    """A new run wants its place (``on_busy=interrupt``)."""
+    """A new run was submitted with `on_busy=interrupt`."""
     ROLLBACK = "rollback"
-    """As interrupt; what it did is void (``on_busy=rollback``)."""
+    """A new run was submitted with `on_busy=rollback`, which also voids this run's result."""
     STEP_TIMEOUT = "step_timeout"
     MODEL_TIMEOUT = "model_timeout"
     WAIT_TIMEOUT = "wait_timeout"
-    """What it waited for did not come in time."""
+    """The run's wait timeout expired."""
 
     @property
     def is_attempt_timeout(self) -> bool:
-        """A limit asked for it: the run may be tried again."""
+        """Whether a timeout stopped only this attempt, so that the run may be retried."""
         return self in (StopReason.STEP_TIMEOUT, StopReason.MODEL_TIMEOUT, StopReason.WAIT_TIMEOUT)
 
 
 class RecoveryStrategy(StrEnum):
-    """What is wanted for a run whose worker is lost; the values of `OAH_STALE_RUN_RECOVERY_STRATEGY`."""
+    """How to handle a run whose worker is lost. These are the values of `OAH_STALE_RUN_RECOVERY_STRATEGY`."""
 
     FAIL = "fail"
     REQUEUE_RUNNING = "requeue_running"
@@ -117,7 +117,7 @@ class RecoveryStrategy(StrEnum):
 
 
 class RecoveryState(StrEnum):
-    """What recovery did with a run last."""
+    """The result of a run's most recent recovery."""
 
     REQUEUED = "requeued"
     FAILED = "failed"
@@ -135,12 +135,12 @@ class StartReason(StrEnum):
 
 
 COMMAND_METADATA_KEY = "oah.command"
-"""In a run's metadata: its text may be a command of the agent's program. Submits set it, and nobody else."""
+"""Metadata key that allows a run's input to be an agent command. Only the submit path sets it."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunError:
-    """Why a run did not complete: a stable code and words for a person."""
+    """A stable error code and a readable message for a run that did not complete."""
 
     code: str
     message: str
@@ -148,7 +148,7 @@ class RunError:
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """A row of ``runs`` as everybody but the hot path sees it."""
+    """A full row of `runs`, used outside the dispatch hot path."""
 
     id: RunId
     session_id: SessionId
@@ -165,7 +165,7 @@ class Run:
     recovery_attempts: int = 0
     failed_attempts: int = 0
     max_retries: int | None = None
-    """Further attempts after a failed one; None: nobody has said so for this run, its profile's rules hold."""
+    """Maximum retries after failed attempts. None uses the profile's setting."""
     timeout: timedelta | None = None
     deadline_at: datetime | None = None
     parent_run_id: RunId | None = None
@@ -182,22 +182,22 @@ class Run:
     note: str | None = None
     metadata: Mapping[str, Any] = field(default_factory=dict)
     priority: int = 0
-    """Among the runs of its class and workspace that are next in their sessions: higher ones start first."""
+    """Higher values start first among eligible runs of the same class and workspace."""
     order_mode: OrderMode = OrderMode.STRICT
     start_by: datetime | None = None
-    """A run that is still queued then ends as timed out (``start_timeout``)."""
+    """If the run is still queued at this time, it ends with `start_timeout`."""
     idle_timeout: timedelta | None = None
-    """Of an attempt: without any progress for so long it is timed out (``idle_timeout``)."""
+    """An attempt that makes no progress for this long ends with `idle_timeout`."""
     step_timeout: timedelta | None = None
-    """Of one step that names no time-out of its own."""
+    """Default timeout for the run's steps."""
     retry: Mapping[str, Any] | None = None
-    """What the submit said about retries besides ``max_retries``; None: the profile's rules."""
+    """Submitted retry options other than `max_retries`. None uses the profile's settings."""
     recovery_strategy: str | None = None
     recovery_max_attempts: int | None = None
-    """What the submit said about recovery; None: the profile's, workspace's or deployment's."""
+    """Submitted recovery limit. None inherits from the profile, workspace or deployment."""
     stop_reason: StopReason | None = None
     voided: bool = False
-    """Rolled back: its result is not to be used."""
+    """Whether the run was rolled back, in which case its result must not be used."""
     kind: RunKind = RunKind.PROMPT
     started_at: datetime | None = None
     ended_at: datetime | None = None
@@ -206,7 +206,7 @@ class Run:
 
     @property
     def allows_command(self) -> bool:
-        """Whether its text may be a command of the agent's program; else such a text is refused, or given as a text."""
+        """Whether the input may be an agent command. Otherwise commands are rejected or escaped."""
         return self.metadata.get(COMMAND_METADATA_KEY) is True
 
 
@@ -226,13 +226,14 @@ class Attempt:
     ended_at: datetime | None
     outcome: str | None
     agent_reason: str | None = None
-    """Why it is not the agent that was there before: ``first``, ``home_lost``, ``cwd_changed``, ``no_record``,
-    ``transcript_broken``, ``refused``; of one that went on: ``record_cut``, ``forked``."""
+    """Why the agent started fresh (`first`, `home_lost`, `cwd_changed`, `no_record`, `transcript_broken`, `refused`),
+    or how it resumed (`record_cut`, `forked`).
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A row of ``run_steps``: something that was done to a run or in it. ``kind`` is ``system`` for what OAH did."""
+    """A row of `run_steps`. Steps recorded by OAH itself have the kind `system`."""
 
     run_id: RunId
     number: int
@@ -241,20 +242,20 @@ class Step:
     name: str
     data: Mapping[str, Any]
     at: datetime
-    """When it began."""
+    """When the step started."""
     deadline_at: datetime | None = None
     ended_at: datetime | None = None
-    """None: it goes on, or its attempt was over before it; a system step has none."""
+    """None for running steps, steps whose attempt ended first, and system steps."""
     outcome: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """How an attempt ended, as the worker saw it."""
+    """The result of an attempt, as reported by the worker."""
 
     status: RunStatus
     output: str = ""
-    """The agent's answer as text, at most 1 MiB; the rest is in ``result_blob``."""
+    """The agent's reply, up to 1 MiB. Longer output is stored in `result_blob`."""
     result_blob: str | None = None
     exit_code: int | None = None
     error: RunError | None = None
@@ -262,13 +263,13 @@ class Outcome:
     agent: str = "fresh"
     agent_reason: str | None = None
     session_ref: str | None = None
-    """The program's name of the conversation, where it is another one than the session's; None: unchanged."""
+    """The agent's new conversation ID, or None if it is unchanged."""
     home_mode: str | None = None
-    """What the attempt had for a home."""
+    """The home mode that the attempt used."""
     home: SessionHome | None = None
-    """Where the session's home is now, where that has changed; None: unchanged."""
+    """The new location of the session's home, or None if it is unchanged."""
     output_cut: bool = False
-    """The beginning of the answer had scrolled off the program's screen; the end event says so."""
+    """Whether the start of the reply scrolled off screen. Reported in the run's final event."""
 
 
 READY_CLASS_ORDER = (
@@ -278,4 +279,4 @@ READY_CLASS_ORDER = (
     ReadyClass.BACKGROUND,
     ReadyClass.SUSPECT,
 )
-"""Classes from the highest to the lowest."""
+"""Ready classes from highest to lowest priority."""

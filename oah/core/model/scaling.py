@@ -1,4 +1,4 @@
-"""What is remembered of a pool that shrinks."""
+"""State kept while a pool scales down."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from oah.core.model.ids import WorkerId
 
 @dataclass(frozen=True, slots=True)
 class PendingRemoval:
-    """A worker, by its name, that will leave its pool once it is empty."""
+    """Marks a worker for removal from its pool once it has no work left."""
 
     since: datetime
-    """When it was chosen, by the database's clock."""
+    """When the worker was selected, by the database clock."""
     worker_id: WorkerId | None = None
-    """The incarnation that was alive then; None: it did not report."""
+    """The worker's incarnation when it was selected, or None if it was not reporting."""
     ours: bool = True
-    """Who scales has cordoned it. What somebody else has cordoned is never uncordoned by who scales."""
+    """Whether the autoscaler set the cordon. It never removes other cordons."""
     removing: bool = False
-    """It was found empty and its target was, or is being, told to let it go: there is no way back."""
+    """Whether the worker was found empty and its removal has started. This cannot be undone."""

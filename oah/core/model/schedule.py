@@ -1,4 +1,4 @@
-"""Schedules: runs that time submits."""
+"""Cron schedules that submit runs, and their firing history."""
 
 from __future__ import annotations
 
@@ -13,34 +13,40 @@ from oah.errors import RequestError
 
 
 class Overlap(StrEnum):
-    """What becomes of a fire time while the run of the time before has not ended."""
+    """The action taken when a schedule fires before its previous run has ended."""
 
     SKIP = "skip"
-    """No run; the firing says so."""
+    """Record a skipped firing and submit nothing."""
     QUEUE = "queue"
-    """A run all the same: behind the other where both go to one session, beside it where each has its own."""
+    """Submit anyway. Runs that share a session queue up; runs in separate sessions may overlap."""
     CANCEL_PREVIOUS = "cancel_previous"
-    """The earlier run is asked to stop, then there is a run."""
+    """Request cancellation of the previous run, then submit."""
 
 
 class FiringOutcome(StrEnum):
-    """What came of a fire time."""
+    """The result of a schedule firing."""
 
     SUBMITTED = "submitted"
     SKIPPED = "skipped"
-    """The run before had not ended."""
+    """The previous run had not ended."""
     MISSED = "missed"
-    """Nobody was there in time; `detail` says how many fire times the row stands for."""
+    """No scheduler handled the firing in time. `detail` gives the number of missed fire times."""
     REFUSED = "refused"
     """The run was not accepted; `detail` says why."""
     TRIGGERED = "triggered"
-    """Somebody fired it by hand."""
+    """The schedule was triggered manually."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Schedule:
-    """`cron`: five fields, or six with seconds in front. `session_id` None: each run gets a session of its own, made as
-    `template["session"]` says. `template["run"]`: the run, as a submit takes it. `next_at` None: never again."""
+    """A cron schedule.
+
+    Attributes:
+        cron: Five fields, or six with seconds first.
+        session_id: Target session. If None, each run gets a new session.
+        template: Submit options under `run`, and options for new sessions under `session`.
+        next_at: The next fire time, or None if there is none.
+    """
 
     id: str
     workspace_id: WorkspaceId
@@ -60,7 +66,7 @@ class Schedule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Firing:
-    """One fire time of a schedule. `at`: when it was dealt with."""
+    """One firing of a schedule, due at `fire_at` and processed at `at`."""
 
     schedule_id: str
     fire_at: datetime
@@ -74,6 +80,6 @@ MAX_DETAIL_LENGTH = 500
 
 
 def build_refused_firing(schedule: Schedule, fire_at: datetime, error: RequestError) -> Firing:
-    """Of a run that was not accepted."""
+    """Build the firing record for a run that was rejected."""
     detail = f"{error.code}: {error.message}"[:MAX_DETAIL_LENGTH]
     return Firing(schedule_id=schedule.id, fire_at=fire_at, outcome=FiringOutcome.REFUSED, detail=detail)

@@ -15,19 +15,19 @@ from oah.core.model.lane import Lane
 from oah.core.model.message import WakeMode
 
 EnvValue = str | Mapping[str, str]
-"""A value of an agent's environment, or ``{"secret": NAME}``: what it stands for is known to workers alone."""
+"""A literal environment value, or a `{"secret": NAME}` reference that only workers resolve."""
 
 
 _SECRET = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}\Z")
 
 
 def is_secret_name(text: str) -> bool:
-    """Whether a secret may be called so: the name is also one of a file."""
+    """Return whether the text is a valid secret name, which must be safe as a file name."""
     return _SECRET.match(text) is not None
 
 
 class SessionState(StrEnum):
-    """Whether a session takes runs."""
+    """Whether a session accepts new runs."""
 
     OPEN = "open"
     CLOSING = "closing"
@@ -35,7 +35,7 @@ class SessionState(StrEnum):
 
 
 class HoldReason(StrEnum):
-    """Why no run of a session may start."""
+    """Why a session's runs are prevented from starting."""
 
     BACKOFF = "backoff"
     PAUSED = "paused"
@@ -64,14 +64,14 @@ class Session:
     queued_count: int = 0
     event_seq: int = 0
     holds: Mapping[HoldReason, datetime | None] = field(default_factory=dict)
-    """Reason → when it ends by itself (None: only by somebody's decision)."""
+    """Expiry time of each hold. None means that the hold must be released manually."""
     session_ref: str | None = None
-    """The agent program's own name of the conversation."""
+    """The agent's own conversation ID."""
     home: SessionHome | None = None
-    """Where its files were last."""
+    """The last known location of the session's home."""
     cwd: str | None = None
     worktree: Worktree | None = None
-    """Its working directory is one of these, made by the worker."""
+    """The git worktree that the worker creates as the working directory."""
     env: Mapping[str, EnvValue] = field(default_factory=dict)
     title: str | None = None
     labels: Mapping[str, str] = field(default_factory=dict)
@@ -80,14 +80,14 @@ class Session:
     wake: WakeMode = WakeMode.LAZY
     """Whether a message starts the agent."""
     wake_failures: int = 0
-    """Wakes in a row that failed."""
+    """Number of consecutive failed wakes."""
     wake_after: datetime | None = None
-    """No wake starts an agent before."""
+    """The earliest time at which a wake may start the agent."""
     wake_stopped: str | None = None
-    """Why messages start it no more."""
+    """The reason that automatic wakes are disabled, if they are."""
     wake_run_id: RunId | None = None
-    """The wake that is under way."""
+    """The wake run in progress."""
     unsettled: int = 0
-    """Messages that are neither acknowledged nor given up."""
+    """Number of messages that are not yet acknowledged, expired or dead."""
     parent_run_id: RunId | None = None
-    """The run whose agent opened it, for children of that run."""
+    """The run whose agent created this session for its child runs."""

@@ -1,5 +1,4 @@
-"""Why a run timed out: one code per limit, the same in SQL, events, metrics and answers. The table with what each means
-is docs/explanation/timeouts.md."""
+"""Timeout error codes, shared by SQL, events, metrics and API responses. See docs/explanation/timeouts.md."""
 
 from __future__ import annotations
 
@@ -12,28 +11,28 @@ class TimeoutReason(StrEnum):
     """The error code of a run that ends as ``timed_out``."""
 
     RUN = "run_timeout"
-    """One attempt took longer than the run's time-out."""
+    """An attempt exceeded the run's timeout."""
     DEADLINE = "deadline_exceeded"
-    """The run's deadline passed, queued or active."""
+    """The deadline passed while the run was queued or active."""
     START = "start_timeout"
-    """It was not started in time."""
+    """The run did not start in time."""
     IDLE = "idle_timeout"
-    """No progress for too long."""
+    """The attempt made no progress within the idle timeout."""
     STEP = "step_timeout"
-    """A step in it took too long."""
+    """A step exceeded its timeout."""
     MODEL = "model_timeout"
-    """A call of a model in it took too long."""
+    """A model call exceeded its timeout."""
     WAIT = "wait_timeout"
-    """What it waited for (an answer, for one) did not come in time."""
+    """The run waited too long, for example for an answer."""
 
     @property
     def error(self) -> RunError:
-        """As an error of a run."""
+        """The run error for this timeout."""
         return RunError(self.value, _MESSAGES[self])
 
     @classmethod
     def from_stop_reason(cls, reason: StopReason | None) -> TimeoutReason | None:
-        """The limit behind a stop; None: somebody asked for it."""
+        """Return the timeout that caused a stop, or None if it had another cause."""
         match reason:
             case StopReason.STEP_TIMEOUT:
                 return cls.STEP

@@ -1,4 +1,4 @@
-"""Workers as the registry shows them."""
+"""Worker status as stored in the registry."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class WorkerState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class WorkerReport:
-    """What a worker says of itself every few seconds (its heartbeat)."""
+    """The status that a worker publishes with each heartbeat."""
 
     id: WorkerId
     name: str
@@ -42,43 +42,42 @@ class WorkerReport:
     address: str | None = None
     """``host:port`` of the worker's private endpoint."""
     token: str | None = field(default=None, repr=False)
-    """What that endpoint wants to hear before it shows a terminal. From the registry to API processes, and no
-    further."""
+    """Token for terminal access on the private endpoint. API processes must not expose it to clients."""
     cpu_percent: float = 0.0
     rss_bytes: int = 0
     sessions: Mapping[str, str] = field(default_factory=dict)
-    """Session → run that it executes now (bounded by the slots)."""
+    """Executing run IDs by session ID, bounded by the slot count."""
     withdrawn: Mapping[str, str] = field(default_factory=dict)
-    """Profiles that it knows and does not serve → why: no program, or one that their rules were not made for."""
+    """Disabled profiles and their reasons, such as a missing program or an unsupported version."""
     waits: Mapping[str, Mapping[int, int]] = field(default_factory=dict)
-    """How long the runs that it started in the last five minutes had waited: class → bucket → how many
-    (`core/policy/quantiles.py`)."""
+    """Queue wait histograms by class, for runs started in the last five minutes. See `core/policy/quantiles.py`."""
     waits_now: Mapping[str, Mapping[int, int]] = field(default_factory=dict)
-    """The same of the last minute."""
+    """Queue wait histograms for the last minute."""
     embedded: bool = False
-    """Inside a process that has more to do: a drain does not end it."""
+    """Whether the worker runs inside another process, which does not exit after a drain."""
     last_seen_at: datetime | None = None
     slots_max: int = 0
-    """As many slots as it may open. ``slots`` is how many are open now: between its minimum and this."""
+    """Maximum number of slots. `slots` is the number currently open."""
     weight: int = 0
-    """Slots that its runs take now, each by the weight of its profile."""
+    """Slots in use, counting each run by its profile's weight."""
     weights: Mapping[str, int] = field(default_factory=dict)
-    """Of its profiles those whose agents take more slots than one → how many."""
+    """Slot weights of profiles that use more than one slot."""
     pressure: tuple[str, ...] = ()
-    """Which resources are under pressure (``memory``, ``load``, ``disk``): meanwhile it takes no new runs."""
+    """Resources under pressure (`memory`, `load`, `disk`). The worker accepts no new runs while any is listed."""
     memory_ratio: float = 0.0
-    """In use, of what this machine or its control group may; likewise the disk of its data directory."""
+    """Fraction of the host's or cgroup's memory in use."""
     load_ratio: float = 0.0
-    """Runnable processes per core that it may use."""
+    """Runnable processes per available core."""
     disk_ratio: float = 0.0
     cordon: Cordon | None = None
-    """An operator's, which its successor has too. Without it ``cordoned`` is of this life alone: by a drain, by who
-    scales, by a rollout, or by itself."""
+    """The persistent operator cordon, if any.
+
+    Other cordons, set by a drain, the autoscaler, a rollout or the worker itself, end when the worker restarts.
+    """
 
     @property
     def capacity(self) -> int:
-        """What the fleet counts on: the maximum, which does not change while slots open and close. A worker of an
-        older version has a fixed number and reports that alone."""
+        """Maximum slots, regardless of how many are open. Older workers report only a fixed `slots` count."""
         return max(self.slots_max, self.slots)
 
     @property
@@ -88,19 +87,19 @@ class WorkerReport:
 
     @property
     def accepts_runs(self) -> bool:
-        """Whether it takes new runs now, should a slot be free."""
+        """Whether the worker accepts new runs when it has a free slot."""
         return not (self.cordoned or self.draining or self.pressure) and self.state is not WorkerState.STOPPING
 
     @property
     def free_slots(self) -> int:
-        """Slots for new runs, those included that it would open first."""
+        """Slots available for new runs, including those not yet opened."""
         return max(self.capacity - self.used_slots, 0) if self.accepts_runs else 0
 
     def free_capacity_for(self, profile: str) -> int:
-        """How many more runs of a profile it would take now."""
+        """Return how many more runs of a profile the worker can accept now."""
         return self.free_slots // self.weights.get(profile, 1)
 
     @property
     def lanes(self) -> tuple[Lane, ...]:
-        """The lanes it serves."""
+        """The lanes that the worker serves."""
         return tuple(Lane(self.pool, profile) for profile in self.profiles)

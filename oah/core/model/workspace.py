@@ -1,4 +1,4 @@
-"""Workspaces (tenancy) and the keys that open them."""
+"""Workspaces and their API keys."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ DEFAULT_WORKSPACE = WorkspaceId("default")
 
 
 class Scope(StrEnum):
-    """What a key may do. ``admin`` sees every workspace and includes the others."""
+    """Permissions of an API key. `admin` covers every workspace and implies the other scopes."""
 
     READ = "read"
     RUN = "run"
@@ -26,7 +26,7 @@ class Scope(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Workspace:
-    """A boundary of quotas, fairness and keys."""
+    """The unit of isolation for quotas, fairness and API keys."""
 
     id: WorkspaceId
     name: str
@@ -35,21 +35,21 @@ class Workspace:
     max_active_runs: int | None = None
     max_queued_runs: int | None = None
     runs_per_minute: int | None = None
-    """Submits; None: any."""
+    """Submit rate limit. None means unlimited."""
     runs_burst: int | None = None
-    """Of them at once; None: a minute's worth."""
+    """Burst size of the rate limit. Defaults to `runs_per_minute`."""
     recovery_strategy: RecoveryStrategy | None = None
     recovery_max_attempts: int | None = None
-    """What it says about recovery; None: the deployment's."""
+    """Recovery limit for this workspace. None uses the deployment's setting."""
     answers: tuple[Mapping[str, Any], ...] = ()
-    """Which questions of agents are answered without a person (``core/policy/answers.py``)."""
+    """Rules for answering agent questions automatically. See `core/policy/auto_answer.py`."""
     worktree: Worktree | None = None
-    """Of sessions that are made without a working directory of their own."""
+    """Default worktree for sessions created without a working directory."""
 
 
 @dataclass(frozen=True, slots=True)
 class ApiKey:
-    """A bearer key without its secret; ``workspace_id`` None only with scope ``admin``."""
+    """An API key without its secret. Only admin keys may have no `workspace_id`."""
 
     id: KeyId
     name: str
@@ -60,7 +60,10 @@ class ApiKey:
     revoked_at: datetime | None = None
 
     def has_scope(self, scope: Scope) -> bool:
-        """Whether the key carries ``scope``; every key may read, ``operate`` may run, ``admin`` may all."""
+        """Return whether the key grants a scope.
+
+        All keys can read, `operate` implies `run`, and `admin` implies all.
+        """
         if Scope.ADMIN in self.scopes or scope is Scope.READ:
             return True
         return scope in self.scopes or (scope is Scope.RUN and Scope.OPERATE in self.scopes)

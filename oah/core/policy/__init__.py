@@ -1,4 +1,4 @@
-"""Judgements: (view, rules, now, chance) → decision. One file each: `Rules`, a union of frozen decisions, one function.
+"""Pure policy functions that turn observed state and rules into immutable decisions.
 
-A policy neither loads what it judges nor applies what it decided; services do.
+Services load the state, supply the time and any random values, and apply the decision.
 """

@@ -1,7 +1,7 @@
-"""Where an outgoing call may go: what a URL may look like, and which address may be connected to.
+"""Restrict the URLs and IP addresses that outbound requests may use.
 
-A name says nothing about where it leads, so the address that is really connected to is judged, each time; the URL is
-judged for what can be seen in it. Ranges are those of the IANA special-purpose address registries.
+A host name can resolve to any address, so the resolved address is checked on every connection, in addition to the URL.
+The ranges come from the IANA special-purpose address registries.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ _NUMBER = re.compile(r"^(?:[0-9]+|0[xX][0-9A-Fa-f]*)\Z")
 
 
 class AddressRange(StrEnum):
-    """What kind of address it is, where it is not a public one."""
+    """Categories of non-public addresses."""
 
     PRIVATE = "private"
     LOOPBACK = "loopback"
     SHARED = "shared"
     """Carrier-grade NAT."""
     LINK_LOCAL = "link-local"
-    """Also where clouds serve credentials."""
+    """Includes cloud metadata services, which serve credentials."""
     RESERVED = "reserved"
     UNSPECIFIED = "unspecified"
     MULTICAST = "multicast"
@@ -65,13 +65,16 @@ _RANGES: tuple[tuple[Network, AddressRange], ...] = tuple(
 )
 _GLOBAL_V6 = IPv6Network("2000::/3")
 _EMBEDDING = (IPv6Network("::ffff:0:0/96"), IPv6Network("64:ff9b::/96"), IPv6Network("::/96"))
-"""IPv6 ranges whose addresses stand for the IPv4 address in their last four bytes."""
+"""IPv6 ranges that embed an IPv4 address in their last four bytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """``allow_private``: private, loopback and shared addresses, too. ``allowed``: networks that are allowed whatever
-    they are; unspecified and multicast addresses never are."""
+    """Exceptions to the ban on non-public addresses.
+
+    `allow_private` permits private, loopback and shared addresses. `allowed` permits specific networks. Unspecified and
+    multicast addresses are always rejected.
+    """
 
     allow_private: bool = False
     allowed: tuple[Network, ...] = ()
@@ -79,7 +82,7 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A URL, taken apart. ``host``: lower case, without brackets; ``path``: with the query."""
+    """A parsed URL. `host` is lowercase and has no brackets, and `path` includes the query string."""
 
     scheme: str
     host: str
@@ -88,13 +91,13 @@ class Target:
 
     @property
     def authority(self) -> str:
-        """As a Host header names it."""
+        """The value for the Host header."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return host if self.port == PORTS[self.scheme] else f"{host}:{self.port}"
 
 
 def parse_networks(texts: Iterable[str]) -> tuple[Network, ...]:
-    """Networks in CIDR form. Raises InvalidRequest."""
+    """Parse networks in CIDR notation. Raises `InvalidRequest` if one is malformed."""
     try:
         return tuple(ip_network(text.strip(), strict=False) for text in texts)
     except ValueError as error:
@@ -102,7 +105,7 @@ def parse_networks(texts: Iterable[str]) -> tuple[Network, ...]:
 
 
 def parse_target_url(url: str) -> Target:
-    """The URL, taken apart. Raises InvalidRequest for what is no plain http or https URL."""
+    """Parse a plain HTTP or HTTPS URL. Raises `InvalidRequest` for anything else."""
     if len(url) > MAX_URL_LENGTH or not url.isascii() or not url.isprintable() or " " in url or "\\" in url:
         raise _invalid("a URL has at most 2048 printable ASCII characters without spaces")
     found = _URL.match(url)
@@ -127,11 +130,11 @@ def _parse_host(literal: str | None, name: str | None) -> str:
             return str(IPv6Address(literal))
         except ValueError as error:
             raise _invalid("the host is no IPv6 address") from error
-    assert name is not None  # the pattern has one of both
+    assert name is not None  # the pattern captures a literal or a name
     host = name.lower()
     labels = host.removesuffix(".").split(".")
     if _NUMBER.match(labels[-1]):
-        try:  # 127.1, 0x7f000001 and 2130706433 are addresses to some resolvers: only one form is taken
+        try:  # reject 127.1, 0x7f000001 and 2130706433, which some resolvers accept
             return str(IPv4Address(host))
         except ValueError as error:
             raise _invalid("the host is no IPv4 address in dotted form") from error
@@ -145,13 +148,17 @@ def _invalid(why: str) -> InvalidRequest:
 
 
 def validate_target(where: Target, rules: Rules) -> None:
-    """Refuse what can be seen in the URL itself. Raises InvalidRequest ``address_refused``."""
+    """Check the URL's host without resolving it.
+
+    Raises:
+        InvalidRequest: With code `address_refused`, if the host is a disallowed address.
+    """
     host = where.host.removesuffix(".")
     name = "127.0.0.1" if host == "localhost" or host.endswith(".localhost") else host
     try:
         ip_address(name)
     except ValueError:
-        return  # a name: judged when it is known where it leads
+        return  # host names are checked after resolution
     reason = get_denial_reason(name, rules)
     if reason is not None:
         raise InvalidRequest(
@@ -162,7 +169,11 @@ def validate_target(where: Target, rules: Rules) -> None:
 
 
 def get_denial_reason(address: str, rules: Rules) -> str | None:
-    """Why a call may not be connected to this address; None: it may. Raises ValueError for what is no address."""
+    """Return why an address is disallowed, or None if it is allowed.
+
+    Raises:
+        ValueError: If the text is not an IP address.
+    """
     found = ip_address(address.partition("%")[0])
     effective = _unwrap_ipv4(found)
     kind = classify_address(effective)
@@ -177,7 +188,7 @@ def get_denial_reason(address: str, rules: Rules) -> str | None:
 
 
 def classify_address(address: Address) -> AddressRange | None:
-    """What kind of address it is; None: a public one."""
+    """Return the address's category, or None if it is public."""
     for network, kind in _RANGES:
         if address in network:
             return kind
@@ -187,7 +198,7 @@ def classify_address(address: Address) -> AddressRange | None:
 
 
 def _unwrap_ipv4(address: Address) -> Address:
-    """The IPv4 address that an IPv6 address stands for, where it does; else itself."""
+    """Return the embedded IPv4 address if there is one, otherwise the address itself."""
     if isinstance(address, IPv4Address) or int(address) <= 1:
         return address
     if any(address in network for network in _EMBEDDING):

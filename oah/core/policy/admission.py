@@ -1,7 +1,7 @@
-"""What is let in: texts, documents, names and moments from outside, judged before anything is written.
+"""Validate external text, JSON documents, names and timestamps before they are stored.
 
-A text that SQL, a terminal or JSON could not carry is refused here, once, so that everything behind this door may
-assume clean text: no NUL (PostgreSQL refuses it, a terminal would eat it), no lone surrogate (it has no UTF-8).
+Later code can assume that text has no NUL characters, which PostgreSQL rejects and terminals drop, and no lone
+surrogates, which cannot be encoded as UTF-8.
 """
 
 from __future__ import annotations
@@ -22,28 +22,33 @@ _ENV_NAME = re.compile(r"^[A-Za-z_][A-Za-z0-9_]{0,127}\Z")
 _KEY = re.compile(r"^[\x21-\x7e]{1,255}\Z")
 _CONTROL_CHARS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 MAX_PRIORITY = 100
-"""Priorities go from minus this to this: within what a score can carry (lua/lib/session.lua)."""
+"""Largest absolute priority. It must fit in the Redis score built by `lua/lib/session.lua`."""
 MAX_TYPED_LINE_BYTES = 4_000
-"""A terminal that reads by lines keeps 4,095 bytes of one (Linux) and drops the rest without a word."""
+"""In canonical mode, Linux terminals silently truncate lines at 4,095 bytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """Bounds on what is accepted; sizes in bytes of UTF-8."""
+    """Input limits. Sizes are in UTF-8 bytes."""
 
     input_bytes: int = 1024 * 1024
     title_bytes: int = 512
     note_bytes: int = 16 * 1024
     document_bytes: int = 64 * 1024
-    """Labels, metadata and env, each as a whole."""
+    """Applies separately to labels, metadata and the environment."""
     document_depth: int = 16
     furthest: timedelta = timedelta(days=3660)
-    """The furthest moment or longest duration that may be asked for."""
+    """Maximum duration, and maximum distance of a timestamp from now."""
     retries: int = 100
 
 
 def validate_text(text: str, *, what: str, limit: int, empty: bool = True) -> str:
-    """The text, if it can be carried. Raises InvalidRequest, PayloadTooLarge. ``empty``: whether it may be."""
+    """Validate and return a text.
+
+    Raises:
+        InvalidRequest: If it has a NUL or lone surrogate, or is blank while `empty` is false.
+        PayloadTooLarge: If it exceeds `limit` bytes.
+    """
     if "\0" in text:
         raise InvalidRequest(f"{what} contains a NUL character", code="invalid_text")
     if _SURROGATE.search(text):
@@ -57,14 +62,21 @@ def validate_text(text: str, *, what: str, limit: int, empty: bool = True) -> st
 
 
 def validate_run_input(text: str, rules: Rules) -> str:
-    """A run's input. Raises InvalidRequest (``empty_input``, ``invalid_text``), PayloadTooLarge."""
+    """Validate and return a run's input.
+
+    Raises:
+        InvalidRequest: With code `empty_input` or `invalid_text`.
+        PayloadTooLarge: If it exceeds the input limit.
+    """
     return validate_text(text, what="input", limit=rules.input_bytes, empty=False)
 
 
 def validate_typed_text(text: str) -> None:
-    """A text that is typed to a working agent: no keys among it, and no line that a terminal would cut.
+    """Validate text that will be typed into a running agent.
 
-    Raises InvalidRequest (``invalid_text``), PayloadTooLarge.
+    Raises:
+        InvalidRequest: With code `invalid_text`, if it has control characters other than tab and newline.
+        PayloadTooLarge: If a line is too long for the terminal.
     """
     found = _CONTROL_CHARS.search(text)
     if found is not None:
@@ -77,7 +89,12 @@ def validate_typed_text(text: str) -> None:
 
 
 def validate_document(value: Mapping[str, Any], *, what: str, rules: Rules) -> Mapping[str, Any]:
-    """A free document (metadata): clean texts, finite numbers, bounded size and depth. Raises as ``clean``."""
+    """Validate and return a free-form JSON document, such as metadata.
+
+    Raises:
+        InvalidRequest: If it has invalid text or numbers, or is nested too deeply.
+        PayloadTooLarge: If it exceeds the size limit.
+    """
     size = _validate_and_measure(value, what, rules.document_depth)
     if size > rules.document_bytes:
         raise PayloadTooLarge(f"{what} has about {size} bytes, the limit is {rules.document_bytes}")
@@ -109,7 +126,12 @@ def _validate_and_measure(value: Any, what: str, depth: int) -> int:
 
 
 def validate_environment(env: Mapping[str, EnvValue], rules: Rules) -> Mapping[str, EnvValue]:
-    """Additions to an agent's environment; of a secret only its name is known here. Raises as ``clean``."""
+    """Validate an agent's extra environment variables without resolving secrets.
+
+    Raises:
+        InvalidRequest: If a name, value or secret reference is invalid.
+        PayloadTooLarge: If the environment exceeds the size limit.
+    """
     for name, value in env.items():
         if not _ENV_NAME.match(name):
             raise InvalidRequest(f"'{name[:80]}' is no name of an environment variable")
@@ -124,7 +146,7 @@ def validate_environment(env: Mapping[str, EnvValue], rules: Rules) -> Mapping[s
 
 
 def validate_name(text: str, *, what: str) -> str:
-    """A name of a pool, an agent, a workspace. Raises InvalidRequest."""
+    """Return a valid pool, agent or workspace name, or raise `InvalidRequest`."""
     if not NAME_PATTERN.match(text):
         raise InvalidRequest(
             f"'{text[:80]}' is no {what} name", hint="lower-case letters, digits, '.', '_', '-'; at most 63 characters"
@@ -133,21 +155,21 @@ def validate_name(text: str, *, what: str) -> str:
 
 
 def validate_idempotency_key(text: str | None) -> str | None:
-    """A key of 1 to 255 visible ASCII characters. Raises InvalidRequest."""
+    """Return the key if it is None or 1 to 255 visible ASCII characters, or raise `InvalidRequest`."""
     if text is not None and not _KEY.match(text):
         raise InvalidRequest("an idempotency key has 1 to 255 visible ASCII characters", code="invalid_idempotency_key")
     return text
 
 
 def validate_priority(value: int) -> int:
-    """Of a run among those of its workspace. Raises InvalidRequest."""
+    """Return the run priority if it is in range, or raise `InvalidRequest`."""
     if not -MAX_PRIORITY <= value <= MAX_PRIORITY:
         raise InvalidRequest(f"priority must be {-MAX_PRIORITY} to {MAX_PRIORITY}")
     return value
 
 
 def validate_duration(seconds: float | None, *, what: str, rules: Rules, zero: bool = False) -> timedelta | None:
-    """Seconds from outside as a duration; ``zero``: whether none at all is allowed. Raises InvalidRequest."""
+    """Convert seconds to a duration, or raise `InvalidRequest` if out of range. Set `zero` to allow 0."""
     if seconds is None:
         return None
     if not math.isfinite(seconds) or seconds < 0 or (seconds == 0 and not zero):
@@ -158,7 +180,7 @@ def validate_duration(seconds: float | None, *, what: str, rules: Rules, zero: b
 
 
 def validate_timestamp(value: datetime | None, *, what: str, now: datetime, rules: Rules) -> datetime | None:
-    """A moment from outside, with a zone and not too far away. Raises InvalidRequest."""
+    """Return the timestamp if it has a time zone and is in range, or raise `InvalidRequest`."""
     if value is None:
         return None
     if value.tzinfo is None:

@@ -1,11 +1,11 @@
-"""Who answers what a program asks: a person, or a rule that somebody has written for such questions.
+"""Decide whether a rule answers an agent's question or a user must answer it.
 
-Guarantees: without a rule a person is asked. What blocks a program for good (a login, a failure) no rule answers, and a
-dialog that no profile knows only a rule that names `unknown`. A rule that denies comes before all others, then the
-workspace's rules, then the profile's, each in their order. A rule answers only with a choice that the dialog offers;
-where that is not there, or not the only one, a person is asked: nothing is guessed. Patterns see the dialog's own lines
-and nothing else, so that what a run was told to do cannot look like a question; where that cannot be told, because the
-dialog's lines are not all there or not the only ones, a person is asked instead of a rule with a pattern.
+Deny rules take precedence, then workspace rules, then profile rules, each in order. The user is asked if no rule
+matches, or if the rule's answer does not identify exactly one choice. Rules never answer login or fatal dialogs, and
+apply to unrecognised dialogs only if they list `unknown`.
+
+Patterns see only the dialog's own lines, so a prompt cannot imitate a question. If those lines cannot be isolated and
+an applicable rule has a pattern, the user is asked.
 """
 
 from __future__ import annotations
@@ -19,26 +19,26 @@ from oah.core.model.question import Choice, DialogKind, Question
 from oah.errors import InvalidRequest
 
 UNKNOWN = "unknown"
-"""The name of a dialog that no rule of its profile knows."""
+"""The name given to a dialog that the profile does not recognize."""
 MAX_ANSWER_RULES = 100
 MAX_PATTERN_LENGTH = 1_000
-"""Characters of a pattern."""
+"""Maximum characters in a pattern."""
 _YES = ("yes", "allow", "allow once", "approve", "proceed", "yes, proceed", "yes, allow once", "accept", "y", "ok")
 _NO = ("no", "deny", "reject", "cancel", "don't allow", "do not allow", "n")
 
 
 class Pattern(Protocol):
-    """A compiled RE2."""
+    """A compiled RE2 pattern."""
 
     def search(self, text: str, /) -> object: ...
 
 
 Compile = Callable[[str], Pattern]
-"""Raises InvalidRequest for what RE2 refuses."""
+"""Compiles a pattern, raising `InvalidRequest` if RE2 rejects it."""
 
 
 class Action(StrEnum):
-    """What a rule wants."""
+    """The action that a matching rule takes."""
 
     ASK = "ask"
     ALLOW = "allow"
@@ -47,8 +47,11 @@ class Action(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """It fits a question that has one of its ``names``, is of one of its ``kinds`` and has a line its ``pattern``
-    matches; what is not said fits all. ``answer``: the choice, by key or words; None: the plain yes or no."""
+    """An automatic answer rule.
+
+    A question must match each of `names`, `kinds` and `pattern` that is set. `answer` is a choice's key or label; None
+    selects the plain yes or no choice.
+    """
 
     action: Action
     name: str
@@ -58,13 +61,13 @@ class Rule:
     answer: str | None = None
 
     def matches(self, question: Question) -> bool:
-        """Whether it speaks of this question."""
+        """Return whether the question matches the rule's names, kinds and pattern."""
         if not self.applies_to(question):
             return False
         return self.pattern is None or any(self.pattern.search(line) for line in question.text.splitlines())
 
     def applies_to(self, question: Question) -> bool:
-        """Whether it does as far as name and kind say."""
+        """Return whether the question matches the rule's names and kinds, ignoring its pattern."""
         if self.names and question.name not in self.names:
             return False
         if question.name == UNKNOWN and UNKNOWN not in self.names:
@@ -74,7 +77,7 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """In the order in which they are asked."""
+    """Workspace and profile rules, in evaluation order."""
 
     workspace: tuple[Rule, ...] = ()
     profile: tuple[Rule, ...] = ()
@@ -85,12 +88,12 @@ ASK_ALWAYS = Rules()
 
 @dataclass(frozen=True, slots=True)
 class AskUser:
-    """A person answers."""
+    """Forward the question to a user."""
 
 
 @dataclass(frozen=True, slots=True)
 class Approve:
-    """It may; ``choice`` is the key of a choice."""
+    """Approve the request by selecting the choice with key `choice`."""
 
     choice: str
     rule: str
@@ -98,7 +101,7 @@ class Approve:
 
 @dataclass(frozen=True, slots=True)
 class Deny:
-    """It may not; ``choice`` is the key of a choice."""
+    """Deny the request by selecting the choice with key `choice`."""
 
     choice: str
     rule: str
@@ -108,7 +111,7 @@ Decision = AskUser | Approve | Deny
 
 
 def decide(question: Question, rules: Rules) -> Decision:
-    """Total: every question gets a decision."""
+    """Decide whether to approve, deny or forward a question."""
     if question.kind.is_blocking:
         return AskUser()
     applicable = [rule for rule in (*rules.workspace, *rules.profile) if rule.applies_to(question)]
@@ -147,8 +150,11 @@ _KEYS = {"action", "name", "names", "kinds", "matches", "answer"}
 
 
 def parse_answer_rules(tables: Sequence[Mapping[str, Any]], compile_: Compile, *, source: str) -> tuple[Rule, ...]:
-    """Rules as a profile's ``[[answers]]`` or a workspace's ``answers`` say them. Raises InvalidRequest
-    ``invalid_answers`` that names the rule."""
+    """Parse a profile's `[[answers]]` tables or a workspace's `answers`.
+
+    Raises:
+        InvalidRequest: With code `invalid_answers`, naming the rule.
+    """
     if len(tables) > MAX_ANSWER_RULES:
         raise _invalid(source, f"at most {MAX_ANSWER_RULES} rules")
     return tuple(_parse_rule(table, compile_, f"{source} {n}") for n, table in enumerate(tables, 1))

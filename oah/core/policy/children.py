@@ -1,8 +1,8 @@
-"""What the agent of a run may start by itself: runs below its own, in sessions that it has opened.
+"""Limit the child runs and sessions that an agent can create.
 
-Agents are not trusted. Whatever a child gets its parent's agent could have asked for already: the same agent and pool
-unless the deployment names others, no secret and no repository that its own session has not, a class that comes after
-people's. How many there are is bounded here; queues, rates and caps of the workspace bound them as they do all runs.
+Agents are untrusted, so a child gets no more access than its parent. It uses the same agent and pool unless the
+deployment allows others, only the parent's secrets and repository, and the `subagent` class. The workspace's quotas,
+rate limits and caps also apply.
 """
 
 from __future__ import annotations
@@ -20,13 +20,18 @@ from oah.errors import Conflict, Forbidden, LimitReached, RequestError
 
 ANY = "*"
 MAX_TREE_DEPTH = 64
-"""No tree may be allowed to be deeper: above a run nobody looks further than this."""
+"""Upper bound for the configured depth. Ancestor lookups stop after this many levels."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChildBounds:
-    """How far a tree grows that agents make. ``depth``: runs above the lowest; ``live``: children of one run that are
-    queued or active at once; ``in_all``: children of one run, and sessions that it opens."""
+    """Limits on a tree of runs.
+
+    Attributes:
+        depth: Maximum ancestors of a run.
+        live: Maximum queued or active children per run.
+        in_all: Maximum total children per run, and maximum sessions that it creates.
+    """
 
     depth: int = 5
     live: int = 32
@@ -35,13 +40,17 @@ class ChildBounds:
 
 @dataclass(frozen=True, slots=True)
 class ChildAllowlist:
-    """Agents and pools of children besides those of the parent's own session; ``*``: any."""
+    """Agents and pools that children may use in addition to the parent's. `*` allows any."""
 
     agents: frozenset[str] = frozenset()
     pools: frozenset[str] = frozenset()
 
     def check(self, lane: Lane, own: Lane) -> None:
-        """Raises Forbidden (``child_agent``, ``child_pool``)."""
+        """Check that a child may use the lane.
+
+        Raises:
+            Forbidden: With code `child_agent` or `child_pool`.
+        """
         if lane.profile != own.profile and not self.agents & {lane.profile, ANY}:
             raise Forbidden(
                 f"an agent of '{own.profile}' starts no '{lane.profile}'",
@@ -58,7 +67,7 @@ class ChildAllowlist:
 
 @dataclass(frozen=True, slots=True)
 class ParentCounts:
-    """A run that is to have one child more. ``depth``: how many runs are above it."""
+    """A parent run's number of ancestors (`depth`), unfinished children and total children."""
 
     depth: int
     live: int
@@ -66,7 +75,7 @@ class ParentCounts:
 
 
 def find_child_limit_error(family: ParentCounts, bounds: ChildBounds) -> RequestError | None:
-    """Why it gets no further child; None: it does."""
+    """Return an error if another child would exceed a limit, otherwise None."""
     if family.depth + 1 > bounds.depth:
         return Conflict(
             f"there are {family.depth} runs above this one: its child would be too deep", code="tree_too_deep"
@@ -83,7 +92,11 @@ def find_child_limit_error(family: ParentCounts, bounds: ChildBounds) -> Request
 
 
 def resolve_parent(asked: str | None, own: RunId) -> RunId:
-    """The parent of what its agent starts is the run itself. Raises Forbidden (``not_its_child``)."""
+    """Return the calling run as the parent of a new child.
+
+    Raises:
+        Forbidden: With code `not_its_child`, if a different parent was requested.
+    """
     if asked is not None and asked != own:
         raise Forbidden(
             "the key of a run starts children of that run only", code="not_its_child", hint="leave parent_run_id out"
@@ -92,7 +105,11 @@ def resolve_parent(asked: str | None, own: RunId) -> RunId:
 
 
 def validate_child_run(run_class: RunClass, on_busy: OnBusy) -> None:
-    """Of a run that an agent starts. Raises Forbidden (``child_class``, ``child_steer``)."""
+    """Validate the options of a run submitted by an agent.
+
+    Raises:
+        Forbidden: With code `child_class` or `child_steer`.
+    """
     if run_class is not RunClass.SUBAGENT:
         raise Forbidden(f"what an agent starts is of class {RunClass.SUBAGENT}", code="child_class")
     if on_busy is OnBusy.STEER:
@@ -100,9 +117,10 @@ def validate_child_run(run_class: RunClass, on_busy: OnBusy) -> None:
 
 
 def can_submit_to(session: Session, own: Session, run_id: RunId) -> bool:
-    """Whether the run's agent may give work to this session; what it may not see it is told nothing of.
+    """Return whether the run may submit to a session. If not, callers must not reveal that it exists.
 
-    Raises Conflict (``own_session``): there a child would wait for the end of its parent, which waits for the child.
+    Raises:
+        Conflict: With code `own_session`. A child in its parent's session would deadlock with the parent.
     """
     if session.id == own.id:
         raise Conflict(
@@ -116,8 +134,14 @@ def can_submit_to(session: Session, own: Session, run_id: RunId) -> bool:
 def validate_child_session(
     env: Mapping[str, EnvValue], worktree: Worktree | None, own: Session, *, wake: WakeMode = WakeMode.LAZY
 ) -> None:
-    """Of a session that an agent opens: nothing comes in that its own has not, and messages start nothing there: what
-    they start is nobody's child. Raises Forbidden (``child_secret``, ``child_worktree``, ``child_wake``)."""
+    """Validate the options of a session created by an agent.
+
+    The session may use only the parent's secrets and repository. Eager wakes are forbidden because wake runs have no
+    parent.
+
+    Raises:
+        Forbidden: With code `child_secret`, `child_worktree` or `child_wake`.
+    """
     if wake is not WakeMode.LAZY:
         raise Forbidden(
             "messages start no agent in a session that an agent opens", code="child_wake", hint="submit runs"
@@ -131,5 +155,5 @@ def validate_child_session(
 
 
 def has_repository(worktree: Worktree, own: Session) -> bool:
-    """Whether its own session is a worktree of that repository: else it gets none, not even its workspace's."""
+    """Return whether the parent session uses this repository. This is required even for the workspace's default."""
     return own.worktree is not None and worktree.repo == own.worktree.repo

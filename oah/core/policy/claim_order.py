@@ -1,8 +1,8 @@
-"""In which order one claim looks through lanes and classes.
+"""Choose the order in which a claim searches lanes and classes.
 
-Guarantees: what waited and may go on (`resume`) is looked at first; the classes share first looks by weight, evenly
-spread; every lane is first in every class at some claim, so nothing starves, suspects included; the order is a function
-of the claim's counter. Suspects are looked at last, except in their own turn, and only with a place for one.
+The `resume` class always comes first. The other classes take the next position by weighted round-robin, and lanes
+rotate, so nothing starves. Suspect sessions come last except on their turn, and only if the worker can accept one. The
+order is deterministic for a given claim counter.
 """
 
 from __future__ import annotations
@@ -19,8 +19,11 @@ Order = tuple[tuple[Lane, ReadyClass], ...]
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """First looks per cycle and class. `subagent_reserve`: so many slots take only `resume` and `subagent`, so that
-    parents that wait for children cannot fill a pool."""
+    """Round-robin weights for each class.
+
+    `subagent_reserve` slots accept only `resume` and `subagent` work, so that parents waiting for children cannot fill
+    a pool.
+    """
 
     interactive: int = 8
     subagent: int = 4
@@ -31,7 +34,7 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The claim to be made: the lanes served, idle slots, whether a place for a suspect is free."""
+    """The worker's lanes and idle slots, and whether it can accept a suspect session."""
 
     lanes: tuple[Lane, ...]
     idle: int
@@ -40,7 +43,7 @@ class View:
 
 @cache
 def build_class_cycle(rules: Rules) -> tuple[ReadyClass, ...]:
-    """One cycle of first looks, evenly spread (each step the class that is furthest behind its share)."""
+    """Build one cycle of classes using smooth weighted round-robin."""
     weights = {
         ReadyClass.INTERACTIVE: rules.interactive,
         ReadyClass.SUBAGENT: rules.subagent,
@@ -60,7 +63,7 @@ def build_class_cycle(rules: Rules) -> tuple[ReadyClass, ...]:
 
 
 def build_claim_order(view: View, rules: Rules, *, counter: int) -> Order:
-    """The (lane, class) pairs of claim number `counter`, first look first. Empty without lanes."""
+    """Return the (lane, class) pairs to search, in order, for claim number `counter`."""
     if not view.lanes:
         return ()
     cycle = build_class_cycle(rules)

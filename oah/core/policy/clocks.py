@@ -1,9 +1,10 @@
-"""Whether a clock that judges leases or marks has jumped: recovery holds for one lease when it has (I7).
+"""Detect jumps in the Redis and database clocks. Recovery pauses for one lease period after a jump.
 
-The leader reads Redis's and the database's clock, each between two readings of its own CLOCK_BOOTTIME. Each clock is
-compared with boottime, not with the other: two servers on one host step together. Offsets are intervals, as wide as
-the reading took; a jump is what the intervals prove. A reading wider than half the margin proves nothing either way:
-that pass decides nothing. Small steps add up, so every sample of the last lease is a baseline.
+Each clock is compared with the leader's CLOCK_BOOTTIME, because two servers on one host would jump together. A sample's
+uncertainty is its round-trip time, and only movement beyond that counts. A sample that takes more than half the margin
+is inconclusive and suspends recovery for that pass.
+
+Each sample is compared with all samples from the last lease period, to catch small steps that add up.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from datetime import timedelta
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """`margin`: what a clock may be off within a lease before two agents could meet."""
+    """The lease duration, and the clock error (`margin`) tolerable within it before two agents could overlap."""
 
     lease: timedelta
     margin: timedelta
@@ -22,7 +23,7 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class ClockSample:
-    """One reading of a server's clock (seconds), taken between two readings of CLOCK_BOOTTIME (seconds)."""
+    """A server clock value, read between two CLOCK_BOOTTIME values. All are in seconds."""
 
     before: float
     clock: float
@@ -34,7 +35,7 @@ class ClockSample:
         return self.after - self.before
 
     def drift_since(self, earlier: ClockSample) -> float:
-        """Seconds that the clock has certainly moved against boottime since `earlier`; 0 if nothing is proven."""
+        """Return the signed drift in seconds since `earlier` that measurement uncertainty cannot explain."""
         low = (self.clock - self.after) - (earlier.clock - earlier.before)
         high = (self.clock - self.before) - (earlier.clock - earlier.after)
         if low > 0:
@@ -44,7 +45,7 @@ class ClockSample:
 
 @dataclass(frozen=True, slots=True)
 class ClockState:
-    """What a leader remembers of one clock. Make a new one at every beginning of leadership."""
+    """Jump detection state for one clock. Create a new one for each leadership term."""
 
     samples: tuple[ClockSample, ...] = ()
     hold_until: float = 0.0
@@ -53,17 +54,17 @@ class ClockState:
     blurred: bool = False
 
     def on_hold(self, boottime: float) -> bool:
-        """Whether recovery must not decide now."""
+        """Return whether recovery must be suspended."""
         return self.blurred or boottime < self.hold_until
 
 
 def create_clock_state(boottime: float, rules: Rules) -> ClockState:
-    """A new leader knows no baseline: its first lease is a hold."""
+    """Create the initial state. A new leader has no baseline, so recovery waits for one lease period."""
     return ClockState(hold_until=boottime + rules.lease.total_seconds())
 
 
 def record_clock_sample(seen: ClockState, reading: ClockSample, rules: Rules) -> ClockState:
-    """The watch after one more reading."""
+    """Add a sample and return the new state, suspending recovery if the clock has jumped."""
     if reading.uncertainty > rules.margin.total_seconds() / 2:
         return ClockState(seen.samples, seen.hold_until, seen.last_step, blurred=True)
     steps = [reading.drift_since(earlier) for earlier in seen.samples]

@@ -1,7 +1,7 @@
-"""Whether the broker's data is the incarnation that SQL believes in (I9).
+"""Check that the broker's epoch matches the one recorded in SQL.
 
-Missing, other and unknown ids are suspect, and so is a known id in a server that restarted: an old snapshot speaks
-of the right epoch with yesterday's queues. Where the server hides its run id, or lives in process, the id alone counts.
+A matching ID is not enough after a server restart, because an old snapshot can have the right epoch and stale queues.
+If the server hides its run ID, or the broker is in-process, only the epoch ID is compared.
 """
 
 from __future__ import annotations
@@ -14,33 +14,33 @@ from oah.core.model.ids import EpochId
 
 
 class EpochMismatch(StrEnum):
-    """Why an epoch is not believed; the label of `oah_epochs_minted_total`."""
+    """Why an epoch is not trusted. Used as the label of `oah_epochs_minted_total`."""
 
     FIRST = "first"
-    """SQL has none yet."""
+    """SQL has no epoch yet."""
     MISSING = "missing"
-    """The broker has none: flushed, evicted or new."""
+    """The broker has no epoch because it is new, was flushed or evicted the key."""
     OLDER = "older"
-    """The broker has one that SQL has left behind: an old snapshot, or a leader that died between the stores."""
+    """The broker has a superseded epoch: it loaded an old snapshot, or a leader died between the two writes."""
     UNKNOWN = "unknown"
-    """The broker has one that SQL never knew: another deployment's data, or SQL went back in time."""
+    """SQL has no record of the broker's epoch: it belongs to another deployment, or SQL was rolled back."""
     SERVER_CHANGED = "server_changed"
-    """The right id in a server that restarted or was replaced."""
+    """The epoch matches, but the server was restarted or replaced."""
 
 
 @dataclass(frozen=True, slots=True)
 class Trusted:
-    """Go on."""
+    """The epoch is current and open."""
 
 
 @dataclass(frozen=True, slots=True)
 class Unfinished:
-    """The right epoch, still rebuilding: whoever leads continues."""
+    """The epoch is current, but the leader must finish rebuilding it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Suspect:
-    """The leader mints a new epoch over `seen`."""
+    """The leader must replace the broker's epoch with a new one."""
 
     why: EpochMismatch
 
@@ -49,7 +49,7 @@ Decision = Trusted | Unfinished | Suspect
 
 
 def evaluate_epoch(view: EpochView, newest: EpochId | None, *, known: bool) -> Decision:
-    """Compare what the broker says with the `newest` id of SQL; `known`: SQL has the broker's id among all it had."""
+    """Compare the broker's epoch with the newest in SQL. `known` means that SQL has a record of the broker's ID."""
     if newest is None:
         return Suspect(EpochMismatch.FIRST)
     if view.id is None:

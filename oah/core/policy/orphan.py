@@ -1,8 +1,10 @@
-"""Whether the owner of a session is gone: the judgement of the two witnesses (I5).
+"""Decide whether a session's owner is lost.
 
-An owner row is an orphan when *both* witnesses are stale for a whole lease, the broker has been telling one story for
-a whole lease, and no clock has been seen to jump. The caller reads SQL first and the lease second, and names the
-`seen_at` that it read when it acts: then no later confirmation can be overlooked, however slow the caller is.
+A session is orphaned when neither Redis nor SQL has confirmed its lease for a full lease period, the epoch has been
+open for that long, and no clock jump was detected.
+
+The caller must read SQL before Redis, and make its write conditional on the `seen_at` that it read. A later
+confirmation then cannot be missed, however slow the caller is.
 """
 
 from __future__ import annotations
@@ -15,18 +17,20 @@ from oah.core.model.session import Placement
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """`lease`: L, the life of a lease and of a mark."""
+    """`lease` is the lifetime of both a Redis lease and a SQL liveness mark."""
 
     lease: timedelta
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """One owner row and what the broker says of its session.
+    """An owner row and the broker's state for its session, read in that order.
 
-    `mark_age` by the database's clock when the row was read; `place`, `same_token`, `life` (remaining; negative when
-    passed) by the broker, read after the row; `open_for`: how long the shard has been open under this epoch, None
-    while it is not; `on_hold`: a clock stepped or the leader is new.
+    Attributes:
+        mark_age: Age of the liveness mark, by the database clock.
+        life: Remaining lease time in the broker. Negative once expired.
+        open_for: How long the shard has been open in this epoch, or None if it is not open.
+        on_hold: Whether recovery is suspended after a clock jump or leader change.
     """
 
     mark_age: timedelta
@@ -39,12 +43,12 @@ class View:
 
 @dataclass(frozen=True, slots=True)
 class Orphan:
-    """Both witnesses are stale: recovery may decide about the run."""
+    """Both the lease and the liveness mark have expired, so the run can be recovered."""
 
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """The lease is gone, the mark is not: leased again, only until the mark becomes stale."""
+    """The lease is gone but the liveness mark is valid. Restore the lease until the mark expires."""
 
     life: timedelta
 
@@ -60,7 +64,7 @@ Decision = Orphan | Restore | Wait
 
 
 def evaluate_owner(view: View, rules: Rules) -> Decision:
-    """The decision about one owner row. A lease in another's name does not witness for this one."""
+    """Decide how to handle an owner row. A lease with a different claim token does not confirm this owner."""
     holds_lease = view.place in (Placement.LEASED, Placement.PARKED) and view.same_token
     if holds_lease and view.life is not None and view.life > timedelta(0):
         return Wait("leased")

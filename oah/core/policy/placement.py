@@ -1,4 +1,4 @@
-"""Where the broker ought to have a session, as SQL sees it, and whether it has it there (I11)."""
+"""Compare a session's state in the broker with SQL and choose a repair."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from oah.core.model.session import HoldReason, Placement
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """`lease`: a mark younger than this is a valid owner's."""
+    """An owner is valid while its liveness mark is younger than `lease`."""
 
     lease: timedelta
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """One session with queued runs. `mark_age` None: it has no owner row."""
+    """State of a session with queued runs. `mark_age` is None if it has no owner row."""
 
     eligible: ReadyClass | None
     holds: tuple[HoldReason, ...]
@@ -33,19 +33,19 @@ class InPlace:
 
 @dataclass(frozen=True, slots=True)
 class PutReady:
-    """An eligible run and no place."""
+    """Mark the session ready, because it has an eligible run."""
 
     ready_class: ReadyClass
 
 
 @dataclass(frozen=True, slots=True)
 class PutHeld:
-    """Held in SQL, not in the broker."""
+    """Hold the session in the broker, because it is held in SQL."""
 
 
 @dataclass(frozen=True, slots=True)
 class PutLeased:
-    """A valid owner that the broker does not know: leased again until the mark becomes stale."""
+    """Restore a valid owner's missing lease until its liveness mark expires."""
 
     life: timedelta
 
@@ -54,10 +54,10 @@ Decision = InPlace | PutReady | PutHeld | PutLeased
 
 
 def evaluate_placement(view: View, rules: Rules) -> Decision:
-    """Compare. An owner comes before holds, holds before eligible runs.
+    """Choose a repair. An owner takes precedence over holds, and holds over eligible runs.
 
-    A lease in another's name is a claim in flight or one that will pass: starting and the sweep see to it. An owner
-    row whose mark is stale is recovery's, not ours.
+    Existing leases are left alone: a mismatched one is a claim in flight or will expire. Stale owners are left to
+    recovery.
     """
     leased = view.place in (Placement.LEASED, Placement.PARKED)
     if view.mark_age is not None:

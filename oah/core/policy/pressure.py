@@ -1,7 +1,6 @@
-"""Whether a machine is under pressure: then its worker opens no slots and claims nothing, before the machine suffers.
+"""Detect resource pressure, during which a worker opens no slots and claims no sessions.
 
-A pressure begins where a figure reaches its threshold, and ends when the figure has fallen clearly below it, but not
-before it has lasted a while: a figure that trembles around the threshold changes nothing.
+Pressure starts when a metric reaches its threshold. Hysteresis and a minimum duration prevent flapping.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from enum import StrEnum
 
 
 class Resource(StrEnum):
-    """What may be under pressure."""
+    """A monitored host resource."""
 
     MEMORY = "memory"
     LOAD = "load"
@@ -22,22 +21,26 @@ class Resource(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Usage:
-    """What a machine uses now; None: cannot be measured. ``memory`` and ``disk``: of what there is, 0 to 1. ``load``:
-    processes that run or want to, per core."""
+    """Current resource usage. None means that a value cannot be measured.
+
+    `memory` and `disk` are fractions from 0 to 1. `load` is runnable processes per core.
+    """
 
     memory: float | None = None
     load: float | None = None
     disk: float | None = None
 
     def get(self, resource: Resource) -> float | None:
-        """One figure."""
+        """Return the usage of one resource."""
         return {Resource.MEMORY: self.memory, Resource.LOAD: self.load, Resource.DISK: self.disk}[resource]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
-    """Thresholds in the units of `Usage`; 0: not looked at. ``hysteresis``: the part of its threshold that a figure has
-    to fall below it. ``hold``: no pressure is shorter."""
+    """Pressure thresholds in the units of `Usage`. A threshold of 0 disables its check.
+
+    Pressure lasts at least `hold`, and ends when usage falls below `threshold * (1 - hysteresis)`.
+    """
 
     memory: float = 0.92
     load: float = 8.0
@@ -46,13 +49,13 @@ class Rules:
     hold: timedelta = timedelta(seconds=10)
 
     def threshold(self, resource: Resource) -> float:
-        """Of one figure."""
+        """Return the threshold for one resource."""
         return {Resource.MEMORY: self.memory, Resource.LOAD: self.load, Resource.DISK: self.disk}[resource]
 
 
 @dataclass(frozen=True, slots=True)
 class Pressure:
-    """What is under pressure, each since a moment of the caller's monotonic clock. True when anything is."""
+    """Resources under pressure, with their monotonic start times. Truthy if there are any."""
 
     since: Mapping[Resource, float] = field(default_factory=dict)
 
@@ -61,12 +64,12 @@ class Pressure:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """For people and the registry."""
+        """Names of the resources under pressure."""
         return tuple(str(resource) for resource in Resource if resource in self.since)
 
 
 def evaluate_pressure(usage: Usage, rules: Rules, before: Pressure, *, now: float) -> Pressure:
-    """The pressure now. A figure that cannot be measured (any more) is none."""
+    """Return the new pressure state. A resource that cannot be measured is not under pressure."""
     since: dict[Resource, float] = {}
     for resource in Resource:
         started_at = before.since.get(resource)

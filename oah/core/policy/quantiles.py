@@ -1,5 +1,6 @@
-"""Quantiles of durations that many processes measure: counts in buckets whose edges grow by a tenth, so that what one
-process has seen is a few numbers, two of them add up, and a quantile of the sum is right within five per cent.
+"""Compact duration histograms that can be merged across processes.
+
+Bucket bounds grow by 10%, so quantile estimates are accurate to within 5%.
 """
 
 from __future__ import annotations
@@ -11,23 +12,23 @@ from datetime import timedelta
 
 GROWTH = 1.1
 FIRST_BUCKET_SECONDS = 0.001
-"""Seconds of the upper edge of bucket 0."""
+"""Upper bound of bucket 0."""
 LAST_BUCKET = 250
-"""The last bucket: longer than twenty months."""
+"""Index of the last bucket, which holds all durations over about 235 days."""
 
 Buckets = Mapping[int, int]
-"""Bucket → how many."""
+"""Sample counts by bucket index."""
 
 
 def bucket_index(seconds: float) -> int:
-    """Where a duration belongs; negative ones are none."""
+    """Return the bucket index for a duration. Negative durations go in bucket 0."""
     if seconds <= FIRST_BUCKET_SECONDS:
         return 0
     return min(LAST_BUCKET, math.ceil(math.log(seconds / FIRST_BUCKET_SECONDS, GROWTH) - 1e-9))
 
 
 def merge_histograms(parts: Iterable[Buckets]) -> dict[int, int]:
-    """All together."""
+    """Add several histograms together."""
     total: Counter[int] = Counter()
     for part in parts:
         total.update(part)
@@ -35,7 +36,7 @@ def merge_histograms(parts: Iterable[Buckets]) -> dict[int, int]:
 
 
 def quantile(buckets: Buckets, share: float) -> timedelta | None:
-    """The duration that `share` of them (0 to 1) does not exceed; None of nothing."""
+    """Estimate the quantile `share` (0 to 1), or return None if the histogram is empty."""
     count = sum(buckets.values())
     if not count:
         return None
@@ -48,5 +49,5 @@ def quantile(buckets: Buckets, share: float) -> timedelta | None:
 
 
 def _bucket_midpoint(number: int) -> float:
-    """Of its edges, so that it is as wrong above as below."""
+    """Return the value with equal relative error to both bounds of a bucket."""
     return FIRST_BUCKET_SECONDS if number == 0 else FIRST_BUCKET_SECONDS * 2 * GROWTH**number / (GROWTH + 1)

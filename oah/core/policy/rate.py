@@ -1,8 +1,8 @@
-"""How often a workspace may submit: a generic cell rate (GCRA), exact to a microsecond, one number to remember.
+"""Limit a workspace's submit rate with the generic cell rate algorithm (GCRA).
 
-Guarantees: at most `burst` runs at once, never more than `burst` + `per_minute` × minutes in any stretch of time, and
-the full rate for whoever asks again when told to. The number is a moment of the database's clock; one that lies further
-ahead than it could (the clock went back, the limit was raised) is cut.
+Any interval admits at most `burst + per_minute * minutes` runs. A client that retries when advised achieves the full
+rate. The only state is one database timestamp in microseconds. It is clamped if it is too far ahead, as happens when
+the clock moves back or the limit is raised.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ MINUTE_US = 60_000_000
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """Runs per minute, and how many of them at once; at least 1 each."""
+    """Runs per minute and burst size. Both must be at least 1."""
 
     per_minute: int
     burst: int
 
     @property
     def interval_us(self) -> int:
-        """Microseconds from one run to the next."""
+        """Microseconds between runs at the sustained rate."""
         return max(MINUTE_US // self.per_minute, 1)
 
 
 def build_rate(per_minute: int | None, burst: int | None) -> Rate | None:
-    """Of a workspace; a limit without a burst lets a minute's worth in at once. None: no limit."""
+    """Build a rate limit, or return None if unlimited. `burst` defaults to `per_minute`."""
     if per_minute is None:
         return None
     return Rate(per_minute, per_minute if burst is None else burst)
@@ -35,20 +35,20 @@ def build_rate(per_minute: int | None, burst: int | None) -> Rate | None:
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """Let in; ``full_at``: what to remember."""
+    """The run is admitted. The caller must store `full_at` for the next check."""
 
     full_at: int
 
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """Not now."""
+    """The rate limit is exceeded. The client can retry after `retry_after`."""
 
     retry_after: timedelta
 
 
 def admit(full_at: int, rate: Rate, *, now_us: int) -> Admitted | Refused:
-    """One more run. ``full_at``: what was remembered, 0 at first."""
+    """Try to admit one run. `full_at` is the value stored by the last admission, initially 0."""
     ahead = min(max(full_at, now_us), now_us + rate.burst * rate.interval_us)
     spare = now_us + (rate.burst - 1) * rate.interval_us
     if ahead > spare:

@@ -1,4 +1,4 @@
-"""What can be wrong between SQL and the broker about one session, judged by one look at both (I11)."""
+"""Classify inconsistencies between a session's state in SQL and in the broker."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from oah.core.model.session import Placement
 
 
 class Fault(StrEnum):
-    """What is wrong."""
+    """Kinds of inconsistency between SQL and the broker."""
 
     NO_PLACE = "no_place"
-    """It has an eligible run and is in no set of the broker: it would wait for ever."""
+    """The session has an eligible run but is missing from the broker, so it would never be claimed."""
     READY_WHILE_OWNED = "ready_while_owned"
-    """SQL names a live owner, the broker offers it to everybody."""
+    """The session has a live owner in SQL but is claimable in the broker."""
     OWNER_WITHOUT_LEASE = "owner_without_lease"
-    """SQL names a live owner whose lease the broker does not have."""
+    """The session has a live owner in SQL but no matching lease in the broker."""
     LEASE_WITHOUT_OWNER = "lease_without_owner"
-    """The broker has leased it; SQL names no owner."""
+    """The session is leased in the broker but has no owner in SQL."""
     STALE_OWNER = "stale_owner"
-    """The owner has marked nothing for more than a lease: recovery should have moved it."""
+    """The owner's liveness mark has expired, but the session has not been recovered."""
     READY_WHILE_HELD = "ready_while_held"
-    """SQL holds it (paused, backoff), the broker offers it."""
+    """The session is held in SQL but is claimable in the broker."""
     STALE = "stale"
-    """The broker offers it; nothing of it may start, as SQL has it."""
+    """The session is claimable but has no eligible run in SQL."""
     FOREIGN = "foreign"
-    """The broker offers it; SQL has no such session: another deployment's, or deleted."""
+    """The session is claimable but unknown to SQL. It was deleted or belongs to another deployment."""
     STRAY = "stray"
-    """A ready set names it; its own record in the broker says that it is elsewhere or nowhere."""
+    """A ready set lists the session, but the session's broker record disagrees or is missing."""
     TORN = "torn"
-    """It is ready, and in one index of several: counted and never taken, or the other way round."""
+    """The session is in only some of the ready indexes, so counts and claims disagree."""
 
 
 FAULT_DESCRIPTIONS = {
@@ -51,12 +51,12 @@ FAULT_DESCRIPTIONS = {
 LEADER_ONLY_FAULTS = frozenset(
     {Fault.READY_WHILE_OWNED, Fault.OWNER_WITHOUT_LEASE, Fault.LEASE_WITHOUT_OWNER, Fault.STALE_OWNER}
 )
-"""What only the leader puts right, who judges owners."""
+"""Ownership faults, which only the leader may repair."""
 
 
 @dataclass(frozen=True, slots=True)
 class OwnershipView:
-    """A session with an owner row. `token` None: the broker has no lease."""
+    """State of a session with an owner row. `token` is None if the broker has no lease."""
 
     mark_age: timedelta
     owner: ClaimToken
@@ -65,7 +65,7 @@ class OwnershipView:
 
 
 def find_owner_fault(seen: OwnershipView, *, lease: timedelta) -> Fault | None:
-    """An owner row against the broker's view of its session."""
+    """Check an owner row against the broker's state."""
     if seen.mark_age > lease:
         return Fault.STALE_OWNER
     match seen.place:
@@ -78,7 +78,7 @@ def find_owner_fault(seen: OwnershipView, *, lease: timedelta) -> Fault | None:
 
 
 def find_queued_fault(place: Placement, *, held: bool, eligible: bool) -> Fault | None:
-    """A session with queued runs and no owner against the broker's view of it."""
+    """Check an unowned session with queued runs against the broker's state."""
     if held:
         return Fault.READY_WHILE_HELD if place is Placement.READY else None
     if not eligible:
@@ -93,7 +93,7 @@ def find_queued_fault(place: Placement, *, held: bool, eligible: bool) -> Fault 
 
 
 def find_ready_fault(*, known: bool, eligible: bool, held: bool, owned: bool) -> Fault | None:
-    """A session that the broker offers against SQL."""
+    """Check a session that is ready in the broker against SQL."""
     if not known:
         return Fault.FOREIGN
     if owned:

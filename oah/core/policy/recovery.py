@@ -1,9 +1,8 @@
-"""What becomes of a run whose owner is gone.
+"""Decide how to recover a run whose owner is lost, as detected by `orphan.py`.
 
-Guarantees: a cancel that was asked for wins; a run is queued again at most `max_attempts` times by recovery, after
-which an operator decides; a run that waits for a tool is queued again only under `requeue_all`, because the tool may
-have done its work, and is an operator's to decide about under `requeue_running`; an owner row without an active run
-costs nobody anything. Whether the owner *is* gone is judged elsewhere (`orphan.py`).
+A pending cancellation always wins. A run is requeued at most `max_attempts` times and is then quarantined. A run
+waiting for a tool is requeued only under `requeue_all`, because the tool may already have had effects;
+`requeue_running` quarantines it. An owner row without an active run is simply deleted.
 """
 
 from __future__ import annotations
@@ -17,19 +16,19 @@ from oah.core.model.run import RecoveryStrategy, RunStatus
 Strategy = RecoveryStrategy
 
 FAIL_CLOSED = "fail_closed"
-"""The reason of a failure that says nothing about the run but that the operator wants it so."""
+"""Reason recorded when a run fails because the strategy is `fail`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """`max_attempts`: how often recovery may queue one run again; 0 = never."""
+    """The recovery strategy and the maximum number of requeues per run (0 allows none)."""
 
     strategy: Strategy
     max_attempts: int = 3
 
 
 class Source(StrEnum):
-    """Who may say what becomes of a run, the most specific first."""
+    """Sources of recovery settings, from highest to lowest precedence."""
 
     RUN = "run"
     PROFILE = "profile"
@@ -39,7 +38,7 @@ class Source(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Override:
-    """What one source says; None: nothing, the next one is asked."""
+    """Recovery settings from one source. Fields left as None are inherited."""
 
     strategy: Strategy | None = None
     max_attempts: int | None = None
@@ -49,14 +48,14 @@ NO_OVERRIDE = Override()
 
 
 def parse_override(strategy: str | None, max_attempts: int | None) -> Override:
-    """What a row says. A strategy that this release does not know says nothing."""
+    """Build an override from stored values, ignoring an unknown strategy."""
     known = Strategy(strategy) if strategy in set(Strategy) else None
     return Override(known, max_attempts)
 
 
 @dataclass(frozen=True, slots=True)
 class ResolvedRecoveryRules:
-    """The rules for one run, and which source each of the two members comes from."""
+    """The effective rules for a run and the source of each setting."""
 
     rules: Rules
     strategy_from: Source
@@ -64,7 +63,7 @@ class ResolvedRecoveryRules:
 
     @property
     def sources(self) -> Mapping[str, str]:
-        """As the run's recovery record has it."""
+        """The sources as stored in the run's recovery record."""
         return {"strategy": self.strategy_from.value, "max_attempts": self.max_attempts_from.value}
 
 
@@ -75,10 +74,10 @@ def resolve(
     profile: Override = NO_OVERRIDE,
     workspace: Override = NO_OVERRIDE,
 ) -> ResolvedRecoveryRules:
-    """Run over profile over workspace over deployment, for each member by itself.
+    """Resolve each setting from the run, profile, workspace and deployment, in that order.
 
-    A profile that the decider does not know says nothing: it judges by what it knows, and a run that is queued again
-    stays in its lane, where only workers that do know the profile take it.
+    A profile unknown to this process contributes no overrides. A requeued run stays in its lane, so only workers that
+    have the profile can claim it.
     """
     layers = ((Source.RUN, run), (Source.PROFILE, profile), (Source.WORKSPACE, workspace))
     strategy, strategy_from = deployment.strategy, Source.DEPLOYMENT
@@ -93,7 +92,7 @@ def resolve(
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The active run of an owner row, if it has one. `recovery_attempts`: what recovery has done to it so far."""
+    """State of the lost owner's run. `status` is None if there is no run."""
 
     status: RunStatus | None
     recovery_attempts: int = 0
@@ -102,35 +101,35 @@ class View:
 
 @dataclass(frozen=True, slots=True)
 class Requeue:
-    """Back to `queued` at its place, one recovery attempt more."""
+    """Requeue the run at its original position and count one recovery attempt."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Fail:
-    """`failed`; nobody is asked."""
+    """Fail the run without operator review."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Quarantine:
-    """`failed` and set aside: an operator decides."""
+    """Fail the run and set it aside for operator review."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Cancel:
-    """`cancelled`: somebody had asked for it before the owner was lost."""
+    """Cancel the run, as requested before its owner was lost."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class DropOwner:
-    """Nothing was running: only the owner row goes."""
+    """Delete the owner row. No run was active."""
 
     reason: str
 
@@ -139,7 +138,7 @@ Decision = Requeue | Fail | Quarantine | Cancel | DropOwner
 
 
 def decide(view: View, rules: Rules) -> Decision:
-    """The decision about one orphan. Total: every view gets one."""
+    """Choose the recovery action for an orphaned session."""
     if view.status is None or not view.status.active:
         return DropOwner("no_active_run")
     if view.cancel_requested:

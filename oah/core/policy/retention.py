@@ -1,8 +1,7 @@
-"""What ages out, and in which order.
+"""Compute retention periods and the order in which data is deleted.
 
-Guarantees: children go before parents, so that nothing is left that points at what is gone; events never outlive their
-run, nor a run its idempotency keys; a limit of None keeps for ever. Only what has ended ages: whether it has is for the
-store to look at.
+Dependent rows are deleted before the rows that they reference. Events and idempotency keys never outlive their run. The
+store ensures that only finished records are deleted.
 """
 
 from __future__ import annotations
@@ -12,15 +11,15 @@ from datetime import timedelta
 from enum import StrEnum
 
 MIN_IDEMPOTENCY_RETENTION = timedelta(hours=24)
-"""An idempotency key is good for at least so long: the outside interface says so."""
+"""Minimum lifetime of an idempotency key, as guaranteed by the API."""
 
 
 _HOME_RETENTION_FRACTION = 0.9
-"""A home goes when so much of its session's own time is over, at the latest."""
+"""Homes are kept for at most this fraction of the session retention period."""
 
 
 class RetentionKind(StrEnum):
-    """What ages out; the label of the metric."""
+    """Kinds of data subject to retention. Also used as a metric label."""
 
     DEAD_LETTERS = "dead_letters"
     IDEMPOTENCY_KEYS = "idempotency_keys"
@@ -29,7 +28,7 @@ class RetentionKind(StrEnum):
     HOMES = "homes"
     RUNS = "runs"
     MESSAGES = "messages"
-    """Of agents; those of other mailboxes end by themselves."""
+    """Messages for agents. Other messages expire on their own."""
     SESSIONS = "sessions"
     AUDIT = "audit"
     JOBS = "jobs"
@@ -42,12 +41,12 @@ class RetentionKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
-    """How long each is kept after its end; None: for ever. Defaults are those of the settings."""
+    """Retention periods for finished records. None keeps them forever. The defaults match the settings."""
 
     events: timedelta | None = timedelta(days=14)
     recordings: timedelta | None = timedelta(days=14)
     homes: timedelta | None = timedelta(days=7)
-    """Of closed sessions: archives here, directories where they are."""
+    """Applies to the home archives and directories of closed sessions."""
     runs: timedelta | None = timedelta(days=30)
     dead_letters: timedelta | None = timedelta(days=90)
     audit: timedelta | None = timedelta(days=90)
@@ -60,18 +59,18 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class PruneStep:
-    """What is older than ``age`` goes."""
+    """Delete records of kind `what` that are older than `age`."""
 
     what: RetentionKind
     age: timedelta
 
 
 def plan_pruning(rules: Rules) -> tuple[PruneStep, ...]:
-    """In the order in which they may go. A closed session goes when its last run could have gone."""
+    """Return the prune steps in deletion order. Closed sessions use the retention period of runs."""
     keys = max(rules.idempotency_keys, MIN_IDEMPOTENCY_RETENTION)
     runs = _get_run_retention(rules)
     ages = {
-        # A dead letter keeps its run: first the letter, then what it was about.
+        # A dead letter prevents deletion of its run, so prune dead letters first.
         RetentionKind.DEAD_LETTERS: rules.dead_letters,
         RetentionKind.IDEMPOTENCY_KEYS: keys,
         RetentionKind.EVENTS: _shorter(rules.events, runs),
@@ -92,7 +91,10 @@ def plan_pruning(rules: Rules) -> tuple[PruneStep, ...]:
 
 
 def get_home_retention(rules: Rules) -> timedelta | None:
-    """After the end of the session; before its row goes, which says that it has ended."""
+    """Return the retention period for homes.
+
+    It is shorter than that of sessions, because cleanup needs the session's row to know that it is closed.
+    """
     runs = _get_run_retention(rules)
     return _shorter(rules.homes, None if runs is None else runs * _HOME_RETENTION_FRACTION)
 

@@ -1,12 +1,10 @@
-"""Whether a failed attempt is followed by another, and after how long.
+"""Decide whether and when to retry a failed attempt.
 
-Guarantees: at most `max_retries` further attempts; what was cancelled, in whatever way, is never retried; no attempt
-that would begin at or after the run's deadline; the pause grows by a factor up to a maximum, and chance only shortens
-it. Attempts that recovery repeats are counted elsewhere (`recovery.py`): a lost worker costs no retry.
+A run is retried at most `max_retries` times, never after cancellation, and never at or past its deadline. Delays grow
+exponentially up to a maximum, and jitter only shortens them. Recovery from a lost worker does not use up a retry.
 
-Each terminal reason has a flag of its own (the table is docs/explanation/retries.md): `NEVER` retried, retried when a
-rule names it (`IF_NAMED`), and retried by default: every other code of a run that failed, a profile's own
-`failed_code` among them.
+Every error code, including a profile's `failed_code`, is retried by default unless it is in `NON_RETRYABLE_CODES` or
+`OPT_IN_RETRY_CODES`. See docs/explanation/retries.md.
 """
 
 from __future__ import annotations
@@ -29,14 +27,15 @@ OPT_IN_RETRY_CODES = frozenset(
         "input_rejected",
     }
 )
-"""Another attempt would most likely end the same way, or cost as much time again: only on request."""
+"""Codes retried only if listed in `on`, because another attempt would probably fail or take as long again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
-    """`max_retries`: further attempts; `initial`: the first pause; `jitter`: how much of a pause chance may take.
+    """Effective retry settings.
 
-    `on`: the error codes that are retried, None: the default ones.
+    `initial` is the first delay, and `jitter` is the largest fraction randomly removed from a delay. `on` lists the
+    error codes to retry; None uses the defaults.
     """
 
     max_retries: int = 0
@@ -49,8 +48,13 @@ class Rules:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View:
-    """An attempt that ended. `failed_attempts`: those before it. `stopped`: somebody wants the run to end. `left`: time
-    until the run's deadline; None: it has none."""
+    """A finished attempt.
+
+    Attributes:
+        failed_attempts: Number of failures before this attempt.
+        stopped: Whether the run was asked to stop.
+        left: Time until the run's deadline, or None if it has none.
+    """
 
     status: RunStatus
     error_code: str | None
@@ -60,7 +64,7 @@ class View:
 
 
 class Reason(StrEnum):
-    """Why there is no further attempt."""
+    """Why a run is not retried."""
 
     NOT_FAILED = "not_failed"
     STOPPED = "stopped"
@@ -71,14 +75,14 @@ class Reason(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """Once more, not before `delay` has passed."""
+    """Retry the run after `delay`."""
 
     delay: timedelta
 
 
 @dataclass(frozen=True, slots=True)
 class GiveUp:
-    """The outcome is the run's."""
+    """Do not retry. The attempt's outcome is final."""
 
     reason: Reason
 
@@ -87,7 +91,7 @@ Decision = Retry | GiveUp
 
 
 def decide(view: View, rules: Rules, *, chance: float) -> Decision:
-    """The decision about one ended attempt. `chance`: 0 to 1, drawn by the caller."""
+    """Decide whether to retry an attempt. `chance` is a random value from 0 to 1, used for jitter."""
     if view.status is RunStatus.CANCELLED or view.stopped:
         return GiveUp(Reason.STOPPED)
     if view.status not in (RunStatus.FAILED, RunStatus.TIMED_OUT):
@@ -103,7 +107,7 @@ def decide(view: View, rules: Rules, *, chance: float) -> Decision:
 
 
 def is_retryable(code: str | None, rules: Rules) -> bool:
-    """Whether an error of this code is worth another attempt. An outcome without a code says nothing, so it is not."""
+    """Return whether an error code is retryable. A missing code is not."""
     if code is None or code in NON_RETRYABLE_CODES:
         return False
     if rules.on is not None:
@@ -112,7 +116,7 @@ def is_retryable(code: str | None, rules: Rules) -> bool:
 
 
 def compute_retry_delay(failed_attempts: int, rules: Rules, *, chance: float) -> timedelta:
-    """The pause after so many failed attempts and one more: never longer than the maximum, shortened by chance."""
+    """Return the jittered retry delay, given the number of failures before the current one."""
     max_delay = rules.maximum.total_seconds()
     first = rules.initial.total_seconds()
     try:
@@ -123,7 +127,7 @@ def compute_retry_delay(failed_attempts: int, rules: Rules, *, chance: float) ->
 
 
 def apply_retry_options(rules: Rules, *overrides: RetryOptions) -> Rules:
-    """Rules with wishes on top, the last one the strongest."""
+    """Apply retry options to the rules. Later options take precedence."""
     for override in overrides:
         rules = Rules(
             max_retries=_or_default(override.max_retries, rules.max_retries),
@@ -158,9 +162,9 @@ ERROR_CODE_LABELS = frozenset(
         "other",
     }
 )
-"""Error codes as a closed set, for a metric; a profile's own code is `other`."""
+"""Error codes allowed as metric labels. All others are reported as `other`."""
 
 
 def error_code_label(code: str | None) -> str:
-    """The value of the metric's label."""
+    """Return the metric label for an error code."""
     return code if code in ERROR_CODE_LABELS else "other"

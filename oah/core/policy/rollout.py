@@ -1,9 +1,10 @@
-"""What a rolling restart does next.
+"""Compute the next step of a rolling restart.
 
-Guarantees: never more than a batch under way, and the next batch only when every worker of the last has a successor
-that served for a while; a worker that is not in the registry is not taken for ended because of that alone, its
-successor is what counts; one failure ends the rollout, and what has not been restarted goes on serving. Whom an
-operator has cordoned by name has a cordoned successor without doing of this; any other cordon ends with its worker.
+A batch starts only after every worker in the previous batch has a successor that stayed healthy for the settle period.
+Disappearing from the registry does not count as a restart. The first failure ends the rollout, and the remaining
+workers keep serving.
+
+Persistent operator cordons carry over to successors independently of the rollout. Other cordons end with their worker.
 """
 
 from __future__ import annotations
@@ -18,20 +19,22 @@ from oah.core.model.rollout import Member, Rollout, RolloutRules, RolloutState, 
 from oah.core.model.worker import WorkerReport, WorkerState
 
 EXIT_GRACE = timedelta(minutes=2)
-"""Beyond the deadline of its drain a worker has this long to end its agents, record what has ended, and go."""
+"""Time after the drain deadline for a worker to stop its agents, record outcomes and exit."""
 ASSUMED_DRAIN_DEADLINE = timedelta(hours=1)
-"""What is believed of the deadline that a worker's own settings have."""
+"""Assumed drain deadline when the rollout leaves it to the worker's settings."""
 MISSING_WORKER_TIMEOUT = timedelta(seconds=60)
-"""A worker that nobody drained and that is in no registry for this long is gone, as by a smaller pool. So long, or as
-long as the first one has to come up, a successor that has served may be missing."""
+"""A pending worker missing from the registry for this long is skipped, as after a scale-down.
+
+A successor that has served may be missing for this long, or for the health timeout if that is shorter.
+"""
 DRAIN_RESEND_INTERVAL = timedelta(seconds=5)
-"""A worker that does not report its drain after this is told again."""
+"""Delay before resending the drain command to a worker that does not report draining."""
 SERVING = (WorkerState.IDLE, WorkerState.BUSY)
 
 
 @dataclass(frozen=True, slots=True)
 class RolloutStep:
-    """What to write, and whom to tell what in the same transaction."""
+    """The updated rollout and the worker commands to write in the same transaction."""
 
     rollout: Rollout
     drain: tuple[WorkerId, ...] = ()
@@ -40,7 +43,7 @@ class RolloutStep:
 
 
 def build_members(reports: Iterable[WorkerReport]) -> tuple[Member, ...]:
-    """The members of a rollout of these workers, in the order of their names; of a name the latest incarnation."""
+    """Build rollout members from the latest incarnation of each worker, sorted by name."""
     latest: dict[tuple[str, str], WorkerReport] = {}
     for report in sorted(reports, key=lambda each: each.started_at):
         latest[report.host, report.name] = report
@@ -62,12 +65,12 @@ def _build_member(report: WorkerReport) -> Member:
 
 
 def _has_transient_cordon(report: WorkerReport) -> bool:
-    """Cordoned, and not by an operator for its name."""
+    """Return whether the worker has a cordon that ends when it restarts."""
     return report.cordoned and report.cordon is None
 
 
 def advance(rollout: Rollout, alive: Sequence[WorkerReport], now: datetime) -> RolloutStep:
-    """The next step of a rollout that is open. ``alive``: all workers of the registry; ``now``: SQL's clock."""
+    """Compute a running rollout's next step from all registered workers and the database time."""
     planner = _RolloutPlanner(rollout.rules, alive, now)
     members = tuple(planner.advance_member(member) for member in rollout.members)
     failed = next((member for member in members if member.stage is Stage.FAILED), None)
@@ -83,7 +86,7 @@ def advance(rollout: Rollout, alive: Sequence[WorkerReport], now: datetime) -> R
 
 
 def end(rollout: Rollout, state: RolloutState, error: str, alive: Sequence[WorkerReport], now: datetime) -> RolloutStep:
-    """No more of it: drains that have not ended their workers yet are taken back, the rest is left as it is."""
+    """End a rollout and cancel the drains of workers that are not yet stopping."""
     reports = {report.id: report for report in alive}
 
     def can_go_on(member: Member) -> bool:
@@ -103,7 +106,7 @@ def end(rollout: Rollout, state: RolloutState, error: str, alive: Sequence[Worke
 
 
 class _RolloutPlanner:
-    """The registry as one step sees it, and what it makes of it."""
+    """Advances rollout members against a registry snapshot and collects the workers to drain."""
 
     def __init__(self, rules: RolloutRules, alive: Sequence[WorkerReport], now: datetime) -> None:
         self._rules = rules
@@ -115,7 +118,7 @@ class _RolloutPlanner:
         self.drain: list[WorkerId] = []
 
     def advance_member(self, member: Member) -> Member:
-        """Where a member stands now."""
+        """Return the member with its stage updated."""
         match member.stage:
             case Stage.DRAINING:
                 return self._advance_draining(member)
@@ -124,12 +127,12 @@ class _RolloutPlanner:
             case Stage.SETTLING:
                 return self._advance_settling(member)
             case Stage.PENDING if member.since is not None and member.worker_id in self._by_id:
-                return replace(member, since=None)  # the registry had lost it for a moment
+                return replace(member, since=None)  # back in the registry
             case _:
                 return member
 
     def start_next_batch(self, members: tuple[Member, ...]) -> tuple[Member, ...]:
-        """The next of those that wait: first those that are there, then what became of the others."""
+        """Start pending members, in order, until the batch is full."""
         left = self._rules.batch
         chosen = []
         for member in members:
@@ -141,11 +144,11 @@ class _RolloutPlanner:
     def _advance_pending(self, member: Member) -> Member:
         report = self._by_id.get(member.worker_id)
         if report is not None and report.draining:
-            seen = member.told_at or self._now  # it may have been taken back a moment ago, and not be reported yet
+            seen = member.told_at or self._now  # the report may predate a cancelled drain
             if self._has_elapsed(seen, DRAIN_RESEND_INTERVAL):
                 return replace(member, stage=Stage.SKIPPED, since=self._now, reason="somebody else drains it")
             return replace(member, told_at=seen)
-        if self._find_successor(member) is not None:  # it was restarted meanwhile, by whomever
+        if self._find_successor(member) is not None:  # already restarted by other means
             return self._advance_starting(replace(member, stage=Stage.STARTING, since=self._now, gone_at=self._now))
         if report is not None:
             self.drain.append(member.worker_id)
@@ -173,7 +176,7 @@ class _RolloutPlanner:
 
     def _advance_starting(self, member: Member) -> Member:
         successor = self._find_successor(member)
-        if successor is None and member.worker_id in self._by_id:  # the registry had lost it for a moment
+        if successor is None and member.worker_id in self._by_id:  # back in the registry
             return replace(member, stage=Stage.DRAINING, gone_at=None)
         problem = "nobody has started it again" if successor is None else self._find_health_problem(member, successor)
         late = self._has_elapsed(member.gone_at or self._now, self._rules.health)
@@ -212,7 +215,7 @@ class _RolloutPlanner:
         return None if latest is None or latest.id == member.worker_id else latest
 
     def _find_health_problem(self, member: Member, successor: WorkerReport) -> str | None:
-        """What its successor lacks; None: it is healthy."""
+        """Return why the successor is unhealthy, or None if it is healthy."""
         if successor.state not in SERVING:
             return f"it is {successor.state}"
         if successor.draining or _has_transient_cordon(successor):

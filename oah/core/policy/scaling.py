@@ -1,12 +1,10 @@
-"""How many units of capacity a pool should have: one policy for slots of a worker process and for replicas of a fleet.
+"""Compute the desired capacity of a pool, in units of either worker slots or replicas.
 
-A unit is what the caller scales: a slot, or a replica with `slots_per_unit` of them. The answer is a function of what
-is seen, of the size now and of the history that the answer before returned; nothing else is remembered.
+The decision depends only on the signals, the current size and the history returned by the previous call. Demand is
+queued plus running work, so an empty queue does not shrink a busy pool.
 
-The signal is queued plus running work, never the backlog alone: a backlog of nothing with everybody busy is no reason
-to shrink. What is counted may be acted on when the registry is away, upwards; what is measured (waiting times against
-busy slots) may not, and nothing that is seen then makes a pool smaller. A size that proved too small is not tried
-again at the same load for `memory`.
+When the signals are unreliable, run counts can still cause a scale-up, but wait times are ignored and the pool never
+shrinks. A size that proved too small is not retried at the same load for `Rules.memory`.
 """
 
 from __future__ import annotations
@@ -19,27 +17,32 @@ from enum import StrEnum
 
 
 class Reason(StrEnum):
-    """Why the answer is what it is."""
+    """The reason for a scaling decision."""
 
     STARTUP = "startup"
-    """The first answer goes straight to the suggestion (upwards only)."""
+    """The first decision scales up immediately, ignoring the window and cooldown."""
     STEADY = "steady"
     SCALE_UP = "scale_up"
     SCALE_DOWN = "scale_down"
     WINDOW_HOLD = "window_hold"
-    """The suggestion has not stood long enough."""
+    """Too few consecutive samples support the change."""
     COOLDOWN_HOLD = "cooldown_hold"
     BLIND_HOLD = "blind_hold"
-    """What is seen may be wrong (the registry or a store is away): never a reason to shrink."""
+    """Scale-down is blocked because the registry or a store is unavailable."""
     BOUNDS = "bounds"
-    """The size is outside of the minimum and maximum: mended at once."""
+    """The size is outside its bounds and is corrected immediately."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Signals:
-    """What is seen. Counts are of runs and slots, never of units. `running`: runs that hold a slot. `waiting`: parked
-    runs of which an agent lives. `starting`: units asked for that do not report yet. `sure` False: the registry or a
-    store did not answer, or answers less than a moment ago for no reason that is known."""
+    """Observed load. All counts except `starting` are in runs or slots.
+
+    Attributes:
+        running: Runs that hold a slot.
+        waiting: Runs that have a live agent but no slot.
+        starting: Units that were requested but are not yet reporting.
+        sure: False if the registry or a store did not respond, or reported an unexplained drop.
+    """
 
     ready: int = 0
     subagent_ready: int = 0
@@ -55,8 +58,11 @@ class Signals:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
-    """`per_unit`: runs, queued and running, that a unit carries. `target_wait`: wanted p95 of waiting in the queue;
-    None: not looked at. Windows are samples in a row, cooldowns durations since the last change."""
+    """Scaling parameters.
+
+    `per_unit` is the target number of queued and running runs per unit. `target_wait` is the target p95 queue wait;
+    None disables it. Windows count consecutive samples, and cooldowns run from the last change.
+    """
 
     minimum: int = 1
     maximum: int = 1
@@ -71,29 +77,31 @@ class Rules:
     up_cooldown: timedelta = timedelta(seconds=1)
     down_cooldown: timedelta = timedelta(seconds=15)
     memory: timedelta = timedelta(minutes=10)
-    """How long after a size proved too small the pool keeps from shrinking below `busy_ratio`."""
+    """After a size proves too small, how long to block scale-downs that would exceed `busy_ratio`."""
 
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """What the last answer wants to be told again. Moments are those of the caller's own monotonic clock."""
+    """State carried between decisions. Timestamps come from the caller's monotonic clock."""
 
     above: int = 0
-    """Samples in a row that suggested more."""
+    """Number of consecutive samples that suggested scaling up."""
     lately: tuple[int, ...] = ()
-    """The suggestions of the last `down_window` samples that were sure: a shrink goes to the largest of them."""
+    """Sizes suggested by the last `down_window` reliable samples. A scale-down uses the largest."""
     last_up: float | None = None
     last_change: float | None = None
     strained: float | None = None
-    """When a size last proved too small: waiting times made the pool grow beyond what counting alone suggests, or it
-    grew again soon after a shrink."""
+    """When the pool last proved too small: wait times forced extra growth, or it grew soon after shrinking."""
     started: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """`desired`: units wanted now; equal to the current size means: write nothing. `suggested`: what the pressures
-    alone would have. `pressures`: each by name, in units."""
+    """A scaling decision, in units.
+
+    `desired` is the size to apply; no write is needed if it is the current size. `suggested` is the size before windows
+    and cooldowns. `pressures` gives the size required by each signal.
+    """
 
     desired: int
     suggested: int
@@ -103,12 +111,15 @@ class Decision:
 
 
 MAX_WAIT_GROWTH_RATIO = 0.5
-"""Waiting times add at most this part of the size at once: they follow a change late, so a large answer overshoots."""
+"""Largest fractional increase caused by wait times. They lag behind changes, so larger steps would overshoot."""
 
 
 def decide(signals: Signals, rules: Rules, *, current: int, history: History, now: float) -> Decision:
-    """The size that is wanted. `current`: what the target is asked for already, units on their way in included and
-    units on their way out (draining) not. `now`: seconds of the clock that `history` was written by."""
+    """Compute the desired size.
+
+    `current` includes units that are starting and excludes those that are draining. `now` is in seconds, on the same
+    clock as `history`.
+    """
     history = _clamp_timestamps(history, now)
     pressures = _compute_pressures(signals, rules, current=current, history=history, now=now)
     suggested = _clamp_size(max(pressures.values(), default=0), rules)
@@ -129,13 +140,13 @@ def _size_from_counts(pressures: Mapping[str, int]) -> int:
 
 
 def _recently_scaled_down(history: History, rules: Rules, now: float) -> bool:
-    """The change before this growth was a shrink, not long ago."""
+    """Return whether the last change was a scale-down within `rules.memory`."""
     shrunk = history.last_change is not None and history.last_change != history.last_up
     return shrunk and not _has_elapsed(history.last_change, rules.memory, now)
 
 
 def _clamp_timestamps(history: History, now: float) -> History:
-    """A clock that went back (another process's) holds nothing for longer than one cooldown."""
+    """Clamp timestamps to `now`, so that history from another clock delays scaling by at most one cooldown."""
 
     def at_most(timestamp: float | None) -> float | None:
         return None if timestamp is None else min(timestamp, now)
@@ -149,7 +160,7 @@ def _clamp_timestamps(history: History, now: float) -> History:
 
 
 def _compute_pressures(signals: Signals, rules: Rules, *, current: int, history: History, now: float) -> dict[str, int]:
-    """Each reason for a size by its name, in units."""
+    """Return the number of units required by each signal."""
     demand = signals.ready + signals.running
     units = {
         "queue": math.ceil(signals.ready / rules.per_unit),
@@ -159,7 +170,7 @@ def _compute_pressures(signals: Signals, rules: Rules, *, current: int, history:
     }
     if signals.subagent_ready > 0:
         units["subagent"] = math.ceil((signals.running + rules.subagent_reserve) / rules.slots_per_unit)
-    unserved = signals.ready - signals.starting * rules.slots_per_unit  # those on their way will take the rest
+    unserved = signals.ready - signals.starting * rules.slots_per_unit  # starting units will take the rest
     if signals.sure and unserved > 0 and _busy_ratio(signals, rules) >= rules.busy_ratio:
         units |= _compute_wait_pressures(signals, rules, current)
     if not _has_elapsed(history.strained, rules.memory, now) and rules.busy_ratio > 0:
@@ -169,22 +180,23 @@ def _compute_pressures(signals: Signals, rules: Rules, *, current: int, history:
 
 
 def _compute_wait_pressures(signals: Signals, rules: Rules, current: int) -> dict[str, int]:
-    """Only while somebody waits now: the percentile alone is of the last minutes and outlives its cause."""
+    """Return the sizes required by wait times.
+
+    The p95 covers several minutes and outlasts its cause, so it counts only while a run is waiting too long.
+    """
     units = {}
     if signals.oldest_wait >= rules.oldest_wait:
         units["ageing"] = current + 1
     target = rules.target_wait
     if target and signals.wait_p95 is not None and signals.wait_p95 > target and signals.oldest_wait > target:
         more = math.ceil(current * min(signals.wait_p95 / target - 1, MAX_WAIT_GROWTH_RATIO))
-        max_useful = math.ceil(
-            (signals.ready + signals.running) / rules.slots_per_unit
-        )  # slots beyond that serve nobody
+        max_useful = math.ceil((signals.ready + signals.running) / rules.slots_per_unit)  # more slots would be idle
         units["wait"] = current + max(1, min(more, max_useful - current))
     return units
 
 
 def _busy_ratio(signals: Signals, rules: Rules) -> float:
-    """Of all capacity that is there or on its way; 0 without any (counting alone says how much to begin with)."""
+    """Return the busy fraction of existing and starting slots, or 0 if there are none."""
     capacity = signals.slots + signals.starting * rules.slots_per_unit
     return min(signals.running, signals.slots - signals.idle_slots) / capacity if capacity > 0 else 0.0
 
@@ -219,7 +231,7 @@ def _scale_up_reason(history: History) -> Reason:
 def _find_scale_up_hold(rules: Rules, current: int, seen: History, now: float) -> Reason | None:
     if not seen.started:
         return None
-    if seen.above < rules.up_window and current > 0:  # with nobody there to serve it, one sample is enough
+    if seen.above < rules.up_window and current > 0:  # scaling from zero needs only one sample
         return Reason.WINDOW_HOLD
     return None if _has_elapsed(seen.last_up, rules.up_cooldown, now) else Reason.COOLDOWN_HOLD
 

@@ -1,7 +1,7 @@
-"""What is to be done about a schedule whose time has come.
+"""Decide how to fire a schedule that is due.
 
-Guarantees: of all fire times that have passed at most one becomes a run, the latest, and only while it is young enough;
-the others are missed and told of. Nothing here knows a clock: the moment is the database's.
+Only the latest past fire time can produce a run, and only within the catch-up window. The others are recorded as
+missed. Times come from the database clock.
 """
 
 from __future__ import annotations
@@ -15,16 +15,21 @@ from oah.core.model.schedule import Overlap
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """`catch_up`: how late a fire time still becomes a run."""
+    """`catch_up` is the maximum delay after which a fire time still produces a run."""
 
     catch_up: timedelta = timedelta(minutes=1)
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """`due`: the fire time that stands in the schedule; `latest`: the last one that has passed (`due` itself, or a
-    later one). `now`: when somebody began to look after what is due. `previous`: the status of the run of the firing
-    before; None: there is none, or it is gone."""
+    """State of a due schedule.
+
+    Attributes:
+        due: The fire time stored on the schedule.
+        latest: The most recent past fire time, at or after `due`.
+        now: When the scheduler started this pass.
+        previous: Status of the previous firing's run, or None if there is no such run.
+    """
 
     due: datetime
     latest: datetime
@@ -35,8 +40,14 @@ class View:
 
 @dataclass(frozen=True, slots=True)
 class FiringPlan:
-    """`missed`: the first fire time that nobody met, None: none was. `fire`: the one that becomes a run. `skip`: the
-    one that does not, because of its predecessor. `cancel`: the predecessor is asked to stop first."""
+    """The actions to take for a due schedule.
+
+    Attributes:
+        missed: The first missed fire time, if any.
+        fire: The fire time to submit a run for.
+        skip: The fire time skipped because the previous run has not ended.
+        cancel: Whether to cancel the previous run first.
+    """
 
     missed: datetime | None = None
     fire: datetime | None = None
@@ -45,7 +56,7 @@ class FiringPlan:
 
 
 def plan_firing(view: View, rules: Rules) -> FiringPlan:
-    """Judge a schedule that is due."""
+    """Apply the catch-up window and overlap policy to a due schedule."""
     late = view.now - view.latest > rules.catch_up
     missed = view.due if late or view.latest > view.due else None
     if late:

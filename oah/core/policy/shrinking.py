@@ -1,7 +1,8 @@
-"""Who goes when a pool shrinks, and when one may.
+"""Choose the workers to remove during scale-down, and decide when removal is safe.
 
-Nobody's work is interrupted: whoever goes takes nothing new, and is let go once it is known to be empty: by its own
-report and by the store, or, of one that reports no more, by the store and by time. What is not known is no reason.
+A selected worker stops accepting runs and is removed once both its report and the store show that it has no work. A
+worker that has stopped reporting is removed after a timeout, if the store shows that it owns no sessions. Missing
+information alone never justifies removal.
 """
 
 from __future__ import annotations
@@ -17,8 +18,11 @@ from oah.core.model.worker import WorkerReport
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
-    """`missing`: a member that has been silent so long is believed to be gone. `patience`: one that is going and still
-    at work after so long stays after all, when another is idle and can go instead."""
+    """Scale-down timeouts.
+
+    A worker that has not reported for `missing` is presumed lost. A selected worker that is still busy after `patience`
+    is kept if an idle worker can be removed instead.
+    """
 
     missing: timedelta = timedelta(seconds=60)
     patience: timedelta = timedelta(seconds=30)
@@ -26,8 +30,11 @@ class Rules:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """A unit that the target has. `report` None: it does not report, and has not for `silent`. `chosen`: for how long
-    it has been going."""
+    """A worker of the scale target.
+
+    If `report` is None, the worker has not reported for `silent`. `chosen` is the time since it was selected for
+    removal.
+    """
 
     name: str
     report: WorkerReport | None = None
@@ -37,38 +44,43 @@ class Member:
 
     @property
     def is_unschedulable(self) -> bool:
-        """It takes nothing new."""
+        """Whether the worker is cordoned or draining."""
         return self.report is not None and (self.report.cordoned or self.report.draining)
 
     @property
     def idle(self) -> bool:
-        """Nothing runs there, by its report."""
+        """Whether the worker reports no busy slots."""
         return self.report is not None and not self.report.busy
 
 
 class _Rank(IntEnum):
-    """Lower goes first."""
+    """Removal preference. Lower ranks are removed first."""
 
     REMOVING = 0
     SICK = 1
     GOING = 2
     OUT = 3
-    """Cordoned by somebody: no capacity is lost with it."""
+    """Already cordoned or draining, so removing it loses no capacity."""
     IDLE = 4
     STUCK = 5
     BUSY = 6
 
 
 def rank_for_removal(members: Sequence[Member], rules: Rules) -> list[str]:
-    """Names, whoever had best go first. Those of whom nothing is known yet are not among them. Of a rank: fewest busy
-    slots, fewest parked sessions, youngest."""
+    """Return worker names in removal order, omitting workers whose state is not yet known.
+
+    Ties go to the fewest used slots, then the fewest warm agents, then the newest worker.
+    """
     known = [(rank, member) for member in members if (rank := _rank(member, rules)) is not None]
     return [member.name for _, member in sorted(known, key=lambda each: (each[0], *_tiebreak_key(each[1])))]
 
 
 def can_remove(member: Member, rules: Rules, *, owns: bool, works: bool) -> bool:
-    """Whether it is empty. `owns`: the store knows of sessions that its incarnation has; `works`: of runs among them.
-    Parked agents without a run are no work: they end, their sessions go on elsewhere."""
+    """Return whether a selected worker can be removed safely.
+
+    `owns` means that the store lists sessions owned by it, and `works` that one has an active run. Warm agents do not
+    block removal, because their sessions can continue elsewhere.
+    """
     if member.going is None:
         return False
     if member.report is None:

@@ -1,7 +1,7 @@
-"""Signatures of webhooks, as the Standard Webhooks specification has them.
+"""Sign and verify webhooks according to the Standard Webhooks specification.
 
-What is signed is ``<id>.<timestamp>.<body>``, so that neither body nor moment can be exchanged; the key is what
-``whsec_`` and base64 stand for. A signature header may hold several, separated by spaces; one that fits is enough.
+The signature covers `<id>.<timestamp>.<body>`. A secret is `whsec_` followed by the base64-encoded key. A header may
+hold several space-separated signatures, of which one must match.
 """
 
 from __future__ import annotations
@@ -17,16 +17,20 @@ from oah.errors import InvalidRequest
 PREFIX = "whsec_"
 VERSION = "v1"
 MIN_KEY_BYTES, MAX_KEY_BYTES = 24, 64
-"""Bytes of a key, as the specification asks for."""
+"""Key length limits from the specification."""
 
 
 def encode_secret(key: bytes) -> str:
-    """A key as people keep it."""
+    """Encode a key as a `whsec_` secret."""
     return PREFIX + base64.b64encode(key).decode()
 
 
 def decode_secret(secret: str) -> bytes:
-    """The key that a secret stands for; the prefix may be missing. Raises InvalidRequest ``invalid_secret``."""
+    """Decode a secret into its key. The `whsec_` prefix is optional.
+
+    Raises:
+        InvalidRequest: With code `invalid_secret`.
+    """
     try:
         key = base64.b64decode(secret.removeprefix(PREFIX), validate=True)
     except (binascii.Error, ValueError) as error:
@@ -43,14 +47,14 @@ def _invalid() -> InvalidRequest:
 
 
 def sign(secret: str, *, message_id: str, timestamp: int, body: bytes) -> str:
-    """The signature of a message; ``timestamp`` in seconds since the epoch. Raises InvalidRequest."""
+    """Sign a message. `timestamp` is in Unix seconds. Raises `InvalidRequest` if the secret is invalid."""
     content = b"%s.%d.%s" % (message_id.encode(), timestamp, body)
     digest = hmac.new(decode_secret(secret), content, hashlib.sha256).digest()
     return f"{VERSION},{base64.b64encode(digest).decode()}"
 
 
 def verify_signature(header: str, secrets: Iterable[str], *, message_id: str, timestamp: int, body: bytes) -> bool:
-    """Whether one of the signatures of a header was made with one of the secrets, in constant time."""
+    """Return whether any signature in the header matches any secret, using constant-time comparison."""
     expected = [sign(secret, message_id=message_id, timestamp=timestamp, body=body).encode() for secret in secrets]
     given = [each.encode() for each in header.split()]
     return any(hmac.compare_digest(one, other) for one in expected for other in given)

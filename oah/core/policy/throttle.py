@@ -1,7 +1,7 @@
-"""How long to wait before the next text goes to one agent: slower after failures, faster after confirmations.
+"""Adapt the delay between inputs sent to an agent.
 
-Confirmed three times in a row halves the delay; a failure ends the streak and sets the delay by how many there were in
-a row; an unverified delivery only ends the streak: it says nothing about the speed.
+Three consecutive confirmations halve the delay. A failure sets it according to the number of consecutive failures. An
+unverified input only resets the confirmation count.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from oah.core.model.delivery import InjectionOutcome
 
 MIN_INPUT_DELAY = timedelta(milliseconds=100)
 FAILURE_DELAYS = tuple(timedelta(milliseconds=each) for each in (100, 200, 500, 1_000, 2_000, 5_000))
-"""Delay after the first, second, … failure in a row; the last for all further ones."""
+"""Delay after each consecutive failure. The last value applies to all further failures."""
 
 CONFIRMATIONS_TO_HALVE = 3
-"""Confirmations in a row that halve the delay."""
+"""Consecutive confirmations needed to halve the delay."""
 
 
 @dataclass(frozen=True, slots=True)
 class InputBackoff:
-    """The state of one agent."""
+    """Input backoff state for one agent."""
 
     delay: timedelta = MIN_INPUT_DELAY
     confirmed: int = 0
@@ -29,7 +29,7 @@ class InputBackoff:
 
 
 def update_backoff(backoff: InputBackoff, outcome: InjectionOutcome) -> InputBackoff:
-    """The state after one more delivery."""
+    """Return the backoff state after an injection with the given outcome."""
     match outcome:
         case InjectionOutcome.CONFIRMED:
             confirmed = backoff.confirmed + 1

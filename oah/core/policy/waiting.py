@@ -1,8 +1,7 @@
-"""Why a run does not run: one answer, the first of what would have to change.
+"""Explain why a run is waiting by reporting the first condition that blocks it.
 
-Guarantees: total; every queued run and every run that waits for an answer gets a reason, no other run does. The order
-of the questions is the order in which a person can do something about them: the run's own time, its session, its place
-in it, pauses, dispatch as a whole, workers, caps, slots.
+Every run that is queued or waiting for an answer gets one reason. Conditions are checked in the order that a user can
+address them: the run's delay, session holds, earlier runs, pauses, the broker, workers, caps and slots.
 """
 
 from __future__ import annotations
@@ -22,52 +21,57 @@ from oah.core.model.session import HoldReason
 from oah.core.model.worker import WorkerReport, WorkerState
 
 MAX_WITHDRAWAL_REASONS = 5
-"""Different reasons of workers that are told."""
+"""Maximum number of distinct profile withdrawal reasons to report."""
 
 
 class WaitCode(StrEnum):
-    """The reasons, each with the facts that `data` carries."""
+    """Reasons for waiting. Each member lists the keys that it sets in `WaitReason.data`."""
 
     WAITING_INPUT = "waiting_input"
-    """Its agent waits for an answer. `asked`, `since`: what it said when it began to wait"""
+    """The agent is waiting for an answer. Data: `asked`, `since`."""
     WAITING_CHILDREN = "waiting_children"
-    """Runs that it has started live still; it holds no slot. `since`"""
+    """The run is waiting for its children and holds no slot. Data: `since`."""
     DELAYED = "delayed"
-    """`until`"""
+    """The run is scheduled for later. Data: `until`."""
     RETRY_BACKOFF = "retry_backoff"
-    """`until`, `failed_attempts`"""
+    """The run is waiting to be retried. Data: `until`, `failed_attempts`."""
     SESSION_HELD = "session_held"
-    """`reasons` (reason → its end or null), `until` (null: somebody has to act)"""
+    """The session is held. Data: `reasons` (expiry by reason), `until` (null if a manual release is needed)."""
     BEHIND_RUN = "behind_run"
-    """`run_id`, `status`"""
+    """An earlier run in the session must finish first. Data: `run_id`, `status`."""
     BROKER_AWAY = "broker_away"
-    """Accepted and safe; dispatch pauses until the broker answers."""
+    """The broker is unavailable. The run is stored and will be dispatched when it returns."""
     REBUILDING = "rebuilding"
-    """The queues are rebuilt from SQL."""
+    """The queues are being rebuilt from SQL."""
     NO_WORKER = "no_worker"
-    """`lane`, `workers` (that serve it, all cordoned or draining), `withdrawn` (why workers of the pool do not serve a
-    profile that they know → how many of them)"""
+    """No worker accepts the lane.
+
+    Data: `lane`, `workers` (cordoned or draining), `withdrawn` (worker counts by reason for disabling the profile).
+    """
     PAUSED = "paused"
-    """`kind` and `name` of what is paused (a workspace, a pool, a profile, all), `by`, `since`, `reason`"""
+    """The workspace, pool, profile or deployment is paused. Data: `kind`, `name`, `by`, `since`, `reason`."""
     WORKSPACE_CAP = "workspace_cap"
-    """`active`, `max_active_runs`"""
+    """The workspace is at its cap. Data: `active`, `max_active_runs`."""
     PROFILE_CAP = "profile_cap"
-    """`profile`, `active`, `max_active_runs`"""
+    """The profile is at its cap. Data: `profile`, `active`, `max_active_runs`."""
     GLOBAL_CAP = "global_cap"
-    """`active`, `max_active_runs` of the whole deployment"""
+    """The deployment is at its cap. Data: `active`, `max_active_runs`."""
     PRESSURE = "pressure"
-    """`lane`, `workers` (that would take it), `resources` (of which their machines are short)"""
+    """All eligible workers are under resource pressure. Data: `lane`, `workers`, `resources`."""
     NO_FREE_SLOT = "no_free_slot"
-    """`workers`, `slots`, `suspect` (a run with a recovery behind it: a worker takes one of those at a time)"""
+    """No slot is available.
+
+    Data: `workers`, `slots`, `suspect` (the run was recovered, and a worker accepts only one such run at a time).
+    """
     NO_LEADER = "no_leader"
-    """Nobody repairs and promotes; a slot is free all the same."""
+    """A slot is free, but there is no leader to repair queues or promote runs."""
     DISPATCHING = "dispatching"
-    """Nothing stands in its way: a worker is about to take it."""
+    """Nothing blocks the run, and a worker is about to claim it."""
 
 
 @dataclass(frozen=True, slots=True)
 class WaitReason:
-    """The answer: a stable code, words for a person, and the facts."""
+    """A wait reason with a stable code, a readable message and supporting data."""
 
     code: WaitCode
     message: str
@@ -84,7 +88,7 @@ class BlockingRun:
 
 @dataclass(frozen=True, slots=True)
 class CapUsage:
-    """How many runs of a group (its workspace, its profile, all) hold a slot, and how many may."""
+    """A group's number of runs holding a slot (`active`) and its cap (`most`)."""
 
     active: int
     most: int
@@ -93,7 +97,7 @@ class CapUsage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View:
-    """One run. `workers`: all that report; `broker_away` and `rebuilding`: of the dispatch shard."""
+    """State of a run, its dispatch shard and all registered workers."""
 
     status: RunStatus
     lane: Lane
@@ -113,7 +117,7 @@ class View:
 
 
 def count_withdrawals(workers: Sequence[WorkerReport], lane: Lane) -> dict[str, int]:
-    """Why live workers of the lane's pool have withdrawn its profile → how many of them, the most frequent first."""
+    """Count the pool's live workers by their reason for disabling the lane's profile, most frequent first."""
     pool = (w for w in workers if w.pool == lane.pool and w.state is not WorkerState.STOPPING)
     return dict(
         Counter(w.withdrawn[lane.profile] for w in pool if lane.profile in w.withdrawn).most_common(
@@ -123,12 +127,12 @@ def count_withdrawals(workers: Sequence[WorkerReport], lane: Lane) -> dict[str, 
 
 
 def format_withdrawals(reasons: Mapping[str, int]) -> str:
-    """As the end of a sentence; empty when nobody has withdrawn it."""
+    """Format withdrawal reasons as a message suffix, which is empty if there are none."""
     return "".join(f"; {count} withdrew it: {reason}" for reason, count in reasons.items())
 
 
 def find_wait_reason(view: View) -> WaitReason | None:
-    """The reason; None for a run that does not wait."""
+    """Return why the run is waiting, or None if it is not."""
     if view.status is RunStatus.WAITING_TOOL:
         return WaitReason(WaitCode.WAITING_INPUT, "waits for an answer to the agent")
     if view.status is not RunStatus.QUEUED:
@@ -137,7 +141,7 @@ def find_wait_reason(view: View) -> WaitReason | None:
 
 
 def _check_run(view: View) -> WaitReason | None:
-    """Its own time, its session, its place."""
+    """Check for a delay, a session hold or an earlier run."""
     data: dict[str, Any]
     if view.deferred:
         until = view.due_at.isoformat() if view.due_at else "a later time"
@@ -194,7 +198,7 @@ def _build_pressure_reason(workers: Sequence[WorkerReport], lane: Lane) -> WaitR
 
 
 def _check_workers(view: View) -> WaitReason:
-    """Who could take it, and whether anybody may and can now."""
+    """Check worker availability, caps, resource pressure and free slots."""
     data: dict[str, Any]
     serving = [w for w in view.workers if view.lane in w.lanes and w.state is not WorkerState.STOPPING]
     accepting = [w for w in serving if not (w.cordoned or w.draining)]

@@ -1,8 +1,7 @@
-"""Whether a session's agent is to be started for the messages that wait for it, and if not, why not.
+"""Decide whether to create a wake run that delivers a session's pending messages.
 
-A wake is a run like any other. One that is under way has promised to look once more before it ends, so that a burst of
-messages makes one; a run that waits in the session's queue gives the messages before its own text, so that none is
-needed beside it.
+A wake checks the mailbox once more before it ends, so a burst of messages needs only one. No wake is needed if another
+run is about to start, because it delivers messages before its own prompt.
 """
 
 from __future__ import annotations
@@ -15,13 +14,15 @@ from oah.core.model.message import WakeMode
 
 SESSION_CLOSED = "session_closed"
 UNRECOVERABLE = "session_unrecoverable"
-"""Its agent is gone, and with it the conversation: nothing can go on with it."""
+"""The agent has exited and its conversation cannot be resumed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """``pause``: between two starts of an agent for messages. ``failures``: starts that failed in a row, after which
-    messages start it no more."""
+    """Wake limits.
+
+    `pause` is the minimum interval between agent starts. Wakes are disabled after `failures` consecutive failures.
+    """
 
     pause: timedelta = timedelta(seconds=5)
     failures: int = 3
@@ -29,59 +30,59 @@ class Rules:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View:
-    """A session as its locked rows show it."""
+    """State of a session, read under its row lock."""
 
     waiting: int
-    """Messages that are queued, due, and in nobody's hands."""
+    """Number of messages that are queued, due and not being delivered."""
     mode: WakeMode = WakeMode.LAZY
     is_open: bool = True
     under_way: bool = False
-    """A wake is queued or running and has not looked for the last time."""
+    """Whether a wake is queued or running and has not made its final mailbox check."""
     run_next: bool = False
-    """A run is queued that may start now."""
+    """Whether a queued run is eligible to start."""
     alive: bool = False
-    """Somebody owns the session: its agent runs, or is warm."""
+    """Whether a worker has a running or warm agent for the session."""
     had_turns: bool = False
-    """There was a conversation."""
+    """Whether the session has conversation history."""
     resumable: bool = False
-    """A new process can go on with it."""
+    """Whether a new agent process can resume the conversation."""
     stopped: str | None = None
     repeated: bool = False
-    """Nobody has sent anything just now: a wake before has not delivered what waits."""
+    """Whether this check is for messages left by an earlier wake, rather than for a new message."""
     pause_left: timedelta = timedelta(0)
 
 
 class WakeSkipReason(StrEnum):
-    """Why no wake is made now; what happens next instead."""
+    """Reasons for not creating a wake."""
 
     NOTHING_WAITS = "nothing_waits"
     UNDER_WAY = "under_way"
-    """The wake that is under way takes them."""
+    """The wake in progress will deliver the messages."""
     RUN_NEXT = "run_next"
-    """The next run takes them before its text."""
+    """The next run will deliver the messages before its prompt."""
     LAZY = "lazy"
-    """They wait until somebody starts the agent."""
+    """The messages wait until the agent is started for another reason."""
     STOPPED = "stopped"
     """Too many starts failed; ``oah session wake`` tries again."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wake:
-    """Make one. ``after``: not before so much time has passed."""
+    """Create a wake that starts after the given delay."""
 
     after: timedelta = timedelta(0)
 
 
 @dataclass(frozen=True, slots=True)
 class SkipWake:
-    """Make none."""
+    """Do not create a wake."""
 
     why: WakeSkipReason
 
 
 @dataclass(frozen=True, slots=True)
 class Undeliverable:
-    """They can never be delivered: they are dead."""
+    """The messages can never be delivered and must be marked dead."""
 
     code: str
 
@@ -90,7 +91,7 @@ Decision = Wake | SkipWake | Undeliverable
 
 
 def decide(view: View) -> Decision:
-    """What is to be done about the messages that wait."""
+    """Decide how to handle a session's pending messages."""
     if view.waiting <= 0:
         return SkipWake(WakeSkipReason.NOTHING_WAITS)
     if not view.is_open:
@@ -102,7 +103,7 @@ def decide(view: View) -> Decision:
     if view.run_next:
         return SkipWake(WakeSkipReason.RUN_NEXT)
     if view.alive:
-        # At once for who sends; again and again not: somebody may be typing to it, for as long as he likes.
+        # Deliver new messages immediately. Delay repeat wakes, since a user may occupy the terminal indefinitely.
         return Wake(max(view.pause_left, timedelta(0)) if view.repeated else timedelta(0))
     if view.mode is WakeMode.LAZY:
         return SkipWake(WakeSkipReason.LAZY)
@@ -110,5 +111,5 @@ def decide(view: View) -> Decision:
 
 
 def should_disable_wakes(failures: int, rules: Rules) -> bool:
-    """Whether so many failed wakes in a row are enough."""
+    """Return whether this many consecutive failures should disable wakes."""
     return failures >= rules.failures

@@ -1,7 +1,7 @@
-"""Webhooks: which events they may ask for, and what follows from how a delivery went.
+"""Webhook event subscriptions and retry policy.
 
-Of one delivery the tries are spread over about an hour. Of one webhook, rounds that all fail are followed by pauses, so
-that a receiver that is away is asked now and then and not by every delivery that waits for it.
+By default, a delivery is retried for about an hour. The endpoint also backs off after each round in which every
+delivery failed, so an unavailable receiver is not contacted once per pending delivery.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from oah.core.model.event import EventType
 from oah.errors import InvalidRequest
 
 TEST_EVENT = "webhook.test"
-"""The type of a delivery that was asked for to see whether it arrives; tried once."""
+"""Event type of a test delivery, which is never retried."""
 
 RUN_END_EVENTS = (EventType.RUN_COMPLETED, EventType.RUN_FAILED, EventType.RUN_CANCELLED, EventType.RUN_TIMED_OUT)
 WEBHOOK_EVENTS: tuple[EventType, ...] = (
@@ -29,17 +29,21 @@ WEBHOOK_EVENTS: tuple[EventType, ...] = (
     EventType.DEAD_LETTER_REDRIVEN,
     EventType.DEAD_LETTER_PURGED,
 )
-"""Not what happens many times in a run: that is what event streams are for."""
+"""Events available to webhooks. High-frequency events are available only through event streams."""
 EVENT_GROUPS = ("run.*", "dead_letter.*")
 DEFAULT_EVENTS: tuple[str, ...] = (*RUN_END_EVENTS, EventType.RUN_QUARANTINED, "dead_letter.*")
 
 _WEBHOOK_EVENT_SET = frozenset(WEBHOOK_EVENTS)
 OUTBOX = "outbox"
-"""The kind of dead letters that webhooks themselves leave."""
+"""The dead letter kind for failed webhook deliveries."""
 
 
 def validate_subscription(events: Iterable[str] | None) -> tuple[str, ...]:
-    """Types and groups, each once, in the order given; the default for None. Raises InvalidRequest."""
+    """Validate and deduplicate event types and groups, keeping their order. None selects the defaults.
+
+    Raises:
+        InvalidRequest: If the list is empty or contains an unsupported event.
+    """
     if events is None:
         return tuple(str(event) for event in DEFAULT_EVENTS)
     requested = tuple(dict.fromkeys(str(event) for event in events))
@@ -56,15 +60,23 @@ def _hint() -> str:
 
 
 def is_webhook_event(kind: str, data: Mapping[str, Any]) -> bool:
-    """Whether webhooks may hear of such an event. What they could not deliver they would hear of for ever."""
+    """Return whether an event may be sent to webhooks.
+
+    Dead letter events about failed webhook deliveries are excluded, because they would cause an endless loop.
+    """
     return kind in _WEBHOOK_EVENT_SET and not (kind.startswith("dead_letter.") and data.get("kind") == OUTBOX)
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """``tries`` of a delivery, the first pause between them growing by ``factor`` up to ``longest`` (8 tries: about an
-    hour), of which up to ``jitter`` is taken away; pauses of a webhook from ``pause`` doubling up to ``longest_pause``;
-    after ``rounds`` in a row that all failed it is switched off."""
+    """Retry settings for deliveries and endpoints.
+
+    A delivery gets `tries` attempts. Its delay starts at `first`, grows by `factor` up to `longest`, and is randomly
+    shortened by up to the fraction `jitter`.
+
+    An endpoint's backoff starts at `pause` and doubles up to `longest_pause`. The endpoint is disabled after `rounds`
+    consecutive failed rounds.
+    """
 
     tries: int = 8
     first: timedelta = timedelta(seconds=5)
@@ -80,19 +92,19 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class Delivered:
-    """The receiver has it."""
+    """The receiver accepted the delivery."""
 
 
 @dataclass(frozen=True, slots=True)
 class RetryDelivery:
-    """Try again after so long."""
+    """Retry the delivery after the given delay."""
 
     after: timedelta
 
 
 @dataclass(frozen=True, slots=True)
 class AbandonDelivery:
-    """It is not tried any more by itself. ``gone``: the receiver wants nothing of this webhook any more."""
+    """Stop retrying automatically. `gone` means that the receiver returned 410 and wants no further deliveries."""
 
     code: str
     gone: bool = False
@@ -110,8 +122,11 @@ def evaluate_delivery(
     chance: float,
     rules: Rules,
 ) -> DeliveryDecision:
-    """What follows from a try. ``status``: of the answer, None where there was none; ``tries``: how many there were,
-    this one included; ``chance`` in [0, 1)."""
+    """Decide the next step after a delivery attempt.
+
+    `status` is the HTTP status, or None if there was no response. `tries` includes this attempt. `chance` is a random
+    value in [0, 1), used for jitter.
+    """
     if status is not None and 200 <= status < 300:
         return Delivered()
     if status == 410:
@@ -124,5 +139,5 @@ def evaluate_delivery(
 
 
 def compute_endpoint_backoff(failed_rounds: int, rules: Rules) -> timedelta:
-    """How long a webhook is left alone after so many (≥ 1) rounds in a row that all failed."""
+    """Return an endpoint's backoff after one or more consecutive failed rounds."""
     return min(rules.pause * (1 << min(failed_rounds - 1, 20)), rules.longest_pause)

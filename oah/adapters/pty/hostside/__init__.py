@@ -1,5 +1,5 @@
-"""What runs inside the PTY host: standard library only, nothing heavy, single-threaded.
+"""Single-threaded code that runs inside the PTY host process.
 
-The host is started with `-I -S` and lives by its connection to the worker. `tree` is shared with the worker, which
-kills the trees itself when the host fails. Modules here import only each other and what starts in a few milliseconds.
+The host starts with `python -I -S` and exits when its connection to the worker closes. These modules may import only
+each other and fast-loading standard library modules. The worker also uses `tree` to kill agents if the host fails.
 """

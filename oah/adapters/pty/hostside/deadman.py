@@ -1,23 +1,24 @@
-"""The deadman's judgement: which trees must die now, which are frozen, when to look again. No I/O, no clock of its own.
+"""Decide when process trees must be frozen or killed. This module does no I/O and reads no clock.
 
-Moments are CLOCK_BOOTTIME seconds. Two rules:
+Timestamps are CLOCK_BOOTTIME seconds. There are two rules:
 
-* a tree dies at its deadline, unless it was extended before;
-* a reading of the clock that comes more than half a margin late (beyond the time we meant to sleep and the processor
-time we used
-  ourselves) means that we were stopped: all trees are frozen first, and only a mark in SQL *begun after the freeze*
-  and heard within one margin lets them go on. A mark that lay in the socket meanwhile proves nothing.
+- A tree is killed at its deadline unless the deadline was extended.
+- If a clock reading is more than half a margin late, after subtracting planned sleep and the host's own CPU time, the
+  host was suspended. All trees are then frozen. They are killed unless a SQL mark that began after the freeze arrives
+  within one margin. An older mark that was buffered in the socket does not prove ownership.
 """
 
 from __future__ import annotations
 
 TICK = 0.25
-"""Longest sleep in seconds; source: dispatch.md, Ownership."""
+"""Maximum sleep between checks, in seconds."""
 
 
 class Deadman:
-    """Deadlines, lateness and the freeze. `enabled=False` disarms all of it: only for the test that must see the
-    violation."""
+    """Track agent deadlines and host stalls.
+
+    `enabled=False` disables all enforcement. It exists only for tests that must observe the resulting violation.
+    """
 
     def __init__(self, *, margin: float, now: float, used: float, enabled: bool = True) -> None:
         self.margin = margin
@@ -28,20 +29,20 @@ class Deadman:
         self._last, self._cpu_time, self._sleep = now, used, 0.0
 
     def add(self, agent_id: str, deadline: float) -> None:
-        """A new tree."""
+        """Start tracking an agent's deadline."""
         self.deadlines[agent_id] = deadline
 
     def remove(self, agent_id: str) -> None:
-        """A tree that is being killed, or is gone."""
+        """Stop tracking an agent that has exited or is being killed."""
         self.deadlines.pop(agent_id, None)
 
     def extend(self, agent_id: str, deadline: float) -> None:
-        """The later of the two holds; an unknown id means nothing."""
+        """Move a deadline forward, never back. Unknown agents are ignored."""
         if agent_id in self.deadlines:
             self.deadlines[agent_id] = max(self.deadlines[agent_id], deadline)
 
     def plan_sleep(self, now: float) -> float:
-        """How long to sleep now, in seconds: to the next decision, at most a tick."""
+        """Record and return the seconds to sleep until the next deadline, at most `TICK`."""
         due = [self.frozen_since + self.margin] if self.frozen_since is not None else []
         if self.enabled:
             due.extend(self.deadlines.values())
@@ -49,27 +50,29 @@ class Deadman:
         return self._sleep
 
     def measure_stall(self, now: float, used: float) -> float:
-        """Seconds by which this reading is too late, 0 when in time. Called before each decision. `used`: own
-        processor time."""
+        """Return how many seconds late this clock reading is, or 0 if it is within tolerance.
+
+        Call this before each decision. `used` is the host's total CPU time.
+        """
         gap = now - self._last - self._sleep - (used - self._cpu_time)
         self._last, self._cpu_time, self._sleep = now, used, 0.0
         return gap if self.enabled and gap > self.margin / 2 else 0.0
 
     def freeze(self, now: float) -> None:
-        """We were stopped. A second time does not lengthen the wait, but asks for a newer mark."""
+        """Record a freeze. Freezing again does not extend the wait, but requires a newer mark."""
         self._thaw_after = now
         if self.frozen_since is None:
             self.frozen_since = now
 
     def try_thaw(self, begun: float, now: float) -> bool:
-        """A mark begun then was heard now: whether the frozen trees may go on."""
+        """End the freeze if a SQL mark that started at `begun` permits it. Return whether the trees may resume."""
         if self.frozen_since is None or begun <= self._thaw_after or now > self.frozen_since + self.margin:
             return False
         self.frozen_since = None
         return True
 
     def overdue(self, now: float) -> list[tuple[str, str]]:
-        """(agent id, cause) of every tree that must die now."""
+        """Return (agent ID, cause) for each tree that must be killed now."""
         if not self.enabled:
             return []
         if self.frozen_since is not None and now >= self.frozen_since + self.margin:

@@ -1,9 +1,11 @@
-"""Start one program in a terminal of its own: openpty, fork, exec, with the exec error coming back through a pipe.
+"""Start a program in a new pseudo-terminal, reporting exec errors through a pipe.
 
-Only ever called in a single-threaded process: PDEATHSIG fires when the forking thread ends, and forking with threads
-is unsafe. The order of the child's steps matters and each was measured: PDEATHSIG after setuid (which clears it), then
-a look at the parent (it may have died before the prctl), every ignored signal back to its default (an ignored signal
-survives exec and would leave the agent deaf to ^C).
+Use this only in a single-threaded process: forking with threads is unsafe, and PDEATHSIG fires when the forking thread
+exits.
+
+The order of the child's setup matters. PDEATHSIG is set after setuid, which clears it. The parent is checked next,
+because it may have died before the prctl call. Ignored signals are reset, because they survive exec and the agent would
+ignore Ctrl-C.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ import termios
 
 from oah.adapters.pty.hostside.tree import RLIMIT_LOCKS
 
-TYPE_CHECKING = False  # the host starts faster without the module typing
+TYPE_CHECKING = False  # not importing `typing` speeds up host startup
 if TYPE_CHECKING:
     from typing import Any
 
@@ -32,13 +34,16 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def prctl(option: int, value: int) -> None:
-    """The system call. Raises OSError."""
+    """Call prctl(2). Raises OSError."""
     if _libc.prctl(option, ctypes.c_ulong(value), 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), f"prctl({option})")
 
 
 class ForkedChild:
-    """A child on its way to exec: `errors` reads b'' when exec succeeded, else a marshalled (step, errno)."""
+    """A forked child that may not have called exec yet.
+
+    The `errors` pipe yields EOF if exec succeeded, or a marshalled (step, errno) tuple if setup failed.
+    """
 
     __slots__ = ("errors", "master", "pid")
 
@@ -47,7 +52,7 @@ class ForkedChild:
 
 
 def fork_in_terminal(spec: dict[str, Any], tag: int) -> ForkedChild:
-    """Fork; does not wait for exec. Raises OSError when there is no terminal, descriptor or process left."""
+    """Fork a child without waiting for exec. Raises OSError if PTYs, descriptors or processes are exhausted."""
     host = os.getpid()
     master, slave = os.openpty()
     try:
@@ -77,7 +82,7 @@ def fork_in_terminal(spec: dict[str, Any], tag: int) -> ForkedChild:
 
 
 def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, writer: int) -> None:
-    """The child. Never returns."""
+    """Set up the child process and exec the program. Never returns."""
     step = "terminal"
     try:
         os.setsid()
@@ -102,14 +107,17 @@ def _run_child(spec: dict[str, Any], tag: int, host: int, slave: int, writer: in
         _execute(spec["argv"], spec["env"])
     except OSError as error:
         os.write(writer, marshal.dumps((step, error.errno or 0)))
-    except BaseException:  # noqa: BLE001 - a forked child must never run on as a second host
+    except BaseException:  # noqa: BLE001 - the child must never return into the host's loop
         os.write(writer, marshal.dumps((step, 0)))
     finally:
         os._exit(127)
 
 
 def _execute(argv: list[str], env: dict[str, str]) -> None:
-    """Like os.execvpe, which imports a module on its way: another user may not be able to read our interpreter."""
+    """Search PATH and exec the program.
+
+    `os.execvpe` imports a module lazily, which fails if the agent's user cannot read the Python installation.
+    """
     program = argv[0]
     if "/" in program:
         os.execve(program, argv, env)
@@ -125,8 +133,11 @@ def _execute(argv: list[str], env: dict[str, str]) -> None:
 
 
 def _set_tag(tag: int) -> None:
-    """Put the tag on. Inside another agent that carries a lower one it cannot be raised: ancestry and environment must
-    do."""
+    """Store the tag in RLIMIT_LOCKS.
+
+    The limit cannot be raised when running inside another agent with a lower tag. The tree is then identified by
+    ancestry and environment only.
+    """
     if tag:
         try:
             resource.setrlimit(RLIMIT_LOCKS, (tag, tag))
@@ -145,7 +156,10 @@ _LIMITS = {
 
 
 def _apply_limits(limits: dict[str, int]) -> None:
-    """Soft and hard, never above what this process has itself: only root could raise it. Raises OSError, ValueError."""
+    """Set soft and hard resource limits, capped at the current hard limits, which only root could raise.
+
+    Raises OSError or ValueError.
+    """
     for name, value in limits.items():
         hard = resource.getrlimit(_LIMITS[name])[1]
         capped = value if hard == resource.RLIM_INFINITY else min(value, hard)

@@ -1,13 +1,30 @@
-"""The PTY host: forks agents, owns their trees, reaps, and kills them at their deadlines.
+"""The PTY host process, which forks and reaps agents and kills their process trees at their deadlines.
 
-A process of its own beside each worker, single-threaded, in a session of its own, deaf to INT, TERM, HUP and TSTP; it
-lives by its connection and dies, with all trees, when the worker goes. It never blocks: not on the socket, not on
-exec, not on a log.
+Each worker has one single-threaded host. It runs in its own Unix session and ignores SIGINT, SIGTERM, SIGHUP and
+SIGTSTP. When the worker disconnects, the host kills all trees and exits. It never blocks on the socket, on exec or on
+logging.
 
-Messages are marshalled tuples on a SEQPACKET socket. To the host: ``spawn number spec``, ``extend number {id:
-deadline}``, ``mark number begun``, ``kill id``, ``signal number id signum pgrp``, ``stop``. From it: ``ready``,
-``spawned number pid start`` (with the terminal's descriptor), ``refused number step errno``, ``ack number``, ``frozen
-moment late``, ``thawed``, ``exit id cause status empty``, ``emptied id``, ``signalled number done``, ``log text``.
+Messages are marshalled tuples on a SEQPACKET socket. `number` identifies a request.
+
+Worker to host:
+    spawn number spec
+    extend number {id: deadline}
+    mark number begun
+    kill id
+    signal number id signum pgrp
+    stop
+
+Host to worker:
+    ready pid
+    spawned number pid start (with the terminal's file descriptor)
+    refused number step errno
+    ack number
+    frozen timestamp seconds_late
+    thawed
+    exit id cause status empty
+    emptied id
+    signalled number done
+    log text
 """
 
 from __future__ import annotations
@@ -25,7 +42,7 @@ from oah.adapters.pty.hostside import forking, tree
 from oah.adapters.pty.hostside.deadman import Deadman
 from oah.adapters.pty.hostside.pidfd import open_pidfd_if_supported
 
-TYPE_CHECKING = False  # the host starts faster without the module typing
+TYPE_CHECKING = False  # not importing `typing` speeds up host startup
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
@@ -37,12 +54,12 @@ _OUTBOX_LIMIT = 1000
 
 
 def boottime() -> float:
-    """CLOCK_BOOTTIME in seconds: goes on while the machine sleeps."""
+    """Return CLOCK_BOOTTIME in seconds. This clock advances while the machine is suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class Agent:
-    """One tree and where it stands: starting (errors pipe open), living, or dying (cause set)."""
+    """An agent's process tree and state: starting (error pipe open), running, or being killed (`cause` set)."""
 
     def __init__(self, agent_id: str, number: int, forked: forking.ForkedChild, tag: int) -> None:
         self.agent_id, self.number, self.forked = agent_id, number, forked
@@ -55,7 +72,7 @@ class Agent:
 
 
 class Host:
-    """The loop and its state."""
+    """The PTY host's event loop."""
 
     def __init__(self, sock: socket.socket, worker: int, *, margin: float, enabled: bool) -> None:
         self.sock = sock
@@ -74,7 +91,7 @@ class Host:
             "stop": self.stop,
         }
         self.orphaned = False  # the worker is gone
-        self.stopping = False  # orphaned, or told to stop: kill all, then leave
+        self.stopping = False  # orphaned or asked to stop: kill all agents, then exit
         self.poller = select.epoll()
         self.poller.register(sock.fileno(), select.EPOLLIN)
         if self.worker_fd >= 0:
@@ -84,7 +101,7 @@ class Host:
         signal.set_wakeup_fd(self.wake_writer, warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
 
-    # -- the loop ---------------------------------------------------------------------------------------------------
+    # Event loop
 
     def run(self) -> None:
         self.send(("ready", os.getpid()))
@@ -112,7 +129,7 @@ class Host:
         return all(agent.cause is not None and agent.dying_since < overdue for agent in self.agents.values())
 
     def enforce_deadlines(self) -> float:
-        """Read the clock, before any decision: freeze when late, condemn what is overdue."""
+        """Freeze all trees after a stall and schedule overdue ones for killing. Must run before every decision."""
         now = boottime()
         late = self.deadman.measure_stall(now, time.process_time())
         if late:
@@ -136,7 +153,7 @@ class Host:
             self.finish_spawn(self.by_error_fd[fd])
 
     def handle_worker_exit(self) -> None:
-        """The worker is gone."""
+        """Begin killing all agents because the worker has exited or disconnected."""
         if self.orphaned:
             return
         self.orphaned = self.stopping = True
@@ -146,7 +163,7 @@ class Host:
             pass
         self.schedule_kill_all("deadline")
 
-    # -- what the worker says ---------------------------------------------------------------------------------------
+    # Messages from the worker
 
     def read_messages(self) -> None:
         for _ in range(64):
@@ -201,14 +218,17 @@ class Host:
         self.poller.register(forked.errors, select.EPOLLIN)
 
     def finish_spawn(self, agent: Agent) -> None:
-        """The errors pipe ended (exec succeeded, or the child was killed before) or says why exec failed."""
+        """Read the child's error pipe and report the result of the spawn.
+
+        EOF means that exec succeeded or the child was killed first. Any data describes a failure.
+        """
         errors = agent.forked.errors
         try:
             error = os.read(errors, 4096)
         except BlockingIOError:
             return
-        # Another child that has not come to its exec yet may hold a copy: closed only, the pipe would go on to be
-        # reported under a number that is somebody else's by then.
+        # Unregister before closing. Another child that has not called exec yet may hold a copy of the pipe, and epoll
+        # would keep reporting it under a descriptor number that may be reused.
         self.poller.unregister(errors)
         del self.by_error_fd[errors]
         os.close(errors)
@@ -226,8 +246,10 @@ class Host:
         self.send(("signalled", number, self.send_signal(agent_id, signum, group)))
 
     def send_signal(self, agent_id: str, signum: int, group: int) -> bool:
-        """To the terminal's foreground group, as the worker read it; to the root when that is gone. The root is not
-        reaped yet, so neither number can be anybody else's."""
+        """Signal the foreground process group that the worker observed, or the root process if the group is gone.
+
+        The root has not been reaped yet, so neither ID can refer to an unrelated process.
+        """
         agent = self.agents.get(agent_id)
         if agent is None or agent.cause is not None:
             return False
@@ -240,14 +262,14 @@ class Host:
             return tree.send_signal(agent.forked.pid, signum)
         return True
 
-    # -- death ------------------------------------------------------------------------------------------------------
+    # Killing and reaping
 
     def schedule_kill_all(self, cause: str) -> None:
         for agent in list(self.agents.values()):
             self.schedule_kill(agent, cause)
 
     def schedule_kill(self, agent: Agent, cause: str) -> None:
-        """This tree dies; the rounds follow in `bury`, all trees together. The root is stopped at once."""
+        """Stop the root process immediately and mark its tree for `kill_scheduled`, which handles all trees together."""
         if agent.cause is None:
             agent.cause = cause
             agent.dying_since = boottime()
@@ -256,7 +278,7 @@ class Host:
                 tree.send_signal(agent.forked.pid, signal.SIGSTOP)
 
     def reap(self) -> None:
-        """Wait for what has died, bounded per turn. A root's end condemns the rest of its tree."""
+        """Reap a bounded number of children. When a root process exits, schedule the rest of its tree for killing."""
         roots = {agent.forked.pid: agent for agent in self.agents.values() if agent.status is None}
         for _ in range(_REAP_BATCH_SIZE):
             try:
@@ -271,7 +293,7 @@ class Host:
                 self.schedule_kill(agent, "exited")
 
     def kill_scheduled(self) -> None:
-        """One round over all dying trees; report those that are empty, or cannot be emptied."""
+        """Run one kill round over all scheduled trees and report those that are empty or unkillable."""
         self.reap()
         dying = [agent for agent in self.agents.values() if agent.cause is not None]
         if not dying:
@@ -294,11 +316,13 @@ class Host:
         elif empty:
             self.send(("emptied", agent.agent_id))
 
-    # -- what the host says -----------------------------------------------------------------------------------------
+    # Messages to the worker
 
     def send(self, message: tuple[Any, ...], fd: int | None = None) -> None:
-        """Never blocks. What the worker does not read waits here; acknowledgements and logs are dropped before
-        anything else."""
+        """Queue a message for the worker without blocking.
+
+        Acknowledgements and logs are dropped if the queue is full.
+        """
         if self.orphaned:
             if fd is not None:
                 os.close(fd)
@@ -324,10 +348,13 @@ class Host:
 
 
 def main(arguments: list[str]) -> None:
-    """`fd worker-pid margin-seconds deadman-on`, after which the process is a host until its worker is gone."""
+    """Run the host until the worker stops it or exits.
+
+    The arguments are the socket descriptor, the worker's PID, the margin in seconds, and `on` or `off` for the deadman.
+    """
     fd, worker, margin, enabled = int(arguments[0]), int(arguments[1]), float(arguments[2]), arguments[3] != "off"
     forking.prctl(forking.PR_SET_DUMPABLE, 0)
-    os.set_inheritable(fd, False)  # noqa: FBT003 - no keyword
+    os.set_inheritable(fd, False)  # noqa: FBT003 - positional-only argument
     for signum in forking.IGNORED_BY_HOST:
         signal.signal(signum, signal.SIG_IGN)
     os.setsid()

@@ -1,11 +1,12 @@
-"""Process trees: find, freeze, thaw and kill all of an agent, however it forked.
+"""Find, freeze, thaw and kill all processes of an agent, including daemonised ones.
 
-A tree is the root's descendants, the members of every session that a member belongs to, and whoever carries the tag:
-RLIMIT_LOCKS (number 10, not enforced by Linux since 2.4; inherited by fork, kept by exec, `env -i`, setsid and setuid)
-or the environment name OAH_AGENT_TAG. Known by pid and start time, so that a recycled pid is never taken for a member.
+A tree consists of the root's descendants, all processes that share a Unix session with a member, and all processes with
+the agent's tag. The tag is stored in the OAH_AGENT_TAG environment variable and in RLIMIT_LOCKS. Linux has not enforced
+that limit since 2.4, and it survives fork, exec, `env -i`, setsid and setuid. Members are identified by PID and start
+time, which guards against PID reuse.
 
-One scan of /proc serves all trees of a round. "Empty" is two scans in a row that find nobody alive; a zombie is dead.
-An empty scan is no proof against a process that changes its pid faster than one scan takes.
+One scan of /proc serves all trees in a round. A tree is empty after two consecutive scans find no live member, with
+zombies counted as dead. A process that changes its PID faster than a scan completes can evade detection.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ import signal
 RLIMIT_LOCKS = 10
 TAG_NAME = "OAH_AGENT_TAG"
 TAG_BLOCK = 1 << 20
-"""Tags of one worker incarnation: it draws a random block and counts its agents inside."""
+"""Number of tags per block. Each worker process picks a random block and numbers its agents within it."""
 EMPTY_SCANS = 2
 _ENVIRON_READ = 262144
 
 
 class Process:
-    """One line of /proc as a scan saw it."""
+    """Snapshot of a process's /proc/PID/stat entry."""
 
     __slots__ = ("pid", "ppid", "sid", "start", "state", "threads")
 
@@ -32,7 +33,7 @@ class Process:
 
     @property
     def alive(self) -> bool:
-        """A zombie is dead, unless it is only a first thread that ended before the others."""
+        """Whether the process is alive. A zombie main thread counts as alive while other threads remain."""
         return self.state not in "ZX" or self.threads > 1
 
     @property
@@ -41,10 +42,10 @@ class Process:
 
 
 class Tree:
-    """One agent's processes. `pid` and `start` name the root, `tag` what its members carry (0 = no tag).
+    """The processes of one agent.
 
-    With `block` the tree is everything an incarnation of a worker left: all tags of the block that starts at `tag`, no
-    root.
+    `pid` and `start` identify the root, and `tag` marks the members (0 for none). With `block`, the tree has no root
+    and matches the whole tag block starting at `tag`, that is, all agents of one worker process.
     """
 
     __slots__ = ("block", "empty_scans", "frozen", "known", "pid", "sessions", "start", "tag")
@@ -62,7 +63,7 @@ class Tree:
 
 
 def read_process(pid: int) -> Process | None:
-    """Its line, None when there is no such process."""
+    """Read /proc/PID/stat. Return None if the process does not exist."""
     try:
         with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
             line = file.read(1024)
@@ -75,13 +76,13 @@ def read_process(pid: int) -> Process | None:
 
 
 def start_time(pid: int) -> int:
-    """Clock ticks since boot at which it started, 0 when it is gone."""
+    """Return the process's start time in clock ticks since boot, or 0 if it does not exist."""
     process = read_process(pid)
     return process.start if process else 0
 
 
 def send_signal(pid: int, signum: int) -> bool:
-    """Signal one process; False when it is gone or not ours."""
+    """Signal a process. Return False if it does not exist or permission is denied."""
     try:
         os.kill(pid, signum)
     except OSError:
@@ -90,14 +91,14 @@ def send_signal(pid: int, signum: int) -> bool:
 
 
 class Scanner:
-    """Reads /proc. Remembers the tag of each process, which cannot change upwards in its life."""
+    """Scan /proc for tree members. Tags are cached, because a process cannot raise its tag."""
 
     def __init__(self, own_session: int) -> None:
         self.own_session = own_session
         self._tags: dict[tuple[int, int], int] = {}
 
     def read_processes(self) -> dict[int, Process]:
-        """All processes by pid."""
+        """Return all processes, keyed by PID."""
         found: dict[int, Process] = {}
         for name in os.listdir("/proc"):
             if name.isdigit():
@@ -107,7 +108,7 @@ class Scanner:
         return found
 
     def tag(self, process: Process) -> int:
-        """The number it carries, 0 for none."""
+        """Return the process's tag, or 0 if it has none."""
         key = (process.pid, process.start)
         tag = self._tags.get(key)
         if tag is None:
@@ -116,10 +117,10 @@ class Scanner:
         return tag
 
     def members(self, trees: list[Tree], *, orphans_of: int = 0, stop: bool = False) -> dict[int, list[Process]]:
-        """The processes of each tree by index into `trees`, dead ones included. With `stop`, SIGSTOP each as it is
-        found.
+        """Update and return each tree's members, including zombies, keyed by index in `trees`.
 
-        `orphans_of`: children of this process that belong to no tree are given to the first one.
+        With `stop`, each member receives SIGSTOP as it is found. Children of the process `orphans_of` that match no
+        tree are assigned to the first tree.
         """
         table = self.read_processes()
         self._tags = {key: tag for key, tag in self._tags.items() if key[0] in table and table[key[0]].start == key[1]}
@@ -156,7 +157,7 @@ class Scanner:
         return owner
 
     def _add_related_members(self, table: dict[int, Process], owner: dict[int, int], *, stop: bool) -> None:
-        """Add children and fellow session members of members until nobody is added."""
+        """Transitively add the children and Unix session peers of known members."""
         children: dict[int, list[Process]] = {}
         session_peers: dict[int, list[Process]] = {}
         for process in table.values():
@@ -218,10 +219,10 @@ def _read_environ_tag(pid: int) -> int:
 
 
 def freeze(trees: list[Tree], scanner: Scanner, *, rounds: int = 3) -> None:
-    """SIGSTOP every tree, parents before children (a shell must not see its child stop). What was stopped before is
-    left alone.
+    """Send SIGSTOP to every tree, skipping processes that are already stopped.
 
-    The roots are stopped first and at once; later rounds catch what was forked meanwhile.
+    Parents are stopped before children so that a shell does not see its child stop. Roots are stopped immediately, and
+    later rounds catch processes forked in the meantime.
     """
     for tree in trees:
         process = read_process(tree.pid)
@@ -247,7 +248,7 @@ def _freeze_one(tree: Tree, members: list[Process]) -> int:
 
 
 def _sort_parents_first(members: list[Process]) -> list[Process]:
-    """Parents before children."""
+    """Sort processes so that parents precede their children."""
     by_pid = {process.pid: process for process in members}
 
     def depth(process: Process) -> int:
@@ -261,7 +262,7 @@ def _sort_parents_first(members: list[Process]) -> list[Process]:
 
 
 def thaw(trees: list[Tree]) -> None:
-    """SIGCONT what `freeze` stopped, children before parents."""
+    """Send SIGCONT to the processes that `freeze` stopped, children first."""
     for tree in trees:
         order: dict[int, int] = dict(tree.frozen)
         members = [process for pid in order if (process := read_process(pid)) is not None]
@@ -272,9 +273,9 @@ def thaw(trees: list[Tree]) -> None:
 
 
 def kill_round(trees: list[Tree], scanner: Scanner, *, orphans_of: int = 0) -> int:
-    """One round over all trees that are to die: stop while scanning, then kill. Returns how many were still alive.
+    """Stop the members of all trees during one scan, then kill them. Return how many were alive.
 
-    Repeat, with reaping between, until every tree is `empty`.
+    Call this repeatedly, reaping in between, until every tree is `empty`.
     """
     for tree in trees:
         if tree.pid and start_time(tree.pid) == tree.start:

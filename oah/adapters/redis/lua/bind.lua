@@ -1,9 +1,9 @@
--- purpose: with the token: leased -> ready at the old score where only workers of one host look, and from when on it is
---   asked whether that host is there at all
+-- purpose: Move leased sessions with a matching token to a host-specific ready set, keeping their scores, and schedule
+--   a check that the host is still available.
 -- each session: session token class host wait_ms:int
--- repeatable: yes, without the token it changes nothing
+-- repeatable: yes, it has no effect once the token no longer matches
 -- over maxmemory: yes
--- returns: OK, then per session: state or 'other', owner ('' unless parked and called)
+-- returns: OK, then per session: state ('other' if another token holds it), owner ('' unless parked with pending work)
 -- uses: places owning
 
 local answer = {'OK'}

@@ -1,9 +1,9 @@
--- purpose: remove the lists of a worker incarnation that is gone; what it still leases stays for recovery
+-- purpose: Delete a departed worker's dispatch keys if it holds no leases. Remaining leases are left for recovery.
 -- args: worker
 -- epoch: none
 -- repeatable: yes
 -- over maxmemory: yes
--- returns: OK, 1 if nothing was left
+-- returns: OK, then 1 if the worker holds no leases, otherwise 0
 
 local left = call('SCARD', key_owned(worker))
 if left == 0 then call('DEL', key_called(worker), key_claim(worker)) end

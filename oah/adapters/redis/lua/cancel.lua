@@ -1,6 +1,7 @@
--- purpose: nothing eligible is left: ready -> idle, parked -> its owner is no longer called
+-- purpose: Dequeue sessions that have no eligible runs left. Ready sessions become idle, and parked sessions leave
+--   their owner's ready set.
 -- each session: session
--- repeatable: yes; the caller then looks into SQL once more and calls ensure if something is eligible
+-- repeatable: yes; the caller then rechecks SQL and calls ensure if a run is eligible
 -- over maxmemory: yes
 -- returns: OK, then per session: state
 -- uses: places

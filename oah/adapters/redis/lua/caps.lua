@@ -1,4 +1,4 @@
--- purpose: caps of all, of profiles and of pools, as SQL has them; what is not given has none any more
+-- purpose: Replace all global, profile and pool caps with the values from SQL.
 -- each cap: group most:int
 -- repeatable: yes
 -- over maxmemory: yes

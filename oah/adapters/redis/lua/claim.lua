@@ -1,10 +1,10 @@
--- purpose: take sessions: lease, owner, token and cap in the same step as the pop
+-- purpose: Atomically pop sessions, lease them to the worker under a token and count them against their caps.
 -- args: worker request lease_ms:int counter:int want:int suspect_place:flag resumes_only:flag
 -- each pick: lane class
--- repeatable: yes, a repeated request answers with what it took
+-- repeatable: yes, a repeated request returns the sessions it already claimed
 -- over maxmemory: no
--- returns: OK | REBUILDING, more left, next due in ms or -1, ms since tick or -1, then per session: session, token,
---   1 if it was parked, class
+-- returns: OK | REBUILDING, 1 if more work remains, ms until the next due time or -1, ms since the last tick or -1,
+--   then per session: session, token, 1 if it was parked, class
 -- uses: places owning take
 
 local more = false

@@ -1,11 +1,11 @@
--- purpose: remove a value that was set aside and has been carried away, unless its place has another by now
+-- purpose: Remove an exported poison entry unless its slot has been reused.
 -- epoch: none
 -- args: n:int turn:int keep:flag
 -- repeatable: yes
 -- over maxmemory: yes
 -- returns: OK, 1 if it was removed
 
--- Places are taken in turns of a hundred: the next turn that takes this one.
+-- The 100 slots are used in rotation. Compute the counter value at which this one is reused.
 local taken = turn + (n - turn - 1) % 100 + 1
 local counter = tonumber(call('HGET', key_poison(), 'next'))
 if not counter or counter < turn or counter >= taken then return {'OK', '0'} end

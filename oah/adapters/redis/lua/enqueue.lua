@@ -1,8 +1,9 @@
--- purpose: hear of runs: idle -> ready, ready -> class up, leased -> heard, parked -> its owner is called; delayed -> due
+-- purpose: Enqueue runs. An idle session becomes ready, a ready one may move to a higher class, a leased one records
+--   the pending class, and a parked one joins its owner's ready set. Delayed runs go to the due set.
 -- each hear: session run lane ws class due_in_ms:int? priority:int
--- repeatable: yes, a repeat changes nothing but the hint list
+-- repeatable: yes, a repeat changes only the advisory run list
 -- over maxmemory: no
--- returns: OK, then per hear: state, owner ('' unless parked and called)
+-- returns: OK, then per run: state, owner ('' unless parked with pending work)
 -- uses: places
 
 local function hear_delayed(session, run, lane, due_in_ms)

@@ -1,24 +1,25 @@
--- purpose: sessions that SQL says have an eligible run: idle or held -> ready, leased -> heard, parked -> called
+-- purpose: Make sessions that have an eligible run in SQL claimable. An idle or held session becomes ready, a leased
+--   one records the pending class, and a parked one joins its owner's ready set.
 -- each session: session lane ws class score:text? rewrite:flag priority:int
 -- each run: of:int run promoted:flag
 -- repeatable: yes
 -- over maxmemory: yes
--- returns: OK, then per session: state, owner ('' unless parked and called)
+-- returns: OK, then per session: state, owner ('' unless parked with pending work)
 -- uses: places owning
 
--- Later sessions come after the ones that were placed by age.
+-- Raise the sequence counter so that later sessions sort after those scored by age.
 local function lift_seq(score)
   if tonumber(score) > (tonumber(call('GET', key_seq()) or nil) or 0) then
     call('SET', key_seq(), number(math.ceil(tonumber(score))))
   end
 end
 
--- Nothing to move, but another run may be its first now; and after a torn write an index may lack what the hash says.
+-- Refresh the priority, since the first run may have changed, and restore index entries lost in a partial write.
 local function mend_ready(s, priority)
   set_priority(s, priority)
   call('ZADD', key_ready(s.lane, s.class, s.ws), rank_of(s), s.id)
   call('ZADD', key_since(s.lane, s.class), 'NX', number(now()), s.id)
-  call('SADD', key_lanes(), s.lane) -- tick may have dropped it meanwhile
+  call('SADD', key_lanes(), s.lane) -- tick may have removed the lane
   enter_ring(s.lane, s.class, s.ws)
   save_session(s)
 end

@@ -1,8 +1,9 @@
--- purpose: a stretch of a ready set, and whether each session's own record agrees, for repair and people
+-- purpose: List a range of a ready set and check each entry against its session hash, for repair and diagnostics.
 -- args: lane class ws:text? first:int count:int
 -- repeatable: yes, it only reads
 -- over maxmemory: yes
--- returns: OK, then per entry: session, 'well', 'torn' (another index lacks it) or 'stray'
+-- returns: OK, then per entry: session, and 'well' (consistent), 'torn' (missing from another index) or 'stray'
+--   (contradicted by the session hash)
 -- uses: fits
 
 local key = ws and key_ready(lane, class, ws) or key_since(lane, class)

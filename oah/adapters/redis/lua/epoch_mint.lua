@@ -1,9 +1,9 @@
--- purpose: a new epoch in state rebuilding over the one that was seen
+-- purpose: Replace the expected epoch with a new one in state rebuilding.
 -- args: new seen:text? run_id:text? schema:int
 -- epoch: none
--- repeatable: yes, a repeat by the one who minted answers 1 while it is still rebuilding
+-- repeatable: yes, a repeat with the same new ID returns 1 while the epoch is still rebuilding
 -- over maxmemory: yes
--- returns: OK, 1, or 0 if it is another by now
+-- returns: OK, then 1, or 0 if the current epoch is not the expected one
 
 local found = call('HMGET', key_epoch(), 'id', 'state')
 if found[1] == new and found[2] == 'rebuilding' then return {'OK', '1'} end

@@ -1,9 +1,9 @@
--- purpose: rebuilding -> open, only under this id
+-- purpose: Move the epoch from rebuilding to open if its ID matches.
 -- args: id
 -- epoch: none
 -- repeatable: yes
 -- over maxmemory: yes
--- returns: OK, 1, or 0 under another id
+-- returns: OK, then 1, or 0 if the ID does not match
 
 local found = call('HMGET', key_epoch(), 'id', 'state')
 if found[1] ~= id then return {'OK', '0'} end

@@ -1,4 +1,4 @@
--- purpose: what the epoch key says, and the clock
+-- purpose: Read the epoch key and the server time.
 -- epoch: none
 -- repeatable: yes, it only reads
 -- over maxmemory: yes

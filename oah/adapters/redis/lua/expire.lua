@@ -1,11 +1,11 @@
--- purpose: which leases have passed, oldest first; one that a clock which jumped back has left far ahead ends in time
+-- purpose: List expired leases, oldest first, and shorten leases left far in the future by a backward clock jump.
 -- args: limit:int lease_ms:int
 -- repeatable: yes
 -- over maxmemory: yes
--- returns: OK, then per lease: session, worker or '', token or '', 1 if parked, ms since it passed
+-- returns: OK, then per lease: session, worker or '', token or '', 1 if parked, ms since it expired
 -- uses: session
 
--- Nobody is given more than a lease: what lies two ahead was written by a clock that was wrong. Who lives renews it.
+-- A deadline more than two lease periods ahead implies a clock jump. Reset it to one; a live owner will renew it.
 if lease_ms > 0 then
   local ahead = '(' .. number(now() + 2 * lease_ms)
   for _, sid in ipairs(call('ZRANGEBYSCORE', key_leases(), ahead, '+inf', 'LIMIT', 0, limit)) do

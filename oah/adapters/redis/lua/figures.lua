@@ -1,12 +1,12 @@
--- purpose: depth and age of the ready sets by lane and class, and what is leased, due and held
+-- purpose: Report the depth and age of the ready sets by lane and class, and the leased, due and held counts.
 -- epoch: none
 -- repeatable: yes, it only reads
 -- over maxmemory: yes
--- returns: OK, leased, due, held, then per lane and class: lane, class, how many are ready, how many of these the caps
---   keep out now, age of the oldest in ms or -1, age of the oldest that may be taken in ms or -1
+-- returns: OK, leased, due, held, then per lane and class: lane, class, ready count, count blocked by caps, age of the
+--   oldest session in ms or -1, age of the oldest claimable session in ms or -1
 -- uses: session ring caps
 
-local LOOKED_AT = 200 -- workspaces of a ring, next ones first
+local LOOKED_AT = 200 -- maximum workspaces examined per ring, in claim order
 local CLASSES = {'resume', 'interactive', 'subagent', 'background', 'suspect'}
 local given = {}
 do
@@ -14,7 +14,7 @@ do
   for n = 1, #read, 2 do given[read[n]] = tonumber(read[n + 1]) end
 end
 
--- Group → how many more of it may hold a slot.
+-- Remaining slots under each group's cap.
 local room = {}
 
 local function room_of(group, cap)
@@ -24,7 +24,7 @@ local function room_of(group, cap)
   return room[group]
 end
 
--- Of the sessions of these workspaces, those beyond the room of their workspace.
+-- Count the ready sessions that exceed their workspace's remaining capacity.
 local function over_cap(lane, class, workspaces)
   local out = 0
   for _, ws in ipairs(workspaces) do
@@ -38,7 +38,7 @@ local function over_cap(lane, class, workspaces)
   return out
 end
 
-local capped = {} -- ring → workspaces out of it
+local capped = {} -- maps each ring to the workspaces removed from it by a cap
 for _, ws in ipairs(call('SMEMBERS', key_capped())) do
   for _, field in ipairs(call('SMEMBERS', key_capped_rings(ws))) do
     capped[field] = capped[field] or {}
@@ -55,7 +55,7 @@ local function kept_out(lane, class, count)
   return count - free
 end
 
--- Bounded: behind many that are kept out, the next may be older than it seems.
+-- Examine at most 64 entries, so an old claimable session behind many capped ones can be missed.
 local function oldest_free(lane, class, out)
   local entries = call('ZRANGE', key_since(lane, class), 0, out > 0 and 63 or 0, 'WITHSCORES')
   for n = 1, #entries, 2 do

@@ -1,4 +1,4 @@
--- purpose: remove a worker incarnation from the registry
+-- purpose: Remove a worker incarnation from the registry.
 -- keys: global
 -- args: worker
 -- repeatable: yes

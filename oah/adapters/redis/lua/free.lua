@@ -1,9 +1,9 @@
--- purpose: with the token, after a settle: -> ready, parked (held, where reasons are given), idle or held; what was
---   heard meanwhile is honoured
+-- purpose: After a settle, move sessions with a matching token to ready, parked, idle or held. A parked session is also
+--   held if reasons are given. Runs enqueued during the lease are taken into account.
 -- each session: session token target class:text? until_in_ms:int? reasons priority:int
--- repeatable: yes, without the token it changes nothing
+-- repeatable: yes, it has no effect once the token no longer matches
 -- over maxmemory: yes
--- returns: OK, then per session: state or 'other', owner ('' unless parked and called)
+-- returns: OK, then per session: state ('other' if another token holds it), owner ('' unless parked with pending work)
 -- uses: places owning
 
 local function park(s, class, until_in_ms, reasons)

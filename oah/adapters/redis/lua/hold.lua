@@ -1,5 +1,5 @@
--- purpose: idle or ready -> held; held -> reasons added (an end that has passed makes room for the new ones); parked ->
---   held where it stands, its owner is not called
+-- purpose: Hold idle or ready sessions. An existing hold gains the new reasons, or is replaced if it has expired. A
+--   parked session stays parked but leaves its owner's ready set.
 -- each hold: session reasons until_in_ms:int?
 -- repeatable: yes
 -- over maxmemory: yes
@@ -17,7 +17,7 @@ local function join(one, other)
   return table.concat(all, ',')
 end
 
--- The earlier end: promotion looks into SQL then and holds again with what is left.
+-- Merge holds using the earlier end time. Promotion then checks SQL and reapplies any remaining holds.
 local function with(s, reasons, until_in_ms)
   local stands = tonumber(s['until'])
   if stands and stands <= now() then return reasons, until_in_ms end

@@ -1,9 +1,9 @@
--- purpose: sessions that run nowhere in SQL and are leased by nobody stop counting against a cap
+-- purpose: Stop counting sessions against a cap when they have no active run in SQL and are not leased.
 -- args: group
 -- each session: session
 -- repeatable: yes
 -- over maxmemory: yes
--- returns: OK, how many
+-- returns: OK, number of sessions removed
 -- uses: session slots
 
 local dropped = 0

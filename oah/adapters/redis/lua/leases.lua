@@ -1,8 +1,8 @@
--- purpose: where sessions stand, for repair and people
+-- purpose: Read the state and lease of sessions, for repair and diagnostics.
 -- each session: session
 -- repeatable: yes, it only reads
 -- over maxmemory: yes
--- returns: OK, then per session: state, worker or '', token or '', remaining life in ms or '', class or ''
+-- returns: OK, then per session: state, worker or '', token or '', remaining lease time in ms or '', class or ''
 -- uses: session
 
 local answer = {'OK'}

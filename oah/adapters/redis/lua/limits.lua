@@ -1,4 +1,4 @@
--- purpose: weights and caps of workspaces, as SQL has them
+-- purpose: Set workspace weights and caps to the values from SQL.
 -- each limit: ws weight:int cap:int?
 -- repeatable: yes
 -- over maxmemory: yes

@@ -1,4 +1,4 @@
--- purpose: tell workers to look into SQL; one hint that nobody has read yet is enough
+-- purpose: Notify workers to poll SQL, unless they already have an unread notification.
 -- keys: global
 -- each worker: worker
 -- repeatable: yes

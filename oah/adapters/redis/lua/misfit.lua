@@ -1,4 +1,4 @@
--- purpose: set a key aside that a client found to be of another type than it should
+-- purpose: Move a key that a client found to have the wrong type to a poison slot.
 -- epoch: none
 -- args: key
 -- repeatable: yes

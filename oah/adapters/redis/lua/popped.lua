@@ -1,6 +1,6 @@
--- purpose: a start took a run of each session: pop one head of its hint list
+-- purpose: Pop the head of each session's advisory run list after a run has started.
 -- each head: session
--- repeatable: no, but the list is a hint that reconcile rewrites
+-- repeatable: no, but the list is advisory and reconcile rewrites it
 -- over maxmemory: yes
 -- returns: OK
 

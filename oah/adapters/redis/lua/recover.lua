@@ -1,8 +1,9 @@
--- purpose: with the dead owner's token: -> ready at the old score, held, or idle; an idle session (after a flush) too
+-- purpose: Move sessions that still have a lost owner's token to ready (keeping their scores), held or idle. Sessions
+--   that are idle, as after a flush, are moved too.
 -- each session: session token target lane ws class:text? until_in_ms:int? reasons priority:int
--- repeatable: yes, without the token it changes nothing
+-- repeatable: yes, it has no effect once the token no longer matches
 -- over maxmemory: yes
--- returns: OK, then per session: state or 'other', owner ('' unless parked and called)
+-- returns: OK, then per session: state ('other' if another token holds it), owner ('' unless parked with pending work)
 -- uses: places owning
 
 local function move(s, target, lane, ws, class, until_in_ms, reasons, priority)
@@ -20,7 +21,7 @@ for session, token, target, lane, ws, class, until_in_ms, reasons, priority in e
   local s = load_session(session)
   local state = s.state
   if s.state == 'idle' or has_token(s, token) then
-    -- An entry of a lease that no hash confirms would be listed by expire for ever.
+    -- Remove any lease entry without a session hash, or expire would list it forever.
     if s.state == 'idle' then call('ZREM', key_leases(), session) end
     state = move(s, target, lane, ws, class, until_in_ms, reasons, priority)
   elseif s.token then

@@ -1,8 +1,8 @@
--- purpose: with the token: leased -> ready at the old score, in the class given
+-- purpose: Move leased sessions with a matching token back to ready in the given class, keeping their scores.
 -- each session: session token class
--- repeatable: yes, without the token it changes nothing
+-- repeatable: yes, it has no effect once the token no longer matches
 -- over maxmemory: yes
--- returns: OK, then per session: state or 'other', owner ('' unless parked and called)
+-- returns: OK, then per session: state ('other' if another token holds it), owner ('' unless parked with pending work)
 -- uses: places owning
 
 local answer = {'OK'}

@@ -1,11 +1,13 @@
--- purpose: the worker's own table -> extended, expired or lost; what it owns without knowing it goes back to ready
+-- purpose: Renew the leases a worker lists and report each as extended, expired or lost. Sessions that it owns but does
+--   not list go back to ready, except that parked ones are only reported unless marked agentless.
 -- args: worker lease_ms:int counter:int
 -- each pending: request
 -- each held: session token
 -- each agentless: session
 -- repeatable: yes
 -- over maxmemory: yes
--- returns: OK, how many were listed, their states, how many were returned, their ids, then parked strangers
+-- returns: OK, number of listed leases, their states, number of sessions made ready, their IDs, then the IDs of
+--   unlisted parked sessions
 -- uses: places owning
 
 local function judge(session, token)

@@ -1,4 +1,4 @@
--- purpose: a worker's report, which expires unless it is repeated
+-- purpose: Store a worker's heartbeat report, which expires unless refreshed.
 -- keys: global
 -- args: worker report ttl_ms:int
 -- each lane: lane

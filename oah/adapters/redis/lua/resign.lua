@@ -1,4 +1,4 @@
--- purpose: give the leader lease up, if it is one's own
+-- purpose: Release the leader lease if the caller holds it.
 -- keys: global
 -- args: holder
 -- repeatable: yes

@@ -1,4 +1,4 @@
--- purpose: leased or parked again for the owner that SQL names
+-- purpose: Restore sessions to leased or parked for the owners recorded in SQL.
 -- each session: session worker token parked:flag lane ws class life_ms:int over:text?
 -- repeatable: yes
 -- over maxmemory: yes
@@ -8,7 +8,7 @@
 local function extend(s, life_ms)
   local deadline = math.max(deadline_of(s.id) or 0, now() + life_ms)
   call('ZADD', key_leases(), number(deadline), s.id)
-  if s.state == 'leased' then enter_slot(s) end -- should it have been lost
+  if s.state == 'leased' then enter_slot(s) end -- restore the cap membership in case it was lost
 end
 
 local function restore(s, worker, token, parked, lane, ws, class, life_ms, over)
@@ -19,7 +19,7 @@ local function restore(s, worker, token, parked, lane, ws, class, life_ms, over)
     return '1'
   end
   if taken and s.token ~= token and s.token ~= over and not rebuilding then return '0' end
-  -- It was ready because a run waited: the owner's free must not forget that.
+  -- A ready session has a waiting run. Record its class so that the owner's free makes it ready again.
   local waited = s.state == 'ready' and s.class or s.heard
   local reasons, stands = s.reasons, tonumber(s['until'])
   leave(s)

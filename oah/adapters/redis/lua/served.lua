@@ -1,9 +1,9 @@
--- purpose: when a worker last said that it serves a host's lane
+-- purpose: Report how long ago a worker last advertised each host-specific lane.
 -- keys: global
 -- each lane: lane
 -- repeatable: yes, it only reads
 -- over maxmemory: yes
--- returns: OK, then per lane: milliseconds since, or -1
+-- returns: OK, then per lane: elapsed ms, or -1 if unknown
 
 local answer = {'OK'}
 for lane in each_lane() do

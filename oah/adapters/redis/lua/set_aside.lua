@@ -1,4 +1,4 @@
--- purpose: keep a value that a client could not read, for people
+-- purpose: Save a value that a client could not decode to a poison slot, for operators to inspect.
 -- epoch: none
 -- args: key value
 -- repeatable: yes

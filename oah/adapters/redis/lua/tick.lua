@@ -1,9 +1,11 @@
--- purpose: what time has brought: due runs, ended holds, age of the oldest ready; caps freed, wake tokens armed again
+-- purpose: List due runs, due host checks and expired holds. Also readmit workspaces that are below their caps and
+--   replenish wake tokens.
 -- args: limit:int
--- repeatable: yes, entries stay until ensure, undue or hold takes them
+-- repeatable: yes, entries stay until ensure, undue or hold removes them
 -- over maxmemory: yes
--- returns: OK, next due in ms or -1, age of the oldest ready in ms or -1, how many due, how many wait for a host of which
---   it is to be asked, (run, session) each, (session, lane) each, ended holds
+-- returns: OK, ms until the next due time or -1, age of the oldest ready session in ms or -1, number of due runs,
+--   number of due host checks, (run, session) per due run, (session, lane) per host check, then the sessions with
+--   expired holds
 -- uses: places
 
 call('HSET', key_epoch(), 'ticked_at', number(now()))
@@ -17,7 +19,7 @@ end
 consider(key_due())
 consider(key_held())
 
--- Ready sessions whose token was lost, or given to a worker that froze, get a new one; empty lanes are forgotten.
+-- Replace wake tokens that were lost or consumed by a stalled worker, and remove empty lanes.
 local oldest
 for _, lane in ipairs(call('SMEMBERS', key_lanes())) do
   local ready = false
@@ -25,7 +27,7 @@ for _, lane in ipairs(call('SMEMBERS', key_lanes())) do
     local first = call('ZRANGE', key_since(lane, class), 0, 0, 'WITHSCORES')
     if first[1] then
       ready = true
-      if host_of(lane) then call('ZADD', key_affinity(), 'NX', number(now()), first[1]) end -- should it have been lost
+      if host_of(lane) then call('ZADD', key_affinity(), 'NX', number(now()), first[1]) end -- restore a lost entry
       local since = tonumber(first[2])
       if not oldest or since < oldest then oldest = since end
     end

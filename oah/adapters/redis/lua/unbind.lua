@@ -1,4 +1,4 @@
--- purpose: sessions that wait for a host: to every worker of their lane, or asked about again later
+-- purpose: Open host-bound sessions to all workers of their lane, or postpone the host check if wait_ms is given.
 -- each session: session wait_ms:int?
 -- repeatable: yes
 -- over maxmemory: yes

@@ -1,4 +1,4 @@
--- purpose: drop entries of due whose run SQL no longer defers
+-- purpose: Remove runs that are no longer deferred in SQL from the due set.
 -- each due: run
 -- repeatable: yes
 -- over maxmemory: yes

@@ -1,7 +1,7 @@
--- purpose: one wake token per lane, at most 64 in each list
+-- purpose: Push one wake token per lane, up to 64 in each list.
 -- epoch: none
 -- each lane: lane
--- repeatable: yes, tokens are hints
+-- repeatable: yes, extra tokens are harmless
 -- over maxmemory: yes
 -- returns: OK
 -- uses: wake

@@ -1,8 +1,8 @@
--- purpose: remove entries of ready sets that their sessions' own records do not confirm
+-- purpose: Remove ready set entries that do not match their session hashes.
 -- each entry: session lane class ws:text?
 -- repeatable: yes
 -- over maxmemory: yes
--- returns: OK, how many were removed
+-- returns: OK, number of entries removed
 -- uses: fits
 
 local removed = 0

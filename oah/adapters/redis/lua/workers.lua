@@ -1,8 +1,8 @@
--- purpose: all reports that have not expired, and the incarnations whose report has
+-- purpose: List all registered worker incarnations with their reports.
 -- keys: global
 -- repeatable: yes, it only reads
 -- over maxmemory: yes
--- returns: OK, then per incarnation: worker, report ('' if it has expired), when it was seen by the server's clock
+-- returns: OK, then per incarnation: worker, report ('' if it has expired), server time of the last report in ms
 
 local answer = {'OK'}
 for _, worker in ipairs(call('ZRANGE', key_workers(), 0, -1)) do

@@ -1,1 +1,1 @@
-"""Alembic's home: every change of the schema since the first release, in order. Shipped in the package."""
+"""Alembic migrations for every schema change since the first release, shipped with the package."""

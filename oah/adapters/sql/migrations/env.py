@@ -1,4 +1,4 @@
-"""Run by Alembic: migrates over the connection it was given, one transaction for all steps."""
+"""Alembic environment that runs all migrations in one transaction on the supplied connection."""
 
 from __future__ import annotations
 

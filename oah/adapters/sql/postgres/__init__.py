@@ -1,1 +1,1 @@
-"""PostgreSQL: connections, and the hot statements as this dialect does them best. Meaning lives one level up."""
+"""PostgreSQL connections and hot-path statements, used by the dialect-independent repositories."""

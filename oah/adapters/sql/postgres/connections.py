@@ -1,8 +1,8 @@
-"""Connections to PostgreSQL: three kinds, none of which can wait for ever.
+"""Open PostgreSQL connections with bounded waits.
 
-The hot ones prepare every statement at once and plan without statistics in mind: a burst on tables that were analysed
-empty must not change a plan. The server ends transactions that sit idle, so that a stopped process does not keep the
-locks of its sessions; the client stops waiting for a server that does not answer.
+Hot-path connections prepare every statement on first use and restrict the planner, so that plans made on empty tables
+remain efficient during a burst. The server aborts idle transactions, so a suspended process cannot keep its session
+locks. The client times out if the server does not respond.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ RV = TypeVar("RV")
 
 CONNECT_SECONDS = 2
 RESPONSE_TIMEOUT = timedelta(seconds=15)
-"""The client's limit for one answer; the server's own limits are shorter, so it decides while it can."""
+"""Client-side response timeout. The server's timeouts are shorter, so they fire first while it is responsive."""
 SERVER_SETTINGS = {
     "timezone": "UTC",
     "statement_timeout": "10s",
@@ -75,12 +75,12 @@ WHERE r.claim_token = c.token
 
 
 class BoundedConnection(psycopg.Connection[Any]):
-    """A connection that gives up, and closes itself, when an answer does not come in time."""
+    """Connection that closes itself when a response times out."""
 
     answer_within: float = RESPONSE_TIMEOUT.total_seconds()
 
     def wait(self, gen: PQGen[RV], interval: float = 0.1, timeout: float | None = None) -> RV:
-        """As the parent, within ``answer_within`` seconds. Raises OperationalError."""
+        """Wait for a response, raising `OperationalError` on timeout."""
         limit = self.answer_within if timeout is None else timeout
         try:
             return super().wait(gen, interval, limit)
@@ -90,7 +90,7 @@ class BoundedConnection(psycopg.Connection[Any]):
 
 
 class Connector:
-    """Opens connections to one server with the settings of their kind."""
+    """Factory for the different kinds of connection to one server."""
 
     def __init__(self, url: str) -> None:
         try:
@@ -99,7 +99,10 @@ class Connector:
             raise InvalidRequest(f"no PostgreSQL address: {error}", hint="postgresql://user@host/database") from error
 
     def open(self, settings: dict[str, str], *, autocommit: bool = False, prepare: int | None = 5) -> BoundedConnection:
-        """A connection with these settings of the server. ``prepare``: after how many uses a statement is prepared."""
+        """Open a connection with the given server settings.
+
+        `prepare` is the number of executions before a statement is prepared.
+        """
         given = str(self._info.get("options") or "")
         options = " ".join([given, *(f"-c {name}={value}" for name, value in settings.items())]).strip()
         parameters: dict[str, Any] = {
@@ -112,27 +115,30 @@ class Connector:
         return BoundedConnection.connect(**parameters, autocommit=autocommit, prepare_threshold=prepare)
 
     def open_default(self) -> BoundedConnection:
-        """For SQLAlchemy Core: nothing is prepared, for a kept plan would be one for the sizes of yesterday."""
+        """Open a connection for SQLAlchemy Core.
+
+        Statements are not prepared, because cached plans go stale as tables grow.
+        """
         return self.open(SERVER_SETTINGS, prepare=None)
 
     def open_hot(self) -> BoundedConnection:
-        """For the hot statements."""
+        """Open a connection for the hot-path statements."""
         connection = self.open({**SERVER_SETTINGS, **PLANNER_SETTINGS}, prepare=0)
-        connection.adapters.register_loader("jsonb", TextLoader)  # mostly empty: ``rows.py`` parses what is not
+        connection.adapters.register_loader("jsonb", TextLoader)  # usually empty, so parsed only when needed
         return connection
 
     def open_for_migration(self) -> BoundedConnection:
-        """For migrations: as long as it takes."""
+        """Open a connection for migrations, without server-side timeouts."""
         connection = self.open({"timezone": "UTC", "statement_timeout": "0", "lock_timeout": "0"})
         connection.answer_within = timedelta(days=1).total_seconds()
         return connection
 
 
 class MarkConnection:
-    """The mark's own connection: opened when needed, dropped at the first trouble, never waited for beyond the limit.
+    """Dedicated connection for liveness marks, opened lazily and discarded on any error.
 
-    A row that another transaction holds is skipped by the batch and then asked for alone, so the mark never waits for
-    one row while it holds another: it cannot be part of a deadlock.
+    The batch update skips locked rows, which are then retried one at a time. A mark therefore never waits for one row
+    while holding another, and cannot deadlock.
     """
 
     def __init__(self, connector: Connector) -> None:
@@ -142,7 +148,7 @@ class MarkConnection:
         self._limit_ms = 0
 
     def mark(self, worker: str, table: Sequence[tuple[str, str]], timeout: timedelta) -> MarkedOwners:
-        """Raises Unavailable when it cannot be done within ``timeout``."""
+        """Refresh the owner rows, or raise `Unavailable` if that takes longer than `timeout`."""
         deadline = time.monotonic() + timeout.total_seconds()
         if not self._lock.acquire(timeout=timeout.total_seconds()):
             raise Unavailable("the mark's connection is busy")
@@ -156,7 +162,7 @@ class MarkConnection:
             self._lock.release()
 
     def close(self) -> None:
-        """Close it."""
+        """Close the connection."""
         with self._lock:
             self._disconnect()
 
@@ -180,7 +186,7 @@ class MarkConnection:
             try:
                 found = execute(MARK_ONE, row_arguments).rowcount
             except psycopg.errors.LockNotAvailable:
-                # Somebody keeps it: those above are confirmed, or gone, of these nothing is known.
+                # The row is still locked. Earlier results are valid; ownership of the remaining sessions is unknown.
                 unread = frozenset(s for s, _ in rest[n:])
                 break
             if found:

@@ -1,4 +1,4 @@
-"""PostgreSQL as a Database: one pool for the hot statements, one for the ordinary ones, and the mark's connection."""
+"""PostgreSQL backend with separate pools for hot-path and Core statements, and a connection for liveness marks."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MIGRATION_LOCK = 0x0A4_5C4E
 
 
 class PostgresStatements(PostgresSubmit, PostgresExecution, PostgresOutbox):
-    """The hot statements over one cursor."""
+    """Hot-path statements bound to one cursor."""
 
     def __init__(self, cursor: Cursor[Any], part: int) -> None:
         self._cursor = cursor
@@ -33,7 +33,7 @@ class PostgresStatements(PostgresSubmit, PostgresExecution, PostgresOutbox):
 
 
 class PostgresDatabase(Database):
-    """One PostgreSQL database. ``pool``: the most connections of each kind; more callers wait."""
+    """A PostgreSQL database. `pool` is the size of each connection pool; further callers wait for a connection."""
 
     dialect = "postgresql"
 
@@ -59,11 +59,11 @@ class PostgresDatabase(Database):
 
     @contextmanager
     def hot(self) -> Iterator[PostgresStatements]:
-        """On the raw connection: SQLAlchemy's execution costs more than the statements of a small batch."""
+        """Open a transaction on a raw connection, since SQLAlchemy's overhead exceeds the cost of a small batch."""
         with translate_sql_errors():
             proxied = self._hot_engine.raw_connection()
         connection = proxied.driver_connection
-        assert isinstance(connection, BoundedConnection)  # our creator made it
+        assert isinstance(connection, BoundedConnection)  # created by Connector
         try:
             yield PostgresStatements(connection.cursor(), self.part)
             commit_or_raise(connection.commit, lambda: connection.closed)
@@ -81,48 +81,48 @@ class PostgresDatabase(Database):
             connection.rollback()
         if connection.closed:
             proxied.invalidate()
-            self._hot_engine.dispose()  # its siblings lost the same server
+            self._hot_engine.dispose()  # the other pooled connections use the same server
 
     @contextmanager
     def write(self) -> Iterator[Connection]:
-        """A transaction of SQLAlchemy Core."""
+        """Open a SQLAlchemy Core write transaction."""
         with translate_sql_errors(), self._default_engine.connect() as connection:
             yield connection
             commit_or_raise(connection.commit, lambda: connection.invalidated or _is_closed(connection))
 
     @contextmanager
     def read(self) -> Iterator[Connection]:
-        """Read committed: one statement is one snapshot."""
+        """Open a READ COMMITTED transaction, in which each statement has its own snapshot."""
         with translate_sql_errors(), self._default_engine.connect() as connection:
             connection.begin()
             yield connection
 
     def statements(self, connection: Connection) -> PostgresStatements:
-        """The hot statements on an ordinary connection."""
+        """Return the hot-path statements bound to the connection's transaction."""
         driver = connection.connection.driver_connection
-        assert isinstance(driver, BoundedConnection)  # our creator made it
+        assert isinstance(driver, BoundedConnection)  # created by Connector
         if not connection.in_transaction():
             connection.begin()
         return PostgresStatements(driver.cursor(), self.part)
 
     def prefer_index_scans(self, connection: Connection) -> None:
-        """Until the transaction ends."""
+        """Disable sequential scans, sorts and JIT until the transaction ends."""
         connection.exec_driver_sql("SET LOCAL enable_seqscan = off; SET LOCAL enable_sort = off; SET LOCAL jit = off")
 
     def mark(self, worker: str, table: Sequence[tuple[str, str]], *, timeout: timedelta) -> MarkedOwners:
-        """See MarkConnection."""
+        """Refresh owner rows on the dedicated `MarkConnection`."""
         return self._mark_connection.mark(worker, table, timeout)
 
     @contextmanager
     def migration_transaction(self) -> Iterator[Connection]:
-        """Under an advisory lock that ends with the transaction."""
+        """Open a migration transaction that holds an advisory lock until it ends."""
         with translate_sql_errors(), self._migration_engine.connect() as connection:
             connection.execute(text("SELECT pg_advisory_xact_lock(:key)"), {"key": MIGRATION_LOCK})
             yield connection
             commit_or_raise(connection.commit, lambda: _is_closed(connection))
 
     def describe(self) -> dict[str, str]:
-        """Version and durability."""
+        """Return the server's version and durability settings."""
         with self.read() as connection:
             names = ("server_version", "fsync", "synchronous_commit", "max_connections")
             rows = {name: str(connection.execute(text(f"SHOW {name}")).scalar()) for name in names}
@@ -138,6 +138,6 @@ class PostgresDatabase(Database):
 def _is_closed(connection: Connection) -> bool:
     try:
         driver = connection.connection.driver_connection
-    except Exception:  # noqa: BLE001 - a connection that cannot be looked at is broken
+    except Exception:  # noqa: BLE001 - an inaccessible connection counts as closed
         return True
     return driver is None or bool(driver.closed)

@@ -1,9 +1,11 @@
-"""Start, settle, release and output on PostgreSQL. The session rows are locked by an earlier statement.
+"""PostgreSQL statements to start, settle and release runs and to append output.
 
-The forms are deliberate. A plan may have been made when the tables were empty, and be used in a burst: joined to a
-small set, such a plan walks the whole index of a table and filters. So every table is reached by ``key = ANY(…)``, or
-by a LATERAL with LIMIT on an index whose predicate is exactly the condition, which leaves nothing to choose. The UPDATE
-of a start repeats its condition as ``r.status = p.status``, never as a constant.
+An earlier statement must have locked the session rows.
+
+The query shapes are deliberate. A plan cached while the tables were empty may be reused during a burst, and for a plain
+join such a plan scans a whole index. Every table is therefore accessed by `key = ANY(...)`, or by a LATERAL subquery
+with LIMIT whose condition exactly matches an index predicate. For the same reason, the UPDATE in `START` rechecks the
+status as `r.status = p.status` rather than against a constant.
 """
 
 from __future__ import annotations
@@ -73,7 +75,7 @@ SELECT v.session_id, coalesce(v.o_worker, v.a_worker), coalesce(v.o_token, v.a_t
 FROM v LEFT JOIN st ON st.session_id = v.session_id LEFT JOIN sq ON sq.id = v.session_id
 """
 
-# The fence: the runs by their keys, then compared.
+# Fence check: fetch the runs by primary key first, then compare the attempt, token and status.
 _FENCED = """
 q AS MATERIALIZED (SELECT id, session_id, attempt, claim_token, status FROM runs WHERE id = ANY(%(run_id)s::text[])),
 p AS MATERIALIZED (SELECT c.*, q.status AS was FROM c JOIN q ON q.id = c.run_id AND q.session_id = c.session_id
@@ -118,7 +120,7 @@ pk AS (UPDATE session_owners o SET parked = true FROM up
 SELECT up.n, up.status, sq.event_seq, up.voided FROM up JOIN sq ON sq.id = up.session_id
 """
 
-# Nobody wants it to end, at most a limit of the attempt that is over.
+# True if the run has no stop request, or only a timeout of the attempt being released.
 _SHOULD_REQUEUE = f"(r.cancel_requested_at IS NULL OR r.{IS_ATTEMPT_TIMEOUT})"
 
 RELEASE = f"""
@@ -191,7 +193,7 @@ SELECT a.session_id FROM unnest(%(sessions)s::text[]) AS c(id) CROSS JOIN LATERA
   WHERE session_id = c.id AND status IN ('running', 'waiting_tool') LIMIT 1) a
 """
 
-# A run that somebody else is changing is skipped: it is about to start or to end, or the relay says it once more.
+# Skip locked runs. They are about to start or end; otherwise the relay enqueues them again.
 MARK_ENQUEUED = """
 UPDATE runs r SET dispatched_epoch = %(epoch)s
 FROM (SELECT id, status FROM runs WHERE id = ANY(%(runs)s) ORDER BY id FOR NO KEY UPDATE SKIP LOCKED) h
@@ -212,28 +214,28 @@ RETURNING o.session_id
 
 
 class PostgresExecution:
-    """The statements of a run's execution."""
+    """PostgreSQL statements for run execution."""
 
     _cursor: Cursor[Any]
     _part: int
     _any_paused = False
 
     def lock(self, sessions: Sequence[str]) -> dict[str, Sequence[Any]]:
-        """Lock in id order; what is returned is the latest version, also after a wait."""
+        """Lock sessions in ID order and return their latest row versions, even after a lock wait."""
         rows = self._cursor.execute(LOCK, {"sessions": list(sessions)}).fetchall()
         self._any_paused = any(row[-1] for row in rows)
         return {row[0]: row[:-1] for row in rows}
 
     def read_pauses(self) -> list[tuple[str, str]]:
-        """Asked for only where the lock has seen that there are any."""
+        """Return all pauses, skipping the query if the locking statement found none."""
         return self._cursor.execute(PAUSES).fetchall() if self._any_paused else []
 
     def lock_only(self, sessions: Sequence[str]) -> None:
-        """Lock in id order."""
+        """Lock sessions in ID order without reading them."""
         self._cursor.execute(LOCK_ONLY, {"sessions": list(sessions)})
 
     def start(self, worker: str, epoch: str, claims: Sequence[ClaimRow]) -> list[StartRow]:
-        """Choose with this statement's snapshot and start."""
+        """Select and start each session's first eligible run, using this statement's snapshot."""
         arguments = {
             "sessions": [claim.session_id for claim in claims],
             "tokens": [claim.token for claim in claims],
@@ -247,12 +249,12 @@ class PostgresExecution:
         return [StartRow._make((*row[:9], row[9:] if row[9] is not None else None)) for row in rows]
 
     def settle(self, rows: Sequence[SettleRow]) -> list[FencedRow]:
-        """Terminal under the fence; in the order given."""
+        """Settle runs under the fence and return the results in input order."""
         arguments = dict(zip(SettleRow._fields, map(list, zip(*rows, strict=True)), strict=True))
         return self._execute_fenced(SETTLE, arguments, len(rows))
 
     def release(self, fences: Sequence[RunFence]) -> list[FencedRow]:
-        """Back to queued under the fence (or cancelled, when that was asked); in the order given."""
+        """Requeue runs under the fence, or cancel them if requested, and return the results in input order."""
         arguments = {
             "session_id": [fence.session_id for fence in fences],
             "run_id": [fence.run_id for fence in fences],
@@ -263,7 +265,7 @@ class PostgresExecution:
         return self._execute_fenced(RELEASE, arguments, len(fences))
 
     def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]:
-        """Events under the fence; their numbers in the order given, None where refused."""
+        """Append output events and return their numbers in input order, with None where the fence failed."""
         arguments = dict(zip(OutputRow._fields, map(list, zip(*rows, strict=True)), strict=True))
         numbers: list[int | None] = [None] * len(rows)
         for n, number in self._cursor.execute(OUTPUT, arguments):
@@ -271,29 +273,29 @@ class PostgresExecution:
         return numbers
 
     def read_queue_states(self, sessions: Sequence[str]) -> dict[str, SessionQueueState]:
-        """A few index probes per session."""
+        """Read each session's queue state with a few index probes."""
         rows = self._cursor.execute(QUEUE_STATE, {"sessions": list(sessions)}).fetchall()
         return {row[0]: build_queue_state(*row[1:]) for row in rows}
 
     def active_sessions(self, sessions: Sequence[str]) -> set[str]:
-        """Those with an active run."""
+        """Return the given sessions that have an active run."""
         return {row[0] for row in self._cursor.execute(ACTIVE_SESSIONS, {"sessions": list(sessions)})}
 
     def mark_enqueued(self, runs: Sequence[str], epoch: str) -> None:
-        """Waits for nobody."""
+        """Mark queued runs as enqueued in this epoch, skipping locked rows."""
         self._cursor.execute(MARK_ENQUEUED, {"runs": list(runs), "epoch": epoch})
 
     def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
-        """Under the session's lock."""
+        """Replace the holds of a locked session."""
         arguments = {"session": session, "holds": json.dumps(holds), "held": 1 if holds else 0}
         self._cursor.execute(HOLD, arguments)
 
     def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
-        """By their keys."""
+        """Return run rows by ID."""
         return {row[0]: row for row in self._cursor.execute(READ_RUNS, {"runs": list(runs)})}
 
     def drop_owners(self, worker: str, sessions: Sequence[tuple[str, str]]) -> set[str]:
-        """Owner rows that nothing runs behind."""
+        """Delete the owner rows that have no active run and return their session IDs."""
         arguments = {"sessions": [s for s, _ in sessions], "tokens": [t for _, t in sessions], "worker": worker}
         return {row[0] for row in self._cursor.execute(DROP_OWNERS, arguments)}
 

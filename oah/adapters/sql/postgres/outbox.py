@@ -1,4 +1,7 @@
-"""The outbox of webhooks on PostgreSQL: one statement a batch, which stops at its first probe where there are none."""
+"""Write the webhook outbox on PostgreSQL.
+
+Each batch takes one statement, which stops after one index probe if no webhook is active.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +10,8 @@ from typing import Any
 
 from psycopg import Cursor
 
-# The uncorrelated sub-select is evaluated once, first, and gates the rest. The joins are LATERAL for the reason given
-# in execution.py.
+# The uncorrelated subquery is evaluated first, once, and gates the rest. See `execution.py` for why the joins are
+# LATERAL.
 ENQUEUE_DELIVERIES = """
 INSERT INTO webhook_deliveries (id, webhook_id, workspace_id, session_id, number, type, run_id, next_at, created_at)
 SELECT 'whd_' || left(replace(gen_random_uuid()::text, '-', ''), 26), w.id, w.workspace_id, e.session_id, e.number,
@@ -26,12 +29,12 @@ ON CONFLICT DO NOTHING
 
 
 class PostgresOutbox:
-    """What is said to webhooks, in the transaction of the events."""
+    """PostgreSQL statements that enqueue webhook deliveries in the events' transaction."""
 
     _cursor: Cursor[Any]
 
     def enqueue_webhook_deliveries(self, events: Sequence[tuple[str, int]]) -> None:
-        """A delivery for each webhook that asked for one of these events."""
+        """Insert a delivery for each event and each active webhook subscribed to it."""
         if not events:
             return
         arguments = {"sessions": [session for session, _ in events], "numbers": [number for _, number in events]}

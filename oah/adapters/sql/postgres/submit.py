@@ -1,4 +1,4 @@
-"""Submit on PostgreSQL: lock, take keys, one statement for everything that is written."""
+"""PostgreSQL submit statements: lock sessions, reserve idempotency keys, then write the batch in one statement."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SELECT {join_columns(SESSION_COLUMNS, "s.")}, s.next_position, s.front_position,
 FROM sessions s WHERE s.id = ANY(%(sessions)s) ORDER BY s.id FOR NO KEY UPDATE OF s
 """
 
-# Rows go in in the order of the keys, so that two batches with the same keys wait for each other in one order.
+# Insert in key order so that batches with overlapping keys cannot deadlock.
 RESERVE_KEYS = """
 INSERT INTO idempotency_keys (workspace_id, key, request_hash, run_id, created_at)
 SELECT c.workspace_id, c.key, c.request_hash, c.run_id, clock_timestamp()
@@ -63,8 +63,8 @@ FROM unnest(%(workspaces)s::text[], %(ahead)s::bigint[]) AS c(id, ahead)
 WHERE r.workspace_id = ANY(%(workspaces)s) AND r.workspace_id = c.id
 """
 
-# Forms as execution.py has them: whenever the plan was made, a step up is a probe, and a count has an index of its own.
-# What is nobody's child is below whose agent has opened its session.
+# As in `execution.py`, the query shape fixes the plan: one probe per ancestor and a dedicated index per count. For
+# depth, a run without a parent counts as a child of the run that created its session.
 SESSION_PARENT = "(SELECT parent_run_id FROM sessions WHERE id = {}.session_id)"
 PARENTS = f"""
 SELECT r.id, r.attempt, r.claim_token, r.status IN ('running', 'waiting_tool'), r.cancel_requested_at IS NOT NULL,
@@ -145,13 +145,16 @@ SELECT request_id, run_id FROM worker_commands WHERE request_id = ANY(%(requests
 
 
 class PostgresSubmit:
-    """The statements of a submit."""
+    """PostgreSQL statements for submitting runs."""
 
     _cursor: Cursor[Any]
     _part: int
 
     def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]:
-        """Lock in id order; the figures of the rows are the latest, the workspace's count is as good as committed."""
+        """Lock sessions in ID order and read their counters.
+
+        Session counters are current; the workspace count is read from the statement's snapshot without a lock.
+        """
         found: dict[str, SubmitSession] = {}
         width = len(SESSION_COLUMNS)
         for row in self._cursor.execute(LOCK_FOR_SUBMIT, {"sessions": list(sessions)}):
@@ -170,7 +173,11 @@ class PostgresSubmit:
         return found
 
     def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
-        """Insert, waiting for whoever inserts the same; then read what was there first, with a new snapshot."""
+        """Reserve idempotency keys and return those that already existed.
+
+        The insert waits for concurrent inserts of the same key, and a second statement reads the existing rows with a
+        new snapshot.
+        """
         arguments = {
             "workspaces": [key.workspace_id for key in keys],
             "keys": [key.key for key in keys],
@@ -186,50 +193,50 @@ class PostgresSubmit:
         return {(row[0], row[1]): IdempotencyKeyRow(*row) for row in rows}
 
     def release_keys(self, keys: Sequence[IdempotencyKeyRow]) -> None:
-        """Give back keys whose run was refused."""
+        """Release the idempotency keys of rejected runs."""
         parameters = {"workspaces": [key.workspace_id for key in keys], "keys": [key.key for key in keys]}
         self._cursor.execute(DROP_KEYS, parameters)
 
     def lock_rates(self, workspaces: Sequence[str]) -> tuple[dict[str, int], int]:
-        """In the order of their ids: after sessions and keys, before counters, like every submit."""
+        """Lock and read rate limit rows in ID order. Lock order: sessions, idempotency keys, rate limits, counters."""
         parameters = {"workspaces": list(workspaces)}
         self._cursor.execute(ENSURE_RATES, parameters)
         full_at = dict(self._cursor.execute(LOCK_RATES, parameters).fetchall())
         return full_at, self._cursor.execute(CLOCK).fetchall()[0][0]
 
     def save_rates(self, full_at: Mapping[str, int]) -> None:
-        """Under their locks."""
+        """Update the locked rate limit rows."""
         self._cursor.execute(SAVE_RATES, {"workspaces": list(full_at), "ahead": list(full_at.values())})
 
     def read_parents(self, runs: Sequence[str]) -> dict[str, ParentRow]:
-        """With a snapshot of after the locks."""
+        """Read parent runs and their child counts from a snapshot taken after the session locks."""
         rows = self._cursor.execute(PARENTS, {"runs": list(runs)}).fetchall()
         return {row[0]: ParentRow(*row[1:]) for row in rows}
 
     def active_run(self, session: str) -> ActiveRow | None:
-        """By the index of active runs."""
+        """Return the session's active run, if any."""
         row = self._cursor.execute(ACTIVE_RUN, {"session": session}).fetchone()
         return None if row is None else ActiveRow(*row)
 
     def stop_run(self, run: str, by: str, reason: str, *, void: bool) -> None:
-        """Under the session's lock."""
+        """Request a stop of a run whose session is locked."""
         self._cursor.execute(STOP_RUN, {"run": run, "by": by, "reason": reason, "void": void})
 
     def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
-        """Under the session's lock."""
+        """Append an event with a preassigned number to a locked session."""
         names = ("session", "number", "run", "attempt", "kind", "data")
         self._cursor.execute(APPEND_EVENT, dict(zip(names, (session, number, run, attempt, kind, data), strict=True)))
 
     def insert_command(self, command: CommandRow) -> None:
-        """The worker is told to look by others."""
+        """Insert a worker command. The caller notifies the worker."""
         self._cursor.execute(PUT_COMMAND, command._asdict())
 
     def find_steer_targets(self, requests: Sequence[str]) -> dict[str, str]:
-        """By the index of requests."""
+        """Return the target run of each request that became a steer command."""
         return dict(self._cursor.execute(STEER_TARGETS, {"requests": list(requests)}).fetchall())
 
     def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, InsertedRun]:
-        """Runs, their events, the sessions' counters and the workspaces' in one statement."""
+        """Insert runs and their events and update the session and workspace counters, in one statement."""
         arguments: dict[str, Any] = dict(zip(RunRow._fields, map(list, zip(*runs, strict=True)), strict=True))
         arguments["part"] = self._part
         rows = self._cursor.execute(INSERT, arguments).fetchall()

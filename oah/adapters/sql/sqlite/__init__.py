@@ -1,1 +1,1 @@
-"""SQLite: connections by the rules of one writer, and the hot statements row by row. Meaning lives one level up."""
+"""Single-writer SQLite connections and row-by-row hot-path statements, used by the dialect-independent repositories."""

@@ -1,8 +1,8 @@
-"""Connections to SQLite: WAL, every commit on the disk, writers begin at once, nobody sleeps in the library's handler.
+"""Open SQLite connections in WAL mode with fully synchronous commits.
 
-The library waits for a lock in sleeps that grow to 100 ms; here a writer asks again every millisecond or two, so that
-several processes share a file without long tails. A deferred transaction that reads and then writes can fail at once
-however long the time-out: there is none here, a writer begins with BEGIN IMMEDIATE.
+SQLite's busy handler sleeps for up to 100 ms between lock attempts. Writers here retry every 0.5 to 2 ms instead, which
+keeps tail latency low when processes share a file. They always use BEGIN IMMEDIATE, because a deferred transaction that
+reads and then writes can fail immediately regardless of the timeout.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from random import uniform
 from oah.errors import Broken, InvalidRequest, Unavailable
 
 MIN_SQLITE_VERSION = (3, 35, 0)
-"""The first SQLite with RETURNING."""
+"""The first SQLite version that supports RETURNING."""
 NETWORK_FILE_SYSTEMS = frozenset(
     {
         "nfs", "nfs4", "cifs", "smb3", "smbfs", "afs", "ncpfs", "ceph", "glusterfs", "lustre", "gpfs", "beegfs",
@@ -24,12 +24,12 @@ NETWORK_FILE_SYSTEMS = frozenset(
     }
 )  # fmt: skip
 BUSY_SECONDS = 10.0
-"""How long an ordinary writer waits for the other processes."""
+"""Default time that a writer waits for the write lock."""
 RETRY_SECONDS = (0.0005, 0.002)
 
 
 def database_path(url: str) -> Path:
-    """The file of ``sqlite:///relative`` or ``sqlite:////absolute``. Raises InvalidRequest."""
+    """Return the file path of `sqlite:///relative` or `sqlite:////absolute`, or raise `InvalidRequest`."""
     scheme, _, rest = url.partition("://")
     path = rest.partition("?")[0]
     if scheme not in ("sqlite", "sqlite+pysqlite") or not path.startswith("/") or path in ("/", "/:memory:"):
@@ -40,14 +40,14 @@ def database_path(url: str) -> Path:
 
 
 def check_library() -> None:
-    """Raises Broken for a SQLite library that is too old."""
+    """Raise `Broken` if the SQLite library is too old."""
     if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:
         needed = ".".join(map(str, MIN_SQLITE_VERSION))
         raise Broken(f"SQLite {sqlite3.sqlite_version} is too old: {needed} or newer is needed")
 
 
 def check_file_system(path: Path, mounts: Path = Path("/proc/mounts")) -> None:
-    """Raises InvalidRequest where the file would lie on a network file system, as far as the system tells."""
+    """Raise `InvalidRequest` if the mount table shows that the path is on a network file system."""
     try:
         lines = mounts.read_text(encoding="utf-8", errors="replace").splitlines()
     except OSError:
@@ -70,12 +70,12 @@ def check_file_system(path: Path, mounts: Path = Path("/proc/mounts")) -> None:
 
 
 def now_us() -> int:
-    """This host's clock: the clock of an embedded database."""
+    """Return the host's time in microseconds, which serves as the database clock."""
     return time.time_ns() // 1000
 
 
 def open_connection(path: Path, *, read_only: bool = False) -> sqlite3.Connection:
-    """A connection without implicit transactions."""
+    """Open a connection without implicit transactions."""
     connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False, cached_statements=256)
     try:
         connection.create_function("now_us", 0, now_us)
@@ -92,12 +92,12 @@ def open_connection(path: Path, *, read_only: bool = False) -> sqlite3.Connectio
 
 
 def begin_immediate(connection: sqlite3.Connection, seconds: float = BUSY_SECONDS) -> None:
-    """Take the write lock. Raises Unavailable when others keep it longer than ``seconds``."""
+    """Take the write lock, or raise `Unavailable` after `seconds`."""
     _execute_with_busy_retry(connection, "BEGIN IMMEDIATE", time.monotonic() + seconds)
 
 
 def is_busy(error: sqlite3.OperationalError) -> bool:
-    """Whether somebody else has the lock (primary code BUSY, whatever its extension)."""
+    """Return whether the error is SQLITE_BUSY or one of its extended codes."""
     return (error.sqlite_errorcode & 0xFF) == sqlite3.SQLITE_BUSY
 
 
@@ -115,7 +115,7 @@ def _execute_with_busy_retry(connection: sqlite3.Connection, statement: str, dea
 
 
 def create_parent_directory(path: Path) -> None:
-    """Create the directory of the file, private to its user."""
+    """Create the database's directory, accessible only to the current user."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     except OSError as error:

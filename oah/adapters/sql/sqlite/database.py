@@ -1,4 +1,4 @@
-"""SQLite as a Database: one writer connection per process (taken in turn), readers beside it, the mark's own."""
+"""SQLite backend with one shared writer per process, a reader pool and a connection for liveness marks."""
 
 from __future__ import annotations
 
@@ -43,14 +43,14 @@ WHERE r.session_id = ? AND r.status IN ('running', 'waiting_tool') AND r.claim_t
 
 
 class SqliteStatements(SqliteSubmit, SqliteExecution, SqliteOutbox):
-    """The hot statements over the writer's cursor."""
+    """Hot-path statements bound to one cursor."""
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._cursor = cursor
 
 
 class SqliteDatabase(Database):
-    """One file on this host."""
+    """A SQLite database in a local file."""
 
     dialect = "sqlite"
     part = 0
@@ -84,11 +84,11 @@ class SqliteDatabase(Database):
 
     @contextmanager
     def hot(self) -> Iterator[SqliteStatements]:
-        """On the writer's raw connection."""
+        """Open a write transaction on the writer's raw connection."""
         with translate_sql_errors():
             proxied = self._writer.raw_connection()
         connection = proxied.driver_connection
-        assert isinstance(connection, sqlite3.Connection)  # our creator made it
+        assert isinstance(connection, sqlite3.Connection)  # created by open_connection
         try:
             begin_immediate(connection)
             yield SqliteStatements(connection.cursor())
@@ -106,7 +106,7 @@ class SqliteDatabase(Database):
 
     @contextmanager
     def write(self) -> Iterator[Connection]:
-        """A transaction of SQLAlchemy Core on the writer."""
+        """Open a SQLAlchemy Core transaction on the writer connection."""
         with translate_sql_errors(), self._writer.connect() as connection:
             connection.begin()
             driver: Any = connection.connection.driver_connection
@@ -115,21 +115,21 @@ class SqliteDatabase(Database):
 
     @contextmanager
     def read(self) -> Iterator[Connection]:
-        """A snapshot beside the writer."""
+        """Open a read snapshot that does not block the writer."""
         with translate_sql_errors(), self._readers.connect() as connection:
             yield connection
 
     def statements(self, connection: Connection) -> SqliteStatements:
-        """The hot statements on an ordinary connection of the writer."""
+        """Return the hot-path statements bound to the connection's transaction."""
         driver = connection.connection.driver_connection
-        assert isinstance(driver, sqlite3.Connection)  # our creator made it
+        assert isinstance(driver, sqlite3.Connection)  # created by open_connection
         return SqliteStatements(driver.cursor())
 
     def prefer_index_scans(self, connection: Connection) -> None:
-        """It does by itself."""
+        """Do nothing; SQLite already prefers indexes."""
 
     def mark(self, worker: str, table: Sequence[tuple[str, str]], *, timeout: timedelta) -> MarkedOwners:
-        """On a connection of its own: it waits for no queue of this process."""
+        """Refresh owner rows on a dedicated connection, bypassing this process's queue for the writer."""
         deadline = time.monotonic() + timeout.total_seconds()
         if not self._mark_lock.acquire(timeout=timeout.total_seconds()):
             raise Unavailable("the mark's connection is busy")
@@ -151,7 +151,7 @@ class SqliteDatabase(Database):
 
     @contextmanager
     def migration_transaction(self) -> Iterator[Connection]:
-        """Under a lock file: a process that starts beside another waits until the schema is there."""
+        """Open a migration transaction under a file lock, so that processes starting together wait for the schema."""
         lock = self.path.with_name(self.path.name + ".migrate")
         try:
             handle = lock.open("a")
@@ -163,7 +163,7 @@ class SqliteDatabase(Database):
                 yield connection
 
     def describe(self) -> dict[str, str]:
-        """Version and durability."""
+        """Return the SQLite version, durability settings and file path."""
         with self.read() as connection:
             journal = str(connection.exec_driver_sql("PRAGMA journal_mode").scalar())
             synchronous = str(connection.exec_driver_sql("PRAGMA synchronous").scalar())

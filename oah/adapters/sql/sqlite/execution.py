@@ -1,4 +1,7 @@
-"""Start, settle, release and output on SQLite: what they mean on PostgreSQL, row by row under the one write lock."""
+"""SQLite statements to start, settle and release runs and to append output.
+
+They behave like their PostgreSQL counterparts but run row by row under the database's write lock.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +93,7 @@ DELETE FROM session_owners WHERE session_id = ? AND claim_token = ? AND worker_i
 
 
 class _StopState(NamedTuple):
-    """What the row of an active run says about its end."""
+    """Stop request fields of an active run."""
 
     asked: bool
     by: str | None
@@ -99,29 +102,29 @@ class _StopState(NamedTuple):
 
     @property
     def data(self) -> dict[str, str]:
-        """For the event of a cancelled run."""
+        """Data for the `run.cancelled` event."""
         return {name: value for name, value in (("by", self.by), ("reason", self.reason)) if value is not None}
 
 
 class SqliteExecution:
-    """The statements of a run's execution."""
+    """SQLite statements for run execution."""
 
     _cursor: sqlite3.Cursor
 
     def lock(self, sessions: Sequence[str]) -> dict[str, Sequence[Any]]:
-        """The transaction has the lock already."""
+        """Read the session rows. The transaction already holds the write lock."""
         rows = (self._fetch_one(SESSION, session) for session in sessions)
         return {row[0]: row for row in rows if row is not None}
 
     def read_pauses(self) -> list[tuple[str, str]]:
-        """Few, and mostly none."""
+        """Return the kind and subject of every pause."""
         return self._cursor.execute(PAUSES).fetchall()
 
     def lock_only(self, sessions: Sequence[str]) -> None:
-        """The transaction has the lock already."""
+        """Do nothing; the transaction already holds the write lock."""
 
     def start(self, worker: str, epoch: str, claims: Sequence[ClaimRow]) -> list[StartRow]:
-        """In the order given."""
+        """Start each session's first eligible run, in input order."""
         return [self._start(worker, epoch, claim) for claim in claims]
 
     def _start(self, worker: str, epoch: str, claim: ClaimRow) -> StartRow:
@@ -157,7 +160,7 @@ class SqliteExecution:
         return not_started._replace(number=number, reason=reason, run=run)
 
     def settle(self, rows: Sequence[SettleRow]) -> list[FencedRow]:
-        """Terminal under the fence; in the order given."""
+        """Settle runs under the fence and return the results in input order."""
         return [self._settle(row) for row in rows]
 
     def _settle(self, row: SettleRow) -> FencedRow:
@@ -186,7 +189,7 @@ class SqliteExecution:
         return FencedRow(row.status, number, stop.voided)
 
     def release(self, fences: Sequence[RunFence]) -> list[FencedRow]:
-        """Back to queued under the fence (or cancelled, when that was asked); in the order given."""
+        """Requeue runs under the fence, or cancel them if requested, and return the results in input order."""
         return [self._release(fence) for fence in fences]
 
     def _release(self, fence: RunFence) -> FencedRow:
@@ -208,7 +211,7 @@ class SqliteExecution:
         return FencedRow("cancelled" if cancelled else "queued", number, stop.voided)
 
     def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]:
-        """Events under the fence; their numbers in the order given, None where refused."""
+        """Append output events and return their numbers in input order, with None where the fence failed."""
         numbers: list[int | None] = []
         for row in rows:
             if self._check_fence(row.run_id, row.session_id, row.attempt, row.token) is None:
@@ -221,7 +224,7 @@ class SqliteExecution:
         return numbers
 
     def read_queue_states(self, sessions: Sequence[str]) -> dict[str, SessionQueueState]:
-        """A few index probes per session."""
+        """Read each session's queue state with a few index probes."""
         queue_states = {}
         for session in sessions:
             row = self._fetch_one(QUEUE_STATE, session)
@@ -231,43 +234,43 @@ class SqliteExecution:
         return queue_states
 
     def _read_class_and_priority(self, session: str) -> tuple[str | None, int]:
-        """The highest class that waits, and the priority of what is first."""
+        """Return the session's highest waiting class and the priority of its first eligible run."""
         first = self._fetch_one(FIRST_ELIGIBLE, session)
         if first is None:
             return None, 0
         return "suspect" if first[1] else str(self._fetch_one(HIGHEST_CLASS, session)[0]), first[3]
 
     def active_sessions(self, sessions: Sequence[str]) -> set[str]:
-        """Those with an active run."""
+        """Return the given sessions that have an active run."""
         return {session for session in sessions if self._fetch_one(ACTIVE, session) is not None}
 
     def mark_enqueued(self, runs: Sequence[str], epoch: str) -> None:
-        """Only what is still queued."""
+        """Mark runs that are still queued as enqueued in this epoch."""
         self._cursor.executemany(MARK_ENQUEUED, [(epoch, run, epoch) for run in runs])
 
     def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
-        """Under the write lock."""
+        """Replace a session's holds."""
         self._cursor.execute(HOLD, (json.dumps(holds), 1 if holds else 0, session))
 
     def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
-        """By their keys."""
+        """Return run rows by ID."""
         rows = (self._fetch_one(READ_RUN, run) for run in runs)
         return {row[0]: row for row in rows if row is not None}
 
     def drop_owners(self, worker: str, sessions: Sequence[tuple[str, str]]) -> set[str]:
-        """Owner rows that nothing runs behind."""
+        """Delete the owner rows that have no active run and return their session IDs."""
         return {s for s, token in sessions if self._cursor.execute(DROP_OWNER, (s, token, worker)).rowcount}
 
     def _fetch_one(self, statement: str, session: str) -> Any:
         return self._cursor.execute(statement, (session,)).fetchone()
 
     def _check_fence(self, run_id: str, session_id: str, attempt: int, token: str) -> _StopState | None:
-        """None: refused. Else whether the run was asked to stop, by whom, and why."""
+        """Return the run's stop request fields, or None if the fence does not match."""
         row = self._cursor.execute(FENCED, (run_id, session_id, attempt, token)).fetchone()
         return None if row is None else _StopState(bool(row[0]), row[1], row[2], bool(row[3]))
 
     def _allocate_event_number(self, session: str, queued: int) -> int:
-        """The next event number of the session, while its count of queued runs changes by ``queued``."""
+        """Allocate the session's next event number and adjust the queued-run counts by `queued`."""
         number, workspace = self._cursor.execute(NEXT_EVENT_NUMBER, (queued, session)).fetchall()[0]
         if queued:
             self._cursor.execute(COUNT_WORKSPACE, (workspace, queued))

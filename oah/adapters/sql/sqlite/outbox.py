@@ -1,4 +1,4 @@
-"""The outbox of webhooks on SQLite."""
+"""Write the webhook outbox on SQLite."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ ON CONFLICT DO NOTHING
 
 
 class SqliteOutbox:
-    """What is said to webhooks, in the transaction of the events."""
+    """SQLite statements that enqueue webhook deliveries in the events' transaction."""
 
     _cursor: sqlite3.Cursor
 
     def enqueue_webhook_deliveries(self, events: Sequence[tuple[str, int]]) -> None:
-        """A delivery for each webhook that asked for one of these events."""
+        """Insert a delivery for each event and each active webhook subscribed to it."""
         if events and self._cursor.execute(ANY_ACTIVE_WEBHOOK).fetchone() is not None:
             now = now_us()
             self._cursor.executemany(ENQUEUE_DELIVERIES, [(now, session, number) for session, number in events])

@@ -1,4 +1,4 @@
-"""Submit on SQLite: the transaction has the only write lock, so everything is read as it is and written row by row."""
+"""SQLite submit statements. The transaction holds the only write lock, so reads are current and need no row locks."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ ON CONFLICT (workspace_id, part) DO UPDATE SET queued = queued + excluded.queued
 """
 
 
-# What is nobody's child is below whose agent has opened its session.
+# For depth, a run without a parent counts as a child of the run that created its session.
 SESSION_PARENT = "(SELECT parent_run_id FROM sessions WHERE id = {}.session_id)"
 PARENT = f"""
 SELECT r.id, r.attempt, r.claim_token, r.status IN ('running', 'waiting_tool'), r.cancel_requested_at IS NOT NULL,
@@ -98,12 +98,12 @@ STEER_TARGET = "SELECT run_id FROM worker_commands WHERE request_id = ?"
 
 
 class SqliteSubmit:
-    """The statements of a submit."""
+    """SQLite statements for submitting runs."""
 
     _cursor: sqlite3.Cursor
 
     def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]:
-        """The transaction has the lock already."""
+        """Read the sessions with their counters and workspace limits."""
         found: dict[str, SubmitSession] = {}
         width = len(SESSION_COLUMNS)
         for session_id in sessions:
@@ -124,7 +124,7 @@ class SqliteSubmit:
         return found
 
     def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
-        """Insert or read."""
+        """Reserve idempotency keys and return those that already existed."""
         existing = {}
         for key in keys:
             if not self._cursor.execute(RESERVE_KEY, key).rowcount:
@@ -133,50 +133,50 @@ class SqliteSubmit:
         return existing
 
     def release_keys(self, keys: Sequence[IdempotencyKeyRow]) -> None:
-        """Give back keys whose run was refused."""
+        """Release the idempotency keys of rejected runs."""
         self._cursor.executemany(DROP_KEY, [key[:2] for key in keys])
 
     def lock_rates(self, workspaces: Sequence[str]) -> tuple[dict[str, int], int]:
-        """The transaction has the lock already."""
+        """Return each workspace's rate limit state and the current time, in microseconds."""
         rows = ((name, self._cursor.execute(RATE, (name,)).fetchone()) for name in workspaces)
         return {name: 0 if row is None else row[0] for name, row in rows}, now_us()
 
     def save_rates(self, full_at: Mapping[str, int]) -> None:
-        """Under the write lock."""
+        """Save the workspaces' rate limit state."""
         self._cursor.executemany(SAVE_RATE, list(full_at.items()))
 
     def read_parents(self, runs: Sequence[str]) -> dict[str, ParentRow]:
-        """The transaction has the lock already."""
+        """Read parent runs with their depth and child counts."""
         rows = [self._cursor.execute(PARENT, (run,)).fetchone() for run in runs]
         return {row[0]: ParentRow(row[1], row[2], bool(row[3]), bool(row[4]), *row[5:]) for row in rows if row}
 
     def active_run(self, session: str) -> ActiveRow | None:
-        """By the index of active runs."""
+        """Return the session's active run, if any."""
         row = self._cursor.execute(ACTIVE_RUN, (session,)).fetchone()
         if row is None:
             return None
         return ActiveRow(row[0], row[1], row[2], bool(row[3]), bool(row[4]), bool(row[5]), row[6])
 
     def stop_run(self, run: str, by: str, reason: str, *, void: bool) -> None:
-        """Under the write lock."""
+        """Request a stop of an active run."""
         self._cursor.execute(STOP_RUN, (by, reason, void, run))
 
     def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
-        """Under the write lock."""
+        """Append an event with a preassigned number."""
         self._cursor.execute(COUNT_EVENT, (session,))
         self._cursor.execute(APPEND_EVENT, (session, number, run, attempt, kind, data))
 
     def insert_command(self, command: CommandRow) -> None:
-        """The worker is told to look by others."""
+        """Insert a worker command. The caller notifies the worker."""
         self._cursor.execute(PUT_COMMAND, command)
 
     def find_steer_targets(self, requests: Sequence[str]) -> dict[str, str]:
-        """By the index of requests."""
+        """Return the target run of each request that became a steer command."""
         found = ((request, self._cursor.execute(STEER_TARGET, (request,)).fetchone()) for request in requests)
         return {request: row[0] for request, row in found if row is not None}
 
     def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, InsertedRun]:
-        """Runs, events, counters."""
+        """Insert runs and their events and update the session and workspace counters."""
         now = now_us()
         results = {run.id: self._insert(run, now) for run in runs}
         for session, count in Counter(run.session_id for run in runs).items():

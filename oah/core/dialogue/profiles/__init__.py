@@ -1,1 +1,1 @@
-"""Built-in profiles: one agent, one TOML file. Data only; `oah.core.dialogue.profile` says what the keys mean."""
+"""Built-in agent profiles, one TOML file each. The keys are documented in `oah.core.dialogue.config.profile`."""

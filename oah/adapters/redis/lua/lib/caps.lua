@@ -1,10 +1,11 @@
--- Caps of all (`all`), of a profile (`profile:<name>`) and of a pool (`pool:<name>`, 0: it is paused), by membership:
--- the set of sessions that hold a slot. Of a lane that is at one of them nothing is taken; a session that ends wakes it.
+-- Global (`all`), profile (`profile:<name>`) and pool (`pool:<name>`) concurrency caps. A cap of 0 means paused. Usage
+-- is the size of the set of sessions that hold a slot. A lane at any of its caps cannot be claimed from, and is woken
+-- when a slot is freed.
 -- uses: wake
 
 local caps
 
--- Whether any lane was found full, looked up once a call.
+-- Whether any lane is waiting on a cap, cached for this call.
 local any_full
 
 local function profile_of(lane) return 'profile:' .. (string.match(lane, '/([^@]+)') or '') end
@@ -21,10 +22,10 @@ local function reached(group)
   return cap and (cap == 0 or call('SCARD', key_active(group)) >= cap)
 end
 
--- Whether nothing of this lane may be taken now.
+-- Return whether a cap currently blocks claims from the lane.
 local function full(lane) return reached('all') or reached(profile_of(lane)) or reached(pool_of(lane)) end
 
--- It is woken for when it is full no more.
+-- Register the lane to be woken when capacity is available.
 local function wait_for_cap(lane)
   any_full = true
   call('SADD', key_full(), lane)

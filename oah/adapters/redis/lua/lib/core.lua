@@ -1,11 +1,11 @@
--- Calls that survive garbage: a value of the wrong kind is set aside under poison:<n> (at most 100 of them, for a
--- week) and the key counts as empty. Whoever heals the key (keys.py) fills it again.
+-- Helpers included in every script. `call` tolerates corrupt data: it moves an unreadable value to poison:<n> (100
+-- slots, kept for a week) and treats the key as empty. keys.py lists how each key is rebuilt.
 
 local UNREADABLE = {'WRONGTYPE', 'not an integer', 'not a valid float', 'not a float', 'value is out of range'}
 
 local function set_aside(key)
   local n = redis.pcall('HINCRBY', key_poison(), 'next', 1)
-  if type(n) == 'table' then -- garbage even here
+  if type(n) == 'table' then -- the poison index itself is corrupt
     redis.call('RENAME', key_poison(), key_poisoned(0))
     redis.call('EXPIRE', key_poisoned(0), 604800)
     n = redis.call('HINCRBY', key_poison(), 'next', 1)
@@ -33,7 +33,7 @@ local function call(command, key, ...)
   return error(words)
 end
 
--- Numbers go out as text: Lua would print large ones with an exponent.
+-- Format numbers explicitly, because Lua would print large ones with an exponent.
 local function number(value)
   if value == math.floor(value) then return string.format('%.0f', value) end
   return string.format('%.6f', value)
@@ -41,7 +41,7 @@ end
 
 local clock
 
--- Milliseconds by the server's clock, one reading per call of a script.
+-- Return the server time in milliseconds, read once per script call.
 local function now()
   if not clock then
     local time = redis.call('TIME')

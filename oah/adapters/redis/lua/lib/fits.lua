@@ -1,4 +1,4 @@
--- Whether a session's own record agrees with an entry of a ready set (`ws` nil: of the set of all workspaces by age).
+-- Consistency checks between session hashes and ready sets. A nil `ws` means the age index across all workspaces.
 -- uses: session ring
 
 local function confirms(s, lane, class, ws)

@@ -1,7 +1,7 @@
--- Holds: a session in the place `held`, or a parked one that is held where it stands. Not saved here.
+-- Set and clear holds on held or parked sessions. The caller saves the session hash.
 -- uses: session
 
--- A hold: its reasons, and in `held` when the first of them ends. A parked session can be held where it stands.
+-- Record the hold's reasons and index the session by the earliest end time. The session's state is unchanged.
 local function set_hold(s, reasons, until_in_ms)
   s.reasons = reasons
   s['until'] = until_in_ms and number(now() + until_in_ms) or nil

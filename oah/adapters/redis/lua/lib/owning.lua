@@ -1,4 +1,4 @@
--- Leases: the deadline, the owner's set, the slot. Only claim and restore give one.
+-- Lease bookkeeping: the deadline, the owner's session set and the slot. Only claim and restore grant leases.
 -- uses: places
 
 local function own(s, worker, token, deadline, parked)
@@ -21,7 +21,7 @@ local function deadline_of(sid)
   return tonumber(call('ZSCORE', key_leases(), sid) or nil)
 end
 
--- A lease without its deadline would never end: give it one that has passed.
+-- A lease without a deadline would never expire, so give it one that expires immediately.
 local function mend_lease(sid)
   if not deadline_of(sid) then call('ZADD', key_leases(), number(now()), sid) end
 end

@@ -1,4 +1,4 @@
--- Into and out of the places a session can stand in. The hash is always written last.
+-- Session state transitions. The session hash is always written after the indexes.
 -- uses: session ring wake slots holds
 
 local function next_score() return number(call('INCR', key_seq())) end
@@ -16,14 +16,14 @@ local function unindex_ready(s)
   if call('EXISTS', ready) == 0 then leave_ring(s.lane, s.class, s.ws) end
 end
 
--- No longer for one host alone.
+-- Remove the session's host affinity.
 local function unbind(s)
   if not host_of(s.lane) then return end
   call('ZREM', key_affinity(), s.id)
   s.lane = string.match(s.lane, '^[^@]+')
 end
 
--- Out of wherever it stands; the caller puts it somewhere else and saves it.
+-- Remove the session from the indexes of its current state. The caller sets the new state and saves it.
 local function leave(s)
   end_hold(s)
   if s.state == 'ready' then
@@ -37,7 +37,8 @@ local function leave(s)
   end
 end
 
--- Ready in `class` at `score` (nil: at the end), for all workers of its lane or for those of `host`.
+-- Make the session ready in `class` at `score`, or last if that is nil. If `host` is given, only its workers can claim
+-- it.
 local function to_ready(s, class, score, host)
   leave(s)
   if host then s.lane = s.lane .. '@' .. host end
@@ -62,7 +63,7 @@ local function to_idle(s)
   return 'idle'
 end
 
--- Parked and held: it stays its owner's, who is not called before the hold has ended.
+-- Hold a parked session. It keeps its owner but stays out of the owner's ready set until the hold ends.
 local function hold_parked(s, reasons, until_in_ms)
   call('ZREM', key_called(s.worker), s.id)
   s.heard = nil
@@ -70,7 +71,7 @@ local function hold_parked(s, reasons, until_in_ms)
   save_session(s)
 end
 
--- A parked session has work: its owner finds it in its own set. While it is held there is nothing to do.
+-- Add a parked session with pending work to its owner's ready set, unless it is held.
 local function call_owner(s, class)
   if s.reasons then return end
   s.heard = highest(s.heard, class)

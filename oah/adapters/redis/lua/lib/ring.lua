@@ -1,12 +1,13 @@
--- The ring of one lane and class: workspaces that have ready sessions, by virtual time (weighted fairness). A workspace
--- that comes back enters at max(own, smallest) virtual time, so being away earns nothing and costs nothing.
+-- Weighted fair queuing across workspaces. Each lane and class has a ring: the workspaces with ready sessions, sorted
+-- by virtual time. A workspace rejoins at the greater of its own virtual time and the ring's minimum, so idle time
+-- gives neither credit nor penalty.
 
--- The host of a lane that only its workers look in; nil for every other.
+-- Return the host of a host-specific lane, or nil for any other lane.
 local function host_of(lane) return string.match(lane, '@(.+)$') end
 
 local function ring_field(lane, class) return lane .. ' ' .. class end
 
--- Rings a workspace is known to stand in, by this call.
+-- Ring memberships already confirmed during this call.
 local standing = {}
 
 local function enter_ring(lane, class, ws)
@@ -26,19 +27,19 @@ local function enter_ring(lane, class, ws)
   call('ZADD', ring, number(math.max(own, floor)), ws)
 end
 
--- Leave it, remembering where; `at` is the virtual time to remember (nil: where it stands).
+-- Remove a workspace from the ring and save its virtual time, which is `at` or, if nil, its current score.
 local function leave_ring(lane, class, ws, at)
   local ring = key_ring(lane, class)
   standing[ring .. ws] = nil
   local stands = at or tonumber(call('ZSCORE', ring, ws) or nil)
   if not stands then return end
   call('ZREM', ring, ws)
-  if host_of(lane) then return end -- hosts come and go: nothing of them stays
+  if host_of(lane) then return end -- hosts are transient, so keep no state for them
   call('HSET', key_ws(ws), ring_field(lane, class), number(stands))
   if call('EXISTS', ring) == 0 then call('HSET', key_rings(), ring_field(lane, class), number(stands)) end
 end
 
--- A session of `ws` was taken at virtual time `at`.
+-- Advance the virtual time of `ws` after one of its sessions was claimed at virtual time `at`.
 local function advance_ring(lane, class, ws, at, weight)
   local step = at + 1 / math.max(weight, 0.001)
   if call('EXISTS', key_ready(lane, class, ws)) == 1 then

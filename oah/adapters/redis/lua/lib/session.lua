@@ -1,10 +1,11 @@
--- A session's hash: read whole, written last, only what changed.
+-- Load and save session hashes. All fields are read at once, and only changed fields are written back. The `heard`
+-- field holds the class of work enqueued while the session was leased or parked.
 
 local FIELDS = {'state', 'lane', 'ws', 'class', 'score', 'worker', 'token', 'request', 'counter', 'heard', 'until', 'reasons',
   'priority'}
 local RANK = {resume = 1, interactive = 2, subagent = 3, background = 4, suspect = 5}
 
--- Whether what was read can be a session in that state.
+-- Return whether the fields are valid for the session's state.
 local function sound(s)
   if s.class and not RANK[s.class] or s.heard and not RANK[s.heard] then return false end
   if s.state == 'held' then return true end
@@ -51,12 +52,12 @@ end
 
 local function set_priority(s, priority) s.priority = priority ~= 0 and number(priority) or nil end
 
--- Its score among those of its class and workspace: by priority, then by age. A double carries 100 * 1e12 and the counter.
+-- Return the ready set score, which sorts by priority and then age. A double holds 100 * 1e12 plus the counter exactly.
 local function rank_of(s)
   return s.priority and number(tonumber(s.score) - tonumber(s.priority) * 1e12) or s.score
 end
 
--- The class of a session in which both wait; a suspect is never raised.
+-- Return the more urgent of two classes. A suspect session always stays suspect.
 local function highest(one, other)
   if not one or not other then return one or other end
   if one == 'suspect' or other == 'suspect' then return 'suspect' end

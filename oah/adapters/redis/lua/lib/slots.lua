@@ -1,8 +1,8 @@
--- Caps by membership: the set of sessions that hold a slot, of a workspace (`ws:<id>`), and of its profile and all. A
--- workspace at its cap leaves its rings and comes back when one of them ends; one that is paused has a cap of 0.
+-- Track the sessions that hold a slot per workspace (`ws:<id>`), per profile and overall. A workspace at its cap leaves
+-- its rings and rejoins when a slot is freed. A paused workspace has a cap of 0.
 -- uses: ring wake caps
 
--- Whether any workspace is capped, looked up once a call.
+-- Whether any workspace is capped, cached for this call.
 local any_capped
 
 local function groups_of(s) return 'ws:' .. s.ws, profile_of(s.lane), 'all' end
@@ -20,7 +20,7 @@ local function cap_of(ws)
   return tonumber(call('HGET', key_ws(ws), 'cap') or nil)
 end
 
--- Out of this ring until a slot is free again.
+-- Remove the workspace from this ring until it is below its cap.
 local function cap_out(lane, class, ws)
   leave_ring(lane, class, ws)
   any_capped = true
@@ -28,7 +28,7 @@ local function cap_out(lane, class, ws)
   call('SADD', key_capped_rings(ws), ring_field(lane, class))
 end
 
--- Back into the rings, if the cap allows.
+-- Return the workspace to its rings if it is below its cap.
 local function uncap(ws)
   if any_capped == nil then any_capped = call('EXISTS', key_capped()) == 1 end
   if not any_capped or call('SISMEMBER', key_capped(), ws) == 0 or at_cap(ws, cap_of(ws)) then return end

@@ -1,4 +1,4 @@
--- How a claim takes one session after the other. Uses the arguments of claim.lua.
+-- Helpers that claim sessions one at a time. They use the arguments of claim.lua.
 -- uses: places owning
 
 local function take_new(s)
@@ -7,7 +7,7 @@ local function take_new(s)
   save_session(s)
 end
 
--- It keeps its own token; the class is the one it was called for.
+-- Claim a parked session. It keeps its token and takes the class of its pending work.
 local function take_parked(s)
   call('ZREM', key_called(worker), s.id)
   end_hold(s)
@@ -24,7 +24,8 @@ local function limits_of(ws)
   return tonumber(limits[ws][1] or nil) or 1, tonumber(limits[ws][2] or nil)
 end
 
--- The oldest session of the workspace that is next in the ring; false when it was a stray or the workspace is capped.
+-- Claim the workspace's first ready session. Return false if there is none, the entry is stale or the workspace is
+-- capped.
 local function take_next(lane, class, ws, at)
   local weight, cap = limits_of(ws)
   if class ~= 'resume' and at_cap(ws, cap) then
@@ -48,8 +49,8 @@ local function take_next(lane, class, ws, at)
   return s
 end
 
--- Bounded: strays (entries that no hash confirms) and capped workspaces cost a look each. True: there is nothing left
--- that may be taken.
+-- Claim sessions up to `limit`, giving up after 64 stale entries or capped workspaces. Return true if nothing claimable
+-- remains.
 local function take_ready(taken, lane, class, limit)
   local looks = 64
   while #taken < limit and looks > 0 do

@@ -1,5 +1,5 @@
--- Wake tokens: hints for the workers that block on a lane. Losing one costs time, never a run. At most 64 in a list; a
--- list is measured once a call.
+-- Wake tokens notify workers that block on a lane. A lost token adds latency but never loses a run. Each list holds at
+-- most 64 tokens, and its length is read once per call.
 
 local tokens = {}
 
