@@ -66,8 +66,8 @@ agents: $(DEV_OK) ## Install the real agent programs that tests can drive (AGENT
 	@$(VENV)/bin/python -m tests.support.real_agents $(AGENTS)
 
 test-agents: $(DEV_OK) ## Drive all of them through the queue, and terminals with all that is dear (AGENTS="qwen pi" for some)
-	@OAH_TEST_AGENTS="$(or $(AGENTS),all)" OAH_TEST_FULL=1 $(VENV)/bin/python -m pytest tests/process/test_real_agents.py \
-	  tests/process/test_real_homes.py tests/process/test_terminal_leaks.py tests/process/test_terminal_scenarios.py tests/golden $(ARGS)
+	@OAH_TEST_AGENTS="$(or $(AGENTS),all)" OAH_TEST_FULL=1 $(VENV)/bin/python -m pytest tests/process/agents/test_real_agents.py \
+	  tests/process/agents/test_real_homes.py tests/process/terminals/test_terminal_leaks.py tests/process/terminals/test_terminal_scenarios.py tests/golden $(ARGS)
 
 chaos: system-packages ## Stores and processes fail by seed, a judge looks for what is lost or doubled (SEEDS=10 SECONDS=60, or SEED=7)
 	@$(VENV)/bin/python -m tests.support.chaos $(or $(SEED),$(FIRST)) $(if $(SEED),1,$(SEEDS)) $(SECONDS) $(KEEP)

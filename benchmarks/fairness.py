@@ -27,12 +27,12 @@ from statistics import quantiles
 from typing import Any
 
 from oah.adapters.embedded.open import open_server
-from oah.adapters.redis.connect import open_broker
+from oah.adapters.redis.factory import open_broker
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.core.policy.claim_order import Rules, View, build_claim_order
-from oah.ports.broker import Broker, ClaimRequest, EnqueueRequest, FreeRequest, TargetPlacement, WorkspaceLimit
+from oah.ports.broker.protocol import Broker, ClaimRequest, EnqueueRequest, FreeRequest, TargetPlacement, WorkspaceLimit
 
 LANE = Lane("default", "shell")
 LEASE = timedelta(hours=10)

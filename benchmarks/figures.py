@@ -14,7 +14,7 @@ from benchmarks.world import LANE, World, cpu_seconds, world
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.run import ReadyClass
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.ports.dispatch import ClaimRequest, EnqueueRequest, FreeRequest, ReleaseRequest, TargetPlacement
+from oah.ports.broker.types import ClaimRequest, EnqueueRequest, FreeRequest, ReleaseRequest, TargetPlacement
 
 Figures = dict[str, Any]
 SOCKETS = "Unix sockets; Valkey without persistence"

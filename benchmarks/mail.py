@@ -10,15 +10,15 @@ from statistics import median, quantiles
 from typing import Any
 
 from benchmarks.world import World, world
-from oah.adapters.redis.connect import open_broker
+from oah.adapters.redis.factory import open_broker
 from oah.adapters.system.clock import SystemClock
 from oah.core.model.ids import MailboxId
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.ports.mailboxes import MailboxHead, OutgoingMessage, SendReceipt
+from oah.ports.store.mailboxes import MailboxHead, OutgoingMessage, SendReceipt
 from oah.ports.telemetry import NullTelemetry
-from oah.runtime.batches import GroupCommit
-from oah.runtime.mail_watch import MailboxWatcher
-from oah.services.post import MailboxService, MailRules
+from oah.runtime.group_commit import GroupCommit
+from oah.runtime.mailbox_watcher import MailboxWatcher
+from oah.services.messaging.mailboxes import MailboxService, MailRules
 
 PAYLOAD = b"x" * 200
 BOXES = 64

@@ -19,9 +19,9 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
-from oah.ports.broker import EnsureRequest, WorkspaceLimit
+from oah.ports.broker.protocol import EnsureRequest, WorkspaceLimit
 from tests.support.servers_redis import RealServer, valkey_binary
-from tests.support.store_clerk import Clerk
+from tests.support.store_driver import Clerk
 
 LANE = Lane("default", "shell")
 CHUNK = 1_000

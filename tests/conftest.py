@@ -8,17 +8,17 @@ import pytest
 from tests.support.real_agents import told
 
 pytest_plugins = [
-    "tests.support.pace",
+    "tests.support.ordering",
     "tests.support.suites",
     "tests.support.warm",
     "tests.support.servers_redis",
     "tests.support.servers_sql",
-    "tests.support.broker_desk",
+    "tests.support.broker_driver",
     "tests.support.worlds",
     "tests.support.api",
     "tests.support.fleets",
     "tests.support.receiver",
-    "tests.support.mail_clerk",
+    "tests.support.mail_driver",
     "tests.support.gateway",
 ]
 

@@ -10,16 +10,15 @@ from fastapi import FastAPI
 
 from oah.api import problems
 from oah.api.auth import AuthMiddleware
-from oah.api.bodies import BodyLimit
 from oah.api.context import ApiContext
-from oah.api.measure import MetricsMiddleware
+from oah.api.middleware.body_limit import BodyLimit
+from oah.api.middleware.metrics import MetricsMiddleware
+from oah.api.routes import access as tenancy
 from oah.api.routes import (
     dead_letters,
     events,
     fleet,
-    governance,
     jobs,
-    mail_readers,
     mailboxes,
     messages,
     pools,
@@ -32,11 +31,12 @@ from oah.api.routes import (
     sessions,
     steps,
     submit,
-    system,
-    tenancy,
     terminal,
     webhooks,
 )
+from oah.api.routes import health as system
+from oah.api.routes import mailbox_subscriptions as mail_readers
+from oah.api.routes import pauses as governance
 from oah.api.state import ApiState
 
 ROUTERS = (

@@ -24,8 +24,9 @@ from oah.core.model.ids import KeyId, WorkspaceId
 from oah.core.model.workspace import ApiKey
 from oah.core.model.workspace import Scope as KeyScope
 from oah.errors import Forbidden, NotFound, OahError, Unauthorized
-from oah.ports.store import RunFence
-from oah.services import keys, run_keys
+from oah.ports.store.protocol import RunFence
+from oah.services.access import api_keys as keys
+from oah.services.access import run_keys
 from oah.settings import AuthMode
 
 KEY_CACHE_SECONDS = 2.0

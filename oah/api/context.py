@@ -9,18 +9,18 @@ from typing import Any
 
 from oah.core.model.ids import EpochId, WorkerId
 from oah.core.policy.admission import Rules
+from oah.ports.attach import NullWorkerConnector, WorkerConnector
 from oah.ports.blobs import Blobs
-from oah.ports.broker import Broker
+from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
-from oah.ports.jobs import JobQueue, NullJobQueue
-from oah.ports.schedules import CronTimes
-from oah.ports.store import Store, SubmitLimits
+from oah.ports.store.jobs import JobQueue, NullJobQueue
+from oah.ports.store.protocol import Store, SubmitLimits
+from oah.ports.store.schedules import CronTimes
 from oah.ports.telemetry import Telemetry
-from oah.ports.viewing import NullWorkerConnector, WorkerConnector
-from oah.runtime.mail_watch import MailboxWatcher
-from oah.services import webhooks
-from oah.services.children import ChildRunRules as Kin
-from oah.services.post import MailboxService
+from oah.runtime.mailbox_watcher import MailboxWatcher
+from oah.services.messaging.mailboxes import MailboxService
+from oah.services.runs.children import ChildRunRules as Kin
+from oah.services.webhooks import endpoints as webhooks
 from oah.settings import AuthMode
 
 

@@ -10,23 +10,22 @@ from typing import Annotated, cast
 
 from fastapi import Depends, Request
 
+from oah.api.attach.fanout import FanoutRegistry
 from oah.api.auth import Keyring
-from oah.api.batch import SubmitBatcher
-from oah.api.bells import MailboxNotifier
 from oah.api.context import ApiContext
-from oah.api.counting import QueueCountCache
-from oah.api.hearing import Enqueuer
-from oah.api.looks import DispatchStateReader
-from oah.api.rooms import FanoutRegistry
-from oah.api.stream import EventStreams
-from oah.api.subscriptions import MailboxSubscriptions
-from oah.api.waiting import EventWaiters
+from oah.api.queue_stats import DispatchStateReader, QueueCountCache
+from oah.api.streaming.event_waiters import EventWaiters
+from oah.api.streaming.events import EventStreams
+from oah.api.streaming.mailbox_notifier import MailboxNotifier
+from oah.api.streaming.mailbox_subscriptions import MailboxSubscriptions
+from oah.api.submit.batcher import SubmitBatcher
+from oah.api.submit.enqueuer import Enqueuer
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
 from oah.errors import RequestError, Unavailable
-from oah.ports.store import AcceptedRun, NewRun
+from oah.ports.store.protocol import AcceptedRun, NewRun
 from oah.runtime.component import ThreadComponent
 from oah.runtime.loop import Loop
-from oah.services.submit import commit
+from oah.services.runs.submit import commit
 
 MAX_CACHED_SESSIONS = 50_000
 MAILBOX_POLL_TIMEOUT = timedelta(seconds=1)

@@ -9,17 +9,18 @@ from datetime import timedelta
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.cron.times import CronSimTimes
 from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.written import render_transcript
-from oah.adapters.websocket.lines import WebSocketWorkerClient
+from oah.adapters.pty.terminal.transcript import render_transcript
+from oah.adapters.websocket.client import WebSocketWorkerClient
+from oah.api.admin_key import ensure_admin_key
 from oah.api.app import create_app
 from oah.api.context import ApiContext
-from oah.api.firstkey import ensure_admin_key
 from oah.api.server import Server
-from oah.bootstrap.answers import compile_workspace_rules
+from oah.bootstrap.auto_answer import compile_workspace_rules
 from oah.bootstrap.controller import build_controller
 from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.jobs import create_job_queue
-from oah.bootstrap.kit import (
+from oah.bootstrap.messaging import build_messaging
+from oah.bootstrap.resources import (
     PROFILES_DIR,
     ProcessResources,
     oah_version,
@@ -27,20 +28,19 @@ from oah.bootstrap.kit import (
     require_redis_server,
     run_process,
 )
-from oah.bootstrap.mail import build_messaging
 from oah.bootstrap.webhooks import build_webhook_limits
 from oah.bootstrap.worker import build_worker
 from oah.core.model.ids import WorkerId
 from oah.core.policy import admission
 from oah.core.policy.children import ChildAllowlist, ChildBounds
 from oah.errors import Unavailable
-from oah.ports.broker import Broker
-from oah.ports.jobs import JobQueue, NullJobQueue
-from oah.ports.store import SubmitLimits
+from oah.ports.broker.protocol import Broker
+from oah.ports.store.jobs import JobQueue, NullJobQueue
+from oah.ports.store.protocol import SubmitLimits
 from oah.runtime.component import Component
 from oah.runtime.group import ComponentGroup
-from oah.runtime.prelude import StartupGate
-from oah.services import children
+from oah.runtime.startup_gate import StartupGate
+from oah.services.runs import children
 from oah.settings import ChildSettings, Settings
 from oah.worker.worker import Worker
 

@@ -8,16 +8,16 @@ from datetime import timedelta
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.bootstrap.homes import build_shared_home_cleanup
 from oah.bootstrap.jobs import build_job_reenqueuer, build_job_runners, create_job_queue
-from oah.bootstrap.kit import ProcessResources, open_resources, require_redis_server, run_process
 from oah.bootstrap.kubernetes import open_election
+from oah.bootstrap.resources import ProcessResources, open_resources, require_redis_server, run_process
 from oah.bootstrap.scaling import build_autoscalers
 from oah.bootstrap.schedules import build_scheduler
+from oah.controller.config import build_controller_config
 from oah.controller.process import ControllerContext, ProbeConfig, create_controller
-from oah.controller.rules import build_controller_config
-from oah.ports.jobs import JobQueue
+from oah.ports.store.jobs import JobQueue
 from oah.runtime.component import Component
 from oah.runtime.group import ComponentGroup
-from oah.runtime.prelude import StartupGate
+from oah.runtime.startup_gate import StartupGate
 from oah.settings import Settings
 
 

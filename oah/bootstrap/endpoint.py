@@ -7,11 +7,11 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from oah.adapters.pty.live import LiveViewRegistry
+from oah.adapters.pty.terminal.live_view import LiveViewRegistry
 from oah.adapters.websocket.server import open_server
-from oah.bootstrap.kit import ProcessResources
+from oah.bootstrap.resources import ProcessResources
 from oah.runtime.probe import ProbeRoutes
-from oah.worker.endpoint import AttachServer
+from oah.worker.attach.server import AttachServer
 
 _WILDCARD_HOSTS = ("0.0.0.0", "::", "")
 

@@ -9,21 +9,21 @@ from dataclasses import replace
 from datetime import timedelta
 
 from oah.api.auth import is_loopback
-from oah.bootstrap.kit import ProcessResources, oah_version, open_resources, require_redis_server, run_process
-from oah.bootstrap.mail import build_messaging
+from oah.bootstrap.messaging import build_messaging
+from oah.bootstrap.resources import ProcessResources, oah_version, open_resources, require_redis_server, run_process
 from oah.core.model.ids import WorkspaceId
 from oah.errors import OahError
-from oah.gateway.access import GatewayAuthenticator
-from oah.gateway.hub import ServerState
-from oah.gateway.mail import AsyncMailboxService
-from oah.gateway.rules import GatewayConfig
+from oah.gateway.auth import GatewayAuthenticator
+from oah.gateway.config import GatewayConfig
+from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.server import GatewayServer, bind, tls_context
-from oah.ports.broker import BrokerOptions
+from oah.gateway.server_state import ServerState
+from oah.ports.broker.protocol import BrokerOptions
 from oah.runtime.component import Component
 from oah.runtime.group import ComponentGroup
 from oah.runtime.loop import Loop
-from oah.runtime.prelude import StartupGate
 from oah.runtime.probe import ProbeServer
+from oah.runtime.startup_gate import StartupGate
 from oah.settings import AuthMode, Settings
 
 

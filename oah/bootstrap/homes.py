@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.directory import HomeDirectories
-from oah.adapters.homes.leftovers import DirectoryCleanup
 from oah.adapters.homes.worktree import GitWorktrees
 from oah.bootstrap.agent_path import agent_path
-from oah.bootstrap.kit import ProcessResources
-from oah.controller.rules import build_retention_rules
+from oah.bootstrap.resources import ProcessResources
+from oah.controller.config import build_retention_rules
 from oah.core.policy.retention import get_home_retention
-from oah.services.tidy import HomeCleanup
+from oah.services.maintenance.home_cleanup import HomeCleanup
 from oah.settings import Settings
 
 

@@ -15,23 +15,24 @@ from typing import TYPE_CHECKING
 
 from oah.adapters.embedded.open import open_server
 from oah.adapters.inprocess.jobs import InlineJobQueue
-from oah.adapters.pty.hardening import make_undumpable
-from oah.adapters.redis.connect import open_client
+from oah.adapters.pty.host.hardening import make_undumpable
+from oah.adapters.redis.factory import open_client
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
-from oah.bootstrap.kit import ProcessResources, open_resources
+from oah.bootstrap.resources import ProcessResources, open_resources
 from oah.bootstrap.webhooks import build_webhook_handler
 from oah.errors import OahError
-from oah.ports.broker import BrokerOptions
-from oah.ports.jobs import Job, JobQueue, NullJobQueue, TaskHandlers
-from oah.ports.requeue import RequeueFilter
-from oah.ports.store import Store
+from oah.ports.broker.protocol import BrokerOptions
+from oah.ports.store.jobs import Job, JobQueue, NullJobQueue, TaskHandlers
+from oah.ports.store.protocol import Store
+from oah.ports.store.requeue import RequeueFilter
 from oah.runtime.child import ChildProcess
-from oah.runtime.collector import freeze_gc
 from oah.runtime.component import Component
+from oah.runtime.gc_tuning import freeze_gc
 from oah.runtime.loop import Loop
-from oah.services import redrive, requeue, webhooks
-from oah.services.jobs import TASK, ChunkHandlers, ReenqueueStalled, RunJob, StalledQuery
+from oah.services.maintenance import redrive, requeue
+from oah.services.maintenance.jobs import TASK, ChunkHandlers, ReenqueueStalled, RunJob, StalledQuery
+from oah.services.webhooks import endpoints as webhooks
 from oah.settings import Settings
 
 if TYPE_CHECKING:

@@ -10,12 +10,12 @@ from oah.errors import InvalidRequest
 from oah.ports.clock import Clock
 from oah.ports.cluster import ClusterDiagnostics
 from oah.ports.election import Election
-from oah.ports.scaling import ScaleTarget
+from oah.ports.store.scaling import ScaleTarget
 from oah.runtime.election import MirroredElection
 from oah.settings import KubernetesSettings, PoolScaleSettings, Settings
 
 if TYPE_CHECKING:
-    from oah.adapters.kubernetes.cluster import KubernetesClient
+    from oah.adapters.kubernetes.client import KubernetesClient
     from oah.adapters.kubernetes.workload import WorkloadSelector
 
 
@@ -45,7 +45,7 @@ def build_kubernetes_target(settings: Settings, stopping: threading.Event | None
 def open_cluster(settings: Settings) -> KubernetesClient:
     """Create a Kubernetes client. Raises InvalidRequest if it is not configured or the extra is not installed."""
     try:
-        from oah.adapters.kubernetes.cluster import ClusterOptions, KubernetesClient
+        from oah.adapters.kubernetes.client import ClusterOptions, KubernetesClient
     except ModuleNotFoundError as error:
         raise InvalidRequest(
             f"Kubernetes is asked for, but {error.name} is not installed",
@@ -69,7 +69,7 @@ def open_cluster(settings: Settings) -> KubernetesClient:
 def cluster_facts(settings: Settings) -> ClusterDiagnostics:
     """Collect cluster diagnostics for `oah doctor`. Raises InvalidRequest or Unavailable."""
     cluster = open_cluster(settings)
-    from oah.adapters.kubernetes.facts import collect_cluster_diagnostics
+    from oah.adapters.kubernetes.diagnostics import collect_cluster_diagnostics
 
     scale = settings.scale
     pools = scale.pools or {scale.pool: PoolScaleSettings()}

@@ -7,16 +7,17 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
-from oah.adapters.processes.roster import PoolStateFile
+from oah.adapters.processes.state_file import PoolStateFile
 from oah.adapters.processes.target import ProcessTarget
-from oah.bootstrap.kit import ProcessResources
 from oah.bootstrap.kubernetes import apply_pool_overrides, build_kubernetes_target
+from oah.bootstrap.resources import ProcessResources
 from oah.core.model.drain import AtDeadline, DrainOptions
-from oah.core.policy import scaling, shrinking
+from oah.core.policy import scale_down as shrinking
+from oah.core.policy import scaling
 from oah.errors import InvalidRequest
-from oah.ports.scaling import ScaleTarget
-from oah.services.scale import Autoscaler, ScaleRules
-from oah.services.signals import PoolLoadReader
+from oah.ports.store.scaling import ScaleTarget
+from oah.services.monitoring.pool_load import PoolLoadReader
+from oah.services.scaling.autoscaler import Autoscaler, ScaleRules
 from oah.settings import PoolScaleSettings, Settings
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from datetime import timedelta
 
 from oah.adapters.cron.times import CronSimTimes
-from oah.bootstrap.kit import ProcessResources
+from oah.bootstrap.resources import ProcessResources
 from oah.core.policy import admission, schedules
-from oah.ports.store import SubmitLimits
-from oah.services.fire import CronScheduler
-from oah.services.schedules import ScheduleService
+from oah.ports.store.protocol import SubmitLimits
+from oah.services.schedules.definitions import ScheduleService
+from oah.services.schedules.scheduler import CronScheduler
 
 
 def build_scheduler(resources: ProcessResources) -> CronScheduler:

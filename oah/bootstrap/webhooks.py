@@ -6,11 +6,12 @@ from collections.abc import Callable
 from datetime import timedelta
 
 from oah.adapters.http.sender import HttpCoreSender
-from oah.bootstrap.kit import ProcessResources, oah_version
-from oah.core.policy import addresses, webhooks
+from oah.bootstrap.resources import ProcessResources, oah_version
+from oah.core.policy import egress as addresses
+from oah.core.policy import webhooks
 from oah.ports.http import HttpSender
-from oah.services.deliver import DeliverWebhook
-from oah.services.webhooks import Limits
+from oah.services.webhooks.deliver import DeliverWebhook
+from oah.services.webhooks.endpoints import Limits
 from oah.settings import Settings
 
 

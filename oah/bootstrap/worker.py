@@ -12,22 +12,22 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.hooks.caller import HookExecutor
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
-from oah.adapters.pty.agents import DriverContext
-from oah.adapters.pty.factory import PtyAgentFactory
-from oah.adapters.pty.host import PtyHostClient
-from oah.adapters.pty.live import LiveViewRegistry
+from oah.adapters.pty.drivers.base import DriverContext
+from oah.adapters.pty.drivers.factory import PtyAgentFactory
+from oah.adapters.pty.host.client import PtyHostClient
 from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.programs import VersionProbe
-from oah.adapters.pty.recording import RecordingWriter
-from oah.adapters.sql.history import SqliteOutcomeSpool
-from oah.adapters.system.figures import ProcessStatsSampler
-from oah.adapters.system.machine import HostStatsSampler
+from oah.adapters.pty.terminal.live_view import LiveViewRegistry
+from oah.adapters.pty.terminal.recording import RecordingWriter
+from oah.adapters.pty.version_probe import VersionProbe
+from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
+from oah.adapters.system.host_stats import HostStatsSampler
+from oah.adapters.system.process_stats import ProcessStatsSampler
 from oah.bootstrap.agent_path import agent_path
-from oah.bootstrap.answers import WorkspaceRuleCache, build_wait_timeouts, compile_profile_rules
+from oah.bootstrap.auto_answer import WorkspaceRuleCache, build_wait_timeouts, compile_profile_rules
 from oah.bootstrap.endpoint import PrivateEndpoint
 from oah.bootstrap.hardening import harden_worker
 from oah.bootstrap.homes import build_home_directories, build_local_home_cleanup
-from oah.bootstrap.kit import (
+from oah.bootstrap.resources import (
     PROFILES_DIR,
     ProcessResources,
     oah_version,
@@ -36,18 +36,18 @@ from oah.bootstrap.kit import (
     run_process,
 )
 from oah.bootstrap.webhooks import create_http_sender
-from oah.core.dialogue.hooks import parse_hooks
-from oah.core.dialogue.housing import parse_home_rules
-from oah.core.dialogue.profile import Kind, Profile
+from oah.core.dialogue.config.home_and_limits import parse_home_rules
+from oah.core.dialogue.config.hooks import parse_hooks
+from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.model.home import HomeMode, HomeRules
 from oah.core.model.hook import Hook
 from oah.core.model.lane import Lane
 from oah.core.policy import claim_order, pressure, retry
 from oah.runtime.group import ComponentGroup
-from oah.runtime.prelude import StartupGate
+from oah.runtime.startup_gate import StartupGate
 from oah.settings import PressureSettings, Settings
 from oah.worker.context import WorkerContext, WorkerRules
-from oah.worker.draining import resolve_shutdown_grace
+from oah.worker.control.drain import resolve_shutdown_grace
 from oah.worker.identity import Identity, reserve_name
 from oah.worker.worker import Worker
 

@@ -11,8 +11,8 @@ import click
 from oah.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from oah.ports.broker import Broker
-    from oah.ports.store import Store
+    from oah.ports.broker.protocol import Broker
+    from oah.ports.store.protocol import Store
     from oah.settings import Settings
 
 direct_option = click.option("--direct", is_flag=True, help="Speak to database and Redis themselves, without an API.")
@@ -21,7 +21,7 @@ direct_option = click.option("--direct", is_flag=True, help="Speak to database a
 @contextmanager
 def direct_store(settings: Settings) -> Iterator[Store]:
     """Open the database for the duration of the block. Raises `Unavailable`."""
-    from oah.bootstrap.kit import open_database
+    from oah.bootstrap.resources import open_database
 
     settings.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     store = open_database(settings)
@@ -42,7 +42,7 @@ def direct_broker(settings: Settings) -> Iterator[Broker]:
             "memory:// lives inside the API's process and cannot be reached from here",
             hint="set OAH_REDIS_URL to what the API uses (oah up: embedded://), or leave --direct out",
         )
-    from oah.bootstrap.kit import open_broker
+    from oah.bootstrap.resources import open_broker
 
     broker = open_broker(settings)
     try:

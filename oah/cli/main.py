@@ -8,36 +8,36 @@ from __future__ import annotations
 import click
 
 from oah import __version__
-from oah.cli.agents import agent
-from oah.cli.audit_trail import audit
-from oah.cli.completion import completion
+from oah.cli.commands.agents import agent
+from oah.cli.commands.audit import audit
+from oah.cli.commands.completion import completion
+from oah.cli.commands.controllers import controller as controller_group
+from oah.cli.commands.database import db
+from oah.cli.commands.dead_letters import dead_letter, quarantine
+from oah.cli.commands.gateways import gateway as gateway_group
+from oah.cli.commands.jobs import job
+from oah.cli.commands.keys import key
+from oah.cli.commands.mailboxes import mailbox
+from oah.cli.commands.messages import message
+from oah.cli.commands.pauses import cap, pause, pauses, resume
+from oah.cli.commands.pools import pool
+from oah.cli.commands.queue import queue
+from oah.cli.commands.recovery import recovery
+from oah.cli.commands.requeue import requeue
+from oah.cli.commands.rollouts import rollout
+from oah.cli.commands.runs import run
+from oah.cli.commands.schedules import schedule
+from oah.cli.commands.serve import api_run, controller_run, gateway_run, worker_run
+from oah.cli.commands.sessions import session
+from oah.cli.commands.top import top
+from oah.cli.commands.up import up
+from oah.cli.commands.webhooks import webhook
+from oah.cli.commands.workers import worker as worker_group
+from oah.cli.commands.workspaces import workspace
 from oah.cli.configuration import config
 from oah.cli.connection import Connection
-from oah.cli.controllers import controller as controller_group
-from oah.cli.database import db
-from oah.cli.dead_letters import dead_letter, quarantine
-from oah.cli.doctor import doctor
-from oah.cli.failures import OneLineErrors
-from oah.cli.gateways import gateway as gateway_group
-from oah.cli.jobs import job
-from oah.cli.keys import key
-from oah.cli.mailbox import mailbox
-from oah.cli.message import message
-from oah.cli.pauses import cap, pause, pauses, resume
-from oah.cli.pools import pool
-from oah.cli.processes import api_run, controller_run, gateway_run, worker_run
-from oah.cli.queue import queue
-from oah.cli.recovery import recovery
-from oah.cli.requeue import requeue
-from oah.cli.rollouts import rollout
-from oah.cli.runs import run
-from oah.cli.schedules import schedule
-from oah.cli.sessions import session
-from oah.cli.top import top
-from oah.cli.up import up
-from oah.cli.webhooks import webhook
-from oah.cli.workers import worker as worker_group
-from oah.cli.workspaces import workspace
+from oah.cli.doctor.command import doctor
+from oah.cli.errors import OneLineErrors
 
 
 class Root(OneLineErrors, click.Group):

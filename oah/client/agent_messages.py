@@ -5,7 +5,7 @@ from __future__ import annotations
 import uuid
 from datetime import timedelta
 
-from oah.client.calls import ClientBase, omit_none, quote_id, to_seconds
+from oah.client.base import ClientBase, omit_none, quote_id, to_seconds
 from oah.client.transport import Json
 
 

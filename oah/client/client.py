@@ -18,21 +18,21 @@ from typing import Any, TypedDict
 
 import httpx
 
+from oah.client.access import AccessCalls
 from oah.client.agent_messages import AgentMessageCalls
-from oah.client.calls import format_timestamp, omit_none, quote_id, to_seconds
-from oah.client.governance import WorkerCalls
-from oah.client.inside import StepCalls
+from oah.client.base import format_timestamp, omit_none, quote_id, to_seconds
+from oah.client.dead_letters import DeadLetterCalls
 from oah.client.jobs import JobCalls
-from oah.client.letters import DeadLetterCalls
 from oah.client.mailboxes import MailboxCalls
 from oah.client.pauses import PauseCalls
 from oah.client.pools import PoolCalls
 from oah.client.schedules import ScheduleCalls
 from oah.client.sse import RUN_END_EVENTS, Event, follow_events
-from oah.client.tenancy import AccessCalls
+from oah.client.steps import StepCalls
 from oah.client.terminal import TerminalCalls
 from oah.client.transport import Json, Transport
 from oah.client.webhooks import WebhookCalls
+from oah.client.workers import WorkerCalls
 
 __all__ = ["Client", "Event", "SubmitItem", "TERMINAL"]
 

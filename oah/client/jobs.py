@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
 from typing import Any
 
-from oah.client.calls import ClientBase, format_timestamp, omit_none, quote_id, to_seconds
+from oah.client.base import ClientBase, format_timestamp, omit_none, quote_id, to_seconds
 from oah.client.transport import Json
 
 TERMINAL_JOB_STATES = frozenset({"completed", "failed", "cancelled"})

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from oah.client.calls import ClientBase, format_timestamp, omit_none, quote_id, to_seconds
+from oah.client.base import ClientBase, format_timestamp, omit_none, quote_id, to_seconds
 from oah.client.sse import follow_frames
 from oah.client.transport import Json
 from oah.errors import NotFound

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from oah.client.calls import ClientBase, omit_none
+from oah.client.base import ClientBase, omit_none
 from oah.client.transport import Json
 
 

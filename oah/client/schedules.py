@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from oah.client.calls import ClientBase, omit_none, quote_id
+from oah.client.base import ClientBase, omit_none, quote_id
 from oah.client.transport import Json
 
 

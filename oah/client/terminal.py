@@ -20,7 +20,7 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidSta
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Subprotocol
 
-from oah.client.calls import ClientBase, omit_none, quote_id
+from oah.client.base import ClientBase, omit_none, quote_id
 from oah.client.transport import Json, Transport, error_from_response
 from oah.core.dialogue.frames import LONGEST_FRAME, SUBPROTOCOL, Frame, Note, decoded, encoded
 from oah.errors import InvalidRequest, Unavailable

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from oah.client.calls import ClientBase, omit_none, quote_id, to_seconds
+from oah.client.base import ClientBase, omit_none, quote_id, to_seconds
 from oah.client.transport import Json
-from oah.core.policy import signatures
+from oah.core.policy import webhook_signatures as signatures
 from oah.errors import Unauthorized
 
 TOLERANCE = timedelta(minutes=5)

@@ -11,48 +11,47 @@ from dataclasses import asdict, dataclass, field
 from datetime import timedelta
 from typing import Any
 
-from oah.controller.duties import EpochMonitor, LeaderStepTracker, PeriodicRunner, PeriodicTask
-from oah.controller.rules import ControllerConfig
+from oah.controller.config import ControllerConfig
+from oah.controller.periodic import EpochMonitor, LeaderStepTracker, PeriodicRunner, PeriodicTask
 from oah.errors import OahError
 from oah.ports.blobs import Blobs
-from oah.ports.broker import Broker
+from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.election import Election
-from oah.ports.store import Store
+from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
 from oah.runtime.component import Component
 from oah.runtime.leadership import Leadership
 from oah.runtime.loop import Loop
 from oah.runtime.probe import Exposition, ProbeServer
-from oah.services.audit import StaleOwnerSweep
-from oah.services.bury import DeadLetterEvictor, PoisonSweep
-from oah.services.cancel import CancelChildren
-from oah.services.caps import LimitSync, RecomputeCaps
-from oah.services.clocks import ClockMonitor
-from oah.services.decisions import DecisionLog
-from oah.services.epoch import EpochTracker
-from oah.services.expire import ExpireRuns
-from oah.services.fire import CronScheduler
-from oah.services.forget import WorkerCleanup
-from oah.services.host_bound import HostAffinity
-from oah.services.jobs import JobMetrics
-from oah.services.mail_sweep import MailboxExpiry
-from oah.services.measure import QueueGauges
-from oah.services.measure_pools import PoolGauges
-from oah.services.orphans import OwnerChecker
-from oah.services.place import SessionPlacement
-from oah.services.promote import PromoteRuns
-from oah.services.prune import RetentionPruner
-from oah.services.reconcile import Reconciler
-from oah.services.recover import RecoverOwners
-from oah.services.rehydrate import Rehydrator
-from oah.services.relay import RelayRuns
-from oah.services.rollouts import RolloutRunner
-from oah.services.scale import Autoscaler
-from oah.services.signals import PoolLoadReader
-from oah.services.sweep import ExpiredLeaseSweep
-from oah.services.tend_ready import ReadySetCleanup
-from oah.services.wake import AgentMessageSweep, AgentNotifier
+from oah.services.decision_log import DecisionLog
+from oah.services.dispatch.caps import LimitSync, RecomputeCaps
+from oah.services.dispatch.epoch import EpochTracker
+from oah.services.dispatch.host_affinity import HostAffinity
+from oah.services.dispatch.placement import SessionPlacement
+from oah.services.dispatch.promote import PromoteRuns
+from oah.services.dispatch.relay import RelayRuns
+from oah.services.fleet.rollouts import RolloutRunner
+from oah.services.maintenance.dead_letter_sweep import DeadLetterEvictor, PoisonSweep
+from oah.services.maintenance.jobs import JobMetrics
+from oah.services.maintenance.retention import RetentionPruner
+from oah.services.messaging.expiry import MailboxExpiry
+from oah.services.messaging.wake import AgentMessageSweep, AgentNotifier
+from oah.services.monitoring.gauges import PoolGauges, QueueGauges
+from oah.services.monitoring.pool_load import PoolLoadReader
+from oah.services.recovery.clock_monitor import ClockMonitor
+from oah.services.recovery.expired_leases import ExpiredLeaseSweep
+from oah.services.recovery.orphans import OwnerChecker
+from oah.services.recovery.ready_set_cleanup import ReadySetCleanup
+from oah.services.recovery.reconcile import Reconciler
+from oah.services.recovery.recover import RecoverOwners
+from oah.services.recovery.rehydrate import Rehydrator
+from oah.services.recovery.stale_owners import StaleOwnerSweep
+from oah.services.recovery.worker_cleanup import WorkerCleanup
+from oah.services.runs.cancel import CancelChildren
+from oah.services.runs.expire import ExpireRuns
+from oah.services.scaling.autoscaler import Autoscaler
+from oah.services.schedules.scheduler import CronScheduler
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,9 +12,10 @@ from collections.abc import Awaitable, Mapping
 from typing import Any, cast
 
 from oah.errors import OahError, RequestError
-from oah.gateway import frames, subjects
-from oah.gateway.access import Identity
-from oah.gateway.commands import (
+from oah.gateway.auth import Identity
+from oah.gateway.connection_context import ConnectionContext
+from oah.gateway.protocol import frames, subjects
+from oah.gateway.protocol.commands import (
     UNAUTHORIZED,
     Command,
     Connect,
@@ -25,8 +26,7 @@ from oah.gateway.commands import (
     Subscribe,
     Unsubscribe,
 )
-from oah.gateway.parser import Parser
-from oah.gateway.shared import ConnectionContext
+from oah.gateway.protocol.parser import Parser
 from oah.gateway.subscription import Subscription
 
 log = logging.getLogger(__name__)

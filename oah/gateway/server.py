@@ -12,11 +12,11 @@ from datetime import timedelta
 from typing import cast
 
 from oah.errors import InvalidRequest, Unavailable
-from oah.gateway import frames
+from oah.gateway.config import GatewayConfig
 from oah.gateway.connection import WRITE_HIGH_WATER, Connection
-from oah.gateway.hub import ServerState
-from oah.gateway.keeper import Keepalive
-from oah.gateway.rules import GatewayConfig
+from oah.gateway.keepalive import Keepalive
+from oah.gateway.protocol import frames
+from oah.gateway.server_state import ServerState
 from oah.runtime.component import ThreadComponent
 
 log = logging.getLogger(__name__)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Protocol
 
-from oah.gateway.access import Identity
+from oah.gateway.auth import Identity
 
 
 class ClientConnection(Protocol):

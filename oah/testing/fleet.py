@@ -24,10 +24,19 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import TracebackType
 
-from oah.cli.children import ChildSpec, ProcessStarter, spawn_child
 from oah.cli.connection import read_admin_key
-from oah.cli.fleet import API, CONTROLLER, EMBEDDED_URL, GATEWAY, StackPlan, describe_exit, free_port, worker_name
-from oah.cli.fleet import LocalStack as Children
+from oah.cli.supervisor.process import ChildSpec, ProcessStarter, spawn_child
+from oah.cli.supervisor.stack import (
+    API,
+    CONTROLLER,
+    EMBEDDED_URL,
+    GATEWAY,
+    StackPlan,
+    describe_exit,
+    free_port,
+    worker_name,
+)
+from oah.cli.supervisor.stack import LocalStack as Children
 from oah.client import Client
 from oah.errors import Unavailable
 from oah.testing import processes

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from oah.adapters.pty.hostside.pidfd import open_pidfd
-from oah.cli.children import ProcessHandle, spawn_child
+from oah.cli.supervisor.process import ProcessHandle, spawn_child
 from oah.errors import Unavailable
 
 OWN = ("OAH_", "PYTEST_")

@@ -14,20 +14,20 @@ from oah.core.model.hook import Hook
 from oah.core.model.ids import WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.policy import claim_order, pressure, retry
-from oah.core.policy.answers import Rule
+from oah.core.policy.auto_answer import Rule
 from oah.core.policy.pressure import Usage
 from oah.ports.agent import AgentFactory, KillEscalation
-from oah.ports.broker import Broker
+from oah.ports.broker.epochs import EpochSource
+from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
-from oah.ports.epochs import EpochSource
-from oah.ports.history import OutcomeSpool
 from oah.ports.homes import Homes
 from oah.ports.hooks import HookCaller, NullHookCaller
+from oah.ports.outcome_spool import OutcomeSpool
 from oah.ports.secrets import NullSecrets, Secrets
-from oah.ports.store import Store
+from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
 from oah.ports.terminal import AgentHost
-from oah.services.recover import RecoverOwners
+from oah.services.recovery.recover import RecoverOwners
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

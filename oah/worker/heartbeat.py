@@ -6,9 +6,9 @@ from datetime import datetime
 
 from oah.core.model.cordon import Cordon
 from oah.core.model.worker import WorkerReport, WorkerState
+from oah.worker.capacity.slot_scaler import SlotScaler
 from oah.worker.context import WorkerContext
-from oah.worker.elastic import SlotScaler
-from oah.worker.recent import LONG_WINDOW, SHORT_WINDOW, WaitStats
+from oah.worker.dispatch.wait_stats import LONG_WINDOW, SHORT_WINDOW, WaitStats
 
 
 def send_heartbeat(

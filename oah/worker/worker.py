@@ -18,31 +18,31 @@ from oah.errors import Unavailable
 from oah.ports.terminal import HostLost
 from oah.runtime.component import Component, ThreadComponent
 from oah.runtime.loop import Backoff, Loop
-from oah.worker.alive import LivenessCheck
-from oah.worker.attempt import AttemptExecutor
-from oah.worker.claimer import Claimer
+from oah.worker.capacity.slot_scaler import SLOT_SCALE_INTERVAL, SlotScaler
 from oah.worker.context import WorkerContext
-from oah.worker.cordons import CordonState
-from oah.worker.ear import DispatchListener
-from oah.worker.elastic import SLOT_SCALE_INTERVAL, SlotScaler
-from oah.worker.engine import DispatchLoop
-from oah.worker.errands import RunCommandHandler
+from oah.worker.control.child_waits import ChildWaitHandler
+from oah.worker.control.commands import CommandHandler
+from oah.worker.control.cordons import CordonState
+from oah.worker.control.run_commands import RunCommandHandler
+from oah.worker.control.shutdown import TICK_SECONDS, WorkerShutdown
+from oah.worker.dispatch.claim_gate import ClaimGate
+from oah.worker.dispatch.claimer import Claimer
+from oah.worker.dispatch.listener import DispatchListener
+from oah.worker.dispatch.notifier import Notifier
+from oah.worker.dispatch.settler import Settler
+from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
+from oah.worker.dispatch_loop import DispatchLoop
+from oah.worker.execution.executor import AttemptExecutor
+from oah.worker.execution.hooks import HookRunner
 from oah.worker.heartbeat import send_heartbeat
-from oah.worker.hooks import HookRunner
-from oah.worker.intake import ClaimGate
-from oah.worker.keeper import WarmAgentEvictor
-from oah.worker.lending import ChildWaitHandler
-from oah.worker.losses import LeaseLossHandler
-from oah.worker.orders import CommandHandler
-from oah.worker.parked import WarmAgent, WarmAgents
-from oah.worker.prepare import prepare_worker
-from oah.worker.settler import Settler
-from oah.worker.stopping import TICK_SECONDS, WorkerShutdown
-from oah.worker.table import LeaseTable
-from oah.worker.teller import Notifier
-from oah.worker.waiting import WaitingRuns
-from oah.worker.witnesses import HealthMonitor, LeaseRenewer, LivenessMarker
-from oah.worker.work import Assignment
+from oah.worker.leases.loss_handler import LeaseLossHandler
+from oah.worker.leases.renewal import HealthMonitor, LeaseRenewer, LivenessMarker
+from oah.worker.liveness import LivenessCheck
+from oah.worker.startup import prepare_worker
+from oah.worker.state.assignments import Assignment
+from oah.worker.state.lease_table import LeaseTable
+from oah.worker.state.waiting_runs import WaitingRuns
+from oah.worker.state.warm_agents import WarmAgent, WarmAgents
 
 log = logging.getLogger(__name__)
 

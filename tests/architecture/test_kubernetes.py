@@ -10,10 +10,10 @@ from urllib.parse import urlsplit
 import helm_python
 import pytest
 
-from oah.adapters.kubernetes.facts import election_permissions, scaling_permissions
+from oah.adapters.kubernetes.diagnostics import election_permissions, scaling_permissions
 from oah.adapters.kubernetes.workload import WorkloadSelector
-from oah.cli.cluster import check_pod_template
-from oah.cli.findings import Level
+from oah.cli.doctor.findings import Level
+from oah.cli.doctor.kubernetes import check_pod_template
 from tests.support.manifests import (
     CHART,
     OTHERS,

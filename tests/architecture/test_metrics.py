@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.prometheus.metric import Kind
-from oah.adapters.prometheus.table import TABLE, exposed_names
+from oah.adapters.prometheus.metrics import TABLE, Kind, exposed_names
 from tests.support.source import PACKAGE, ROOT, calls, files, name, python
 
 KINDS = {"count": Kind.COUNTER, "gauge": Kind.GAUGE, "observe": Kind.HISTOGRAM, "forget": Kind.GAUGE}

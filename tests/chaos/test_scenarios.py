@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from oah.adapters.sql.store import open_store
-from oah.cli.audit import check_consistency
+from oah.cli.doctor.consistency import check_consistency
 from tests.support import eventually
 from tests.support.scenes import LEASE, Act, Scene, play
 from tests.support.servers_redis import RealServer, valkey_binary

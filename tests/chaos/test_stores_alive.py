@@ -4,8 +4,8 @@ import time
 
 import pytest
 
-from oah.cli.fleet import free_port
-from tests.process.test_fleet_pool import page
+from oah.cli.supervisor.stack import free_port
+from tests.process.fleet.test_pool import page
 from tests.support.scenes import play
 from tests.support.servers_redis import RealServer, valkey_binary
 from tests.support.servers_sql import PostgresServer

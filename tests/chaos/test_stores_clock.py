@@ -5,9 +5,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support import eventually
-from tests.support.false_clock import FalseClock
 from tests.support.scenes import LEASE, LIFE, Scene, boottime, play
 from tests.support.servers_sql import PostgresServer
+from tests.support.shifted_clock import FalseClock
 
 pytestmark = pytest.mark.chaos
 

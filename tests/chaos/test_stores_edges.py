@@ -13,8 +13,8 @@ import pytest
 from click.testing import CliRunner
 
 from oah.adapters.redis.keys import KEYS, Key
-from oah.cli.fleet import free_port
 from oah.cli.main import oah
+from oah.cli.supervisor.stack import free_port
 from oah.core.model.lane import Lane
 from tests.support import eventually
 from tests.support.scenes import Act, Scene, play

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.arena import Arena, Killer, Row, ledger_line, open_arena
-from tests.support.pace import FULL
+from tests.support.ordering import FULL
 from tests.support.servers_sql import PostgresServer
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(400)]

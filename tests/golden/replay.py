@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 
-from oah.adapters.pty.matching import compile_re2
 from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.screen import ScreenEmulator
-from oah.core.dialogue import turn
-from oah.core.dialogue.reading import ScreenClassification, ScreenState, classify_screen
-from oah.core.dialogue.reply import extract_reply, is_reply_truncated
-from oah.core.dialogue.screen_profile import ScreenProfile, parse_screen_profile
+from oah.adapters.pty.terminal.emulator import ScreenEmulator
+from oah.adapters.pty.terminal.matching import compile_re2
+from oah.core.dialogue.config.screen_profile import ScreenProfile, parse_screen_profile
+from oah.core.dialogue.screens import turn
+from oah.core.dialogue.screens.classify import ScreenClassification, ScreenState, classify_screen
+from oah.core.dialogue.screens.reply import extract_reply, is_reply_truncated
 
 RECORDINGS = Path(__file__).parent / "recordings"
 TICK = 0.1

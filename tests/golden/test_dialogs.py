@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.pty.screen import ScreenEmulator
-from oah.core.dialogue.reading import ScreenState, classify_screen
+from oah.adapters.pty.terminal.emulator import ScreenEmulator
+from oah.core.dialogue.screens.classify import ScreenState, classify_screen
 from oah.core.model.question import DialogKind
 from tests.golden.replay import Replay, names, recording, rules_of
 

@@ -13,12 +13,12 @@ from functools import cache
 import pytest
 
 from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.screen import ScreenEmulator
-from oah.core.dialogue import turn
-from oah.core.dialogue.reading import ScreenClassification, ScreenState, classify_screen
-from oah.core.dialogue.screen import Screen
+from oah.adapters.pty.terminal.emulator import ScreenEmulator
+from oah.core.dialogue.screens import turn
+from oah.core.dialogue.screens.classify import ScreenClassification, ScreenState, classify_screen
+from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.question import DialogKind
-from oah.core.policy.answers import Action, AskUser, Rule, Rules, decide
+from oah.core.policy.auto_answer import Action, AskUser, Rule, Rules, decide
 from tests.golden.replay import Replay, names, recording, rules_of
 from tests.golden.test_dialogs import SCREENS
 from tests.support.screens import pattern

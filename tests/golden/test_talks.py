@@ -9,9 +9,9 @@ from functools import cache
 
 import pytest
 
-from oah.core.dialogue.reading import ScreenState
-from oah.core.dialogue.screen import fold_text
-from oah.core.dialogue.versions import is_supported_version
+from oah.core.dialogue.config.versions import is_supported_version
+from oah.core.dialogue.screens.classify import ScreenState
+from oah.core.dialogue.terminal.screen import fold_text
 from tests.golden.replay import Recording, Replay, Seen, foretold, names, recording, sizes
 
 TALKS = names("talk")

@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from oah.core.model.ids import SessionId
 from oah.core.model.run import OrderMode
 from oah.errors import LeaseError, Unavailable
-from oah.services.cancel import cancel
+from oah.services.runs.cancel import cancel
 from tests.model.world import LEASE, SECOND, SimWorker, World
 
 workers = st.sampled_from(["w1", "w2"])

@@ -23,14 +23,14 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from oah.adapters.redis.rim import encode_group
+from oah.adapters.redis.codec import encode_group
 from oah.core.model.group import ALL, Group, GroupKind, group_for_pool, group_for_profile
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import READY_CLASS_ORDER, ReadyClass
 from oah.core.model.session import HoldReason
 from oah.errors import EpochMismatch, Rebuilding
-from oah.ports.broker import (
+from oah.ports.broker.protocol import (
     ClaimRequest,
     EnqueueRequest,
     EnsureRequest,

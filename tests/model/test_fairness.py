@@ -12,7 +12,7 @@ from benchmarks.fairness import Pool, classes, flood, p95, weights
 from oah.core.model.group import ALL, group_for_profile
 from oah.core.model.ids import EpochId, WorkspaceId
 from oah.core.model.run import ReadyClass
-from oah.ports.broker import Broker, GroupCap, WorkspaceLimit
+from oah.ports.broker.protocol import Broker, GroupCap, WorkspaceLimit
 from tests.support.servers_redis import open_epoch
 
 

@@ -27,9 +27,9 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.message import Priority
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import NotFound
-from oah.ports.dead_letters import DeadLetterFilter
-from oah.ports.mailboxes import SendReceipt, Watermarks
-from tests.support.mail_clerk import MINUTE, MailClerk
+from oah.ports.store.dead_letters import DeadLetterFilter
+from oah.ports.store.mailboxes import SendReceipt, Watermarks
+from tests.support.mail_driver import MINUTE, MailClerk
 
 NAMES = ["a", "b"]
 GROUPS = ["g", "h"]

@@ -10,7 +10,7 @@ import fakeredis
 from hypothesis import HealthCheck, settings
 
 from oah.adapters.embedded.memory import start_memory
-from oah.adapters.redis.connect import open_broker
+from oah.adapters.redis.factory import open_broker
 from oah.adapters.sql.store import open_store
 from tests.model.machine import Protocol
 from tests.model.stores import RedisBehind, SqliteBehind

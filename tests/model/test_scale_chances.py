@@ -14,7 +14,7 @@ import pytest
 
 from oah.core.policy.scaling import Rules
 from oah.errors import Unavailable
-from oah.services.scale import Autoscaler
+from oah.services.scaling.autoscaler import Autoscaler
 from tests.support.scale_world import QUICK, ScaleWorld
 from tests.support.store_doubles import intercept
 

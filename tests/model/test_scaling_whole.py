@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.scaling_sim import PODS, step
-from oah.ports.scaling import ScaleOutcome
+from oah.ports.store.scaling import ScaleOutcome
 from tests.support.scale_world import ScaleWorld, Unit
 
 SLOTS, TICK = 4, 5.0

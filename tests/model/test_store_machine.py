@@ -27,7 +27,7 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import OnBusy, OrderMode, ReadyClass, RunClass, RunStatus, StartReason
 from oah.core.model.session import HoldReason
-from oah.ports.store import (
+from oah.ports.store.protocol import (
     AlreadyActive,
     CancelResult,
     NothingEligible,
@@ -39,7 +39,7 @@ from oah.ports.store import (
     SessionSuspect,
     StartedRun,
 )
-from tests.support.store_clerk import EPOCH, Clerk, accepted, fence_of
+from tests.support.store_driver import EPOCH, Clerk, accepted, fence_of
 
 SESSIONS = ["s1", "s2"]
 CLASSES = [RunClass.INTERACTIVE, RunClass.SUBAGENT, RunClass.BACKGROUND]

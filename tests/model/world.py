@@ -17,9 +17,9 @@ from typing import Any
 
 from oah.adapters.redis import keys
 from oah.adapters.system.ids import SystemIds
-from oah.controller.duties import PeriodicRunner
+from oah.controller.config import ControllerConfig
+from oah.controller.periodic import PeriodicRunner
 from oah.controller.process import ControllerContext, LeaderServices, create_services
-from oah.controller.rules import ControllerConfig
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.lane import Lane
 from oah.core.model.run import OrderMode, Outcome, ReadyClass, RunError, RunStatus
@@ -27,7 +27,7 @@ from oah.core.model.session import Placement, Session, SessionState
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.policy import claim_order, recovery
 from oah.errors import EpochMismatch, LeaseError, Unavailable
-from oah.ports.broker import (
+from oah.ports.broker.protocol import (
     Broker,
     ClaimedSession,
     ClaimRequest,
@@ -37,7 +37,7 @@ from oah.ports.broker import (
     RenewReply,
     RestoreRequest,
 )
-from oah.ports.store import (
+from oah.ports.store.protocol import (
     AcceptedRun,
     NewRun,
     QueuedSession,
@@ -50,13 +50,13 @@ from oah.ports.store import (
     SubmitLimits,
 )
 from oah.ports.telemetry import NullTelemetry
-from oah.services import submit
-from oah.services.claim import ClaimSessions
-from oah.services.decisions import DecisionLog
-from oah.services.epoch import EpochTracker
-from oah.services.host_bound import HostAffinity
-from oah.services.settle import SettledSession, SettleRuns
-from oah.services.start import StartRuns
+from oah.services.decision_log import DecisionLog
+from oah.services.dispatch.claim import ClaimSessions
+from oah.services.dispatch.epoch import EpochTracker
+from oah.services.dispatch.host_affinity import HostAffinity
+from oah.services.dispatch.settle import SettledSession, SettleRuns
+from oah.services.dispatch.start import StartRuns
+from oah.services.runs import submit
 from tests.support.broker_audit import audit
 from tests.support.store_doubles import intercept
 

@@ -13,10 +13,10 @@ from oah.core.model.run import Outcome, Run, RunError, RunStatus
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.core.policy.wake import Rules
 from oah.errors import RequestError
-from oah.ports.mailboxes import AgentDeliveryOptions, NewMessage, SendReceipt
-from oah.ports.messages import AgentMessageSweepResult, InjectionReport, MessageFilter
-from oah.ports.store import RunFence, RunTransitionResult, Settlement
-from tests.support.store_clerk import Clerk, fence_of
+from oah.ports.store.agent_messages import AgentMessageSweepResult, InjectionReport, MessageFilter
+from oah.ports.store.mailboxes import AgentDeliveryOptions, NewMessage, SendReceipt
+from oah.ports.store.protocol import RunFence, RunTransitionResult, Settlement
+from tests.support.store_driver import Clerk, fence_of
 
 HOUR = timedelta(hours=1)
 NOW = Rules(pause=timedelta(0), failures=3)

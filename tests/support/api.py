@@ -33,11 +33,12 @@ from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
 from oah.core.policy.admission import Rules
 from oah.errors import Unavailable
-from oah.ports.store import OutputChunk, RunFence, Settlement, StartClaim, StartedRun
-from oah.runtime.batches import GroupCommit
-from oah.runtime.mail_watch import MailboxWatcher
-from oah.services import keys, workspaces
-from oah.services.post import MailboxService, MailRules
+from oah.ports.store.protocol import OutputChunk, RunFence, Settlement, StartClaim, StartedRun
+from oah.runtime.group_commit import GroupCommit
+from oah.runtime.mailbox_watcher import MailboxWatcher
+from oah.services.access import api_keys as keys
+from oah.services.access import workspaces
+from oah.services.messaging.mailboxes import MailboxService, MailRules
 from tests.support.servers_redis import FakeServer
 from tests.support.store_doubles import intercept
 

@@ -20,16 +20,16 @@ from oah.adapters.sql.store import open_store
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from oah.gateway.access import GatewayAuthenticator
-from oah.gateway.hub import ServerState
-from oah.gateway.mail import AsyncMailboxService
-from oah.gateway.rules import GatewayConfig
+from oah.gateway.auth import GatewayAuthenticator
+from oah.gateway.config import GatewayConfig
+from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.server import GatewayServer, bind, tls_context
-from oah.ports.store import Store
+from oah.gateway.server_state import ServerState
+from oah.ports.store.protocol import Store
 from oah.runtime.group import ComponentGroup
 from oah.runtime.loop import Loop
-from oah.runtime.mail_watch import HINT_GONE, MailboxWatcher
-from oah.services.post import MailboxService, MailRules
+from oah.runtime.mailbox_watcher import HINT_GONE, MailboxWatcher
+from oah.services.messaging.mailboxes import MailboxService, MailRules
 from tests.support.servers_redis import FakeServer, RealServer
 
 RULES = GatewayConfig(

@@ -8,11 +8,11 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.kubernetes.cluster import ClusterOptions, KubernetesClient
+from oah.adapters.kubernetes.client import ClusterOptions, KubernetesClient
 from oah.adapters.kubernetes.target import KubernetesTarget
 from oah.adapters.kubernetes.workload import WorkloadSelector
 from oah.core.policy import scaling
-from oah.services.scale import Autoscaler
+from oah.services.scaling.autoscaler import Autoscaler
 from tests.support.kube_api import NAMESPACE, KubeApi
 from tests.support.scale_world import QUICK, STARTS, ScaleWorld
 

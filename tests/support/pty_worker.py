@@ -12,8 +12,8 @@ import threading
 from datetime import timedelta
 from pathlib import Path
 
-from oah.adapters.pty.connection import boottime
-from oah.adapters.pty.host import PtyHostClient
+from oah.adapters.pty.host.client import PtyHostClient
+from oah.adapters.pty.host.connection import boottime
 from tests.support.terminals import spec
 
 

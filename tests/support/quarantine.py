@@ -7,12 +7,12 @@ from typing import Any
 
 from sqlalchemy import insert
 
-from oah.adapters.sql.governance_tables import dead_letters
+from oah.adapters.sql.schema.maintenance import dead_letters
+from oah.adapters.sql.schema.runs import CLASS_RANKS, run_attempts, runs, sessions
 from oah.adapters.sql.store import open_store
-from oah.adapters.sql.tables import CLASS_RANKS, run_attempts, runs, sessions
 from oah.core.model.run import RunClass
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from tests.support.store_clerk import Behind
+from tests.support.store_driver import Behind
 
 EACH = 100
 """Runs of a session."""

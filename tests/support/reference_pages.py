@@ -10,12 +10,12 @@ from typing import Any
 
 from fastapi import FastAPI
 
-from oah.adapters.prometheus.table import METRICS
+from oah.adapters.prometheus.metrics import METRICS
 from oah.adapters.pty.profiles import load_profiles
 from oah.adapters.redis.keys import KEYS
 from oah.adapters.redis.scripts import load
 from oah.api.app import ROUTERS
-from oah.core.dialogue.profile import Kind
+from oah.core.dialogue.config.profile import Kind
 from tests.support.source import PACKAGE, ROOT
 
 REFERENCE = ROOT / "docs" / "reference"

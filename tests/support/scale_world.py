@@ -19,11 +19,11 @@ from oah.core.model.worker import WorkerReport, WorkerState
 from oah.core.policy import scaling
 from oah.core.policy.scaling import Signals
 from oah.errors import OahError, Unavailable
-from oah.ports.commands import CommandKind
-from oah.ports.scaling import DecisionFilter, ScaleDecision, ScaleOutcome, TargetState
+from oah.ports.store.commands import CommandKind
+from oah.ports.store.scaling import DecisionFilter, ScaleDecision, ScaleOutcome, TargetState
 from oah.ports.telemetry import NullTelemetry
-from oah.services.scale import Autoscaler, ScaleRules
-from oah.services.signals import PoolView
+from oah.services.monitoring.pool_load import PoolView
+from oah.services.scaling.autoscaler import Autoscaler, ScaleRules
 from tests.support.clock import StillClock
 from tests.support.store_doubles import StoreOverrides
 

@@ -24,7 +24,7 @@ import httpx
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from oah.bootstrap.kit import PROFILES_DIR
+from oah.bootstrap.resources import PROFILES_DIR
 from oah.client import Client
 from oah.testing import processes
 from oah.testing.fleet import Fleet

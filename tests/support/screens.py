@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import cast
 
-from oah.core.dialogue.reading import ComposerRule, DialogRule, Pattern, ScreenRules
-from oah.core.dialogue.screen import Screen
+from oah.core.dialogue.screens.classify import ComposerRule, DialogRule, Pattern, ScreenRules
+from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.question import DialogKind
 
 

@@ -20,9 +20,9 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from oah.adapters.embedded.memory import start_memory
-from oah.adapters.redis.connect import open_broker
+from oah.adapters.redis.factory import open_broker
 from oah.core.model.ids import EpochId
-from oah.ports.broker import Broker, BrokerOptions
+from oah.ports.broker.protocol import Broker, BrokerOptions
 from tests.support.waiting import eventually
 
 REDIS_7 = "/usr/bin/redis-server"

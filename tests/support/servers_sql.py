@@ -21,8 +21,8 @@ import pytest
 from psycopg import sql
 
 from oah.adapters.sql.store import open_store
-from oah.ports.store import Store
-from tests.support.store_clerk import Clerk
+from oah.ports.store.protocol import Store
+from tests.support.store_driver import Clerk
 
 CONFIGURATION = """
 # Tests: many connections, no waiting for the disk (what the disk does is measured elsewhere).

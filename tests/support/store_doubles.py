@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, get_type_hints
 
-from oah.adapters.sql.aggregate import Repository
-from oah.ports.store import Store
+from oah.adapters.sql.db.transaction import Repository
+from oah.ports.store.protocol import Store
 
 PORTS: dict[str, type] = {
     name: get_type_hints(member.fget)["return"] for name, member in vars(Store).items() if isinstance(member, property)

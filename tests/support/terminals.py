@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import Any
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.adapters.pty.agents import DriverContext, PtyAgent
-from oah.adapters.pty.connection import boottime
-from oah.adapters.pty.factory import PtyAgentFactory
-from oah.adapters.pty.host import PtyHostClient
-from oah.adapters.pty.process import PtyProcess
+from oah.adapters.pty.drivers.base import DriverContext, PtyAgent
+from oah.adapters.pty.drivers.factory import PtyAgentFactory
+from oah.adapters.pty.host.client import PtyHostClient
+from oah.adapters.pty.host.connection import boottime
+from oah.adapters.pty.host.process import PtyProcess
 from oah.adapters.pty.profiles import load_profiles
-from oah.adapters.pty.recording import RecordingWriter
+from oah.adapters.pty.terminal.recording import RecordingWriter
 from oah.ports.agent import AgentSpec, KillEscalation, TurnRequest, TurnResult
 from oah.ports.terminal import SpawnSpec
 from oah.testing import processes

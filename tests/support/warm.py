@@ -6,7 +6,7 @@ import os
 import sys
 from functools import cache
 
-from oah.cli.children import ProcessStarter, spawn_child
+from oah.cli.supervisor.process import ProcessStarter, spawn_child
 from oah.testing.nursery import Nursery
 
 _ENVIRONMENT: dict[str, str] = {}

@@ -14,12 +14,11 @@ from oah.core.model.run import Outcome, ReadyClass, Run, RunClass, RunStatus, St
 from oah.core.model.session import Session, SessionState
 from oah.core.policy import claim_order
 from oah.errors import OahError
-from oah.ports.agent import Agent, TurnControl, TurnRequest, TurnResult
-from oah.ports.opening import ResumeInfo
-from oah.ports.store import RunFence, RunTransitionResult, Settlement, StartedRun
+from oah.ports.agent import Agent, ResumeInfo, TurnControl, TurnRequest, TurnResult
+from oah.ports.store.protocol import RunFence, RunTransitionResult, Settlement, StartedRun
 from oah.ports.telemetry import NullTelemetry
 from oah.worker.context import WorkerContext, WorkerRules
-from oah.worker.work import FinishedAttempt
+from oah.worker.state.assignments import FinishedAttempt
 from tests.support.clock import StillClock
 from tests.support.store_doubles import PORTS, RepositoryDouble
 

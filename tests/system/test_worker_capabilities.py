@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from oah.cli.children import spawn_child
+from oah.cli.supervisor.process import spawn_child
 from tests.support import eventually
 from tests.support.manifests import TREES, build, containers, load, render
 from tests.support.source import ROOT

@@ -26,7 +26,7 @@ from typing import Any
 import redis
 from redis.connection import UnixDomainSocketConnection
 
-from oah.adapters.embedded import keeper
+from oah.adapters.embedded import supervisor as keeper
 from oah.errors import InvalidRequest, Unavailable
 
 IDLE_TIMEOUT = timedelta(seconds=60)

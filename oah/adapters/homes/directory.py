@@ -16,7 +16,7 @@ import tarfile
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from oah.adapters.homes.packing import ArchiveTooLarge, pack_home, unpack_home
+from oah.adapters.homes.archive import ArchiveTooLarge, pack_home, unpack_home
 from oah.adapters.homes.worktree import GitWorktrees, read_worktree_metadata
 from oah.core.model.artifact import home_archive_prefix
 from oah.core.model.home import HomeMode, HomeRules, SessionHome, Worktree

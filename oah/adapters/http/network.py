@@ -15,7 +15,7 @@ from typing import Any
 
 import httpcore
 
-from oah.core.policy import addresses
+from oah.core.policy import egress as addresses
 
 
 class EgressDenied(Exception):

@@ -15,7 +15,7 @@ from datetime import timedelta
 import httpcore
 
 from oah.adapters.http.network import Deadline, EgressCheckedBackend, EgressDenied, HostNotResolved
-from oah.core.policy import addresses
+from oah.core.policy import egress as addresses
 from oah.errors import InvalidRequest
 from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
 

@@ -11,13 +11,13 @@ from oah.ports.agent import (
     Agent,
     AgentFactory,
     AgentSpec,
+    ResumeInfo,
     TurnControl,
     TurnRequest,
     TurnResult,
     TurnStatus,
 )
-from oah.ports.commands import InputDelivery
-from oah.ports.opening import ResumeInfo
+from oah.ports.store.commands import InputDelivery
 
 PROFILE = "noop"
 

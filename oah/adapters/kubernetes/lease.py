@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from oah.adapters.kubernetes.cluster import (
+from oah.adapters.kubernetes.client import (
     Document,
     KubernetesClient,
     KubernetesConflict,

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from oah.adapters.kubernetes.cluster import KubernetesClient, KubernetesConflict, KubernetesNotFound, KubernetesRejected
+from oah.adapters.kubernetes.client import KubernetesClient, KubernetesConflict, KubernetesNotFound, KubernetesRejected
 from oah.adapters.kubernetes.pods import (
     DELETION_COST,
     MIN_DELETION_COST,
@@ -24,7 +24,7 @@ from oah.adapters.kubernetes.pods import (
 )
 from oah.adapters.kubernetes.workload import Workload, WorkloadSelector, find_workload
 from oah.errors import Broken, Unavailable
-from oah.ports.scaling import TargetState
+from oah.ports.store.scaling import TargetState
 
 log = logging.getLogger(__name__)
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from oah.adapters.kubernetes.cluster import KINDS, Document, KubernetesClient, KubernetesNotFound
+from oah.adapters.kubernetes.client import KINDS, Document, KubernetesClient, KubernetesNotFound
 from oah.errors import Broken, InvalidRequest
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from oah.adapters.processes.roster import DesiredWorkers, PoolStateFile
+from oah.adapters.processes.state_file import DesiredWorkers, PoolStateFile
 from oah.errors import Conflict, Unavailable
-from oah.ports.scaling import TargetState
+from oah.ports.store.scaling import TargetState
 
 
 class ProcessTarget:

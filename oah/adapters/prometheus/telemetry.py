@@ -15,8 +15,7 @@ from collections.abc import Iterable, Mapping
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
-from oah.adapters.prometheus.metric import Kind, Metric
-from oah.adapters.prometheus.table import MAX_OPEN_LABEL_VALUES, METRICS, OTHER
+from oah.adapters.prometheus.metrics import MAX_OPEN_LABEL_VALUES, METRICS, OTHER, Kind, Metric
 from oah.errors import Broken
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST

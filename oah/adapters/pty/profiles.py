@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from oah.core.dialogue import profiles as builtin
-from oah.core.dialogue.profile import Profile, derive_headless_profile, parse_profile, profile_from_table
+from oah.core.dialogue.config.profile import Profile, derive_headless_profile, parse_profile, profile_from_table
 
 
 def load_profiles(*directories: Path, sections: Mapping[str, Mapping[str, Any]] | None = None) -> dict[str, Profile]:

@@ -6,18 +6,18 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from oah.adapters.redis import keys
+from oah.adapters.redis.codec import chunks, encode_group, maybe_from_ms, split_rows
+from oah.adapters.redis.connection import RedisConnection, ScriptCall
 from oah.adapters.redis.epochs import RedisEpochs
-from oah.adapters.redis.link import RedisConnection, ScriptCall
+from oah.adapters.redis.notifications import RedisNotifications
 from oah.adapters.redis.ready import RedisReady
 from oah.adapters.redis.registry import RedisRegistry
-from oah.adapters.redis.rim import chunks, encode_group, maybe_from_ms, split_rows
-from oah.adapters.redis.signals import RedisNotifications
 from oah.core.model.group import Group
 from oah.core.model.ids import SessionId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.errors import InvalidRequest
-from oah.ports.broker import BrokerQueueStats, LaneDepth
+from oah.ports.broker.protocol import BrokerQueueStats, LaneDepth
 
 _INFO_FIELDS = (
     "redis_version",

@@ -6,9 +6,10 @@ from collections.abc import Iterator, Sequence
 
 from redis import exceptions as foreign
 
-from oah.adapters.redis import failures, keys
-from oah.adapters.redis.link import CommandArg, RedisConnection, RedisReply, ScriptCall
-from oah.ports.broker import PoisonValue
+from oah.adapters.redis import errors as failures
+from oah.adapters.redis import keys
+from oah.adapters.redis.connection import CommandArg, RedisConnection, RedisReply, ScriptCall
+from oah.ports.broker.protocol import PoisonValue
 
 MAX_EXPORT_BYTES = 1024 * 1024
 """Maximum number of bytes exported from a value. A longer value stays in Redis until it expires."""

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from oah.adapters.redis import keys
-from oah.adapters.redis.link import CommandArg, ScriptCall
+from oah.adapters.redis.codec import CHUNK_SIZE, chunks, split_rows
+from oah.adapters.redis.connection import CommandArg, ScriptCall
+from oah.adapters.redis.dispatch import RedisDispatch
 from oah.adapters.redis.poison import RedisPoison
-from oah.adapters.redis.protocol import RedisDispatch
-from oah.adapters.redis.rim import CHUNK_SIZE, chunks, split_rows
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.errors import InvalidRequest
-from oah.ports.ready import EntryConsistency, ReadyEntry, ReadySet
+from oah.ports.broker.ready_sets import EntryConsistency, ReadyEntry, ReadySet
 
 
 class RedisReady(RedisDispatch, RedisPoison):

@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from oah.adapters.redis import keys
-from oah.adapters.redis.link import RedisConnection, ScriptCall
-from oah.adapters.redis.rim import as_ms, maybe_from_ms
+from oah.adapters.redis.codec import as_ms, maybe_from_ms
+from oah.adapters.redis.connection import RedisConnection, ScriptCall
 from oah.adapters.redis.scripts import Value
 from oah.core.model.cordon import Cordon
 from oah.core.model.ids import WorkerId

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from sqlalchemy import Connection, inspect, text
 
-from oah.adapters.sql.database import Database
+from oah.adapters.sql.db.database import Database
 from oah.errors import Broken
 
 if TYPE_CHECKING:

@@ -8,17 +8,17 @@ from typing import Any
 
 from sqlalchemy import Connection, Integer, Table, Text, and_, delete, func, literal, select, text, union_all
 
-from oah.adapters.sql.aggregate import Repository
-from oah.adapters.sql.audits import build_audit_entry, write_audit_entries
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
-from oah.adapters.sql.fleet_tables import caps, pauses
-from oah.adapters.sql.rows import session_from_row, to_datetime
-from oah.adapters.sql.tables import runs, sessions, workspaces
-from oah.adapters.sql.text import require_storable
+from oah.adapters.sql.db.rows import session_from_row, to_datetime
+from oah.adapters.sql.db.text import require_storable
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.schema.fleet import caps, pauses
+from oah.adapters.sql.schema.runs import runs, sessions, workspaces
 from oah.core.model.group import Cap, Group, GroupKind, Pause
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.lane import Lane
-from oah.core.policy import waiting
+from oah.core.policy import wait_reasons as waiting
 from oah.errors import InvalidRequest, NotFound
 
 NO_WORKSPACE = WorkspaceId("")

@@ -22,7 +22,7 @@ from websockets.sync.server import Server, ServerConnection, serve
 
 from oah.core.dialogue.frames import LONGEST_FRAME
 from oah.errors import Unavailable
-from oah.ports.wire import EndpointConnection, EndpointRequest, EndpointResponse, PeerDisconnected
+from oah.ports.worker_server import EndpointConnection, EndpointRequest, EndpointResponse, PeerDisconnected
 
 _SEND_SECONDS = 30
 _PING_SECONDS = 20.0

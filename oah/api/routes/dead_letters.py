@@ -11,13 +11,13 @@ from pydantic import AwareDatetime, Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_scope
-from oah.api.render import Document, format_timestamp, json_response, page_response
-from oah.api.schemas import Body, Cursor, Filter, Limit, PathId
+from oah.api.schemas.requests import Body, Cursor, Filter, Limit, PathId
+from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import SessionId
 from oah.core.model.workspace import Scope
 from oah.errors import InvalidRequest
-from oah.ports.dead_letters import (
+from oah.ports.store.dead_letters import (
     NO_WORKSPACE,
     DeadLetter,
     DeadLetterFilter,
@@ -25,9 +25,14 @@ from oah.ports.dead_letters import (
     DeadLetterResult,
     DeadLetterState,
 )
-from oah.ports.jobs import Job
-from oah.services import workspaces
-from oah.services.redrive import MAX_DEAD_LETTERS_PER_JOB, DeadLetterAction, DeadLetterBatchResult, DeadLetterService
+from oah.ports.store.jobs import Job
+from oah.services.access import workspaces
+from oah.services.maintenance.redrive import (
+    MAX_DEAD_LETTERS_PER_JOB,
+    DeadLetterAction,
+    DeadLetterBatchResult,
+    DeadLetterService,
+)
 
 router = APIRouter(prefix="/v1", tags=["dead letters"])
 

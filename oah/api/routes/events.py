@@ -15,14 +15,14 @@ from starlette.types import Receive, Send
 from starlette.types import Scope as Circumstances
 
 from oah.api.auth import KEY_CHECK_SECONDS, Caller, Principal, needs_scope, needs_scope_or_parent
-from oah.api.family import resolve_run_workspace
-from oah.api.mail import build_access_check
-from oah.api.schemas import PathId
+from oah.api.dependencies.mailbox_access import build_access_check
+from oah.api.dependencies.run_scope import resolve_run_workspace
+from oah.api.schemas.requests import PathId
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.workspace import Scope
 from oah.errors import InvalidRequest, Unauthorized, Unavailable
-from oah.services import stream
+from oah.services.runs import events as stream
 
 router = APIRouter(prefix="/v1", tags=["events"])
 

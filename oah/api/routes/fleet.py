@@ -10,7 +10,8 @@ from fastapi import APIRouter, Query
 from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_scope
-from oah.api.render import (
+from oah.api.schemas.requests import CordonBody, DrainBody, Limit, PathId
+from oah.api.schemas.responses import (
     cordon_document,
     json_response,
     page_response,
@@ -18,12 +19,13 @@ from oah.api.render import (
     to_seconds,
     worker_document,
 )
-from oah.api.schemas import CordonBody, DrainBody, Limit, PathId
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.drain import DrainOptions
 from oah.core.model.workspace import Scope
-from oah.ports.commands import CommandKind
-from oah.services import commands, cordons, explain, inspect
+from oah.ports.store.commands import CommandKind
+from oah.services.fleet import commands, cordons
+from oah.services.monitoring import snapshots as inspect
+from oah.services.monitoring import wait_reasons as explain
 
 router = APIRouter(prefix="/v1", tags=["fleet"])
 

@@ -9,15 +9,15 @@ from pydantic import AfterValidator, AwareDatetime
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
-from oah.api.render import Document, format_timestamp, json_response, page_response
-from oah.api.schemas import Cursor, Filter, Limit, PathId
+from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
+from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response
 from oah.api.state import ApiStateDep
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.errors import InvalidRequest
-from oah.ports.audit import AuditFilter, AuditRow
-from oah.ports.jobs import Job, JobItem, JobState
-from oah.services import workspaces
+from oah.ports.store.audit import AuditFilter, AuditRow
+from oah.ports.store.jobs import Job, JobItem, JobState
+from oah.services.access import workspaces
 
 router = APIRouter(prefix="/v1", tags=["operations"])
 

@@ -10,8 +10,15 @@ from starlette.concurrency import run_in_threadpool
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_mailbox_access, needs_scope, require_same_origin, require_scope
-from oah.api.mail import Address, WorkspaceParam, build_sender, get_readable_mailbox, resolve_caller_workspace
-from oah.api.mail_render import (
+from oah.api.dependencies.mailbox_access import (
+    Address,
+    WorkspaceParam,
+    build_sender,
+    get_readable_mailbox,
+    resolve_caller_workspace,
+)
+from oah.api.schemas.message_requests import is_json_request, openapi_request_body, parse_message_request, to_timedelta
+from oah.api.schemas.message_responses import (
     OCTET_STREAM,
     mailbox_document,
     message_document,
@@ -19,14 +26,13 @@ from oah.api.mail_render import (
     payload_response,
     sent_document,
 )
-from oah.api.posting import is_json_request, openapi_request_body, parse_message_request, to_timedelta
-from oah.api.render import json_response, page_response
-from oah.api.schemas import Body, Cursor, Limit, Number
+from oah.api.schemas.requests import Body, Cursor, Limit, Number
+from oah.api.schemas.responses import json_response, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.workspace import Scope
 from oah.errors import NotFound, RequestError
-from oah.ports.mailboxes import OutgoingMessage, SendReceipt
-from oah.services.post import MAX_IDENTIFIER_LENGTH
+from oah.ports.store.mailboxes import OutgoingMessage, SendReceipt
+from oah.services.messaging.mailboxes import MAX_IDENTIFIER_LENGTH
 
 router = APIRouter(prefix="/v1/mailboxes", tags=["mailboxes"])
 

@@ -6,9 +6,9 @@ from fastapi import APIRouter
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
-from oah.api.mail_render import trace_document
-from oah.api.render import json_response
-from oah.api.schemas import PathId
+from oah.api.schemas.message_responses import trace_document
+from oah.api.schemas.requests import PathId
+from oah.api.schemas.responses import json_response
 from oah.api.state import ApiStateDep
 from oah.core.model.ids import MessageId
 from oah.core.model.workspace import Scope

@@ -6,15 +6,15 @@ from fastapi import APIRouter
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
-from oah.api.render import json_response, page_response, worker_document
-from oah.api.render_fleet import pool_document, pool_metric_document, queue_document, scale_decision_document
-from oah.api.schemas import Cursor, Filter, Limit, PathId
+from oah.api.schemas.fleet import pool_document, pool_metric_document, queue_document, scale_decision_document
+from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
+from oah.api.schemas.responses import json_response, page_response, worker_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.workspace import Scope
-from oah.ports.scaling import DecisionFilter
-from oah.services import inspect
-from oah.services.pools import PoolQueries
-from oah.services.signals import BrokerSnapshot
+from oah.ports.store.scaling import DecisionFilter
+from oah.services.monitoring import snapshots as inspect
+from oah.services.monitoring.pool_load import BrokerSnapshot
+from oah.services.monitoring.pools import PoolQueries
 
 router = APIRouter(prefix="/v1", tags=["fleet"])
 

@@ -10,12 +10,12 @@ from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
-from oah.api.render import Document, json_response, to_seconds
-from oah.api.schemas import Body, Cursor, Limit, PathId
+from oah.api.schemas.requests import Body, Cursor, Limit, PathId
+from oah.api.schemas.responses import Document, json_response, to_seconds
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import SessionId
 from oah.core.model.workspace import Scope
-from oah.services.ready_queue import QueueRepair, ScanPage, get_session_ownership
+from oah.services.recovery.queue_repair import QueueRepair, ScanPage, get_session_ownership
 
 router = APIRouter(prefix="/v1/queue", tags=["fleet"])
 

@@ -9,17 +9,18 @@ from pydantic import AwareDatetime, Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_scope
-from oah.api.render import Document, json_response, receipt_document, run_document
 from oah.api.routes.jobs import job_document
-from oah.api.schemas import Body, PathId
+from oah.api.schemas.requests import Body, PathId
+from oah.api.schemas.responses import Document, json_response, receipt_document, run_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RecoveryState, RunStatus
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.errors import InvalidRequest
-from oah.ports.requeue import RequeueFilter, RequeueOutcome, RequeueResult
-from oah.services import requeue, workspaces
+from oah.ports.store.requeue import RequeueFilter, RequeueOutcome, RequeueResult
+from oah.services.access import workspaces
+from oah.services.maintenance import requeue
 
 router = APIRouter(prefix="/v1", tags=["runs"])
 

@@ -10,14 +10,14 @@ from pydantic import AfterValidator, Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
-from oah.api.render import Document, format_timestamp, json_response, page_response, to_seconds
-from oah.api.schemas import Body, Cursor, Filter, Limit, Number, PathId
+from oah.api.schemas.requests import Body, Cursor, Filter, Limit, Number, PathId
+from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response, to_seconds
 from oah.api.state import ApiStateDep
 from oah.core.model.drain import AtDeadline, DrainOptions
 from oah.core.model.rollout import Member, Rollout, RolloutRules, Stage
 from oah.core.model.workspace import Scope
 from oah.core.policy import admission
-from oah.services import rollouts as service
+from oah.services.fleet import rollouts as service
 
 router = APIRouter(prefix="/v1", tags=["fleet"])
 

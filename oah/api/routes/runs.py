@@ -9,8 +9,16 @@ from pydantic import AwareDatetime
 from starlette.responses import Response, StreamingResponse
 
 from oah.api.auth import Caller, needs_scope, needs_scope_or_parent
-from oah.api.family import get_visible_run, resolve_run_workspace
-from oah.api.render import (
+from oah.api.dependencies.run_scope import get_visible_run, resolve_run_workspace
+from oah.api.schemas.requests import (
+    CancelBody,
+    Cursor,
+    Filter,
+    Limit,
+    PathId,
+    RunChanges,
+)
+from oah.api.schemas.responses import (
     attempt_document,
     error_document,
     json_response,
@@ -19,14 +27,6 @@ from oah.api.render import (
     run_document,
     step_document,
 )
-from oah.api.schemas import (
-    CancelBody,
-    Cursor,
-    Filter,
-    Limit,
-    PathId,
-    RunChanges,
-)
 from oah.api.state import ApiStateDep
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import RecoveryState, RunClass, RunStatus
@@ -34,8 +34,10 @@ from oah.core.model.workspace import Scope
 from oah.core.policy import admission
 from oah.core.policy.children import resolve_parent
 from oah.errors import NotFound
-from oah.ports.store import RunFilter
-from oah.services import cancel, explain, workspaces
+from oah.ports.store.protocol import RunFilter
+from oah.services.access import workspaces
+from oah.services.monitoring import wait_reasons as explain
+from oah.services.runs import cancel
 
 router = APIRouter(prefix="/v1", tags=["runs"])
 

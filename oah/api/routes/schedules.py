@@ -9,15 +9,16 @@ from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
-from oah.api.render import Document, format_timestamp, json_response, page_response
-from oah.api.schemas import Body, Cursor, Filter, Limit, Number, PathId, RecoveryBody, RetryBody, SecretRef
+from oah.api.schemas.requests import Body, Cursor, Filter, Limit, Number, PathId, RecoveryBody, RetryBody, SecretRef
+from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import SessionId
 from oah.core.model.run import RunClass
 from oah.core.model.schedule import Firing, Overlap, Schedule
 from oah.core.model.workspace import Scope
-from oah.services import inspect, workspaces
-from oah.services.schedules import ScheduleRequest, ScheduleService
+from oah.services.access import workspaces
+from oah.services.monitoring import snapshots as inspect
+from oah.services.schedules.definitions import ScheduleRequest, ScheduleService
 
 router = APIRouter(prefix="/v1", tags=["schedules"])
 

@@ -9,10 +9,10 @@ from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_mailbox_access, needs_scope, require_scope
-from oah.api.mail import build_sender, resolve_caller_workspace
-from oah.api.posting import to_timedelta
-from oah.api.render import Document, format_timestamp, json_bytes, json_response
-from oah.api.schemas import Body, Cursor, Limit, Number, PathId
+from oah.api.dependencies.mailbox_access import build_sender, resolve_caller_workspace
+from oah.api.schemas.message_requests import to_timedelta
+from oah.api.schemas.requests import Body, Cursor, Limit, Number, PathId
+from oah.api.schemas.responses import Document, format_timestamp, json_bytes, json_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.event import Event, EventType
 from oah.core.model.ids import MessageId, SessionId
@@ -20,9 +20,10 @@ from oah.core.model.message import AgentMessage, MessageMode, MessageState, pars
 from oah.core.model.session import Session
 from oah.core.model.workspace import Scope
 from oah.errors import InvalidRequest, NotFound, RequestError
-from oah.ports.mailboxes import AgentDeliveryOptions, OutgoingMessage, SendReceipt
-from oah.ports.messages import MessageFilter
-from oah.services import steer, wake
+from oah.ports.store.agent_messages import MessageFilter
+from oah.ports.store.mailboxes import AgentDeliveryOptions, OutgoingMessage, SendReceipt
+from oah.services.messaging import wake
+from oah.services.runs import steer
 
 router = APIRouter(prefix="/v1/sessions", tags=["messages"])
 

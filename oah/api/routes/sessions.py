@@ -9,16 +9,19 @@ from fastapi import APIRouter, Header, Query
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope, needs_scope_or_parent, require_scope
-from oah.api.family import get_run_lineage, get_visible_session
-from oah.api.render import json_response, page_response, run_document, session_document
-from oah.api.schemas import Cursor, Filter, Limit, PathId, SecretRef, SessionBody, SessionChanges
+from oah.api.dependencies.run_scope import get_run_lineage, get_visible_session
+from oah.api.schemas.requests import Cursor, Filter, Limit, PathId, SecretRef, SessionBody, SessionChanges
+from oah.api.schemas.responses import json_response, page_response, run_document, session_document
 from oah.api.state import ApiStateDep
 from oah.core.model.home import Worktree
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.session import EnvValue, Session, SessionState
 from oah.core.model.workspace import Scope
 from oah.errors import InvalidRequest
-from oah.services import explain, inspect, sessions, workspaces
+from oah.services.access import workspaces
+from oah.services.monitoring import snapshots as inspect
+from oah.services.monitoring import wait_reasons as explain
+from oah.services.runs import sessions
 
 router = APIRouter(prefix="/v1/sessions", tags=["sessions"])
 

@@ -14,17 +14,17 @@ from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_run_access, needs_scope
-from oah.api.render import Document, json_response, step_document
-from oah.api.schemas import Body, InputBody, Number, PathId
+from oah.api.schemas.requests import Body, InputBody, Number, PathId
+from oah.api.schemas.responses import Document, json_response, step_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import RunId
 from oah.core.model.run import Run
 from oah.core.model.workspace import Scope
 from oah.errors import Conflict, InvalidRequest
-from oah.ports.steps import RunCaller, StepKind
-from oah.services import steer
-from oah.services.inside import INPUT_POLL_INTERVAL, StepService, as_agent
-from oah.services.questions import QuestionService
+from oah.ports.store.steps import RunCaller, StepKind
+from oah.services.runs import steer
+from oah.services.runs.questions import QuestionService
+from oah.services.runs.steps import INPUT_POLL_INTERVAL, StepService, as_agent
 
 router = APIRouter(prefix="/v1/runs/{run_id}", tags=["steps"])
 

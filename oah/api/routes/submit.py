@@ -11,20 +11,20 @@ from starlette.responses import Response
 
 from oah.api import problems
 from oah.api.auth import Caller, Principal, needs_scope_or_parent
-from oah.api.family import get_run_lineage
-from oah.api.render import Document, json_response, receipt_document
-from oah.api.schemas import BatchBody, BatchItem, PathId, RunBody
-from oah.api.schemas import session_id as parse_session_id
+from oah.api.dependencies.run_scope import get_run_lineage
+from oah.api.schemas.requests import BatchBody, BatchItem, PathId, RunBody
+from oah.api.schemas.requests import session_id as parse_session_id
+from oah.api.schemas.responses import Document, json_response, receipt_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.event import Event, EventType
 from oah.core.model.ids import RunId
 from oah.core.model.run import OnBusy
 from oah.core.model.workspace import Scope
 from oah.errors import Conflict, InvalidRequest, PayloadTooLarge, RequestError
-from oah.ports.commands import InputDelivery
-from oah.ports.store import AcceptedRun, NewRun
-from oah.services import interrupt, steer
-from oah.services.submit import prepare
+from oah.ports.store.commands import InputDelivery
+from oah.ports.store.protocol import AcceptedRun, NewRun
+from oah.services.runs import interrupt, steer
+from oah.services.runs.submit import prepare
 
 router = APIRouter(prefix="/v1", tags=["runs"])
 

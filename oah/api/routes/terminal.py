@@ -12,18 +12,18 @@ from starlette.concurrency import run_in_threadpool
 from starlette.responses import Response
 
 from oah.api import problems
+from oah.api.attach.viewer import TerminalViewer, ViewerOptions
 from oah.api.auth import Caller, Principal, needs_scope, require_same_origin
-from oah.api.render import json_response
-from oah.api.schemas import PathId
+from oah.api.schemas.requests import PathId
+from oah.api.schemas.responses import json_response
 from oah.api.state import ApiState, ApiStateDep
-from oah.api.viewing import TerminalViewer, ViewerOptions
 from oah.core.dialogue.frames import SUBPROTOCOL
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.run import Run
 from oah.core.model.workspace import Scope
 from oah.errors import Forbidden, OahError, Unavailable
-from oah.ports.viewing import TerminalLocation
-from oah.services.attach import get_attachable_run, locate_terminal, no_terminal_error
+from oah.ports.attach import TerminalLocation
+from oah.services.runs.attach import get_attachable_run, locate_terminal, no_terminal_error
 
 router = APIRouter(prefix="/v1", tags=["terminals"])
 log = logging.getLogger(__name__)

@@ -9,12 +9,13 @@ from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
-from oah.api.render import Document, format_timestamp, json_response, page_response, to_seconds
-from oah.api.schemas import Body, Cursor, Filter, Limit, Number, PathId
+from oah.api.schemas.requests import Body, Cursor, Filter, Limit, Number, PathId
+from oah.api.schemas.responses import Document, format_timestamp, json_response, page_response, to_seconds
 from oah.api.state import ApiStateDep
 from oah.core.model.workspace import Scope
-from oah.ports.webhooks import DeliveryState, Webhook, WebhookDelivery
-from oah.services import webhooks, workspaces
+from oah.ports.store.webhooks import DeliveryState, Webhook, WebhookDelivery
+from oah.services.access import workspaces
+from oah.services.webhooks import endpoints as webhooks
 
 router = APIRouter(prefix="/v1", tags=["webhooks"])
 

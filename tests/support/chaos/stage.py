@@ -13,15 +13,15 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from oah.cli.fleet import describe_exit, free_port
+from oah.cli.supervisor.stack import describe_exit, free_port
 from oah.errors import OahError
 from oah.testing import processes
 from oah.testing.fleet import Fleet
 from oah.testing.profiles import install_testing_agents
 from tests.support.chaos.plan import CONTROLLERS, LEASE, NEAR, POOLS, Action, Harm
-from tests.support.false_clock import FalseClock, FalsePostgres, false_postgres
 from tests.support.proxy import Loss, Proxy
 from tests.support.scenes import Ends, ends_in
+from tests.support.shifted_clock import FalseClock, FalsePostgres, false_postgres
 from tests.support.warm import warm
 
 SETTINGS = {

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from alembic import context
 
-from oah.adapters.sql import fleet_tables, governance_tables, mail_tables  # noqa: F401 - their tables are part of the metadata
-from oah.adapters.sql.tables import metadata
+from oah.adapters.sql.schema.runs import metadata
 
 context.configure(
     connection=context.config.attributes["connection"],

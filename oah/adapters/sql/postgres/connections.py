@@ -18,8 +18,8 @@ from psycopg.abc import PQGen
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.types.string import TextLoader
 
-from oah.adapters.sql.database import MarkedOwners, RunSignal
-from oah.adapters.sql.faults import translate_sql_errors
+from oah.adapters.sql.db.database import MarkedOwners, RunSignal
+from oah.adapters.sql.db.errors import translate_sql_errors
 from oah.errors import InvalidRequest, Unavailable
 
 RV = TypeVar("RV")

@@ -12,8 +12,8 @@ from psycopg import Cursor
 from sqlalchemy import Connection, PoolProxiedConnection, create_engine, text
 from sqlalchemy.pool import NullPool, QueuePool
 
-from oah.adapters.sql.database import Database, MarkedOwners, commit_or_raise
-from oah.adapters.sql.faults import translate_sql_error, translate_sql_errors
+from oah.adapters.sql.db.database import Database, MarkedOwners, commit_or_raise
+from oah.adapters.sql.db.errors import translate_sql_error, translate_sql_errors
 from oah.adapters.sql.postgres.connections import BoundedConnection, Connector, MarkConnection
 from oah.adapters.sql.postgres.execution import PostgresExecution
 from oah.adapters.sql.postgres.outbox import PostgresOutbox

@@ -16,8 +16,8 @@ from typing import Any
 
 from psycopg import Cursor
 
-from oah.adapters.sql.rows import RUN_COLUMNS, SESSION_COLUMNS, join_columns
-from oah.adapters.sql.statements import (
+from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, join_columns
+from oah.adapters.sql.db.statements import (
     ClaimRow,
     FencedRow,
     OutputRow,
@@ -26,8 +26,8 @@ from oah.adapters.sql.statements import (
     StartRow,
     build_queue_state,
 )
-from oah.adapters.sql.tables import IS_ATTEMPT_TIMEOUT
-from oah.ports.store import RunFence
+from oah.adapters.sql.schema.runs import IS_ATTEMPT_TIMEOUT
+from oah.ports.store.protocol import RunFence
 
 LOCK_ONLY = "SELECT id FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE"
 LOCK = f"""

@@ -7,8 +7,8 @@ from typing import Any
 
 from psycopg import Cursor
 
-from oah.adapters.sql.rows import SESSION_COLUMNS, join_columns, session_from_row
-from oah.adapters.sql.statements import (
+from oah.adapters.sql.db.rows import SESSION_COLUMNS, join_columns, session_from_row
+from oah.adapters.sql.db.statements import (
     ActiveRow,
     CommandRow,
     IdempotencyKeyRow,
@@ -17,9 +17,9 @@ from oah.adapters.sql.statements import (
     RunRow,
     SubmitSession,
 )
-from oah.adapters.sql.tables import CHILD, IS_ATTEMPT_TIMEOUT, LIVE_CHILD
+from oah.adapters.sql.schema.runs import CHILD, IS_ATTEMPT_TIMEOUT, LIVE_CHILD
 from oah.core.policy.children import MAX_TREE_DEPTH
-from oah.core.policy.rate import build_rate
+from oah.core.policy.rate_limit import build_rate
 
 LOCK_FOR_SUBMIT = f"""
 SELECT {join_columns(SESSION_COLUMNS, "s.")}, s.next_position, s.front_position,

@@ -14,8 +14,8 @@ from typing import Any
 from sqlalchemy import Connection, create_engine, event
 from sqlalchemy.pool import QueuePool
 
-from oah.adapters.sql.database import Database, MarkedOwners, RunSignal, commit_or_raise
-from oah.adapters.sql.faults import translate_sql_error, translate_sql_errors
+from oah.adapters.sql.db.database import Database, MarkedOwners, RunSignal, commit_or_raise
+from oah.adapters.sql.db.errors import translate_sql_error, translate_sql_errors
 from oah.adapters.sql.sqlite.connections import (
     BUSY_SECONDS,
     begin_immediate,

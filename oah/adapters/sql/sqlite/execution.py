@@ -10,10 +10,8 @@ import sqlite3
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from oah.adapters.sql.rows import RUN_COLUMNS, SESSION_COLUMNS, join_columns
-from oah.adapters.sql.sqlite.connections import now_us
-from oah.adapters.sql.sqlite.submit import COUNT_WORKSPACE
-from oah.adapters.sql.statements import (
+from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, join_columns
+from oah.adapters.sql.db.statements import (
     ClaimRow,
     FencedRow,
     OutputRow,
@@ -22,8 +20,10 @@ from oah.adapters.sql.statements import (
     StartRow,
     build_queue_state,
 )
-from oah.adapters.sql.tables import ATTEMPT_TIMEOUT_REASONS
-from oah.ports.store import RunFence
+from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS
+from oah.adapters.sql.sqlite.connections import now_us
+from oah.adapters.sql.sqlite.submit import COUNT_WORKSPACE
+from oah.ports.store.protocol import RunFence
 
 SESSION = f"SELECT {join_columns(SESSION_COLUMNS)} FROM sessions WHERE id = ?"
 OWNER = "SELECT worker_id, claim_token, parked, now_us() - seen_at FROM session_owners WHERE session_id = ?"

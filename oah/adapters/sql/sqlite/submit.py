@@ -8,9 +8,8 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 
 from oah.adapters.sql.columns import from_us, to_us
-from oah.adapters.sql.rows import SESSION_COLUMNS, join_columns, session_from_row
-from oah.adapters.sql.sqlite.connections import now_us
-from oah.adapters.sql.statements import (
+from oah.adapters.sql.db.rows import SESSION_COLUMNS, join_columns, session_from_row
+from oah.adapters.sql.db.statements import (
     ActiveRow,
     CommandRow,
     IdempotencyKeyRow,
@@ -19,9 +18,10 @@ from oah.adapters.sql.statements import (
     RunRow,
     SubmitSession,
 )
-from oah.adapters.sql.tables import IS_ATTEMPT_TIMEOUT
+from oah.adapters.sql.schema.runs import IS_ATTEMPT_TIMEOUT
+from oah.adapters.sql.sqlite.connections import now_us
 from oah.core.policy.children import MAX_TREE_DEPTH
-from oah.core.policy.rate import build_rate
+from oah.core.policy.rate_limit import build_rate
 
 SESSION = f"""
 SELECT {join_columns(SESSION_COLUMNS, "s.")}, s.next_position, s.front_position, w.max_queued_runs,

@@ -1,0 +1,1 @@
+"""Drivers that run one turn with each kind of agent program."""

@@ -1,0 +1,52 @@
+"""Select and start the PTY driver for a profile."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Mapping
+
+from oah.adapters.pty.drivers.base import DriverContext
+from oah.adapters.pty.drivers.command import CommandAgent
+from oah.adapters.pty.drivers.headless import HeadlessAgent
+from oah.adapters.pty.drivers.marker import MarkerAgent
+from oah.adapters.pty.drivers.screen import ScreenAgent
+from oah.core.dialogue.config.profile import Kind, Profile
+from oah.errors import NotFound
+from oah.ports.agent import AgentSpec
+
+PtyDriver = MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent
+
+_DRIVERS: Mapping[Kind, type[PtyDriver]] = {
+    Kind.MARKER: MarkerAgent,
+    Kind.COMMAND: CommandAgent,
+    Kind.SCREEN: ScreenAgent,
+    Kind.HEADLESS: HeadlessAgent,
+}
+
+
+class PtyAgentFactory:
+    """Agent factory for profiles that run in a terminal."""
+
+    def __init__(self, profiles: Mapping[str, Profile], context: DriverContext) -> None:
+        self._profiles = {name: profile for name, profile in profiles.items() if profile.kind is not Kind.NOOP}
+        self._context = context
+
+    def prepare(self) -> None:
+        """Remove scratch directories left by earlier worker processes. The caller must hold the worker name's lock."""
+        shutil.rmtree(self._context.scratch_root, ignore_errors=True)
+        self._context.scratch_root.mkdir(parents=True, mode=0o700)
+
+    def profiles(self) -> tuple[str, ...]:
+        """See ports.agent.AgentFactory."""
+        return tuple(sorted(self._profiles))
+
+    def open(self, spec: AgentSpec) -> PtyDriver:
+        """See ports.agent.AgentFactory."""
+        profile = self._profiles.get(spec.profile)
+        if profile is None:
+            raise NotFound(
+                f"no agent {spec.profile!r}", code="unknown_agent", hint=f"known: {', '.join(self.profiles())}"
+            )
+        agent = _DRIVERS[profile.kind](spec, profile, self._context)
+        agent.start()
+        return agent

@@ -1,0 +1,227 @@
+"""Driver for a program's non-interactive mode: one process per run, which replies in JSON or plain text.
+
+The process still has a terminal, so the PTY host owns its tree and its stderr is recorded. Its stdout goes to a file,
+where line wrapping and warnings cannot corrupt the reply.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+
+from oah.adapters.pty.drivers.agent_files import write_start_files
+from oah.adapters.pty.drivers.base import DriverContext, PtyAgent
+from oah.adapters.pty.drivers.output_collector import OutputCollector
+from oah.adapters.pty.drivers.turn_monitor import TurnMonitor
+from oah.adapters.pty.terminal.matching import SLICE_SECONDS, Matcher, TerminalEof, compile_re2
+from oah.core.dialogue.config.profile import Profile
+from oah.core.dialogue.config.screen_profile import HeadlessRules, parse_screen_profile
+from oah.core.dialogue.input.injection import InputRejection, plan_injection
+from oah.core.dialogue.marker import find_input_error
+from oah.core.dialogue.outcome import TurnFacts
+from oah.core.dialogue.terminal.text import BoundedOutput, strip_escapes
+from oah.core.dialogue.transcripts.json_paths import parse_documents
+from oah.core.model.delivery import InjectionOutcome
+from oah.errors import AgentError, Broken, Unavailable
+from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
+
+MAX_ARGUMENT_BYTES = 120_000
+"""Maximum size of the input argument. Linux allows 128 KiB per argument."""
+MAX_STDOUT_BYTES = 32 * 1024 * 1024
+"""Maximum bytes of stdout to read. Longer output is truncated at the start."""
+LAST_CONVERSATION_REF = "last"
+"""Placeholder reference for programs that can only resume their most recent conversation."""
+
+_REDIRECT_SCRIPT = 'answer=$1; shift; exec "$@" >"$answer" </dev/null'
+"""Shell wrapper that redirects stdout to a file.
+
+Stdin is /dev/null, because some programs would wait for more input.
+"""
+_MAX_STDERR_CHARACTERS = 16_384
+_TREE_EXIT_TIMEOUT = timedelta(seconds=10)
+
+
+class HeadlessAgent(PtyAgent):
+    """Agent for profiles of kind `headless`. Each turn starts a process that resumes the conversation by reference."""
+
+    def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext) -> None:
+        super().__init__(spec, profile, context)
+        self.rules = parse_screen_profile(profile.tables, compile_re2, source=profile.source)
+        self._ref: str | None = None
+
+    @property
+    def warm(self) -> bool:
+        """Always False: the process exits at the end of each turn."""
+        return False
+
+    @property
+    def _headless(self) -> HeadlessRules:
+        if self.rules.headless is None:
+            raise Broken(f"profile {self.profile.name} has no [headless]")
+        return self.rules.headless
+
+    def start(self) -> None:
+        """Prepare directories, files and resume state. The process is spawned in `turn`."""
+        self.prepare()
+        self.begin_recording()
+        try:
+            write_start_files(self.spec, self.rules.files)
+            self.conversation.begin()
+            if self.conversation.is_resuming:
+                self._ref = self.conversation.opening.session_ref
+            else:
+                self.conversation.clear_ref()
+        except BaseException:
+            self.finish_recording()
+            self.release_resources()
+            raise
+
+    def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
+        """See ports.agent.Agent."""
+        text = self._sanitize_input(request.input, command=request.command)
+        if isinstance(text, InputRejection):
+            return self.fail_turn(AgentError(text.reason, code=text.code))
+        if control.cancel_requested():
+            recording = self.finish_recording()
+            self.release_resources()
+            return TurnResult(status=TurnStatus.CANCELLED, tree_empty=True, recording=recording)
+        self.record_input(request.input)
+        result = self._run_process(text, request, control)
+        if result is None:  # resume was refused: retry once with a new conversation
+            self._ref = None
+            self.conversation.reset_after_refusal()
+            self.conversation.clear_ref()
+            result = self._run_process(text, request, control)
+            assert result is not None  # only a resume can be refused
+        return result
+
+    def _sanitize_input(self, text: str, *, command: bool) -> str | InputRejection:
+        """Validate and escape the input so that it is not parsed as an option, or as a command unless `command` is set."""
+        fault = find_input_error(text, limit=MAX_RESULT_BYTES)
+        if fault is not None:
+            return InputRejection(*fault)
+        planned = plan_injection(text, replace(self.rules.injection, words=()), bracketed=True, command=command)
+        if isinstance(planned, InputRejection):
+            return planned
+        if len(planned.text.encode()) > MAX_ARGUMENT_BYTES:
+            return InputRejection(
+                "input_rejected", f"the text is longer than the {MAX_ARGUMENT_BYTES} bytes of an argument"
+            )
+        return " " + planned.text if planned.text.startswith("-") else planned.text
+
+    def _run_process(self, text: str, request: TurnRequest, control: TurnControl) -> TurnResult | None:
+        """Run one process. Return None if it refused to resume the conversation."""
+        stdout_path = self.scratch / "answer"
+        try:
+            self.write_scratch_file("answer", "")
+            process = self.spawn(self._build_argv(text, stdout_path), {**self._headless.env, **request.env})
+        except (AgentError, Unavailable) as error:
+            return self.fail_turn(error)
+        request.delivered(InjectionOutcome.CONFIRMED)
+        monitor = self.create_monitor(process, request, control)
+        collector = self.create_collector(request, control, monitor)
+        stderr = BoundedOutput(_MAX_STDERR_CHARACTERS)
+        matcher = Matcher(process.terminal)
+        matcher.set_listener(_StderrListener(stderr, monitor))
+        last_size = 0
+        while not monitor.poll_finished():
+            if isinstance(matcher.expect([]), TerminalEof):
+                process.wait(timedelta(seconds=SLICE_SECONDS))
+            last_size = _report_progress(stdout_path, last_size, monitor)
+        self.drain(matcher)
+        stdout = _read_stdout(stdout_path)
+        facts = self.collect_facts(monitor)
+        if self._was_resume_refused(facts, stderr.text() + stdout) and process.wait_empty(_TREE_EXIT_TIMEOUT):
+            return None
+        return self._build_result(monitor, collector, facts, stdout, stderr.text())
+
+    def _build_argv(self, text: str, answer: Path) -> tuple[str, ...]:
+        rules = self._headless
+        argv = rules.resume if self._ref is not None and rules.resume else rules.argv
+        filled = (part.replace("{ref}", self._ref or "") for part in argv)
+        return ("sh", "-c", _REDIRECT_SCRIPT, "sh", str(answer), *(part.replace("{input}", text) for part in filled))
+
+    def _was_resume_refused(self, facts: TurnFacts, output: str) -> bool:
+        resume = self.rules.resume
+        if self._ref is None or resume is None or not facts.exited or facts.exit_code == 0 or facts.cancelled:
+            return False
+        return any(pattern.search(line) for line in output.splitlines() for pattern in resume.refused)
+
+    def _build_result(
+        self, watch: TurnMonitor, collector: OutputCollector, facts: TurnFacts, written: str, beside: str
+    ) -> TurnResult:
+        rules = self._headless
+        parsed = parse_documents(written) if rules.reply is not None else ()
+        reply = self._extract_plain_reply(written) if rules.reply is None else rules.reply.extract(parsed)
+        error = rules.error.extract(parsed) if rules.error is not None else None
+        fault = _detect_failure(facts, reply, error, beside)
+        if reply and (fault is None or error is None):
+            collector.write(reply)
+        self._ref = self._extract_reference(parsed, worked=fault is None and facts.exit_code == 0)
+        result = self.finish_turn(watch, collector, facts if fault is None else replace(facts, fault=fault))
+        return replace(result, session_ref=self.conversation.update_ref(told=self._ref), exit_code=facts.exit_code)
+
+    def _extract_plain_reply(self, written: str) -> str:
+        """Return the output without escape sequences and lines that match the profile's noise patterns."""
+        noise = self.rules.reply.noise
+        lines = strip_escapes(written).splitlines()
+        return "\n".join(line for line in lines if not any(pattern.search(line) for pattern in noise)).strip()
+
+    def _extract_reference(self, said: tuple[object, ...], *, worked: bool) -> str | None:
+        """Return the conversation reference from the program's output, falling back to the previous one."""
+        rules = self._headless
+        if rules.ref is not None:
+            return rules.ref.extract(said) or self._ref
+        return LAST_CONVERSATION_REF if rules.resume and worked else self._ref
+
+
+class _StderrListener:
+    """Collect the program's stderr from the terminal and report it as progress."""
+
+    def __init__(self, said: BoundedOutput, watch: TurnMonitor) -> None:
+        self._buffer, self._monitor = said, watch
+
+    def write(self, text: str) -> None:
+        self._buffer.feed(text)
+        self._monitor.observe_output(text)
+
+    def flush(self) -> None:
+        """Do nothing. pexpect requires this method."""
+
+
+def _detect_failure(facts: TurnFacts, reply: str | None, error: str | None, beside: str) -> tuple[str, str] | None:
+    """Return the error code and message if the program exited by itself and its output shows a failure."""
+    if not facts.exited or facts.killed:
+        return None
+    if error:
+        return "agent_failed", error[-2_000:]
+    if facts.exit_code != 0:
+        return (
+            None
+            if not beside.strip()
+            else ("exit_nonzero", f"exit status {facts.exit_code}: {beside.strip()[-2_000:]}")
+        )
+    return None if reply is not None else ("no_reply", f"its output has no reply: {beside.strip()[-2_000:]}")
+
+
+def _report_progress(answer: Path, seen: int, watch: TurnMonitor) -> int:
+    """Report growth of the stdout file as progress and return its size."""
+    try:
+        size = answer.stat().st_size
+    except OSError:
+        return seen
+    if size > seen:
+        watch.observe_output(f"{size} bytes\n")
+    return size
+
+
+def _read_stdout(answer: Path) -> str:
+    try:
+        with answer.open("rb") as file:
+            size = file.seek(0, os.SEEK_END)
+            file.seek(max(size - MAX_STDOUT_BYTES, 0))
+            return file.read().decode("utf-8", "replace")
+    except OSError:
+        return ""

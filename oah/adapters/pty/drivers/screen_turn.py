@@ -1,0 +1,429 @@
+"""Drive one turn of a full-screen program: wait for its input box (the composer), submit text and read the reply.
+
+This is the I/O loop around the pure functions in `oah.core.dialogue`. A turn is suspended when the program asks a
+question and can be resumed later.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
+
+from oah.adapters.pty.drivers.output_collector import PROGRESS_SECONDS, OutputCollector
+from oah.adapters.pty.drivers.pending_question import PendingQuestion
+from oah.adapters.pty.drivers.steering_queue import SteeringMessage, SteeringQueue
+from oah.adapters.pty.drivers.text_input import clear_composer, submit_text, wait_for_backoff
+from oah.adapters.pty.drivers.turn_monitor import TurnMonitor
+from oah.adapters.pty.terminal.screen_terminal import PUMP_INTERVAL, ScreenTerminal
+from oah.core.dialogue.input import injection
+from oah.core.dialogue.input.answer_keys import AnswerKeys, build_answer_keys
+from oah.core.dialogue.input.readiness import InputReadiness, check_input_readiness
+from oah.core.dialogue.screens import turn
+from oah.core.dialogue.screens.classify import (
+    Dialog,
+    ScreenClassification,
+    ScreenState,
+    build_unknown_question,
+    classify_screen,
+)
+from oah.core.dialogue.screens.partial_reply import PartialReply
+from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE, extract_reply, is_reply_truncated
+from oah.core.dialogue.terminal.progress import ScreenProgress
+from oah.core.dialogue.terminal.screen import Screen
+from oah.core.model.delivery import InjectionOutcome
+from oah.core.model.question import Question
+from oah.core.policy.input_backoff import InputBackoff, update_backoff
+from oah.errors import AgentError, InvalidRequest
+from oah.ports.agent import TurnControl, TurnRequest
+from oah.ports.store.commands import InputDelivery
+
+MAX_AUTO_ANSWERS = 100
+"""Maximum questions per turn that a policy may answer. Further questions go to a user."""
+
+_DIALOG_STATES = (InputReadiness.ASKS, InputReadiness.BLOCKED, InputReadiness.UNKNOWN)
+_KEY_PAUSE = timedelta(seconds=0.1)
+
+
+class InputRefused(AgentError):
+    """The input was rejected before anything was typed, so the program's state is unchanged."""
+
+
+class ScreenTurn:
+    """State of one turn, used by one thread at a time.
+
+    Call `run`. If it returns a question, call `answer` and then `run` again.
+    """
+
+    def __init__(
+        self,
+        screen: ScreenTerminal,
+        request: TurnRequest,
+        collector: OutputCollector,
+        steering: SteeringQueue,
+        throttle: InputBackoff,
+        *,
+        recorded: Callable[[str, str], str | None] = lambda text, shown: None,
+    ) -> None:
+        """Initialise the turn.
+
+        `recorded` takes the input and the visible end of the reply, and returns the full reply from the program's
+        transcript.
+        """
+        self.screen = screen
+        self.request = request
+        self.collector = collector
+        self.throttle = throttle
+        self.delivery: InjectionOutcome | None = None
+        self.completed = False
+        """Whether the program has finished the turn and is ready for more input."""
+        self.truncated = False
+        """Whether only the end of the reply could be read."""
+        self._read_recorded_reply = recorded
+        self._steering = steering
+        self._pending_question = PendingQuestion(screen)
+        self._state = turn.TurnState(time.monotonic())
+        self._input_line = 0
+        self._text = ""
+        self._previous_reply = ""
+        self._partial_reply = PartialReply()
+        self._screen_progress = ScreenProgress()
+        self._latest_reply = ""
+        self._shown_at = 0.0
+        self._auto_answers = 0
+
+    @property
+    def question(self) -> Question | None:
+        """The question awaiting an answer, if any."""
+        return self._pending_question.question
+
+    def begin(self, watch: TurnMonitor, control: TurnControl) -> None:
+        """Set the monitor and control to use when the turn starts or resumes."""
+        self.monitor, self.control = watch, control
+        self.collector.set_progress_callback(control.on_output)
+
+    def run(self) -> Question | None:
+        """Run until the program asks a question and return it, or return None when the turn ends.
+
+        Raises InputRefused or AgentError.
+        """
+        self._pending_question.question = None
+        if self.delivery is None:
+            question = self._submit_when_ready()
+            if question is not None or self.delivery is None:
+                return question
+        self._steering.begin()
+        return self._follow_reply()
+
+    # Submitting the input
+
+    def _submit_when_ready(self) -> Question | None:
+        wait_for_backoff(self.screen, self.throttle, self._should_stop)
+        begun = time.monotonic()
+        while True:
+            question = self._wait_for_composer()
+            if question is not None or self._should_stop():
+                return question
+            with self.screen.terminal.input_lock:  # block attached users' keys until the text is submitted
+                if self._is_still_empty():
+                    self._submit_input()
+                    return None
+            self._check_draft_timeout(time.monotonic() - begun)
+            self.screen.pump(PUMP_INTERVAL)
+
+    def _is_still_empty(self) -> bool:
+        self._wait_for_echo()
+        composer = self.screen.classify().composer
+        return not (self.screen.terminal.draft if composer is None else composer.draft)
+
+    def _wait_for_echo(self) -> None:
+        """Consume pending output, allowing time for a user's recent key presses to appear on screen."""
+        self.screen.catch_up()
+        while self.screen.echo_pending and self.screen.pump(_KEY_PAUSE):
+            pass
+
+    def _submit_input(self) -> None:
+        rules, screen = self.screen.rules, self.screen.capture()
+        planned = injection.plan_injection(
+            self.request.input,
+            rules.injection,
+            bracketed=screen.bracketed_paste,
+            canonical=self.screen.terminal.is_canonical(),
+            command=self.request.command,
+            one_line=self.request.one_line,
+        )
+        if isinstance(planned, injection.InputRejection):
+            raise InputRefused(planned.reason, code=planned.code)
+        self._input_line = _input_line_number(screen, classify_screen(screen, rules.screen))
+        self._text = planned.text
+        self._previous_reply = self._extract_reply(screen)
+        result = submit_text(
+            self.screen,
+            planned,
+            mark=self._input_line,
+            stop=self.monitor.poll_finished,
+            unwanted=lambda: self.monitor.cancelled,
+            live=False,
+        )
+        if result is not None:
+            self.delivery = result.outcome
+            self.throttle = update_backoff(self.throttle, result.outcome)
+            if result.outcome is InjectionOutcome.FAILED:
+                raise AgentError(result.reason, code="delivery_failed")
+            self._state = turn.TurnState(time.monotonic())
+            self.request.delivered(result.outcome)
+        elif self.monitor.cancelled and not self.monitor.poll_finished():
+            self.completed = clear_composer(self.screen)
+
+    def _wait_for_composer(self) -> Question | None:
+        """Wait for an empty composer, or return the question that blocks it.
+
+        Raises InputRefused if an unsubmitted draft stays in the composer for too long.
+        """
+        self.screen.catch_up()
+        draft_since: float | None = None
+        while not self._should_stop():
+            reading = self.screen.classify()
+            found = self._input_readiness(reading)
+            if found is InputReadiness.FREE:
+                return None
+            if found is InputReadiness.TAKEN:
+                draft_since = time.monotonic() if draft_since is None else draft_since
+                self._check_draft_timeout(time.monotonic() - draft_since)
+            else:
+                draft_since = None
+            question = self._handle_dialog(reading.dialog) if found in _DIALOG_STATES else None
+            if question is not None or not self.screen.pump(PUMP_INTERVAL):
+                return question
+        return None
+
+    def _input_readiness(self, reading: ScreenClassification) -> InputReadiness:
+        rules, quiet = self.screen.rules, self.screen.stable_seconds(reading)
+        return check_input_readiness(
+            reading, quiet=quiet, settle=timedelta(0), rules=rules.turn, blind=rules.injection.blind
+        )
+
+    def _check_draft_timeout(self, waited: float) -> None:
+        if waited >= self.screen.rules.injection.patience.total_seconds():
+            raise InputRefused("somebody's half-typed line stands in the composer", code="composer_not_empty")
+
+    def _should_stop(self) -> bool:
+        return self.monitor.poll_finished() or self.monitor.cancelled
+
+    # Following the reply
+
+    def _follow_reply(self) -> Question | None:
+        while not self.monitor.poll_finished():
+            if not self.screen.pump(PUMP_INTERVAL):
+                return None
+            verdict = self._evaluate_screen()
+            match verdict:
+                case turn.TurnFinished():
+                    self.completed = True
+                    return None
+                case turn.NoActivity():
+                    self._check_unconfirmed_input()
+                    self.completed = True
+                    return None
+                case turn.NeedsAnswer(dialog=dialog):
+                    question = self._handle_dialog(dialog)
+                    if question is not None:
+                        return question
+                case turn.TurnInProgress():
+                    pass
+        return None
+
+    def _evaluate_screen(self) -> turn.TurnStatus:
+        screen = self.screen.capture()
+        reading = classify_screen(screen, self.screen.rules.screen)
+        self._state = turn.record_output(self._state, max(self.screen.output_at, self.screen.key_at))
+        answered = self._publish_progress(screen, reading)
+        if self._screen_progress.update(screen.lines, scrolled=screen.scrolled, said=self._latest_reply):
+            self.monitor.record_progress()
+        self._process_steering(screen, reading)
+        stable_seconds = self.screen.stable_seconds(reading) if reading.dialog is not None else 0.0
+        self._state, verdict = turn.evaluate_turn(
+            self._state,
+            reading,
+            answered=answered,
+            now=self.screen.polled_at,
+            rules=self.screen.rules.turn,
+            stood=stable_seconds,
+        )
+        return verdict
+
+    def _publish_progress(self, screen: Screen, reading: ScreenClassification) -> bool:
+        """Publish new reply text, at most a few times per second.
+
+        Return whether there is a reply or a cancellation.
+        """
+        if reading.condition is not ScreenState.READY and time.monotonic() - self._shown_at < PROGRESS_SECONDS:
+            return False
+        self._shown_at = time.monotonic()
+        self._latest_reply = self._extract_reply(screen, working=reading.condition is ScreenState.WORKING)
+        moved = self.screen.rules.screen.composer.at_cursor and _input_line_number(screen, reading) > self._input_line
+        answered = (
+            bool(self._latest_reply and self._latest_reply != self._previous_reply) or moved or self.monitor.cancelled
+        )
+        if self._latest_reply != self._previous_reply and reading.dialog is None:
+            self.collector.append_progress(self._partial_reply.update(self._latest_reply))
+        return answered
+
+    def _check_unconfirmed_input(self) -> None:
+        if self.delivery is InjectionOutcome.UNVERIFIED and not self.screen.rules.injection.blind:
+            raise AgentError("the text was given, and nothing came of it", code="delivery_unconfirmed")
+
+    def _extract_reply(self, screen: Screen, *, working: bool = False) -> str:
+        """Extract the reply from the screen. While the program is working, its busy indicator ends the reply."""
+        rules = self.screen.rules
+        reply_rules = replace(rules.reply, stop=(*rules.reply.stop, *rules.screen.busy)) if working else rules.reply
+        return extract_reply(screen, self._text, reply_rules, rules.screen.composer, mark=self._input_line)
+
+    # Questions
+
+    def _handle_dialog(self, dialog: Dialog | None) -> Question | None:
+        """Answer the dialog by policy, or return it as a question. Raises AgentError `agent_blocked`."""
+        if dialog is not None and dialog.kind.is_blocking:
+            raise AgentError(f"{dialog.name}: {summarize_screen(dialog.text)}", code="agent_blocked")
+        if self.monitor.cancelled:
+            return None  # cancellation keeps escalating until the program leaves the dialog
+        question = dialog.question if dialog is not None else build_unknown_question(self.screen.capture())
+        self._pending_question.track(dialog)
+        auto_answer = self.control.answer(question) if self._auto_answers < MAX_AUTO_ANSWERS else None
+        typed = self._plan_answer_keys(question, auto_answer) if auto_answer is not None else None
+        if typed is None:
+            self._pending_question.question = question
+            return question
+        self._auto_answers += 1
+        self._type_answer(typed)
+        return None
+
+    def validate_answer(self, text: str) -> None:
+        """Raise InvalidRequest `answer_unfit` if the text is not a valid answer to the pending question."""
+        question = self.question
+        if question is None or self._plan_answer_keys(question, text) is None:
+            hint = "; ".join(f"{choice.key}: {choice.words}" for choice in question.choices) if question else ""
+            raise InvalidRequest("that is no answer to the question", code="answer_unfit", hint=hint or None)
+
+    def answer(self, text: str) -> None:
+        """Type the answer, unless the question was already answered at the terminal. Raises AgentError."""
+        question = self.question
+        typed = self._plan_answer_keys(question, text) if question is not None else None
+        if typed is None or not self._type_answer(typed):
+            self.resume_without_answer()
+
+    def is_question_pending(self) -> bool:
+        """Return whether the question is still pending. Safe from any thread while the turn is suspended."""
+        return self._pending_question.is_pending()
+
+    def resume_without_answer(self) -> None:
+        """Resume after the question was answered at the terminal. The resulting output belongs to this turn."""
+        self._state = replace(turn.record_keystroke(self._state, time.monotonic()), worked=True)
+        self._pending_question.mark_resumed()
+
+    def _plan_answer_keys(self, question: Question, text: str) -> AnswerKeys | None:
+        return build_answer_keys(question, text, self.screen.rules.keys, self.screen.rules.injection)
+
+    def _type_answer(self, typed: AnswerKeys) -> bool:
+        """Type the answer. Return False if the question is no longer on screen.
+
+        The input lock keeps an attached user from typing between the check and the answer, or delaying the answer
+        indefinitely.
+        """
+        with self.screen.terminal.input_lock:
+            self._wait_for_echo()
+            if not self._pending_question.matches_screen():
+                return False
+            if typed.text:
+                self.screen.press(typed.text)
+                self.screen.pump(_KEY_PAUSE)
+            if typed.key:
+                self.screen.press(typed.key)
+        self._state = turn.record_answer(self._state, self._pending_question.dialog, time.monotonic())
+        self.screen.pump(_KEY_PAUSE)
+        return True
+
+    # Steering
+
+    def _process_steering(self, screen: Screen, reading: ScreenClassification) -> None:
+        """Send the next steering message if the composer is visible and empty.
+
+        Text is never typed into a dialog or appended to a user's draft.
+        """
+        composer = reading.composer
+        if not self._steering.has_pending or composer is None or composer.draft or self._should_stop():
+            return
+        if self.screen.echo_pending:
+            return
+        message = self._steering.pop()
+        if message is None:
+            return
+        planned = injection.plan_injection(
+            message.text,
+            self.screen.rules.injection,
+            bracketed=screen.bracketed_paste,
+            canonical=self.screen.terminal.is_canonical(),
+        )
+        if isinstance(planned, injection.InputRejection):
+            self._steering.settle(message, InputDelivery.MISSED)
+            return
+        self._send_steering(message, planned, screen, reading)
+
+    def _send_steering(
+        self, said: SteeringMessage, planned: injection.InjectionPlan, screen: Screen, reading: ScreenClassification
+    ) -> None:
+        live = reading.condition is ScreenState.WORKING
+        mark = _input_line_number(screen, reading)
+        try:
+            with self.screen.terminal.input_lock:
+                result = submit_text(
+                    self.screen,
+                    planned,
+                    mark=mark,
+                    stop=self.monitor.poll_finished,
+                    unwanted=lambda: self.monitor.cancelled,
+                    live=live,
+                )
+        except AgentError:
+            self._steering.settle(said, InputDelivery.UNVERIFIED)
+            raise
+        if result is not None:
+            self.throttle = update_backoff(self.throttle, result.outcome)
+        if result is not None and result.outcome is InjectionOutcome.FAILED and clear_composer(self.screen):
+            self._steering.settle(said, InputDelivery.MISSED)
+            return
+        confirmed = result is not None and result.outcome is InjectionOutcome.CONFIRMED
+        self._steering.settle(said, InputDelivery.DELIVERED if confirmed else InputDelivery.UNVERIFIED)
+        self._state = turn.record_keystroke(self._state, time.monotonic())
+
+    # Completion
+
+    def finish(self) -> None:
+        """Collect the final reply. After a cancellation, clear the composer, or kill the program if that fails."""
+        screen = self.screen.capture()
+        text = self._extract_reply(screen) if self._text else ""
+        if not text and not self.completed:
+            text = self._latest_reply
+        if text != self._previous_reply:
+            rules = self.screen.rules
+            self.truncated = is_reply_truncated(
+                screen, self._text, rules.reply, rules.screen.composer, mark=self._input_line
+            )
+            full_reply = self._read_recorded_reply(self._text, text) if self.truncated else text
+            self.truncated = full_reply is None
+            self.collector.append_result(f"{TRUNCATION_NOTICE}\n{text}" if full_reply is None else full_reply)
+            self.collector.append_progress(self._partial_reply.finish(text))
+        if self.completed and self.monitor.cancelled and not self.monitor.killed and not clear_composer(self.screen):
+            self.completed = False
+            self.monitor.kill()
+
+
+def summarize_screen(text: str) -> str:
+    """Join screen text into one line for an error message, keeping the last 600 characters."""
+    return " / ".join(line.strip() for line in text.splitlines() if line.strip())[-600:]
+
+
+def _input_line_number(screen: Screen, reading: ScreenClassification) -> int:
+    """Return the composer's first line, or the cursor's line if there is none, counting scrolled-off lines."""
+    return screen.scrolled + (reading.composer.first if reading.composer is not None else screen.row)

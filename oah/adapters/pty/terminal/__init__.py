@@ -1,0 +1,1 @@
+"""Read, emulate and record the terminal of an agent process."""

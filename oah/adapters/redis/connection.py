@@ -1,0 +1,280 @@
+"""Send Redis commands with one round trip per call, explicit timeouts and no automatic retries.
+
+By default redis-py silently retries a call up to ten times, and a repeated claim could take sessions twice. This module
+disables those retries and uses the connections directly. It retries only after NOSCRIPT, which guarantees that the call
+did not execute.
+
+Each new connection compares the server's run ID with the last one seen. A different or restarted server may hold stale
+data, so `needs_verification` is set until the server has been checked against the epoch.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any, Protocol
+
+import redis
+from redis import exceptions as foreign
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from oah.adapters.redis import errors as failures
+from oah.adapters.redis.scripts import Script, Value, load
+from oah.errors import Broken, InvalidRequest, Unavailable
+from oah.ports.broker.protocol import BrokerOptions
+from oah.ports.telemetry import Telemetry
+
+CommandArg = str | bytes | int
+Verify = Callable[[], None]
+RedisReply = Any
+"""A parsed reply: bytes, an int, a list of replies, or an exception object for an error reply."""
+
+
+class RedisEndpoint(Protocol):
+    """Address and connection settings of a Redis server."""
+
+    @property
+    def address(self) -> str:
+        """The address without credentials, for messages."""
+
+    @property
+    def in_process(self) -> bool:
+        """Whether the server runs in this process, and so lacks INFO, a run ID and script shebangs."""
+
+    @property
+    def connection_class(self) -> type[Any] | None:
+        """The connection class, or None for the default."""
+
+    @property
+    def settings(self) -> Mapping[str, Any]:
+        """Keyword arguments for the connection class."""
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptCall:
+    """A script name and its arguments."""
+
+    script: str
+    args: Sequence[Value] = ()
+    groups: Mapping[str, Sequence[Sequence[Value]]] = field(default_factory=dict)
+
+
+class RedisConnection:
+    """Connection pools for one server: normal calls, short-timeout calls for user requests, and blocking reads."""
+
+    def __init__(self, endpoint: RedisEndpoint, options: BrokerOptions, telemetry: Telemetry) -> None:
+        self.endpoint = endpoint
+        self.telemetry = telemetry
+        self.needs_verification = not endpoint.in_process
+        self._run_id: str | None = ""
+        self._lock = threading.Lock()
+        self._default_pool = self._create_pool(options.connect_timeout, options.answer_timeout)
+        self._quick_pool = self._create_pool(options.submit_timeout, options.submit_timeout)
+        self.max_block = options.longest_block
+        self._blocking_pool = self._create_pool(options.connect_timeout, options.longest_block + options.answer_timeout)
+
+    def run_scripts(
+        self, epoch: str | None, calls: Sequence[ScriptCall], *, quick: bool = False, verify: Verify | None = None
+    ) -> list[list[str]]:
+        """Run scripts in one round trip and return their replies in order.
+
+        A script cache miss costs a second round trip. The first error reply is raised as `Unavailable`, `Backpressure`
+        or `Broken`.
+        """
+        replies = self.try_scripts(epoch, calls, quick=quick, verify=verify)
+        for reply in replies:
+            if isinstance(reply, Exception):
+                raise failures.translate(reply, address=self.endpoint.address)
+        return [reply for reply in replies if not isinstance(reply, Exception)]
+
+    def try_scripts(
+        self, epoch: str | None, calls: Sequence[ScriptCall], *, quick: bool = False, verify: Verify | None = None
+    ) -> list[list[str] | foreign.ResponseError]:
+        """Run scripts as `run_scripts` does, but return error replies in place instead of raising them."""
+        started_at = time.monotonic()
+        scripts = [load(call.script) for call in calls]
+        commands = [self._build_evalsha(script, epoch, call) for script, call in zip(scripts, calls, strict=True)]
+        replies = self.execute(commands, quick=quick, verify=verify)
+        missing = [n for n, reply in enumerate(replies) if isinstance(reply, foreign.NoScriptError)]
+        if missing:
+            self._retry_missing_scripts(missing, scripts, commands, replies)
+        for name in {call.script for call in calls}:
+            self.telemetry.observe("oah_script_seconds", time.monotonic() - started_at, script=name)
+        return [reply if isinstance(reply, foreign.ResponseError) else _decode_reply(reply) for reply in replies]
+
+    def execute(
+        self,
+        commands: Sequence[Sequence[CommandArg]],
+        *,
+        quick: bool = False,
+        blocking: bool = False,
+        verify: Verify | None = None,
+    ) -> list[RedisReply]:
+        """Pipeline commands and return their replies, with error replies in place.
+
+        If the server needs verification, `verify` is called first and may raise. Raises `Unavailable` on connection
+        failure.
+        """
+        if not commands:
+            return []
+        pool = self._blocking_pool if blocking else self._quick_pool if quick else self._default_pool
+        connection = self._acquire_connection(pool, verify)
+        try:
+            connection.send_packed_command(connection.pack_commands(commands))
+            replies = [_read_reply(connection) for _ in commands]
+        except (foreign.RedisError, OSError) as error:
+            connection.disconnect()
+            raise self._record_failure(error) from error
+        except BaseException:
+            connection.disconnect()
+            raise
+        finally:
+            pool.release(connection)
+        self._handle_error_replies(replies)
+        return replies
+
+    def create_subscriber(self) -> Any:
+        """Create a pub/sub object with its own connection."""
+        client: Any = redis.Redis(connection_pool=self._blocking_pool)
+        return client.pubsub(ignore_subscribe_messages=True)
+
+    def parse_run_id(self, info: RedisReply) -> str | None:
+        """Return `run_id` from an INFO reply, falling back to `master_replid`, or None if both are hidden."""
+        found = _parse_info(info)
+        for name in ("run_id", "master_replid"):
+            if found.get(name, "").strip("0"):
+                return found[name]
+        return None
+
+    def parse_info(self, answer: RedisReply) -> dict[str, str]:
+        """Parse an INFO reply into its fields."""
+        return _parse_info(answer)
+
+    def evaluate(self, name: str, key: str, words: Sequence[CommandArg]) -> RedisReply:
+        """Run an infrequent, epoch-free script with EVAL under the hash tag of `key`.
+
+        Raises `Unavailable` or `Broken` on failure.
+        """
+        reply = self.execute([["EVAL", self._script_source(load(name)), 1, key, *words]])[0]
+        if isinstance(reply, foreign.ResponseError):
+            raise failures.translate(reply, address=self.endpoint.address)
+        return reply
+
+    def save_poison(self, key: str, value: bytes) -> None:
+        """Save an unreadable value for operators to inspect, ignoring any error reply."""
+        script = load("set_aside")
+        self.execute([["EVAL", self._script_source(script), 1, script.key, key, value]])
+
+    def close(self) -> None:
+        """Close all connections. Reads in progress on other threads raise `Unavailable`."""
+        for pool in (self._default_pool, self._quick_pool, self._blocking_pool):
+            pool.disconnect()
+
+    def _acquire_connection(self, pool: redis.ConnectionPool, verify: Verify | None) -> Any:
+        """Get a pooled connection, first verifying the server if it may have changed."""
+        for _ in range(3):
+            try:
+                connection: Any = pool.get_connection()
+            except (foreign.RedisError, OSError) as error:
+                raise self._record_failure(error) from error
+            if verify is None or not self.needs_verification:
+                return connection
+            pool.release(connection)
+            verify()
+        raise Unavailable(f"Redis at {self.endpoint.address} changes with every connection", code="redis_unwell")
+
+    def _retry_missing_scripts(
+        self, missing: list[int], scripts: list[Script], commands: list[list[CommandArg]], answers: list[RedisReply]
+    ) -> None:
+        """Reload missing scripts and retry only the calls that failed with NOSCRIPT."""
+        self.telemetry.count("oah_redis_errors_total", kind="noscript")
+        lost = {scripts[n].name: scripts[n] for n in missing}
+        loads: list[list[CommandArg]] = [["SCRIPT", "LOAD", self._script_source(script)] for script in lost.values()]
+        # Use EVAL because the script cache could be flushed again right after SCRIPT LOAD.
+        evals = [["EVAL", self._script_source(scripts[n]), *commands[n][2:]] for n in missing]
+        retry_replies = self.execute([*loads, *evals])
+        for reply in retry_replies[: len(loads)]:
+            if isinstance(reply, foreign.ResponseError):
+                raise failures.translate(reply, address=self.endpoint.address)
+        for n, reply in zip(missing, retry_replies[len(loads) :], strict=True):
+            answers[n] = reply
+
+    def _build_evalsha(self, script: Script, epoch: str | None, call: ScriptCall) -> list[CommandArg]:
+        try:
+            arguments = [
+                value.encode("utf-8", "surrogateescape")
+                for value in script.argv(epoch if script.epoch else None, call.args, call.groups)
+            ]
+        except UnicodeEncodeError as error:
+            raise InvalidRequest("an id holds characters that have no encoding") from error
+        return ["EVALSHA", script.sha(shebang=not self.endpoint.in_process), 1, script.key, *arguments]
+
+    def _script_source(self, script: Script) -> str:
+        return script.text(shebang=not self.endpoint.in_process)
+
+    def _handle_error_replies(self, answers: Sequence[RedisReply]) -> None:
+        for error in answers:
+            if not isinstance(error, foreign.ResponseError) or isinstance(error, foreign.NoScriptError):
+                continue
+            self.telemetry.count("oah_redis_errors_total", kind=failures.classify_error(error))
+            demoted = failures.get_error_code(error) == "READONLY"
+            if demoted or failures.classify_error(error) == "moved":
+                self.needs_verification = True
+            if demoted:  # drop idle connections so that the next call reaches the new primary
+                self._default_pool.disconnect(inuse_connections=False)
+                self._quick_pool.disconnect(inuse_connections=False)
+
+    def _record_failure(self, error: Exception) -> Exception:
+        self.telemetry.count("oah_redis_errors_total", kind=failures.classify_error(error))
+        return failures.translate(error, address=self.endpoint.address)
+
+    def _create_pool(self, connect: timedelta, answer: timedelta) -> redis.ConnectionPool:
+        settings: dict[str, Any] = {
+            **self.endpoint.settings,
+            "socket_connect_timeout": connect.total_seconds(),
+            "socket_timeout": answer.total_seconds(),
+            "retry": Retry(NoBackoff(), 0),
+            "protocol": 2,
+        }
+        if self.endpoint.connection_class is not None:
+            settings["connection_class"] = self.endpoint.connection_class
+        if not self.endpoint.in_process:
+            settings["redis_connect_func"] = self._on_connect
+        return redis.ConnectionPool(**settings)
+
+    def _on_connect(self, connection: Any) -> None:
+        """Authenticate a new connection and check whether the server's run ID has changed."""
+        connection.on_connect()
+        connection.send_command("INFO", "server")
+        try:
+            run_id = self.parse_run_id(connection.read_response())
+        except foreign.ResponseError:
+            run_id = None  # this user may not run INFO
+        with self._lock:
+            if run_id != self._run_id:
+                self._run_id = run_id
+                self.needs_verification = True
+
+
+def _read_reply(connection: Any) -> RedisReply:
+    try:
+        return connection.read_response()
+    except foreign.ResponseError as error:
+        return error
+
+
+def _decode_reply(answer: RedisReply) -> list[str]:
+    if not isinstance(answer, list):
+        raise Broken(f"a script answered {answer!r}")
+    return [value.decode("utf-8", "surrogateescape") if isinstance(value, bytes) else str(value) for value in answer]
+
+
+def _parse_info(answer: RedisReply) -> dict[str, str]:
+    if not isinstance(answer, bytes):
+        return {}
+    lines = (line.partition(":") for line in answer.decode("utf-8", "replace").splitlines() if ":" in line)
+    return {name: value.strip() for name, _, value in lines}

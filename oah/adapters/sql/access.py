@@ -1,0 +1,215 @@
+"""Store workspaces and API keys. Only the digest of a key's secret is stored."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import Connection, delete, insert, or_, select, update
+
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
+from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.rows import KEY_COLUMNS, WORKSPACE_COLUMNS, api_key_from_row, workspace_from_row
+from oah.adapters.sql.db.text import require_storable
+from oah.adapters.sql.db.transaction import Repository, pick_columns
+from oah.adapters.sql.schema.fleet import workspace_rates
+from oah.adapters.sql.schema.runs import api_keys, workspaces
+from oah.core.model.ids import KeyId, WorkspaceId
+from oah.core.model.run import RecoveryStrategy
+from oah.core.model.workspace import ApiKey, Scope, Workspace
+from oah.errors import Conflict, InvalidRequest, NotFound
+
+WORKSPACE_CHANGES = frozenset(
+    {
+        "name",
+        "weight",
+        "max_active_runs",
+        "max_queued_runs",
+        "recovery_strategy",
+        "recovery_max_attempts",
+        "answers",
+        "runs_per_minute",
+        "runs_burst",
+        "worktree",
+    }
+)
+
+
+class AccessRepository(Repository):
+    """Repository for workspaces and API keys."""
+
+    def create_workspace(
+        self,
+        workspace_id: WorkspaceId,
+        name: str,
+        *,
+        weight: int,
+        max_active_runs: int | None,
+        max_queued_runs: int | None,
+        runs_per_minute: int | None = None,
+        runs_burst: int | None = None,
+        recovery_strategy: RecoveryStrategy | None = None,
+        recovery_max_attempts: int | None = None,
+        by: str = "system",
+    ) -> Workspace:
+        """Create a workspace, or raise `Conflict` if its ID or name is in use."""
+        require_storable(id=workspace_id, name=name)
+        with self._database.write() as connection:
+            taken = select(workspaces.c.id).where(
+                or_(workspaces.c.id.in_([workspace_id, name]), workspaces.c.name.in_([workspace_id, name]))
+            )
+            if connection.execute(taken).first() is not None:
+                raise Conflict(f"a workspace '{name}' exists")
+            connection.execute(
+                insert(workspaces).values(
+                    id=workspace_id,
+                    name=name,
+                    weight=weight,
+                    max_active_runs=max_active_runs,
+                    max_queued_runs=max_queued_runs,
+                    runs_per_minute=runs_per_minute,
+                    runs_burst=runs_burst,
+                    recovery_strategy=recovery_strategy,
+                    recovery_max_attempts=recovery_max_attempts,
+                    created_at=now(),
+                )
+            )
+            write_audit_entries(
+                connection,
+                [
+                    build_audit_entry(
+                        by, "workspace.created", workspace_id, {"workspace_id": workspace_id, "name": name}
+                    )
+                ],
+            )
+            return _get_workspace(connection, workspace_id)
+
+    def list_workspaces(self) -> list[Workspace]:
+        """List all workspaces, ordered by name."""
+        with self._database.read() as connection:
+            rows = connection.execute(select(*pick_columns(workspaces, WORKSPACE_COLUMNS)).order_by(workspaces.c.name))
+            return [workspace_from_row(row) for row in rows]
+
+    def get_workspace(self, id_or_name: str) -> Workspace:
+        """Return a workspace by ID or name, or raise `NotFound`."""
+        with self._database.read() as connection:
+            return _get_workspace(connection, id_or_name)
+
+    def update_workspace(self, id_or_name: str, changes: Mapping[str, Any], *, by: str = "system") -> Workspace:
+        """Update a workspace.
+
+        Raises:
+            NotFound: If the workspace does not exist.
+            Conflict: If the new name is in use.
+            InvalidRequest: If a field is not in `WORKSPACE_CHANGES`.
+        """
+        if unknown := set(changes) - WORKSPACE_CHANGES:
+            raise InvalidRequest(f"a workspace has no {', '.join(sorted(unknown))} to change")
+        with self._database.write() as connection:
+            found = _get_workspace(connection, id_or_name)
+            name = changes.get("name", found.name)
+            require_storable(name=name, by=by)
+            taken = select(workspaces.c.id).where(
+                or_(workspaces.c.name == name, workspaces.c.id == name), workspaces.c.id != found.id
+            )
+            if connection.execute(taken).first() is not None:
+                raise Conflict(f"a workspace '{name}' exists")
+            if changes:
+                connection.execute(update(workspaces).where(workspaces.c.id == found.id).values(**changes))
+                write_audit_entries(
+                    connection,
+                    [build_audit_entry(by, "workspace.changed", found.id, {"workspace_id": found.id, **changes})],
+                )
+            rate = (changes.get(name, getattr(found, name)) for name in ("runs_per_minute", "runs_burst"))
+            if tuple(rate) != (found.runs_per_minute, found.runs_burst):  # reset usage counted at the old rate
+                connection.execute(delete(workspace_rates).where(workspace_rates.c.workspace_id == found.id))
+            return _get_workspace(connection, found.id)
+
+    def create_key(
+        self,
+        key_id: KeyId,
+        digest: str,
+        *,
+        name: str,
+        workspace_id: WorkspaceId | None,
+        scopes: frozenset[Scope],
+        expires_at: datetime | None,
+        by: str = "system",
+    ) -> ApiKey:
+        """Create an API key from the SHA-256 digest of its secret.
+
+        Raises:
+            Conflict: If the ID or digest already exists.
+            NotFound: If the workspace does not exist.
+        """
+        require_storable(name=name, by=by)
+        with self._database.write() as connection:
+            if workspace_id is not None:
+                workspace_id = _get_workspace(connection, workspace_id).id
+            taken = select(api_keys.c.id).where(or_(api_keys.c.digest == digest, api_keys.c.id == key_id))
+            if connection.execute(taken).first() is not None:
+                raise Conflict("this key exists")
+            connection.execute(
+                insert(api_keys).values(
+                    id=key_id,
+                    digest=digest,
+                    name=name,
+                    workspace_id=workspace_id,
+                    scopes=sorted(scope.value for scope in scopes),
+                    created_at=now(),
+                    expires_at=expires_at,
+                )
+            )
+            audit_data = {"name": name, "scopes": sorted(scope.value for scope in scopes), "workspace_id": workspace_id}
+            write_audit_entries(connection, [build_audit_entry(by, "key.created", key_id, audit_data)])
+            return _get_key(connection, key_id)
+
+    def get_key_by_digest(self, digest: str) -> ApiKey | None:
+        """Return the key with this digest, even if it is expired or revoked."""
+        return self.get_keys_by_digest([digest]).get(digest)
+
+    def get_keys_by_digest(self, digests: Collection[str]) -> Mapping[str, ApiKey]:
+        """Return the matching keys, indexed by digest."""
+        if not digests:
+            return {}
+        statement = select(api_keys.c.digest, *pick_columns(api_keys, KEY_COLUMNS))
+        with self._database.read() as connection:
+            rows = connection.execute(statement.where(api_keys.c.digest.in_(digests)))
+            return {row[0]: api_key_from_row(row[1:]) for row in rows}
+
+    def list_keys(self, workspace_id: WorkspaceId | None) -> list[ApiKey]:
+        """List the keys of one workspace or of all, oldest first."""
+        statement = select(*pick_columns(api_keys, KEY_COLUMNS)).order_by(api_keys.c.created_at, api_keys.c.id)
+        if workspace_id is not None:
+            statement = statement.where(api_keys.c.workspace_id == workspace_id)
+        with self._database.read() as connection:
+            return [api_key_from_row(row) for row in connection.execute(statement)]
+
+    def revoke_key(self, key_id: KeyId, *, by: str = "system") -> ApiKey:
+        """Revoke a key, or raise `NotFound`. Revoked keys stay listed, and revoking one again has no effect."""
+        with self._database.write() as connection:
+            statement = update(api_keys).where(api_keys.c.id == key_id, api_keys.c.revoked_at.is_(None))
+            revoked = connection.execute(statement.values(revoked_at=now())).rowcount
+            key = _get_key(connection, key_id)
+            if revoked:
+                audit_data = {"name": key.name, "workspace_id": key.workspace_id}
+                write_audit_entries(connection, [build_audit_entry(by, "key.revoked", key_id, audit_data)])
+            return key
+
+
+def _get_workspace(connection: Connection, id_or_name: str) -> Workspace:
+    statement = select(*pick_columns(workspaces, WORKSPACE_COLUMNS)).where(
+        or_(workspaces.c.id == id_or_name, workspaces.c.name == id_or_name)
+    )
+    row = connection.execute(statement).first()
+    if row is None:
+        raise NotFound(f"no workspace '{id_or_name}'")
+    return workspace_from_row(row)
+
+
+def _get_key(connection: Connection, key_id: KeyId) -> ApiKey:
+    row = connection.execute(select(*pick_columns(api_keys, KEY_COLUMNS)).where(api_keys.c.id == key_id)).first()
+    if row is None:
+        raise NotFound(f"no key {key_id}")
+    return api_key_from_row(row)

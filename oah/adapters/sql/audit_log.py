@@ -1,0 +1,85 @@
+"""Write and query the audit log."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from sqlalchemy import Connection, insert, select
+
+from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.pagination import MAX_PAGE_SIZE
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.schema.maintenance import audit
+from oah.core.model.ids import WorkspaceId
+from oah.errors import InvalidRequest
+from oah.ports.store.audit import AuditFilter, AuditRow
+from oah.ports.store.protocol import Page
+
+
+def build_audit_entry(by: str, action: str, subject: str, data: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    """Build an audit row.
+
+    Its workspace is taken from `data["workspace_id"]` and is None for deployment-wide actions.
+    """
+    rest = dict(data or {})
+    workspace_id = rest.pop("workspace_id", None)
+    return {"actor": by, "action": action, "subject": subject, "workspace_id": workspace_id, "data": rest}
+
+
+def write_audit_entries(connection: Connection, rows: Sequence[Mapping[str, Any]]) -> None:
+    """Insert rows from `build_audit_entry` in the transaction of the audited action."""
+    if rows:
+        connection.execute(insert(audit).values(at=now()), list(rows))
+
+
+class AuditRepository(Repository):
+    """Repository for the audit log."""
+
+    def list_audit_entries(self, where: AuditFilter) -> Page[AuditRow]:
+        """List matching audit entries, newest first."""
+        if where.limit < 1:
+            raise InvalidRequest("limit must be at least 1")
+        limit = min(where.limit, MAX_PAGE_SIZE)
+        statement = select(audit)
+        for column, value in (
+            (audit.c.workspace_id, where.workspace_id),
+            (audit.c.actor, where.actor),
+            (audit.c.subject, where.subject),
+        ):
+            if value is not None:
+                statement = statement.where(column == value)
+        if where.action is not None:
+            is_prefix = where.action.endswith(".")
+            condition = (
+                audit.c.action.startswith(where.action, autoescape=True)
+                if is_prefix
+                else audit.c.action == where.action
+            )
+            statement = statement.where(condition)
+        if where.since is not None:
+            statement = statement.where(audit.c.at >= where.since)
+        if where.cursor is not None:
+            if not (where.cursor.isascii() and where.cursor.isdigit() and len(where.cursor) < 19):
+                raise InvalidRequest("this is no cursor of ours", hint="pass next_cursor of the page before")
+            statement = statement.where(audit.c.id < int(where.cursor))
+        with self._database.read() as connection:
+            rows = connection.execute(statement.order_by(audit.c.id.desc()).limit(limit + 1)).all()
+        return Page(tuple(map(_entry_from_row, rows[:limit])), str(rows[limit - 1].id) if len(rows) > limit else None)
+
+    def record_action(self, by: str, action: str, subject: str, data: Mapping[str, Any]) -> None:
+        """Write one audit entry in its own transaction."""
+        with self._database.write() as connection:
+            write_audit_entries(connection, [build_audit_entry(by, action, subject, data)])
+
+
+def _entry_from_row(row: Any) -> AuditRow:
+    return AuditRow(
+        id=row.id,
+        at=row.at,
+        actor=row.actor,
+        action=row.action,
+        subject=row.subject,
+        workspace_id=None if row.workspace_id is None else WorkspaceId(row.workspace_id),
+        data=row.data or {},
+    )

@@ -1,0 +1,1 @@
+"""Transactions, row mapping, pagination and error translation for all repositories."""

@@ -1,0 +1,62 @@
+"""Keyset pagination by timestamp and ID, newest first."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from typing import Any, TypeVar
+
+from sqlalchemy import ColumnElement, Connection, Select, Table, and_, or_
+
+from oah.adapters.sql.columns import from_us, to_us
+from oah.errors import InvalidRequest
+from oah.ports.store.protocol import Page
+
+T = TypeVar("T")
+
+MAX_PAGE_SIZE = 1_000
+"""Maximum number of items in a page."""
+
+
+def encode_cursor(created_at: datetime, row_id: str) -> str:
+    """Encode an opaque cursor that points after the row."""
+    return base64.urlsafe_b64encode(f"{to_us(created_at)}|{row_id}".encode()).decode().rstrip("=")
+
+
+def after_cursor(table: Table, cursor: str, *, by: str = "created_at") -> ColumnElement[bool]:
+    """Build the condition for rows after the cursor, ordered by column `by`.
+
+    Raises `InvalidRequest` for a malformed cursor.
+    """
+    try:
+        text = base64.urlsafe_b64decode(cursor + "=" * (-len(cursor) % 4)).decode()
+        us, _, row_id = text.partition("|")
+        created_at = from_us(int(us))
+    except (binascii.Error, ValueError, OverflowError) as error:
+        raise InvalidRequest("this is no cursor of ours", hint="pass next_cursor of the page before") from error
+    created = table.c[by]
+    return or_(created < created_at, and_(created == created_at, table.c.id < row_id))
+
+
+def fetch_page(
+    connection: Connection,
+    statement: Select[Any],
+    table: Table,
+    from_row: Callable[[Any], T],
+    sort_key: Callable[[T], tuple[datetime, str]],
+    *,
+    cursor: str | None,
+    limit: int,
+    by: str = "created_at",
+) -> Page[T]:
+    """Fetch one page of a query, newest first by the timestamp column `by`."""
+    if limit < 1:
+        raise InvalidRequest("limit must be at least 1")
+    limit = min(limit, MAX_PAGE_SIZE)
+    if cursor is not None:
+        statement = statement.where(after_cursor(table, cursor, by=by))
+    rows = connection.execute(statement.order_by(table.c[by].desc(), table.c.id.desc()).limit(limit + 1)).all()
+    items: Sequence[T] = [from_row(row) for row in rows[:limit]]
+    return Page(tuple(items), encode_cursor(*sort_key(items[-1])) if len(rows) > limit else None)

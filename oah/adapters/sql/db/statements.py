@@ -1,0 +1,324 @@
+"""The protocol and row types of the hot-path statements that each dialect implements.
+
+All statements run in a transaction that the caller opens and commits. They return raw driver values, which `rows.py`
+converts to model objects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple, Protocol
+
+from oah.adapters.sql.db.rows import decode_json
+from oah.core.model.run import ReadyClass
+from oah.core.model.session import HoldReason, Session
+from oah.core.policy.rate_limit import Rate
+from oah.ports.store.protocol import RunFence
+
+
+@dataclass(slots=True)
+class SubmitSession:
+    """A locked session and its counters, updated as each run in a submit batch is accepted."""
+
+    session: Session
+    next_position: int
+    queued_in_workspace: int
+    workspace_cap: int | None
+    queued: int
+    number: int
+    front: int = 0
+    """Next position at the front of the queue; counts down."""
+    rate: Rate | None = None
+    """The workspace's submit rate limit."""
+
+
+class ParentRow(NamedTuple):
+    """A run that submits child runs.
+
+    Attributes:
+        depth: Number of ancestors.
+        live: Number of unfinished children.
+        in_all: Total number of children.
+        opened: Number of sessions it has created.
+    """
+
+    attempt: int
+    token: str | None
+    active: bool
+    stopping: bool
+    depth: int
+    live: int
+    in_all: int
+    opened: int
+
+
+class IdempotencyKeyRow(NamedTuple):
+    """An idempotency key to reserve."""
+
+    workspace_id: str
+    key: str
+    request_hash: str
+    run_id: str
+
+
+class RunRow(NamedTuple):
+    """A run to insert, with timestamps as datetimes and JSON as text."""
+
+    id: str
+    session_id: str
+    workspace_id: str
+    parent_run_id: str | None
+    position: int
+    number: int
+    run_class: str
+    class_rank: int
+    input: str
+    metadata: str
+    delay_us: int | None
+    due_at: datetime | None
+    timeout_ms: int | None
+    deadline_at: datetime | None
+    max_retries: int | None
+    order_mode: str
+    start_timeout_us: int | None
+    idle_timeout_ms: int | None
+    step_timeout_ms: int | None
+    retry: str | None
+    recovery_strategy: str | None
+    recovery_max_attempts: int | None
+    data: str
+    priority: int = 0
+    front: bool = False
+
+
+class InsertedRun(NamedTuple):
+    """Timing values that the database computed for an inserted run."""
+
+    created_at: datetime
+    due_at: datetime | None
+    due_in: timedelta | None
+    start_by: datetime | None
+
+
+class ActiveRow(NamedTuple):
+    """A session's active run at submit time.
+
+    `stopping` means that it has a stop request, and `waiting` that it is waiting for an answer.
+    """
+
+    run_id: str
+    attempt: int
+    worker_id: str | None
+    stopping: bool
+    voided: bool
+    waiting: bool
+    parent_run_id: str | None
+
+
+class CommandRow(NamedTuple):
+    """A command that sends text to an active run. `data` is JSON."""
+
+    worker_id: str
+    kind: str
+    given_by: str
+    run_id: str
+    attempt: int
+    data: str
+    request_id: str
+
+
+class ClaimRow(NamedTuple):
+    """A claimed session to start. If `held` is set, only its owner is reported and no run starts."""
+
+    session_id: str
+    token: str
+    suspect_place: bool
+    held: bool
+
+
+class StartRow(NamedTuple):
+    """Result of a start: the owner, the first eligible run and the started run, if any.
+
+    The owner comes from the owner row or, failing that, from the active run.
+    """
+
+    session_id: str
+    owner_worker: str | None
+    owner_token: str | None
+    owner_parked: bool
+    owner_age_us: int | None
+    active: bool
+    first_run: str | None
+    number: int
+    reason: str | None
+    run: Sequence[Any] | None
+
+
+class SettleRow(NamedTuple):
+    """An outcome to write under the fence. Text is already sanitized, and `data` is the event's JSON."""
+
+    session_id: str
+    run_id: str
+    attempt: int
+    token: str
+    status: str
+    result: str
+    result_blob: str | None
+    exit_code: int | None
+    error_code: str | None
+    error_message: str | None
+    recording_blob: str | None
+    agent: str
+    keep_owner: bool
+    data: str
+    agent_reason: str | None = None
+    home_mode: str | None = None
+    session_ref: str | None = None
+    """None leaves the session's value unchanged. The same applies to `home`, which is JSON."""
+    home: str | None = None
+
+
+class FencedRow(NamedTuple):
+    """Result of a fenced write: the new status, the event number and whether the run was voided.
+
+    The status is None if the fence did not match.
+    """
+
+    status: str | None
+    number: int
+    voided: bool = False
+
+
+class OutputRow(NamedTuple):
+    """A fenced ``run.output`` event."""
+
+    session_id: str
+    run_id: str
+    attempt: int
+    token: str
+    data: str
+
+
+@dataclass(frozen=True, slots=True)
+class SessionQueueState:
+    """A session's highest waiting class and holds, with the database time at which they were read."""
+
+    waiting: ReadyClass | None
+    held: bool
+    holds: Mapping[str, int | None]
+    now_us: int
+    number: int
+    priority: int = 0
+    """Priority of the first eligible run."""
+
+    @property
+    def reasons(self) -> tuple[HoldReason, ...]:
+        """The reasons the session is held."""
+        return tuple(HoldReason(reason) for reason in self.holds) if self.held else ()
+
+    @property
+    def until_in(self) -> timedelta | None:
+        """Time until the last hold expires, or None if there are no holds or one is indefinite."""
+        return remaining_hold_time(self.holds, self.now_us) if self.held else None
+
+
+def remaining_hold_time(holds: Mapping[str, int | None], now_us: int) -> timedelta | None:
+    """Return the non-negative time until the last hold expires, or None if there are none or one is indefinite."""
+    ends = list(holds.values())
+    if not ends or any(end is None for end in ends):
+        return None
+    last = max(end for end in ends if end is not None)
+    return timedelta(microseconds=max(0, last - now_us))
+
+
+def build_queue_state(
+    waiting: str | None, held: int, holds: Any, now_us: int, number: int, priority: int = 0
+) -> SessionQueueState:
+    """Build a `SessionQueueState` from raw column values."""
+    found = decode_json(holds) if held else {}
+    return SessionQueueState(
+        None if waiting is None else ReadyClass(waiting), bool(held), found, now_us, number, priority
+    )
+
+
+class Statements(Protocol):
+    """Hot-path statements within an open transaction. Session IDs must be sorted and unique."""
+
+    def lock(self, sessions: Sequence[str]) -> dict[str, Sequence[Any]]:
+        """Lock sessions in ID order and return the existing rows, with values in `SESSION_COLUMNS` order."""
+        ...
+
+    def read_pauses(self) -> list[tuple[str, str]]:
+        """Return the kind and subject of every pause as of the last `lock` call."""
+        ...
+
+    def lock_only(self, sessions: Sequence[str]) -> None:
+        """Lock sessions in ID order without reading them."""
+        ...
+
+    def lock_for_submit(self, sessions: Sequence[str]) -> dict[str, SubmitSession]: ...
+    def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:
+        """Reserve idempotency keys, waiting for concurrent reservations, and return those that already existed."""
+        ...
+
+    def release_keys(self, keys: Sequence[IdempotencyKeyRow]) -> None: ...
+    def lock_rates(self, workspaces: Sequence[str]) -> tuple[dict[str, int], int]:
+        """Lock the sorted workspaces' rate limits and return their `full_at` and the database time, in microseconds."""
+        ...
+
+    def save_rates(self, full_at: Mapping[str, int]) -> None:
+        """Update the locked rate limit rows."""
+        ...
+
+    def read_parents(self, runs: Sequence[str]) -> dict[str, ParentRow]:
+        """Read parent runs with their depth and child counts. Their sessions must be locked."""
+        ...
+
+    def active_sessions(self, sessions: Sequence[str]) -> set[str]:
+        """Return the given sessions that have an active run."""
+        ...
+
+    def active_run(self, session: str) -> ActiveRow | None:
+        """Return the session's active run, if any."""
+        ...
+
+    def stop_run(self, run: str, by: str, reason: str, *, void: bool) -> None:
+        """Request a stop of an active run, keeping any earlier cancel request. `void` applies either way."""
+        ...
+
+    def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: str) -> None:
+        """Append an event with a number assigned by the caller, and increment the session's event counter."""
+        ...
+
+    def insert_command(self, command: CommandRow) -> None: ...
+    def find_steer_targets(self, requests: Sequence[str]) -> dict[str, str]:
+        """Return the target run of each request that became a steer command."""
+        ...
+
+    def insert_runs(self, runs: Sequence[RunRow]) -> dict[str, InsertedRun]: ...
+    def mark_enqueued(self, runs: Sequence[str], epoch: str) -> None: ...
+    def start(self, worker: str, epoch: str, claims: Sequence[ClaimRow]) -> list[StartRow]: ...
+    def settle(self, rows: Sequence[SettleRow]) -> list[FencedRow]: ...
+    def release(self, fences: Sequence[RunFence]) -> list[FencedRow]: ...
+    def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]: ...
+    def enqueue_webhook_deliveries(self, events: Sequence[tuple[str, int]]) -> None:
+        """Insert one delivery per (session, number) event and subscribed active webhook.
+
+        With no active webhooks, this costs one index probe.
+        """
+        ...
+
+    def read_queue_states(self, sessions: Sequence[str]) -> dict[str, SessionQueueState]: ...
+    def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
+        """Replace a session's holds, given as end times in microseconds by reason, and update its `held` flag."""
+        ...
+
+    def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
+        """Return run rows by ID, with values in `RUN_COLUMNS` order."""
+        ...
+
+    def drop_owners(self, worker: str, sessions: Sequence[tuple[str, str]]) -> set[str]:
+        """Delete the owner rows that have no active run and return their session IDs."""
+        ...

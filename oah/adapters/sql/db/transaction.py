@@ -1,0 +1,202 @@
+"""Base class and write transaction shared by the SQL repositories.
+
+`Transaction` runs SQLAlchemy Core statements and the dialect-specific hot-path statements in one transaction, and
+provides the operations that most session changes need.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from datetime import UTC
+from typing import Any
+
+from sqlalchemy import ColumnElement, Connection, Table, func, insert, select, update
+from sqlalchemy.dialects import postgresql, sqlite
+
+from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.database import Database
+from oah.adapters.sql.db.statements import SessionQueueState, Statements
+from oah.adapters.sql.schema.runs import run_events, run_steps, sessions, workspace_counters
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.run import RunStatus
+from oah.core.policy.webhooks import is_webhook_event
+from oah.errors import NotFound
+from oah.ports.store.protocol import RunTransitionResult
+from oah.ports.telemetry import Telemetry
+
+
+def pick_columns(table: Table, names: Sequence[str]) -> list[ColumnElement[Any]]:
+    """Return the named columns of a table, in the given order."""
+    return [table.c[name] for name in names]
+
+
+class Repository:
+    """Base class of the SQL repositories."""
+
+    def __init__(self, database: Database, telemetry: Telemetry) -> None:
+        self._database = database
+        self._telemetry = telemetry
+
+    @contextmanager
+    def _transaction(self, sessions_to_lock: Iterable[SessionId] = ()) -> Iterator[Transaction]:
+        """Open a write transaction and lock the given session rows in ID order."""
+        with self._database.write() as connection:
+            transaction = Transaction(self._database, connection, sorted(set(sessions_to_lock)))
+            yield transaction
+            transaction.write_counts()
+        for (kind, action), count in transaction.dead_letter_counts.items():
+            self._telemetry.count("oah_dead_letters_total", count, kind=kind, what=action)
+
+
+class Transaction:
+    """A write transaction on locked sessions."""
+
+    def __init__(self, database: Database, connection: Connection, ids: Sequence[SessionId]) -> None:
+        self.connection = connection
+        self.hot: Statements = database.statements(connection)
+        self._counter_shard = database.part
+        self._insert = postgresql.insert if database.dialect == "postgresql" else sqlite.insert
+        self.sessions: Mapping[str, Sequence[Any]] = self.hot.lock(ids) if ids else {}
+        """Locked session rows by ID, with values in `SESSION_COLUMNS` order."""
+        self.dead_letter_counts: Counter[tuple[str, str]] = Counter()
+        """Dead letter counts by kind and action, reported to telemetry after the commit."""
+        self.queued_deltas: Counter[WorkspaceId] = Counter()
+        """Changes to the workspaces' queued-run counters, written just before the commit."""
+
+    def savepoint(self) -> Savepoint:
+        """Start a savepoint."""
+        return Savepoint(self)
+
+    def read_queue_state(self, session_id: SessionId) -> SessionQueueState:
+        """Return the session's queue state as seen by this transaction, or raise `NotFound`."""
+        found = self.hot.read_queue_states([session_id]).get(session_id)
+        if found is None:
+            raise NotFound(f"no session {session_id}")
+        return found
+
+    def now_iso(self) -> str:
+        """Return the database time as an ISO 8601 string, for use in JSON columns."""
+        timestamp = self.connection.execute(select(now())).scalar_one()
+        return timestamp.astimezone(UTC).isoformat(timespec="microseconds")
+
+    def insert_or_ignore(self, table: Table, **row: Any) -> None:
+        """Insert a row unless it conflicts with an existing one."""
+        self.connection.execute(self._insert(table).values(**row).on_conflict_do_nothing())
+
+    def append_event(
+        self,
+        session_id: SessionId,
+        kind: str,
+        *,
+        run_id: RunId | None = None,
+        attempt: int = 0,
+        data: Mapping[str, Any] | None = None,
+    ) -> int:
+        """Append an event to a locked session, enqueue its webhook deliveries and return its number."""
+        number = self.connection.execute(
+            update(sessions)
+            .where(sessions.c.id == session_id)
+            .values(event_seq=sessions.c.event_seq + 1)
+            .returning(sessions.c.event_seq)
+        ).scalar_one()
+        values = {"session_id": session_id, "number": number, "run_id": run_id, "attempt": attempt, "type": kind}
+        self.connection.execute(insert(run_events).values(**values, data=dict(data or {}), at=now()))
+        if is_webhook_event(kind, data or {}):
+            self.hot.enqueue_webhook_deliveries([(session_id, int(number))])
+        return int(number)
+
+    def allocate_position(self, session_id: SessionId) -> int:
+        """Allocate the next queue position of a locked session."""
+        taken = self.connection.execute(
+            update(sessions)
+            .where(sessions.c.id == session_id)
+            .values(next_position=sessions.c.next_position + 1)
+            .returning(sessions.c.next_position - 1)
+        ).scalar_one()
+        return int(taken)
+
+    def append_step(self, run_id: RunId, attempt: int, kind: str, name: str, data: Mapping[str, Any]) -> None:
+        """Append a step of a run whose session is locked."""
+        number = select(func.coalesce(func.max(run_steps.c.number), 0) + 1).where(run_steps.c.run_id == run_id)
+        values = {"run_id": run_id, "attempt": attempt, "kind": kind, "name": name, "data": dict(data), "at": now()}
+        self.connection.execute(insert(run_steps).values(number=number.scalar_subquery(), **values))
+
+    def upsert(self, table: Table) -> Any:
+        """Return a dialect-specific INSERT that supports ON CONFLICT."""
+        return self._insert(table)
+
+    def adjust_queued_count(self, session_id: SessionId, workspace_id: WorkspaceId, change: int) -> None:
+        """Adjust the queued-run counts of a locked session and its workspace."""
+        self.connection.execute(
+            update(sessions).where(sessions.c.id == session_id).values(queued_count=sessions.c.queued_count + change)
+        )
+        self.adjust_workspace_count(workspace_id, change)
+
+    def adjust_workspace_count(self, workspace_id: WorkspaceId, change: int) -> None:
+        """Adjust a workspace's queued-run count when the transaction ends."""
+        self.queued_deltas[workspace_id] += change
+
+    def write_counts(self) -> None:
+        """Write the counter changes in workspace ID order, as all writers do to avoid deadlocks."""
+        for workspace_id, change in sorted(self.queued_deltas.items()):
+            counter = self._insert(workspace_counters).values(
+                workspace_id=workspace_id, part=self._counter_shard, queued=change
+            )
+            self.connection.execute(
+                counter.on_conflict_do_update(
+                    index_elements=["workspace_id", "part"],
+                    set_={"queued": workspace_counters.c.queued + counter.excluded.queued},
+                )
+            )
+
+    def close_if_empty(self, session_id: SessionId) -> None:
+        """Move a session from `closing` to `closed` if it has no queued or active runs."""
+        row = self.connection.execute(
+            select(sessions.c.state, sessions.c.queued_count).where(sessions.c.id == session_id)
+        ).one()
+        if row.state == "closing" and row.queued_count == 0 and not self.hot.active_sessions([session_id]):
+            self.connection.execute(
+                update(sessions).where(sessions.c.id == session_id).values(state="closed", closed_at=now())
+            )
+
+
+class Savepoint:
+    """Savepoint that also rolls back the transaction's in-memory counters."""
+
+    def __init__(self, transaction: Transaction) -> None:
+        self._transaction = transaction
+        self._queued_deltas, self._dead_letter_counts = (
+            transaction.queued_deltas.copy(),
+            transaction.dead_letter_counts.copy(),
+        )
+        self._nested = transaction.connection.begin_nested()
+
+    def commit(self) -> None:
+        """Release the savepoint, keeping its changes."""
+        self._nested.commit()
+
+    def rollback(self) -> None:
+        """Undo the row and counter changes made since the savepoint."""
+        self._nested.rollback()
+        self._transaction.queued_deltas, self._transaction.dead_letter_counts = (
+            self._queued_deltas,
+            self._dead_letter_counts,
+        )
+
+
+def build_write_result(
+    look: SessionQueueState, *, applied: bool, status: RunStatus | None = None, number: int = 0, voided: bool = False
+) -> RunTransitionResult:
+    """Build the result of a write from the session's resulting queue state."""
+    return RunTransitionResult(
+        applied=applied,
+        waiting=look.waiting,
+        held=look.reasons,
+        until_in=look.until_in,
+        event_number=number,
+        status=status,
+        voided=voided,
+        priority=look.priority,
+    )

@@ -1,0 +1,1 @@
+"""SQL repositories for operating workers: commands, cordons and rolling restarts."""

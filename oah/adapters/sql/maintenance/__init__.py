@@ -1,0 +1,1 @@
+"""SQL repositories for maintenance: background jobs, requeues, dead letters and retention."""

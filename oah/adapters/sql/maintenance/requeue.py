@@ -1,0 +1,463 @@
+"""Requeue finished runs manually: singly, in batches or through a maintenance job.
+
+A job first records the matching runs as its items, so a run that fails again meanwhile is not requeued twice. It then
+processes the items in order, one chunk per transaction.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from sqlalchemy import Connection, Select, and_, bindparam, case, func, insert, or_, select, update
+
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
+from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.rows import RUN_COLUMNS, run_from_row, session_from_row
+from oah.adapters.sql.db.text import require_storable
+from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
+from oah.adapters.sql.dead_letter_writer import mark_redriven
+from oah.adapters.sql.maintenance.jobs import record_job_progress
+from oah.adapters.sql.runs.runs import EXCERPT_COLUMNS, clear_backoff
+from oah.adapters.sql.schema.maintenance import job_items, jobs
+from oah.adapters.sql.schema.runs import run_events, run_steps, runs, sessions
+from oah.core.model.event import EventType
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.run import ReadyClass, RecoveryState, Run, RunStatus
+from oah.core.model.session import SessionState
+from oah.errors import Conflict, NotFound
+from oah.ports.store.jobs import JobFence
+from oah.ports.store.protocol import AcceptedRun
+from oah.ports.store.requeue import RequeueCount, RequeueFilter, RequeueOutcome, RequeueResult
+
+
+@dataclass(frozen=True, slots=True)
+class RequeueOrigin:
+    """The actor, reason and job behind a manual requeue."""
+
+    by: str
+    reason: str | None = None
+    job_id: str | None = None
+
+    @property
+    def data(self) -> dict[str, Any]:
+        """Fields to include in events, steps and audit entries."""
+        more = {"reason": self.reason, "job_id": self.job_id}
+        return {"requeued_by": self.by, **{name: value for name, value in more.items() if value is not None}}
+
+
+def get_session_states(transaction: Transaction) -> dict[SessionId, SessionState]:
+    """Return the state of each locked session."""
+    return {session.id: session.state for session in map(session_from_row, transaction.sessions.values())}
+
+
+def check_requeue(run_id: RunId, run: Run | None, states: Mapping[SessionId, SessionState]) -> RequeueResult:
+    """Decide whether a run can be requeued.
+
+    A run whose session is missing from `states` was created after the initial read and is reported as not found.
+    """
+    if run is None or run.session_id not in states:
+        return RequeueResult(run_id, RequeueOutcome.NOT_FOUND)
+    if not run.status.terminal:
+        return RequeueResult(run_id, RequeueOutcome.INVALID_STATUS, run=run)
+    if states[run.session_id] is not SessionState.OPEN:
+        return RequeueResult(run_id, RequeueOutcome.SESSION_CLOSED, run=run)
+    return RequeueResult(run_id, RequeueOutcome.REQUEUED, run=run)
+
+
+def requeue_locked_run(transaction: Transaction, run: Run, *, by: str, reason: str | None = None) -> AcceptedRun:
+    """Requeue one run that was read under its session's lock, or raise `Conflict`."""
+    states = get_session_states(transaction)
+    match check_requeue(run.id, run, states).outcome:
+        case RequeueOutcome.INVALID_STATUS:
+            raise Conflict(f"run {run.id} is {run.status}, not ended", code="run_requeue_invalid_status")
+        case RequeueOutcome.SESSION_CLOSED:
+            raise Conflict(f"session {run.session_id} is {states[run.session_id]}", code="session_closed")
+        case _:
+            pass
+    [accepted] = requeue_locked_runs(transaction, [run], RequeueOrigin(by, reason))
+    row = transaction.connection.execute(select(*pick_columns(runs, RUN_COLUMNS)).where(runs.c.id == run.id)).one()
+    return replace(accepted, run=run_from_row(row))
+
+
+def requeue_locked_runs(transaction: Transaction, found: Sequence[Run], wish: RequeueOrigin) -> list[AcceptedRun]:
+    """Append finished runs to the queues of their locked, open sessions, in the given order.
+
+    Each run's failure and recovery counters are added to `recovery.total` and reset. It gets a step, an event and an
+    audit entry, and any dead letter is marked redriven. The returned runs are updated in memory rather than reread.
+    """
+    if not found:
+        return []
+    connection = transaction.connection
+    for session_id in {run.session_id for run in found}:
+        if session_from_row(transaction.sessions[session_id]).holds:
+            clear_backoff(transaction, session_id)  # a manual requeue skips the retry backoff
+    letters = mark_redriven(transaction, [run.id for run in found], by=wish.by)
+    numbers = _SequenceAllocator(connection, {run.session_id for run in found})
+    events: list[dict[str, Any]] = []
+    webhook_events: list[tuple[str, int]] = []
+    rows: list[dict[str, Any]] = []
+    event_data: dict[RunId, dict[str, Any]] = {}
+    last: dict[RunId, int] = {}
+    for run in found:
+        if (letter := letters.get(run.id)) is not None:
+            data = {"dead_letter_id": letter, "kind": "run", "by": wish.by}
+            events.append(
+                _build_event_row(
+                    run, EventType.DEAD_LETTER_REDRIVEN, numbers.allocate_event_number(run.session_id), data
+                )
+            )
+            webhook_events.append((run.session_id, events[-1]["number"]))
+        position = numbers.allocate_position(run.session_id)
+        event_data[run.id] = {**wish.data, "position": position, "previous_status": run.status.value}
+        last[run.id] = numbers.allocate_event_number(run.session_id)
+        events.append(_build_event_row(run, EventType.RUN_QUEUED, last[run.id], event_data[run.id]))
+        rows.append({"the_run": run.id, "new_position": position, "new_recovery": _build_recovery_record(run, wish.by)})
+    connection.execute(_build_requeue_update(), rows)
+    connection.execute(insert(run_events).values(at=now()), events)
+    transaction.hot.enqueue_webhook_deliveries(webhook_events)
+    numbers.write(connection)
+    _adjust_workspace_counts(transaction, found)
+    _insert_requeue_steps(connection, found, event_data)
+    _audit_requeues(connection, found, event_data, letters, wish)
+    lanes = {run.session_id: session_from_row(transaction.sessions[run.session_id]).lane for run in found}
+    return [
+        AcceptedRun(
+            replace(run, status=RunStatus.QUEUED, position=event_data[run.id]["position"], ended_at=None, error=None),
+            lanes[run.session_id],
+            ReadyClass(run.run_class.value),
+            None,
+            last[run.id],
+        )
+        for run in found
+    ]
+
+
+class _SequenceAllocator:
+    """In-memory allocator of queue positions and event numbers for locked sessions."""
+
+    def __init__(self, connection: Connection, ids: Iterable[SessionId]) -> None:
+        statement = select(sessions.c.id, sessions.c.next_position, sessions.c.event_seq).where(
+            sessions.c.id.in_(list(ids))
+        )
+        self._next = {row.id: [row.next_position, row.event_seq] for row in connection.execute(statement)}
+        self._added: Counter[SessionId] = Counter()
+
+    def allocate_position(self, session_id: SessionId) -> int:
+        """Allocate a queue position and count one more queued run."""
+        self._added[session_id] += 1
+        taken: int = self._next[session_id][0]
+        self._next[session_id][0] += 1
+        return taken
+
+    def allocate_event_number(self, session_id: SessionId) -> int:
+        """Allocate an event number."""
+        self._next[session_id][1] += 1
+        return int(self._next[session_id][1])
+
+    def write(self, connection: Connection) -> None:
+        """Write the updated counters to the session rows."""
+        connection.execute(
+            update(sessions)
+            .where(sessions.c.id == bindparam("the_session"))
+            .values(
+                next_position=bindparam("next"),
+                event_seq=bindparam("last"),
+                queued_count=sessions.c.queued_count + bindparam("added"),
+            ),
+            [
+                {"the_session": session_id, "next": position, "last": number, "added": self._added[session_id]}
+                for session_id, (position, number) in sorted(self._next.items())
+            ],
+        )
+
+
+def _build_event_row(run: Run, kind: EventType, number: int, data: Mapping[str, Any]) -> dict[str, Any]:
+    values = {"session_id": run.session_id, "number": number, "run_id": run.id, "attempt": run.attempt}
+    return {**values, "type": kind.value, "data": dict(data)}
+
+
+def _adjust_workspace_counts(transaction: Transaction, found: Sequence[Run]) -> None:
+    for workspace_id, added in sorted(Counter(run.workspace_id for run in found).items()):
+        transaction.adjust_workspace_count(workspace_id, added)
+
+
+def _insert_requeue_steps(
+    connection: Connection, found: Sequence[Run], event_data: Mapping[RunId, Mapping[str, Any]]
+) -> None:
+    """Append a `run.requeued` step to each run."""
+    last = select(run_steps.c.run_id, func.max(run_steps.c.number)).where(
+        run_steps.c.run_id.in_([run.id for run in found])
+    )
+    numbers: defaultdict[str, int] = defaultdict(int)
+    numbers.update({row[0]: row[1] for row in connection.execute(last.group_by(run_steps.c.run_id))})
+    rows = [
+        {"run_id": run.id, "number": numbers[run.id] + 1, "attempt": run.attempt, "kind": "system"}
+        | {"name": "run.requeued", "data": dict(event_data[run.id])}
+        for run in found
+    ]
+    connection.execute(insert(run_steps).values(at=now()), rows)
+
+
+def _audit_requeues(
+    connection: Connection,
+    found: Sequence[Run],
+    event_data: Mapping[RunId, Mapping[str, Any]],
+    letters: Mapping[RunId, str],
+    wish: RequeueOrigin,
+) -> None:
+    def row(action: str, subject: str, run: Run, more: Mapping[str, Any]) -> dict[str, Any]:
+        return build_audit_entry(wish.by, action, subject, {"workspace_id": run.workspace_id, **more})
+
+    rows = [row("run.requeued", run.id, run, {"session_id": run.session_id, **event_data[run.id]}) for run in found]
+    rows += [
+        row("dead_letter.redriven", letters[run.id], run, {"run_id": run.id}) for run in found if run.id in letters
+    ]
+    write_audit_entries(connection, rows)
+
+
+def _build_recovery_record(run: Run, by: str) -> dict[str, Any]:
+    recovery = dict(run.recovery or {})
+    total = recovery.get("total") or {}
+    recovery.update(
+        state=RecoveryState.REQUEUED.value,
+        strategy="manual",
+        attempts=0,
+        reason="manual_requeue",
+        manual_requeue_count=recovery.get("manual_requeue_count", 0) + 1,
+        last_manual_requeue_by=by,
+        total={
+            "recovery_attempts": total.get("recovery_attempts", 0) + run.recovery_attempts,
+            "failed_attempts": total.get("failed_attempts", 0) + run.failed_attempts,
+        },
+    )
+    return recovery
+
+
+def _build_requeue_update() -> Any:
+    """Build the bulk UPDATE that requeues runs.
+
+    It clears start timeouts and past deadlines, which would otherwise end the runs again immediately.
+    """
+    cleared: dict[str, Any] = dict.fromkeys(
+        (
+            "due_at", "start_by", "started_at", "ended_at", "cancel_requested_at", "cancel_requested_by", "error_code",
+            "error_message", "result", "result_blob", "exit_code", "worker_id", "claim_token", "stop_reason",
+        )
+    )  # fmt: skip
+    return (
+        update(runs)
+        .where(runs.c.id == bindparam("the_run"))
+        .values(
+            **cleared,
+            status=RunStatus.QUEUED.value,
+            deferred=False,
+            voided=False,
+            position=bindparam("new_position"),
+            queued_reason="requeued",
+            queued_at=now(),
+            dispatched_epoch="",
+            recovery_attempts=0,
+            failed_attempts=0,
+            deadline_at=case((runs.c.deadline_at <= now(), None), else_=runs.c.deadline_at),
+            recovery=bindparam("new_recovery"),
+            recovery_state=RecoveryState.REQUEUED.value,
+        )
+    )
+
+
+ENDED = ("completed", "failed", "cancelled", "timed_out")
+
+
+class RequeueRepository(Repository):
+    """Repository for manual requeues."""
+
+    def requeue(
+        self, run_id: RunId, workspace_id: WorkspaceId | None, *, by: str, reason: str | None = None
+    ) -> AcceptedRun:
+        """Requeue a finished run.
+
+        Raises:
+            NotFound: If the run does not exist.
+            Conflict: If the run has not finished or its session is not open.
+        """
+        require_storable(by=by, reason=reason)
+        with self._database.read() as connection:
+            found = _load_runs(connection, [run_id], workspace_id).get(run_id)
+        if found is None:
+            raise NotFound(f"no run {run_id}")
+        with self._transaction([found.session_id]) as transaction:
+            run = _load_runs(transaction.connection, [run_id], workspace_id).get(run_id)
+            if run is None:
+                raise NotFound(f"no run {run_id}")
+            return requeue_locked_run(transaction, run, by=by, reason=reason)
+
+    def requeue_runs(
+        self,
+        run_ids: Sequence[RunId],
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        reason: str | None = None,
+        dry_run: bool = False,
+    ) -> list[RequeueResult]:
+        """Requeue runs in one transaction and return an outcome for each."""
+        require_storable(by=by, reason=reason)
+        unique_ids = list(dict.fromkeys(run_ids))
+        with self._database.read() as connection:
+            found = _load_runs(connection, unique_ids, workspace_id)
+            if dry_run:
+                session_query = select(sessions.c.id, sessions.c.state)
+                rows = connection.execute(
+                    session_query.where(sessions.c.id.in_([run.session_id for run in found.values()]))
+                )
+                states = {row.id: SessionState(row.state) for row in rows}
+                return [check_requeue(run_id, found.get(run_id), states) for run_id in unique_ids]
+        with self._transaction(run.session_id for run in found.values()) as transaction:
+            results = _requeue_eligible(transaction, unique_ids, workspace_id, RequeueOrigin(by, reason))
+        return [results[run_id] for run_id in unique_ids]
+
+    def count_requeue(self, where: RequeueFilter, *, sample: int = 20) -> RequeueCount:
+        """Count the matching runs and return a sample in requeue order."""
+        with self._database.read() as connection:
+            total = connection.execute(_apply_filter(select(func.count()), where)).scalar_one()
+            first = (
+                _apply_filter(select(*EXCERPT_COLUMNS), where)
+                .order_by(runs.c.session_id, runs.c.position)
+                .limit(sample)
+            )
+            return RequeueCount(int(total), [run_from_row(row) for row in connection.execute(first)])
+
+    def stage_requeue_by_filter(self, fence: JobFence, where: RequeueFilter, *, last: str, limit: int = 5_000) -> None:
+        """Add the next page of matching runs to the job's items, paginating by session and position."""
+        with self._database.write() as connection:
+            job = connection.execute(select(jobs).where(jobs.c.id == fence.job_id)).one()
+            statement = _apply_filter(select(runs.c.id, runs.c.session_id, runs.c.position), where).where(
+                runs.c.ended_at <= job.created_at
+            )
+            if job.cursor:
+                position, session_id = job.cursor.split(" ", 1)
+                behind = and_(runs.c.session_id == session_id, runs.c.position > int(position))
+                statement = statement.where(or_(runs.c.session_id > session_id, behind))
+            rows = connection.execute(statement.order_by(runs.c.session_id, runs.c.position).limit(limit)).all()
+            cursor = last if len(rows) < limit else f"{rows[-1].position} {rows[-1].session_id}"
+            record_job_progress(connection, fence, cursor=cursor, total=len(rows))
+            _write_items(connection, fence.job_id, job.total, [row.id for row in rows])
+
+    def stage_requeue_by_ids(
+        self, fence: JobFence, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, last: str
+    ) -> None:
+        """Add the given runs to the job's items in one transaction."""
+        unique_ids = dict.fromkeys(run_ids)
+        with self._database.write() as connection:
+            statement = select(runs.c.id).where(runs.c.id.in_(list(unique_ids)))
+            if workspace_id is not None:
+                statement = statement.where(runs.c.workspace_id == workspace_id)
+            known = connection.execute(statement.order_by(runs.c.session_id, runs.c.position)).scalars().all()
+            unknown = unique_ids.keys() - set(known)
+            record_job_progress(connection, fence, cursor=last, total=len(unique_ids))
+            _write_items(connection, fence.job_id, 0, [*known, *sorted(unknown)])
+
+    def requeue_items(
+        self, fence: JobFence, workspace_id: WorkspaceId | None, *, by: str, reason: str | None, limit: int = 100
+    ) -> list[AcceptedRun] | None:
+        """Requeue the job's next chunk of items, or return None if none are left."""
+        waiting = (
+            select(job_items.c.number, job_items.c.subject)
+            .where(job_items.c.job_id == fence.job_id, job_items.c.number > _select_processed_count(fence))
+            .order_by(job_items.c.number)
+            .limit(limit)
+        )
+        with self._database.read() as connection:
+            items = connection.execute(waiting).all()
+            found = _load_runs(connection, [row.subject for row in items], workspace_id)
+        if not items:
+            return None
+        with self._transaction(run.session_id for run in found.values()) as transaction:
+            subjects = [RunId(row.subject) for row in items]
+            results = _requeue_eligible(transaction, subjects, workspace_id, RequeueOrigin(by, reason, fence.job_id))
+            ordered_results = [results[run_id] for run_id in subjects]
+            accepted = [each.accepted for each in ordered_results if each.accepted is not None]
+            transaction.connection.execute(
+                update(job_items)
+                .where(job_items.c.job_id == fence.job_id, job_items.c.number == bindparam("item"))
+                .values(outcome=bindparam("became")),
+                [
+                    {"item": row.number, "became": each.outcome.value}
+                    for row, each in zip(items, ordered_results, strict=True)
+                ],
+            )
+            # Check the fence last. If the job was taken over, this raises and rolls back the chunk.
+            record_job_progress(transaction.connection, fence, done=len(accepted), failed=len(items) - len(accepted))
+        return accepted
+
+    def count_job_outcomes(self, job_id: str) -> Mapping[str, int]:
+        """Count a job's items by outcome."""
+        statement = select(job_items.c.outcome, func.count()).where(job_items.c.job_id == job_id)
+        with self._database.read() as connection:
+            return {row[0]: int(row[1]) for row in connection.execute(statement.group_by(job_items.c.outcome))}
+
+
+def _select_processed_count(fence: JobFence) -> Any:
+    """Build a subquery for the last processed item number.
+
+    Items are processed in order, so it equals done plus failed.
+    """
+    return select(jobs.c.done + jobs.c.failed).where(jobs.c.id == fence.job_id).scalar_subquery()
+
+
+def _write_items(connection: Connection, job_id: str, before: int, subjects: Sequence[str]) -> None:
+    rows = [
+        {"job_id": job_id, "number": number, "subject": subject, "outcome": RequeueOutcome.WAITING.value}
+        for number, subject in enumerate(subjects, start=before + 1)
+    ]
+    if rows:
+        connection.execute(insert(job_items), rows)
+
+
+def _apply_filter(statement: Select[Any], where: RequeueFilter) -> Select[Any]:
+    statement = statement.select_from(runs).where(
+        runs.c.status.in_([status.value for status in where.status if status.terminal])
+    )
+    for column, value in (
+        (runs.c.workspace_id, where.workspace_id),
+        (runs.c.session_id, where.session_id),
+        (runs.c.error_code, where.error_code),
+        (runs.c.recovery_state, where.recovery_state),
+    ):
+        if value is not None:
+            statement = statement.where(column == value)
+    if where.created_after is not None:
+        statement = statement.where(runs.c.created_at > where.created_after)
+    if where.since is not None:
+        statement = statement.where(runs.c.ended_at >= where.since)
+    if where.until is not None:
+        statement = statement.where(runs.c.ended_at <= where.until)
+    if where.agent is not None:
+        session_query = select(sessions.c.id).where(sessions.c.id == runs.c.session_id, sessions.c.agent == where.agent)
+        statement = statement.where(session_query.exists())
+    return statement
+
+
+def _load_runs(connection: Connection, run_ids: Sequence[str], workspace_id: WorkspaceId | None) -> dict[RunId, Run]:
+    """Load the given runs of the workspace, with truncated input and no result."""
+    statement = select(*EXCERPT_COLUMNS).where(runs.c.id.in_(run_ids))
+    if workspace_id is not None:
+        statement = statement.where(runs.c.workspace_id == workspace_id)
+    return {run.id: run for run in map(run_from_row, connection.execute(statement))} if run_ids else {}
+
+
+def _requeue_eligible(
+    transaction: Transaction, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, wish: RequeueOrigin
+) -> dict[RunId, RequeueResult]:
+    """Check each run under its session's lock and requeue the eligible ones, preserving their order per session."""
+    found = _load_runs(transaction.connection, run_ids, workspace_id)
+    states = get_session_states(transaction)
+    results = {run_id: check_requeue(run_id, found.get(run_id), states) for run_id in run_ids}
+    eligible = [found[run_id] for run_id, each in results.items() if each.outcome is RequeueOutcome.REQUEUED]
+    eligible.sort(key=lambda run: (run.session_id, run.position))
+    for accepted in requeue_locked_runs(transaction, eligible, wish):
+        results[accepted.run.id] = RequeueResult(accepted.run.id, RequeueOutcome.REQUEUED, accepted)
+    return results

@@ -1,0 +1,1 @@
+"""SQL repositories for mailboxes, stored messages and their delivery to agents."""

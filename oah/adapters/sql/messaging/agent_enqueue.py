@@ -1,0 +1,374 @@
+"""Queue messages for agents within the caller's transaction.
+
+A send to a session's mailbox calls `queue_for_agent` in the transaction that stores the message. Any run needed to
+deliver the message is created in that transaction too. Lock order: session rows by ID, then mailbox rows by ID.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any
+
+from sqlalchemy import and_, select, update
+
+from oah.adapters.sql.columns import MICROSECOND, now_plus_us
+from oah.adapters.sql.db.rows import decode_json
+from oah.adapters.sql.db.statements import CommandRow
+from oah.adapters.sql.db.transaction import Transaction
+from oah.adapters.sql.messaging.agent_transitions import (
+    EventNumbers,
+    append_message_event,
+    fail_message,
+    insert_agent_message,
+    requeue_message,
+    transition_message,
+)
+from oah.adapters.sql.messaging.wakes import (
+    CLAIMED_BY_ACTIVE_ATTEMPT,
+    insert_queued_run,
+    match_pending_messages,
+    new_id,
+    reload_session,
+    wake_if_due,
+)
+from oah.adapters.sql.schema.messaging import agent_messages, messages
+from oah.adapters.sql.schema.runs import WORKER_LOST, run_attempts, sessions, worker_commands
+from oah.core.model.delivery import InjectionOutcome
+from oah.core.model.event import EventType
+from oah.core.model.ids import SessionId, WorkerId
+from oah.core.model.mailbox import Mailbox
+from oah.core.model.message import MessageMode, MessageState, Sender
+from oah.core.model.run import RunClass, RunKind
+from oah.core.model.session import Session, SessionState
+from oah.core.policy.wake import SESSION_CLOSED, Rules, Undeliverable
+from oah.errors import Conflict, InvalidRequest, LimitReached
+from oah.ports.store.commands import CommandKind, InputDelivery
+from oah.ports.store.mailboxes import AgentDeliveryOptions, NewMessage
+from oah.ports.store.protocol import AcceptedRun
+
+DEFAULT_WAKE_INTERVAL = Rules().pause
+"""Interval between wakes when the configured one is not available.
+
+It applies to delayed messages, redriven messages and steer messages that missed their turn.
+"""
+UNSETTLED = (MessageState.QUEUED.value, MessageState.DELIVERED.value)
+
+
+@dataclass(frozen=True, slots=True)
+class QueuedForAgent:
+    """Result of queuing a message for an agent.
+
+    Attributes:
+        event_number: Number of the session's last event.
+        wake: Run created for the message. Enqueue it in the broker after the commit; the relay is the fallback.
+        look: Worker to notify so that it steers the message into the active turn.
+    """
+
+    event_number: int
+    wake: AcceptedRun | None = None
+    look: WorkerId | None = None
+
+
+def queue_for_agent(
+    transaction: Transaction,
+    mailbox: Mailbox,
+    message: NewMessage,
+    for_agent: AgentDeliveryOptions | None,
+    *,
+    seq: int | None,
+) -> QueuedForAgent:
+    """Queue a message for the agent of the mailbox's session, which must be locked.
+
+    `seq` is the message's sequence number in the mailbox. Pass None for a delayed message and call
+    `activate_delayed_message` when it is due. Errors are raised before anything is written.
+
+    Raises:
+        Conflict: With code `session_closed`, if the session is not open.
+        LimitReached: With code `mailbox_full`, if `mailbox.max_messages` messages are unsettled.
+        InvalidRequest: If the payload is not valid text.
+    """
+    assert mailbox.session_id is not None  # only called for session mailboxes
+    options = for_agent or AgentDeliveryOptions(mode=MessageMode.WAIT, sender=Sender(by=message.sender or ""))
+    session = reload_session(transaction, mailbox.session_id)
+    _validate_message(session, mailbox, message, options)
+    sender = {"by": options.sender.by, "session_id": options.sender.session_id, "run_id": options.sender.run_id}
+    values: dict[str, Any] = {
+        "message_id": message.id,
+        "workspace_id": message.workspace_id,
+        "session_id": session.id,
+        "seq": seq,
+        "mode": options.mode.value,
+        "delivery_id": new_id("dlv"),
+        "sender": sender,
+        "callback": options.callback,
+        "expires_at": None if message.ttl is None else now_plus_us(message.ttl // MICROSECOND),
+    }
+    insert_agent_message(transaction, values)
+    row, event_numbers = _read_row(transaction, message.id), EventNumbers()
+    event_data = {"sender": sender, "priority": message.priority.label, "size": len(message.payload)}
+    append_message_event(
+        transaction,
+        row,
+        EventType.MESSAGE_QUEUED,
+        told_of=event_numbers,
+        delayed=True if seq is None else None,
+        **event_data,
+    )
+    if seq is None:
+        return QueuedForAgent(event_numbers[session.id])
+    return _route_message(transaction, session, row, message.payload.decode(), event_numbers, pause=message.wake_pause)
+
+
+def _validate_message(session: Session, mailbox: Mailbox, message: NewMessage, asked: AgentDeliveryOptions) -> None:
+    if session.state is not SessionState.OPEN:
+        raise Conflict(f"session {session.id} is {session.state}", code=SESSION_CLOSED)
+    if mailbox.max_messages and session.unsettled >= mailbox.max_messages:
+        raise LimitReached(
+            f"session {session.id} has {session.unsettled} messages that are not settled",
+            code="mailbox_full",
+            hint="wait until its agent has taken some",
+        )
+    try:
+        text = message.payload.decode()
+    except UnicodeDecodeError:
+        raise InvalidRequest("a message for an agent is text in UTF-8", code="not_text") from None
+    if "\0" in text:
+        raise InvalidRequest("a message for an agent has no NUL", code="not_text")
+    if asked.mode is MessageMode.RUN and not text.strip():
+        raise InvalidRequest("a message that becomes a run has a text")
+
+
+def activate_delayed_message(
+    transaction: Transaction,
+    session_id: SessionId,
+    message_id: str,
+    *,
+    seq: int,
+    pause: timedelta = DEFAULT_WAKE_INTERVAL,
+) -> QueuedForAgent:
+    """Set the sequence number of a delayed message that is due, and route it. The session must be locked."""
+    transaction.connection.execute(
+        update(agent_messages).where(agent_messages.c.message_id == message_id).values(seq=seq)
+    )
+    row, session = _read_row(transaction, message_id), reload_session(transaction, session_id)
+    if row is None or row.state != MessageState.QUEUED.value:
+        return QueuedForAgent(0)
+    payload = transaction.connection.execute(select(messages.c.payload).where(messages.c.id == message_id)).scalar_one()
+    return _route_message(transaction, session, row, bytes(payload).decode(), EventNumbers(), pause=pause)
+
+
+def _route_message(
+    transaction: Transaction, session: Session, row: Any, text: str, told_of: EventNumbers, *, pause: timedelta
+) -> QueuedForAgent:
+    """Route a message by its mode: create a run, steer the active turn, wake the agent, or leave it queued."""
+    if row.mode == MessageMode.RUN.value:
+        if session.state is not SessionState.OPEN:  # closed while the message was delayed
+            return QueuedForAgent(_fail_for_closed_session(transaction, row, told_of))
+        run = insert_queued_run(transaction, session, RunKind.PROMPT, text, metadata={"message_id": row.message_id})
+        _update_row(transaction, row.message_id, run_id=run.run.id)
+        return QueuedForAgent(run.event_number, run)
+    worker_id = steer_active_turn(transaction, session, row, text) if row.mode == MessageMode.STEER.value else None
+    accepted = None
+    if worker_id is None:
+        accepted = wake_or_fail_pending(
+            transaction, session, told_of, pause=pause, by_run=bool((decode_json(row.sender) or {}).get("run_id"))
+        )
+    number = max(told_of.get(session.id, 0), 0 if accepted is None else accepted.event_number)
+    return QueuedForAgent(number, accepted, worker_id)
+
+
+def _fail_for_closed_session(transaction: Transaction, row: Any, told_of: EventNumbers) -> int:
+    fail_message(transaction, row, SESSION_CLOSED, told_of=told_of)
+    return told_of[SessionId(row.session_id)]
+
+
+def steer_active_turn(transaction: Transaction, session: Session, row: Any, text: str) -> WorkerId | None:
+    """Queue a steer command for the active turn and return its worker, or None if no turn can be steered."""
+    active = transaction.hot.active_run(session.id)
+    if active is None or active.stopping or active.waiting or active.worker_id is None:
+        return None
+    sender = decode_json(row.sender) or {}
+    data = json.dumps({"text": text, "message_id": row.message_id, "sender": sender}, ensure_ascii=False)
+    command = CommandRow(
+        active.worker_id, CommandKind.STEER, sender.get("by", ""), active.run_id, active.attempt, data, row.delivery_id
+    )
+    transaction.hot.insert_command(command)
+    _update_row(transaction, row.message_id, run_id=active.run_id, attempt=active.attempt)
+    return WorkerId(active.worker_id)
+
+
+def wake_or_fail_pending(
+    transaction: Transaction,
+    session: Session,
+    told_of: EventNumbers,
+    *,
+    pause: timedelta,
+    by_run: bool = False,
+    repeated: bool = False,
+) -> AcceptedRun | None:
+    """Create a wake for pending messages, or dead-letter them if they can never be delivered.
+
+    `repeated` is passed to the policy in `oah.core.policy.wake`.
+    """
+    run_class = RunClass.SUBAGENT if by_run else RunClass.INTERACTIVE
+    decision, accepted = wake_if_due(transaction, session, pause=pause, run_class=run_class, repeated=repeated)
+    if isinstance(decision, Undeliverable):
+        fail_pending_messages(transaction, session.id, decision.code, told_of=told_of)
+    return accepted
+
+
+def fail_pending_messages(
+    transaction: Transaction, session_id: SessionId, code: str, *, told_of: EventNumbers, untold: bool = False
+) -> int:
+    """Dead-letter the pending messages of a locked session and return their count.
+
+    Messages from sessions that this transaction has not locked are left to the sweep, which can lock and notify the
+    sender. Set `untold` to dead-letter those too.
+    """
+    rows = transaction.connection.execute(
+        select(agent_messages).where(*match_pending_messages(session_id)).order_by(agent_messages.c.seq)
+    ).all()
+    origins = {row.message_id: (decode_json(row.sender) or {}).get("session_id") for row in rows}
+    unlocked_senders = {each for each in origins.values() if each is not None and each not in transaction.sessions}
+    existing = select(sessions.c.id).where(sessions.c.id.in_(unlocked_senders))
+    deferred_senders = set(transaction.connection.execute(existing).scalars()) if unlocked_senders else set()
+    to_fail = [row for row in rows if untold or origins[row.message_id] not in deferred_senders]
+    for row in to_fail:
+        fail_message(transaction, row, code, told_of=told_of)
+    return len(to_fail)
+
+
+CLAIMED_BY_ENDED_ATTEMPT = and_(agent_messages.c.run_id.is_not(None), ~CLAIMED_BY_ACTIVE_ATTEMPT)
+"""Matches messages claimed by an attempt that is no longer active."""
+
+
+def release_ended_claims(transaction: Transaction, session_id: SessionId, *, told_of: EventNumbers) -> int:
+    """Release messages claimed by ended attempts and return how many went from delivered back to queued.
+
+    A delivered steer message is acknowledged when its turn ends, unless the attempt was lost with its worker. All other
+    messages become available for delivery again.
+    """
+    c, returned = agent_messages.c, 0
+    conditions = (
+        c.session_id == session_id,
+        c.state.in_(UNSETTLED),
+        CLAIMED_BY_ENDED_ATTEMPT,
+        c.mode != MessageMode.RUN.value,
+    )
+    for row in transaction.connection.execute(select(agent_messages).where(*conditions).order_by(c.seq)).all():
+        steered, delivered = row.mode == MessageMode.STEER.value, row.state == MessageState.DELIVERED.value
+        if steered and delivered and not _was_attempt_lost(transaction, row):
+            transition_message(transaction, row, MessageState.ACKED, told_of=told_of, by="turn")
+            continue
+        values: dict[str, Any] = {"run_id": None, "attempt": 0}
+        if delivered:
+            transition_message(transaction, row, MessageState.QUEUED, told_of=told_of)
+            values["redelivered"] = True
+            returned += 1
+        elif steered and _was_command_taken(transaction, row):
+            values["redelivered"] = True  # the worker took the command but never reported a result
+        _update_row(transaction, row.message_id, **values)
+    return returned
+
+
+def _was_attempt_lost(transaction: Transaction, row: Any) -> bool:
+    """Return whether the attempt that claimed the message was lost with its worker."""
+    c = run_attempts.c
+    outcome = select(c.outcome).where(c.run_id == row.run_id, c.attempt == row.attempt)
+    return transaction.connection.execute(outcome).scalar() == WORKER_LOST
+
+
+def _was_command_taken(transaction: Transaction, row: Any) -> bool:
+    statement = select(worker_commands.c.taken_at).where(worker_commands.c.request_id == row.delivery_id)
+    return transaction.connection.execute(statement).scalar() is not None
+
+
+def record_steer_result(
+    transaction: Transaction, session_id: SessionId, delivery_id: str, delivery: InputDelivery
+) -> AcceptedRun | None:
+    """Record the result of steering a message into an active turn.
+
+    An undelivered message waits for the next turn boundary. Returns the wake run created for it, if any.
+    """
+    c = agent_messages.c
+    row = transaction.connection.execute(
+        select(agent_messages).where(
+            c.session_id == session_id, c.delivery_id == delivery_id, c.state == MessageState.QUEUED.value
+        )
+    ).first()
+    if row is None:
+        return None
+    event_numbers = EventNumbers()
+    if delivery in (InputDelivery.DELIVERED, InputDelivery.UNVERIFIED):
+        outcome = InjectionOutcome.CONFIRMED if delivery is InputDelivery.DELIVERED else InjectionOutcome.UNVERIFIED
+        transition_message(transaction, row, MessageState.DELIVERED, told_of=event_numbers, outcome=outcome.value)
+        if row.run_id is None:  # released and not claimed again, so its turn has ended
+            transition_message(
+                transaction,
+                _read_row(transaction, row.message_id),
+                MessageState.ACKED,
+                told_of=event_numbers,
+                by="turn",
+            )
+        return None
+    _update_row(transaction, row.message_id, run_id=None, attempt=0, outcome=None)
+    return wake_or_fail_pending(
+        transaction, reload_session(transaction, session_id), event_numbers, pause=DEFAULT_WAKE_INTERVAL
+    )
+
+
+def withdraw_for_agent(transaction: Transaction, session_id: SessionId, message_id: str) -> bool:
+    """Withdraw a manually deleted message from a locked session.
+
+    Returns False if it is already settled or is being delivered.
+    """
+    row = transaction.connection.execute(
+        select(agent_messages).where(
+            agent_messages.c.message_id == message_id,
+            agent_messages.c.session_id == session_id,
+            agent_messages.c.state == MessageState.QUEUED.value,
+            agent_messages.c.mode != MessageMode.RUN.value,
+            ~CLAIMED_BY_ACTIVE_ATTEMPT,
+        )
+    ).first()
+    if row is None:
+        return False
+    transition_message(transaction, row, MessageState.DEAD, told_of=EventNumbers(), reason="withdrawn")
+    return True
+
+
+def redrive_for_agent(transaction: Transaction, message_id: str, *, by: str) -> AcceptedRun | None:
+    """Requeue a dead or expired message of a locked session, or raise `Conflict`."""
+    row = _read_row(transaction, message_id)
+    if row is None or row.session_id not in transaction.sessions:
+        raise Conflict(f"message {message_id} is not there any more", code="not_redrivable")
+    session = reload_session(transaction, SessionId(row.session_id))
+    if session.state is not SessionState.OPEN:
+        raise Conflict(f"session {session.id} is {session.state}", code=SESSION_CLOSED)
+    if not MessageState(row.state).settled or row.state == MessageState.ACKED.value:
+        raise Conflict(f"message {message_id} is {row.state}", code="already_redriven")
+    event_numbers = EventNumbers()
+    requeue_message(transaction, row, told_of=event_numbers, by=by)
+    payload = transaction.connection.execute(select(messages.c.payload).where(messages.c.id == message_id)).scalar_one()
+    return _route_message(
+        transaction,
+        session,
+        _read_row(transaction, message_id),
+        bytes(payload).decode(),
+        event_numbers,
+        pause=DEFAULT_WAKE_INTERVAL,
+    ).wake
+
+
+def _read_row(transaction: Transaction, message_id: str) -> Any:
+    return transaction.connection.execute(
+        select(agent_messages).where(agent_messages.c.message_id == message_id)
+    ).first()
+
+
+def _update_row(transaction: Transaction, message_id: str, **values: Any) -> None:
+    transaction.connection.execute(
+        update(agent_messages).where(agent_messages.c.message_id == message_id).values(**values)
+    )

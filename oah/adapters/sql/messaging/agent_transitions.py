@@ -1,0 +1,183 @@
+"""State transitions of agent messages.
+
+The caller must have locked the recipient's and the sender's sessions. Each transition updates the row and appends an
+event. A final state decrements the session's unsettled count. A failure also writes a dead letter and an event in the
+sender's session.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sqlalchemy import insert, select, update
+
+from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.rows import decode_json
+from oah.adapters.sql.db.transaction import Transaction
+from oah.adapters.sql.dead_letter_writer import upsert_dead_letter
+from oah.adapters.sql.messaging.wakes import new_id
+from oah.adapters.sql.schema.maintenance import webhook_deliveries, webhooks
+from oah.adapters.sql.schema.messaging import agent_messages, messages
+from oah.adapters.sql.schema.runs import sessions
+from oah.core.lifecycle import MESSAGE
+from oah.core.model.event import EventType
+from oah.core.model.ids import RunId, SessionId
+from oah.core.model.message import MessageState
+from oah.ports.store.dead_letters import DeadLetterKind
+
+REASONS = {
+    "expired": "nobody took it in time",
+    "session_closed": "the session of the agent is closed",
+    "session_unrecoverable": "the agent is gone, and nothing can go on with its conversation",
+    "attempts_spent": "it was given to the agent too often without an end of its turn",
+    "agent_takes_no_messages": "the program of this session would take a message for a command",
+    "withdrawn": "it was deleted from the mailbox",
+    "run_not_started": "the run that it became was never started",
+}
+EventNumbers = dict[SessionId, int]
+"""Highest event number written to each session."""
+
+
+def track_event_number(numbers: EventNumbers, session_id: SessionId, number: int) -> None:
+    """Track the highest event number written to a session."""
+    numbers[session_id] = max(number, numbers.get(session_id, 0))
+
+
+def transition_message(
+    transaction: Transaction, row: Any, state: MessageState, *, told_of: EventNumbers, **details: Any
+) -> None:
+    """Move a message to `state` if its lifecycle allows it.
+
+    Extra keyword arguments become event data; `outcome`, `run_id`, `attempt` and `reason` also update their columns.
+    """
+    MESSAGE.require(MessageState(row.state), state)
+    values: dict[str, Any] = {"state": state.value}
+    if state is MessageState.DELIVERED:
+        values["delivered_at"] = now()
+    columns = {name: details[name] for name in ("outcome", "run_id", "attempt", "reason") if name in details}
+    if state.settled:
+        values |= {"ended_at": now()}
+        _adjust_unsettled_count(transaction, row.session_id, -1)
+        transaction.connection.execute(update(messages).where(messages.c.id == row.message_id).values(settled_at=now()))
+    transaction.connection.execute(
+        update(agent_messages).where(agent_messages.c.message_id == row.message_id).values(**values, **columns)
+    )
+    kind = EventType.MESSAGE_RETURNED if state is MessageState.QUEUED else EventType(f"message.{state.value}")
+    append_message_event(transaction, row, kind, told_of=told_of, **details)
+
+
+def append_message_event(
+    transaction: Transaction, row: Any, kind: EventType, *, told_of: EventNumbers, **details: Any
+) -> int:
+    """Append a message event, enqueue any callback and return the event number."""
+    data = {"message_id": row.message_id, "seq": row.seq, "mode": row.mode}
+    data |= {name: value for name, value in details.items() if value is not None and name not in ("run_id", "attempt")}
+    run_id, attempt = details.get("run_id", row.run_id), details.get("attempt", row.attempt)
+    run = None if run_id is None else RunId(run_id)
+    number = transaction.append_event(row.session_id, kind, run_id=run, attempt=attempt or 0, data=data)
+    track_event_number(told_of, row.session_id, number)
+    if row.callback is not None and kind is not EventType.MESSAGE_QUEUED:
+        _enqueue_callback(transaction, row, number, kind, run)
+    return number
+
+
+def _enqueue_callback(transaction: Transaction, row: Any, number: int, kind: EventType, run_id: RunId | None) -> None:
+    """Enqueue a delivery to the sender's chosen webhook, which provides URL validation and signing."""
+    active_webhook = select(webhooks.c.id).where(
+        webhooks.c.id == row.callback, webhooks.c.workspace_id == row.workspace_id, webhooks.c.active
+    )
+    if transaction.connection.execute(active_webhook).first() is None:
+        return
+    transaction.insert_or_ignore(
+        webhook_deliveries,
+        id=new_id("whd"),
+        webhook_id=row.callback,
+        workspace_id=row.workspace_id,
+        session_id=row.session_id,
+        number=number,
+        type=kind.value,
+        run_id=run_id,
+        next_at=now(),
+        created_at=now(),
+    )
+
+
+def fail_message(transaction: Transaction, row: Any, code: str, *, told_of: EventNumbers) -> None:
+    """Mark a message expired or dead, write its dead letter and notify the sender's session."""
+    reason = REASONS.get(code, code)
+    state = MessageState.EXPIRED if code == "expired" else MessageState.DEAD
+    transition_message(transaction, row, state, told_of=told_of, reason=code, attempts=row.attempts)
+    content = transaction.connection.execute(
+        select(messages.c.payload, messages.c.headers, messages.c.priority).where(messages.c.id == row.message_id)
+    ).first()
+    sender = decode_json(row.sender) or {}
+    letter: dict[str, Any] = {
+        "id": f"dl_{row.delivery_id}",
+        "workspace_id": row.workspace_id,
+        "kind": DeadLetterKind.MESSAGE.value,
+        "subject": row.message_id,
+        "session_id": row.session_id,
+        "code": code,
+        "reason": reason,
+        "payload": {
+            "message_id": row.message_id,
+            "session_id": row.session_id,
+            "seq": row.seq,
+            "mode": row.mode,
+            "sender": sender,
+            "outcome": row.outcome,
+            "redelivered": bool(row.redelivered),
+            "priority": 0 if content is None else content.priority,
+            "headers": "" if content is None else bytes(content.headers).decode("utf-8", "replace"),
+        },
+        "payload_bytes": None if content is None else bytes(content.payload),
+        "attempts": row.attempts,
+        "note": None,
+    }
+    upsert_dead_letter(transaction, letter, first_at=row.created_at)
+    data = {"dead_letter_id": letter["id"], "kind": "message", "code": code, "attempts": row.attempts}
+    number = transaction.append_event(row.session_id, EventType.DEAD_LETTER_ADDED, data=data)
+    track_event_number(told_of, row.session_id, number)
+    origin = sender.get("session_id")
+    if origin is not None and origin in transaction.sessions:
+        data = {"message_id": row.message_id, "to": row.session_id, "code": code, "reason": reason}
+        number = transaction.append_event(
+            SessionId(origin), EventType.MESSAGE_FAILED, run_id=sender.get("run_id"), data=data
+        )
+        track_event_number(told_of, SessionId(origin), number)
+
+
+def requeue_message(transaction: Transaction, row: Any, *, told_of: EventNumbers, by: str) -> None:
+    """Requeue a redriven message with a new delivery ID, a reset attempt count and no expiry."""
+    MESSAGE.require(MessageState(row.state), MessageState.QUEUED)
+    values = {
+        "state": MessageState.QUEUED.value,
+        "delivery_id": new_id("dlv"),
+        "attempts": 0,
+        "redelivered": row.redelivered or row.attempts > 0,
+        "outcome": None,
+        "run_id": None,
+        "attempt": 0,
+        "reason": None,
+        "ended_at": None,
+        "expires_at": None,
+    }
+    connection = transaction.connection
+    connection.execute(update(agent_messages).where(agent_messages.c.message_id == row.message_id).values(**values))
+    connection.execute(update(messages).where(messages.c.id == row.message_id).values(settled_at=None, expires_at=None))
+    _adjust_unsettled_count(transaction, row.session_id, 1)
+    append_message_event(
+        transaction, row, EventType.MESSAGE_QUEUED, told_of=told_of, redriven_by=by, run_id=None, attempt=0
+    )
+
+
+def insert_agent_message(transaction: Transaction, values: dict[str, Any]) -> None:
+    """Insert a message and increment its session's unsettled count."""
+    transaction.connection.execute(insert(agent_messages).values(**values, created_at=now()))
+    _adjust_unsettled_count(transaction, values["session_id"], 1)
+
+
+def _adjust_unsettled_count(transaction: Transaction, session_id: str, by: int) -> None:
+    transaction.connection.execute(
+        update(sessions).where(sessions.c.id == session_id).values(unsettled=sessions.c.unsettled + by)
+    )

@@ -1,0 +1,414 @@
+"""Queue groups: every group receives each message and leases it to one of its members.
+
+A group has one cursor per priority. Messages up to the cursor are done unless a `group_leases` row marks them as
+leased, delayed or available again. The cost of leasing therefore depends on the batch size, not on the group's history.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any
+
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    Integer,
+    Select,
+    and_,
+    delete,
+    exists,
+    func,
+    literal_column,
+    or_,
+    select,
+    union_all,
+    update,
+)
+
+from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.messaging.dead_letters import dead_letter_message
+from oah.adapters.sql.messaging.read import MessageCandidate, select_new_messages, take_within_limits
+from oah.adapters.sql.messaging.rows import (
+    IS_LIVE,
+    MAILBOX_COLUMNS,
+    MAILBOX_UNEXPIRED,
+    MESSAGE_UNEXPIRED,
+    delete_message_rows,
+    load_messages,
+    lock_mailbox,
+    lock_mailboxes,
+    lock_standalone_mailbox,
+    mailbox_from_row,
+    mark_mailboxes_changed,
+    read_database_time,
+)
+from oah.adapters.sql.schema.messaging import group_cursors, group_leases, mailboxes, messages
+from oah.core.model.ids import MailboxId
+from oah.core.model.mailbox import Mailbox
+from oah.core.model.message import Priority
+from oah.errors import InvalidRequest, NotFound
+from oah.ports.store.mailboxes import MAX_READ_BYTES, LeasedMessage
+
+SEEN_REFRESH_INTERVAL = timedelta(hours=1)
+"""How often `seen_at` is refreshed for a group whose polls find no messages."""
+ATTEMPTS_SPENT = "attempts_spent"
+ZERO_ATTEMPTS: ColumnElement[int] = literal_column("0", Integer()).label("attempts")
+
+
+class QueueGroupRepository(Repository):
+    """Repository for queue group cursors and leases."""
+
+    def lease_messages(
+        self,
+        mailbox_id: MailboxId,
+        group: str,
+        *,
+        holder: str,
+        limit: int,
+        lease: timedelta,
+        most_attempts: int,
+        priorities: Sequence[Priority] = tuple(Priority),
+        most_bytes: int = MAX_READ_BYTES,
+    ) -> list[LeasedMessage]:
+        """Lease available messages to a group member. An unlocked read comes first, so idle polling does not write."""
+        if limit < 1:
+            raise InvalidRequest("limit must be at least 1")
+        if self._is_group_idle(mailbox_id, group, priorities):
+            return []
+        with self._transaction() as transaction:
+            connection = transaction.connection
+            self._database.prefer_index_scans(connection)
+            mailbox, at = lock_standalone_mailbox(connection, mailbox_id)
+            cursors = _read_cursors(connection, mailbox_id, group)
+            while True:
+                candidates = _find_candidates(
+                    connection, mailbox_id, group, _cursor_positions(cursors, priorities), at, limit=limit
+                )
+                chosen = take_within_limits(candidates, limit=limit, most_bytes=most_bytes)
+                exhausted = [candidate for candidate in chosen if candidate.attempts >= most_attempts]
+                for candidate in exhausted:
+                    dead_letter_lease(
+                        transaction, mailbox, group, candidate.priority, candidate.seq, candidate.attempts
+                    )
+                found = {} if exhausted else load_messages(connection, [candidate.id for candidate in chosen])
+                if not exhausted and (found or not chosen):
+                    break  # otherwise the candidates were exhausted or just expired, so select again
+            chosen = [candidate for candidate in chosen if candidate.id in found]
+            leases = _create_leases(transaction, mailbox_id, group, chosen, holder, at, lease, most_attempts)
+            _advance_cursors(transaction, mailbox_id, group, cursors, chosen, at)
+        return [
+            LeasedMessage(message=found[candidate.id], lease_id=leases[candidate.id], attempt=candidate.attempts + 1)
+            for candidate in chosen
+        ]
+
+    def get_mailbox_for_lease(self, lease_id: str) -> Mailbox:
+        """Return the mailbox that a lease belongs to, or raise `NotFound` with code `lease_not_found`."""
+        not_found = NotFound("no such lease: it has ended", code="lease_not_found")
+        if "\0" in lease_id:
+            raise not_found
+        held = select(group_leases.c.mailbox_id).where(group_leases.c.lease_id == lease_id)
+        with self._database.read() as connection:
+            row = connection.execute(
+                select(*MAILBOX_COLUMNS).where(mailboxes.c.id == held.scalar_subquery(), MAILBOX_UNEXPIRED)
+            ).first()
+        if row is None:
+            raise not_found
+        return mailbox_from_row(row)
+
+    def settle_lease(
+        self,
+        mailbox_id: MailboxId,
+        lease_id: str,
+        *,
+        ack: bool,
+        delay: timedelta = timedelta(0),
+        untried: bool = False,
+    ) -> bool:
+        """Acknowledge or release a leased message under the mailbox's lock. Returns False if the lease has ended."""
+        if "\0" in lease_id:
+            return False
+        with self._transaction() as transaction:
+            connection = transaction.connection
+            self._database.prefer_index_scans(connection)
+            try:
+                mailbox, at = lock_mailbox(connection, mailbox_id)
+            except NotFound:
+                return False
+            row = connection.execute(
+                select(group_leases).where(
+                    group_leases.c.lease_id == lease_id,
+                    group_leases.c.mailbox_id == mailbox_id,
+                    group_leases.c.until > at,
+                )
+            ).first()
+            if row is None:
+                return False
+            if ack:
+                connection.execute(delete(group_leases).where(*_match_lease(row)))
+                drop_if_done(connection, mailbox_id, row.priority, row.seq)
+            elif untried:
+                free = {"attempts": row.attempts - 1, "lease_id": None, "holder": None, "until": None}
+                connection.execute(update(group_leases).where(*_match_lease(row)).values(**free))
+                mark_mailboxes_changed(connection, [mailbox_id])
+            else:
+                release_group_lease(transaction, mailbox, row, until=at + delay if delay else None)
+                mark_mailboxes_changed(connection, [mailbox_id])
+        return True
+
+    def extend_leases(self, holder: str, *, lease: timedelta) -> int:
+        """Extend a holder's unexpired leases and return the count.
+
+        Locked rows are skipped: either the other transaction ends them or the next call extends them.
+        """
+        with self._transaction() as transaction:
+            connection = transaction.connection
+            self._database.prefer_index_scans(connection)
+            at = read_database_time(connection)
+            match = and_(group_leases.c.holder == holder, group_leases.c.until > at)
+            free = select(group_leases.c.lease_id).where(match).with_for_update(skip_locked=True)
+            ids = connection.execute(free).scalars().all()
+            if not ids:
+                return 0
+            extended = update(group_leases).where(group_leases.c.lease_id.in_(ids), match)
+            return connection.execute(extended.values(until=at + lease)).rowcount
+
+    def release_holder(self, holder: str) -> list[tuple[MailboxId, int]]:
+        """Release all leases of a holder and return each affected mailbox with its last sequence number."""
+        held = select(group_leases.c.mailbox_id).where(group_leases.c.holder == holder).distinct()
+        with self._database.read() as connection:
+            mailbox_ids = set(connection.execute(held).scalars())
+        if not mailbox_ids:
+            return []
+        with self._transaction() as transaction:
+            connection = transaction.connection
+            self._database.prefer_index_scans(connection)
+            boxes = lock_mailboxes(connection, mailbox_ids)
+            rows = connection.execute(
+                select(group_leases).where(group_leases.c.holder == holder, group_leases.c.mailbox_id.in_(boxes))
+            ).all()
+            for row in rows:
+                release_group_lease(transaction, boxes[row.mailbox_id], row, until=None)
+            touched = {row.mailbox_id for row in rows}
+            mark_mailboxes_changed(connection, touched)
+        return [(MailboxId(name), boxes[name].last_seq) for name in sorted(touched)]
+
+    def _is_group_idle(self, mailbox_id: str, group: str, priorities: Sequence[Priority]) -> bool:
+        """Return whether the group was seen recently and has no messages available.
+
+        Returns False for a missing mailbox, leaving the caller to raise the error.
+        """
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            cursors = _read_cursors(connection, mailbox_id, group)
+            at = read_database_time(connection)
+            if not cursors or min(row.seen_at for row in cursors.values()) < at - SEEN_REFRESH_INTERVAL:
+                return False
+            alive = select(mailboxes.c.id).where(mailboxes.c.id == mailbox_id, MAILBOX_UNEXPIRED)
+            if connection.execute(alive).first() is None:
+                return False
+            return not _find_candidates(
+                connection, mailbox_id, group, _cursor_positions(cursors, priorities), at, limit=1
+            )
+
+
+def release_group_lease(transaction: Transaction, mailbox: Mailbox, row: Any, *, until: datetime | None) -> bool:
+    """End a lease in a locked mailbox, making the message available now or at `until`.
+
+    Returns True if this was the last attempt and the message was dead-lettered instead.
+    """
+    if row.attempts >= row.most_attempts:
+        dead_letter_lease(transaction, mailbox, row.group_name, row.priority, row.seq, row.attempts)
+        return True
+    transaction.connection.execute(
+        update(group_leases).where(*_match_lease(row)).values(lease_id=None, holder=None, until=until)
+    )
+    return False
+
+
+def dead_letter_lease(
+    transaction: Transaction, mailbox: Mailbox, group: str, priority: int, seq: int, attempts: int
+) -> None:
+    """Dead-letter a message for one group and delete its lease. The mailbox must be locked."""
+    connection = transaction.connection
+    row = connection.execute(
+        select(messages.c.id).where(
+            messages.c.mailbox_id == mailbox.id,
+            messages.c.priority == priority,
+            messages.c.seq == seq,
+            IS_LIVE,
+            MESSAGE_UNEXPIRED,
+        )
+    ).first()
+    if row is not None:
+        message = load_messages(connection, [row.id]).get(row.id)
+        if message is not None:
+            dead_letter_message(transaction, mailbox, message, group=group, attempts=attempts, code=ATTEMPTS_SPENT)
+    where = (
+        group_leases.c.mailbox_id == mailbox.id,
+        group_leases.c.group_name == group,
+        group_leases.c.priority == priority,
+        group_leases.c.seq == seq,
+    )
+    connection.execute(delete(group_leases).where(*where))
+    drop_if_done(connection, mailbox.id, priority, seq)
+
+
+def drop_if_done(connection: Connection, mailbox_id: str, priority: int, seq: int) -> None:
+    """Delete a message from a locked mailbox once every known group has finished with it."""
+    cursor, lease = group_cursors.c, group_leases.c
+    pending = exists().where(lease.mailbox_id == mailbox_id, lease.seq == seq, lease.group_name == cursor.group_name)
+    unfinished_groups = select(cursor.group_name).where(
+        cursor.mailbox_id == mailbox_id, cursor.priority == priority, or_(cursor.seq < seq, pending)
+    )
+    if connection.execute(unfinished_groups.limit(1)).first() is not None:
+        return
+    row = connection.execute(
+        select(messages.c.id).where(
+            messages.c.mailbox_id == mailbox_id, messages.c.priority == priority, messages.c.seq == seq, IS_LIVE
+        )
+    ).first()
+    if row is not None:
+        delete_message_rows(connection, mailbox_id, [row.id], [seq])
+
+
+def _match_lease(row: Any) -> tuple[Any, ...]:
+    lease = group_leases.c
+    return (
+        lease.mailbox_id == row.mailbox_id,
+        lease.group_name == row.group_name,
+        lease.priority == row.priority,
+        lease.seq == row.seq,
+    )
+
+
+def _read_cursors(connection: Connection, mailbox_id: str, group: str) -> dict[int, Any]:
+    match = (group_cursors.c.mailbox_id == mailbox_id, group_cursors.c.group_name == group)
+    statement: Select[Any] = select(group_cursors).where(*match)
+    rows: list[Any] = list(connection.execute(statement))
+    return {row.priority: row for row in rows}
+
+
+def _cursor_positions(cursors: Mapping[int, Any], priorities: Sequence[Priority]) -> dict[Priority, int]:
+    return {each: cursors[each].seq if each in cursors else 0 for each in priorities}
+
+
+def _find_candidates(
+    connection: Connection, mailbox_id: str, group: str, after: Mapping[Priority, int], at: datetime, *, limit: int
+) -> list[MessageCandidate]:
+    """Return released messages and new messages after the cursors.
+
+    The two sets can overlap if the group's cursors were pruned, so duplicates are removed.
+    """
+    arms: list[Select[Any]] = [_select_released(mailbox_id, group, priority, at, limit) for priority in after]
+    for arm in select_new_messages(mailbox_id, after, limit):
+        arms.append(select(*arm.subquery().c, ZERO_ATTEMPTS))
+    found: dict[str, MessageCandidate] = {}
+    for row in connection.execute(union_all(*arms)):
+        candidate = MessageCandidate(*row)
+        found[candidate.id] = max(candidate, found.get(candidate.id, candidate), key=lambda each: each.attempts)
+    return list(found.values())
+
+
+def _select_released(mailbox_id: str, group: str, priority: Priority, at: datetime, limit: int) -> Select[Any]:
+    lease = group_leases.c
+    arm = (
+        select(
+            literal_column(str(priority.value)).label("priority"),
+            lease.seq,
+            messages.c.id,
+            func.length(messages.c.payload).label("size"),
+            lease.attempts,
+        )
+        .join_from(
+            group_leases,
+            messages,
+            and_(
+                messages.c.mailbox_id == lease.mailbox_id,
+                messages.c.priority == lease.priority,
+                messages.c.seq == lease.seq,
+            ),
+        )
+        .where(
+            lease.mailbox_id == mailbox_id,
+            lease.group_name == group,
+            lease.priority == priority.value,
+            or_(lease.until.is_(None), lease.until <= at),
+            messages.c.seq.is_not(None),
+            messages.c.settled_at.is_(None),
+            MESSAGE_UNEXPIRED,
+        )
+        .order_by(lease.seq)
+        .limit(limit)
+        .subquery()
+    )
+    return select(arm)
+
+
+def _create_leases(
+    transaction: Transaction,
+    mailbox_id: str,
+    group: str,
+    chosen: Sequence[MessageCandidate],
+    holder: str,
+    at: datetime,
+    lease: timedelta,
+    most_attempts: int,
+) -> dict[str, str]:
+    """Create leases and return their IDs by message ID."""
+    if not chosen:
+        return {}
+    ids = {candidate.id: secrets.token_hex(16) for candidate in chosen}
+    common = {
+        "mailbox_id": mailbox_id,
+        "group_name": group,
+        "holder": holder,
+        "until": at + lease,
+        "most_attempts": most_attempts,
+    }
+    rows = [
+        {
+            **common,
+            "priority": candidate.priority,
+            "seq": candidate.seq,
+            "lease_id": ids[candidate.id],
+            "attempts": candidate.attempts + 1,
+        }
+        for candidate in chosen
+    ]
+    statement = transaction.upsert(group_leases)
+    changed = ("lease_id", "holder", "until", "attempts", "most_attempts")
+    transaction.connection.execute(
+        statement.on_conflict_do_update(
+            index_elements=["mailbox_id", "group_name", "priority", "seq"],
+            set_={name: statement.excluded[name] for name in changed},
+        ),
+        rows,
+    )
+    return ids
+
+
+def _advance_cursors(
+    transaction: Transaction,
+    mailbox_id: str,
+    group: str,
+    cursors: Mapping[int, Any],
+    chosen: Sequence[MessageCandidate],
+    at: datetime,
+) -> None:
+    """Advance the cursors past the leased messages, creating them on the group's first poll."""
+    reached = {each.value: cursors[each].seq if each in cursors else 0 for each in Priority}
+    for candidate in chosen:
+        reached[candidate.priority] = max(reached[candidate.priority], candidate.seq)
+    statement = transaction.upsert(group_cursors)
+    transaction.connection.execute(
+        statement.on_conflict_do_update(
+            index_elements=["mailbox_id", "group_name", "priority"],
+            set_={"seq": statement.excluded.seq, "seen_at": statement.excluded.seen_at},
+        ),
+        [
+            {"mailbox_id": mailbox_id, "group_name": group, "priority": priority, "seq": seq, "seen_at": at}
+            for priority, seq in reached.items()
+        ],
+    )

@@ -1,0 +1,225 @@
+"""Row conversion, expiry conditions and locking shared by the mailbox repositories.
+
+Lock a mailbox's row before changing the mailbox, its messages or its leases. The lock order is sessions, then mailboxes
+by ID, then the workspace's mailbox counter (see `quota.py`).
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Sequence
+from datetime import datetime, timedelta
+from typing import Any
+
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    any_,
+    delete,
+    func,
+    literal,
+    or_,
+    select,
+    text,
+    update,
+)
+from sqlalchemy.dialects.postgresql import ARRAY
+
+from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.rows import decode_json, to_datetime
+from oah.adapters.sql.db.transaction import pick_columns
+from oah.adapters.sql.schema.messaging import LIVE, group_leases, mailboxes, messages
+from oah.core.model.ids import MailboxId, MessageId, SessionId, WorkspaceId
+from oah.core.model.mailbox import Mailbox
+from oah.core.model.message import Message, Priority
+from oah.errors import Conflict, NotFound
+
+MAILBOX_COLUMNS: tuple[ColumnElement[Any], ...] = tuple(
+    pick_columns(
+        mailboxes,
+        (
+            "id", "workspace_id", "address", "public", "description", "session_id", "ttl_ms", "max_messages",
+            "last_seq", "messages", "turn", "created_at", "expires_at",
+        ),
+    )
+)  # fmt: skip
+MESSAGE_SUMMARY_COLUMNS: tuple[ColumnElement[Any], ...] = (
+    *pick_columns(messages, ("id", "mailbox_id", "seq", "priority", "sender", "key", "tags", "sent_at", "expires_at")),
+    func.length(messages.c.payload).label("size"),
+)
+MESSAGE_COLUMNS: tuple[ColumnElement[Any], ...] = (*MESSAGE_SUMMARY_COLUMNS, messages.c.payload, messages.c.headers)
+TOMBSTONE_SEPARATOR = "#"
+"""Separator in the address of a deleted or replaced mailbox.
+
+No valid address contains it, so the rename frees the address before the rows are swept.
+"""
+IS_LIVE = text(LIVE)
+MAILBOX_UNEXPIRED = or_(mailboxes.c.expires_at.is_(None), mailboxes.c.expires_at > now())
+MESSAGE_UNEXPIRED = or_(messages.c.expires_at.is_(None), messages.c.expires_at > now())
+
+
+def mailbox_from_row(row: Any) -> Mailbox:
+    """Build a mailbox from a `MAILBOX_COLUMNS` row."""
+    return Mailbox(
+        id=MailboxId(row.id),
+        workspace_id=WorkspaceId(row.workspace_id),
+        address=row.address,
+        public=bool(row.public),
+        description=row.description,
+        session_id=None if row.session_id is None else SessionId(row.session_id),
+        ttl=None if row.ttl_ms is None else timedelta(milliseconds=row.ttl_ms),
+        max_messages=row.max_messages,
+        last_seq=row.last_seq,
+        messages=row.messages,
+        turn=row.turn,
+        created_at=to_datetime(row.created_at),
+        expires_at=row.expires_at,
+    )
+
+
+def message_from_row(row: Any) -> Message:
+    """Build a message from a `MESSAGE_SUMMARY_COLUMNS` or `MESSAGE_COLUMNS` row."""
+    return Message(
+        id=MessageId(row.id),
+        mailbox_id=MailboxId(row.mailbox_id),
+        seq=row.seq or 0,
+        priority=Priority(row.priority),
+        sender=row.sender,
+        key=row.key,
+        tags=tuple(decode_json(row.tags) or ()),
+        sent_at=to_datetime(row.sent_at),
+        expires_at=row.expires_at,
+        size=row.size,
+        payload=bytes(getattr(row, "payload", b"")),
+        headers=bytes(getattr(row, "headers", b"")),
+    )
+
+
+def read_database_time(connection: Connection) -> datetime:
+    """Read the database time as a value, which can bound an index scan and be shared by several writes."""
+    value: datetime = connection.execute(select(now())).scalar_one()
+    return value
+
+
+def in_values(connection: Connection, column: ColumnElement[Any], values: Collection[Any]) -> ColumnElement[bool]:
+    """Build an IN condition that uses one bind parameter for any number of values."""
+    wanted = sorted(values)
+    if connection.dialect.name == "postgresql":
+        return column == any_(literal(wanted, ARRAY(column.type)))
+    each = func.json_each(json.dumps(wanted)).table_valued("value")
+    return column.in_(select(each.c.value))
+
+
+def mailbox_not_found_error(address: str) -> NotFound:
+    """Build the error for an unknown mailbox address."""
+    return NotFound(f"no mailbox {address}", code="mailbox_not_found")
+
+
+def mailbox_expired_error(address: str) -> NotFound:
+    """Build the error for a mailbox that has expired."""
+    return NotFound(f"mailbox {address} has expired", code="mailbox_expired")
+
+
+def mailbox_gone_error(mailbox_id: str) -> NotFound:
+    """Build the error for a mailbox ID that is expired, deleted or unknown."""
+    return NotFound(f"mailbox {mailbox_id} is gone", code="mailbox_gone")
+
+
+def lock_mailboxes(connection: Connection, ids: Collection[str]) -> dict[str, Mailbox]:
+    """Lock mailboxes in ID order and return those that exist, including expired ones."""
+    if not ids:
+        return {}
+    rows = connection.execute(
+        select(*MAILBOX_COLUMNS)
+        .where(in_values(connection, mailboxes.c.id, ids))
+        .order_by(mailboxes.c.id)
+        .with_for_update(key_share=True)
+    )
+    return {row.id: mailbox_from_row(row) for row in rows}
+
+
+def lock_mailbox(connection: Connection, mailbox_id: str) -> tuple[Mailbox, datetime]:
+    """Lock an unexpired mailbox and return it with the database time.
+
+    Raises `NotFound` with code `mailbox_gone` otherwise.
+    """
+    mailbox = lock_mailboxes(connection, [mailbox_id]).get(mailbox_id)
+    at = read_database_time(connection)
+    if mailbox is None or not is_unexpired(mailbox, at):
+        raise mailbox_gone_error(mailbox_id)
+    return mailbox, at
+
+
+def lock_standalone_mailbox(connection: Connection, mailbox_id: str) -> tuple[Mailbox, datetime]:
+    """Lock a mailbox as `lock_mailbox` does, but raise `Conflict` (`session_mailbox`) if it belongs to a session."""
+    mailbox, at = lock_mailbox(connection, mailbox_id)
+    if mailbox.session_id is not None:
+        raise Conflict(
+            f"{mailbox.address} is the mailbox of a session: its messages are its agent's",
+            code="session_mailbox",
+            hint=f"see /v1/sessions/{mailbox.session_id}/messages",
+        )
+    return mailbox, at
+
+
+def is_unexpired(mailbox: Mailbox, at: datetime) -> bool:
+    """Return whether the mailbox is unexpired at the given time."""
+    return mailbox.expires_at is None or mailbox.expires_at > at
+
+
+def load_messages(connection: Connection, ids: Sequence[str]) -> dict[str, Message]:
+    """Load the unexpired messages with the given IDs, including their payloads."""
+    if not ids:
+        return {}
+    rows = connection.execute(
+        select(*MESSAGE_COLUMNS).where(in_values(connection, messages.c.id, ids), MESSAGE_UNEXPIRED)
+    )
+    return {row.id: message_from_row(row) for row in rows}
+
+
+def delete_message_rows(
+    connection: Connection, mailbox_id: str, ids: Collection[str], numbers: Iterable[int | None]
+) -> int:
+    """Delete messages and their leases from a locked mailbox, and return the number of messages deleted."""
+    if not ids:
+        return 0
+    count = connection.execute(
+        # The concatenation stops a planner without statistics from scanning the whole mailbox by its index.
+        delete(messages).where(
+            in_values(connection, messages.c.id, ids), messages.c.mailbox_id.concat("") == mailbox_id
+        )
+    ).rowcount
+    seqs = [number for number in numbers if number is not None]
+    if seqs:
+        connection.execute(
+            delete(group_leases).where(
+                group_leases.c.mailbox_id == mailbox_id, in_values(connection, group_leases.c.seq, seqs)
+            )
+        )
+    if count:
+        connection.execute(
+            update(mailboxes).where(mailboxes.c.id == mailbox_id).values(messages=mailboxes.c.messages - count)
+        )
+    return count
+
+
+def mark_mailboxes_changed(connection: Connection, ids: Collection[str]) -> None:
+    """Increment the change counter of locked mailboxes to signal that messages are available again."""
+    if ids:
+        connection.execute(
+            update(mailboxes).where(in_values(connection, mailboxes.c.id, ids)).values(turn=mailboxes.c.turn + 1)
+        )
+
+
+def delete_superseded_messages(connection: Connection, mailbox_id: str, newest: dict[str, int]) -> None:
+    """Delete messages superseded by a newer one with the same key.
+
+    `newest` maps each key to the sequence number to keep.
+    """
+    if not newest:
+        return
+    # Filter only on the key index's columns, or a planner without statistics might choose another index.
+    conditions = (messages.c.mailbox_id == mailbox_id, in_values(connection, messages.c.key, newest))
+    keyed_rows = connection.execute(select(messages.c.id, messages.c.seq, messages.c.key).where(*conditions)).all()
+    rows = [row for row in keyed_rows if row.seq is not None and row.seq < newest[row.key]]
+    delete_message_rows(connection, mailbox_id, [row.id for row in rows], [row.seq for row in rows])

@@ -1,0 +1,203 @@
+"""Decide whether a locked session needs a wake run, and create it in the caller's transaction.
+
+A wake commits together with the message that triggers it. The session's `wake_run_id` identifies the wake that will
+poll for messages at least once more. It is cleared in the transaction in which that poll finds nothing, so a later
+message creates a new wake.
+"""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+from sqlalchemy import ColumnElement, Connection, and_, exists, func, insert, or_, select, update
+
+from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
+from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, run_from_row, session_from_row
+from oah.adapters.sql.db.transaction import Transaction, pick_columns
+from oah.adapters.sql.schema.messaging import agent_messages
+from oah.adapters.sql.schema.runs import CLASS_RANKS, run_attempts, runs, session_owners, sessions
+from oah.core.model.event import EventType
+from oah.core.model.ids import RunId, SessionId
+from oah.core.model.message import MessageMode, MessageState
+from oah.core.model.run import ReadyClass, RunClass, RunKind, RunStatus
+from oah.core.model.session import Session, SessionState
+from oah.core.policy.wake import Decision, SkipWake, View, Wake, WakeSkipReason, decide
+from oah.ports.store.protocol import AcceptedRun
+
+ACTIVE = (RunStatus.RUNNING.value, RunStatus.WAITING_TOOL.value)
+LIVE = (RunStatus.QUEUED.value, *ACTIVE)
+
+CLAIMED_BY_ACTIVE_ATTEMPT = exists().where(
+    runs.c.id == agent_messages.c.run_id,
+    runs.c.attempt == agent_messages.c.attempt,
+    runs.c.status.in_(ACTIVE),
+)
+"""Matches messages claimed by an active attempt, which is responsible for their outcome."""
+NOT_EXPIRED = or_(agent_messages.c.expires_at.is_(None), agent_messages.c.expires_at > now())
+
+
+def match_pending_messages(session_id: SessionId) -> tuple[ColumnElement[bool], ...]:
+    """Build the conditions that match a session's unclaimed, deliverable messages."""
+    c = agent_messages.c
+    return (
+        c.session_id == session_id,
+        c.state == MessageState.QUEUED.value,
+        c.seq.is_not(None),
+        c.mode != MessageMode.RUN.value,
+        NOT_EXPIRED,
+        ~CLAIMED_BY_ACTIVE_ATTEMPT,
+    )
+
+
+def reload_session(transaction: Transaction, session_id: SessionId) -> Session:
+    """Reread a locked session, including this transaction's changes."""
+    row = transaction.connection.execute(
+        select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == session_id)
+    ).one()
+    return session_from_row(row)
+
+
+def evaluate_wake_policy(transaction: Transaction, session: Session, *, repeated: bool = False) -> Decision:
+    """Apply the wake policy to a session, skipping the other queries if a wake is already in progress."""
+    if session.state is SessionState.OPEN and session.wake_run_id is not None:
+        live = select(runs.c.id).where(runs.c.id == session.wake_run_id, runs.c.status.in_(LIVE))
+        if transaction.connection.execute(live).first() is not None:
+            return SkipWake(WakeSkipReason.UNDER_WAY)
+    return decide(replace(_read_policy_inputs(transaction, session), repeated=repeated))
+
+
+def _read_policy_inputs(transaction: Transaction, session: Session) -> View:
+    connection = transaction.connection
+    in_session = runs.c.session_id == session.id
+
+    def there(*where: ColumnElement[bool]) -> bool:
+        return connection.execute(select(runs.c.id).where(in_session, *where).limit(1)).first() is not None
+
+    owner = select(session_owners.c.session_id).where(session_owners.c.session_id == session.id)
+    age_query = select(age_us(sessions.c.wake_after)).where(sessions.c.id == session.id)
+    age = connection.execute(age_query).scalar_one_or_none()
+    count = select(func.count()).select_from(agent_messages).where(*match_pending_messages(session.id))
+    return View(
+        waiting=connection.execute(count).scalar_one(),
+        mode=session.wake,
+        is_open=session.state is SessionState.OPEN,
+        run_next=there(runs.c.status == RunStatus.QUEUED.value, ~runs.c.deferred),
+        alive=connection.execute(owner).first() is not None,
+        had_turns=has_completed_turn(connection, session.id),
+        resumable=session.session_ref is not None,
+        stopped=session.wake_stopped,
+        pause_left=timedelta(microseconds=max(-int(age or 0), 0)),
+    )
+
+
+HAS_COMPLETED_TURN = exists().where(
+    runs.c.session_id == sessions.c.id,
+    runs.c.status == RunStatus.COMPLETED.value,
+    run_attempts.c.run_id == runs.c.id,
+    run_attempts.c.attempt == runs.c.attempt,
+    run_attempts.c.agent != "",
+)
+"""Matches sessions in which an agent has completed a turn."""
+
+
+def has_completed_turn(connection: Connection, session_id: SessionId) -> bool:
+    """Return whether an agent has completed a turn in the session, so that it has context to lose."""
+    found = select(sessions.c.id).where(sessions.c.id == session_id, HAS_COMPLETED_TURN)
+    return connection.execute(found).first() is not None
+
+
+def wake_if_due(
+    transaction: Transaction,
+    session: Session,
+    *,
+    pause: timedelta,
+    run_class: RunClass = RunClass.INTERACTIVE,
+    repeated: bool = False,
+) -> tuple[Decision, AcceptedRun | None]:
+    """Create a wake if the policy calls for one, and return the decision with the new run."""
+    decision = evaluate_wake_policy(transaction, session, repeated=repeated)
+    if not isinstance(decision, Wake):
+        return decision, None
+    return decision, create_wake_run(transaction, session, after=decision.after, pause=pause, run_class=run_class)
+
+
+def create_wake_run(
+    transaction: Transaction,
+    session: Session,
+    *,
+    after: timedelta,
+    pause: timedelta,
+    run_class: RunClass = RunClass.INTERACTIVE,
+    by: str | None = None,
+) -> AcceptedRun:
+    """Create a wake run and set the earliest time of the next.
+
+    The run has no input and no retries; the wake policy decides when to try again.
+    """
+    metadata = {} if by is None else {"by_hand": by}
+    accepted = insert_queued_run(
+        transaction, session, RunKind.WAKE, "", after=after, run_class=run_class, max_retries=0, metadata=metadata
+    )
+    values = {"wake_run_id": accepted.run.id, "wake_after": now_plus_us((after + pause) // MICROSECOND)}
+    transaction.connection.execute(update(sessions).where(sessions.c.id == session.id).values(**values))
+    return accepted
+
+
+def insert_queued_run(
+    transaction: Transaction,
+    session: Session,
+    kind: RunKind,
+    text: str,
+    *,
+    after: timedelta = timedelta(0),
+    run_class: RunClass = RunClass.INTERACTIVE,
+    max_retries: int | None = None,
+    metadata: dict[str, Any] | None = None,
+) -> AcceptedRun:
+    """Insert a queued run into a locked session, append its event and update the counters."""
+    connection, deferred = transaction.connection, after > timedelta(0)
+    run_id = new_id("run")
+    values = {
+        "id": run_id,
+        "session_id": session.id,
+        "workspace_id": session.workspace_id,
+        "position": transaction.allocate_position(session.id),
+        "class": run_class.value,
+        "class_rank": CLASS_RANKS[run_class],
+        "input": text,
+        "metadata": metadata or {},
+        "status": RunStatus.QUEUED.value,
+        "deferred": deferred,
+        "due_at": now_plus_us(after // MICROSECOND) if deferred else None,
+        "max_retries": max_retries,
+        "kind": kind.value,
+    }
+    connection.execute(insert(runs).values(**values, created_at=now(), queued_at=now()))
+    transaction.adjust_queued_count(session.id, session.workspace_id, 1)
+    data = {"class": run_class.value, "kind": kind.value, "position": values["position"], **(metadata or {})}
+    number = transaction.append_event(session.id, EventType.RUN_QUEUED, run_id=RunId(run_id), data=data)
+    row = connection.execute(select(*pick_columns(runs, RUN_COLUMNS)).where(runs.c.id == run_id)).one()
+    return AcceptedRun(
+        run_from_row(row),
+        session.lane,
+        ReadyClass(run_class.value),
+        after if deferred else None,
+        number,
+        replayed=False,
+    )
+
+
+def new_id(kind: str) -> str:
+    """Generate a random ID with the given prefix."""
+    return f"{kind}_{secrets.token_hex(13)}"
+
+
+def match_ended_wakes() -> ColumnElement[bool]:
+    """Build a condition for sessions whose wake run ended without its final poll."""
+    return and_(
+        sessions.c.wake_run_id.is_not(None),
+        ~exists().where(runs.c.id == sessions.c.wake_run_id, runs.c.status.in_(LIVE)),
+    )

@@ -1,0 +1,1 @@
+"""SQL repositories for queue statistics and the reasons why runs wait."""

@@ -1,0 +1,247 @@
+"""Find why runs are waiting and which work is stuck, using bounded, indexed, read-only queries."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any
+
+from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, select, text, union_all
+
+from oah.adapters.sql.columns import MICROSECOND, age_us
+from oah.adapters.sql.db.rows import decode_holds, to_optional_datetime
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.messaging.agent_recovery import select_overdue_sessions
+from oah.adapters.sql.pauses import PausesAndCaps, read_pauses_and_caps
+from oah.adapters.sql.recovery.owners import ACTIVE
+from oah.adapters.sql.schema.runs import dispatch_epochs, runs, session_owners, sessions, workspaces
+from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
+from oah.core.model.lane import Lane
+from oah.core.model.run import RunStatus, StartReason
+from oah.core.model.session import HoldReason
+from oah.core.policy.wait_reasons import BlockingRun, CapUsage
+from oah.ports.store.wait_reasons import Diagnosis, StuckItem, WaitDetails
+
+_SQLITE_HAS_HOLD = "json_type(sessions.holds, '$.' || :held_for) IS NOT NULL"
+MAX_SCANNED_RUNS = 10_000
+"""Maximum number of queued runs scanned for long waits, oldest first."""
+_ELIGIBLE = "{0}.status = 'queued' AND NOT {0}.deferred"
+
+
+class WaitReasonRepository(Repository):
+    """Repository for wait reasons and stuck-work diagnostics."""
+
+    def get_wait_details(self, runs: Sequence[RunId]) -> dict[RunId, WaitDetails]:
+        """Return the data needed to explain the wait of each given run that is queued."""
+        if not runs:
+            return {}
+        with self._database.read() as connection:
+            rows = connection.execute(_select_wait_state(runs)).all()
+            active = _count_running(connection, {row.workspace_id for row in rows if row.max_active_runs is not None})
+            restrictions = read_pauses_and_caps(connection)
+        return {RunId(row.id): _wait_state_from_row(row, active, restrictions) for row in rows}
+
+    def find_stuck(
+        self,
+        workspace_id: WorkspaceId | None,
+        *,
+        lease: timedelta,
+        unheeded_for: timedelta,
+        waiting_for: timedelta,
+        limit: int,
+    ) -> Diagnosis:
+        """Find stuck work in one workspace or in all. Each query reads one row beyond `limit` to detect truncation."""
+        workspace_filter: list[ColumnElement[bool]] = (
+            [] if workspace_id is None else [sessions.c.workspace_id == workspace_id]
+        )
+        fetch_limit = limit + 1
+        queries = {
+            "silent": _select_stale_owners(lease, workspace_filter, fetch_limit),
+            "unheeded": _select_overdue_stops(unheeded_for, workspace_filter, fetch_limit),
+            "unkillable": _select_unkillable(self._database.dialect, workspace_filter, fetch_limit),
+            "waiting": _select_long_waiting(self._database.dialect, waiting_for, workspace_id, fetch_limit),
+            "undelivered": _select_undelivered(waiting_for, workspace_filter, fetch_limit),
+        }
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            results = {name: connection.execute(statement).all() for name, statement in queries.items()}
+        return Diagnosis(
+            **{name: tuple(_stuck_from_row(row) for row in rows[:limit]) for name, rows in results.items()},
+            truncated=frozenset(name for name, rows in results.items() if len(rows) > limit),
+        )
+
+
+def _select_wait_state(ids: Sequence[RunId]) -> Any:
+    """Build a query for each run's session and workspace, the active run and the eligible run ahead of it."""
+    other = runs.alias("other")
+
+    def active(column: Any) -> Any:
+        return (
+            select(column)
+            .where(other.c.session_id == runs.c.session_id, other.c.status.in_(ACTIVE))
+            .limit(1)
+            .correlate(runs)
+            .scalar_subquery()
+        )
+
+    ahead = (
+        select(other.c.id)
+        .where(
+            other.c.session_id == runs.c.session_id,
+            text(_ELIGIBLE.format("other")),
+            other.c.position < runs.c.position,
+        )
+        .order_by(other.c.position.desc())
+        .limit(1)
+        .correlate(runs)
+        .scalar_subquery()
+    )
+    return (
+        select(
+            runs.c.id,
+            runs.c.workspace_id,
+            runs.c.deferred,
+            runs.c.due_at,
+            runs.c.queued_reason,
+            runs.c.failed_attempts,
+            runs.c.recovery_attempts,
+            sessions.c.pool,
+            sessions.c.agent,
+            sessions.c.holds,
+            workspaces.c.max_active_runs,
+            ahead.label("ahead"),
+            active(other.c.id).label("active"),
+            active(other.c.status).label("active_status"),
+        )
+        .select_from(
+            runs.join(sessions, sessions.c.id == runs.c.session_id).join(
+                workspaces, workspaces.c.id == runs.c.workspace_id
+            )
+        )
+        .where(runs.c.id.in_(ids), runs.c.status == RunStatus.QUEUED)
+    )
+
+
+def _count_running(connection: Connection, names: set[str]) -> dict[str, int]:
+    """Count the runs that hold a slot in each of the workspaces."""
+    if not names:
+        return {}
+    statement = (
+        select(runs.c.workspace_id, func.count())
+        .where(runs.c.workspace_id.in_(sorted(names)), runs.c.status == RunStatus.RUNNING)
+        .group_by(runs.c.workspace_id)
+    )
+    return {row[0]: int(row[1]) for row in connection.execute(statement)}
+
+
+def _wait_state_from_row(row: Any, active: dict[str, int], governed: PausesAndCaps) -> WaitDetails:
+    before: BlockingRun | None = None
+    if row.ahead is not None:
+        before = BlockingRun(RunId(row.ahead), RunStatus.QUEUED)
+    elif row.active is not None:
+        before = BlockingRun(RunId(row.active), RunStatus(row.active_status))
+    max_active, lane = row.max_active_runs, Lane(row.pool, row.agent)
+    of_workspace = () if max_active is None else (CapUsage(active.get(row.workspace_id, 0), max_active),)
+    return WaitDetails(
+        lane=lane,
+        deferred=bool(row.deferred),
+        due_at=to_optional_datetime(row.due_at),
+        retried=row.queued_reason == StartReason.RETRIED,
+        failed_attempts=row.failed_attempts,
+        recovery_attempts=row.recovery_attempts,
+        holds=decode_holds(row.holds),
+        before=before,
+        caps=(*of_workspace, *governed.find_caps(lane)),
+        pause=governed.find_pause(lane, WorkspaceId(row.workspace_id)),
+    )
+
+
+def _select_stale_owners(lease: timedelta, ours: list[ColumnElement[bool]], limit: int) -> Any:
+    age = age_us(session_owners.c.seen_at)
+    active = and_(runs.c.session_id == session_owners.c.session_id, runs.c.status.in_(ACTIVE))
+    return (
+        select(session_owners.c.session_id, runs.c.id.label("run_id"), session_owners.c.worker_id, age.label("age"))
+        .select_from(
+            session_owners.join(sessions, sessions.c.id == session_owners.c.session_id).outerjoin(runs, active)
+        )
+        .where(age > lease // MICROSECOND, *ours)
+        .order_by(age.desc())
+        .limit(limit)
+    )
+
+
+def _select_overdue_stops(min_age: timedelta, ours: list[ColumnElement[bool]], limit: int) -> Any:
+    age = age_us(runs.c.cancel_requested_at)
+    return (
+        select(runs.c.session_id, runs.c.id.label("run_id"), runs.c.worker_id, age.label("age"))
+        .join(sessions, sessions.c.id == runs.c.session_id)
+        .where(text("runs.status IN ('running', 'waiting_tool')"), age > min_age // MICROSECOND, *ours)
+        .order_by(age.desc())
+        .limit(limit)
+    )
+
+
+def _select_unkillable(dialect: str, ours: list[ColumnElement[bool]], limit: int) -> Any:
+    """Build a query for sessions with an unkillable hold. Their age is 0 because a hold's start time is not stored."""
+    has = "jsonb_exists(sessions.holds, :held_for)" if dialect == "postgresql" else _SQLITE_HAS_HOLD
+    present = text(f"sessions.held = 1 AND {has}").bindparams(held_for=HoldReason.UNKILLABLE.value)
+    null_text, unknown = literal(None, Text), literal(0)
+    return (
+        select(
+            sessions.c.id.label("session_id"),
+            null_text.label("run_id"),
+            null_text.label("worker_id"),
+            unknown.label("age"),
+        )
+        .where(present, *ours)
+        .order_by(sessions.c.id)
+        .limit(limit)
+    )
+
+
+def _select_undelivered(min_age: timedelta, ours: list[ColumnElement[bool]], limit: int) -> Any:
+    null_text = literal(None, Text)
+    statement = select_overdue_sessions(min_age, stopped=True).where(*ours).limit(limit)
+    return statement.add_columns(null_text.label("run_id"), null_text.label("worker_id"))
+
+
+def _select_long_waiting(dialect: str, min_age: timedelta, workspace_id: WorkspaceId | None, limit: int) -> Any:
+    """Build a query for the oldest eligible runs that were enqueued in the current epoch or not at all."""
+    current = select(dispatch_epochs.c.id).order_by(dispatch_epochs.c.number.desc()).limit(1).scalar_subquery()
+    parts = [_select_oldest_queued(dialect, which, min_age).subquery() for which in ("", current)]
+    both = union_all(*(select(part) for part in parts)).subquery()
+    statement = select(both).where(both.c.deferred.is_(False), both.c.age > min_age // MICROSECOND)
+    if workspace_id is not None:
+        statement = statement.where(both.c.workspace_id == workspace_id)
+    return statement.order_by(both.c.age.desc()).limit(limit)
+
+
+def _select_oldest_queued(dialect: str, epoch: Any, min_age: timedelta) -> Any:
+    """Build a range scan of ix_runs_dispatched that skips recent runs and reads at most `MAX_SCANNED_RUNS`."""
+    before = "now() - :us * interval '1 microsecond'" if dialect == "postgresql" else "now_us() - :us"
+    return (
+        select(
+            runs.c.session_id,
+            runs.c.id.label("run_id"),
+            runs.c.workspace_id,
+            runs.c.deferred,
+            literal(None, Text).label("worker_id"),
+            age_us(runs.c.queued_at).label("age"),
+        )
+        .where(
+            text("runs.status = 'queued'"),
+            runs.c.dispatched_epoch == epoch,
+            text(f"runs.created_at <= {before}").bindparams(us=min_age // MICROSECOND),
+        )
+        .order_by(runs.c.created_at)
+        .limit(MAX_SCANNED_RUNS)
+    )
+
+
+def _stuck_from_row(row: Any) -> StuckItem:
+    return StuckItem(
+        SessionId(row.session_id),
+        None if row.run_id is None else RunId(row.run_id),
+        None if row.worker_id is None else WorkerId(row.worker_id),
+        timedelta(microseconds=max(0, row.age)),
+    )

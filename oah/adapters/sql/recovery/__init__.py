@@ -1,0 +1,1 @@
+"""SQL repositories for recovering stale runs and rebuilding Redis queues from SQL."""

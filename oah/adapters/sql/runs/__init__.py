@@ -1,0 +1,1 @@
+"""SQL repositories for runs and sessions: submission, cancellation, steps and child runs."""

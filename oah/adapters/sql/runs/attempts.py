@@ -1,0 +1,401 @@
+"""Start, settle and release run attempts, and record their output and liveness. Every write is fenced."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+from sqlalchemy import select
+
+from oah.adapters.sql.db.database import RunSignal
+from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, decode_json, run_from_row, session_from_row
+from oah.adapters.sql.db.statements import (
+    ClaimRow,
+    FencedRow,
+    OutputRow,
+    SessionQueueState,
+    SettleRow,
+    StartRow,
+    Statements,
+)
+from oah.adapters.sql.db.text import sanitize_optional_text, sanitize_text
+from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
+from oah.adapters.sql.pauses import find_paused_sessions
+from oah.adapters.sql.runs.retries import QueuedRetry, find_deferred_run, queue_retry
+from oah.adapters.sql.schema.runs import run_attempts, run_events, runs
+from oah.core.model.home import session_home_from_dict
+from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
+from oah.core.model.lane import Lane
+from oah.core.model.run import RunStatus, StartReason, StopReason
+from oah.errors import InvalidRequest, RequestError
+from oah.ports.store.pauses import SessionPaused
+from oah.ports.store.protocol import (
+    AlreadyActive,
+    MarkReply,
+    NothingEligible,
+    OutputChunk,
+    RunFence,
+    RunTransitionResult,
+    SessionHeld,
+    SessionOnOtherHost,
+    SessionSuspect,
+    Settlement,
+    StartClaim,
+    StartedRun,
+    StartReply,
+    StopRequest,
+)
+
+log = logging.getLogger(__name__)
+HOLDS_INDEX = SESSION_COLUMNS.index("holds")
+HOME_INDEX = SESSION_COLUMNS.index("home")
+MISSING_SESSION_STATE = SessionQueueState(waiting=None, held=False, holds={}, now_us=0, number=0)
+
+
+class AttemptRepository(Repository):
+    """Repository for the hot path of run execution."""
+
+    def start(self, worker_id: WorkerId, epoch: EpochId, claims: Sequence[StartClaim]) -> list[StartReply]:
+        """Start the next eligible run of each claimed session.
+
+        Locking and starting are separate statements, so the run is chosen from a snapshot taken after the lock.
+        """
+        if not claims:
+            return []
+        try:
+            return self._start_batch(worker_id, epoch, claims)
+        except RequestError as error:  # one claim failed the whole batch
+            if len(claims) == 1:
+                log.error("session %s cannot be started: %s", claims[0].session_id, error)
+                return [NothingEligible(claims[0].session_id)]
+            return [self.start(worker_id, epoch, [claim])[0] for claim in claims]
+
+    def _start_batch(self, worker_id: WorkerId, epoch: EpochId, claims: Sequence[StartClaim]) -> list[StartReply]:
+        claims_by_session = {claim.session_id: claim for claim in claims}
+        with self._database.hot() as sql:
+            locked = sql.lock(sorted(claims_by_session))
+            elsewhere: dict[str, Lane] = {
+                session: lane
+                for session, claim in claims_by_session.items()
+                if session in locked and (lane := _find_remote_home_lane(locked[session], claim)) is not None
+            }
+            paused = find_paused_sessions(sql.read_pauses(), locked)
+            rows = [
+                ClaimRow(
+                    claim.session_id,
+                    claim.token,
+                    claim.suspect_place,
+                    session in elsewhere or session in paused or locked[session][HOLDS_INDEX] not in ({}, "{}"),
+                )
+                for session, claim in claims_by_session.items()
+                if session in locked
+            ]
+            found = {row.session_id: row for row in (sql.start(worker_id, epoch, rows) if rows else ())}
+            held = [row.session_id for row in rows if locked[row.session_id][HOLDS_INDEX] not in ({}, "{}")]
+            queue_states = sql.read_queue_states(held) if held else {}
+        replies: dict[str, StartReply] = {
+            session: _build_start_reply(
+                locked[session],
+                claims_by_session[SessionId(session)],
+                row,
+                queue_states.get(session),
+                elsewhere.get(session),
+            )
+            for session, row in found.items()
+        }
+        replies |= {
+            session: SessionPaused(SessionId(session))
+            for session in paused
+            if isinstance(replies.get(session), SessionSuspect | SessionOnOtherHost)  # otherwise eligible, but paused
+        }
+        return [replies.get(claim.session_id, NothingEligible(claim.session_id)) for claim in claims]
+
+    def resolve_in_doubt_start(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
+        """Determine whether an in-doubt start committed. Taking the session lock waits for any commit in flight."""
+        if not claims:
+            return []
+        with self._transaction(claim.session_id for claim in claims) as transaction:
+            return [self._resolve_start_outcome(transaction, worker_id, claim) for claim in claims]
+
+    def _resolve_start_outcome(self, transaction: Transaction, worker_id: WorkerId, claim: StartClaim) -> StartReply:
+        condition = (
+            runs.c.session_id == claim.session_id,
+            runs.c.claim_token == claim.token,
+            runs.c.worker_id == worker_id,
+            runs.c.status.in_(["running", "waiting_tool"]),
+        )
+        row = transaction.connection.execute(select(*pick_columns(runs, RUN_COLUMNS)).where(*condition)).first()
+        if row is None:
+            return NothingEligible(claim.session_id)
+        run = run_from_row(row)
+        reason = transaction.connection.execute(
+            select(run_attempts.c.reason).where(run_attempts.c.run_id == run.id, run_attempts.c.attempt == run.attempt)
+        ).scalar_one()
+        number = transaction.connection.execute(
+            select(run_events.c.number).where(
+                run_events.c.run_id == run.id,
+                run_events.c.attempt == run.attempt,
+                run_events.c.type == "run.started",
+            )
+        ).scalar_one()
+        session = session_from_row(transaction.sessions[claim.session_id])
+        return StartedRun(session, run, StartReason(reason), number)
+
+    def settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
+        """Record outcomes under the fence and return each session's resulting state.
+
+        Retries are queued in the same transaction.
+        """
+        if not settlements:
+            return []
+        if any(settlement.retry is not None for settlement in settlements):
+            return self._settle_or_retry(settlements)
+        with self._database.hot() as sql:
+            ids = sorted({settlement.fence.session_id for settlement in settlements})
+            sql.lock_only(ids)
+            done = _apply_settlements(sql, settlements)
+            queue_states = sql.read_queue_states(ids)
+        return _build_write_results([settlement.fence.session_id for settlement in settlements], done, queue_states)
+
+    def _settle_or_retry(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
+        ids = sorted({settlement.fence.session_id for settlement in settlements})
+        with self._transaction(ids) as transaction:
+            retries: dict[int, QueuedRetry] = {}
+            for index, settlement in enumerate(settlements):
+                plan = settlement.retry
+                retried = None if plan is None else queue_retry(transaction, _build_settle_row(settlement), plan)
+                if retried is not None:
+                    retries[index] = retried
+            left = [settlement for index, settlement in enumerate(settlements) if index not in retries]
+            ended = iter(_apply_settlements(transaction.hot, left) if left else ())
+            done = [
+                FencedRow(RunStatus.QUEUED, retries[index].number) if index in retries else next(ended)
+                for index in range(len(settlements))
+            ]
+            queue_states = transaction.hot.read_queue_states(ids)
+        results = _build_write_results([settlement.fence.session_id for settlement in settlements], done, queue_states)
+        return [replace(each, due=retries[n].due) if n in retries else each for n, each in enumerate(results)]
+
+    def resolve_in_doubt_settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
+        """Determine whether an in-doubt settle committed.
+
+        Under the session lock, the attempt's row shows whether it ended with the requested outcome or was ended by
+        another process.
+        """
+        if not settlements:
+            return []
+        with self._transaction(settlement.fence.session_id for settlement in settlements) as transaction:
+            return [_resolve_settle_outcome(transaction, settlement) for settlement in settlements]
+
+    def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
+        """Return runs to the queue.
+
+        A run with a pending cancel request is cancelled instead, since nothing else would act on the request.
+        """
+        if not fences:
+            return []
+        with self._database.hot() as sql:
+            ids = sorted({fence.session_id for fence in fences})
+            sql.lock_only(ids)
+            done = sql.release(fences)
+            sql.enqueue_webhook_deliveries(
+                [
+                    (fence.session_id, result.number)
+                    for fence, result in zip(fences, done, strict=True)
+                    if result.status == RunStatus.CANCELLED
+                ]
+            )
+            queue_states = sql.read_queue_states(ids)
+        return _build_write_results([fence.session_id for fence in fences], done, queue_states)
+
+    def drop_owner(
+        self, worker_id: WorkerId, sessions: Sequence[tuple[SessionId, ClaimToken]]
+    ) -> list[RunTransitionResult]:
+        """Delete the worker's owner rows, except for sessions with an active run."""
+        if not sessions:
+            return []
+        with self._database.hot() as sql:
+            ids = sorted({session for session, _ in sessions})
+            sql.lock_only(ids)
+            dropped = sql.drop_owners(worker_id, sorted(set(sessions)))
+            queue_states = sql.read_queue_states(ids)
+        return [
+            build_write_result(queue_states.get(session, MISSING_SESSION_STATE), applied=session in dropped)
+            for session, _ in sessions
+        ]
+
+    def append_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
+        """Append output events, checking the fence after taking the session locks."""
+        if not chunks:
+            return []
+        rows = [
+            OutputRow(
+                chunk.fence.session_id,
+                chunk.fence.run_id,
+                chunk.fence.attempt,
+                chunk.fence.token,
+                json.dumps({"text": sanitize_text(chunk.text)}, ensure_ascii=False),
+            )
+            for chunk in chunks
+        ]
+        with self._database.hot() as sql:
+            sql.lock_only(sorted({row.session_id for row in rows}))
+            return sql.append_output(rows)
+
+    def mark(
+        self, worker_id: WorkerId, table: Sequence[tuple[SessionId, ClaimToken]], *, timeout: timedelta
+    ) -> MarkReply:
+        """Refresh the worker's owner rows and report which sessions it still owns.
+
+        Raises `Unavailable` after `timeout`, in which case no lease is confirmed.
+        """
+        if not table:
+            return MarkReply(frozenset())
+        marked = self._database.mark(worker_id, table, timeout=timeout)
+        return MarkReply(
+            frozenset(SessionId(session) for session in marked.sessions),
+            tuple(_stop_from_signal(signal) for signal in marked.signals if signal.stop),
+            frozenset(SessionId(session) for session in marked.unread),
+            {
+                SessionId(signal.session): timedelta(microseconds=max(0, signal.heard_us))
+                for signal in marked.signals
+                if signal.heard_us is not None
+            },
+        )
+
+
+def _find_remote_home_lane(session: Sequence[Any], claim: StartClaim) -> Lane | None:
+    """Return the host-specific lane if the session's home is bound to another host."""
+    if claim.place is None or not session[HOME_INDEX]:
+        return None
+    home = session_home_from_dict(decode_json(session[HOME_INDEX]))
+    if home is None or home.pinned_location in (None, claim.place):
+        return None
+    return session_from_row(session).lane.with_host(home.place)
+
+
+def _build_start_reply(
+    session: Sequence[Any], claim: StartClaim, row: StartRow, look: SessionQueueState | None, elsewhere: Lane | None
+) -> StartReply:
+    """Convert a start row to a reply.
+
+    Ownership is checked before holds, so that a held session with an active run is restored to its owner.
+    """
+    if row.run is not None:
+        assert row.reason is not None  # set with the run
+        before = session_from_row(session)
+        updated = replace(before, event_seq=row.number, queued_count=before.queued_count - 1)
+        return StartedRun(updated, run_from_row(row.run), StartReason(row.reason), row.number)
+    foreign = row.owner_token is not None and row.owner_token != claim.token
+    if row.active or foreign:
+        return AlreadyActive(
+            claim.session_id,
+            WorkerId(row.owner_worker or ""),
+            ClaimToken(row.owner_token or ""),
+            row.owner_parked,
+            timedelta(microseconds=row.owner_age_us or 0),
+        )
+    if look is not None:
+        return SessionHeld(claim.session_id, look.reasons, look.until_in)
+    if row.first_run is None:
+        return NothingEligible(claim.session_id)
+    return SessionSuspect(claim.session_id) if elsewhere is None else SessionOnOtherHost(claim.session_id, elsewhere)
+
+
+def _stop_from_signal(signal: RunSignal) -> StopRequest:
+    fence = RunFence(SessionId(signal.session), RunId(signal.run), signal.attempt, ClaimToken(signal.token))
+    return StopRequest(fence, StopReason(signal.reason or StopReason.CANCEL), signal.by or "")
+
+
+def _apply_settlements(sql: Statements, settlements: Sequence[Settlement]) -> list[FencedRow]:
+    """Settle runs under the fence, enqueue their webhook deliveries and apply any requested holds."""
+    rows = [_build_settle_row(settlement) for settlement in settlements]
+    done = sql.settle(rows)
+    sql.enqueue_webhook_deliveries(
+        [(row.session_id, result.number) for row, result in zip(rows, done, strict=True) if result.status]
+    )
+    for settlement, answer in zip(settlements, done, strict=True):
+        if settlement.hold is not None and answer.status is not None:
+            session = settlement.fence.session_id
+            sql.set_holds(session, {**sql.read_queue_states([session])[session].holds, settlement.hold.value: None})
+    return done
+
+
+def _build_settle_row(settlement: Settlement) -> SettleRow:
+    outcome, fence = settlement.outcome, settlement.fence
+    if not outcome.status.terminal:
+        raise InvalidRequest(f"a run cannot be settled as {outcome.status}")
+    code = None if outcome.error is None else sanitize_text(outcome.error.code)
+    message = None if outcome.error is None else sanitize_text(outcome.error.message)
+    data: dict[str, Any] = {} if outcome.exit_code is None else {"exit_code": outcome.exit_code}
+    if outcome.output_cut:
+        data["output_cut"] = True
+    if code is not None:
+        data["error"] = {"code": code, "message": message}
+    return SettleRow(
+        session_id=fence.session_id,
+        run_id=fence.run_id,
+        attempt=fence.attempt,
+        token=fence.token,
+        status=outcome.status,
+        result=sanitize_text(outcome.output),
+        result_blob=sanitize_optional_text(outcome.result_blob),
+        exit_code=sanitize_exit_code(outcome.exit_code),
+        error_code=code,
+        error_message=message,
+        recording_blob=sanitize_optional_text(outcome.recording_blob),
+        agent=sanitize_text(outcome.agent),
+        keep_owner=settlement.keep_owner,
+        data=json.dumps(data, ensure_ascii=False),
+        agent_reason=sanitize_optional_text(outcome.agent_reason),
+        home_mode=sanitize_optional_text(outcome.home_mode),
+        session_ref=sanitize_optional_text(outcome.session_ref),
+        home=None if outcome.home is None else json.dumps(outcome.home.to_dict()),
+    )
+
+
+def sanitize_exit_code(exit_code: int | None) -> int | None:
+    """Return the exit code, or None if it would overflow the 32-bit column and fail the whole batch."""
+    return exit_code if exit_code is not None and -(2**31) <= exit_code < 2**31 else None
+
+
+def _resolve_settle_outcome(transaction: Transaction, settlement: Settlement) -> RunTransitionResult:
+    fence = settlement.fence
+    row = transaction.connection.execute(
+        select(runs.c.status, runs.c.attempt, runs.c.voided, run_attempts.c.outcome)
+        .join(run_attempts, (run_attempts.c.run_id == runs.c.id) & (run_attempts.c.attempt == fence.attempt))
+        .where(runs.c.id == fence.run_id, runs.c.session_id == fence.session_id)
+    ).first()
+    if row is None:
+        return build_write_result(MISSING_SESSION_STATE, applied=False)
+    outcome_matches = row.attempt == fence.attempt and row.outcome == settlement.outcome.status
+    # After a retry the run is queued, and may have been cancelled since.
+    applied = outcome_matches and (row.status == row.outcome or settlement.retry is not None)
+    found = build_write_result(
+        transaction.read_queue_state(fence.session_id),
+        applied=applied,
+        status=RunStatus(row.status),
+        voided=bool(row.voided),
+    )
+    if applied and settlement.retry is not None:
+        return replace(found, due=find_deferred_run(transaction, fence.session_id, fence.run_id))
+    return found
+
+
+def _build_write_results(
+    ids: Sequence[str], done: Sequence[FencedRow], queue_states: dict[str, SessionQueueState]
+) -> list[RunTransitionResult]:
+    return [
+        build_write_result(
+            queue_states.get(session, MISSING_SESSION_STATE),
+            applied=answer.status is not None,
+            status=None if answer.status is None else RunStatus(answer.status),
+            number=answer.number,
+            voided=answer.voided,
+        )
+        for session, answer in zip(ids, done, strict=True)
+    ]

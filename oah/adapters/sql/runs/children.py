@@ -1,0 +1,122 @@
+"""Create child sessions and find the child runs to cancel when their parent is stopped."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from sqlalchemy import Connection, and_, exists, or_, select
+
+from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
+from oah.adapters.sql.db.text import require_storable
+from oah.adapters.sql.db.transaction import Repository, pick_columns
+from oah.adapters.sql.runs.child_limits import require_active_parent
+from oah.adapters.sql.runs.sessions import insert_session
+from oah.adapters.sql.schema.runs import run_steps, runs, sessions
+from oah.core.model.ids import RunId
+from oah.core.model.run import StopReason
+from oah.core.model.session import Session
+from oah.errors import Conflict
+from oah.ports.store.children import ChildToCancel, ParentAttempt
+
+LIVE = ("queued", "running", "waiting_tool")
+CASCADING_STOP_REASONS = (StopReason.CANCEL, StopReason.PARENT, StopReason.INTERRUPT, StopReason.ROLLBACK)
+"""Stop reasons that cancel a run and its children. Timeouts do not cascade."""
+
+
+def find_runs_with_live_children(connection: Connection, of: Sequence[RunId]) -> set[RunId]:
+    """Return the given runs that have unfinished children in other sessions.
+
+    A child in the parent's own session cannot start until the parent ends, so it does not count.
+    """
+    child, parent = runs.alias("c"), runs.alias("p")
+    statement = (
+        select(child.c.parent_run_id)
+        .select_from(child.join(parent, parent.c.id == child.c.parent_run_id))
+        .where(
+            child.c.parent_run_id.in_(list(of)),
+            child.c.parent_run_id.is_not(None),
+            child.c.status.in_(LIVE),
+            child.c.session_id != parent.c.session_id,
+        )
+    )
+    return {RunId(row[0]) for row in connection.execute(statement.distinct())}
+
+
+class ChildRunRepository(Repository):
+    """Repository for child runs and sessions."""
+
+    def open_child_session(self, session: Session, parent: ParentAttempt) -> tuple[Session, bool]:
+        """Create a child session and return it with a flag that is True if it already existed.
+
+        The lock on the parent's session prevents the parent's attempt from ending concurrently.
+        """
+        require_storable(id=session.id)
+        with self._transaction([parent.session_id]) as transaction:
+            row = require_active_parent(transaction.hot.read_parents([parent.run_id]), parent)
+            statement = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == session.id)
+            found = transaction.connection.execute(statement).first()
+            if found is not None:
+                earlier = session_from_row(found)
+                if (earlier.parent_run_id, earlier.lane) != (parent.run_id, session.lane):
+                    raise Conflict("the idempotency key was used for another session", code="idempotency_conflict")
+                return earlier, True
+            if row.opened >= parent.bounds.in_all:
+                raise Conflict(f"a run opens at most {parent.bounds.in_all} sessions", code="too_many_children")
+            insert_session(transaction.connection, session)
+            return session_from_row(transaction.connection.execute(statement).one()), False
+
+    def list_parents_with_live_children(self, *, after: RunId | None, limit: int) -> list[RunId]:
+        """Return a page of runs with unfinished children that have no stop request yet."""
+        statement = (
+            select(runs.c.parent_run_id)
+            .where(runs.c.parent_run_id.is_not(None), runs.c.status.in_(LIVE), runs.c.cancel_requested_at.is_(None))
+            .distinct()
+            .order_by(runs.c.parent_run_id)
+            .limit(limit)
+        )
+        if after is not None:
+            statement = statement.where(runs.c.parent_run_id > after)
+        with self._database.read() as connection:
+            return [RunId(row[0]) for row in connection.execute(statement)]
+
+    def filter_runs_with_live_children(self, runs: Sequence[RunId]) -> set[RunId]:
+        """Return the given runs that have unfinished children in other sessions."""
+        if not runs:
+            return set()
+        with self._database.read() as connection:
+            return find_runs_with_live_children(connection, runs)
+
+    def list_children_to_cancel(self, parents: Sequence[RunId], *, limit: int) -> list[ChildToCancel]:
+        """Return the unfinished children of cancelled or stopping parents, in submission order."""
+        if not parents:
+            return []
+        child, parent = runs.alias("c"), runs.alias("p")
+        stopping = and_(
+            parent.c.status.in_(("running", "waiting_tool")),
+            parent.c.cancel_requested_at.is_not(None),
+            parent.c.stop_reason.in_(CASCADING_STOP_REASONS),
+        )
+        ended = and_(parent.c.status == "cancelled", child.c.created_at <= parent.c.ended_at)
+        # Exempt children that were manually requeued after the parent was cancelled.
+        manually_requeued = exists().where(
+            run_steps.c.run_id == child.c.id,
+            run_steps.c.name == "run.requeued",
+            run_steps.c.at > parent.c.cancel_requested_at,
+            run_steps.c.data["requeued_by"].as_string().is_not(None),
+        )
+        statement = (
+            select(child.c.id, parent.c.cancel_requested_by)
+            .select_from(child.join(parent, parent.c.id == child.c.parent_run_id))
+            .where(
+                child.c.parent_run_id.in_(list(parents)),
+                child.c.parent_run_id.is_not(None),
+                child.c.status.in_(LIVE),
+                child.c.cancel_requested_at.is_(None),
+                or_(stopping, ended),
+                ~manually_requeued,
+            )
+            .order_by(child.c.created_at)
+            .limit(limit)
+        )
+        with self._database.read() as connection:
+            return [ChildToCancel(RunId(row[0]), row[1] or "") for row in connection.execute(statement)]

@@ -1,0 +1,197 @@
+"""Store agent questions. The run waits without a slot until its question is answered, which can happen only once.
+
+A question is a wait step with `data.question`, an idempotency key in `data.key` and, later, `data.answer`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from sqlalchemy import select, update
+
+from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.rows import STEP_COLUMNS, step_from_row
+from oah.adapters.sql.db.text import require_storable, sanitize_text
+from oah.adapters.sql.db.transaction import Transaction, build_write_result, pick_columns
+from oah.adapters.sql.runs.attempts import MISSING_SESSION_STATE
+from oah.adapters.sql.runs.children import find_runs_with_live_children
+from oah.adapters.sql.runs.steps import (
+    StepRepository,
+    append_run_event,
+    insert_step,
+    matches_fence,
+    read_run,
+    record_activity,
+    set_parked,
+    set_run_status,
+    update_step,
+)
+from oah.adapters.sql.schema.runs import run_steps
+from oah.core.model.event import EventType
+from oah.core.model.ids import WorkerId
+from oah.core.model.run import Run, RunStatus, Step
+from oah.errors import Conflict, NotFound
+from oah.ports.store.questions import TERMINAL_ACTOR, NewQuestion, RecordedQuestion, ResumedAnswer
+from oah.ports.store.steps import NewStep, RunCaller, StepKind, StepOutcome
+from oah.ports.store.types import RunFence
+
+
+class QuestionRepository(StepRepository):
+    """Repository for agent questions and their answers."""
+
+    def record_questions(self, asked: Sequence[NewQuestion]) -> list[RecordedQuestion]:
+        """Record questions in one transaction, deduplicating repeated calls by key."""
+        if not asked:
+            return []
+        with self._transaction(each.fence.session_id for each in asked) as transaction:
+            return [self._record_question(transaction, each) for each in asked]
+
+    def _record_question(self, transaction: Transaction, asked: NewQuestion) -> RecordedQuestion:
+        fence = asked.fence
+        run = _find_fenced_run(transaction, fence)
+        if run is None:
+            self._telemetry.count("oah_writes_refused_total", write="wait")
+            queue_state = transaction.hot.read_queue_states([fence.session_id]).get(
+                fence.session_id, MISSING_SESSION_STATE
+            )
+            return RecordedQuestion(build_write_result(queue_state, applied=False))
+        number, event = _open_question(transaction, run, asked)
+        queue_state = transaction.read_queue_state(fence.session_id)
+        return RecordedQuestion(
+            build_write_result(queue_state, applied=True, status=RunStatus.WAITING_TOOL, number=event), number
+        )
+
+    def get_open_question(self, inside: RunCaller) -> Step | None:
+        """Return the run's latest open wait step if it is a question."""
+        with self._fenced_run(inside, active=False):
+            pass
+        step = self.get_open_waits([inside.run_id]).get(inside.run_id)
+        return step if step is not None and "question" in step.data else None
+
+    def answer_question(self, inside: RunCaller, number: int, answer: str) -> WorkerId | None:
+        """Store an answer and return the run's worker.
+
+        This clears the question's deadline, so it cannot time out while the run waits to resume.
+        """
+        require_storable(answer=answer)
+        with self._fenced_run(inside, active=False) as (transaction, run):
+            step = _find_open_question(transaction, run)
+            if run.status is not RunStatus.WAITING_TOOL or step is None:
+                raise Conflict(f"the run is {run.status}, it does not wait for an answer", code="run_not_waiting")
+            if step.number != number:
+                raise Conflict(f"question {number} is over; the run asks question {step.number}", code="question_over")
+            if "answer" in step.data:
+                raise Conflict(_format_already_answered(number, step.data["answer"]), code="already_answered")
+            answer_data = {"text": answer, "by": inside.by, "at": transaction.now_iso()}
+            update_step(
+                transaction, run.id, number, {"data": {**step.data, "answer": answer_data}, "deadline_at": None}
+            )
+            return run.worker_id
+
+    def resume_answered(self, worker_id: WorkerId, waits: Sequence[tuple[RunFence, int]]) -> list[ResumedAnswer | None]:
+        """Resume runs whose waits have been satisfied, in one transaction."""
+        if not waits:
+            return []
+        with self._transaction(fence.session_id for fence, _ in waits) as transaction:
+            return [self._resume_answered(transaction, worker_id, *each) for each in waits]
+
+    def _resume_answered(
+        self, transaction: Transaction, worker_id: WorkerId, fence: RunFence, number: int
+    ) -> ResumedAnswer | None:
+        run = _find_fenced_run(transaction, fence)
+        if run is None or run.worker_id != worker_id:
+            self._telemetry.count("oah_writes_refused_total", write="resume")
+            return None
+        step = _find_step(transaction, run, number)
+        answer_data = None if step is None else _find_answer(transaction, run, step)
+        if step is None or answer_data is None:
+            return None
+        if step.ended_at is not None:
+            return ResumedAnswer(answer_data["text"], answer_data["by"]) if run.status is RunStatus.RUNNING else None
+        _end_waits(transaction, run)
+        record_activity(transaction, run)
+        set_run_status(transaction, run, RunStatus.RUNNING)
+        set_parked(transaction, fence, parked=False)
+        data = {"by": answer_data["by"], "question": number, **_build_choice_data(step, answer_data["text"])}
+        return ResumedAnswer(
+            answer_data["text"], answer_data["by"], append_run_event(transaction, run, EventType.RUN_RESUMED, data)
+        )
+
+    def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
+        """Append an answer event and return its number, or 0 if the fence no longer matches."""
+        with self._transaction([fence.session_id]) as transaction:
+            run = _find_fenced_run(transaction, fence)
+            return 0 if run is None else append_run_event(transaction, run, EventType.RUN_ANSWERED, data)
+
+
+def _find_fenced_run(transaction: Transaction, fence: RunFence) -> Run | None:
+    """Return the run if the fenced attempt is still active."""
+    if fence.session_id not in transaction.sessions:
+        return None
+    try:
+        run = read_run(transaction, fence.run_id)
+    except NotFound:
+        return None
+    return run if run.session_id == fence.session_id and matches_fence(run, fence) else None
+
+
+def _open_question(transaction: Transaction, run: Run, asked: NewQuestion) -> tuple[int, int]:
+    """Record a question and return its step and event numbers. The event number is 0 for a duplicate."""
+    before = _find_open_question(transaction, run)
+    if before is not None and before.data.get("key") == asked.key:
+        return before.number, 0
+    question = dict(asked.question)
+    reason = sanitize_text(asked.reason)
+    wait = NewStep(StepKind.WAIT, reason, data={"question": question, "key": asked.key})
+    # Skip the step limit: a run that has used up its steps must not fail the worker's whole batch.
+    step = insert_step(transaction, run, wait, asked.timeout, bounded=False)
+    set_run_status(transaction, run, RunStatus.WAITING_TOOL)
+    set_parked(transaction, asked.fence, parked=True)
+    deadline = None if step.deadline_at is None else step.deadline_at.isoformat()
+    data = {"reason": reason, "question": {**question, "number": step.number, "deadline": deadline}}
+    return step.number, append_run_event(transaction, run, EventType.RUN_WAITING_TOOL, data)
+
+
+def _find_open_question(transaction: Transaction, run: Run) -> Step | None:
+    """Return the attempt's latest open wait step if it is a question."""
+    c = run_steps.c
+    waits = (c.run_id == run.id, c.attempt == run.attempt, c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
+    statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(*waits).order_by(c.number.desc()).limit(1)
+    row = transaction.connection.execute(statement).first()
+    step = None if row is None else step_from_row(row)
+    return step if step is not None and "question" in step.data else None
+
+
+def _find_step(transaction: Transaction, run: Run, number: int) -> Step | None:
+    c = run_steps.c
+    conditions = (c.run_id == run.id, c.number == number, c.attempt == run.attempt)
+    row = transaction.connection.execute(select(*pick_columns(run_steps, STEP_COLUMNS)).where(*conditions)).first()
+    return None if row is None else step_from_row(row)
+
+
+def _find_answer(transaction: Transaction, run: Run, step: Step) -> dict[str, Any] | None:
+    """Return the step's answer, or an empty answer if it waits for children and all have ended."""
+    found: dict[str, Any] | None = step.data.get("answer")
+    if found is None and "children" in step.data and not find_runs_with_live_children(transaction.connection, [run.id]):
+        return {"text": "", "by": "children"}
+    return found
+
+
+def _format_already_answered(number: int, answer_data: Mapping[str, Any]) -> str:
+    if answer_data.get("by") != TERMINAL_ACTOR:
+        return f"question {number} is answered already"
+    return f"question {number} has left the program's screen: it was answered there, or the program answered it itself"
+
+
+def _end_waits(transaction: Transaction, run: Run) -> None:
+    c = run_steps.c
+    waits = (c.run_id == run.id, c.attempt == run.attempt, c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
+    ended = {"ended_at": now(), "outcome": StepOutcome.COMPLETED.value}
+    transaction.connection.execute(update(run_steps).where(*waits).values(**ended))
+
+
+def _build_choice_data(step: Step, answer: str) -> dict[str, Any]:
+    """Return event data with the selected choice. Free-text answers are left out of events."""
+    keys = {str(each.get("key")) for each in step.data.get("question", {}).get("choices", ())}
+    return {"choice": answer} if answer in keys else {}

@@ -1,0 +1,91 @@
+"""Store the state needed to resume an agent.
+
+It is written before the agent's first turn, so the session can be resumed even if that attempt is lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from sqlalchemy import select, update
+
+from oah.adapters.sql.db.rows import session_from_row
+from oah.adapters.sql.db.text import sanitize_optional_text, sanitize_text
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.schema.runs import run_attempts, runs, sessions
+from oah.core.model.event import EventType
+from oah.core.model.ids import SessionId
+from oah.ports.store.resume_state import OpenedAgent
+from oah.ports.store.types import RunFence
+
+
+class ConversationRepository(Repository):
+    """Repository for the resume state of sessions."""
+
+    def unbind_homes(self, sessions_: Sequence[tuple[SessionId, str]]) -> int:
+        """Unbind session homes from the given hosts and return how many changed.
+
+        Each home is rechecked under its session's lock, because a run started meanwhile may have moved it.
+        """
+        count = 0
+        for session_id, place in sessions_:
+            with self._transaction([session_id]) as transaction:
+                row = transaction.sessions.get(session_id)
+                home = None if row is None else session_from_row(row).home
+                if home is None or home.pinned_location != place:
+                    continue
+                unbound_home = replace(home, bound=False).to_dict()
+                transaction.connection.execute(
+                    update(sessions).where(sessions.c.id == session_id).values(home=unbound_home)
+                )
+                count += 1
+        return count
+
+    def record_agent_opened(self, fence: RunFence, agent: OpenedAgent) -> bool:
+        """Record how the attempt's agent was launched, or return False if the fence no longer matches."""
+        ref, reason = sanitize_optional_text(agent.session_ref), sanitize_optional_text(agent.reason)
+        with self._transaction([fence.session_id]) as transaction:
+            fence_conditions = (
+                runs.c.id == fence.run_id,
+                runs.c.session_id == fence.session_id,
+                runs.c.attempt == fence.attempt,
+                runs.c.claim_token == fence.token,
+                runs.c.status.in_(("running", "waiting_tool")),
+            )
+            if transaction.connection.execute(select(runs.c.id).where(*fence_conditions)).first() is None:
+                return False
+            # A fresh agent clears the old session reference even if the new one is not known yet.
+            changes: dict[str, Any] = {} if ref is None and agent.agent != "fresh" else {"session_ref": ref}
+            home = None if agent.home is None else agent.home.to_dict()
+            if home is not None:
+                changes["home"] = home
+            if changes:
+                transaction.connection.execute(
+                    update(sessions).where(sessions.c.id == fence.session_id).values(**changes)
+                )
+            transaction.connection.execute(
+                update(run_attempts)
+                .where(run_attempts.c.run_id == fence.run_id, run_attempts.c.attempt == fence.attempt)
+                .values(
+                    agent=sanitize_text(agent.agent),
+                    agent_reason=reason,
+                    home=None if agent.home is None else str(agent.home.mode),
+                )
+            )
+            event_data = {
+                "agent": agent.agent,
+                "reason": reason,
+                "session_ref": ref,
+                "before": sanitize_optional_text(agent.before),
+                "home": None if home is None else {"mode": home["mode"], "host": home["host"]},
+            }
+            transaction.append_event(
+                fence.session_id,
+                EventType.RUN_AGENT,
+                run_id=fence.run_id,
+                attempt=fence.attempt,
+                data={name: value for name, value in event_data.items() if value is not None},
+            )
+        return True

@@ -1,0 +1,247 @@
+"""Read, list, cancel and annotate runs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from sqlalchemy import ColumnElement, Connection, Select, case, func, null, or_, select, update
+
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
+from oah.adapters.sql.columns import from_us, now
+from oah.adapters.sql.db.pagination import fetch_page
+from oah.adapters.sql.db.rows import (
+    ATTEMPT_COLUMNS,
+    RUN_COLUMNS,
+    STEP_COLUMNS,
+    attempt_from_row,
+    run_from_row,
+    session_from_row,
+    step_from_row,
+)
+from oah.adapters.sql.db.text import require_storable
+from oah.adapters.sql.db.transaction import Repository, Transaction, build_write_result, pick_columns
+from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners
+from oah.core.model.event import EventType
+from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
+from oah.core.model.run import (
+    Attempt,
+    OrderMode,
+    Run,
+    RunStatus,
+    Step,
+    StopReason,
+)
+from oah.core.model.session import HoldReason
+from oah.errors import NotFound
+from oah.ports.store.protocol import INPUT_EXCERPT_CHARS, CancelReply, CancelResult, Page, RunFilter
+
+ACTIVE = ("running", "waiting_tool")
+
+
+class RunRepository(Repository):
+    """Repository for run operations other than submission and execution."""
+
+    def get_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
+        """Return a run, or raise `NotFound` if it is missing or in another workspace."""
+        with self._database.read() as connection:
+            return _get_run(connection, run_id, workspace_id)
+
+    def list_runs(self, where: RunFilter) -> Page[Run]:
+        """List matching runs, newest first."""
+        statement = _select_runs(EXCERPT_COLUMNS)
+        for column, value in (
+            (runs.c.workspace_id, where.workspace_id),
+            (runs.c.session_id, where.session_id),
+            (runs.c.parent_run_id, where.parent_run_id),
+            (runs.c.error_code, where.error_code),
+            (runs.c.recovery_state, where.recovery_state),
+            (runs.c["class"], where.run_class),
+        ):
+            if value is not None:
+                statement = statement.where(column == value)
+        if where.status:
+            statement = statement.where(runs.c.status.in_(where.status))
+        if where.created_after is not None:
+            statement = statement.where(runs.c.created_at > where.created_after)
+        with self._database.read() as connection:
+            return fetch_page(
+                connection,
+                statement,
+                runs,
+                _run_with_heartbeat,
+                lambda item: (item.created_at, item.id),
+                cursor=where.cursor,
+                limit=where.limit,
+            )
+
+    def list_session_queue(self, session_id: SessionId, *, limit: int) -> list[Run]:
+        """Return the session's active run, then its queued runs by position, with deferred runs last."""
+        statement = (
+            _select_runs(EXCERPT_COLUMNS)
+            .where(runs.c.session_id == session_id, runs.c.status.in_([*ACTIVE, "queued"]))
+            .order_by(case((runs.c.status == "queued", 1), else_=0), runs.c.deferred, runs.c.position)
+            .limit(limit)
+        )
+        with self._database.read() as connection:
+            return [_run_with_heartbeat(row) for row in connection.execute(statement)]
+
+    def list_attempts(self, run_id: RunId) -> list[Attempt]:
+        """Return a run's attempts in order."""
+        statement = (
+            select(*pick_columns(run_attempts, ATTEMPT_COLUMNS))
+            .where(run_attempts.c.run_id == run_id)
+            .order_by(run_attempts.c.attempt)
+        )
+        with self._database.read() as connection:
+            return [attempt_from_row(row) for row in connection.execute(statement)]
+
+    def list_steps(self, run_id: RunId) -> list[Step]:
+        """Return a run's steps in order."""
+        statement = (
+            select(*pick_columns(run_steps, STEP_COLUMNS))
+            .where(run_steps.c.run_id == run_id)
+            .order_by(run_steps.c.number)
+        )
+        with self._database.read() as connection:
+            return [step_from_row(row) for row in connection.execute(statement)]
+
+    def cancel(
+        self,
+        run_id: RunId,
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        reason: StopReason = StopReason.CANCEL,
+    ) -> CancelReply:
+        """Cancel a queued run immediately, or ask the owner of an active run to stop it.
+
+        An earlier cancel request is kept.
+        """
+        require_storable(by=by)
+        with self._locked_run(run_id, workspace_id) as (transaction, run):
+            lane = session_from_row(transaction.sessions[run.session_id]).lane
+            if run.status.terminal:
+                return CancelReply(run, CancelResult.TOO_LATE)
+            if run.status.active:
+                request_run_stop(transaction, run_id, by=by, reason=reason)
+                marked = _get_run(transaction.connection, run_id, workspace_id)
+                return CancelReply(marked, CancelResult.SIGNALLED, owner=run.worker_id, lane=lane)
+            unheld = clear_backoff_for_run(transaction, run)
+            number = cancel_queued_run(transaction, run, by=by, reason=reason)
+            cancelled = _get_run(transaction.connection, run_id, workspace_id)
+            result = build_write_result(
+                transaction.read_queue_state(run.session_id), applied=True, status=cancelled.status, number=number
+            )
+            owner = transaction.connection.execute(
+                select(session_owners.c.worker_id).where(session_owners.c.session_id == run.session_id)
+            ).scalar()
+            return CancelReply(cancelled, CancelResult.REMOVED, owner and WorkerId(owner), lane, result, unheld=unheld)
+
+    def annotate_run(self, run_id: RunId, workspace_id: WorkspaceId | None, note: str, *, by: str = "system") -> Run:
+        """Write an operator's note."""
+        require_storable(note=note, by=by)
+        with self._locked_run(run_id, workspace_id) as (transaction, run):
+            audit_data = {"note": note, "workspace_id": run.workspace_id}
+            write_audit_entries(transaction.connection, [build_audit_entry(by, "run.noted", run_id, audit_data)])
+            transaction.connection.execute(update(runs).where(runs.c.id == run_id).values(note=note))
+            return _get_run(transaction.connection, run_id, workspace_id)
+
+    @contextmanager
+    def _locked_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Iterator[tuple[Transaction, Run]]:
+        """Lock the run's session and yield the transaction with the run as read under the lock."""
+        with self._database.read() as connection:
+            session_id = _get_run(connection, run_id, workspace_id).session_id
+        with self._transaction([session_id]) as transaction:
+            yield transaction, _get_run(transaction.connection, run_id, workspace_id)
+
+
+def request_run_stop(transaction: Transaction, run_id: RunId, *, by: str, reason: StopReason) -> None:
+    """Record a stop request on an active run.
+
+    The first request wins, except that a cancellation overrides a per-attempt timeout, which would allow a retry.
+    """
+    overridable = [] if reason.is_attempt_timeout else [each for each in StopReason if each.is_attempt_timeout]
+    transaction.connection.execute(
+        update(runs)
+        .where(runs.c.id == run_id, or_(runs.c.cancel_requested_at.is_(None), runs.c.stop_reason.in_(overridable)))
+        .values(cancel_requested_at=now(), cancel_requested_by=by, stop_reason=reason)
+    )
+
+
+def cancel_queued_run(transaction: Transaction, run: Run, *, by: str, reason: StopReason) -> int:
+    """Cancel a queued run of a locked session and return the event number."""
+    transaction.connection.execute(
+        update(runs)
+        .where(runs.c.id == run.id)
+        .values(
+            status=RunStatus.CANCELLED,
+            deferred=False,
+            ended_at=now(),
+            cancel_requested_at=now(),
+            cancel_requested_by=by,
+            stop_reason=reason,
+            worker_id=None,
+            claim_token=None,
+        )
+    )
+    transaction.adjust_queued_count(run.session_id, run.workspace_id, -1)
+    data = {"by": by, "reason": reason.value}
+    number = transaction.append_event(
+        run.session_id, EventType.RUN_CANCELLED, run_id=run.id, attempt=run.attempt, data=data
+    )
+    transaction.close_if_empty(run.session_id)
+    return number
+
+
+def clear_backoff_for_run(transaction: Transaction, run: Run) -> bool:
+    """Remove the session's backoff hold if it is for this run's retry. Returns True if that removed the last hold."""
+    holds = transaction.read_queue_state(run.session_id).holds
+    end = holds.get(HoldReason.BACKOFF.value)
+    if end is None or run.order_mode is not OrderMode.STRICT or run.due_at != from_us(end):
+        return False
+    return clear_backoff(transaction, run.session_id)
+
+
+def clear_backoff(transaction: Transaction, session_id: SessionId) -> bool:
+    """Remove the session's backoff hold. Returns True if that removed the last hold."""
+    holds = transaction.read_queue_state(session_id).holds
+    left = {name: end for name, end in holds.items() if name != HoldReason.BACKOFF.value}
+    if left != holds:
+        transaction.hot.set_holds(session_id, left)
+    return left != holds and not left
+
+
+FULL_COLUMNS = tuple(pick_columns(runs, RUN_COLUMNS))
+EXCERPT_COLUMNS = tuple(
+    func.substr(column, 1, INPUT_EXCERPT_CHARS + 1)
+    if column.name == "input"
+    else null()
+    if column.name == "result"
+    else column
+    for column in pick_columns(runs, RUN_COLUMNS)
+)
+
+
+def _select_runs(columns: Sequence[ColumnElement[Any]] = FULL_COLUMNS) -> Select[Any]:
+    return select(*columns, session_owners.c.seen_at).select_from(
+        runs.outerjoin(
+            session_owners,
+            (session_owners.c.session_id == runs.c.session_id)
+            & (session_owners.c.claim_token == runs.c.claim_token)
+            & runs.c.status.in_(ACTIVE),
+        )
+    )
+
+
+def _run_with_heartbeat(row: Any) -> Run:
+    return run_from_row(row[:-1], row[-1])
+
+
+def _get_run(connection: Connection, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
+    row = connection.execute(_select_runs().where(runs.c.id == run_id)).first()
+    found = None if row is None else _run_with_heartbeat(row)
+    if found is None or (workspace_id is not None and found.workspace_id != workspace_id):
+        raise NotFound(f"no run {run_id}")
+    return found

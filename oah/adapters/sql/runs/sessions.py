@@ -1,0 +1,169 @@
+"""Create, update, hold and close sessions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from datetime import timedelta
+from typing import Any
+
+from sqlalchemy import Connection, insert, select, update
+
+from oah.adapters.sql.columns import MICROSECOND, now
+from oah.adapters.sql.db.pagination import fetch_page
+from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
+from oah.adapters.sql.db.text import encode_json, require_storable
+from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
+from oah.adapters.sql.schema.runs import sessions, workspaces
+from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.session import HoldReason, Session, SessionState
+from oah.errors import Conflict, InvalidRequest, NotFound
+from oah.ports.store.protocol import Page
+
+WORKSPACE_INDEX = SESSION_COLUMNS.index("workspace_id")
+UPDATABLE_FIELDS = frozenset({"title", "labels", "metadata", "cwd", "env", "session_ref", "wake"})
+
+
+def insert_session(connection: Connection, session: Session) -> None:
+    """Insert an open session in the caller's transaction.
+
+    Raises:
+        NotFound: If the workspace does not exist.
+        Conflict: If the session ID is in use.
+    """
+    require_storable(id=session.id, title=session.title, cwd=session.cwd, session_ref=session.session_ref)
+    for name, value in (("env", session.env), ("labels", session.labels), ("metadata", session.metadata)):
+        encode_json(name, value)
+    found = select(workspaces.c.id).where(workspaces.c.id == session.workspace_id)
+    if connection.execute(found).first() is None:
+        raise NotFound(f"no workspace {session.workspace_id}")
+    if connection.execute(select(sessions.c.id).where(sessions.c.id == session.id)).first() is not None:
+        raise Conflict(f"session {session.id} exists")
+    values = {
+        "id": session.id,
+        "workspace_id": session.workspace_id,
+        "pool": session.lane.pool,
+        "agent": session.lane.profile,
+        "session_ref": session.session_ref,
+        "cwd": session.cwd,
+        "worktree": None if session.worktree is None else session.worktree.to_dict(),
+        "env": dict(session.env),
+        "title": session.title,
+        "labels": dict(session.labels),
+        "metadata": dict(session.metadata),
+        "wake": session.wake.value,
+        "parent_run_id": session.parent_run_id,
+    }
+    connection.execute(insert(sessions).values(**values, state="open", holds={}, created_at=now()))
+
+
+class SessionRepository(Repository):
+    """Repository for sessions."""
+
+    def create_session(self, session: Session) -> Session:
+        """Create a session. Raises `NotFound` for an unknown workspace and `Conflict` for a duplicate ID."""
+        with self._database.write() as connection:
+            insert_session(connection, session)
+            return _get_session(connection, session.id, session.workspace_id)
+
+    def get_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
+        """Return a session, or raise `NotFound` if it is missing or in another workspace."""
+        with self._database.read() as connection:
+            return _get_session(connection, session_id, workspace_id)
+
+    def list_sessions(
+        self,
+        workspace_id: WorkspaceId | None,
+        *,
+        state: SessionState | None = None,
+        cursor: str | None = None,
+        limit: int = 100,
+    ) -> Page[Session]:
+        """List sessions, newest first."""
+        statement = select(*pick_columns(sessions, SESSION_COLUMNS))
+        if workspace_id is not None:
+            statement = statement.where(sessions.c.workspace_id == workspace_id)
+        if state is not None:
+            statement = statement.where(sessions.c.state == state)
+        with self._database.read() as connection:
+            return fetch_page(
+                connection,
+                statement,
+                sessions,
+                session_from_row,
+                lambda item: (item.created_at, item.id),
+                cursor=cursor,
+                limit=limit,
+            )
+
+    def update_session(
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any]
+    ) -> Session:
+        """Update the session fields listed in `UPDATABLE_FIELDS`."""
+        if unknown := set(changes) - UPDATABLE_FIELDS:
+            raise InvalidRequest(f"a session has no {', '.join(sorted(unknown))} to change")
+        values = dict(changes)
+        for name, value in changes.items():
+            if isinstance(value, Mapping):
+                encode_json(name, value)
+                values[name] = dict(value)
+            else:
+                require_storable(**{name: value})
+        with self._locked_session(session_id, workspace_id) as transaction:
+            if values:
+                transaction.connection.execute(update(sessions).where(sessions.c.id == session_id).values(**values))
+            return _get_session(transaction.connection, session_id, workspace_id)
+
+    def close_session(
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, *, cancelling: bool = False
+    ) -> Session:
+        """Close a session, or mark it `closing` while it still has runs.
+
+        Repeated calls have no effect. Raises `Conflict` with code `session_busy` if a run is active and `cancelling` is
+        not set.
+        """
+        with self._locked_session(session_id, workspace_id) as transaction:
+            if not cancelling and transaction.hot.active_sessions([session_id]):
+                raise Conflict(f"session {session_id} has an active run", code="session_busy", hint="cancel it first")
+            transaction.connection.execute(
+                update(sessions)
+                .where(sessions.c.id == session_id, sessions.c.state == SessionState.OPEN)
+                .values(state=SessionState.CLOSING)
+            )
+            transaction.close_if_empty(session_id)
+            return _get_session(transaction.connection, session_id, workspace_id)
+
+    def hold_session(
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason, *, until_in: timedelta | None
+    ) -> Session:
+        """Add a hold or change its end time. If `until_in` is None, the hold does not expire."""
+        with self._locked_session(session_id, workspace_id) as transaction:
+            queue_state = transaction.read_queue_state(session_id)
+            end = None if until_in is None else queue_state.now_us + until_in // MICROSECOND
+            transaction.hot.set_holds(session_id, {**queue_state.holds, reason.value: end})
+            return _get_session(transaction.connection, session_id, workspace_id)
+
+    def unhold_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason) -> Session:
+        """Remove the hold with the given reason, if present."""
+        with self._locked_session(session_id, workspace_id) as transaction:
+            holds = dict(transaction.read_queue_state(session_id).holds)
+            if holds.pop(reason.value, "absent") != "absent":
+                transaction.hot.set_holds(session_id, holds)
+            return _get_session(transaction.connection, session_id, workspace_id)
+
+    @contextmanager
+    def _locked_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Iterator[Transaction]:
+        with self._transaction([session_id]) as transaction:
+            row = transaction.sessions.get(session_id)
+            if row is None or (workspace_id is not None and row[WORKSPACE_INDEX] != workspace_id):
+                raise NotFound(f"no session {session_id}")
+            yield transaction
+
+
+def _get_session(connection: Connection, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
+    row = connection.execute(
+        select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id == session_id)
+    ).first()
+    if row is None or (workspace_id is not None and row[WORKSPACE_INDEX] != workspace_id):
+        raise NotFound(f"no session {session_id}")
+    return session_from_row(row)

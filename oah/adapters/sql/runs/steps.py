@@ -1,0 +1,342 @@
+"""Store a run's steps and waits, under the fence of its attempt."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from datetime import timedelta
+from typing import Any
+
+from sqlalchemy import func, insert, select, update
+
+from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
+from oah.adapters.sql.db.rows import STEP_COLUMNS, run_from_row, step_from_row
+from oah.adapters.sql.db.text import require_storable
+from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
+from oah.adapters.sql.runs.children import find_runs_with_live_children
+from oah.adapters.sql.schema.runs import run_steps, runs, session_owners, worker_commands
+from oah.core.model.event import EventType
+from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
+from oah.core.model.run import Run, RunStatus, Step
+from oah.errors import Conflict, LimitReached, NotFound
+from oah.ports.store.commands import CommandKind, InputDelivery
+from oah.ports.store.protocol import RunFence
+from oah.ports.store.steps import (
+    MAX_STEPS_PER_RUN,
+    MIN_PROGRESS_INTERVAL,
+    NewStep,
+    RunCaller,
+    RunUpdateResult,
+    StepKind,
+    StepOutcome,
+)
+
+ACTIVE = ("running", "waiting_tool")
+
+
+class StepRepository(Repository):
+    """Repository for run steps and waits."""
+
+    def get_active_fence(self, run_id: RunId) -> RunFence | None:
+        """Return the fence of the run's active attempt, if any."""
+        return self.get_active_fences([run_id]).get(run_id)
+
+    def get_active_fences(self, runs_: Collection[RunId]) -> Mapping[RunId, RunFence]:
+        """Return the fence of each given run that is active."""
+        if not runs_:
+            return {}
+        c = runs.c
+        statement = select(c.id, c.session_id, c.attempt, c.claim_token)
+        with self._database.read() as connection:
+            active = statement.where(c.id.in_(runs_), c.status.in_(ACTIVE), c.claim_token.is_not(None))
+            return {
+                RunId(row.id): RunFence(
+                    SessionId(row.session_id), RunId(row.id), row.attempt, ClaimToken(row.claim_token)
+                )
+                for row in connection.execute(active)
+            }
+
+    def begin_step(self, inside: RunCaller, step: NewStep) -> Step:
+        """Start a step. Step numbers continue across attempts and include system steps."""
+        require_storable(name=step.name)
+        with self._fenced_run(inside) as (transaction, run):
+            record_activity(transaction, run)
+            return insert_step(transaction, run, step, step.timeout or run.step_timeout)
+
+    def end_step(self, inside: RunCaller, number: int, outcome: StepOutcome, data: Mapping[str, Any]) -> Step:
+        """Finish a step. A step that has already ended keeps its outcome."""
+        with self._fenced_run(inside) as (transaction, run):
+            record_activity(transaction, run)
+            step = _get_step(transaction, run.id, number)
+            if step.kind not in set(StepKind) or step.attempt != run.attempt:
+                raise Conflict(f"step {number} is none of this attempt", code="step_not_open")
+            if step.ended_at is None:
+                values = {"ended_at": now(), "outcome": outcome.value, "data": {**step.data, **data}}
+                update_step(transaction, run.id, number, values)
+            return _get_step(transaction, run.id, number)
+
+    def record_progress(self, inside: RunCaller, data: Mapping[str, Any]) -> RunUpdateResult:
+        """Append a progress event, unless the owner row shows that the run reported activity very recently."""
+        with self._fenced_run(inside) as (transaction, run):
+            last = select(age_us(session_owners.c.heard_at)).where(session_owners.c.session_id == run.session_id)
+            age = transaction.connection.execute(last).scalar()
+            if age is not None and 0 <= age < MIN_PROGRESS_INTERVAL // MICROSECOND:
+                return RunUpdateResult(run)
+            record_activity(transaction, run)
+            return RunUpdateResult(run, append_run_event(transaction, run, EventType.RUN_PROGRESS, data))
+
+    def wait_run(
+        self, inside: RunCaller, reason: str, *, timeout: timedelta | None, children: bool = False
+    ) -> RunUpdateResult:
+        """Put a run into the waiting state, recording the start time and reason as a wait step."""
+        require_storable(reason=reason)
+        with self._fenced_run(inside, write="wait") as (transaction, run):
+            if run.status is RunStatus.WAITING_TOOL:
+                return RunUpdateResult(run)
+            if children and not find_runs_with_live_children(transaction.connection, [run.id]):
+                return RunUpdateResult(run)
+            data = {"children": True} if children else {}
+            step = insert_step(transaction, run, NewStep(StepKind.WAIT, reason, data=data), timeout)
+            set_run_status(transaction, run, RunStatus.WAITING_TOOL)
+            if children:
+                _lend_slot(transaction, run, step, by=inside.by)
+            number = append_run_event(transaction, run, EventType.RUN_WAITING_TOOL, {"reason": reason, **data})
+            return RunUpdateResult(read_run(transaction, run.id), number)
+
+    def resume_run(self, inside: RunCaller) -> RunUpdateResult:
+        """End a run's wait. A run that waits for children resumes only when its worker has a free slot."""
+        with self._fenced_run(inside, write="resume") as (transaction, run):
+            if _answer_child_wait(transaction, run, by=inside.by):
+                return RunUpdateResult(run)
+            _require_unparked(transaction, run)
+            return _resume(transaction, run, {"by": inside.by} if inside.by else {})
+
+    def get_open_waits(self, runs: Sequence[RunId]) -> Mapping[RunId, Step]:
+        """Return the latest open wait step of each run."""
+        if not runs:
+            return {}
+        c = run_steps.c
+        open_waits = (c.run_id.in_(runs), c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
+        statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(*open_waits).order_by(c.run_id, c.number)
+        with self._database.read() as connection:
+            return {step.run_id: step for step in map(step_from_row, connection.execute(statement))}
+
+    def send_input_command(self, inside: RunCaller, text: str, *, request_id: RunId) -> WorkerId | None:
+        """Queue an input command for a waiting run and return its worker.
+
+        The session lock ensures that the command targets the waiting attempt.
+        """
+        with self._fenced_run(inside, active=False) as (transaction, run):
+            if run.status is not RunStatus.WAITING_TOOL:
+                raise Conflict(f"the run is {run.status}, it does not wait for input", code="run_not_waiting")
+            _require_unparked(transaction, run)
+            transaction.connection.execute(
+                insert(worker_commands).values(
+                    worker_id=run.worker_id,
+                    kind=CommandKind.INPUT.value,
+                    given_by=inside.by,
+                    at=now(),
+                    run_id=run.id,
+                    attempt=run.attempt,
+                    data={"text": text},
+                    request_id=request_id,
+                )
+            )
+            return run.worker_id
+
+    def complete_input_command(
+        self, inside: RunCaller, command_id: int, delivery: InputDelivery, *, resumed: bool
+    ) -> RunUpdateResult:
+        """Record the result of an input command.
+
+        If the command resumed the run but its text was not typed, the run waits again. A run resumed by other input
+        keeps running.
+        """
+        with self._fenced_run(inside, active=False) as (transaction, run):
+            answered = (
+                update(worker_commands)
+                .where(worker_commands.c.id == command_id, worker_commands.c.answered_at.is_(None))
+                .values(answer={"delivery": delivery.value}, answered_at=now())
+            )
+            first = transaction.connection.execute(answered).rowcount
+            typed = delivery in (InputDelivery.DELIVERED, InputDelivery.UNVERIFIED)
+            is_current_attempt = run.status is RunStatus.RUNNING and matches_fence(run, inside.fence)
+            return (
+                _reopen_wait(transaction, run)
+                if first and resumed and not typed and is_current_attempt
+                else RunUpdateResult(run)
+            )
+
+    def record_hook_notice(self, session_id: SessionId, run_id: RunId, attempt: int, data: Mapping[str, Any]) -> int:
+        """Append a hook notice event and return its number, or 0 if the session no longer exists."""
+        with self._transaction([session_id]) as transaction:
+            if session_id not in transaction.sessions:
+                return 0  # deleted by retention
+            kind = EventType.HOOK_NOTICE
+            return transaction.append_event(session_id, kind, run_id=run_id, attempt=attempt, data=data)
+
+    @contextmanager
+    def _fenced_run(
+        self, inside: RunCaller, *, active: bool = True, write: str = "step"
+    ) -> Iterator[tuple[Transaction, Run]]:
+        """Lock the run's session, reread the run and yield the transaction and run.
+
+        If `active` is set, check the fence first.
+        """
+        where = (runs.c.id == inside.run_id,)
+        with self._database.read() as connection:
+            row = connection.execute(select(runs.c.session_id, runs.c.workspace_id).where(*where)).first()
+        if row is None or (inside.workspace_id is not None and row.workspace_id != inside.workspace_id):
+            raise NotFound(f"no run {inside.run_id}")
+        with self._transaction([SessionId(row.session_id)]) as transaction:
+            run = read_run(transaction, inside.run_id)
+            if active and not matches_fence(run, inside.fence):
+                self._telemetry.count("oah_writes_refused_total", write=write)
+                if run.status.active:
+                    raise Conflict("that attempt of the run is over", code="attempt_over")
+                raise Conflict(f"the run is {run.status}", code="run_not_active")
+            yield transaction, run
+
+
+def matches_fence(run: Run, fence: RunFence | None) -> bool:
+    """Return whether the run is active and matches the fence. Callers with an ordinary API key have no fence."""
+    return run.status.active and (fence is None or (run.attempt, run.claim_token) == (fence.attempt, fence.token))
+
+
+def _lend_slot(transaction: Transaction, run: Run, step: Step, *, by: str) -> None:
+    """Park the session and queue a command for its worker to lend out the slot."""
+    assert run.claim_token is not None  # the run is active
+    set_parked(transaction, RunFence(run.session_id, run.id, run.attempt, run.claim_token), parked=True)
+    command = {"worker_id": run.worker_id, "kind": CommandKind.LEND.value, "given_by": by, "at": now()}
+    target = {"run_id": run.id, "attempt": run.attempt, "data": {"number": step.number}}
+    transaction.connection.execute(insert(worker_commands).values(**command, **target))
+
+
+def _answer_child_wait(transaction: Transaction, run: Run, *, by: str) -> bool:
+    """Mark the run's wait for children as answered, and return whether it has such a wait.
+
+    The run then resumes when its worker has a free slot, even if the children are unfinished.
+    """
+    c = run_steps.c
+    open_waits = (c.run_id == run.id, c.attempt == run.attempt, c.kind == StepKind.WAIT.value, c.ended_at.is_(None))
+    statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(*open_waits).order_by(c.number.desc()).limit(1)
+    row = transaction.connection.execute(statement).first() if run.status is RunStatus.WAITING_TOOL else None
+    step = None if row is None else step_from_row(row)
+    if step is None or "children" not in step.data:
+        return False
+    answer = {"text": "", "by": by, "at": transaction.now_iso()}
+    update_step(transaction, run.id, step.number, {"data": {**step.data, "answer": answer}})
+    return True
+
+
+def set_parked(transaction: Transaction, fence: RunFence, *, parked: bool) -> None:
+    """Set whether the owner holds the session without using a slot."""
+    owner = (session_owners.c.session_id == fence.session_id, session_owners.c.claim_token == fence.token)
+    transaction.connection.execute(update(session_owners).where(*owner).values(parked=parked))
+
+
+def _require_unparked(transaction: Transaction, run: Run) -> None:
+    """Raise `Conflict` if the run is parked on a question, since only an answer can resume it."""
+    c = session_owners.c
+    statement = select(c.parked).where(c.session_id == run.session_id, c.claim_token == run.claim_token)
+    if run.status is RunStatus.WAITING_TOOL and transaction.connection.execute(statement).scalar():
+        raise Conflict("the program of the run asks a question; it goes on by its answer", code="question_open")
+
+
+def _resume(transaction: Transaction, run: Run, data: Mapping[str, Any]) -> RunUpdateResult:
+    if run.status is RunStatus.RUNNING:
+        return RunUpdateResult(run)
+    record_activity(transaction, run)
+    transaction.connection.execute(
+        update(run_steps)
+        .where(
+            run_steps.c.run_id == run.id,
+            run_steps.c.attempt == run.attempt,
+            run_steps.c.kind == StepKind.WAIT.value,
+            run_steps.c.ended_at.is_(None),
+        )
+        .values(ended_at=now(), outcome=StepOutcome.COMPLETED.value)
+    )
+    set_run_status(transaction, run, RunStatus.RUNNING)
+    number = append_run_event(transaction, run, EventType.RUN_RESUMED, data)
+    return RunUpdateResult(read_run(transaction, run.id), number)
+
+
+def _reopen_wait(transaction: Transaction, run: Run) -> RunUpdateResult:
+    """Reopen the last wait after the input that ended it could not be delivered."""
+    waits = (
+        run_steps.c.run_id == run.id,
+        run_steps.c.attempt == run.attempt,
+        run_steps.c.kind == StepKind.WAIT.value,
+    )
+    last = select(run_steps.c.number, run_steps.c.name).where(*waits).order_by(run_steps.c.number.desc()).limit(1)
+    step = transaction.connection.execute(last).first()
+    if step is None:
+        return RunUpdateResult(run)
+    update_step(transaction, run.id, step.number, {"ended_at": None, "outcome": None})
+    set_run_status(transaction, run, RunStatus.WAITING_TOOL)
+    number = append_run_event(transaction, run, EventType.RUN_WAITING_TOOL, {"reason": step.name})
+    return RunUpdateResult(read_run(transaction, run.id), number)
+
+
+def read_run(transaction: Transaction, run_id: RunId) -> Run:
+    """Return the run as seen by this transaction, or raise `NotFound`."""
+    found = transaction.hot.read_runs([run_id])
+    if run_id not in found:
+        raise NotFound(f"no run {run_id}")
+    return run_from_row(found[run_id])
+
+
+def insert_step(
+    transaction: Transaction, run: Run, step: NewStep, timeout: timedelta | None, *, bounded: bool = True
+) -> Step:
+    """Insert a step with the next number. If `bounded` is set, raises `LimitReached` at the step limit."""
+    last = select(func.coalesce(func.max(run_steps.c.number), 0)).where(run_steps.c.run_id == run.id)
+    number = int(transaction.connection.execute(last).scalar_one()) + 1
+    if bounded and number > MAX_STEPS_PER_RUN:
+        raise LimitReached(f"a run has at most {MAX_STEPS_PER_RUN} steps", code="too_many_steps")
+    transaction.connection.execute(
+        insert(run_steps).values(
+            run_id=run.id,
+            number=number,
+            attempt=run.attempt,
+            kind=step.kind.value,
+            name=step.name,
+            data=dict(step.data),
+            at=now(),
+            deadline_at=None if timeout is None else now_plus_us(timeout // MICROSECOND),
+        )
+    )
+    return _get_step(transaction, run.id, number)
+
+
+def _get_step(transaction: Transaction, run_id: RunId, number: int) -> Step:
+    statement = select(*pick_columns(run_steps, STEP_COLUMNS)).where(
+        run_steps.c.run_id == run_id, run_steps.c.number == number
+    )
+    row = transaction.connection.execute(statement).first()
+    if row is None:
+        raise NotFound(f"run {run_id} has no step {number}")
+    return step_from_row(row)
+
+
+def update_step(transaction: Transaction, run_id: RunId, number: int, values: dict[str, Any]) -> None:
+    """Update the given columns of a step."""
+    conditions = (run_steps.c.run_id == run_id, run_steps.c.number == number)
+    transaction.connection.execute(update(run_steps).where(*conditions).values(**values))
+
+
+def set_run_status(transaction: Transaction, run: Run, status: RunStatus) -> None:
+    """Set the run's status, leaving its owner and fence unchanged."""
+    transaction.connection.execute(update(runs).where(runs.c.id == run.id).values(status=status))
+
+
+def record_activity(transaction: Transaction, run: Run) -> None:
+    """Record activity by the run, which resets its idle timeout."""
+    owner = (session_owners.c.session_id == run.session_id, session_owners.c.claim_token == run.claim_token)
+    transaction.connection.execute(update(session_owners).where(*owner).values(heard_at=now()))
+
+
+def append_run_event(transaction: Transaction, run: Run, kind: EventType, data: Mapping[str, Any]) -> int:
+    """Append an event for the run's current attempt and return its number."""
+    return transaction.append_event(run.session_id, kind, run_id=run.id, attempt=run.attempt, data=data)

@@ -1,0 +1,417 @@
+"""Submit runs in batches, with one transaction per batch and one result per run."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any, NamedTuple
+
+from oah.adapters.sql.columns import MICROSECOND
+from oah.adapters.sql.db.rows import run_from_row
+from oah.adapters.sql.db.statements import (
+    ActiveRow,
+    CommandRow,
+    IdempotencyKeyRow,
+    InsertedRun,
+    RunRow,
+    Statements,
+    SubmitSession,
+)
+from oah.adapters.sql.db.text import encode_json, require_storable
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.runs.child_limits import ChildLimits
+from oah.adapters.sql.runs.rate_limits import BatchRateLimiter
+from oah.adapters.sql.schema.runs import CLASS_RANKS
+from oah.core.model.event import EventType
+from oah.core.model.ids import EpochId, RunId, WorkerId
+from oah.core.model.run import OnBusy, ReadyClass, Run, RunStatus, StopReason
+from oah.core.model.session import SessionState
+from oah.core.policy.wait_reasons import WaitCode
+from oah.errors import Conflict, Forbidden, InvalidRequest, LimitReached, NotFound, RequestError
+from oah.ports.store.commands import CommandKind
+from oah.ports.store.protocol import AcceptedRun, InterruptedRun, NewRun, SubmitLimits
+
+NEEDS_ACTIVE = (OnBusy.INTERRUPT, OnBusy.ROLLBACK, OnBusy.STEER)
+MILLISECOND = timedelta(milliseconds=1)
+
+
+class BatchItem(NamedTuple):
+    """A submitted run that has been validated for storage."""
+
+    new: NewRun
+    metadata: str
+    retry: str | None = None
+
+    @property
+    def key(self) -> tuple[str, str] | None:
+        """The workspace ID and idempotency key, or None if the run has no key."""
+        if self.new.idempotency_key is None:
+            return None
+        return (self.new.workspace_id, self.new.idempotency_key)
+
+
+def validate_new_run(new: NewRun) -> BatchItem | RequestError:
+    """Return the validated batch item, or the error that prevents storing the run."""
+    try:
+        require_storable(
+            input=new.input,
+            run_id=new.id,
+            session_id=new.session_id,
+            workspace_id=new.workspace_id,
+            parent_run_id=new.parent_run_id,
+            idempotency_key=new.idempotency_key,
+            request_hash=new.request_hash,
+            by=new.by,
+        )
+        for name, length in (
+            ("delay", new.delay),
+            ("timeout", new.timeout),
+            ("start_timeout", new.start_timeout),
+            ("idle_timeout", new.idle_timeout),
+            ("step_timeout", new.step_timeout),
+        ):
+            if length is not None and length < timedelta(0):
+                raise InvalidRequest(f"{name} is negative")
+        for name, at in (("due_at", new.due_at), ("deadline_at", new.deadline_at)):
+            if at is not None and at.tzinfo is None:
+                raise InvalidRequest(f"{name} has no time zone")
+        retry = None if new.retry is None else encode_json("retry", new.retry)
+        return BatchItem(new, encode_json("metadata", new.metadata), retry)
+    except RequestError as error:
+        return error
+
+
+class SubmitBatch:
+    """Submits processed in one transaction, evaluated in order against the locked sessions."""
+
+    def __init__(self, sql: Statements, members: Sequence[BatchItem], limits: SubmitLimits) -> None:
+        self._sql = sql
+        self._items = members
+        self._limits = limits
+        parents = {new.parent.session_id for new, *_ in members if new.parent is not None}
+        self._sessions = sql.lock_for_submit(sorted({item.new.session_id for item in members} | parents))
+        self._queued_by_workspace = {s.session.workspace_id: s.queued_in_workspace for s in self._sessions.values()}
+        self._results: list[AcceptedRun | RequestError | None] = [None] * len(members)
+        self._rows: dict[int, RunRow] = {}
+        self._stopped: dict[int, InterruptedRun] = {}
+        self._rate_limiter = BatchRateLimiter(sql, ())
+        self._child_limits = ChildLimits(sql, ())
+
+    def run(self) -> list[AcceptedRun | RequestError]:
+        """Evaluate each item, write the accepted runs and return all results."""
+        first_by_key = self._index_keys()
+        self._replay(first_by_key)
+        busy = self._find_busy_sessions()
+        self._rate_limiter = self._lock_rate_limits()
+        self._child_limits = ChildLimits(self._sql, (item.new.parent for item in self._undecided_items()))
+        for index, item in enumerate(self._items):
+            if self._results[index] is None and first_by_key.get(item.key or ("", ""), index) == index:
+                self._decide(index, item, busy)
+        self._write()
+        self._release_unused_keys(first_by_key)
+        return [self._resolve_result(index, item, first_by_key) for index, item in enumerate(self._items)]
+
+    def _find_session(self, item: BatchItem) -> SubmitSession | None:
+        found = self._sessions.get(item.new.session_id)
+        return found if found is not None and found.session.workspace_id == item.new.workspace_id else None
+
+    def _index_keys(self) -> dict[tuple[str, str], int]:
+        """Return the index of the first item with each idempotency key, and reject items with an unknown session."""
+        first_by_key: dict[tuple[str, str], int] = {}
+        for index, item in enumerate(self._items):
+            if self._find_session(item) is None:
+                self._results[index] = NotFound(f"no session {item.new.session_id}")
+            elif item.key is not None:
+                first_by_key.setdefault(item.key, index)
+        return first_by_key
+
+    def _replay(self, first_by_key: dict[tuple[str, str], int]) -> None:
+        """Reserve idempotency keys and resolve the items whose key was already used."""
+        if not first_by_key:
+            return
+        keys = [
+            IdempotencyKeyRow(key[0], key[1], self._items[index].new.request_hash or "", self._items[index].new.id)
+            for key, index in sorted(first_by_key.items())
+        ]
+        taken = self._sql.reserve_keys(keys)
+        runs = self._sql.read_runs([row.run_id for row in taken.values()]) if taken else {}
+        steered = self._load_earlier_steers(taken, runs)
+        for key, row in taken.items():
+            index = first_by_key[key]
+            earlier = runs.get(row.run_id)
+            new = self._items[index].new
+            if earlier is None or row.request_hash != (new.request_hash or "") or earlier[1] != new.session_id:
+                self._results[index] = _key_conflict(key[1])
+            else:
+                accepted = self._build_accepted(run_from_row(earlier), None, replayed=True)
+                steer = row.run_id if row.run_id in steered else None
+                self._results[index] = replace(accepted, steer=None if steer is None else RunId(steer))
+
+    def _load_earlier_steers(
+        self, taken: Mapping[tuple[str, str], IdempotencyKeyRow], runs: dict[str, Sequence[Any]]
+    ) -> set[str]:
+        """Return the earlier requests that steered a run instead of creating one.
+
+        Their target runs are added to `runs` under the request IDs.
+        """
+        missing = [row.run_id for row in taken.values() if row.run_id not in runs]
+        targets = self._sql.find_steer_targets(missing) if missing else {}
+        live = self._sql.read_runs(list(targets.values())) if targets else {}
+        runs.update({request: live[run] for request, run in targets.items() if run in live})
+        return set(targets)
+
+    def _lock_rate_limits(self) -> BatchRateLimiter:
+        """Lock the rate limits of undecided items only, so that replayed requests are not counted twice."""
+        open_ = {item.new.session_id for item in self._undecided_items()}
+        return BatchRateLimiter(self._sql, [self._sessions[session] for session in sorted(open_)])
+
+    def _undecided_items(self) -> list[BatchItem]:
+        return [item for item, result in zip(self._items, self._results, strict=True) if result is None]
+
+    def _find_busy_sessions(self) -> set[str]:
+        session_ids = sorted({item.new.session_id for item in self._items if item.new.on_busy is OnBusy.REJECT})
+        return self._sql.active_sessions(session_ids) if session_ids else set()
+
+    def _decide(self, index: int, item: BatchItem, busy: set[str]) -> None:
+        state = self._find_session(item)
+        assert state is not None  # unknown sessions were rejected earlier
+        new = item.new
+        active = self._sql.active_run(new.session_id) if new.on_busy in NEEDS_ACTIVE else None
+        steers = new.on_busy is OnBusy.STEER and active is not None and not active.stopping
+        refusal = _check_stop_permission(new, active) or self._check_admission(new, state, busy, queues=not steers)
+        if refusal is not None:
+            self._results[index] = refusal
+            return
+        if steers and active is not None:
+            self._results[index] = _run_waiting_conflict(active) if active.waiting else self._steer(new, active)
+            return
+        if new.on_busy.stops_active_run and active is not None:
+            self._stopped[index] = self._stop(new, active, state)
+        state.number += 1
+        position = state.front if new.on_busy.stops_active_run else state.next_position
+        before = 0 if new.on_busy.stops_active_run else state.queued
+        data: dict[str, Any] = {"class": new.run_class, "position": position, "queued_before": before}
+        if (wait_code := _initial_wait_code(new, state, before)) is not None:
+            data["wait_reason"] = {"code": wait_code}
+        if index in self._stopped:
+            data["stops"] = self._stopped[index].run_id
+        self._rows[index] = RunRow(
+            id=new.id,
+            session_id=new.session_id,
+            workspace_id=new.workspace_id,
+            parent_run_id=new.parent_run_id,
+            position=position,
+            number=state.number,
+            run_class=new.run_class,
+            class_rank=CLASS_RANKS[new.run_class],
+            input=new.input,
+            metadata=item.metadata,
+            delay_us=None if new.delay is None else new.delay // MICROSECOND,
+            due_at=new.due_at,
+            timeout_ms=None if new.timeout is None else new.timeout // MILLISECOND,
+            deadline_at=new.deadline_at,
+            max_retries=new.max_retries,
+            order_mode=new.order_mode,
+            start_timeout_us=None if new.start_timeout is None else new.start_timeout // MICROSECOND,
+            idle_timeout_ms=None if new.idle_timeout is None else new.idle_timeout // MILLISECOND,
+            step_timeout_ms=None if new.step_timeout is None else new.step_timeout // MILLISECOND,
+            retry=item.retry,
+            recovery_strategy=new.recovery_strategy,
+            recovery_max_attempts=new.recovery_max_attempts,
+            data=json.dumps(data),
+            priority=new.priority,
+            front=new.on_busy.stops_active_run,
+        )
+        if new.on_busy.stops_active_run:
+            state.front -= 1
+        else:
+            state.next_position += 1
+        state.queued += 1
+        self._queued_by_workspace[new.workspace_id] += 1
+
+    def _stop(self, new: NewRun, active: ActiveRow, state: SubmitSession) -> InterruptedRun:
+        """Request a stop of the active run. A rollback voids it even if a stop was already requested."""
+        void = new.on_busy is OnBusy.ROLLBACK
+        reason = StopReason.ROLLBACK if void else StopReason.INTERRUPT
+        self._sql.stop_run(active.run_id, new.by, reason, void=void)
+        if void and not active.voided:
+            state.number += 1
+            data = json.dumps({"by": new.by, "for": new.id})
+            self._sql.append_event(
+                new.session_id, state.number, active.run_id, active.attempt, EventType.RUN_VOIDED, data
+            )
+            self._sql.enqueue_webhook_deliveries([(new.session_id, state.number)])
+        return InterruptedRun(RunId(active.run_id), None if active.worker_id is None else WorkerId(active.worker_id))
+
+    def _steer(self, new: NewRun, active: ActiveRow) -> AcceptedRun:
+        """Queue the input as a steer command, using the submitted run's ID as the request ID."""
+        data = json.dumps({"text": new.input}, ensure_ascii=False)
+        worker = active.worker_id or ""
+        command = CommandRow(worker, CommandKind.STEER, new.by, active.run_id, active.attempt, data, new.id)
+        self._sql.insert_command(command)
+        row = self._sql.read_runs([active.run_id])[active.run_id]
+        return replace(self._build_accepted(run_from_row(row), None), steer=new.id)
+
+    def _check_admission(
+        self, new: NewRun, state: SubmitSession, busy: set[str], *, queues: bool
+    ) -> RequestError | None:
+        if state.session.state is not SessionState.OPEN:
+            return Conflict(f"session {new.session_id} is {state.session.state}", code="session_closed")
+        if new.on_busy is OnBusy.REJECT and (state.queued or new.session_id in busy):
+            return Conflict(f"session {new.session_id} has work", code="session_busy")
+        if not queues:
+            return None
+        if state.queued >= self._limits.queued_per_session:
+            return LimitReached(f"session {new.session_id} has {state.queued} queued runs", hint="wait for some to end")
+        cap = self._limits.queued_per_workspace if state.workspace_cap is None else state.workspace_cap
+        if self._queued_by_workspace[new.workspace_id] >= cap:
+            return LimitReached(f"workspace {new.workspace_id} has {cap} queued runs", code="quota_exceeded")
+        refused = None if new.parent is None else self._child_limits.try_admit(new.parent)
+        return refused or self._rate_limiter.try_admit(new.workspace_id)
+
+    def _write(self) -> None:
+        if not self._rows:
+            return
+        self._rate_limiter.write()
+        inserted = self._sql.insert_runs(list(self._rows.values()))
+        for index, row in self._rows.items():
+            timing = inserted[row.id]
+            run = _build_run(self._items[index].new, row, timing)
+            accepted = self._build_accepted(run, timing.due_in, number=row.number)
+            self._results[index] = replace(accepted, stopped=self._stopped.get(index))
+
+    def _release_unused_keys(self, first_by_key: dict[tuple[str, str], int]) -> None:
+        """Release the idempotency keys that this batch reserved for runs it then rejected."""
+        unused = [
+            IdempotencyKeyRow(key[0], key[1], "", self._items[index].new.id)
+            for key, index in first_by_key.items()
+            if isinstance(self._results[index], RequestError) and not _is_key_conflict(self._results[index])
+        ]
+        if unused:
+            self._sql.release_keys(unused)
+
+    def _resolve_result(
+        self, index: int, item: BatchItem, first_by_key: dict[tuple[str, str], int]
+    ) -> AcceptedRun | RequestError:
+        """Return an item's result. An item that repeats a key within the batch replays the first item's result."""
+        result = self._results[index]
+        if result is not None:
+            return result
+        assert item.key is not None  # only items with a duplicate key have no result yet
+        first = first_by_key[item.key]
+        earlier, original = self._results[first], self._items[first].new
+        assert earlier is not None  # the first item with each key has a result
+        same = (original.request_hash, original.session_id) == (item.new.request_hash, item.new.session_id)
+        if isinstance(earlier, RequestError):
+            return earlier
+        return replace(earlier, replayed=True) if same else _key_conflict(item.key[1])
+
+    def _build_accepted(
+        self, run: Run, due_in: timedelta | None, *, number: int = 0, replayed: bool = False
+    ) -> AcceptedRun:
+        lane = self._sessions[run.session_id].session.lane
+        return AcceptedRun(run, lane, ReadyClass(run.run_class.value), due_in, number, replayed)
+
+
+def submit_in_transaction(sql: Statements, new: NewRun, limits: SubmitLimits) -> AcceptedRun | RequestError:
+    """Submit one run in the caller's transaction. Rejections are returned, while database errors are raised."""
+    item = validate_new_run(new)
+    return SubmitBatch(sql, [item], limits).run()[0] if isinstance(item, BatchItem) else item
+
+
+class SubmissionRepository(Repository):
+    """Repository for submitting runs and marking them as enqueued."""
+
+    def submit(self, runs: Sequence[NewRun], *, limits: SubmitLimits) -> list[AcceptedRun | RequestError]:
+        """Submit runs in one transaction.
+
+        If one run's data makes the database reject the batch, each run is retried in its own transaction.
+        """
+        items = [validate_new_run(new) for new in runs]
+        valid = [item for item in items if isinstance(item, BatchItem)]
+        results = iter(self._submit_batch(valid, limits))
+        return [next(results) if isinstance(item, BatchItem) else item for item in items]
+
+    def _submit_batch(self, members: Sequence[BatchItem], limits: SubmitLimits) -> list[AcceptedRun | RequestError]:
+        if not members:
+            return []
+        try:
+            with self._database.hot() as sql:
+                results = SubmitBatch(sql, members, limits).run()
+        except RequestError as error:
+            if len(members) == 1:
+                return [error]
+            return [self._submit_batch([item], limits)[0] for item in members]
+        return results
+
+    def mark_enqueued(self, runs: Sequence[RunId], epoch: EpochId) -> None:
+        """Mark runs as enqueued in the broker in this epoch, skipping locked rows."""
+        if runs:
+            with self._database.hot() as sql:
+                sql.mark_enqueued(sorted(set(runs)), epoch)
+
+
+def _build_run(new: NewRun, row: RunRow, made: InsertedRun) -> Run:
+    return Run(
+        id=new.id,
+        session_id=new.session_id,
+        workspace_id=new.workspace_id,
+        position=row.position,
+        run_class=new.run_class,
+        status=RunStatus.QUEUED,
+        input=new.input,
+        created_at=made.created_at,
+        queued_at=made.created_at,
+        deferred=made.due_in is not None,
+        due_at=made.due_at,
+        max_retries=new.max_retries,
+        timeout=new.timeout,
+        deadline_at=new.deadline_at,
+        parent_run_id=new.parent_run_id,
+        metadata=dict(new.metadata),
+        priority=new.priority,
+        order_mode=new.order_mode,
+        start_by=made.start_by,
+        idle_timeout=new.idle_timeout,
+        step_timeout=new.step_timeout,
+        retry=new.retry,
+        recovery_strategy=new.recovery_strategy,
+        recovery_max_attempts=new.recovery_max_attempts,
+    )
+
+
+def _initial_wait_code(new: NewRun, state: SubmitSession, before: int) -> WaitCode | None:
+    """Return the wait reason known at submit time, if any. Querying the run later gives the full reason."""
+    if new.delay is not None or new.due_at is not None:
+        return WaitCode.DELAYED
+    if state.session.holds:
+        return WaitCode.SESSION_HELD
+    return WaitCode.BEHIND_RUN if before else None
+
+
+def _run_waiting_conflict(active: ActiveRow) -> Conflict:
+    return Conflict(
+        f"run {active.run_id} waits for an answer", code="run_waiting", hint=f"oah run input {active.run_id} TEXT"
+    )
+
+
+def _check_stop_permission(new: NewRun, active: ActiveRow | None) -> Forbidden | None:
+    """Return an error if an agent's submit would stop a run that is not its own child."""
+    if (
+        new.parent is None
+        or not new.on_busy.stops_active_run
+        or active is None
+        or active.parent_run_id == new.parent.run_id
+    ):
+        return None
+    return Forbidden("what runs there is none of the run's children", code="not_its_child", hint="enqueue it")
+
+
+def _key_conflict(key: str) -> Conflict:
+    return Conflict(f"the idempotency key '{key}' was used for another request", code="idempotency_conflict")
+
+
+def _is_key_conflict(answer: object) -> bool:
+    return isinstance(answer, Conflict) and answer.code == "idempotency_conflict"

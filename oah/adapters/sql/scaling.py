@@ -1,0 +1,160 @@
+"""Store autoscaling decisions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import Connection, insert, select, text, update
+from sqlalchemy.exc import IntegrityError
+
+from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.pagination import fetch_page
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.fleet.commands import insert_worker_command
+from oah.adapters.sql.schema.fleet import OPEN_DECISION
+from oah.adapters.sql.schema.fleet import scale_decisions as table
+from oah.core.model.ids import WorkerId
+from oah.core.model.scaling import PendingRemoval
+from oah.errors import Conflict
+from oah.ports.store.protocol import Page
+from oah.ports.store.rollouts import NewWorkerCommand
+from oah.ports.store.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome
+
+
+class ScalingRepository(Repository):
+    """Repository for scaling decisions."""
+
+    def list_scale_decisions(self, where: DecisionFilter) -> Page[ScaleDecision]:
+        """List the decisions for one pool or for all, newest first."""
+        statement = select(table)
+        if where.pool is not None:
+            statement = statement.where(table.c.pool == where.pool)
+        with self._database.read() as connection:
+            return fetch_page(
+                connection,
+                statement,
+                table,
+                _decision_from_row,
+                lambda each: (each.at, each.id),
+                cursor=where.cursor,
+                limit=where.limit,
+                by="at",
+            )
+
+    def get_open_decision(self, pool: str) -> ScaleDecision | None:
+        """Return the pool's decision in progress, if any."""
+        with self._database.read() as connection:
+            row = connection.execute(select(table).where(table.c.pool == pool, text(OPEN_DECISION))).first()
+        return None if row is None else _decision_from_row(row)
+
+    def add_decision(
+        self, decision: NewDecision, *, over: ScaleDecision | None = None, orders: Sequence[NewWorkerCommand] = ()
+    ) -> ScaleDecision:
+        """Insert a decision and queue its commands.
+
+        A unique index allows one open decision per pool, so a competing leader gets `Conflict`.
+        """
+        values = {
+            "id": decision.id,
+            "pool": decision.pool,
+            "target": decision.target,
+            "holder": decision.holder,
+            "current": decision.current,
+            "desired": decision.desired,
+            "reason": decision.reason,
+            "inputs": dict(decision.inputs),
+            "outcome": decision.outcome.value,
+            "detail": dict(decision.detail),
+            "going": _serialize_removals(decision.going),
+        }
+        with self._database.write() as connection:
+            if over is not None:
+                overtaken = _build_versioned_update(over).values(
+                    outcome=ScaleOutcome.OVERTAKEN.value, version=over.version + 1
+                )
+                if not connection.execute(overtaken).rowcount:
+                    raise _scaling_conflict(decision.pool)
+            try:
+                row = connection.execute(insert(table).values(**values, at=now()).returning(table)).one()
+            except IntegrityError as error:
+                raise _scaling_conflict(decision.pool) from error
+            _insert_commands(connection, orders, by=decision.holder)
+        return _decision_from_row(row)
+
+    def update_decision(
+        self,
+        decision: ScaleDecision,
+        *,
+        outcome: ScaleOutcome,
+        detail: Mapping[str, Any],
+        going: Mapping[str, PendingRemoval],
+        by: str,
+        orders: Sequence[NewWorkerCommand] = (),
+    ) -> ScaleDecision:
+        """Update a decision and queue its commands, or raise `Conflict` if its version has changed."""
+        values = {"outcome": outcome.value, "detail": dict(detail), "going": _serialize_removals(going)}
+        statement = _build_versioned_update(decision).values(**values, version=decision.version + 1).returning(table)
+        with self._database.write() as connection:
+            row = connection.execute(statement).first()
+            if row is None:
+                raise _scaling_conflict(decision.pool)
+            _insert_commands(connection, orders, by=by)
+        return _decision_from_row(row)
+
+
+def _insert_commands(connection: Connection, orders: Sequence[NewWorkerCommand], *, by: str) -> None:
+    for order in orders:
+        data = None if order.drain is None else order.drain.to_payload()
+        insert_worker_command(connection, order.worker_id, order.kind, by=f"controller:{by}", data=data)
+
+
+def _build_versioned_update(decision: ScaleDecision) -> Any:
+    return update(table).where(table.c.id == decision.id, table.c.version == decision.version)
+
+
+def _scaling_conflict(pool: str) -> Conflict:
+    return Conflict(f"another controller scales pool '{pool}' now", code="scaling_taken")
+
+
+def _serialize_removals(going: Mapping[str, PendingRemoval]) -> dict[str, Any]:
+    return {
+        name: {
+            "since": each.since.isoformat(),
+            "worker_id": each.worker_id,
+            "ours": each.ours,
+            "removing": each.removing,
+        }
+        for name, each in going.items()
+    }
+
+
+def _deserialize_removals(written: Mapping[str, Any]) -> dict[str, PendingRemoval]:
+    return {
+        name: PendingRemoval(
+            since=datetime.fromisoformat(each["since"]),
+            worker_id=None if each["worker_id"] is None else WorkerId(each["worker_id"]),
+            ours=each["ours"],
+            removing=each["removing"],
+        )
+        for name, each in written.items()
+    }
+
+
+def _decision_from_row(row: Any) -> ScaleDecision:
+    return ScaleDecision(
+        id=row.id,
+        at=row.at,
+        pool=row.pool,
+        target=row.target,
+        holder=row.holder,
+        current=row.current,
+        desired=row.desired,
+        reason=row.reason,
+        outcome=ScaleOutcome(row.outcome),
+        inputs=row.inputs,
+        detail=row.detail,
+        going=_deserialize_removals(row.going),
+        version=row.version,
+    )

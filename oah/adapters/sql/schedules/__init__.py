@@ -1,0 +1,1 @@
+"""SQL repositories for cron schedules and the runs that they submit."""

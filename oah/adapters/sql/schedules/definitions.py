@@ -1,0 +1,193 @@
+"""Store cron schedule definitions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import Connection, RowMapping, delete, func, insert, select, update
+from sqlalchemy.exc import IntegrityError
+
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
+from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.pagination import fetch_page
+from oah.adapters.sql.db.rows import decode_json, to_datetime, to_optional_datetime
+from oah.adapters.sql.db.text import require_storable
+from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.schema.fleet import schedule_firings, schedules
+from oah.adapters.sql.schema.runs import workspaces
+from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.schedule import Overlap, Schedule
+from oah.errors import Conflict, InvalidRequest, NotFound
+from oah.ports.store.schedules import NewSchedule
+from oah.ports.store.types import Page
+
+UPDATABLE_FIELDS = frozenset({"name", "cron", "timezone", "overlap", "session_id", "template", "paused", "next_at"})
+
+
+class ScheduleRepository(Repository):
+    """Repository for schedule definitions."""
+
+    def create_schedule(self, schedule: NewSchedule, *, most: int = 1_000) -> Schedule:
+        """Create a schedule.
+
+        Concurrent creates can slightly exceed the workspace's limit, which only serves to bound the leader's work.
+        """
+        require_storable(
+            id=schedule.id, name=schedule.name, cron=schedule.cron, timezone=schedule.timezone, by=schedule.by
+        )
+        with self._database.write() as connection:
+            known = select(workspaces.c.id).where(workspaces.c.id == schedule.workspace_id)
+            if connection.execute(known).first() is None:
+                raise NotFound(f"no workspace '{schedule.workspace_id}'")
+            _require_unused_name(connection, schedule.workspace_id, schedule.name)
+            count_query = select(func.count()).where(schedules.c.workspace_id == schedule.workspace_id)
+            if connection.execute(count_query).scalar_one() >= most:
+                raise Conflict(
+                    f"workspace '{schedule.workspace_id}' has {most} schedules",
+                    code="too_many_schedules",
+                    hint="delete one that nobody needs",
+                )
+            statement = insert(schedules).values(
+                id=schedule.id,
+                workspace_id=schedule.workspace_id,
+                name=schedule.name,
+                cron=schedule.cron,
+                timezone=schedule.timezone,
+                overlap=schedule.overlap.value,
+                session_id=schedule.session_id,
+                template=dict(schedule.template),
+                paused=schedule.paused,
+                next_at=schedule.next_at,
+                created_by=schedule.by,
+                created_at=now(),
+                updated_at=now(),
+            )
+            try:
+                connection.execute(statement)
+            except IntegrityError as error:  # concurrent create with the same name
+                raise _name_conflict(schedule.name) from error
+            created = _get_schedule(connection, schedule.id, None)
+            audit_schedule(connection, created, schedule.by, "created")
+            return created
+
+    def list_schedules(
+        self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100
+    ) -> Page[Schedule]:
+        """List schedules, newest first."""
+        statement = select(schedules)
+        if workspace_id is not None:
+            statement = statement.where(schedules.c.workspace_id == workspace_id)
+        with self._database.read() as connection:
+            return fetch_page(
+                connection,
+                statement,
+                schedules,
+                lambda row: schedule_from_row(row._mapping),
+                lambda item: (item.created_at, item.id),
+                cursor=cursor,
+                limit=limit,
+            )
+
+    def get_schedule(self, named: str, workspace_id: WorkspaceId | None) -> Schedule:
+        """Return a schedule by ID or name, or raise `NotFound`."""
+        with self._database.read() as connection:
+            return _get_schedule(connection, named, workspace_id)
+
+    def update_schedule(
+        self,
+        schedule_id: str,
+        workspace_id: WorkspaceId | None,
+        changes: Mapping[str, Any],
+        *,
+        by: str,
+        seen: datetime | None = None,
+    ) -> Schedule:
+        """Update a schedule under its row lock."""
+        if unknown := set(changes) - UPDATABLE_FIELDS:
+            raise InvalidRequest(f"a schedule has no {', '.join(sorted(unknown))} to change")
+        values = dict(changes)
+        require_storable(by=by, **{name: values.get(name) for name in ("name", "cron", "timezone")})
+        if "overlap" in values:
+            values["overlap"] = Overlap(values["overlap"]).value
+        with self._database.write() as connection:
+            before = _get_schedule(connection, schedule_id, workspace_id, lock=True)
+            if seen is not None and before.updated_at != seen:
+                raise Conflict(f"schedule '{before.name}' was changed meanwhile", code="schedule_changed")
+            if values.get("name", before.name) != before.name:
+                _require_unused_name(connection, before.workspace_id, values["name"])
+            statement = update(schedules).where(schedules.c.id == before.id).values(**values, updated_at=now())
+            try:
+                connection.execute(statement)
+            except IntegrityError as error:
+                raise _name_conflict(values["name"]) from error
+            audit_schedule(connection, before, by, "changed", changed=sorted(changes))
+            return _get_schedule(connection, before.id, None)
+
+    def delete_schedule(self, schedule_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Schedule:
+        """Delete a schedule and its firings."""
+        with self._database.write() as connection:
+            found = _get_schedule(connection, schedule_id, workspace_id, lock=True)
+            connection.execute(delete(schedule_firings).where(schedule_firings.c.schedule_id == found.id))
+            connection.execute(delete(schedules).where(schedules.c.id == found.id))
+            audit_schedule(connection, found, by, "deleted")
+            return found
+
+
+def _get_schedule(
+    connection: Connection, named: str, workspace_id: WorkspaceId | None, *, lock: bool = False
+) -> Schedule:
+    """Return a schedule by ID or name.
+
+    Raises `NotFound` if there is none or the name matches in several workspaces.
+    """
+    statement = select(schedules).where((schedules.c.id == named) | (schedules.c.name == named))
+    if workspace_id is not None:
+        statement = statement.where(schedules.c.workspace_id == workspace_id)
+    # A name can equal another schedule's ID. The ID match takes precedence.
+    statement = statement.order_by((schedules.c.id == named).desc(), schedules.c.id).limit(2)
+    rows = connection.execute(statement.with_for_update() if lock else statement).mappings().all()
+    if rows and rows[0]["id"] == named:
+        return schedule_from_row(rows[0])
+    if len(rows) > 1:
+        raise NotFound(f"several workspaces have a schedule '{named}'", hint="name it by its id")
+    if not rows:
+        raise NotFound(f"no schedule '{named}'")
+    return schedule_from_row(rows[0])
+
+
+def _require_unused_name(connection: Connection, workspace_id: WorkspaceId, name: str) -> None:
+    same = (schedules.c.workspace_id == workspace_id, schedules.c.name == name)
+    if connection.execute(select(schedules.c.id).where(*same)).first() is not None:
+        raise _name_conflict(name)
+
+
+def _name_conflict(name: str) -> Conflict:
+    return Conflict(f"there is a schedule '{name}' already", code="name_taken", hint="change that one, or name it else")
+
+
+def schedule_from_row(row: RowMapping) -> Schedule:
+    """Build a schedule from a row."""
+    return Schedule(
+        id=row["id"],
+        workspace_id=WorkspaceId(row["workspace_id"]),
+        name=row["name"],
+        cron=row["cron"],
+        timezone=row["timezone"],
+        overlap=Overlap(row["overlap"]),
+        session_id=None if row["session_id"] is None else SessionId(row["session_id"]),
+        template=decode_json(row["template"]),
+        paused=bool(row["paused"]),
+        next_at=to_optional_datetime(row["next_at"]),
+        last_at=to_optional_datetime(row["last_at"]),
+        created_by=row["created_by"],
+        created_at=to_datetime(row["created_at"]),
+        updated_at=to_datetime(row["updated_at"]),
+    )
+
+
+def audit_schedule(connection: Connection, schedule: Schedule, by: str, what: str, **data: Any) -> None:
+    """Write an audit entry for a schedule."""
+    audit_data = {"workspace_id": schedule.workspace_id, "name": schedule.name, "cron": schedule.cron, **data}
+    write_audit_entries(connection, [build_audit_entry(by, f"schedule.{what}", schedule.id, audit_data)])

@@ -1,0 +1,189 @@
+"""Fire schedules, writing each run and its firing record in one transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from sqlalchemy import Connection, RowMapping, delete, select, text, update
+
+from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.errors import translate_sql_error
+from oah.adapters.sql.db.rows import to_datetime, to_optional_datetime
+from oah.adapters.sql.db.text import sanitize_optional_text
+from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.runs.sessions import insert_session
+from oah.adapters.sql.runs.submit import submit_in_transaction
+from oah.adapters.sql.schedules.definitions import audit_schedule, schedule_from_row
+from oah.adapters.sql.schema.fleet import FIRING, schedule_firings, schedules
+from oah.adapters.sql.schema.runs import sessions
+from oah.core.model.ids import RunId
+from oah.core.model.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
+from oah.core.model.session import SessionState
+from oah.errors import NotFound, RequestError
+from oah.ports.store.protocol import AcceptedRun, SubmitLimits
+from oah.ports.store.schedules import DueRun, DueSchedule, FireResult
+
+
+class FiringRepository(Repository):
+    """Repository for schedule firings."""
+
+    def firings(self, schedule_id: str, *, limit: int = 100) -> list[Firing]:
+        """List a schedule's firings, newest first."""
+        statement = (
+            select(schedule_firings)
+            .where(schedule_firings.c.schedule_id == schedule_id)
+            .order_by(schedule_firings.c.fire_at.desc())
+            .limit(limit)
+        )
+        with self._database.read() as connection:
+            return [_firing_from_row(row) for row in connection.execute(statement).mappings()]
+
+    def list_due_schedules(self, *, limit: int) -> tuple[datetime, list[DueSchedule]]:
+        """Return the database time and the schedules that are due, earliest first."""
+        statement = (
+            select(schedules)
+            .where(text(FIRING), schedules.c.next_at <= now())
+            .order_by(schedules.c.next_at, schedules.c.id)
+            .limit(limit)
+        )
+        with self._database.read() as connection:
+            found = [schedule_from_row(row) for row in connection.execute(statement).mappings()]
+            at = to_datetime(to_optional_datetime(connection.execute(select(now())).scalar_one()))
+            return at, [DueSchedule(each, _find_last_run(connection, each.id)) for each in found]
+
+    def fire(
+        self,
+        schedule: Schedule,
+        firings: Sequence[Firing],
+        *,
+        due: DueRun | None,
+        next_at: datetime | None,
+        limits: SubmitLimits,
+        keep: int,
+    ) -> FireResult | None:
+        """Advance a schedule, submit its due run and record the firings.
+
+        A compare-and-set on `next_at` and `updated_at` guards the change: a competing leader waits for the row lock and
+        then gets None.
+        """
+        conditions = (
+            schedules.c.id == schedule.id,
+            schedules.c.next_at == schedule.next_at,
+            schedules.c.updated_at == schedule.updated_at,
+        )
+        with self._transaction() as transaction:
+            connection = transaction.connection
+            if connection.execute(update(schedules).where(*conditions).values(next_at=next_at)).rowcount != 1:
+                return None
+            accepted = None
+            if due is not None and not _has_fired(connection, schedule, due.fire_at):
+                result = _submit_due_run(transaction, due, limits)
+                if isinstance(result, RequestError):
+                    firings = [*firings, build_refused_firing(schedule, due.fire_at, result)]
+                else:
+                    accepted = result
+                    firings = [*firings, _build_firing(schedule, due.fire_at, FiringOutcome.SUBMITTED, result)]
+                    ran = update(schedules).where(schedules.c.id == schedule.id).values(last_at=due.fire_at)
+                    connection.execute(ran)
+            for each in firings:
+                _insert_firing(transaction, each)
+            _trim_history(connection, schedule, keep)
+            return FireResult(firings=firings, accepted=accepted)
+
+    def trigger(self, schedule: Schedule, due: DueRun, *, limits: SubmitLimits, by: str) -> AcceptedRun:
+        """Fire a schedule manually, locking it so that a concurrent delete leaves no orphaned firing."""
+        with self._transaction() as transaction:
+            found = select(schedules.c.id).where(schedules.c.id == schedule.id).with_for_update()
+            if transaction.connection.execute(found).first() is None:
+                raise NotFound(f"no schedule '{schedule.name}'")
+            result = _submit_due_run(transaction, due, limits)
+            if isinstance(result, RequestError):
+                raise result
+            _insert_firing(
+                transaction, _build_firing(schedule, due.fire_at, FiringOutcome.TRIGGERED, result, detail=by)
+            )
+            audit_schedule(transaction.connection, schedule, by, "triggered", run_id=result.run.id)
+            return result
+
+
+def _submit_due_run(transaction: Transaction, due: DueRun, limits: SubmitLimits) -> AcceptedRun | RequestError:
+    """Submit a scheduled run in a savepoint, so that a rejection also rolls back any session created for it."""
+    savepoint = transaction.savepoint()
+    try:
+        if due.session is not None:
+            insert_session(transaction.connection, due.session)
+        result = submit_in_transaction(transaction.hot, due.run, limits)
+        if isinstance(result, RequestError):
+            raise result
+        if due.session is not None:  # a per-run session accepts no further runs
+            closing = update(sessions).where(sessions.c.id == due.session.id).values(state=SessionState.CLOSING.value)
+            transaction.connection.execute(closing)
+    except Exception as error:
+        mapped = translate_sql_error(error)
+        if not isinstance(mapped, RequestError):
+            raise
+        savepoint.rollback()
+        return mapped
+    savepoint.commit()
+    return result
+
+
+def _has_fired(connection: Connection, schedule: Schedule, fire_at: datetime) -> bool:
+    """Return whether this fire time is already recorded, which happens if the schedule was moved back."""
+    conditions = (schedule_firings.c.schedule_id == schedule.id, schedule_firings.c.fire_at == fire_at)
+    return connection.execute(select(schedule_firings.c.fire_at).where(*conditions)).first() is not None
+
+
+def _insert_firing(transaction: Transaction, firing: Firing) -> None:
+    transaction.insert_or_ignore(
+        schedule_firings,
+        schedule_id=firing.schedule_id,
+        fire_at=firing.fire_at,
+        at=now(),
+        outcome=firing.outcome.value,
+        run_id=firing.run_id,
+        detail=sanitize_optional_text(firing.detail),
+    )
+
+
+def _trim_history(connection: Connection, schedule: Schedule, keep: int) -> None:
+    kept = (
+        select(schedule_firings.c.fire_at)
+        .where(schedule_firings.c.schedule_id == schedule.id)
+        .order_by(schedule_firings.c.fire_at.desc())
+        .offset(keep)
+        .limit(1)
+    )
+    oldest = connection.execute(kept).scalar_one_or_none()
+    if oldest is not None:
+        old = (schedule_firings.c.schedule_id == schedule.id, schedule_firings.c.fire_at <= oldest)
+        connection.execute(delete(schedule_firings).where(*old))
+
+
+def _find_last_run(connection: Connection, schedule_id: str) -> RunId | None:
+    statement = (
+        select(schedule_firings.c.run_id)
+        .where(schedule_firings.c.schedule_id == schedule_id, schedule_firings.c.run_id.is_not(None))
+        .order_by(schedule_firings.c.fire_at.desc())
+        .limit(1)
+    )
+    found = connection.execute(statement).scalar_one_or_none()
+    return None if found is None else RunId(found)
+
+
+def _build_firing(
+    schedule: Schedule, fire_at: datetime, outcome: FiringOutcome, accepted: AcceptedRun, *, detail: str | None = None
+) -> Firing:
+    return Firing(schedule_id=schedule.id, fire_at=fire_at, outcome=outcome, run_id=accepted.run.id, detail=detail)
+
+
+def _firing_from_row(row: RowMapping) -> Firing:
+    return Firing(
+        schedule_id=row["schedule_id"],
+        fire_at=to_datetime(row["fire_at"]),
+        at=to_optional_datetime(row["at"]),
+        outcome=FiringOutcome(row["outcome"]),
+        run_id=None if row["run_id"] is None else RunId(row["run_id"]),
+        detail=row["detail"],
+    )

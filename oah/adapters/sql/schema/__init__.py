@@ -1,0 +1,1 @@
+"""Table definitions and column types shared by PostgreSQL and SQLite."""

@@ -1,0 +1,1 @@
+"""SQL repositories for webhook endpoints and the delivery of events to them."""

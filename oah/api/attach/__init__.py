@@ -1,0 +1,1 @@
+"""Relay live terminals from workers to the API's WebSocket clients."""

@@ -1,0 +1,1 @@
+"""FastAPI dependencies that limit what a caller's key can reach."""

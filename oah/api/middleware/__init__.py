@@ -1,0 +1,1 @@
+"""ASGI middleware that applies to every request of the API."""

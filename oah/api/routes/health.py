@@ -1,0 +1,59 @@
+"""Unauthenticated health and metrics routes. They expose no session data."""
+
+from __future__ import annotations
+
+from fastapi import APIRouter
+from starlette.responses import Response
+
+from oah.api.schemas.responses import json_response
+from oah.api.state import ApiStateDep
+from oah.errors import OahError
+
+router = APIRouter(tags=["system"])
+
+
+@router.get("/healthz")
+async def healthz(api_state: ApiStateDep) -> Response:
+    """Check liveness. Returns 503 if an embedded worker is stuck."""
+    stuck = list(api_state.context.stuck())
+    if stuck:
+        return json_response({"status": "stuck", "reasons": stuck, "version": api_state.context.version}, 503)
+    return json_response({"status": "ok", "version": api_state.context.version})
+
+
+@router.get("/readyz")
+def readyz(api_state: ApiStateDep) -> Response:
+    """Check readiness. Returns 503 if a dependency or background thread has failed, or during shutdown."""
+    checks: dict[str, str] = {}
+    for name, check in api_state.context.ready.items():
+        try:
+            check()
+        except OahError as error:
+            checks[name] = error.message
+        else:
+            checks[name] = "ok"
+    for component in api_state.components:
+        if component.failure is not None:
+            checks[component.name] = "has failed"
+    ready = not api_state.stopping.is_set() and all(state == "ok" for state in checks.values())
+    document = {
+        "status": "ready" if ready else "not_ready",
+        "code": "ready" if ready else "unavailable",
+        "detail": "ready" if ready else _describe_not_ready(checks, stopping=api_state.stopping.is_set()),
+        "draining": api_state.stopping.is_set(),
+        "checks": checks,
+    }
+    return json_response(document, 200) if ready else json_response(document, 503, {"retry-after": "1"})
+
+
+def _describe_not_ready(checks: dict[str, str], *, stopping: bool) -> str:
+    if stopping:
+        return "draining"
+    return "; ".join(f"{name}: {state}" for name, state in checks.items() if state != "ok")
+
+
+@router.get("/metrics")
+async def metrics(api_state: ApiStateDep) -> Response:
+    """Get this process's metrics in Prometheus format."""
+    body, content_type = api_state.context.exposition()
+    return Response(body, media_type=content_type)

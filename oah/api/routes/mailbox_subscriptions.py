@@ -1,0 +1,217 @@
+"""Routes for mailbox subscriptions, queue group receives and message leases."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Annotated
+
+from fastapi import APIRouter, Header, Query, Request
+from pydantic import Field
+from starlette.concurrency import run_in_threadpool
+from starlette.responses import Response, StreamingResponse
+
+from oah.api.auth import Caller, Principal, needs_mailbox_access
+from oah.api.dependencies.mailbox_access import (
+    Address,
+    WorkspaceParam,
+    build_access_check,
+    get_readable_mailbox,
+    get_reader_limit,
+    qualify_holder,
+    resolve_caller_workspace,
+)
+from oah.api.schemas.message_requests import to_timedelta
+from oah.api.schemas.message_responses import OCTET_STREAM, leased_document, parse_position, payload_response
+from oah.api.schemas.requests import Body, Number, PathId
+from oah.api.schemas.responses import json_response, to_seconds
+from oah.api.state import ApiState, ApiStateDep
+from oah.api.streaming.mailbox_subscriptions import LongPollReceive, MailboxReadOptions
+from oah.core.model.mailbox import Mailbox
+from oah.core.model.message import Priority, parse_priority
+from oah.core.model.workspace import Scope
+from oah.errors import Conflict, InvalidRequest, NotFound
+from oah.ports.store.mailboxes import LeasedMessage, Watermarks
+from oah.services.messaging.mailboxes import MAX_IDENTIFIER_LENGTH
+
+router = APIRouter(prefix="/v1/mailboxes", tags=["mailboxes"])
+
+MAX_WAIT_SECONDS = 60
+MAX_RECEIVE_BATCH = 100
+MAX_HOLDER_LENGTH = 64
+
+LastEventId = Annotated[str | None, Header(alias="Last-Event-ID")]
+KeepAlive = Annotated[int | None, Query(ge=1, le=60, description="seconds between comments on an idle stream")]
+PriorityFilter = Annotated[list[str] | None, Query(max_length=len(Priority))]
+
+
+class ReceiveBody(Body):
+    """Options for receiving messages. `holder` names the group member so that it can extend its leases."""
+
+    group: str = Field(default="default", min_length=1, max_length=MAX_IDENTIFIER_LENGTH)
+    limit: int = Field(default=1, ge=1, le=MAX_RECEIVE_BATCH)
+    wait_seconds: Number = Field(default=0, ge=0, le=MAX_WAIT_SECONDS)
+    holder: str | None = Field(default=None, min_length=1, max_length=MAX_HOLDER_LENGTH)
+    priorities: list[str] | None = Field(default=None, max_length=len(Priority))
+
+
+class NackBody(Body):
+    """Options for returning a message to its group."""
+
+    delay_seconds: Number = Field(default=0, ge=0)
+
+
+class HolderBody(Body):
+    """The holder whose leases to extend."""
+
+    holder: str = Field(min_length=1, max_length=MAX_HOLDER_LENGTH)
+
+
+@router.get("/{address}/subscribe", **needs_mailbox_access(Scope.READ))
+async def subscribe(
+    address: Address,
+    state: ApiStateDep,
+    caller: Caller,
+    *,
+    workspace: WorkspaceParam = None,
+    priority: PriorityFilter = None,
+    after: Annotated[str | None, Query(max_length=256)] = None,
+    last_event_id: LastEventId = None,
+    keep_alive: KeepAlive = None,
+) -> Response:
+    """Stream existing and new messages over SSE.
+
+    Resume with `Last-Event-ID` or `after`. A `gone` event ends the stream when the mailbox expires or is deleted.
+    """
+    mailbox = await run_in_threadpool(get_readable_mailbox, state, caller, workspace, address)
+    position = last_event_id if last_event_id is not None and last_event_id.strip() else after
+    watermarks = parse_position(position, mailbox.id)
+    if watermarks is None:
+        raise InvalidRequest("Last-Event-ID is no position in a mailbox")
+    interval = state.context.keep_alive if keep_alive is None else timedelta(seconds=keep_alive)
+    options = _build_read_options(
+        state, caller, mailbox, had=watermarks, priorities=_parse_priorities(priority), keep_alive=interval
+    )
+    state.mailbox_notifier.check_capacity(options.by, most=options.most)
+    headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
+    return StreamingResponse(state.subscriptions.open(options), media_type="text/event-stream", headers=headers)
+
+
+@router.post("/{address}/receive", **needs_mailbox_access(Scope.RUN))
+async def receive(
+    address: Address,
+    body: ReceiveBody,
+    request: Request,
+    state: ApiStateDep,
+    caller: Caller,
+    workspace: WorkspaceParam = None,
+) -> Response:
+    """Lease the next available messages for a queue group.
+
+    Acknowledge or delete each message before its lease expires, or it is redelivered. The request waits up to
+    `wait_seconds` (at most 60) for the first message.
+
+    With `Accept: application/octet-stream`, returns one raw payload with its lease in `OAH-Lease-Id`, or 204 if there
+    is no message.
+    """
+    raw = OCTET_STREAM in request.headers.get("accept", "")
+    if raw and body.limit != 1:
+        raise InvalidRequest("as plain bytes there is one message at a time", hint="leave limit out, or ask for JSON")
+    mailbox = await run_in_threadpool(get_readable_mailbox, state, caller, workspace, address)
+    priorities = _parse_priorities(body.priorities)
+    context = state.context
+    holder = qualify_holder(mailbox.workspace_id, body.holder or context.ids.nonce())
+    options = _build_read_options(
+        state, caller, mailbox, had=Watermarks(), priorities=priorities, keep_alive=context.keep_alive
+    )
+
+    def take() -> list[LeasedMessage]:
+        return context.post.receive(mailbox.id, body.group, holder, limit=body.limit, priorities=priorities)
+
+    if not body.wait_seconds:
+        taken = await run_in_threadpool(take)
+    else:
+        wait = timedelta(seconds=body.wait_seconds)
+        poll = LongPollReceive(state.mailbox_notifier, context.clock, options, body.group)
+        taken = await poll.wait_for_messages(take, wait=wait, hung_up=lambda: _wait_for_disconnect(request))
+    if taken and await request.is_disconnected():
+        await run_in_threadpool(_release_leases, state, mailbox, taken)
+    if raw:
+        return payload_response(taken[0].message, taken[0]) if taken else Response(status_code=204)
+    document = {
+        "items": [leased_document(one) for one in taken],
+        "group": body.group,
+        "lease_seconds": to_seconds(context.post.rules.lease),
+    }
+    return json_response(document, headers={"cache-control": "no-store"})
+
+
+@router.post("/leases/extend", **needs_mailbox_access(Scope.RUN))
+def extend(body: HolderBody, state: ApiStateDep, caller: Caller, workspace: WorkspaceParam = None) -> Response:
+    """Renew all of a holder's leases. `extended` is the number renewed, or 0 if all had expired."""
+    holder = qualify_holder(resolve_caller_workspace(state, caller, workspace), body.holder)
+    service = state.context.post
+    return json_response({"extended": service.extend(holder), "lease_seconds": to_seconds(service.rules.lease)})
+
+
+@router.post("/leases/{lease_id}/ack", **needs_mailbox_access(Scope.RUN))
+def ack(lease_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+    """Acknowledge a message for its group.
+
+    Returns 404 or 409 if the lease has ended, in which case another member may have the message.
+    """
+    return _settle_lease(state, caller, lease_id, ack=True)
+
+
+@router.post("/leases/{lease_id}/nack", **needs_mailbox_access(Scope.RUN))
+def nack(lease_id: PathId, state: ApiStateDep, caller: Caller, body: NackBody | None = None) -> Response:
+    """Return a message to its group for redelivery after `delay_seconds`."""
+    delay = to_timedelta(body.delay_seconds if body else 0, "delay_seconds") or timedelta(0)
+    return _settle_lease(state, caller, lease_id, ack=False, delay=delay)
+
+
+def _settle_lease(
+    state: ApiState, caller: Principal, lease_id: str, *, ack: bool, delay: timedelta = timedelta(0)
+) -> Response:
+    mailbox = state.context.post.leased_mailbox(lease_id)
+    own = caller.workspace_id if caller.fence is None else resolve_caller_workspace(state, caller, None)
+    if own is not None and mailbox.workspace_id != own:
+        raise NotFound(f"no lease {lease_id}", code="lease_not_found")
+    if not state.context.post.settle(mailbox.id, lease_id, ack=ack, delay=delay):
+        raise Conflict(
+            "the lease is over: another member may have the message", code="lease_over", hint="receive it again"
+        )
+    return json_response({"lease_id": lease_id, "address": mailbox.address, "settled": "ack" if ack else "nack"})
+
+
+def _release_leases(state: ApiState, mailbox: Mailbox, taken: list[LeasedMessage]) -> None:
+    for leased in taken:
+        state.context.post.settle(mailbox.id, leased.lease_id, ack=False, untried=True)
+
+
+async def _wait_for_disconnect(request: Request) -> None:
+    while (await request.receive())["type"] != "http.disconnect":
+        pass
+
+
+def _parse_priorities(words: list[str] | None) -> tuple[Priority, ...]:
+    return tuple(sorted({parse_priority(word) for word in words})) if words else tuple(Priority)
+
+
+def _build_read_options(
+    state: ApiState,
+    caller: Principal,
+    mailbox: Mailbox,
+    *,
+    had: Watermarks,
+    priorities: tuple[Priority, ...],
+    keep_alive: timedelta,
+) -> MailboxReadOptions:
+    return MailboxReadOptions(
+        mailbox=mailbox,
+        by=caller.actor,
+        most=get_reader_limit(caller),
+        had=had,
+        priorities=priorities,
+        keep_alive=keep_alive,
+        allowed=build_access_check(state, caller),
+    )

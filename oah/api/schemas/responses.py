@@ -1,0 +1,355 @@
+"""Serialize domain objects for HTTP responses. Timestamps are RFC 3339 in UTC; durations are seconds."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime, timedelta
+from enum import Enum
+from typing import Any
+
+from starlette.responses import Response
+
+from oah import __version__
+from oah.core.model.cordon import Cordon
+from oah.core.model.event import Event
+from oah.core.model.run import COMMAND_METADATA_KEY, Attempt, Run, RunStatus, Step
+from oah.core.model.session import Session
+from oah.core.model.worker import WorkerReport
+from oah.core.model.workspace import ApiKey, Workspace
+from oah.core.policy.wait_reasons import WaitReason
+from oah.ports.store.protocol import INPUT_EXCERPT_CHARS, AcceptedRun
+from oah.services.monitoring.snapshots import RecoveryOverview
+
+Document = dict[str, Any]
+
+
+def json_bytes(document: object) -> bytes:
+    """Encode compact UTF-8 JSON, falling back to ASCII escapes if the text has lone surrogates."""
+    try:
+        return json.dumps(document, ensure_ascii=False, separators=(",", ":"), default=_json_default).encode()
+    except UnicodeEncodeError:
+        return json.dumps(document, separators=(",", ":"), default=_json_default).encode()
+
+
+def _json_default(value: object) -> object:
+    match value:
+        case datetime():
+            return format_timestamp(value)
+        case timedelta():
+            return value.total_seconds()
+        case Enum():
+            return value.value
+        case Mapping():
+            return dict(value)
+        case frozenset() | set() | tuple():
+            return sorted(value)
+        case _:
+            raise TypeError(f"{type(value).__name__} has no JSON")
+
+
+def json_response(document: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+    """Build a JSON response."""
+    return Response(json_bytes(document), status, dict(headers or {}), "application/json")
+
+
+def page_response(items: Iterable[Document], next_cursor: str | None = None) -> Response:
+    """Build a paginated list response."""
+    return json_response({"items": list(items), "next_cursor": next_cursor})
+
+
+def format_timestamp(value: datetime | None) -> str | None:
+    """Format a timestamp as RFC 3339 in UTC, with microseconds."""
+    return None if value is None else value.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
+
+
+def to_seconds(value: timedelta | None) -> float | None:
+    """Convert an optional duration to seconds."""
+    return None if value is None else value.total_seconds()
+
+
+def session_document(session: Session) -> Document:
+    """Serialize a session. Environment values are omitted because they may be secrets."""
+    return {
+        "id": session.id,
+        "workspace_id": session.workspace_id,
+        "agent": session.lane.profile,
+        "pool": session.lane.pool,
+        "lane": str(session.lane),
+        "state": session.state,
+        "title": session.title,
+        "labels": dict(session.labels),
+        "metadata": dict(session.metadata),
+        "cwd": session.cwd,
+        "worktree": None if session.worktree is None else session.worktree.to_dict(),
+        "env": dict.fromkeys(session.env),
+        "queued_count": session.queued_count,
+        "event_seq": session.event_seq,
+        "holds": [{"reason": reason, "until": format_timestamp(until)} for reason, until in session.holds.items()],
+        "session_ref": session.session_ref,
+        "home": None if session.home is None else {"mode": session.home.mode, "host": session.home.host},
+        "wake": wake_document(session),
+        "unsettled_messages": session.unsettled,
+        "parent_run_id": session.parent_run_id,
+        "created_at": format_timestamp(session.created_at),
+        "closed_at": format_timestamp(session.closed_at),
+    }
+
+
+def wake_document(session: Session) -> Document:
+    """Serialize a session's wake mode and wake backoff state."""
+    return {
+        "mode": session.wake,
+        "run_id": session.wake_run_id,
+        "failures": session.wake_failures,
+        "not_before": format_timestamp(session.wake_after),
+        "stopped": session.wake_stopped,
+    }
+
+
+def wait_document(reason: WaitReason | None) -> Document | None:
+    """Serialize a wait reason, or return None if the run is not waiting."""
+    if reason is None:
+        return None
+    details = {name: _format_nested_timestamps(value) for name, value in reason.data.items()}
+    return {"code": reason.code, "message": reason.message, **details}
+
+
+def _format_nested_timestamps(value: object) -> object:
+    if isinstance(value, Mapping):
+        return {str(name): _format_nested_timestamps(each) for name, each in value.items()}
+    return format_timestamp(value) if isinstance(value, datetime) else value
+
+
+def question_document(step: Step | None) -> Document | None:
+    """Serialize the agent's pending question, or return None if there is none."""
+    if step is None:
+        return None
+    return {
+        "number": step.number,
+        **step.data["question"],
+        "asked_at": format_timestamp(step.at),
+        "deadline": format_timestamp(step.deadline_at),
+        "answered": "answer" in step.data,
+    }
+
+
+def receipt_document(accepted: AcceptedRun) -> Document:
+    """Serialize the result of a submit or requeue."""
+    run = accepted.run
+    return {"id": run.id, "session_id": run.session_id, "status": run.status, "position": run.position}
+
+
+def run_document(run: Run, *, wait_reason: WaitReason | None = None, excerpt: bool = False) -> Document:
+    """Serialize a run. With `excerpt`, long input is truncated for use in lists."""
+    truncated = excerpt and len(run.input) > INPUT_EXCERPT_CHARS
+    return {
+        "id": run.id,
+        "session_id": run.session_id,
+        "workspace_id": run.workspace_id,
+        "parent_run_id": run.parent_run_id,
+        "position": run.position,
+        "class": run.run_class,
+        "kind": run.kind,
+        "status": run.status,
+        "wait_reason": wait_document(wait_reason),
+        "input": run.input[:INPUT_EXCERPT_CHARS] if truncated else run.input,
+        "input_truncated": truncated,
+        "command": run.allows_command,
+        "metadata": {name: value for name, value in run.metadata.items() if name != COMMAND_METADATA_KEY},
+        "deferred": run.deferred,
+        "due_at": format_timestamp(run.due_at),
+        "attempt": run.attempt,
+        "recovery_attempts": run.recovery_attempts,
+        "failed_attempts": run.failed_attempts,
+        "max_retries": run.max_retries,
+        "retry": None if run.retry is None else dict(run.retry),
+        "order": run.order_mode,
+        "priority": run.priority,
+        "next_attempt_at": format_timestamp(next_attempt_at(run)),
+        "timeout_seconds": to_seconds(run.timeout),
+        "deadline": format_timestamp(run.deadline_at),
+        "start_by": format_timestamp(run.start_by),
+        "idle_timeout_seconds": to_seconds(run.idle_timeout),
+        "step_timeout_seconds": to_seconds(run.step_timeout),
+        "worker_id": run.worker_id,
+        "cancel_requested_at": format_timestamp(run.cancel_requested_at),
+        "cancel_requested_by": run.cancel_requested_by,
+        "stop_reason": run.stop_reason,
+        "voided": run.voided,
+        "exit_code": run.exit_code,
+        "error": error_document(run),
+        "recovery": recovery_document(run),
+        "note": run.note,
+        "created_at": format_timestamp(run.created_at),
+        "queued_at": format_timestamp(run.queued_at),
+        "started_at": format_timestamp(run.started_at),
+        "heartbeat_at": format_timestamp(run.heartbeat_at),
+        "ended_at": format_timestamp(run.ended_at),
+    }
+
+
+def next_attempt_at(run: Run) -> datetime | None:
+    """Return when the run's retry is due, or None if it is not waiting for one."""
+    waits = run.status is RunStatus.QUEUED and run.failed_attempts > 0
+    return run.due_at if waits and run.due_at is not None and run.due_at > run.queued_at else None
+
+
+def error_document(run: Run) -> Document | None:
+    """Serialize the run's error, if any."""
+    return None if run.error is None else {"code": run.error.code, "message": run.error.message}
+
+
+def recovery_document(run: Run) -> Document | None:
+    """Serialize the run's recovery history, or return None if it has none."""
+    if run.recovery is None and run.recovery_state is None:
+        return None
+    recorded = dict(run.recovery or {})
+    earlier = recorded.get("total") or {}  # Totals from before the last manual requeue.
+    now = {"recovery_attempts": run.recovery_attempts, "failed_attempts": run.failed_attempts}
+    return {
+        **recorded,
+        "state": run.recovery_state,
+        "attempts": recorded.get("attempts", run.recovery_attempts),
+        "total": {name: int(earlier.get(name, 0)) + count for name, count in now.items()},
+    }
+
+
+def attempt_document(attempt: Attempt) -> Document:
+    """Serialize an attempt."""
+    return {
+        "run_id": attempt.run_id,
+        "attempt": attempt.attempt,
+        "reason": attempt.reason,
+        "worker_id": attempt.worker_id,
+        "agent": attempt.agent,
+        "agent_reason": attempt.agent_reason,
+        "home": attempt.home,
+        "recording": attempt.recording_blob,
+        "started_at": format_timestamp(attempt.started_at),
+        "ended_at": format_timestamp(attempt.ended_at),
+        "outcome": attempt.outcome,
+    }
+
+
+def step_document(step: Step, run: Run | None = None) -> Document:
+    """Serialize a step. It is reported as abandoned if it is unfinished and its attempt of `run` has ended."""
+    return {
+        "run_id": step.run_id,
+        "number": step.number,
+        "attempt": step.attempt,
+        "kind": step.kind,
+        "name": step.name,
+        "state": _get_step_state(step, run),
+        "outcome": step.outcome,
+        "data": dict(step.data),
+        "at": format_timestamp(step.at),
+        "started_at": format_timestamp(step.at),
+        "deadline": format_timestamp(step.deadline_at),
+        "ended_at": format_timestamp(step.ended_at if step.kind != "system" else step.at),
+    }
+
+
+def _get_step_state(step: Step, run: Run | None) -> str:
+    if step.kind == "system" or step.ended_at is not None:
+        return "finished"
+    attempt_ended = run is not None and (not run.status.active or run.attempt != step.attempt)
+    return "abandoned" if attempt_ended else "started"
+
+
+def event_document(event: Event) -> Document:
+    """Serialize an event. `number` is its sequence number within the session."""
+    return {
+        "session_id": event.session_id,
+        "number": event.number,
+        "run_id": event.run_id,
+        "attempt": event.attempt,
+        "type": event.type,
+        "data": dict(event.data),
+        "at": format_timestamp(event.at),
+    }
+
+
+def worker_document(worker: WorkerReport, *, sessions: bool) -> Document:
+    """Serialize a worker's report, including its sessions only if `sessions` is true."""
+    return {
+        "id": worker.id,
+        "name": worker.name,
+        "host": worker.host,
+        "pid": worker.pid,
+        "pool": worker.pool,
+        "state": worker.state,
+        "slots": worker.slots,
+        "slots_max": worker.capacity,
+        "busy": worker.busy,
+        "weight": worker.used_slots,
+        "weights": dict(worker.weights),
+        "pressure": list(worker.pressure),
+        "parked": worker.parked,
+        "profiles": list(worker.profiles),
+        "withdrawn": dict(worker.withdrawn),
+        "version": worker.version,
+        "version_skew": worker.version != __version__,
+        "cordoned": worker.cordoned,
+        "cordon": None if worker.cordon is None else cordon_document(worker.cordon),
+        "draining": worker.draining,
+        "embedded": worker.embedded,
+        "started_at": format_timestamp(worker.started_at),
+        "last_seen_at": format_timestamp(worker.last_seen_at),
+        "cpu_percent": worker.cpu_percent,
+        "rss_bytes": worker.rss_bytes,
+        "memory_ratio": worker.memory_ratio,
+        "load_ratio": worker.load_ratio,
+        "disk_ratio": worker.disk_ratio,
+        "sessions": dict(worker.sessions) if sessions else None,
+    }
+
+
+def cordon_document(cordon: Cordon) -> Document:
+    """Serialize a persistent cordon. `until` is null if it never expires."""
+    return {"by": cordon.by, "at": format_timestamp(cordon.at), "until": format_timestamp(cordon.until)}
+
+
+def workspace_document(workspace: Workspace) -> Document:
+    """Serialize a workspace."""
+    return {
+        "id": workspace.id,
+        "name": workspace.name,
+        "weight": workspace.weight,
+        "max_active_runs": workspace.max_active_runs,
+        "max_queued_runs": workspace.max_queued_runs,
+        "runs_per_minute": workspace.runs_per_minute,
+        "runs_burst": workspace.runs_burst,
+        "recovery_strategy": workspace.recovery_strategy,
+        "recovery_max_attempts": workspace.recovery_max_attempts,
+        "answers": [dict(rule) for rule in workspace.answers],
+        "worktree": None if workspace.worktree is None else workspace.worktree.to_dict(),
+        "created_at": format_timestamp(workspace.created_at),
+    }
+
+
+def key_document(key: ApiKey) -> Document:
+    """Serialize an API key without its secret."""
+    return {
+        "id": key.id,
+        "name": key.name,
+        "workspace_id": key.workspace_id,
+        "scopes": sorted(key.scopes),
+        "created_at": format_timestamp(key.created_at),
+        "expires_at": format_timestamp(key.expires_at),
+        "revoked_at": format_timestamp(key.revoked_at),
+    }
+
+
+def recovery_overview_document(overview: RecoveryOverview) -> Document:
+    """Serialize recovery statistics. The counts are exact."""
+    stats = overview.figures
+    return {
+        "counts": {str(state): count for state, count in stats.counts.items()},
+        "quarantined": [run_document(run, excerpt=True) for run in overview.quarantine],
+        "oldest_quarantined_at": format_timestamp(stats.oldest_quarantined_at),
+        "newest_quarantined_at": format_timestamp(stats.newest_quarantined_at),
+        "newest_recovered_at": format_timestamp(stats.newest_recovered_at),
+        "reasons": [{"reason": reason, "count": count} for reason, count in list(stats.reasons.items())[:10]],
+        "stale_owner_count": overview.stale_owners,
+    }

@@ -1,0 +1,1 @@
+"""Stream run events and mailbox messages to HTTP clients."""

@@ -1,0 +1,1 @@
+"""Batch submitted runs into SQL transactions and enqueue them in Redis."""

@@ -1,0 +1,78 @@
+"""Build auto-answer rules and question timeouts from profiles, workspaces and settings."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
+from typing import Any
+
+from oah.adapters.pty.terminal.matching import compile_re2
+from oah.core.dialogue.config.profile import Profile
+from oah.core.model.ids import WorkspaceId
+from oah.core.policy.auto_answer import Rule, parse_answer_rules
+from oah.errors import InvalidRequest, OahError
+from oah.ports.clock import Clock
+from oah.ports.store.protocol import AccessStore
+from oah.settings import Settings
+
+log = logging.getLogger(__name__)
+
+CACHE_TTL_SECONDS = 5.0
+"""Seconds to cache workspace auto-answer rules."""
+
+
+def compile_workspace_rules(tables: Sequence[Mapping[str, Any]]) -> tuple[Rule, ...]:
+    """Compile a workspace's auto-answer rules. Raises InvalidRequest `invalid_answers`."""
+    try:
+        return parse_answer_rules(tables, compile_re2, source="workspace")
+    except InvalidRequest as error:
+        raise InvalidRequest(error.message, code="invalid_answers", hint=error.hint) from None
+
+
+def compile_profile_rules(catalogue: Mapping[str, Profile]) -> Callable[[str], tuple[Rule, ...]]:
+    """Compile all profiles' rules and return a lookup by name. Invalid rules raise InvalidRequest at startup."""
+    rules = {name: parse_answer_rules(profile.answers, compile_re2, source=name) for name, profile in catalogue.items()}
+    return lambda profile: rules.get(profile, ())
+
+
+def build_wait_timeouts(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], timedelta]:
+    """Return a lookup of question timeouts by profile, falling back to the deployment's default."""
+    default = timedelta(seconds=settings.worker.wait_timeout_seconds)
+    by_profile = {name: profile.wait for name, profile in catalogue.items() if profile.wait is not None}
+    return lambda profile: by_profile.get(profile, default)
+
+
+class WorkspaceRuleCache:
+    """Cache of all workspaces' auto-answer rules.
+
+    Slot threads wait for at most one SQL read per `CACHE_TTL_SECONDS`. If a reload fails, the stale rules are
+    discarded, and questions that they would have answered go to a person.
+    """
+
+    def __init__(self, store: AccessStore, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._read_at: float | None = None
+        self._rules: dict[WorkspaceId, tuple[Rule, ...]] = {}
+
+    def __call__(self, workspace_id: WorkspaceId) -> tuple[Rule, ...]:
+        """Return a workspace's rules, reloading the cache if it has expired."""
+        with self._lock:
+            now = self._clock.monotonic()
+            if self._read_at is None or now - self._read_at > CACHE_TTL_SECONDS:
+                self._rules, self._read_at = self._read(), now
+            return self._rules.get(workspace_id, ())
+
+    def _read(self) -> dict[WorkspaceId, tuple[Rule, ...]]:
+        found: dict[WorkspaceId, tuple[Rule, ...]] = {}
+        try:
+            for workspace in self._store.list_workspaces():
+                if workspace.answers:
+                    found[workspace.id] = compile_workspace_rules(workspace.answers)
+        except OahError as error:
+            log.warning("no workspace answers for people now: %s", error.message)
+            return {}
+        return found

@@ -1,0 +1,60 @@
+"""Assemble a process's mailbox service and mailbox watcher."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from oah.bootstrap.resources import ProcessResources
+from oah.core.model.ids import EpochId
+from oah.errors import OahError
+from oah.runtime.group_commit import GroupCommit
+from oah.runtime.mailbox_watcher import MailboxWatcher
+from oah.services.messaging.mailboxes import MailboxService, MailRules
+from oah.services.messaging.wake import AgentNotifier
+from oah.settings import Settings
+
+
+def build_mailbox_rules(settings: Settings) -> MailRules:
+    """Build the mailbox limits and defaults from settings."""
+    mail = settings.mail
+    return MailRules(
+        default_ttl=timedelta(seconds=mail.default_ttl_seconds) if mail.default_ttl_seconds else None,
+        max_ttl=timedelta(seconds=mail.max_ttl_seconds),
+        max_payload_bytes=mail.max_payload_bytes,
+        max_messages=mail.max_messages,
+        max_mailboxes=mail.max_mailboxes,
+        session_messages=mail.session_messages,
+        message_ttl=timedelta(seconds=mail.message_ttl_seconds),
+        dedup_window=timedelta(seconds=mail.dedup_seconds),
+        wake_pause=timedelta(seconds=mail.wake_pause_seconds),
+        lease=timedelta(seconds=mail.lease_seconds),
+        max_attempts=mail.max_attempts,
+    )
+
+
+def build_messaging(resources: ProcessResources) -> tuple[MailboxService, MailboxWatcher]:
+    """Build the process's mailbox service and watcher. The caller must run the watcher's `step` in a loop."""
+    watcher = MailboxWatcher(resources.store.mailboxes, resources.broker, resources.clock)
+    mailbox_service = MailboxService(
+        resources.store,
+        resources.broker,
+        resources.ids,
+        build_mailbox_rules(resources.settings),
+        resources.telemetry,
+        watch=watcher,
+        for_agents=build_agent_notifier(resources),
+        together=GroupCommit,
+    )
+    return mailbox_service, watcher
+
+
+def build_agent_notifier(resources: ProcessResources) -> AgentNotifier:
+    """Build the service that enqueues wakes and notifies workers after a message is sent to an agent."""
+
+    def epoch() -> EpochId | None:
+        try:
+            return resources.epochs.current()
+        except OahError:
+            return None
+
+    return AgentNotifier(resources.store, resources.broker, epoch)

@@ -1,0 +1,226 @@
+"""Open the adapters that every OAH process needs, and run its components."""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import timedelta
+from importlib.metadata import PackageNotFoundError, version
+from pathlib import Path
+
+from oah.adapters.embedded.open import open_server
+from oah.adapters.prometheus.telemetry import PrometheusTelemetry
+from oah.adapters.pty.profiles import load_profiles
+from oah.adapters.redis.factory import open_broker as connect_broker
+from oah.adapters.sql.store import open_store
+from oah.adapters.system.clock import SystemClock
+from oah.adapters.system.ids import SystemIds
+from oah.adapters.system.secrets import WorkerSecrets
+from oah.bootstrap.hardening import forget_secrets, secure_data_dir
+from oah.controller.config import build_recovery_rules
+from oah.core.model.ids import EpochId
+from oah.core.policy import recovery
+from oah.errors import InvalidRequest, OahError
+from oah.ports.broker.protocol import Broker, BrokerOptions
+from oah.ports.clock import Ids
+from oah.ports.secrets import Secrets
+from oah.ports.store.protocol import Store
+from oah.runtime.gc_tuning import freeze_gc
+from oah.runtime.group import ComponentGroup
+from oah.runtime.logging import configure
+from oah.runtime.process import serve
+from oah.services.decision_log import DecisionLog
+from oah.services.dispatch.epoch import EpochTracker
+from oah.services.dispatch.host_affinity import HostAffinity
+from oah.services.dispatch.placement import SessionPlacement
+from oah.services.dispatch.promote import PromoteRuns
+from oah.services.recovery.recover import RecoverOwners
+from oah.settings import Settings
+
+log = logging.getLogger(__name__)
+PROFILES_DIR = "agents.d"
+"""Subdirectory of the data directory that holds additional TOML profiles."""
+
+
+def oah_version() -> str:
+    """Return the installed version, or "0" if the package is not installed."""
+    try:
+        return version("oah")
+    except PackageNotFoundError:
+        return "0"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProcessResources:
+    """The adapters and shared services of one process."""
+
+    settings: Settings
+    telemetry: PrometheusTelemetry
+    clock: SystemClock
+    ids: SystemIds
+    store: Store
+    broker: Broker
+    witness_broker: Broker
+    epochs: EpochTracker
+    decisions: DecisionLog
+    holder: str
+    secrets: Secrets
+
+    @property
+    def placement(self) -> SessionPlacement:
+        """The service that places sessions in the broker."""
+        return SessionPlacement(self.store, self.broker)
+
+    def epoch_or_none(self) -> EpochId | None:
+        """Return the current epoch, or None if it is unavailable. The relay enqueues runs submitted meanwhile."""
+        try:
+            return self.epochs.current()
+        except OahError:
+            return None
+
+    def build_recovery(self) -> RecoverOwners:
+        """Build the recovery service from the deployment's policy and local profile overrides."""
+        rules, profiles = build_recovery_rules(self.settings), self.recovery_overrides()
+        return RecoverOwners(
+            self.store.owners,
+            self.store.recovery,
+            self.placement,
+            self.epochs,
+            self.telemetry,
+            rules,
+            self.decisions,
+            profiles,
+        )
+
+    def recovery_overrides(self) -> dict[str, recovery.Override]:
+        """Load the recovery overrides of the local profiles."""
+        return load_recovery_overrides(self.settings.data_dir / PROFILES_DIR)
+
+    def slot_weights(self) -> Callable[[str], int]:
+        """Return a lookup of slots per run for the local profiles."""
+        return load_slot_weights(self.settings.data_dir / PROFILES_DIR)
+
+    @property
+    def host_affinity(self) -> HostAffinity:
+        """The service that checks the hosts of sessions with local homes."""
+        return HostAffinity(self.store.conversations, self.broker, timedelta(seconds=self.settings.home_wait_seconds))
+
+    def promote(self) -> None:
+        """Promote due runs and push wake tokens. A worker's listener calls this when no leader is ticking."""
+        PromoteRuns(self.store.queues, self.placement, self.host_affinity)(self.epochs.current())
+
+    def close(self) -> None:
+        """Close the broker and database connections."""
+        for adapter in (self.witness_broker, self.broker, self.store):
+            adapter.close()
+
+
+def load_recovery_overrides(directory: Path) -> dict[str, recovery.Override]:
+    """Load the recovery overrides of the profiles that define any.
+
+    If the profiles are invalid, logs a warning and returns no overrides. Recovery can proceed without them, whereas a
+    worker refuses to start.
+    """
+    try:
+        profiles = load_profiles(directory)
+    except InvalidRequest as error:
+        log.warning("recovery goes by workspaces and deployment alone: %s", error.message)
+        return {}
+    overrides = {p.name: recovery.Override(p.recovery_strategy, p.recovery_max_attempts) for p in profiles.values()}
+    return {name: override for name, override in overrides.items() if override != recovery.NO_OVERRIDE}
+
+
+def load_slot_weights(directory: Path) -> Callable[[str], int]:
+    """Return a lookup of slots per run by profile. If the profiles are invalid, every run counts as one slot."""
+    try:
+        catalogue = load_profiles(directory)
+    except InvalidRequest as error:
+        log.warning("every run counts as one slot: %s", error.message)
+        return lambda profile: 1
+    weights = {name: profile.slot_weight for name, profile in catalogue.items() if profile.slot_weight != 1}
+    return lambda profile: weights.get(profile, 1)
+
+
+def system_ids() -> Ids:
+    """Create the system ID generator."""
+    return SystemIds()
+
+
+def open_database(settings: Settings) -> Store:
+    """Open only the store, for `--direct` commands."""
+    secure_data_dir(settings)
+    return open_store(settings.database)
+
+
+def open_broker(settings: Settings) -> Broker:
+    """Open only the broker, for `--direct` commands."""
+    return _create_brokers(settings, None)[0]
+
+
+def open_resources(settings: Settings, *, process: str) -> ProcessResources:
+    """Configure logging and open the adapters. Connections are lazy, and their users retry on failure."""
+    configure(process=process, level=settings.log_level, form=settings.log_format)
+    secrets = WorkerSecrets(settings.secrets_dir, forget_secrets())
+    secure_data_dir(settings)
+    telemetry = PrometheusTelemetry(process=process, version=oah_version())
+    clock, ids = SystemClock(), SystemIds()
+    store = open_store(settings.database, telemetry=telemetry)
+    broker, renewal_broker = _create_brokers(settings, telemetry)
+    return ProcessResources(
+        settings=settings,
+        telemetry=telemetry,
+        clock=clock,
+        ids=ids,
+        store=store,
+        broker=broker,
+        witness_broker=renewal_broker,
+        epochs=EpochTracker(store.recovery, broker, ids, telemetry),
+        decisions=DecisionLog(clock),
+        secrets=secrets,
+        holder=f"{socket.gethostname()}.{os.getpid()}.{ids.nonce()[:8]}",
+    )
+
+
+def _create_brokers(settings: Settings, telemetry: PrometheusTelemetry | None) -> tuple[Broker, Broker]:
+    """Create the main broker client and a separate one for lease renewal, which times out after half a period."""
+    section = settings.redis
+    server = open_server(settings.broker, data_dir=settings.data_dir, binary=section.server)
+    options = BrokerOptions(
+        connect_timeout=timedelta(seconds=section.connect_timeout_seconds),
+        # Detect a lost reply within one renewal period and a lost wake-up within two, since work is waiting on them.
+        answer_timeout=min(timedelta(seconds=section.answer_timeout_seconds), settings.period),
+        submit_timeout=timedelta(seconds=section.submit_timeout_seconds),
+        longest_block=min(BrokerOptions().longest_block, settings.period),
+    )
+    half = settings.period / 2
+    renewal_options = BrokerOptions(connect_timeout=half, answer_timeout=half, submit_timeout=options.submit_timeout)
+    return (
+        connect_broker(settings.broker, options=options, telemetry=telemetry, server=server),
+        connect_broker(settings.broker, options=renewal_options, telemetry=telemetry, server=server),
+    )
+
+
+def run_process(
+    resources: ProcessResources,
+    group: ComponentGroup,
+    *,
+    grace: timedelta,
+    on_serving: Callable[[], None] = lambda: None,
+) -> int:
+    freeze_gc()
+    try:
+        return serve(group, grace=grace, on_serving=on_serving)
+    finally:
+        resources.close()
+
+
+def require_redis_server(settings: Settings, program: str) -> None:
+    if settings.in_process:
+        raise InvalidRequest(
+            f"{program} cannot use memory://: that broker lives inside one process",
+            code="invalid_settings",
+            hint="set OAH_REDIS_URL to redis://… or embedded://, or run oah-api alone",
+        )

@@ -1,0 +1,1 @@
+"""The subcommands of `oah`, one module per command group."""

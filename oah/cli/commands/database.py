@@ -1,0 +1,62 @@
+"""`oah db`: migrate and prune the database.
+
+These commands connect directly because the running API may be a different release.
+"""
+
+from __future__ import annotations
+
+import click
+
+from oah.cli.configuration import mask_url
+from oah.cli.connection import load_settings
+from oah.cli.direct import direct_store
+from oah.cli.output import emit_json, json_option, print_item
+
+
+@click.group()
+def db() -> None:
+    """Migrate and prune the database."""
+
+
+@db.command()
+@json_option
+def upgrade(*, as_json: bool) -> None:
+    """Migrate the schema to this release's version.
+
+    Does nothing if the schema is up to date.
+    """
+    settings = load_settings()
+    with direct_store(settings) as store:
+        store.migrate()
+        print_item({"url": mask_url(settings.database), **store.server_info()}, as_json=as_json)
+
+
+@db.command()
+@json_option
+def current(*, as_json: bool) -> None:
+    """Show the current and required schema versions."""
+    settings = load_settings()
+    with direct_store(settings) as store:
+        store.check()
+        print_item({"url": mask_url(settings.database), **store.server_info()}, as_json=as_json)
+
+
+@db.command()
+@click.option("--dry-run", is_flag=True, help="Only count what would go.")
+@json_option
+def prune(*, dry_run: bool, as_json: bool) -> None:
+    """Delete data that is past its retention period.
+
+    The leader also does this continuously, using the `retention` settings. A dry run counts all data that is old
+    enough, including some that may still be needed and would be kept.
+    """
+    from oah.bootstrap.retention import open_pruner
+
+    settings = load_settings()
+    with open_pruner(settings) as pruner:
+        counts = pruner(dry_run=dry_run)
+    if as_json:
+        emit_json({"dry_run": dry_run, "pruned": {str(kind): count for kind, count in counts.items()}})
+        return
+    for kind, count in counts.items():
+        click.echo(f"{kind}: {count}{' would go' if dry_run else ''}")

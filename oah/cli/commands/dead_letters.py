@@ -1,0 +1,237 @@
+"""`oah dead-letter` and `oah quarantine`: inspect and resolve permanent failures."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Any, TypeVar
+
+import click
+
+from oah.cli.arguments import DURATION, limit_option, omit_unset, workspace_option
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.errors import Exit, print_error
+from oah.cli.output import Document, emit_json, field, format_age, format_cell, json_option, print_item, print_list
+
+KINDS = ("run", "message", "outbox", "poison")
+_COLUMNS = (
+    ("DEAD LETTER", field("id")),
+    ("KIND", field("kind")),
+    ("STATE", field("state")),
+    ("CODE", field("code")),
+    ("SESSION", field("session_id")),
+    ("TRIES", field("attempts")),
+    ("FIRST", lambda item: format_age(item.get("first_at"))),
+    ("LAST", lambda item: format_age(item.get("last_at"))),
+    ("REASON", field("reason")),
+)
+_QUARANTINE_COLUMNS = (
+    ("RUN", field("id")),
+    ("SESSION", field("session_id")),
+    ("ATTEMPT", field("attempt")),
+    ("REASON", lambda item: (item.get("recovery") or {}).get("reason")),
+    ("ENDED", lambda item: format_age(item.get("ended_at"))),
+    ("NOTE", field("note")),
+    ("INPUT", field("input")),
+)
+_MAX_PREVIEW_ITEMS = 20
+"""Maximum number of dead letters listed in a confirmation prompt."""
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def _filter_options(command: F) -> F:
+    """Add the dead letter filter options to a command."""
+    for option in (
+        click.option("--since", type=DURATION, help="Only those that died within this time: 90m, 24h."),
+        click.option("--code", help="Only this code, e.g. worker_lost."),
+        click.option("--session", help="Only of this session."),
+        click.option("--kind", type=click.Choice(KINDS), help="Only this kind."),
+        workspace_option,
+    ):
+        command = option(command)
+    return command
+
+
+def _build_filter(options: dict[str, Any]) -> dict[str, Any]:
+    since = options.pop("since", None)
+    if since is not None:
+        options["since"] = datetime.now(UTC) - timedelta(seconds=since)
+    return omit_unset(**options)
+
+
+@click.group("dead-letter")
+def dead_letter() -> None:
+    """Inspect, redrive and purge dead letters.
+
+    Dead letters record quarantined runs, abandoned deliveries and unreadable values.
+    """
+
+
+@dead_letter.command("list")
+@_filter_options
+@click.option(
+    "--state", type=click.Choice(["dead", "redriven", "all"]), default="dead", show_default=True, help="Only those."
+)
+@limit_option
+@json_option
+@pass_connection
+def list_(connection: Connection, /, *, state: str, limit: int, as_json: bool, **options: Any) -> None:
+    """List dead letters, most recent failure first."""
+    selection = _build_filter(options) | ({} if state == "all" else {"state": state})
+    print_list(connection.client.dead_letters(limit=limit + 1, **selection), _COLUMNS, as_json=as_json, limit=limit)
+
+
+@dead_letter.command()
+@click.argument("letter", metavar="DEAD_LETTER")
+@json_option
+@pass_connection
+def show(connection: Connection, /, letter: str, *, as_json: bool) -> None:
+    """Show a dead letter with its original payload."""
+    print_item(connection.client.dead_letter(letter), as_json=as_json)
+
+
+@dead_letter.command()
+@click.argument("letters", metavar="[DEAD_LETTER]...", nargs=-1)
+@_filter_options
+@click.option("--all", "everything", is_flag=True, help="All that are dead.")
+@click.option("--dry-run", is_flag=True, help="Only say what would become of each.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@json_option
+@pass_connection
+@click.pass_context
+def redrive(
+    ctx: click.Context,
+    connection: Connection,
+    /,
+    letters: tuple[str, ...],
+    *,
+    everything: bool,
+    dry_run: bool,
+    yes: bool,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Send dead letters for processing again.
+
+    A run is requeued under its original ID. Exits with 4 if any dead letter is refused.
+    """
+    selection = _build_selection(letters, options, everything=everything)
+    client = connection.client
+    if not (letters or dry_run or yes):
+        _confirm("redrive", client.redrive(**selection, dry_run=True))
+    ctx.exit(_report(client.redrive(**selection, dry_run=dry_run), as_json=as_json))
+
+
+@dead_letter.command()
+@click.argument("letters", metavar="[DEAD_LETTER]...", nargs=-1)
+@_filter_options
+@click.option(
+    "--state", type=click.Choice(["dead", "redriven", "all"]), default="dead", show_default=True, help="Only those."
+)
+@click.option("--all", "everything", is_flag=True, help="All in that state.")
+@click.option("--dry-run", is_flag=True, help="Only say which would go.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@json_option
+@pass_connection
+@click.pass_context
+def purge(
+    ctx: click.Context,
+    connection: Connection,
+    /,
+    letters: tuple[str, ...],
+    *,
+    state: str,
+    everything: bool,
+    dry_run: bool,
+    yes: bool,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Delete dead letters permanently.
+
+    Asks for confirmation. The runs and messages they refer to are unchanged. Exits with 4 if any dead letter is
+    refused.
+    """
+    selection = _build_selection(letters, options, everything=everything)
+    if selection["ids"] is None:
+        selection |= {"everything": True} | ({} if state == "all" else {"state": state})
+    client = connection.client
+    if not (dry_run or yes):
+        _confirm("purge", client.purge(**selection, dry_run=True))
+    ctx.exit(_report(client.purge(**selection, dry_run=dry_run), as_json=as_json))
+
+
+def _build_selection(letters: Sequence[str], options: dict[str, Any], *, everything: bool) -> dict[str, Any]:
+    selection = _build_filter(options)
+    if letters and (selection or everything):
+        raise click.UsageError("give dead letters or a filter, not both")
+    if not letters and not selection and not everything:
+        raise click.UsageError("which ones? Name them, give a filter, or --all")
+    return {"ids": list(letters) or None, **selection}
+
+
+def _confirm(verb: str, preview: Document) -> None:
+    """Ask for confirmation on stderr, leaving out items that would be refused."""
+    affected = [item for item in preview["items"] if item["error"] is None]
+    for item in affected[:_MAX_PREVIEW_ITEMS]:
+        click.echo(f"{verb} {format_cell(item['id'])} ({format_cell(item['kind'])})", err=True)
+    if len(affected) > _MAX_PREVIEW_ITEMS:
+        click.echo(f"… and {len(affected) - _MAX_PREVIEW_ITEMS} more", err=True)
+    click.confirm(f"{verb} {len(affected)} dead letter(s)?", abort=True, err=True)
+
+
+def _report(done: Document, *, as_json: bool) -> Exit:
+    if as_json:
+        emit_json(done)
+    else:
+        _print_results(done)
+    refused = [item["error"]["code"] for item in done["items"] if item["error"] is not None]
+    if not refused:
+        return Exit.DONE
+    return Exit.NOT_FOUND if all(code == "not_found" for code in refused) else Exit.REFUSED
+
+
+def _print_results(done: Document) -> None:
+    would = "would be " if done["dry_run"] else ""
+    for item in done["items"]:
+        if item["error"] is None:
+            click.echo(f"{format_cell(item['id'])} {would}{item['outcome']}")
+        else:
+            print_error(f"{format_cell(item['id'])}: {item['error']['message']}", hint=item["error"].get("hint"))
+    if done["job"] is not None:
+        click.echo(f"{done['job']['id']}: a job handles {done['job']['total']} dead letters")
+    elif not done["items"]:
+        click.echo("no dead letter fits", err=True)
+    if done["more"]:
+        click.echo("there are more: do it again when this is done", err=True)
+
+
+@click.group()
+def quarantine() -> None:
+    """Inspect quarantined runs.
+
+    A run is quarantined when it exhausts its recovery attempts, and then needs an operator's decision.
+    """
+
+
+@quarantine.command("list")
+@workspace_option
+@click.option("--session", help="Only of this session.")
+@limit_option
+@json_option
+@pass_connection
+def list_quarantined(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
+    """List quarantined runs and their notes, newest first."""
+    selection = omit_unset(**options) | {"recovery_state": "quarantined"}
+    print_list(connection.client.runs(limit=limit + 1, **selection), _QUARANTINE_COLUMNS, as_json=as_json, limit=limit)
+
+
+@quarantine.command()
+@click.argument("run_id", metavar="RUN")
+@click.argument("text")
+@json_option
+@pass_connection
+def note(connection: Connection, /, run_id: str, text: str, *, as_json: bool) -> None:
+    """Set the operator note on a run."""
+    print_item(connection.client.note(run_id, text), as_json=as_json, skip=("input",))

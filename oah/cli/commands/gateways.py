@@ -1,0 +1,79 @@
+"""`oah gateway`: run and check the NATS gateway."""
+
+from __future__ import annotations
+
+import json
+import socket
+import ssl
+import time
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from oah.cli.commands.serve import gateway_run
+from oah.cli.connection import load_settings
+from oah.cli.output import print_item
+from oah.errors import Unavailable
+
+if TYPE_CHECKING:
+    from oah.settings import Settings
+
+_MAX_LINE_BYTES = 65_536
+
+
+@click.group()
+def gateway() -> None:
+    """Run and check the NATS mailbox gateway."""
+
+
+gateway.add_command(gateway_run)
+
+
+@gateway.command()
+@click.option("--at", metavar="HOST:PORT", help="The gateway's address; as in its settings when left out.")
+@click.option("--timeout", type=click.FloatRange(0.1, 60), default=3.0, show_default=True, help="Seconds.")
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+def check(*, at: str | None, timeout: float, as_json: bool) -> None:
+    """Check that a gateway accepts connections.
+
+    Connects as a NATS client with the configured token or user.
+    """
+    settings = load_settings()
+    host, _, port = (at or f"{settings.gateway.host}:{settings.gateway_listens_at}").rpartition(":")
+    try:
+        found = _handshake(host.strip("[]"), int(port), settings, timeout)
+    except (OSError, ValueError) as error:
+        raise Unavailable(f"no gateway answers at {host}:{port}: {error}", hint="oah gateway run") from error
+    print_item(found, as_json=as_json)
+
+
+def _handshake(host: str, port: int, settings: Settings, timeout: float) -> dict[str, Any]:
+    """Perform the NATS INFO, CONNECT, PING and PONG exchange. Raises `OSError` or `ValueError`."""
+    section, options = settings.gateway, {"verbose": False, "pedantic": False, "lang": "oah", "version": "1"}
+    if section.token is not None:
+        options["auth_token"] = section.token.get_secret_value()
+    elif section.user is not None:
+        options["user"] = section.user
+        options["pass"] = section.password.get_secret_value() if section.password else ""
+    with socket.create_connection((host, port), timeout) as plain:
+        info = json.loads(_read_line(plain).removeprefix(b"INFO "))
+        sock = plain
+        if info.get("tls_required"):
+            sock = ssl.create_default_context(cafile=section.tls_certificate).wrap_socket(plain, server_hostname=host)
+        started_at = time.monotonic()
+        sock.sendall(b"CONNECT " + json.dumps(options).encode() + b"\r\nPING\r\n")
+        reply = _read_line(sock)
+        elapsed = time.monotonic() - started_at
+    if reply != b"PONG":
+        raise ValueError(reply.decode("utf-8", "replace"))
+    return {"address": f"{host}:{port}", "answers": True, "milliseconds": round(elapsed * 1000, 1), "info": info}
+
+
+def _read_line(sock: socket.socket) -> bytes:
+    found = b""
+    while not found.endswith(b"\r\n"):
+        piece = sock.recv(1)
+        if not piece or len(found) > _MAX_LINE_BYTES:
+            raise ValueError("it is no NATS server" if not found else found.decode("utf-8", "replace"))
+        found += piece
+    return found[:-2]

@@ -1,0 +1,146 @@
+"""`oah key`: manage API keys."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from oah.cli.arguments import DURATION, omit_unset, workspace_option
+from oah.cli.connection import Connection, get_cli_actor, pass_connection
+from oah.cli.direct import direct_option, direct_store
+from oah.cli.output import emit_json, field, format_age, json_option, print_list, to_jsonable
+
+if TYPE_CHECKING:
+    from oah.core.model.workspace import ApiKey
+    from oah.settings import Settings
+
+_SCOPES = ("read", "run", "operate", "admin")
+_COLUMNS = (
+    ("KEY", field("id")),
+    ("NAME", field("name")),
+    ("WORKSPACE", field("workspace_id")),
+    ("SCOPES", field("scopes")),
+    ("AGE", lambda item: format_age(item.get("created_at"))),
+    ("EXPIRES", field("expires_at")),
+    ("REVOKED", field("revoked_at")),
+)
+
+
+@click.group()
+def key() -> None:
+    """Manage API keys."""
+
+
+@key.command()
+@click.option("--name", required=True, help="What it is for.")
+@click.option("--scope", "scopes", type=click.Choice(_SCOPES), multiple=True, help="Repeatable; read and run else.")
+@click.option("--expires-in", type=DURATION, help="It ends after this.")
+@workspace_option
+@direct_option
+@json_option
+@pass_connection
+def create(
+    connection: Connection,
+    /,
+    *,
+    name: str,
+    scopes: tuple[str, ...],
+    workspace: str | None,
+    expires_in: float | None,
+    direct: bool,
+    as_json: bool,
+) -> None:
+    """Create an API key and print its secret.
+
+    The secret is shown only once. A key with the admin scope can access every workspace. Other keys belong to one
+    workspace, which is "default" unless specified.
+    """
+    expires_at = None if expires_in is None else datetime.now(UTC) + timedelta(seconds=expires_in)
+    options = omit_unset(name=name, workspace=workspace, expires_at=expires_at, scopes=scopes or ("read", "run"))
+    if direct:
+        created = _create_directly(connection.settings, **options)
+    else:
+        created = connection.client.create_key(**options)
+    if as_json:
+        emit_json(created)
+    else:
+        click.echo(
+            f"{created['id']} {','.join(created['scopes'])} {created.get('workspace_id') or 'every workspace'}",
+            err=True,
+        )
+        click.echo(created["secret"])
+
+
+@key.command("list")
+@workspace_option
+@direct_option
+@json_option
+@pass_connection
+def list_(connection: Connection, /, *, workspace: str | None, direct: bool, as_json: bool) -> None:
+    """List API keys without their secrets."""
+    if direct:
+        with direct_store(connection.settings) as store:
+            scope = None if workspace is None else store.access.get_workspace(workspace).id
+            items: Sequence[Any] = [_key_document(each) for each in store.access.list_keys(scope)]
+    else:
+        items = connection.client.keys(**omit_unset(workspace=workspace))
+    print_list(items, _COLUMNS, as_json=as_json)
+
+
+@key.command()
+@click.argument("key_id", metavar="KEY")
+@direct_option
+@json_option
+@pass_connection
+def revoke(connection: Connection, /, key_id: str, *, direct: bool, as_json: bool) -> None:
+    """Revoke an API key."""
+    if direct:
+        from oah.core.model.ids import KeyId
+        from oah.services.access import api_keys as keys
+
+        with direct_store(connection.settings) as store:
+            revoked: Any = _key_document(keys.revoke(store.access, KeyId(key_id), by=get_cli_actor()))
+    else:
+        revoked = connection.client.revoke_key(key_id)
+    if as_json:
+        emit_json(revoked)
+    else:
+        click.echo(f"{key_id} revoked")
+
+
+def _create_directly(
+    settings: Settings,
+    *,
+    name: str,
+    scopes: Sequence[str],
+    workspace: str | None = None,
+    expires_at: datetime | None = None,
+) -> dict[str, Any]:
+    from oah.bootstrap.resources import system_ids
+    from oah.core.model.ids import WorkspaceId
+    from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
+    from oah.services.access import api_keys as keys
+
+    key_scopes = frozenset(Scope(scope) for scope in scopes)
+    workspace_id = WorkspaceId(workspace) if workspace else None if Scope.ADMIN in key_scopes else DEFAULT_WORKSPACE
+    with direct_store(settings) as store:
+        store.migrate()
+        created = keys.create(
+            store.access,
+            system_ids(),
+            name=name,
+            workspace_id=workspace_id,
+            scopes=key_scopes,
+            expires_at=expires_at,
+            by=get_cli_actor(),
+        )
+    return {**_key_document(created.key), "secret": created.secret}
+
+
+def _key_document(item: ApiKey) -> dict[str, Any]:
+    document: dict[str, Any] = to_jsonable(item)
+    document["scopes"] = sorted(document["scopes"])
+    return document

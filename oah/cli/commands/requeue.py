@@ -1,0 +1,274 @@
+"""`oah requeue`: requeue finished runs by ID or by filter."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from oah.cli.arguments import DURATION, omit_unset, workspace_option
+from oah.cli.commands.jobs import follow_job, job_progress_bar, report_job_result
+from oah.cli.connection import Connection, get_cli_actor, pass_connection
+from oah.cli.direct import direct_option, direct_store
+from oah.cli.errors import Exit, print_error
+from oah.cli.output import Document, emit_json, field, format_age, format_cell, json_option, print_table, to_jsonable
+
+if TYPE_CHECKING:
+    from oah.ports.store.jobs import Job
+    from oah.ports.store.protocol import Store
+    from oah.settings import Settings
+
+_REQUEUEABLE_STATUSES = ("failed", "timed_out", "cancelled")
+_SAMPLE_COLUMNS = (
+    ("RUN", field("id")),
+    ("SESSION", field("session_id")),
+    ("STATUS", field("status")),
+    ("ERROR", lambda item: (item.get("error") or {}).get("code")),
+    ("NOTE", field("note")),
+    ("ENDED", lambda item: format_age(item.get("ended_at"))),
+)
+
+
+@click.command()
+@click.argument("run_ids", metavar="[RUN]...", nargs=-1)
+@click.option(
+    "--status", type=click.Choice(_REQUEUEABLE_STATUSES), multiple=True, help="Repeatable; failed and timed_out else."
+)
+@click.option("--error-code", help="Only runs that failed with this code.")
+@click.option("--recovery-state", type=click.Choice(["requeued", "failed", "quarantined"]), help="Only these.")
+@click.option("--agent", help="Only runs of this agent.")
+@click.option("--session", help="Only runs of this session.")
+@click.option("--since", type=DURATION, help="Only runs that ended within the last 2h, 30m, …")
+@workspace_option
+@click.option("--dry-run", is_flag=True, help="Say what would be requeued.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--reason", help="Why, for the audit.")
+@click.option("--wait", is_flag=True, help="Wait until all of them are done, with the progress.")
+@direct_option
+@json_option
+@pass_connection
+@click.pass_context
+def requeue(
+    ctx: click.Context,
+    connection: Connection,
+    /,
+    run_ids: tuple[str, ...],
+    *,
+    dry_run: bool,
+    yes: bool,
+    reason: str | None,
+    wait: bool,
+    direct: bool,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Requeue finished runs by ID or by filter.
+
+    Each run goes to the end of its session's queue with its retry and recovery counters reset. Runs of the same session
+    keep their order. Exits with 1 if any run could not be requeued.
+    """
+    filters = _collect_filters(**options)
+    if bool(run_ids) == bool(filters):
+        raise click.UsageError("name runs, or say which: --status, --error-code, --recovery-state, …")
+    backend = _DirectBackend(connection.settings) if direct else _ApiBackend(connection)
+    if run_ids:
+        ctx.exit(_requeue_by_id(backend, run_ids, dry_run=dry_run, reason=reason, wait=wait, as_json=as_json))
+    found = backend.preview(filters)
+    if dry_run:
+        if as_json:
+            emit_json(found)
+        else:
+            _print_preview(found)
+        return
+    if found["total"] == 0:
+        if as_json:
+            emit_json(found)
+        else:
+            click.echo("there is nothing to requeue")
+        return
+    if not (yes or _confirm(found)):
+        print_error("nothing was requeued")
+        ctx.exit(Exit.FAILED)
+    ctx.exit(backend.requeue_matching(filters, reason=reason, wait=wait, as_json=as_json))
+
+
+def _collect_filters(*, since: float | None, status: tuple[str, ...], **options: Any) -> dict[str, Any]:
+    cutoff = None if since is None else datetime.now(UTC) - timedelta(seconds=since)
+    return omit_unset(status=list(status) or None, since=cutoff, **options)
+
+
+def _requeue_by_id(
+    backend: _ApiBackend | _DirectBackend,
+    run_ids: Sequence[str],
+    *,
+    dry_run: bool,
+    reason: str | None,
+    wait: bool,
+    as_json: bool,
+) -> Exit:
+    if len(run_ids) == 1 and not dry_run:
+        one = backend.requeue_one(run_ids[0], reason=reason)
+        if as_json:
+            emit_json(one)
+        else:
+            click.echo(f"{one['id']} {one['status']}")
+        return Exit.DONE
+    response = backend.requeue_ids(run_ids, dry_run=dry_run, reason=reason)
+    if isinstance(backend, _ApiBackend) and response["job"] is not None:
+        return backend.report_job(response["job"], wait=wait, as_json=as_json)
+    if as_json:
+        emit_json(response)
+    else:
+        for item in response["items"]:
+            at = f" at {item['position']}" if item["position"] is not None else ""
+            was = f" ({item['status']})" if item["outcome"] == "invalid_status" else ""
+            click.echo(format_cell(f"{item['id']} {item['outcome']}{was}{at}"))
+    return Exit.DONE if response["total"] == len(response["items"]) else Exit.FAILED
+
+
+def _print_preview(found: Document) -> None:
+    print_table(found["sample"], _SAMPLE_COLUMNS)
+    click.echo(f"{found['total']} would be requeued" + _format_sample_note(found))
+
+
+def _confirm(found: Document) -> bool:
+    """Ask for confirmation on stderr, leaving stdout for the result."""
+    for item in found["sample"][:5]:
+        error = (item.get("error") or {}).get("code")
+        click.echo(format_cell(f"  {item['id']} {item['status']} {error or ''}"), err=True)
+    return click.confirm(f"Requeue {found['total']} runs?", err=True)
+
+
+def _format_sample_note(found: Document) -> str:
+    return f", {len(found['sample'])} are shown" if len(found["sample"]) < found["total"] else ""
+
+
+class _ApiBackend:
+    """Requeue runs through the API."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._client = connection.client
+
+    def requeue_one(self, run_id: str, *, reason: str | None) -> Document:
+        """Requeue one run. Raises `NotFound` or `Conflict`."""
+        return self._client.requeue(run_id, reason=reason)
+
+    def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> Document:
+        """Requeue runs by ID and return individual results or a job."""
+        return self._client.requeue_many(run_ids, dry_run=dry_run, reason=reason)
+
+    def preview(self, which: dict[str, Any]) -> Document:
+        """Return the number of matching runs and a sample."""
+        return self._client.requeue_many(filter=which, dry_run=True)
+
+    def requeue_matching(self, which: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
+        """Start a job that requeues the matching runs."""
+        return self.report_job(
+            self._client.requeue_many(filter=which, reason=reason)["job"], wait=wait, as_json=as_json
+        )
+
+    def report_job(self, asked: Document, *, wait: bool, as_json: bool) -> Exit:
+        """Wait for the job or print its ID."""
+        if wait:
+            return follow_job(self._connection, asked["id"], as_json=as_json)
+        if as_json:
+            emit_json(asked)
+        else:
+            click.echo(asked["id"])
+            click.echo(f"a job does it: oah job wait {asked['id']}", err=True)
+        return Exit.DONE
+
+
+class _DirectBackend:
+    """Requeue runs directly in the database.
+
+    Jobs run synchronously in this process and are recorded like any other job. The leader's relay then enqueues the
+    runs in the broker.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+
+    def requeue_one(self, run_id: str, *, reason: str | None) -> Document:
+        """Requeue one run. Raises `NotFound` or `Conflict`."""
+        from oah.core.model.ids import RunId
+
+        with direct_store(self._settings) as store:
+            run = store.requeues.requeue(RunId(run_id), None, by=get_cli_actor(), reason=reason).run
+        return {"id": run.id, "session_id": run.session_id, "status": run.status, "position": run.position}
+
+    def requeue_ids(self, run_ids: Sequence[str], *, dry_run: bool, reason: str | None) -> Document:
+        """Requeue runs by ID and return individual results."""
+        from oah.core.model.ids import RunId
+        from oah.ports.store.requeue import RequeueOutcome, RequeueResult
+        from oah.services.maintenance.requeue import REQUEUE_BATCH_SIZE
+
+        unique_ids = [RunId(run_id) for run_id in dict.fromkeys(run_ids)]
+        done: list[RequeueResult] = []
+        with direct_store(self._settings) as store:
+            for begin in range(0, len(unique_ids), REQUEUE_BATCH_SIZE):
+                chunk = unique_ids[begin : begin + REQUEUE_BATCH_SIZE]
+                done += store.requeues.requeue_runs(chunk, None, by=get_cli_actor(), reason=reason, dry_run=dry_run)
+        items = [
+            {
+                "id": each.run_id,
+                "outcome": each.outcome,
+                "status": each.run and each.run.status,
+                "position": each.accepted and each.accepted.run.position,
+            }
+            for each in done
+        ]
+        total = sum(each.outcome is RequeueOutcome.REQUEUED for each in done)
+        return {"dry_run": dry_run, "total": total, "items": items, "job": None}
+
+    def preview(self, which: dict[str, Any]) -> Document:
+        """Return the number of matching runs and a sample."""
+        with direct_store(self._settings) as store:
+            found = store.requeues.count_requeue(_build_store_filter(store, which))
+        return {
+            "dry_run": True,
+            "total": found.total,
+            "items": [],
+            "sample": [to_jsonable(run) for run in found.sample],
+        }
+
+    def requeue_matching(self, which: dict[str, Any], *, reason: str | None, wait: bool, as_json: bool) -> Exit:
+        """Requeue the matching runs synchronously, regardless of `wait`."""
+        from oah.bootstrap.jobs import run_requeue_directly
+
+        with direct_store(self._settings) as store, job_progress_bar("requeue") as advance:
+            ended = run_requeue_directly(
+                store,
+                _build_store_filter(store, which),
+                by=get_cli_actor(),
+                reason=reason,
+                seen=lambda job: advance(_job_document(job)),
+            )
+            outcomes = store.requeues.count_job_outcomes(ended.id)
+        return report_job_result({**_job_document(ended), "outcomes": outcomes}, as_json=as_json)
+
+
+def _build_store_filter(store: Store, which: dict[str, Any]) -> Any:
+    from oah.core.model.ids import SessionId
+    from oah.core.model.run import RecoveryState, RunStatus
+    from oah.ports.store.requeue import RequeueFilter
+
+    workspace, session, state = which.get("workspace"), which.get("session"), which.get("recovery_state")
+    fields = omit_unset(
+        workspace_id=None if workspace is None else store.access.get_workspace(workspace).id,
+        session_id=None if session is None else SessionId(session),
+        recovery_state=None if state is None else RecoveryState(state),
+        status=tuple(RunStatus(status) for status in which.get("status", ())),
+        agent=which.get("agent"),
+        error_code=which.get("error_code"),
+        since=which.get("since"),
+    )
+    return RequeueFilter(**fields)
+
+
+def _job_document(job: Job) -> dict[str, Any]:
+    document: dict[str, Any] = to_jsonable(job)
+    return document

@@ -1,0 +1,336 @@
+"""`oah run`: submit, inspect and control runs."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from oah.cli.arguments import DURATION, limit_option, omit_unset, read_text, workspace_option
+from oah.cli.commands.attach import attach_run
+from oah.cli.commands.run_control import cancel, steer
+from oah.cli.commands.run_steps import format_question, give_input, steps, wait_children
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.errors import Exit, print_error
+from oah.cli.output import (
+    Document,
+    emit_json,
+    field,
+    format_age,
+    format_cell,
+    json_option,
+    print_item,
+    print_list,
+    write_text,
+)
+
+if TYPE_CHECKING:
+    from oah.client import Client, Event
+
+STATUSES = ("queued", "running", "waiting_tool", "completed", "failed", "cancelled", "timed_out")
+TERMINAL = frozenset({"completed", "failed", "cancelled", "timed_out"})
+STRATEGIES = ("fail", "requeue_running", "requeue_all")
+CLASSES = ("interactive", "subagent", "background")
+ORDERS = ("strict", "skip_failed")
+
+ON_BUSY = ("enqueue", "reject", "interrupt", "rollback", "steer")
+
+_LOG_READ_SECONDS = 1.0
+"""How long `logs` reads from an unfinished run when `--follow` is not set."""
+
+_COLUMNS = (
+    ("RUN", field("id")),
+    ("SESSION", field("session_id")),
+    ("STATUS", field("status")),
+    ("CLASS", field("class")),
+    ("ATTEMPT", field("attempt")),
+    ("ERROR", lambda item: (item.get("error") or {}).get("code")),
+    ("WAITS FOR", lambda item: (item.get("wait_reason") or {}).get("code")),
+    ("AGE", lambda item: format_age(item.get("created_at"))),
+    ("INPUT", lambda item: "(messages)" if item.get("kind") == "wake" else item.get("input")),
+)
+
+
+@click.group()
+def run() -> None:
+    """Submit, inspect and control runs."""
+
+
+run.add_command(cancel)
+run.add_command(steer)
+run.add_command(give_input)
+run.add_command(steps)
+run.add_command(wait_children)
+run.add_command(attach_run)
+
+
+@run.command()
+@click.argument("session_id", metavar="SESSION")
+@click.argument("text", metavar="TEXT|-")
+@click.option("--wait", is_flag=True, help="Wait for the end and print the answer; exit 1 unless it completed.")
+@click.option("--follow", is_flag=True, help="Print output as it comes; exit 1 unless the run completed.")
+@click.option("--class", "run_class", type=click.Choice(CLASSES), help="How urgent; interactive when left out.")
+@click.option("--delay", type=DURATION, help="Not before this has passed.")
+@click.option("--idempotency-key", help="The same key and text again answer with the first run.")
+@click.option("--on-busy", type=click.Choice(ON_BUSY), help="What to do when the session is busy; enqueue by default.")
+@click.option("--timeout", type=DURATION, help="End an attempt that takes longer.")
+@click.option("--start-timeout", type=DURATION, help="End it unless it is started within this.")
+@click.option("--idle-timeout", type=DURATION, help="End an attempt that makes no progress for so long.")
+@click.option("--step-timeout", type=DURATION, help="End an attempt when a step in it takes longer.")
+@click.option("--max-retries", type=click.IntRange(0, 100), help="Further attempts after a failed one.")
+@click.option("--retry-initial", type=DURATION, help="The pause before the first of them; it doubles each time.")
+@click.option("--retry-factor", type=click.FloatRange(1, 1_000), help="By how much the pause grows instead.")
+@click.option("--retry-max", type=DURATION, help="No pause is longer.")
+@click.option("--retry-on", multiple=True, metavar="CODE", help="Only after this error; repeatable.")
+@click.option("--parent", "parent_run_id", metavar="RUN", help="The run that starts it; its class is subagent then.")
+@click.option("--priority", type=click.IntRange(-100, 100), help="Higher ones first, within class and workspace.")
+@click.option("--order", type=click.Choice(ORDERS), help="While it waits: hold the session (strict) or go on.")
+@click.option("--command", is_flag=True, help="TEXT may be a command of the agent's program, like /compact.")
+@click.option("--recovery-strategy", type=click.Choice(STRATEGIES), help="When its worker is lost.")
+@click.option("--recovery-max-attempts", type=click.IntRange(0, 1_000), help="Requeues by recovery at most.")
+@json_option
+@pass_connection
+@click.pass_context
+def submit(
+    ctx: click.Context,
+    connection: Connection,
+    /,
+    session_id: str,
+    text: str,
+    *,
+    wait: bool,
+    follow: bool,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Submit a run to a session and print its ID.
+
+    Pass the input as TEXT, or - to read standard input.
+    """
+    if follow and as_json:
+        raise click.UsageError("--follow and --json exclude each other; use --wait --json")
+    client = connection.client
+    policies = {"retry": _pop_retry_options(options) or None, "recovery": _pop_recovery_options(options) or None}
+    accepted = client.submit(session_id, read_text(text), **omit_unset(**options, **policies))
+    if not (wait or follow):
+        if as_json:
+            emit_json(accepted)
+        else:
+            click.echo(accepted["id"])
+        return
+    try:
+        if follow:
+            _print_output(client.stream(accepted["id"]))
+        ended = client.wait(accepted["id"])
+    except KeyboardInterrupt:
+        click.echo(f"stopped waiting; the run goes on: oah run show {accepted['id']}", err=True)
+        raise
+    result = client.result(accepted["id"])
+    if as_json:
+        emit_json({**ended, "output": result.get("output"), "exit_code": result.get("exit_code")})
+    elif wait and not follow:
+        write_text(_ensure_newline(str(result.get("output") or "")))
+    ctx.exit(_report_outcome(ended))
+
+
+def _pop_retry_options(options: dict[str, Any]) -> Document:
+    """Pop the retry options and return them in the API's format."""
+    names = {"initial_seconds": "retry_initial", "factor": "retry_factor", "max_seconds": "retry_max"}
+    on = list(options.pop("retry_on"))
+    return omit_unset(**{field: options.pop(option) for field, option in names.items()}, on=on or None)
+
+
+def _pop_recovery_options(options: dict[str, Any]) -> Document:
+    """Pop the recovery options and return them in the API's format."""
+    strategy, attempts = options.pop("recovery_strategy"), options.pop("recovery_max_attempts")
+    return omit_unset(strategy=strategy, max_attempts=attempts)
+
+
+def _ensure_newline(text: str) -> str:
+    return text if not text or text.endswith("\n") else text + "\n"
+
+
+def _report_outcome(ended: Document) -> Exit:
+    """Return 0 for a completed run. Otherwise print the reason and return 1."""
+    if ended["status"] == "completed":
+        return Exit.DONE
+    error = ended.get("error") or {}
+    reason = ": ".join(str(error[name]) for name in ("code", "message") if error.get(name))
+    print_error(
+        f"run {ended['id']} {ended['status']}{': ' + reason if reason else ''}", hint=f"oah run logs {ended['id']}"
+    )
+    return Exit.FAILED
+
+
+def _print_output(events: Iterable[Event]) -> None:
+    """Print output events, announcing on stderr when a new attempt restarts the output."""
+    for event in events:
+        if event.type == "run.output":
+            write_text(str(event.data.get("text", "")))
+        elif event.type == "run.started" and event.attempt > 1:
+            click.echo(f"-- attempt {event.attempt}", err=True)
+
+
+@run.command("list")
+@click.option("--session", help="Only runs of this session.")
+@click.option("--parent", metavar="RUN", help="Only children of this run.")
+@click.option("--status", type=click.Choice(STATUSES), multiple=True, help="Only these; repeatable.")
+@click.option("--error-code", help="Only runs that failed with this code.")
+@click.option("--recovery-state", type=click.Choice(["requeued", "failed", "quarantined"]), help="Only these.")
+@click.option("--class", "run_class", type=click.Choice(CLASSES), help="Only this class.")
+@workspace_option
+@limit_option
+@json_option
+@pass_connection
+def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
+    """List runs, newest first.
+
+    Inside a run, lists only that run's children.
+    """
+    print_list(connection.client.runs(limit=limit + 1, **omit_unset(**options)), _COLUMNS, as_json=as_json, limit=limit)
+
+
+@run.command()
+@click.argument("run_id", metavar="RUN")
+@json_option
+@pass_connection
+def show(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
+    """Show a run."""
+    found = connection.client.run(run_id)
+    if not as_json and found.get("next_attempt_at"):
+        found["retry"] = f"{found['failed_attempts']} of {found['max_retries']} at {found['next_attempt_at']}"
+    question = found.get("question")
+    if not as_json and question:
+        found["question"] = f"{question['number']} ({question['kind']}); see: oah run input {run_id}"
+    print_item(found, as_json=as_json)
+    if not as_json and question:
+        click.echo("\n" + "\n".join(format_question(question)))
+
+
+@run.command()
+@click.argument("run_id", metavar="RUN")
+@click.option("--follow", is_flag=True, help="Stay until the run has ended.")
+@click.option("--events", is_flag=True, help="Every event in a line instead of the output alone.")
+@click.option("--after", type=int, default=0, help="Only events with a higher number.")
+@click.option("--json", "as_json", is_flag=True, help="Events as JSON: one document, with --follow one a line.")
+@pass_connection
+def logs(connection: Connection, /, run_id: str, *, follow: bool, events: bool, after: int, as_json: bool) -> None:
+    """Print a run's output or events."""
+    client = connection.client
+    stream = client.stream(run_id, after=after) if follow else _read_existing_events(client, run_id, after=after)
+    if as_json and follow:
+        for event in stream:
+            emit_json(event, indent=None)
+    elif as_json:
+        emit_json({"items": list(stream), "more": False})
+    elif events:
+        for event in stream:
+            click.echo(_format_event(event))
+    else:
+        _print_output(stream)
+
+
+def _read_existing_events(client: Client, run_id: str, *, after: int) -> Iterator[Event]:
+    """Yield the events so far. The stream of an unfinished run is cut off after a short timeout."""
+    ended = client.run(run_id)["status"] in TERMINAL
+    try:
+        yield from client.stream(run_id, after=after, timeout=None if ended else _LOG_READ_SECONDS)
+    except TimeoutError:
+        return
+
+
+def _format_event(event: Event) -> str:
+    data = " ".join(f"{k}={v!r}" for k, v in event.data.items() if v is not None)
+    return format_cell(f"{event.number:>6}  {event.at}  {event.type:<16} {data}")
+
+
+@run.command()
+@click.argument("run_id", metavar="RUN")
+@json_option
+@pass_connection
+@click.pass_context
+def wait(ctx: click.Context, connection: Connection, /, run_id: str, *, as_json: bool) -> None:
+    """Wait for a run to finish.
+
+    Exits with 1 unless it completes.
+    """
+    ended = connection.client.wait(run_id)
+    if as_json:
+        emit_json(ended)
+    else:
+        click.echo(ended["status"])
+    ctx.exit(_report_outcome(ended))
+
+
+@run.command()
+@click.argument("run_id", metavar="RUN")
+@json_option
+@pass_connection
+def result(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
+    """Print the result of a finished run."""
+    response = connection.client.result(run_id)
+    if as_json:
+        emit_json(response)
+    else:
+        write_text(_ensure_newline(str(response.get("output") or "")))
+
+
+@run.command()
+@click.argument("run_id", metavar="RUN")
+@json_option
+@pass_connection
+def attempts(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
+    """List a run's attempts and their outcomes."""
+    columns = (
+        ("ATTEMPT", field("attempt")),
+        ("REASON", field("reason")),
+        ("WORKER", field("worker_id")),
+        ("AGENT", field("agent")),
+        ("BECAUSE", field("agent_reason")),
+        ("HOME", field("home")),
+        ("STARTED", field("started_at")),
+        ("ENDED", field("ended_at")),
+        ("OUTCOME", field("outcome")),
+    )
+    print_list(connection.client.attempts(run_id), columns, as_json=as_json)
+
+
+@run.command()
+@click.argument("run_id", metavar="RUN")
+@click.option("--attempt", type=click.IntRange(1), help="Which start; the last one when left out.")
+@click.option("--output", "-o", type=click.Path(dir_okay=False, writable=True), help="Write to this file.")
+@click.option("--text", is_flag=True, help="What it showed, as plain text.")
+@pass_connection
+def recording(connection: Connection, /, run_id: str, *, attempt: int | None, output: str | None, text: bool) -> None:
+    """Download an attempt's terminal recording.
+
+    The format is asciicast v2. Play it with `asciinema play FILE`.
+    """
+    cast: bytes = connection.client.recording(run_id, text=text, **omit_unset(attempt=attempt))
+    if output is None:
+        sys.stdout.buffer.write(cast)
+        return
+    with click.open_file(output, "wb") as file:
+        file.write(cast)
+    click.echo(output)
+
+
+@run.command()
+@click.argument("run_id", metavar="RUN")
+@json_option
+@pass_connection
+def requeue(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
+    """Requeue a finished run.
+
+    Its retry and recovery counters are reset.
+    """
+    _report(connection.client.requeue(run_id), as_json=as_json)
+
+
+def _report(answer: Document, *, as_json: bool) -> None:
+    if as_json:
+        emit_json(answer)
+    else:
+        click.echo(f"{answer['id']} {answer.get('result') or answer['status']}")

@@ -1,0 +1,79 @@
+"""Commands that run the API, worker, controller and gateway.
+
+Each blocks until its server stops and exits with that server's exit code.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from oah.cli.connection import load_settings
+from oah.cli.errors import OneLineErrors
+from oah.runtime.gc_tuning import pause_gc
+
+_PORT = click.IntRange(0, 65535)
+
+
+class ServeCommand(OneLineErrors):
+    """A command that can also be a standalone console script."""
+
+
+@click.command("api", cls=ServeCommand)
+@click.option("--api-only", is_flag=True, help="No embedded workers, no leader duties: workers are elsewhere.")
+@click.option("--host", "api_host", help="Address to bind.")
+@click.option("--port", "api_port", type=_PORT, help="Port to bind; 8787 when nothing says otherwise.")
+@click.pass_context
+def api_run(ctx: click.Context, /, *, api_only: bool, **options: Any) -> None:
+    """Run the HTTP API.
+
+    By default, the process also runs an embedded worker and the leader's tasks.
+    """
+    with pause_gc():
+        settings = load_settings(**options)
+        from oah.bootstrap.api import run_api
+
+        ctx.exit(run_api(settings, api_only=api_only))
+
+
+@click.command("run", cls=ServeCommand)
+@click.option("--slots", type=click.IntRange(1, 512), help="Runs at once, at most.")
+@click.option("--slots-min", type=click.IntRange(1, 512), help="Slots that are always open; more open when needed.")
+@click.option("--pool", help="The pool whose lanes it serves.")
+@click.option("--name", help="Its name on this host; the host's name when nothing says otherwise.")
+@click.pass_context
+def worker_run(ctx: click.Context, /, **options: Any) -> None:
+    """Run a worker that claims sessions and executes runs."""
+    with pause_gc():
+        settings = load_settings(worker=options)
+        from oah.bootstrap.worker import run_worker
+
+        ctx.exit(run_worker(settings))
+
+
+@click.command("run", cls=ServeCommand)
+@click.pass_context
+def controller_run(ctx: click.Context, /) -> None:
+    """Run a controller.
+
+    While it is the leader, it recovers lost runs, reconciles Redis with SQL and relays committed runs.
+    """
+    with pause_gc():
+        settings = load_settings()
+        from oah.bootstrap.controller import run_controller
+
+        ctx.exit(run_controller(settings))
+
+
+@click.command("run", cls=ServeCommand)
+@click.option("--host", help="Address to bind.")
+@click.option("--port", "gateway_port", type=_PORT, help="Port to bind; 4222 when nothing says otherwise.")
+@click.pass_context
+def gateway_run(ctx: click.Context, /, *, host: str | None, gateway_port: int | None) -> None:
+    """Run the gateway that serves mailboxes over NATS."""
+    with pause_gc():
+        settings = load_settings(gateway={"host": host}, gateway_port=gateway_port)
+        from oah.bootstrap.gateway import run_gateway
+
+        ctx.exit(run_gateway(settings))

@@ -1,0 +1,207 @@
+"""`oah worker`: run and manage workers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, TypeVar
+
+import click
+
+from oah.cli.arguments import DURATION
+from oah.cli.commands.serve import worker_run
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.output import (
+    emit_json,
+    field,
+    format_age,
+    json_option,
+    pressure_cell,
+    print_item,
+    print_list,
+    slots_cell,
+    version_cell,
+)
+from oah.cli.supervisor.worker_pool import supervise
+
+
+def _cordon_cell(worker: Mapping[str, Any]) -> Any:
+    """Format a worker's cordon status, with the operator and expiry if it is persistent."""
+    persistent = worker.get("cordon")
+    return worker.get("cordoned") if not persistent else _format_cordon(persistent)
+
+
+def _format_cordon(cordon: Mapping[str, Any]) -> str:
+    until = cordon.get("until")
+    return f"by {cordon.get('by')}" + (f" until {until[:16]}Z" if until else "")
+
+
+_COLUMNS = (
+    ("WORKER", field("id")),
+    ("HOST", field("host")),
+    ("PID", field("pid")),
+    ("POOL", field("pool")),
+    ("STATE", lambda item: "draining" if item.get("draining") else item.get("state")),
+    ("BUSY", slots_cell),
+    ("PRESSURE", pressure_cell),
+    ("PARKED", field("parked")),
+    ("CORDONED", _cordon_cell),
+    ("CPU%", lambda item: f"{item.get('cpu_percent') or 0:.0f}"),
+    ("RSS", lambda item: f"{(item.get('rss_bytes') or 0) / 2**20:.0f}M"),
+    ("SEEN", lambda item: format_age(item.get("last_seen_at"))),
+    ("VERSION", version_cell),
+)
+
+
+_CORDON_COLUMNS = (
+    ("NAME", field("name")),
+    ("HOST", field("host")),
+    ("POOL", field("pool")),
+    ("ALIVE", field("alive")),
+    ("CORDONED", _format_cordon),
+)
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+
+def _worker_selector(command: _F) -> _F:
+    """Add parameters that select workers by ID, name or pool."""
+    option = click.option("--pool", help="Every worker of this pool that is alive now.")
+    return option(click.argument("worker_ids", metavar="[WORKER]...", nargs=-1)(command))
+
+
+def drain_options(command: _F) -> _F:
+    """Add the `--deadline` and `--then` options."""
+    deadline = click.option(
+        "--deadline",
+        "deadline_seconds",
+        type=DURATION,
+        help="How long runs may go on; as the worker's settings have it when left out.",
+    )
+    then = click.option(
+        "--then",
+        type=click.Choice(["wait", "requeue", "fail"]),
+        help="What becomes of runs at the deadline: go on, back to the head of their queue with nothing counted, fail.",
+    )
+    return deadline(then(command))
+
+
+@click.group()
+def worker() -> None:
+    """Run and manage workers."""
+
+
+worker.add_command(worker_run)
+worker.add_command(supervise)
+
+
+@worker.command("list")
+@json_option
+@pass_connection
+def list_(connection: Connection, /, *, as_json: bool) -> None:
+    """List live workers with their slot and resource usage."""
+    print_list(connection.client.workers(), _COLUMNS, as_json=as_json)
+
+
+@worker.command()
+@click.argument("worker_id", metavar="WORKER")
+@json_option
+@pass_connection
+def show(connection: Connection, /, worker_id: str, *, as_json: bool) -> None:
+    """Show a worker."""
+    print_item(connection.client.worker(worker_id), as_json=as_json)
+
+
+@worker.command()
+@_worker_selector
+@click.option("--for", "for_seconds", type=DURATION, help="How long; until it is uncordoned when left out.")
+@json_option
+@pass_connection
+def cordon(
+    connection: Connection,
+    /,
+    worker_ids: tuple[str, ...],
+    pool: str | None,
+    for_seconds: float | None,
+    *,
+    as_json: bool,
+) -> None:
+    """Stop workers from taking new runs.
+
+    The cordon survives restarts under the same name.
+    """
+    client = connection.client
+    for_worker, for_pool = (
+        partial(client.cordon, for_seconds=for_seconds),
+        partial(client.cordon_pool, for_seconds=for_seconds),
+    )
+    _send_command(worker_ids, pool, "cordon", for_worker, for_pool, as_json=as_json)
+
+
+@worker.command()
+@json_option
+@pass_connection
+def cordons(connection: Connection, /, *, as_json: bool) -> None:
+    """List cordons, including those of exited workers."""
+    print_list(connection.client.cordons(), _CORDON_COLUMNS, as_json=as_json)
+
+
+@worker.command()
+@_worker_selector
+@json_option
+@pass_connection
+def uncordon(connection: Connection, /, worker_ids: tuple[str, ...], pool: str | None, *, as_json: bool) -> None:
+    """Let workers take new runs again.
+
+    Also cancels a drain in progress and removes the cordon of a worker that has exited.
+    """
+    client = connection.client
+    _send_command(worker_ids, pool, "uncordon", client.uncordon, client.uncordon_pool, as_json=as_json)
+
+
+@worker.command()
+@_worker_selector
+@drain_options
+@click.option("--stay", is_flag=True, help="Take nothing, and do not end.")
+@click.option("--wait", is_flag=True, help="Wait until they are gone, or empty.")
+@json_option
+@pass_connection
+def drain(
+    connection: Connection, /, worker_ids: tuple[str, ...], pool: str | None, *, wait: bool, as_json: bool, **wish: Any
+) -> None:
+    """Let workers finish their current runs and stop.
+
+    With --pool, all workers drain at once. Use `oah rollout restart` to drain in batches.
+    """
+    client = connection.client
+    for_worker, for_pool = partial(client.drain, **wish), partial(client.drain_pool, **wish)
+    target_ids = _send_command(worker_ids, pool, "drain", for_worker, for_pool, as_json=as_json)
+    if wait:
+        client.wait_drained(target_ids)
+
+
+def _send_command(
+    worker_ids: tuple[str, ...],
+    pool: str | None,
+    verb: str,
+    for_worker: Callable[[str], Any],
+    whole: Callable[[str], Any],
+    *,
+    as_json: bool,
+) -> list[str]:
+    """Send a command to workers or a pool, print the responses and return the affected worker IDs."""
+    if bool(worker_ids) == (pool is not None):
+        raise click.UsageError("say which workers, or --pool POOL")
+    if pool is not None:
+        responses = [whole(pool)]
+        target_ids = [str(each) for each in responses[0]["workers"]]
+        shown = [*target_ids, *map(str, responses[0].get("gone", ()))]
+    else:
+        responses = [for_worker(each) for each in worker_ids]
+        shown, target_ids = list(worker_ids), [str(each["id"]) for each in responses]
+    if as_json:
+        emit_json(responses[0] if len(responses) == 1 else responses)
+    else:
+        for each in shown:
+            click.echo(f"{each} {verb} asked for")
+    return target_ids

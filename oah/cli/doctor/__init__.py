@@ -1,0 +1,1 @@
+"""The `oah doctor` command and the checks that it runs."""

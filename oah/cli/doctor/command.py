@@ -1,0 +1,290 @@
+"""`oah doctor`: check a deployment for problems.
+
+By default it asks the API about readiness, the leader, workers and queues. With `--direct` it checks the database and
+Redis for versions, eviction, durability, clocks and consistency, and the Kubernetes cluster if one is used.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from oah import __version__
+from oah.cli.configuration import find_unknown_variables
+from oah.cli.connection import Connection, pass_connection
+from oah.cli.direct import direct_broker, direct_option, direct_store
+from oah.cli.doctor.consistency import check_consistency, check_epoch
+from oah.cli.doctor.findings import (
+    ClockReading,
+    Finding,
+    Level,
+    check_broker,
+    check_clocks,
+    check_platform,
+    check_settings,
+    check_store,
+    fail,
+    ok,
+    warn,
+)
+from oah.cli.doctor.kubernetes import check_cluster, check_election
+from oah.cli.doctor.scaling import check_scaling
+from oah.cli.doctor.stuck import check_diagnosis
+from oah.cli.errors import Exit
+from oah.cli.output import STATUS_COLOURS, emit_json, json_option
+from oah.errors import InvalidRequest, OahError
+from oah.services.monitoring import wait_reasons as explain
+
+if TYPE_CHECKING:
+    from oah.ports.broker.protocol import Broker
+    from oah.ports.store.protocol import Store
+    from oah.settings import Settings
+
+
+@click.command()
+@direct_option
+@json_option
+@pass_connection
+@click.pass_context
+def doctor(ctx: click.Context, connection: Connection, /, *, direct: bool, as_json: bool) -> None:
+    """Check the deployment for problems.
+
+    Exits with 1 if any check reports an error.
+    """
+    settings = connection.settings
+    findings = [*check_settings(settings, find_unknown_variables(settings, os.environ)), *check_platform(settings)]
+    findings += check_election(settings)
+    findings += examine_stores(settings) + examine_cluster(settings) if direct else examine_api(connection)
+    worst = Level.ERROR if any(finding.level is Level.ERROR for finding in findings) else Level.OK
+    if as_json:
+        emit_json({"ok": worst is Level.OK, "findings": [finding.document() for finding in findings]})
+    else:
+        for finding in findings:
+            _print_finding(finding)
+    ctx.exit(Exit.FAILED if worst is Level.ERROR else Exit.DONE)
+
+
+def _print_finding(finding: Finding) -> None:
+    mark = click.style(finding.level.ljust(7), fg=STATUS_COLOURS[finding.level])
+    hint = f" (hint: {finding.hint})" if finding.hint and finding.level is not Level.OK else ""
+    click.echo(f"{mark}  {finding.check:<16} {finding.message}{hint}")
+
+
+def run_check(check: str, look: Callable[[], Iterator[Finding]]) -> list[Finding]:
+    """Run one check, turning an `OahError` into a finding so that the other checks still run."""
+    found: list[Finding] = []
+    try:
+        found.extend(look())
+    except OahError as error:
+        found.append(fail(check, error.message, error.hint))
+    return found
+
+
+# Checks through the API
+
+
+def examine_api(connection: Connection) -> list[Finding]:
+    """Run the checks that use the API."""
+    client = connection.client
+
+    def alive() -> Iterator[Finding]:
+        client.health()
+        yield ok("api", connection.url)
+
+    def ready() -> Iterator[Finding]:
+        client.ready()
+        yield ok("ready", "database and broker answer")
+
+    def fleet() -> Iterator[Finding]:
+        yield from check_workers(client.workers())
+        yield from check_cordons(client.cordons())
+        yield from check_leader(client.controller())
+
+    def queue() -> Iterator[Finding]:
+        yield from check_queue(client.queue())
+
+    def stuck() -> Iterator[Finding]:
+        yield from check_diagnosis(client.diagnosis())
+
+    def scaling() -> Iterator[Finding]:
+        yield from check_scaling(client.pools(), client.scale_decisions(limit=100))
+
+    found = run_check("api", alive)
+    if found[-1].level is Level.ERROR:
+        return found
+    probes = {"ready": ready, "fleet": fleet, "queue": queue, "scaling": scaling, "stuck": stuck}
+    return [*found, *(finding for check, probe in probes.items() for finding in run_check(check, probe))]
+
+
+def check_workers(workers: list[dict[str, Any]]) -> Iterator[Finding]:
+    """Check that workers can take runs and that all use this release."""
+    accepting = [worker for worker in workers if not (worker.get("cordoned") or worker.get("draining"))]
+    if not workers:
+        yield fail("workers", "no worker reports: runs wait", "start oah-worker")
+    elif not accepting:
+        yield fail("workers", f"all {len(workers)} workers are cordoned or draining: runs wait", "oah worker uncordon")
+    else:
+        yield from _check_capacity(accepting, len(workers))
+    versions = Counter(str(worker.get("version")) for worker in workers)
+    if set(versions) - {__version__}:
+        found = ", ".join(f"{count} of {version}" for version, count in sorted(versions.items()))
+        yield warn("versions", f"workers of other releases: {found}; this is {__version__}", "oah rollout restart POOL")
+
+
+def check_cordons(cordons: list[dict[str, Any]]) -> Iterator[Finding]:
+    """Report cordons, warning about those that would block a successor of an exited worker."""
+    for alive in (True, False):
+        names = [f"{each['name']} on {each['host']}" for each in cordons if bool(each.get("alive")) is alive]
+        if not names:
+            continue
+        some = ", ".join(names[:5]) + (", …" if len(names) > 5 else "")
+        if alive:
+            yield ok("cordons", f"{len(names)} worker(s) cordoned by an operator: {some}")
+        else:
+            message = (
+                f"{len(names)} cordoned worker(s) are gone, whoever follows under their names takes nothing: {some}"
+            )
+            yield warn("cordons", message, "oah worker cordons, oah worker uncordon NAME")
+
+
+def _check_capacity(accepting: list[dict[str, Any]], workers: int) -> Iterator[Finding]:
+    """Report the available slots and any workers under resource pressure."""
+    under_pressure = [worker for worker in accepting if worker.get("pressure")]
+    healthy = [worker for worker in accepting if not worker.get("pressure")]
+    slots = sum(int(worker.get("slots_max") or worker.get("slots") or 0) for worker in healthy)
+    if healthy:
+        yield ok("workers", f"{len(healthy)} of {workers} take runs, {slots} slots")
+    if under_pressure:
+        resources = sorted({str(each) for worker in under_pressure for each in worker["pressure"]})
+        message = f"{len(under_pressure)} of {workers} workers take nothing, short of {', '.join(resources)}"
+        hint = "see oah worker list; more machines, fewer slots, or other thresholds (OAH_WORKER__PRESSURE__…)"
+        yield warn("pressure", message, hint) if healthy else fail("pressure", f"{message}: runs wait", hint)
+
+
+def check_leader(controller: dict[str, Any]) -> Iterator[Finding]:
+    """Check that there is a leader to recover lost runs."""
+    leader = controller.get("leader")
+    if leader:
+        yield ok("leader", str(leader))
+    else:
+        yield fail("leader", "nobody leads: runs of lost workers are not recovered", "start oah-controller")
+
+
+def check_queue(queue: dict[str, Any]) -> Iterator[Finding]:
+    """Check that live workers can claim the ready sessions."""
+    waiting, schedulable = queue.get("uniqueReadySessionCount") or 0, queue.get("readySessionCount") or 0
+    if waiting > schedulable:
+        yield warn(
+            "queue",
+            f"{waiting - schedulable} ready session(s) that no live worker can take: wrong pool or agent",
+            "oah session list, oah worker list",
+        )
+    else:
+        yield ok("queue", f"{waiting} ready session(s)")
+    stale = queue.get("staleReadySessionCount") or 0
+    if stale:
+        yield warn("stale_ready", f"{stale} session(s) are ready with nothing to start", "normal for a moment")
+
+
+# Direct checks of the database and Redis
+
+
+def examine_stores(settings: Settings) -> list[Finding]:
+    """Check the database, the broker, their clocks and their consistency."""
+    found: list[Finding] = []
+
+    def database() -> Iterator[Finding]:
+        with direct_store(settings) as store:
+            store.check()
+            yield from check_store(store.server_info())
+            yield from _check_schema(store)
+            found.extend(run_check("broker", lambda: _examine_broker(settings, store)))
+
+    database_findings = run_check("database", database)
+    return [*database_findings, *found]
+
+
+def examine_cluster(settings: Settings) -> list[Finding]:
+    """Check the Kubernetes cluster if it is used for leader election or scaling."""
+    from oah.bootstrap.kubernetes import cluster_facts
+
+    if settings.controller.election != "kubernetes" and settings.scale.target != "kubernetes":
+        return []
+    return run_check("kubernetes", lambda: check_cluster(cluster_facts(settings), settings))
+
+
+def _check_schema(store: Store) -> Iterator[Finding]:
+    facts = store.server_info()
+    has, wants = facts.get("schema"), facts.get("schema_wanted")
+    if has == wants:
+        yield ok("schema", str(has))
+    else:
+        yield fail("schema", f"the database is at {has or 'nothing'}, this release wants {wants}", "oah db upgrade")
+
+
+def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
+    try:
+        with direct_broker(settings) as broker:
+            yield from check_broker(broker.server_info())
+            yield from examine_clocks(store, broker, margin=settings.margin.total_seconds())
+            yield from check_epoch(store, broker)
+            yield from check_leader({"leader": broker.leader()})
+            yield from check_poison(broker)
+            yield from check_consistency(store, broker, lease=settings.lease, pause=time.sleep).findings()
+            yield from check_diagnosis(
+                explain.serialize_diagnosis(
+                    explain.diagnose(store.wait_reasons, store.recovery, broker, None, lease=settings.lease)
+                )
+            )
+    except InvalidRequest as error:
+        yield warn("broker", error.message, error.hint)
+
+
+def check_poison(broker: Broker) -> Iterator[Finding]:
+    """Report unreadable Redis values that were set aside."""
+    found = broker.peek_poison()
+    if found:
+        names = ", ".join(sorted({key for key, _ in found})[:5])
+        yield warn(
+            "poison", f"{len(found)} unreadable value(s) were set aside, under {names}", "who else writes there?"
+        )
+
+
+def examine_clocks(store: Store, broker: Broker, *, margin: float) -> Iterator[Finding]:
+    """Measure the servers' clock offsets and detect jumps during the measurement."""
+    sources: dict[str, Callable[[], float]] = {"database": store.now, "redis": broker.now}
+    first = {name: _measure_offset(read) for name, read in sources.items()}
+    readings = [_read_clock(name, read) for name, read in sources.items()]
+    last = {name: _measure_offset(read) for name, read in sources.items()}
+    steps = {name: _estimate_jump(first[name], last[name]) for name in sources}
+    yield from check_clocks(readings, steps=steps, margin=margin)
+
+
+def _read_clock(name: str, read: Callable[[], float]) -> ClockReading:
+    before = time.time()
+    timestamp = read()
+    return ClockReading(name, before, timestamp, time.time())
+
+
+def _measure_offset(read: Callable[[], float]) -> tuple[float, float]:
+    """Return lower and upper bounds on the server's clock minus CLOCK_BOOTTIME."""
+    before = _boottime()
+    timestamp = read()
+    return timestamp - _boottime(), timestamp - before
+
+
+def _estimate_jump(first: tuple[float, float], last: tuple[float, float]) -> float:
+    """Return the smallest clock jump that explains two offset intervals."""
+    if last[0] > first[1]:
+        return last[0] - first[1]
+    return min(last[1] - first[0], 0.0)
+
+
+def _boottime() -> float:
+    clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+    return time.clock_gettime(clock)

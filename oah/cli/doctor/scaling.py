@@ -1,0 +1,52 @@
+"""Turn scaling decisions into `oah doctor` findings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from oah.cli.doctor.findings import Finding, fail, ok, warn
+from oah.cli.output import format_age
+
+_HINT = "oah controller decisions"
+_MAXIMUM_HINT = "OAH_SCALE__MAXIMUM"
+
+SLOW_DRAIN_THRESHOLD = timedelta(hours=1)
+"""Drain duration that triggers a warning. By default, scale-down drains have no deadline."""
+
+
+def check_scaling(
+    pools: Sequence[Mapping[str, Any]], decisions: Sequence[Mapping[str, Any]], *, now: datetime | None = None
+) -> Iterator[Finding]:
+    """Check each pool's latest scaling decision. `decisions` must be ordered newest first."""
+    ready = {pool["pool"]: int(pool.get("ready") or 0) for pool in pools}
+    last: dict[str, Mapping[str, Any]] = {}
+    for each in decisions:
+        last.setdefault(str(each["pool"]), each)
+    found = [
+        finding
+        for pool, decision in sorted(last.items())
+        for finding in _check_pool(pool, decision, ready.get(pool, 0), now or datetime.now(UTC))
+    ]
+    yield from found or [ok("scaling", f"{len(last)} pool(s) were decided about")]
+
+
+def _check_pool(pool: str, decision: Mapping[str, Any], ready: int, now: datetime) -> Iterator[Finding]:
+    detail, inputs = decision.get("detail") or {}, decision.get("inputs") or {}
+    outcome, target = decision.get("outcome"), decision.get("target")
+    if outcome == "failed":
+        error = detail.get("error") or "it did not do what it was asked"
+        yield fail("scaling", f"pool {pool}: {target} failed {format_age(decision['at'], now=now)} ago: {error}", _HINT)
+    since = [str(each["since"]) for each in (decision.get("going") or {}).values()]
+    if since and now - datetime.fromisoformat(min(since).replace("Z", "+00:00")) > SLOW_DRAIN_THRESHOLD:
+        names = ", ".join(sorted(decision["going"])[:5])
+        yield warn(
+            "scaling", f"pool {pool}: {names} drain for {format_age(min(since), now=now)}", "OAH_SCALE__DRAIN_SECONDS"
+        )
+    expected_slots, capacities = inputs.get("slots_per_unit"), inputs.get("capacities") or ()
+    if target != "none" and any(each != expected_slots for each in capacities):
+        message = f"pool {pool}: workers have {', '.join(map(str, capacities))} slots, the controller counts on {expected_slots}"
+        yield warn("scaling", message, "OAH_WORKER__SLOTS has to be the same for controllers and workers")
+    if ready and target != "none" and "maximum" in inputs and decision.get("desired") == inputs["maximum"]:
+        yield warn("scaling", f"pool {pool} is at its maximum, and {ready} slot(s) more are wanted", _MAXIMUM_HINT)

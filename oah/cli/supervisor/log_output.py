@@ -1,0 +1,84 @@
+"""Merge child output, report child exits and count shutdown signals for a supervisor."""
+
+from __future__ import annotations
+
+import itertools
+import signal
+import threading
+from typing import TYPE_CHECKING
+
+import click
+
+from oah.cli.supervisor.stack import ChildExit, LocalStack, describe_exit
+
+if TYPE_CHECKING:
+    from types import FrameType
+
+_COLOURS = ("cyan", "green", "yellow", "magenta", "blue", "bright_cyan", "bright_green", "bright_yellow")
+
+
+class LogOutput:
+    """Thread-safe printer that prefixes each line with the child's coloured name."""
+
+    def __init__(self, *, names: tuple[str, ...]) -> None:
+        self._width = max(len(name) for name in names)
+        self._colours = itertools.cycle(_COLOURS)
+        self._colour = dict(zip(names, self._colours, strict=False))
+        self._lock = threading.Lock()
+
+    def __call__(self, name: str, line: str) -> None:
+        """Print one line of a child's output."""
+        with self._lock:
+            if name not in self._colour:
+                self._colour[name] = next(self._colours)
+            prefix = click.style(f"{name.ljust(self._width)} | ", fg=self._colour[name])
+            click.echo(prefix + line)
+
+    def log(self, text: str, *, bold: bool = False) -> None:
+        """Print a message from the supervisor."""
+        prefix = click.style(f"{'up'.ljust(self._width)} | ", bold=True)
+        with self._lock:
+            click.echo(prefix + (click.style(text, bold=True) if bold else text))
+
+
+class InterruptCounter:
+    """Count SIGINT and SIGTERM signals and wake the supervisor loop."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._signalled = threading.Event()
+
+    def install(self) -> None:
+        """Install the signal handlers. Must be called from the main thread."""
+        signal.signal(signal.SIGINT, self._handle_signal)
+        signal.signal(signal.SIGTERM, self._handle_signal)
+
+    def _handle_signal(self, _number: int, _frame: FrameType | None) -> None:
+        self.count += 1
+        self._signalled.set()
+
+    def wait(self, seconds: float) -> None:
+        """Wait up to `seconds`, returning early once a signal has arrived."""
+        self._signalled.wait(seconds)
+
+
+def report_child_exit(child_exit: ChildExit, lines: LogOutput) -> None:
+    """Report a child's exit, with its last output lines if it keeps exiting."""
+    lines.log(
+        f"{child_exit.name} ended with {describe_exit(child_exit.exit_code)}; starting it again in {child_exit.restart_in:g} s"
+        + (f" (death {child_exit.in_a_row} in a row)" if child_exit.in_a_row > 1 else "")
+    )
+    if child_exit.in_a_row > 1:
+        lines.log(f"its last lines, once more ({len(child_exit.last_lines)}):")
+        for line in child_exit.last_lines[-15:]:
+            lines(child_exit.name, f"  {line}")
+
+
+def stop_stack(stack: LocalStack, lines: LogOutput, interrupts: InterruptCounter, *, grace: float) -> None:
+    """Stop all children. A further signal skips the grace period."""
+    seen = max(1, interrupts.count)
+    lines.log("stopping: " + ", ".join(stack.running()))
+    killed = stack.stop(grace=grace, hurry=lambda: interrupts.count > seen)
+    if killed:
+        lines.log("had to be killed: " + ", ".join(killed))
+    lines.log("stopped")

@@ -1,0 +1,134 @@
+"""Manage workspaces and API keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Any
+
+from oah.client.base import ClientBase, format_timestamp, omit_none, quote_id
+from oah.client.transport import Json
+
+
+class AccessCalls(ClientBase):
+    """Client methods for workspaces and API keys."""
+
+    def workspaces(self) -> list[Json]:
+        """List workspaces.
+
+        Returns:
+            The workspaces that this key can access.
+        """
+        return self._list("/v1/workspaces", {})
+
+    def workspace(self, id_or_name: str) -> Json:
+        """Get a workspace.
+
+        Args:
+            id_or_name: ID or name of the workspace.
+
+        Returns:
+            The workspace.
+
+        Raises:
+            NotFound: If the workspace does not exist.
+        """
+        return self._request("GET", f"/v1/workspaces/{quote_id(id_or_name)}")
+
+    def create_workspace(
+        self,
+        name: str,
+        *,
+        weight: int | None = None,
+        max_active_runs: int | None = None,
+        max_queued_runs: int | None = None,
+        runs_per_minute: int | None = None,
+        runs_burst: int | None = None,
+        recovery_strategy: str | None = None,
+        recovery_max_attempts: int | None = None,
+    ) -> Json:
+        """Create a workspace.
+
+        Args:
+            name: Unique name of the workspace.
+            weight: Relative share of capacity under load. Defaults to 1.
+            max_active_runs: Maximum number of concurrent runs.
+            max_queued_runs: Maximum number of queued runs.
+            runs_per_minute: Rate limit for submits.
+            runs_burst: Number of submits allowed at once. Defaults to one minute's worth.
+            recovery_strategy: `fail`, `requeue_running` or `requeue_all`, for runs that lose their worker.
+            recovery_max_attempts: Maximum number of times that recovery requeues a run.
+
+        Returns:
+            The new workspace.
+
+        Raises:
+            Conflict: If the name is in use.
+        """
+        body = omit_none(
+            name=name,
+            weight=weight,
+            max_active_runs=max_active_runs,
+            max_queued_runs=max_queued_runs,
+            runs_per_minute=runs_per_minute,
+            runs_burst=runs_burst,
+            recovery_strategy=recovery_strategy,
+            recovery_max_attempts=recovery_max_attempts,
+        )
+        return self._request("POST", "/v1/workspaces", body=body, once=True)
+
+    def update_workspace(self, id_or_name: str, **changes: Any) -> Json:
+        """Update a workspace.
+
+        Args:
+            id_or_name: ID or name of the workspace.
+            **changes: Any keyword option of `create_workspace`, `answers` or `worktree`. None clears a setting.
+
+        Returns:
+            The updated workspace.
+        """
+        return self._request("PATCH", f"/v1/workspaces/{quote_id(id_or_name)}", body=changes)
+
+    def keys(self, *, workspace: str | None = None) -> list[Json]:
+        """List API keys.
+
+        Args:
+            workspace: Only include this workspace, by name or ID.
+
+        Returns:
+            The keys without their secrets, including revoked keys.
+        """
+        return self._list("/v1/keys", {"workspace": workspace})
+
+    def create_key(
+        self,
+        name: str,
+        *,
+        workspace: str | None = None,
+        scopes: Iterable[str] = ("read", "run"),
+        expires_at: datetime | None = None,
+    ) -> Json:
+        """Create an API key.
+
+        Args:
+            name: Label for the key.
+            workspace: Name or ID of the workspace to bind the key to.
+            scopes: Any of `read`, `run`, `operate` and `admin`.
+            expires_at: Expiry time. By default, the key never expires.
+
+        Returns:
+            The key with its `secret`, which cannot be retrieved later.
+        """
+        body = omit_none(name=name, workspace=workspace, scopes=list(scopes), expires_at=format_timestamp(expires_at))
+        return self._request("POST", "/v1/keys", body=body, once=True)
+
+    def revoke_key(self, key_id: str) -> Json:
+        """Revoke an API key. All API processes reject it within two seconds.
+
+        Args:
+            key_id: ID of the key.
+
+        Returns:
+            The revoked key.
+        """
+        return self._request("DELETE", f"/v1/keys/{quote_id(key_id)}")

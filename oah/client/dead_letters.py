@@ -1,0 +1,136 @@
+"""List, redrive and purge dead letters."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any
+
+from oah.client.base import ClientBase, format_timestamp, omit_none, quote_id
+from oah.client.transport import Json
+
+
+class DeadLetterCalls(ClientBase):
+    """Client methods for dead letters."""
+
+    def dead_letters(
+        self,
+        *,
+        workspace: str | None = None,
+        kind: str | None = None,
+        session: str | None = None,
+        code: str | None = None,
+        since: datetime | None = None,
+        state: str | None = None,
+        limit: int | None = None,
+    ) -> list[Json]:
+        """List dead letters.
+
+        Args:
+            workspace: Only include this workspace, by name or ID.
+            kind: Only include this kind of dead letter.
+            session: Only include this session ID.
+            code: Only include this error code.
+            since: Only include failures since this time.
+            state: `dead` or `redriven`. Defaults to both.
+            limit: Maximum number of results. Defaults to all.
+
+        Returns:
+            The dead letters without their payloads, most recent failure first.
+        """
+        return self._list("/v1/dead-letters", _build_filter(workspace, kind, session, code, since, state), limit=limit)
+
+    def dead_letter(self, letter_id: str) -> Json:
+        """Get a dead letter.
+
+        Args:
+            letter_id: ID of the dead letter.
+
+        Returns:
+            The dead letter with its payload.
+
+        Raises:
+            NotFound: If the dead letter does not exist.
+        """
+        return self._request("GET", f"/v1/dead-letters/{quote_id(letter_id)}")
+
+    def redrive(
+        self,
+        ids: Sequence[str] | None = None,
+        *,
+        workspace: str | None = None,
+        kind: str | None = None,
+        session: str | None = None,
+        code: str | None = None,
+        since: datetime | None = None,
+        dry_run: bool = False,
+    ) -> Json:
+        """Send dead letters for processing again.
+
+        Args:
+            ids: IDs to redrive, ignoring the filters. If omitted, all matches in state `dead` are redriven.
+            workspace: Only include this workspace, by name or ID.
+            kind: Only include this kind of dead letter.
+            session: Only include this session ID.
+            code: Only include this error code.
+            since: Only include failures since this time.
+            dry_run: Preview the result without changing anything.
+
+        Returns:
+            `items` (each with `id`, `outcome`, `run_id` and `error`), `done`, `failed` and `more`. Large requests
+                return a `job`.
+        """
+        filters = _build_filter(workspace, kind, session, code, since, None)
+        body = {"ids": list(ids)} if ids is not None else {"filter": filters}
+        return self._request("POST", "/v1/dead-letters/redrive", body={**body, "dry_run": dry_run}, once=True)
+
+    def purge(
+        self,
+        ids: Sequence[str] | None = None,
+        *,
+        workspace: str | None = None,
+        kind: str | None = None,
+        session: str | None = None,
+        code: str | None = None,
+        since: datetime | None = None,
+        state: str | None = None,
+        everything: bool = False,
+        dry_run: bool = False,
+    ) -> Json:
+        """Delete dead letters permanently.
+
+        Args:
+            ids: IDs to delete. Cannot be combined with filters.
+            workspace: Only include this workspace, by name or ID.
+            kind: Only include this kind of dead letter.
+            session: Only include this session ID.
+            code: Only include this error code.
+            since: Only include failures since this time.
+            state: `dead` or `redriven`. Defaults to both.
+            everything: Allow deletion without IDs or filters.
+            dry_run: Preview the result without changing anything.
+
+        Returns:
+            The same fields as `redrive`.
+
+        Raises:
+            InvalidRequest: If there is no selection, or both IDs and filters are given.
+        """
+        filters = _build_filter(workspace, kind, session, code, since, state)
+        params: dict[str, Any] = {**filters, **omit_none(id=None if ids is None else list(ids))}
+        params |= {"all": "true"} if everything else {}
+        params |= {"dry_run": "true"} if dry_run else {}
+        return self._request("DELETE", "/v1/dead-letters", params=params, once=True)
+
+
+def _build_filter(
+    workspace: str | None,
+    kind: str | None,
+    session: str | None,
+    code: str | None,
+    since: datetime | None,
+    state: str | None,
+) -> Json:
+    return omit_none(
+        workspace=workspace, kind=kind, session=session, code=code, since=format_timestamp(since), state=state
+    )

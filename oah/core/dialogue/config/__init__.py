@@ -1,0 +1,1 @@
+"""Agent profile definitions: commands, screen rules, hooks, homes and limits."""

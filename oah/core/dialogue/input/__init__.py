@@ -1,0 +1,1 @@
+"""Decide when and how to type prompts and answers into an agent."""

@@ -1,0 +1,1 @@
+"""Classify an agent's screen and follow the state of its turn."""

@@ -1,0 +1,381 @@
+"""Classify an agent's screen as ready, working, asking, blocked or unrecognised.
+
+Dialogs are detected only when the composer (the input box) is absent, and only within the dialog's own rows. Busy
+indicators are detected only near the composer. These rules keep quoted text from being mistaken for the program's
+interface.
+
+A screen that matches no rule is unrecognised. Callers may proceed past it after a timeout, but never past a blocked
+screen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from enum import StrEnum
+from typing import Protocol
+
+from oah.core.dialogue.screens import dialog_identity as ticking
+from oah.core.dialogue.terminal.screen import Screen
+from oah.core.model.question import Choice, DialogKind, Question
+
+
+class PatternMatch(Protocol):
+    """A regular expression match."""
+
+    def group(self, number: int, /) -> str | None: ...
+
+
+class Pattern(Protocol):
+    """A compiled regular expression. Adapters supply RE2 patterns, which do not backtrack."""
+
+    @property
+    def groups(self) -> int: ...
+
+    def search(self, text: str, /) -> PatternMatch | None: ...
+
+
+class ScreenState(StrEnum):
+    """The program's state as shown on its screen."""
+
+    READY = "ready"
+    WORKING = "working"
+    ASKING = "asking"
+    BLOCKED = "blocked"
+    UNRECOGNISED = "unrecognised"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DialogRule:
+    """Patterns that identify a dialog.
+
+    The dialog extends upwards from the lowest `end` line (or the bottom of the screen), across `inside` lines, to a
+    `top` line. Without `inside`, it extends downwards from the lowest matches of `lines`.
+
+    Attributes:
+        lines: Patterns that must all match within the dialog.
+        choice: Matches a choice. Group 1 is its key and group 2 its label.
+        offers: Fixed choices, for dialogs that do not list one per line.
+        free: Whether free text is a valid answer.
+        at_cursor: Whether the dialog is just the cursor's line.
+        ticks: Animated lines to ignore, in addition to those that `dialog_identity.py` recognizes.
+    """
+
+    name: str
+    kind: DialogKind
+    lines: tuple[Pattern, ...]
+    choice: Pattern | None = None
+    offers: tuple[Choice, ...] = ()
+    free: bool = False
+    top: Pattern | None = None
+    inside: Pattern | None = None
+    end: Pattern | None = None
+    at_cursor: bool = False
+    ticks: tuple[Pattern, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ComposerRule:
+    """Patterns that locate the composer, the program's input box.
+
+    Attributes:
+        start: Matches its first line. Optional group 1 is the draft text.
+        above: Matches the line above it.
+        end: Matches the line below it.
+        never: Excludes false matches of `start`.
+        hints: Placeholder text shown when it is empty.
+        footer: Maximum number of non-blank lines below it.
+        at_cursor: Whether it must be on the cursor's line, as with plain prompts.
+        stacked: Whether all of its lines match `start`.
+    """
+
+    start: Pattern
+    above: Pattern | None = None
+    end: Pattern | None = None
+    never: Pattern | None = None
+    hints: tuple[Pattern, ...] = ()
+    footer: int = 4
+    at_cursor: bool = False
+    stacked: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScreenRules:
+    """A profile's rules for classifying screens.
+
+    `near` is the number of non-blank lines searched from the bottom. A busy indicator must be below the composer or at
+    most `busy_above` rows above it. If `busy_above` is None, it may be anywhere near the bottom.
+    """
+
+    composer: ComposerRule
+    busy: tuple[Pattern, ...] = ()
+    dialogs: tuple[DialogRule, ...] = ()
+    near: int = 24
+    busy_above: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Composer:
+    """The composer's inclusive row range and current draft."""
+
+    first: int
+    last: int
+    draft: str
+
+
+@dataclass(frozen=True, slots=True)
+class Dialog:
+    """A dialog found on screen.
+
+    `whole` means that `text` contains the entire dialog and nothing else. `rows` omits animated lines and is used to
+    compare dialogs.
+    """
+
+    name: str
+    kind: DialogKind
+    text: str
+    choices: tuple[Choice, ...]
+    free: bool = False
+    whole: bool = True
+    rows: tuple[str, ...] = ()
+
+    @property
+    def fingerprint(self) -> ticking.DialogFingerprint:
+        """The dialog's content with timers and spinners masked."""
+        return ticking.fingerprint_dialog(self.rows or self.text.splitlines(), self.choices)
+
+    @property
+    def question(self) -> Question:
+        """The dialog as a question for the user."""
+        return Question(
+            name=self.name, kind=self.kind, text=self.text, choices=self.choices, free=self.free, whole=self.whole
+        )
+
+
+def build_unknown_question(screen: Screen) -> Question:
+    """Build a free-text question that shows an unrecognised screen to the user."""
+    return Question(name="unknown", kind=DialogKind.QUESTION, text=screen.text, free=True, whole=False)
+
+
+@dataclass(frozen=True, slots=True)
+class ScreenClassification:
+    """The result of classifying a screen."""
+
+    condition: ScreenState
+    composer: Composer | None = None
+    dialog: Dialog | None = None
+
+
+def classify_screen(screen: Screen, rules: ScreenRules) -> ScreenClassification:
+    """Classify a screen and locate its composer or dialog."""
+    composer = find_composer(screen, rules.composer)
+    if composer is None:
+        dialog = next(
+            (seen for rule in rules.dialogs if (seen := _match_dialog(rule, screen, rules.near)) is not None), None
+        )
+        if dialog is not None:
+            return ScreenClassification(
+                ScreenState.BLOCKED if dialog.kind.is_blocking else ScreenState.ASKING, None, dialog
+            )
+    if _is_busy(screen, rules, composer):
+        return ScreenClassification(ScreenState.WORKING, composer)
+    if composer is not None:
+        return ScreenClassification(ScreenState.READY, composer)
+    return ScreenClassification(ScreenState.UNRECOGNISED)
+
+
+def is_dialog_still_shown(
+    asked: Dialog | None, reading: ScreenClassification, *, passed: timedelta | None = None
+) -> bool:
+    """Return whether the screen still shows a dialog first seen `elapsed` ago.
+
+    Pass None for a question about an unrecognised screen. Moving the selection, typing an answer and running timers do
+    not count as changes.
+    """
+    if asked is None:
+        return reading.condition is ScreenState.UNRECOGNISED
+    return reading.dialog is not None and is_same_dialog(asked, reading.dialog, passed=passed)
+
+
+def is_same_dialog(asked: Dialog, now: Dialog, *, passed: timedelta | None = None) -> bool:
+    """Return whether an answer to the original dialog also applies to the one seen `elapsed` later."""
+    if now.name != asked.name:
+        return False
+    is_open = asked.free and asked.kind is DialogKind.QUESTION
+    if is_open and ticking.matches_with_typing(asked.fingerprint, now.fingerprint, passed=passed):
+        return True
+    return ticking.fingerprints_match(asked.fingerprint, now.fingerprint, passed=passed)
+
+
+def find_composer(screen: Screen, rule: ComposerRule) -> Composer | None:
+    """Return the lowest composer that matches the rule, if it is close enough to the bottom."""
+    lowest = max(screen.last_nonblank_row, screen.row) if rule.at_cursor else screen.last_nonblank_row
+    for first in range(min(lowest, len(screen.lines) - 1), -1, -1):
+        found = _match_composer_start(screen, rule, first)
+        if found is None:
+            continue
+        last = _find_composer_end(screen, rule, first)
+        if last is None:
+            continue
+        below = sum(1 for line in screen.lines[last + 1 :] if line.strip())
+        if below > rule.footer:
+            return None
+        top = _find_composer_top(screen, rule, first)
+        return Composer(top, last, _extract_draft(screen, rule, top, last))
+    return None
+
+
+def _match_composer_start(screen: Screen, rule: ComposerRule, row: int) -> PatternMatch | None:
+    line = screen.lines[row]
+    if rule.at_cursor and row != screen.row:
+        return None
+    if rule.never is not None and rule.never.search(line):
+        return None
+    if rule.above is not None and not (row and rule.above.search(screen.lines[row - 1])):
+        return None
+    return rule.start.search(line)
+
+
+def _find_composer_top(screen: Screen, rule: ComposerRule, first: int) -> int:
+    while rule.stacked and first and rule.start.search(screen.lines[first - 1]):
+        first -= 1
+    return first
+
+
+def _find_composer_end(screen: Screen, rule: ComposerRule, first: int) -> int | None:
+    """Return the composer's last row, or None if its bottom border is missing.
+
+    If the rule defines no border, the composer ends before the next blank line.
+    """
+    if rule.end is None:
+        row = first
+        while not rule.at_cursor and row + 1 < len(screen.lines) and screen.lines[row + 1].strip():
+            row += 1
+        return row
+    for row in range(first + 1, len(screen.lines)):
+        if rule.end.search(screen.lines[row]):
+            return row - 1
+    return None
+
+
+def _extract_draft(screen: Screen, rule: ComposerRule, first: int, last: int) -> str:
+    lines = []
+    for row in range(first, last + 1):
+        line = screen.lines[row]
+        if any(hint.search(line) for hint in rule.hints):
+            continue
+        found = rule.start.search(line)
+        lines.append((found.group(1) or "") if found and rule.start.groups else line)
+    return "\n".join(line.strip() for line in lines).strip()
+
+
+def _is_busy(screen: Screen, rules: ScreenRules, composer: Composer | None) -> bool:
+    """Return whether a busy indicator is visible outside the composer."""
+    rows = [row for row, line in enumerate(screen.lines) if line.strip()]
+    if composer is not None:
+        rows = [row for row in rows if not composer.first <= row <= composer.last]
+    near = rules.near
+    if rules.busy_above is not None:
+        near = rules.busy_above + _STATUS_LINES
+        if composer is not None:
+            rows = [row for row in rows if row >= composer.first - rules.busy_above]
+            near = len(rows)
+    return any(pattern.search(screen.lines[row]) for row in rows[max(len(rows) - near, 0) :] for pattern in rules.busy)
+
+
+_STATUS_LINES = 3
+"""Bottom lines searched in addition to `busy_above` when no composer is visible."""
+
+
+# Dialog detection
+
+_MAX_DIALOG_FOOTER = 4
+"""Maximum number of non-blank lines below a dialog's bottom border."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Region:
+    """A dialog's rows, from `first` to `end` (exclusive). See `Dialog` for `whole`."""
+
+    first: int
+    end: int
+    whole: bool = True
+
+
+def _match_dialog(rule: DialogRule, screen: Screen, near: int) -> Dialog | None:
+    region = _find_region(rule, screen, near)
+    if region is None:
+        return None
+    lines = [line for line in screen.lines[region.first : region.end] if line.strip()]
+    if not all(any(pattern.search(line) for line in lines) for pattern in rule.lines):
+        return None
+    text = "\n".join(line.strip(_FRAME) for line in lines).strip()
+    static_lines = [line for line in lines if not any(tick.search(line) for tick in rule.ticks)]
+    asking = [any(pattern.search(line) for pattern in rule.lines) for line in static_lines]
+    rows = tuple(
+        ticking.mark_title_timer(line.rstrip(_FRAME)) if asks else line.rstrip(_FRAME)
+        for line, asks in zip(static_lines, asking, strict=True)
+    )
+    return Dialog(rule.name, rule.kind, text, _parse_choices(rule, lines), rule.free, region.whole, rows)
+
+
+def _find_region(rule: DialogRule, screen: Screen, near: int) -> _Region | None:
+    if rule.at_cursor:
+        return (
+            _Region(screen.row, screen.row + 1) if screen.last_nonblank_row <= screen.row < len(screen.lines) else None
+        )
+    if rule.inside is None:
+        return _find_frameless_region(rule, screen, near)
+    bottom = (
+        screen.last_nonblank_row
+        if rule.end is None
+        else _find_lowest_match(rule.end, screen, near=_MAX_DIALOG_FOOTER + 1)
+    )
+    return None if bottom is None else _find_framed_region(rule, rule.inside, screen.lines, bottom)
+
+
+def _find_frameless_region(rule: DialogRule, screen: Screen, near: int) -> _Region | None:
+    """Locate a frameless dialog. Rows above its first matching line may be unrelated and are excluded."""
+    found = [_find_lowest_match(pattern, screen, near=near) for pattern in rule.lines]
+    rows = [row for row in found if row is not None]
+    return _Region(min(rows), screen.last_nonblank_row + 1) if rows and len(rows) == len(found) else None
+
+
+def _find_framed_region(rule: DialogRule, inside: Pattern, lines: Sequence[str], bottom: int) -> _Region | None:
+    """Locate a framed dialog. It is marked incomplete if its top border is ambiguous or has scrolled away."""
+    first = bottom if rule.end is not None else bottom + 1
+    while first and inside.search(lines[first - 1]):
+        first -= 1
+    if rule.top is None:
+        return _Region(first, bottom + 1, whole=first > 0)
+    if first and rule.top.search(lines[first - 1]):
+        return _Region(first - 1, bottom + 1)
+    tops = [row for row in range(first, bottom + 1) if rule.top.search(lines[row])]
+    if tops:
+        return _Region(tops[0], bottom + 1, whole=len(tops) == 1)
+    return _Region(0, bottom + 1, whole=False) if first == 0 else None
+
+
+def _find_lowest_match(pattern: Pattern, screen: Screen, *, near: int) -> int | None:
+    """Return the lowest matching row among the last `near` non-blank rows."""
+    rows = [row for row, line in enumerate(screen.lines) if line.strip()]
+    return next((row for row in reversed(rows[-near:]) if pattern.search(screen.lines[row])), None)
+
+
+_FRAME = " │╭╮╰╯─┌┐└┘"
+
+
+def _parse_choices(rule: DialogRule, lines: Sequence[str]) -> tuple[Choice, ...]:
+    """Parse the last list of choices. A repeat of the first key starts a new list."""
+    choices: list[Choice] = []
+    if rule.choice is None:
+        return rule.offers
+    for line in lines:
+        if (found := rule.choice.search(line)) is None:
+            continue
+        choice = Choice((found.group(1) or "").strip(), (found.group(2) or "").strip(_FRAME))
+        if choices and choice.key == choices[0].key:
+            choices.clear()
+        choices.append(choice)
+    return tuple(choices)

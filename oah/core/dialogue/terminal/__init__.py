@@ -1,0 +1,1 @@
+"""Pure parsing of terminal output: escape sequences, screens and plain text."""

@@ -1,0 +1,1 @@
+"""Interpret the transcripts and JSON output that agent programs write."""

@@ -1,0 +1,103 @@
+"""Read a complete reply from the agent's JSON Lines transcript when the screen shows only part of it.
+
+The transcript is used only if it contains the same turn: a user message must match the submitted text, and the reply
+after it must end with the text on screen, ignoring formatting.
+
+In the profile's `[record]` table, `said` and `told` are JSON selectors for agent and user text. `file` is a glob under
+HOME that contains `{ref}`, and defaults to `resume.record`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from oah.core.dialogue.terminal.screen import fold_text
+from oah.core.dialogue.transcripts.json_paths import JsonSelector, parse_selector
+from oah.core.dialogue.transcripts.resume_rules import REF_PLACEHOLDER
+from oah.core.dialogue.transcripts.validation import parse_transcript_line
+from oah.errors import InvalidRequest
+
+SUFFIX_MATCH_LENGTH = 40
+"""Number of trailing folded characters that must match. A shorter reply must match in full."""
+_MAX_LINES = 20_000
+"""Maximum lines scanned from the end of a transcript."""
+
+
+@dataclass(frozen=True, slots=True)
+class TranscriptReplyRules:
+    """The transcript's location and the selectors for agent text (`said`) and user text (`told`)."""
+
+    said: JsonSelector
+    told: JsonSelector
+    file: str = ""
+
+
+def extract_transcript_reply(
+    data: bytes, text: str, shown: str, rules: TranscriptReplyRules, *, partial: bool = False
+) -> str | None:
+    """Return the agent's text after the prompt `text`, or None if its ending does not match `shown`.
+
+    Set `partial` if `data` may start in the middle of a line.
+    """
+    expected = fold_text(text)
+    lines = [line for line in data.split(b"\n")[1 if partial else 0 :] if line.strip()]
+    parts: list[str] = []
+    for number, line in enumerate(reversed(lines[-_MAX_LINES:])):
+        document = parse_transcript_line(line)
+        if document is None:
+            if number == 0:
+                continue  # the last line may still be being written
+            return None
+        user_text = rules.told.extract([document])
+        if user_text is not None and expected and fold_text(user_text) == expected:
+            return _join_if_matching(parts[::-1], shown)
+        agent_text = rules.said.extract([document])
+        if agent_text is not None and agent_text.strip():
+            parts.append(agent_text.strip("\n"))
+    return None
+
+
+def _join_if_matching(said: list[str], shown: str) -> str | None:
+    if not said:
+        return None
+    last, seen = fold_text(said[-1]), fold_text(shown)
+    matched = 0
+    for one, other in zip(reversed(last), reversed(seen), strict=False):
+        if one != other:
+            break
+        matched += 1
+    return "\n\n".join(said) if 0 < min(len(last), len(seen), SUFFIX_MATCH_LENGTH) <= matched else None
+
+
+def parse_transcript_reply_rules(table: Mapping[str, Any], *, record: str, source: str) -> TranscriptReplyRules:
+    """Parse the `[record]` table, using `record` as the default file.
+
+    Raises:
+        InvalidRequest: With code `invalid_profile`.
+    """
+    unknown = sorted(set(table) - {"said", "told", "file"})
+    if unknown:
+        raise _invalid(source, f"unknown key 'record.{unknown[0]}'")
+    file = table.get("file", record)
+    if not isinstance(file, str) or file.startswith("/") or ".." in file.split("/") or file.count(REF_PLACEHOLDER) != 1:
+        raise _invalid(source, "record.file must be a glob below HOME with one {ref}")
+    return TranscriptReplyRules(
+        _require_selector(table, "said", source), _require_selector(table, "told", source), file
+    )
+
+
+def _require_selector(table: Mapping[str, Any], key: str, source: str) -> JsonSelector:
+    text = table.get(key)
+    try:
+        found = parse_selector(text) if isinstance(text, str) else None
+    except ValueError as error:
+        raise _invalid(source, f"record.{key}: {error}") from None
+    if found is None:
+        raise _invalid(source, f"record.{key} is missing")
+    return found
+
+
+def _invalid(source: str, reason: str) -> InvalidRequest:
+    return InvalidRequest(f"profile {source}: {reason}", code="invalid_profile")

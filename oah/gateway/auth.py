@@ -1,0 +1,148 @@
+"""Authenticate gateway clients by API key, run key, or the gateway's own token or user.
+
+A run key grants the same access as over HTTP until its attempt ends.
+
+Anonymous clients are allowed only on a loopback address with no token or user configured. As in the mq9 protocol, they
+can use a mailbox if they know its address. Session mailboxes are excluded, because their messages are typed into an
+agent.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.mailbox import SESSION_PREFIX
+from oah.core.model.message import Sender
+from oah.core.model.workspace import Scope
+from oah.errors import Unauthorized
+from oah.gateway.config import GatewayConfig
+from oah.gateway.protocol import subjects
+from oah.ports.clock import Clock
+from oah.ports.store.protocol import RunFence, Store
+from oah.services.access import api_keys as keys
+from oah.services.access import run_keys
+
+KEY_BATCH_SIZE = 1_000
+"""Maximum keys checked in one SQL statement."""
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """A client's identity and permissions. `writes` allows creating, sending and deleting."""
+
+    workspace_id: WorkspaceId
+    by: str
+    writes: bool = True
+    sessions: bool = True
+    secret: str = field(default="", repr=False)
+    """The presented key, kept for periodic revalidation."""
+    run: RunFence | None = None
+    """The attempt that the key belongs to, if it is a run key."""
+
+    def can_access(self, address: str) -> bool:
+        """Return whether the client has any access to the mailbox."""
+        return self.sessions or not address.startswith(SESSION_PREFIX)
+
+    def can_read(self, address: str) -> bool:
+        """Return whether the client may do more than send. Agents cannot read other sessions' mailboxes."""
+        return self.run is None or not address.startswith(SESSION_PREFIX) or address == self.run.session_id
+
+    def can_subscribe(self, pattern: str) -> bool:
+        """Return whether the client may subscribe to an ordinary subject pattern.
+
+        Agents cannot use broad wildcards, which would expose other clients' replies.
+        """
+        return self.run is None or subjects.is_literal(pattern) or subjects.has_literal_prefix(pattern)
+
+    @property
+    def sender(self) -> Sender | None:
+        """The sending run, whose session is notified if delivery fails. None if the client is not an agent."""
+        if self.run is None:
+            return None
+        return Sender(by=self.by, session_id=self.run.session_id, run_id=self.run.run_id)
+
+
+class GatewayAuthenticator:
+    """Checks the credentials in a CONNECT command. Methods that query SQL must run in a thread."""
+
+    def __init__(self, store: Store, clock: Clock, rules: GatewayConfig) -> None:
+        self._store = store
+        self._clock = clock
+        self._rules = rules
+
+    def anonymous_identity(self) -> Identity | None:
+        """Return the anonymous identity, or None if anonymous access is disabled."""
+        if not self._rules.strangers:
+            return None
+        return Identity(self._rules.workspace, "stranger", sessions=False)
+
+    def authenticate_static(self, options: Mapping[str, Any]) -> Identity | None:
+        """Authenticate without SQL, as anonymous or by the configured token or user. Returns None otherwise."""
+        presented = _extract_credentials(options)
+        if not any(presented):
+            return self.anonymous_identity()
+        token, user, password = presented
+        rules = self._rules
+        if rules.token is not None and _constant_time_equals(token, rules.token):
+            return Identity(rules.workspace, "token")
+        if (
+            rules.user is not None
+            and _constant_time_equals(user, rules.user)
+            and _constant_time_equals(password, rules.password or "")
+        ):
+            return Identity(rules.workspace, f"user:{rules.user}")
+        return None
+
+    def authenticate_key(self, options: Mapping[str, Any]) -> Identity:
+        """Authenticate an API key or run key.
+
+        Raises:
+            Unauthorized: If the key is invalid.
+            Unavailable: If the store cannot be reached.
+        """
+        token, user, password = _extract_credentials(options)
+        prefixes = (keys.PREFIX, run_keys.PREFIX)
+        secret = next((each for each in (token, password, user) if each.startswith(prefixes)), "")
+        if run_keys.is_run_key(secret):
+            return self._authenticate_run_key(secret)
+        key = keys.authenticate(self._store.access, self._clock, secret)
+        if not key.has_scope(Scope.READ):
+            raise Unauthorized("the key may not read")
+        workspace_id = key.workspace_id or self._rules.workspace
+        return Identity(workspace_id, f"key:{key.id}", writes=key.has_scope(Scope.RUN), secret=secret)
+
+    def _authenticate_run_key(self, secret: str) -> Identity:
+        fence = run_keys.authenticate_run_key(self._store.steps, secret)
+        session = self._store.sessions.get_session(fence.session_id, None)
+        return Identity(session.workspace_id, f"run:{fence.run_id}", secret=secret, run=fence)
+
+    def find_revoked(self, secrets: Collection[str]) -> set[str]:
+        """Return the keys that were revoked, have expired, or belong to an attempt that has ended.
+
+        This takes two statements per batch and raises `Unavailable` if the store cannot be reached.
+        """
+        listed = sorted(secrets)
+        batches = (listed[at : at + KEY_BATCH_SIZE] for at in range(0, len(listed), KEY_BATCH_SIZE))
+        return set(listed).difference(*map(self._find_valid, batches))
+
+    def _find_valid(self, secrets: Collection[str]) -> set[str]:
+        run_secrets = {secret for secret in secrets if run_keys.is_run_key(secret)}
+        return run_keys.filter_valid(self._store.steps, run_secrets) | keys.filter_valid(
+            self._store.access, self._clock, set(secrets) - run_secrets
+        )
+
+
+def _extract_credentials(options: Mapping[str, Any]) -> tuple[str, str, str]:
+    def text(name: str) -> str:
+        value = options.get(name)
+        return value if isinstance(value, str) else ""
+
+    return text("auth_token"), text("user"), text("pass")
+
+
+def _constant_time_equals(shown: str, known: str) -> bool:
+    return hmac.compare_digest(shown.encode("utf-8", "replace"), known.encode("utf-8", "replace"))

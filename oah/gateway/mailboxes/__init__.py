@@ -1,0 +1,1 @@
+"""Serve mq9 mailbox requests and subscriptions to NATS clients."""

@@ -1,0 +1,113 @@
+"""Handle FETCH and ACK, which lease messages to queue group members on request.
+
+Leases are extended while the fetching connection is alive. An unacknowledged message is redelivered when its lease
+expires. Each message is acknowledged individually, because a cumulative acknowledgement would settle messages that
+other members are still processing.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from datetime import datetime
+
+from oah.core.model.ids import MailboxId
+from oah.core.model.mailbox import Mailbox
+from oah.core.model.message import Message, Priority
+from oah.errors import NotFound
+from oah.gateway.mailboxes.async_service import FETCH_HOLDER_SUFFIX, AsyncMailboxService
+from oah.gateway.protocol import responses as answers
+from oah.gateway.protocol.request_bodies import FetchRequest
+from oah.gateway.protocol.subjects import ProtocolVersion
+from oah.gateway.subscription import ClientConnection
+from oah.ports.store.mailboxes import LeasedMessage, Watermarks
+
+MAX_TRACKED_LEASES = 100_000
+"""Maximum unacknowledged leases tracked across all groups. The oldest are evicted and later redelivered."""
+
+
+class FetchHandler:
+    """Serves FETCH and ACK requests. Use only on the event loop thread."""
+
+    def __init__(self, mail: AsyncMailboxService, *, most_bytes: int) -> None:
+        self._mail = mail
+        self._max_item_bytes = most_bytes - answers.ENVELOPE_BYTES
+        self._leases: OrderedDict[tuple[MailboxId, str, int], str] = OrderedDict()
+
+    async def fetch(self, connection: ClientConnection, mailbox: Mailbox, wanted: FetchRequest) -> answers.ResponseBody:
+        """Wait for messages up to the requested timeout. Raises `NotFound` if the mailbox is removed."""
+        changes = self._mail.create_change_event(mailbox.id)
+        try:
+            until = self._mail.now() + wanted.wait.total_seconds()
+            while True:
+                changes.clear()
+                found = await self._poll(connection, mailbox, wanted)
+                left = until - self._mail.now()
+                if found or left <= 0 or connection.close_reason is not None:
+                    return answers.build_success(ProtocolVersion.PULL, messages=found)
+                await changes.wait(left)
+        finally:
+            changes.close()
+
+    async def ack(self, mailbox: Mailbox, group: str, seq: int) -> None:
+        """Acknowledge a fetched message. Raises `NotFound` if this gateway has no valid lease on it for the group."""
+        key = (mailbox.id, group, seq)
+        lease = self._leases.get(key)
+        settled = lease is not None and await self._mail.call(self._mail.service.settle, mailbox.id, lease, ack=True)
+        if self._leases.get(key) == lease:  # not reached on a store error, so the ACK can be retried
+            self._leases.pop(key, None)
+        if not settled:
+            raise NotFound("message not found", hint="its lease is over, or it was acknowledged before")
+
+    async def _poll(
+        self, connection: ClientConnection, mailbox: Mailbox, wanted: FetchRequest
+    ) -> list[answers.ResponseBody]:
+        budget = self._max_item_bytes
+        most_bytes = budget * 3 // 5  # leave room for base64 expansion
+        if wanted.group is None:
+            return self._serialize_within(await self._read_unleased(mailbox, wanted, most_bytes), budget)
+        leased = await self._mail.lease(
+            connection,
+            connection.name + FETCH_HOLDER_SUFFIX,
+            mailbox.id,
+            wanted.group,
+            limit=wanted.limit,
+            priorities=tuple(Priority),
+            most_bytes=most_bytes,
+        )
+        for each in leased:
+            self._track_lease(mailbox.id, wanted.group, each)
+        items = [answers.serialize_message(each.message, attempt=each.attempt) for each in leased]
+        fitting, complete = answers.fit_items(items, budget, least=1)
+        if not complete:
+            await self._mail.release_undelivered(mailbox.id, leased[len(fitting) :])
+        return list(fitting)
+
+    @staticmethod
+    def _serialize_within(messages: list[Message], budget: int) -> list[answers.ResponseBody]:
+        return list(answers.fit_items(map(answers.serialize_message, messages), budget, least=1)[0])
+
+    async def _read_unleased(self, mailbox: Mailbox, wanted: FetchRequest, most_bytes: int) -> list[Message]:
+        """Read messages without leasing them, for a FETCH that names no group."""
+        watermarks = Watermarks()
+        if wanted.deliver == "from_id":
+            watermarks = Watermarks(dict.fromkeys(Priority, wanted.from_id - 1))
+        if wanted.deliver == "latest":
+            watermarks = Watermarks(dict.fromkeys(Priority, await self._get_last_seq(mailbox) - 1))
+        found = await self._mail.read(mailbox.id, watermarks, wanted.limit, tuple(Priority), most_bytes)
+        return [
+            each for each in found if _was_sent_since(each, wanted.from_time if wanted.deliver == "from_time" else None)
+        ]
+
+    async def _get_last_seq(self, mailbox: Mailbox) -> int:
+        """Return the newest sequence number, where the `latest` policy starts."""
+        current = await self._mail.call(self._mail.service.mailbox, mailbox.workspace_id, mailbox.address)
+        return current.last_seq
+
+    def _track_lease(self, mailbox_id: MailboxId, group: str, leased: LeasedMessage) -> None:
+        self._leases[(mailbox_id, group, leased.message.seq)] = leased.lease_id
+        while len(self._leases) > MAX_TRACKED_LEASES:
+            self._leases.popitem(last=False)
+
+
+def _was_sent_since(message: Message, cutoff: datetime | None) -> bool:
+    return cutoff is None or message.sent_at >= cutoff

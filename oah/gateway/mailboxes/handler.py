@@ -1,0 +1,182 @@
+"""Handle publishes and subscriptions in the `$mq9` mailbox namespace.
+
+Every request with a reply subject gets a response, even if it is rejected. A rejected message without one gets a
+non-fatal `-ERR`, so nothing is dropped silently.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+
+from oah.errors import Forbidden, NotFound, OahError, RequestError, Unavailable
+from oah.gateway.auth import Identity
+from oah.gateway.batch_writer import BatchWriter
+from oah.gateway.mailboxes.async_service import AsyncMailboxService
+from oah.gateway.mailboxes.queue_groups import GroupKey, QueueGroups
+from oah.gateway.mailboxes.requests import MailboxRequests
+from oah.gateway.mailboxes.subscriber import MailboxSubscriber
+from oah.gateway.protocol import frames, subjects
+from oah.gateway.protocol import message_codec as letters
+from oah.gateway.protocol import responses as answers
+from oah.gateway.protocol.commands import Publish
+from oah.gateway.protocol.subjects import InvalidSubject, MailboxSelector, ProtocolVersion, RequestSubject, Verb
+from oah.gateway.pubsub.router import SubjectRouter
+from oah.gateway.subscription import ClientConnection, Subscription
+from oah.ports.store.mailboxes import SendReceipt
+
+
+class MailboxHandler:
+    """Authorizes and dispatches mailbox operations. Use only on the event loop thread."""
+
+    def __init__(
+        self,
+        mail: AsyncMailboxService,
+        sender: BatchWriter,
+        router: SubjectRouter,
+        groups: QueueGroups,
+        requests: MailboxRequests,
+    ) -> None:
+        self._mail = mail
+        self._writer = sender
+        self._router = router
+        self._groups = groups
+        self._requests = requests
+
+    # Publish
+
+    def publish(self, connection: ClientConnection, command: Publish) -> Awaitable[None] | None:
+        """Handle a request or message. Any returned awaitable must finish before the client's next command."""
+        request = subjects.parse_publish_subject(command.subject)
+        if isinstance(request, InvalidSubject):
+            self._reject(connection, command, answers.build_subject_error(request))
+            return None
+        denial = self._check_access(connection.identity, request)
+        if denial is not None:
+            self._reject(connection, command, answers.build_error(denial))
+            return None
+        if request.verb is Verb.SEND:
+            return self._send(connection, command, request)
+        return self._schedule_request(connection, command, request)
+
+    @staticmethod
+    def _check_access(identity: Identity | None, asked: RequestSubject) -> RequestError | None:
+        if identity is None:
+            return Forbidden("no key was shown")
+        if not identity.writes and asked.verb not in (Verb.LIST, Verb.QUERY, Verb.DISCOVER):
+            return Forbidden("the key may only read")
+        if asked.address and not identity.can_access(asked.address):
+            return Forbidden("mailboxes of sessions are reached with a key")
+        if asked.verb is not Verb.SEND and not identity.can_read(asked.address):
+            return NotFound(f"no mailbox {asked.address}", code="mailbox_not_found")
+        return None
+
+    def _send(self, connection: ClientConnection, command: Publish, asked: RequestSubject) -> Awaitable[None] | None:
+        identity = connection.identity
+        assert identity is not None
+        try:
+            message = letters.decode_publish(
+                asked, command, workspace_id=identity.workspace_id, sender=identity.by, agent=identity.sender
+            )
+        except RequestError as error:
+            self._reject(connection, command, answers.build_error(error))
+            return None
+
+        size = len(command.payload)
+
+        def then(answer: SendReceipt | OahError) -> None:
+            connection.finish_send(size)
+            self._send_receipt(connection, command, asked.era, answer)
+
+        self._writer.submit(message, then)
+        waiting = connection.begin_send(size)
+        return connection.wait_for_sends() if connection.verbose else waiting
+
+    def _send_receipt(
+        self, connection: ClientConnection, command: Publish, version: ProtocolVersion, answer: SendReceipt | OahError
+    ) -> None:
+        if isinstance(answer, SendReceipt):
+            self._mail.telemetry.count("oah_gateway_requests_total", verb="send", result="done")
+            if command.reply is not None:
+                self._router.send_response(connection, command.reply, answers.build_send_response(version, answer))
+            connection.send_ok()
+            return
+        result = "failed" if isinstance(answer, Unavailable) else "refused"
+        self._mail.telemetry.count("oah_gateway_requests_total", verb="send", result=result)
+        self._respond(connection, command, answers.build_error(answer))
+
+    def _reject(self, connection: ClientConnection, command: Publish, answer: answers.ResponseBody) -> None:
+        self._mail.telemetry.count("oah_gateway_refusals_total", what="publish")
+        self._respond(connection, command, answer)
+
+    def _respond(self, connection: ClientConnection, command: Publish, answer: answers.ResponseBody) -> None:
+        if command.reply is not None:
+            self._router.send_response(connection, command.reply, answer)
+            connection.send_ok()
+        else:
+            connection.write(frames.encode_publish_denied(command.subject))
+
+    async def _schedule_request(self, connection: ClientConnection, command: Publish, asked: RequestSubject) -> None:
+        await connection.wait_for_sends()  # let the client read its own writes
+        waiting = self._execute_request(connection, command, asked)
+        if asked.verb is Verb.FETCH and not connection.verbose and connection.run_concurrently(waiting):
+            return  # the fetch may be waiting for this client's next message
+        await waiting
+
+    async def _execute_request(self, connection: ClientConnection, command: Publish, asked: RequestSubject) -> None:
+        identity = connection.identity
+        assert identity is not None
+        verb = asked.verb.name.lower()
+        try:
+            answer = await self._requests.execute(identity, connection, asked, command.payload)
+        except RequestError as error:
+            answer, result = answers.build_error(error), "refused"
+        except Unavailable as error:
+            answer, result = answers.build_error(error), "failed"
+        else:
+            result = "done"
+        self._mail.telemetry.count("oah_gateway_requests_total", verb=verb, result=result)
+        if result == "done" and command.reply is None:
+            connection.send_ok()
+        else:
+            self._respond(connection, command, answer)
+
+    # Subscribe
+
+    def subscribe(self, subscription: Subscription) -> Awaitable[None] | None:
+        """Subscribe to a mailbox. A rejected subscription is never registered."""
+        connection = subscription.connection
+        selector = subjects.parse_subscribe_subject(subscription.subject)
+        identity = connection.identity
+        if isinstance(selector, InvalidSubject) or identity is None:
+            connection.reject_subscription(subscription)
+            return None
+        if not identity.can_access(selector.address) or not identity.can_read(selector.address):
+            connection.reject_subscription(subscription)
+            return None
+        if subscription.queue is not None and not identity.writes:
+            connection.reject_subscription(subscription)  # queue groups consume messages, which needs write access
+            return None
+        return self._open_subscription(subscription, identity, selector)
+
+    async def _open_subscription(
+        self, subscription: Subscription, identity: Identity, selector: MailboxSelector
+    ) -> None:
+        connection = subscription.connection
+        await connection.wait_for_sends()
+        try:
+            mailbox = await self._mail.call(self._mail.service.mailbox, identity.workspace_id, selector.address)
+        except (RequestError, Unavailable):
+            connection.reject_subscription(subscription)
+            return
+        if connection.close_reason is not None:
+            return
+        if subscription.queue is not None and mailbox.session_id is not None:
+            connection.reject_subscription(subscription)  # only the agent may consume a session's messages
+            return
+        connection.add_subscription(subscription)
+        if subscription.queue is None:
+            subscription.source = MailboxSubscriber(self._mail, subscription, mailbox, selector.priorities)
+        else:
+            key = GroupKey(mailbox.id, subscription.queue, selector.priorities)
+            subscription.source = self._groups.join(key, mailbox, subscription)
+        connection.send_ok()  # must be last: this write can close the connection and unsubscribe

@@ -1,0 +1,155 @@
+"""Execute request-reply mailbox operations such as CREATE, LIST, QUERY and DELETE.
+
+Errors propagate to `MailboxHandler`, which converts them to responses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from datetime import timedelta
+from typing import Any
+
+from oah.core.model.ids import MailboxId
+from oah.core.model.mailbox import Mailbox
+from oah.errors import InvalidRequest, NotFound
+from oah.gateway.auth import Identity
+from oah.gateway.mailboxes.agent_registry import AgentRegistry
+from oah.gateway.mailboxes.async_service import AsyncMailboxService
+from oah.gateway.mailboxes.fetch_ack import FetchHandler
+from oah.gateway.protocol import request_bodies as bodies
+from oah.gateway.protocol import responses as answers
+from oah.gateway.protocol.subjects import ProtocolVersion, RequestSubject, Verb
+from oah.gateway.subscription import ClientConnection
+
+LIST_PAGE_SIZE = 1_000
+MAX_QUERY_RESULTS = 100
+MAX_INTEGER = 2**62
+
+
+class MailboxRequests:
+    """Dispatches requests by verb. Use only on the event loop thread."""
+
+    def __init__(self, mail: AsyncMailboxService, *, most_bytes: int) -> None:
+        self._mail = mail
+        self._max_item_bytes = most_bytes - answers.ENVELOPE_BYTES
+        self._fetches = FetchHandler(mail, most_bytes=most_bytes)
+        self._registry = AgentRegistry(mail, most_bytes=most_bytes)
+        self._handlers: Mapping[
+            Verb, Callable[[Identity, RequestSubject, Mapping[str, Any]], Awaitable[answers.ResponseBody]]
+        ] = {
+            Verb.CREATE: self._create,
+            Verb.LIST: self._list,
+            Verb.DELETE: self._delete,
+            Verb.QUERY: self._query,
+            Verb.ACK: self._ack,
+            Verb.REGISTER: self._registry.register,
+            Verb.UNREGISTER: self._registry.unregister,
+            Verb.REPORT: self._registry.report,
+            Verb.DISCOVER: self._registry.discover,
+        }
+
+    async def execute(
+        self, identity: Identity, connection: ClientConnection, asked: RequestSubject, payload: bytes
+    ) -> answers.ResponseBody:
+        """Execute a request and return its response.
+
+        Raises:
+            RequestError: If the request is rejected.
+            Unavailable: If the store cannot be reached.
+        """
+        body = bodies.parse_body(payload)
+        if asked.verb is Verb.FETCH:
+            mailbox = await self._get_mailbox(identity, asked.address)
+            return await self._fetches.fetch(connection, mailbox, bodies.parse_fetch_request(body))
+        return await self._handlers[asked.verb](identity, asked, body)
+
+    async def _get_mailbox(self, identity: Identity, address: str) -> Mailbox:
+        return await self._mail.call(self._mail.service.mailbox, identity.workspace_id, address)
+
+    async def _create(
+        self, identity: Identity, _request: RequestSubject, body: Mapping[str, Any]
+    ) -> answers.ResponseBody:
+        name = bodies.get_string(body, "name")
+        if bodies.get_bool(body, "public") and name is None:
+            raise InvalidRequest("a public mailbox has a name")
+        ttl = bodies.get_duration(body, "ttl")
+        rules = self._mail.service.rules
+        if ttl == timedelta(0) and rules.default_ttl is not None:
+            ttl = rules.max_ttl  # 0 means unlimited, so use the longest allowed TTL
+        created = await self._mail.call(
+            self._mail.service.create,
+            identity.workspace_id,
+            address=name,
+            public=name is not None,
+            ttl=ttl,
+            description=bodies.get_string(body, "desc", most=2_000) or "",
+        )
+        return answers.build_create_response(created.mailbox, new=created.new)
+
+    async def _list(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> answers.ResponseBody:
+        mailbox = await self._get_mailbox(identity, asked.address)
+        cursor = bodies.get_string(body, "cursor")
+        limit = bodies.get_int(body, "limit", otherwise=MAX_INTEGER, least=1, most=MAX_INTEGER)
+        budget = self._max_item_bytes
+        found: list[answers.ResponseBody] = []
+        while True:
+            page = await self._mail.call(
+                self._mail.service.list_messages,
+                mailbox.id,
+                cursor=cursor,
+                limit=min(LIST_PAGE_SIZE, limit - len(found)),
+            )
+            items, complete = answers.fit_items(map(answers.serialize_metadata, page.items), budget)
+            budget -= sum(len(answers.encode_response(item)) + 1 for item in items)
+            if not complete:
+                # Cursors point to page boundaries, so the next request rereads this page.
+                return answers.build_success(asked.era, mail_id=mailbox.address, messages=found, next_cursor=cursor)
+            found += items
+            cursor = page.next_cursor
+            if cursor is None or len(found) >= limit:
+                break
+        more = {} if cursor is None else {"next_cursor": cursor}
+        return answers.build_success(asked.era, mail_id=mailbox.address, messages=found, **more)
+
+    async def _delete(
+        self, identity: Identity, asked: RequestSubject, _body: Mapping[str, Any]
+    ) -> answers.ResponseBody:
+        if not (asked.number.isascii() and asked.number.isdigit()) or len(asked.number) > 18:
+            raise InvalidRequest(f"invalid msg_id: {asked.number}")
+        mailbox = await self._get_mailbox(identity, asked.address)
+        deleted = await self._mail.call(self._mail.service.delete, mailbox.id, int(asked.number))
+        return answers.build_success(asked.era, deleted=deleted)
+
+    async def _query(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> answers.ResponseBody:
+        mailbox = await self._get_mailbox(identity, asked.address)
+        tags = bodies.get_tags(body)
+        page = await self._mail.call(
+            self._mail.service.list_messages,
+            mailbox.id,
+            limit=bodies.get_int(body, "limit", otherwise=MAX_QUERY_RESULTS, least=1, most=MAX_QUERY_RESULTS),
+            key=bodies.get_string(body, "key"),
+            tag=tags[0] if tags else None,
+            since=bodies.get_timestamp(body, "since"),
+        )
+        items = []
+        for message in page.items:
+            if set(tags) <= set(message.tags):
+                item = await self._load_message(mailbox.id, message.seq)
+                items += [] if item is None else [item]
+        fitting, _ = answers.fit_items(items, self._max_item_bytes, least=1)
+        return answers.build_success(ProtocolVersion.PULL, messages=fitting)
+
+    async def _load_message(self, mailbox_id: MailboxId, seq: int) -> answers.ResponseBody | None:
+        try:
+            return answers.serialize_message(await self._mail.call(self._mail.service.peek, mailbox_id, seq))
+        except NotFound:  # removed since it was listed
+            return None
+
+    async def _ack(self, identity: Identity, asked: RequestSubject, body: Mapping[str, Any]) -> answers.ResponseBody:
+        mailbox = await self._get_mailbox(identity, asked.address)
+        group = bodies.get_string(body, "group_name", most=128)
+        if group is None:
+            raise InvalidRequest("'group_name' is missing")
+        seq = bodies.get_int(body, "msg_id", otherwise=0, least=1, most=MAX_INTEGER)
+        await self._fetches.ack(mailbox, group, seq)
+        return answers.build_success(ProtocolVersion.PULL)

@@ -1,0 +1,131 @@
+"""Push a mailbox's stored and new messages to a subscriber, once each and highest priority first.
+
+One loop reads small batches of undelivered messages and writes them to the client. The mailbox watch starts before the
+first read, so no message is missed. Reads follow the client's pace, which lets a new critical message overtake the
+backlog.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+
+from oah.core.model.mailbox import Mailbox
+from oah.core.model.message import Message, Priority
+from oah.errors import NotFound, OahError
+from oah.gateway.mailboxes.async_service import AsyncMailboxService
+from oah.gateway.protocol import message_codec as letters
+from oah.gateway.protocol.subjects import message_subject
+from oah.gateway.subscription import Subscription
+from oah.ports.store.mailboxes import MailboxHead, Watermarks
+
+log = logging.getLogger(__name__)
+
+MIN_READ_BATCH, MAX_READ_BATCH = 4, 256
+"""Bounds on the number of messages per read."""
+READ_BATCH_BYTES = 65_536
+"""Payload bytes per read. A larger message is read on its own."""
+MAX_BATCH_AGE_SECONDS = 0.5
+"""An older batch is read again, because its messages may have expired."""
+READ_RETRY_SECONDS = 0.5
+"""Delay before retrying after a store error."""
+
+
+class CoalescingTask:
+    """Runs `work` when triggered, merging triggers that arrive while it runs. Use only on the event loop thread."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, work: Callable[[], Awaitable[None]]) -> None:
+        self._loop = loop
+        self._work = work
+        self._pending = False
+        self._task: asyncio.Task[None] | None = None
+        self.closed = False
+
+    def trigger(self) -> None:
+        """Schedule another call of `work`."""
+        self._pending = True
+        if self._task is None and not self.closed:
+            self._task = self._loop.create_task(self._run())
+
+    async def _run(self) -> None:
+        try:
+            while self._pending and not self.closed:
+                self._pending = False
+                await self._run_once()
+        finally:
+            self._task = None
+
+    async def _run_once(self) -> None:
+        try:
+            await self._work()
+        except OahError as error:
+            log.warning("a mailbox cannot be read, again soon: %s", error, extra={"code": error.code})
+            self._pending = True
+            await asyncio.sleep(READ_RETRY_SECONDS)
+
+
+class MailboxSubscriber:
+    """Delivers a mailbox's messages to one subscription that is not in a queue group."""
+
+    def __init__(
+        self, mail: AsyncMailboxService, subscription: Subscription, mailbox: Mailbox, priorities: Sequence[Priority]
+    ) -> None:
+        self._mail = mail
+        self._subscription = subscription
+        self._mailbox = mailbox
+        self._priorities = priorities
+        self._watermarks = Watermarks()
+        self._limit = MIN_READ_BATCH
+        self._delivery_task = CoalescingTask(mail.loop, self._deliver_pending)
+        self._unwatch = mail.watch(mailbox.id, self._on_change, seen=mailbox)
+        self._delivery_task.trigger()
+
+    def leave(self, subscription: Subscription) -> None:
+        """Stop delivering and stop watching the mailbox."""
+        self._delivery_task.closed = True
+        self._unwatch()
+
+    def _on_change(self, head: MailboxHead) -> None:
+        if head.gone:
+            self._on_mailbox_gone()
+        else:
+            self._delivery_task.trigger()
+
+    def _on_mailbox_gone(self) -> None:
+        """End the subscription with a non-fatal error because the mailbox expired or was deleted."""
+        subscription = self._subscription
+        if not subscription.gone:
+            subscription.connection.reject_subscription(subscription)
+            subscription.connection.remove_subscription(subscription)
+
+    async def _deliver_pending(self) -> None:
+        while not self._subscription.gone:
+            read_at = self._mail.now()
+            try:
+                messages = await self._mail.read(
+                    self._mailbox.id, self._watermarks, self._limit, self._priorities, READ_BATCH_BYTES
+                )
+            except NotFound:
+                self._on_mailbox_gone()
+                return
+            if not messages:
+                return
+            self._write(messages, read_at)
+            self._limit = (
+                min(MAX_READ_BATCH, self._limit * 2)
+                if len(messages) == self._limit
+                else max(MIN_READ_BATCH, len(messages))
+            )
+            await self._subscription.connection.wait_writable()
+
+    def _write(self, found: Sequence[Message], read_at: float) -> None:
+        connection = self._subscription.connection
+        for message in found:
+            if connection.buffer_full or self._mail.now() - read_at > MAX_BATCH_AGE_SECONDS:
+                return
+            subject = message_subject(self._mailbox.address, message.priority)
+            if not self._subscription.deliver(subject, message.payload, block=letters.build_delivery_headers(message)):
+                return
+            self._watermarks = self._watermarks.advance(message)
+            self._mail.record_push()

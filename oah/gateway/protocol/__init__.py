@@ -1,0 +1,1 @@
+"""Parse and encode the NATS wire protocol and mq9 message bodies."""

@@ -1,0 +1,1 @@
+"""Route plain NATS publications to the subscriptions that match them."""

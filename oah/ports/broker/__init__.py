@@ -1,0 +1,1 @@
+"""Interfaces and value types of the Redis dispatch broker."""

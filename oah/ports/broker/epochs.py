@@ -1,0 +1,24 @@
+"""Interface to a process's cached dispatch epoch."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from oah.core.model.ids import EpochId
+from oah.ports.broker.protocol import BrokerEpochs
+
+
+class EpochSource(Protocol):
+    """Caches the current epoch ID and reloads it from SQL when Redis reports a mismatch."""
+
+    def current(self) -> EpochId:
+        """Return the epoch ID for broker calls. Raises Unavailable if none is cached and SQL is unavailable."""
+        ...
+
+    def refresh(self) -> EpochId:
+        """Reload the epoch ID from SQL after an `EpochMismatch`. Raises Unavailable."""
+        ...
+
+    def refresh_for_renewal(self, through: BrokerEpochs) -> EpochId:
+        """Reload the epoch ID, falling back to Redis if SQL is unavailable. Use it only for lease renewal."""
+        ...

@@ -1,0 +1,1 @@
+"""Interfaces and value types of the SQL store, one module per repository."""

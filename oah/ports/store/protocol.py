@@ -1,0 +1,471 @@
+"""Interface to the SQL store, the source of truth for sessions, runs, owners and events.
+
+Each method is one transaction. Batch methods return one result per item, in order; an invalid item yields a
+`RequestError` without failing the others. Connection failures raise `Unavailable`. A failure during COMMIT raises
+`InDoubt`; call the matching `resolve_in_doubt_*` method, which reads the rows under their locks.
+
+Every change to a run or session locks the session row first, and sessions are locked in ID order. Timestamps come from
+the database clock, and ages are returned as durations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any, Protocol
+
+from oah.core.model.event import Event
+from oah.core.model.ids import ClaimToken, EpochId, KeyId, RunId, SessionId, WorkerId, WorkspaceId
+from oah.core.model.run import (
+    Attempt,
+    RecoveryStrategy,
+    Run,
+    Step,
+    StopReason,
+)
+from oah.core.model.session import HoldReason, Session, SessionState
+from oah.core.model.workspace import ApiKey, Scope, Workspace
+from oah.errors import RequestError
+from oah.ports.attach import TerminalAuditStore
+from oah.ports.store.agent_messages import AgentMessageStore, MessageRecoveryStore
+from oah.ports.store.audit import AuditStore
+from oah.ports.store.children import ChildRunStore
+from oah.ports.store.commands import CommandKind, CommandStore, WorkerCommand
+from oah.ports.store.cordons import CordonStore
+from oah.ports.store.dead_letters import DeadLetterStore
+from oah.ports.store.jobs import JobStore
+from oah.ports.store.mailboxes import (
+    MailboxStore,
+    MessageExpiryStore,
+    MessageReadStore,
+    MessageSendStore,
+    QueueGroupStore,
+)
+from oah.ports.store.message_traces import MessageTraceStore
+from oah.ports.store.pauses import PauseStore
+from oah.ports.store.questions import QuestionStore
+from oah.ports.store.recovery import OwnerRow, QueuedSession, RecoveryAction, RecoveryWrite
+from oah.ports.store.requeue import RequeueStore
+from oah.ports.store.resume_state import ConversationStore
+from oah.ports.store.retention import RetentionStore
+from oah.ports.store.rollouts import RolloutStore
+from oah.ports.store.scaling import ScalingStore
+from oah.ports.store.schedules import FiringStore, ScheduleStore
+from oah.ports.store.stats import RunStatsStore
+from oah.ports.store.steps import StepStore, TimeoutStore
+from oah.ports.store.types import (
+    INPUT_EXCERPT_CHARS,
+    AcceptedRun,
+    AlreadyActive,
+    CancelReply,
+    CancelResult,
+    DeferredRun,
+    InterruptedRun,
+    MarkReply,
+    NewRun,
+    NothingEligible,
+    OutputChunk,
+    Page,
+    RetryPlan,
+    RunFence,
+    RunFilter,
+    RunTransitionResult,
+    SessionHeld,
+    SessionOnOtherHost,
+    SessionSuspect,
+    Settlement,
+    StartClaim,
+    StartedRun,
+    StartReply,
+    StopRequest,
+    StoreCounts,
+    SubmitLimits,
+)
+from oah.ports.store.wait_reasons import WaitReasonStore
+from oah.ports.store.webhooks import DeliveryStore, WebhookStore
+
+__all__ = [
+    "INPUT_EXCERPT_CHARS",
+    "AcceptedRun",
+    "RunTransitionResult",
+    "AlreadyActive",
+    "CancelResult",
+    "CancelReply",
+    "CommandKind",
+    "DeferredRun",
+    "SessionOnOtherHost",
+    "SessionHeld",
+    "SessionSuspect",
+    "MarkReply",
+    "NewRun",
+    "NothingEligible",
+    "OutputChunk",
+    "OwnerRow",
+    "Page",
+    "QueuedSession",
+    "RecoveryAction",
+    "RecoveryWrite",
+    "RetryPlan",
+    "RunFence",
+    "RunFilter",
+    "Settlement",
+    "StartClaim",
+    "StartReply",
+    "StartedRun",
+    "StopRequest",
+    "InterruptedRun",
+    "Store",
+    "StoreCounts",
+    "SubmitLimits",
+    "SubmissionStore",
+    "AttemptStore",
+    "QueueStore",
+    "OwnerStore",
+    "RecoveryStore",
+    "StatsStore",
+    "AccessStore",
+    "SessionStore",
+    "RunStore",
+    "EventStore",
+    "WorkerCommand",
+]
+
+
+class SubmissionStore(Protocol):
+    """Accept new runs and record their dispatch to the broker."""
+
+    def submit(self, runs: Sequence[NewRun], *, limits: SubmitLimits) -> list[AcceptedRun | RequestError]: ...
+    def mark_enqueued(self, runs: Sequence[RunId], epoch: EpochId) -> None:
+        """Record in `dispatched_epoch` that these runs were enqueued in the broker under `epoch`."""
+        ...
+
+
+class AttemptStore(Protocol):
+    """Start, settle and release run attempts, and record worker liveness."""
+
+    def start(self, worker_id: WorkerId, epoch: EpochId, claims: Sequence[StartClaim]) -> list[StartReply]:
+        """Start the first eligible run of each claimed session.
+
+        One statement locks the session rows in ID order. A second selects and updates the runs, so that its snapshot
+        includes changes committed while waiting for the locks.
+        """
+        ...
+
+    def resolve_in_doubt_start(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
+        """Determine the result of a `start` that raised InDoubt, using locked reads.
+
+        Returns `StartedRun` where a run is active under the claim's token. Otherwise returns `NothingEligible`, and the
+        caller releases the session.
+        """
+        ...
+
+    def settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]: ...
+    def resolve_in_doubt_settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
+        """Determine the result of a `settle` that raised InDoubt.
+
+        `applied` is True if the attempt ended as requested. If it is False and `status` is still active, the caller
+        must settle again.
+        """
+        ...
+
+    def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
+        """Requeue runs at their original positions without counting against their limits.
+
+        Deletes the owner rows, so the process trees must be verified empty.
+        """
+        ...
+
+    def drop_owner(
+        self, worker_id: WorkerId, sessions: Sequence[tuple[SessionId, ClaimToken]]
+    ) -> list[RunTransitionResult]:
+        """Delete the owner rows of sessions whose warm agent has exited and left no processes."""
+        ...
+
+    def append_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
+        """Append `run.output` events. Return each event's number, or None where fenced out."""
+        ...
+
+    def mark(
+        self, worker_id: WorkerId, table: Sequence[tuple[SessionId, ClaimToken]], *, timeout: timedelta
+    ) -> MarkReply:
+        """Update the liveness mark of the worker's owner rows that match `table`.
+
+        Uses a dedicated connection and gives up after `timeout`.
+        """
+        ...
+
+
+class QueueStore(Protocol):
+    """List queued sessions and promote deferred runs."""
+
+    def promote(self, runs: Sequence[RunId], holds_ended: Sequence[SessionId], epoch: EpochId) -> list[QueuedSession]:
+        """Make due runs eligible at new queue positions and lift expired holds. Idempotent.
+
+        Returns the affected sessions for the broker's `ensure` or `hold`. Those with no eligible run have a
+        `ready_class` of None.
+        """
+        ...
+
+    def list_queued_sessions(
+        self, epoch: EpochId, *, after: SessionId | None, limit: int, wrong_epoch_only: bool = False
+    ) -> list[QueuedSession]:
+        """List sessions with queued runs in ID order after `after`, using one index probe per session."""
+        ...
+
+    def get_queued_sessions(self, sessions: Sequence[SessionId], epoch: EpochId) -> list[QueuedSession]: ...
+    def list_deferred_runs(self, *, after: RunId | None, limit: int) -> list[DeferredRun]: ...
+    def pending_enqueue(self, epoch: EpochId, *, older_than: timedelta, limit: int) -> list[AcceptedRun]: ...
+
+
+class OwnerStore(Protocol):
+    """Look up the workers that own sessions."""
+
+    def list_owners(
+        self, *, stale_for: timedelta | None = None, limit: int = 1_000, after: SessionId | None = None
+    ) -> list[OwnerRow]: ...
+    def get_owners(self, sessions: Sequence[SessionId]) -> list[OwnerRow]: ...
+    def list_owners_by_worker(self, workers: Sequence[WorkerId]) -> list[OwnerRow]: ...
+    def filter_names_owning_sessions(self, names: Collection[str], *, host: str | None = None) -> set[str]:
+        """Return the given worker names under which any process owns a session, optionally only on `host`."""
+        ...
+
+
+class RecoveryStore(Protocol):
+    """Recovery operations used by the leader and by workers at startup."""
+
+    def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult]:
+        """Apply each recovery decision in its own savepoint. `applied` is False if its compare-and-set failed."""
+        ...
+
+    def current_epoch(self) -> EpochId | None: ...
+    def mint_epoch(self, new: EpochId, *, over: EpochId | None) -> bool:
+        """Add an epoch to `dispatch_epochs` if the newest one is still `over`."""
+        ...
+
+    def has_epoch(self, epoch: EpochId) -> bool: ...
+
+    def record_worker(self, worker_id: WorkerId, name: str, host: str) -> None: ...
+
+
+class StatsStore(RunStatsStore, Protocol):
+    """Count runs and sessions, and repair the queued-run counters."""
+
+    def recount(self) -> int:
+        """Recompute each workspace's queued-run counter, and return how many were wrong."""
+        ...
+
+    def get_counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta) -> StoreCounts: ...
+
+
+class AccessStore(Protocol):
+    """Manage workspaces and API keys."""
+
+    def create_workspace(
+        self,
+        workspace_id: WorkspaceId,
+        name: str,
+        *,
+        weight: int,
+        max_active_runs: int | None,
+        max_queued_runs: int | None,
+        runs_per_minute: int | None = None,
+        runs_burst: int | None = None,
+        recovery_strategy: RecoveryStrategy | None = None,
+        recovery_max_attempts: int | None = None,
+        by: str = "system",
+    ) -> Workspace: ...
+    def list_workspaces(self) -> list[Workspace]: ...
+    def get_workspace(self, id_or_name: str) -> Workspace: ...
+    def update_workspace(self, id_or_name: str, changes: Mapping[str, Any], *, by: str = "system") -> Workspace: ...
+    def create_key(
+        self,
+        key_id: KeyId,
+        digest: str,
+        *,
+        name: str,
+        workspace_id: WorkspaceId | None,
+        scopes: frozenset[Scope],
+        expires_at: datetime | None,
+        by: str = "system",
+    ) -> ApiKey: ...
+    def get_key_by_digest(self, digest: str) -> ApiKey | None: ...
+
+    def get_keys_by_digest(self, digests: Collection[str]) -> Mapping[str, ApiKey]:
+        """Look up API keys by digest in one statement, omitting unknown digests."""
+        ...
+
+    def list_keys(self, workspace_id: WorkspaceId | None) -> list[ApiKey]: ...
+    def revoke_key(self, key_id: KeyId, *, by: str = "system") -> ApiKey: ...
+
+
+class SessionStore(Protocol):
+    """Create, read, hold and close sessions."""
+
+    def create_session(self, session: Session) -> Session: ...
+    def get_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
+        """Return a session. Raises NotFound if it is missing or in another workspace."""
+        ...
+
+    def list_sessions(
+        self,
+        workspace_id: WorkspaceId | None,
+        *,
+        state: SessionState | None = None,
+        cursor: str | None = None,
+        limit: int = 100,
+    ) -> Page[Session]: ...
+    def update_session(
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, changes: Mapping[str, Any]
+    ) -> Session: ...
+    def close_session(
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, *, cancelling: bool = False
+    ) -> Session:
+        """Close a session, or mark it `closing` while it still has runs.
+
+        Raises Conflict `session_busy` if a run is active, unless `cancelling` is set. The session then closes when that
+        run ends.
+        """
+        ...
+
+    def hold_session(
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason, *, until_in: timedelta | None
+    ) -> Session: ...
+    def unhold_session(
+        self, session_id: SessionId, workspace_id: WorkspaceId | None, reason: HoldReason
+    ) -> Session: ...
+
+
+class RunStore(Protocol):
+    """Read, cancel and annotate runs."""
+
+    def get_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run: ...
+    def list_runs(self, where: RunFilter) -> Page[Run]:
+        """List runs, newest first, without results and with inputs cut to `INPUT_EXCERPT_CHARS` + 1 characters."""
+        ...
+
+    def list_session_queue(self, session_id: SessionId, *, limit: int) -> list[Run]:
+        """List a session's active and queued runs in execution order, truncated as in `list_runs`."""
+        ...
+
+    def list_attempts(self, run_id: RunId) -> list[Attempt]: ...
+    def list_steps(self, run_id: RunId) -> list[Step]: ...
+    def cancel(
+        self,
+        run_id: RunId,
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        reason: StopReason = StopReason.CANCEL,
+    ) -> CancelReply: ...
+    def annotate_run(
+        self, run_id: RunId, workspace_id: WorkspaceId | None, note: str, *, by: str = "system"
+    ) -> Run: ...
+
+
+class EventStore(Protocol):
+    """Read session events."""
+
+    def list_events(
+        self, session_id: SessionId, *, after: int, limit: int, run_id: RunId | None = None
+    ) -> list[Event]: ...
+    def list_events_since(self, cursors: Mapping[SessionId, int], *, limit: int) -> list[Event]:
+        """Read the events after each session's cursor in one statement, ordered within each session.
+
+        Each session gets at least `limit // len(cursors)` events if it has that many.
+        """
+        ...
+
+
+class Store(Protocol):
+    """The complete store interface. One thread-safe instance is shared within a process."""
+
+    @property
+    def submissions(self) -> SubmissionStore: ...
+    @property
+    def attempts(self) -> AttemptStore: ...
+    @property
+    def runs(self) -> RunStore: ...
+    @property
+    def sessions(self) -> SessionStore: ...
+    @property
+    def events(self) -> EventStore: ...
+    @property
+    def steps(self) -> StepStore: ...
+    @property
+    def questions(self) -> QuestionStore: ...
+    @property
+    def timeouts(self) -> TimeoutStore: ...
+    @property
+    def child_runs(self) -> ChildRunStore: ...
+    @property
+    def conversations(self) -> ConversationStore: ...
+    @property
+    def owners(self) -> OwnerStore: ...
+    @property
+    def queues(self) -> QueueStore: ...
+    @property
+    def recovery(self) -> RecoveryStore: ...
+    @property
+    def access(self) -> AccessStore: ...
+    @property
+    def audit_log(self) -> AuditStore: ...
+    @property
+    def terminal_audit(self) -> TerminalAuditStore: ...
+    @property
+    def stats(self) -> StatsStore: ...
+    @property
+    def wait_reasons(self) -> WaitReasonStore: ...
+    @property
+    def commands(self) -> CommandStore: ...
+    @property
+    def cordons(self) -> CordonStore: ...
+    @property
+    def rollouts(self) -> RolloutStore: ...
+    @property
+    def scaling(self) -> ScalingStore: ...
+    @property
+    def pauses(self) -> PauseStore: ...
+    @property
+    def jobs(self) -> JobStore: ...
+    @property
+    def requeues(self) -> RequeueStore: ...
+    @property
+    def dead_letters(self) -> DeadLetterStore: ...
+    @property
+    def retention(self) -> RetentionStore: ...
+    @property
+    def schedules(self) -> ScheduleStore: ...
+    @property
+    def firings(self) -> FiringStore: ...
+    @property
+    def webhooks(self) -> WebhookStore: ...
+    @property
+    def deliveries(self) -> DeliveryStore: ...
+    @property
+    def mailboxes(self) -> MailboxStore: ...
+    @property
+    def message_sends(self) -> MessageSendStore: ...
+    @property
+    def messages(self) -> MessageReadStore: ...
+    @property
+    def queue_groups(self) -> QueueGroupStore: ...
+    @property
+    def message_expiry(self) -> MessageExpiryStore: ...
+    @property
+    def message_traces(self) -> MessageTraceStore: ...
+    @property
+    def agent_messages(self) -> AgentMessageStore: ...
+    @property
+    def message_recovery(self) -> MessageRecoveryStore: ...
+
+    def migrate(self) -> None: ...
+    def check(self) -> None:
+        """Run a cheap connectivity check. Raises Unavailable."""
+        ...
+
+    def now(self) -> float:
+        """Return the database's Unix time in seconds. Use it only to compare clocks."""
+        ...
+
+    def server_info(self) -> dict[str, str]: ...
+    def close(self) -> None: ...

@@ -1,0 +1,82 @@
+"""Store interface for questions that suspend a run until they are answered.
+
+A question is an open `wait` step in `run_steps`, identified by run and step number. While it is open, the run is
+`waiting_tool` and its owner row is parked. The agent stays alive on its worker without using a slot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, Protocol
+
+from oah.core.model.ids import WorkerId
+from oah.core.model.run import Step
+from oah.ports.store.steps import RunCaller
+from oah.ports.store.types import RunFence, RunTransitionResult
+
+TERMINAL_ACTOR = "terminal"
+"""Actor recorded when a question leaves the screen, answered at the terminal or by the program's own countdown."""
+
+
+@dataclass(frozen=True, slots=True)
+class NewQuestion:
+    """A question that has suspended a turn.
+
+    `question` is serialized by `oah.core.model.question`. `key` makes the write idempotent, and `timeout` limits the
+    wait for an answer.
+    """
+
+    fence: RunFence
+    key: str
+    reason: str
+    question: Mapping[str, Any]
+    timeout: timedelta | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RecordedQuestion:
+    """Result of recording a question. `number` is its step number, or 0 if fenced out."""
+
+    after: RunTransitionResult
+    number: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class ResumedAnswer:
+    """The answer that resumed a run. `event_number` is 0 if the event had already been written."""
+
+    answer: str
+    by: str
+    event_number: int = 0
+
+
+class QuestionStore(Protocol):
+    """Persists questions and answers. Every write is fenced by the attempt and holds the session lock."""
+
+    def record_questions(self, asked: Sequence[NewQuestion]) -> list[RecordedQuestion]:
+        """Move runs to `waiting_tool`, park their owner rows and emit `run.waiting_tool`. Idempotent by key."""
+        ...
+
+    def get_open_question(self, inside: RunCaller) -> Step | None:
+        """Return the run's open question step, if any. Raises NotFound."""
+        ...
+
+    def answer_question(self, inside: RunCaller, number: int, answer: str) -> WorkerId | None:
+        """Record the answer and return the run's owner, which resumes the run when it has a free slot.
+
+        Raises NotFound, or Conflict `run_not_waiting`, `question_over` or `already_answered`.
+        """
+        ...
+
+    def resume_answered(self, worker_id: WorkerId, waits: Sequence[tuple[RunFence, int]]) -> list[ResumedAnswer | None]:
+        """Move answered runs back to `running`, unpark their owner rows and emit `run.resumed`.
+
+        Returns None for a run that is unanswered or no longer owned by this worker. Idempotent.
+        """
+        ...
+
+    def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
+        """Emit `run.answered` for an automatic answer. Return the event number, or 0 if fenced out."""
+        ...

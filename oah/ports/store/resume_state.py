@@ -1,0 +1,44 @@
+"""Store interface for the state needed to resume a session's conversation."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from oah.core.model.home import SessionHome
+from oah.core.model.ids import SessionId
+from oah.ports.store.types import RunFence
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OpenedAgent:
+    """Record of how an agent was opened for an attempt.
+
+    Attributes:
+        agent: `resumed`, `repaired` or `fresh`.
+        reason: One of the reasons documented on `oah.core.model.run.Attempt`.
+        session_ref: The program's conversation ID, or None if not yet known.
+        before: ID of the conversation that was abandoned, if any.
+    """
+
+    agent: str
+    reason: str | None = None
+    session_ref: str | None = None
+    home: SessionHome | None = None
+    before: str | None = None
+
+
+class ConversationStore(Protocol):
+    """Persists conversation IDs and home locations."""
+
+    def record_agent_opened(self, fence: RunFence, agent: OpenedAgent) -> bool:
+        """Record the launch on the attempt and session, and emit `run.agent`. Return False if fenced out."""
+        ...
+
+    def unbind_homes(self, sessions: Sequence[tuple[SessionId, str]]) -> int:
+        """Unbind sessions from lost home locations, given as (session, location ID) pairs.
+
+        Their runs may then start on any host, with a new conversation.
+        """
+        ...

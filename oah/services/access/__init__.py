@@ -1,0 +1,1 @@
+"""Use cases for access control: workspaces, API keys and run keys."""

@@ -1,0 +1,100 @@
+"""Create, update and resolve workspaces."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from oah.core.model.home import worktree_from_dict
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.run import RecoveryStrategy
+from oah.core.model.workspace import DEFAULT_WORKSPACE, Workspace
+from oah.core.policy import admission
+from oah.errors import InvalidRequest, NotFound
+from oah.ports.clock import Ids
+from oah.ports.store.protocol import AccessStore
+from oah.services.runs.sessions import check_worktree
+
+_MAX_LIMIT = 1_000_000_000
+_MAX_RATE = 1_000_000
+_BOUNDS = {
+    "recovery_max_attempts": (0, 1_000),
+    "runs_per_minute": (1, _MAX_RATE),
+    "runs_burst": (1, _MAX_RATE),
+}
+
+
+def create(
+    store: AccessStore,
+    ids: Ids,
+    name: str,
+    *,
+    weight: int = 1,
+    max_active_runs: int | None = None,
+    max_queued_runs: int | None = None,
+    runs_per_minute: int | None = None,
+    runs_burst: int | None = None,
+    recovery_strategy: RecoveryStrategy | None = None,
+    recovery_max_attempts: int | None = None,
+    by: str = "system",
+) -> Workspace:
+    """Create a workspace. Raises `InvalidRequest`, or `Conflict` if the name is taken."""
+    admission.validate_name(name, what="workspace")
+    _validate_bounds(
+        {
+            "weight": weight,
+            "max_active_runs": max_active_runs,
+            "max_queued_runs": max_queued_runs,
+            "runs_per_minute": runs_per_minute,
+            "runs_burst": runs_burst,
+            "recovery_max_attempts": recovery_max_attempts,
+        }
+    )
+    return store.create_workspace(
+        WorkspaceId(ids.new("ws")),
+        name,
+        weight=weight,
+        max_active_runs=max_active_runs,
+        max_queued_runs=max_queued_runs,
+        runs_per_minute=runs_per_minute,
+        runs_burst=runs_burst,
+        recovery_strategy=recovery_strategy,
+        recovery_max_attempts=recovery_max_attempts,
+        by=by,
+    )
+
+
+def update(store: AccessStore, workspace: WorkspaceId, changes: Mapping[str, Any], *, by: str = "system") -> Workspace:
+    """Update a workspace's limits, policies and default worktree. Raises `NotFound` or `InvalidRequest`."""
+    _validate_bounds(
+        {name: value for name, value in changes.items() if name not in ("recovery_strategy", "answers", "worktree")}
+    )
+    worktree = worktree_from_dict(changes.get("worktree"))
+    if worktree is not None:
+        check_worktree(worktree)
+        changes = {**changes, "worktree": worktree.to_dict()}
+    return store.update_workspace(workspace, dict(changes), by=by)
+
+
+def _validate_bounds(values: Mapping[str, int | None]) -> None:
+    for name, value in values.items():
+        if name == "weight" and (value is None or not 1 <= value <= 1000):
+            raise InvalidRequest("weight must be 1 to 1000")
+        minimum, maximum = _BOUNDS.get(name, (0, _MAX_LIMIT))
+        if name != "weight" and value is not None and not minimum <= value <= maximum:
+            raise InvalidRequest(f"{name} must be {minimum} to {maximum}, or null for no word of its own")
+
+
+def resolve(store: AccessStore, named: str | None, bound_to: WorkspaceId | None) -> WorkspaceId:
+    """Resolve a workspace ID or name, defaulting to the caller's workspace and then to `default`.
+
+    Raises `NotFound` if it does not exist or the caller is bound to another workspace.
+    """
+    if named is None:
+        return bound_to or DEFAULT_WORKSPACE
+    if named == bound_to:
+        return bound_to
+    found = store.get_workspace(named)
+    if bound_to is not None and found.id != bound_to:
+        raise NotFound(f"no workspace '{named[:80]}'")
+    return found.id

@@ -1,0 +1,1 @@
+"""Use cases for dispatch: claiming sessions, starting runs and settling their outcomes."""

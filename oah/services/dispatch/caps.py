@@ -1,0 +1,109 @@
+"""Copy weights, caps and pauses from SQL to Redis, and repair the active-session counts behind the caps.
+
+A pause is a cap of zero: Redis hands out no sessions of the group, and active runs continue. A claimed session counts
+against its caps before it has an owner row. It is therefore dropped only if the row is missing on two consecutive
+passes, and never while Redis has it leased.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import dataclass, field
+
+from oah.core.model.group import ALL, Group, GroupKind, group_for_workspace
+from oah.core.model.ids import EpochId, SessionId
+from oah.errors import LeaseError, Unavailable
+from oah.ports.broker.protocol import Broker, GroupCap, WorkspaceLimit
+from oah.ports.store.pauses import PauseStore
+from oah.ports.store.protocol import AccessStore, Store
+from oah.ports.telemetry import Telemetry
+
+
+@dataclass(frozen=True, slots=True)
+class DispatchLimits:
+    """Workspace weights and group caps to apply in Redis."""
+
+    workspaces: tuple[WorkspaceLimit, ...]
+    groups: tuple[GroupCap, ...]
+
+    @classmethod
+    def read(cls, access: AccessStore, pauses: PauseStore) -> DispatchLimits:
+        """Load the limits from SQL, treating pauses as zero caps. Raises `Unavailable`."""
+        paused = {pause.group for pause in pauses.list_pauses()}
+        workspaces = tuple(
+            WorkspaceLimit(w.id, w.weight, 0 if group_for_workspace(w.id) in paused else w.max_active_runs)
+            for w in access.list_workspaces()
+        )
+        caps = {cap.group: cap.max_active_runs for cap in pauses.list_caps()}
+        caps |= {group: 0 for group in paused if group.kind is not GroupKind.WORKSPACE}
+        return cls(workspaces, tuple(GroupCap(group, most) for group, most in sorted(caps.items())))
+
+
+def sync_limits(pause_store: PauseStore, access_store: AccessStore, broker: Broker, epoch: EpochId) -> DispatchLimits:
+    """Copy all limits from SQL to Redis. Raises `Unavailable` or `EpochMismatch`."""
+    limits = DispatchLimits.read(access_store, pause_store)
+    broker.set_workspace_limits(epoch, limits.workspaces)
+    broker.set_group_caps(epoch, limits.groups)
+    return limits
+
+
+def try_sync_limits(pause_store: PauseStore, access_store: AccessStore, broker: Broker, epoch: EpochId | None) -> bool:
+    """Try to sync the limits and return whether it worked. Reconciliation retries within seconds."""
+    if epoch is not None:
+        with contextlib.suppress(Unavailable, LeaseError):
+            sync_limits(pause_store, access_store, broker, epoch)
+            return True
+    return False
+
+
+@dataclass(slots=True)
+class LimitSync:
+    """Syncs pause and cap changes that Redis may have missed during an outage.
+
+    A pass costs two small reads when nothing has changed. If it raises `Unavailable` or `EpochMismatch`, the next pass
+    retries.
+    """
+
+    pause_store: PauseStore
+    access_store: AccessStore
+    broker: Broker
+    _told: object = None
+
+    def __call__(self, epoch: EpochId) -> bool:
+        """Sync the limits if they or the epoch changed, and return whether a sync was needed."""
+        rows = (epoch, self.pause_store.list_pauses(), self.pause_store.list_caps())
+        if rows == self._told:
+            return False
+        self._told = None
+        sync_limits(self.pause_store, self.access_store, self.broker, epoch)
+        self._told = rows
+        return True
+
+
+@dataclass(slots=True)
+class RecomputeCaps:
+    """Removes unowned sessions from Redis's cap counts on each reconciliation pass."""
+
+    store: Store
+    broker: Broker
+    telemetry: Telemetry
+    _missing: dict[Group, frozenset[SessionId]] = field(default_factory=dict)
+
+    def __call__(self, epoch: EpochId) -> int:
+        """Return the number of sessions removed. Raises `Unavailable` or `EpochMismatch`."""
+        limits = sync_limits(self.store.pauses, self.store.access, self.broker, epoch)
+        groups = [ALL, *(group_for_workspace(w.workspace_id) for w in limits.workspaces)]
+        groups += [cap.group for cap in limits.groups if cap.group.kind is GroupKind.PROFILE]
+        counted = dict(zip(groups, self.broker.list_active_sessions(groups), strict=True))
+        everywhere = sorted({session for sessions in counted.values() for session in sessions})
+        owned = {row.session_id for row in self.store.owners.get_owners(everywhere)} if everywhere else set()
+        missing = {group: frozenset(sessions) - owned for group, sessions in counted.items() if sessions}
+        dropped: set[SessionId] = set()
+        for group, sessions in missing.items():
+            twice = sessions & self._missing.get(group, frozenset())
+            if twice and self.broker.drop_active(epoch, group, sorted(twice)):
+                dropped |= twice
+        self._missing = missing
+        if dropped:
+            self.telemetry.count("oah_reconcile_repairs_total", len(dropped), repair="cap")
+        return len(dropped)

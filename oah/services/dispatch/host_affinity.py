@@ -1,0 +1,75 @@
+"""Route sessions with a host-local home to that host, and unbind them if the host disappears.
+
+A worker that claims a session belonging to another host moves it to a host-specific lane, so the wrong host claims it
+only once. Workers report which host lanes they serve. If a lane goes unreported for `wait`, the binding is cleared in
+SQL and any worker may start the session afresh.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+
+from oah.core.model.ids import EpochId
+from oah.core.model.lane import Lane
+from oah.ports.broker.protocol import BindRequest, BoundSession, Broker, ClaimedSession, ReleaseRequest, UnbindRequest
+from oah.ports.store.resume_state import ConversationStore
+
+MIN_CHECK_INTERVAL = timedelta(seconds=1)
+"""Minimum interval between checks of a host."""
+
+
+@dataclass(frozen=True, slots=True)
+class HostAffinity:
+    """Manages host bindings. Work interrupted by `Unavailable` or `EpochMismatch` is retried later."""
+
+    store: ConversationStore
+    broker: Broker
+    wait: timedelta
+
+    def route_to_hosts(self, epoch: EpochId, claims: Sequence[tuple[ClaimedSession, Lane]]) -> None:
+        """Move claimed sessions to their host's lane, or release them to all workers if that host is gone."""
+        if not claims:
+            return
+        abandoned = self._find_abandoned_lanes([lane for _, lane in claims])
+        self.store.unbind_homes([(claim.session_id, lane.host) for claim, lane in claims if lane in abandoned])
+        binds = [
+            BindRequest(claim.session_id, claim.token, claim.ready_class, lane.host, self.wait)
+            for claim, lane in claims
+            if lane not in abandoned
+        ]
+        releases = [ReleaseRequest(c.session_id, c.token, c.ready_class) for c, lane in claims if lane in abandoned]
+        if binds:
+            self.broker.bind(epoch, binds)
+        if releases:
+            self.broker.release(epoch, releases)
+
+    def check_hosts(self, epoch: EpochId, bound: Sequence[BoundSession]) -> int:
+        """Recheck the hosts of waiting sessions and return how many sessions lost their host."""
+        if not bound:
+            return 0
+        lanes = sorted({each.lane for each in bound if each.lane.host})
+        ages = dict(zip(lanes, self.broker.time_since_served(lanes), strict=True)) if lanes else {}
+        gone = {lane for lane in lanes if self._is_gone(ages[lane], unheard=True)}
+        lost = [(each.session_id, each.lane.host) for each in bound if each.lane in gone]
+        self.store.unbind_homes(lost)
+        waits = [
+            UnbindRequest(each.session_id, self._remaining_wait(each, ages.get(each.lane), gone)) for each in bound
+        ]
+        self.broker.unbind(epoch, waits)
+        return len(lost)
+
+    def _remaining_wait(self, each: BoundSession, age: timedelta | None, gone: set[Lane]) -> timedelta | None:
+        if each.lane in gone or not each.lane.host or age is None:
+            return None
+        return max(self.wait - age, MIN_CHECK_INTERVAL)
+
+    def _find_abandoned_lanes(self, lanes: Sequence[Lane]) -> set[Lane]:
+        """Return lanes whose host timed out. Unknown hosts are excluded, because Redis may have been flushed."""
+        known = sorted(set(lanes))
+        ages = self.broker.time_since_served(known)
+        return {lane for lane, age in zip(known, ages, strict=True) if self._is_gone(age, unheard=False)}
+
+    def _is_gone(self, age: timedelta | None, *, unheard: bool) -> bool:
+        return unheard if age is None else age >= self.wait

@@ -1,0 +1,149 @@
+"""Record attempt outcomes with fenced SQL writes, then update the sessions in Redis."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from oah.core.model.ids import ClaimToken, EpochId, SessionId
+from oah.core.model.session import HoldReason
+from oah.errors import Backpressure, InDoubt, Unavailable
+from oah.ports.broker.epochs import EpochSource
+from oah.ports.broker.protocol import Broker, EnqueueRequest, FreeRequest, TargetPlacement
+from oah.ports.store.protocol import DeferredRun, OutputChunk, RunFence, RunTransitionResult, Settlement, Store
+from oah.ports.store.questions import NewQuestion, RecordedQuestion
+from oah.ports.telemetry import Telemetry
+from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
+
+
+@dataclass(frozen=True, slots=True)
+class SettledSession:
+    """A session to free in Redis, with its SQL result and whether its agent stays warm."""
+
+    session_id: SessionId
+    token: ClaimToken
+    after: RunTransitionResult
+    parked: bool = False
+    waits: bool = False
+    """Whether the run waits for an answer. If so, queued runs and holds do not affect its placement."""
+
+
+@dataclass(frozen=True, slots=True)
+class SettleRuns:
+    """Settles batches: `commit` uses one SQL transaction, then `place` frees the sessions in Redis."""
+
+    store: Store
+    broker: Broker
+    epochs: EpochSource
+    telemetry: Telemetry
+
+    def commit(self, batch: Sequence[Settlement], *, repeated: bool = False) -> list[RunTransitionResult]:
+        """Commit a batch of outcomes. After `Unavailable`, call again with `repeated` set.
+
+        An uncertain commit is resolved by reading the rows under lock. On a repeated call, rejected writes are looked
+        up too, because the first call may have committed them.
+        """
+        try:
+            replies = self.store.attempts.settle(batch)
+        except InDoubt:
+            replies = self.store.attempts.resolve_in_doubt_settle(batch)
+            self._merge(batch, replies, self._find_unsettled(replies), self.store.attempts.settle)
+        if repeated:
+            refused = [i for i, reply in enumerate(replies) if not reply.applied]
+            self._merge(batch, replies, refused, self.store.attempts.resolve_in_doubt_settle)
+        for reply in replies:
+            if not reply.applied:
+                self.telemetry.count("oah_writes_refused_total", write="settle")
+        return replies
+
+    @staticmethod
+    def _find_unsettled(replies: Sequence[RunTransitionResult]) -> list[int]:
+        """Return the indexes of attempts that are still active under this worker's token."""
+        return [i for i, reply in enumerate(replies) if not reply.applied and reply.status and reply.status.active]
+
+    @staticmethod
+    def _merge(
+        batch: Sequence[Settlement],
+        replies: list[RunTransitionResult],
+        chosen: Sequence[int],
+        ask: Callable[[Sequence[Settlement]], list[RunTransitionResult]],
+    ) -> None:
+        if chosen:
+            for index, reply in zip(chosen, ask([batch[i] for i in chosen]), strict=True):
+                replies[index] = reply
+
+    def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
+        """Requeue runs without counting a failure. The caller must have verified that their processes are gone."""
+        try:
+            replies = self.store.attempts.release(fences)
+        except InDoubt:
+            # Retrying is safe: the fence rejects a second release.
+            replies = self.store.attempts.release(fences)
+        for reply in replies:
+            if not reply.applied:
+                self.telemetry.count("oah_writes_refused_total", write="release")
+        return replies
+
+    def record_questions(self, asked: Sequence[NewQuestion]) -> list[RecordedQuestion]:
+        """Record questions and mark their runs as waiting. Keys make retrying after `Unavailable` safe."""
+        try:
+            return self.store.questions.record_questions(asked)
+        except InDoubt:
+            return self.store.questions.record_questions(asked)
+
+    def record_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
+        """Append `run.output` events and count the writes that the fence rejects."""
+        numbers = self.store.attempts.append_output(chunks)
+        for number in numbers:
+            if number is None:
+                self.telemetry.count("oah_writes_refused_total", write="event")
+        return numbers
+
+    def place(self, ended: Sequence[SettledSession]) -> bool:
+        """Free the sessions in Redis, and return whether any parked session already has more work.
+
+        Retry after `Unavailable` or `LeaseError`; otherwise the leases are left to expire.
+        """
+        epoch = self.epochs.current()
+        freed = self.broker.free(epoch, [self._build_free_request(item) for item in ended])
+        self._enqueue_retries(epoch, [item.after.due for item in ended if item.after.due is not None])
+        self._recheck_holds(epoch, [item.session_id for item in ended if HoldReason.BACKOFF in item.after.held])
+        return any(item.parked and answer.owner is not None for item, answer in zip(ended, freed, strict=True))
+
+    def _enqueue_retries(self, epoch: EpochId, due: Sequence[DeferredRun]) -> None:
+        """Enqueue non-blocking retries as delayed runs. The relay handles failures."""
+        if not due:
+            return
+        entries = [
+            EnqueueRequest(d.hear_session, d.run_id, d.lane, d.workspace_id, d.ready_class, due_in=d.due_in)
+            for d in due
+        ]
+        try:
+            self.broker.enqueue(epoch, entries)
+        except (Unavailable, Backpressure):
+            self.telemetry.count("oah_redis_errors_total", kind="other")
+
+    def _recheck_holds(self, epoch: EpochId, sessions: Sequence[SessionId]) -> None:
+        """Read SQL again, in case a backoff hold was cleared between the commit and the Redis update."""
+        if sessions:
+            places = SessionPlacement(self.store, self.broker)
+            places.put(
+                epoch, [force_ready_if_unheld(each) for each in self.store.queues.get_queued_sessions(sessions, epoch)]
+            )
+
+    @staticmethod
+    def _build_free_request(item: SettledSession) -> FreeRequest:
+        """Choose a session's next placement. A warm agent stays parked even during a hold such as retry backoff."""
+        after = item.after
+        if item.waits:
+            return FreeRequest(item.session_id, item.token, TargetPlacement.PARKED)
+        if item.parked:
+            waiting = None if after.held else after.waiting
+            return FreeRequest(item.session_id, item.token, TargetPlacement.PARKED, waiting, after.until_in, after.held)
+        if after.held:
+            return FreeRequest(item.session_id, item.token, TargetPlacement.HELD, None, after.until_in, after.held)
+        if after.waiting is not None:
+            return FreeRequest(
+                item.session_id, item.token, TargetPlacement.READY, after.waiting, priority=after.priority
+            )
+        return FreeRequest(item.session_id, item.token, TargetPlacement.IDLE)

@@ -1,0 +1,1 @@
+"""Use cases for operating workers: commands, cordons and rolling restarts."""

@@ -1,0 +1,1 @@
+"""Use cases for maintenance: background jobs, requeues, dead letters and retention."""

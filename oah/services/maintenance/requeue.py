@@ -1,0 +1,198 @@
+"""Put finished runs back at the end of their sessions' queues and reset their counters.
+
+Short ID lists are handled inline. Longer lists and filters become a job, which stores the selection and then requeues
+it in chunks. The relay retries failed Redis enqueues.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
+from oah.core.model.run import RecoveryState, RunStatus
+from oah.errors import InvalidRequest, LeaseError, Unavailable
+from oah.ports.broker.protocol import Broker
+from oah.ports.clock import Ids
+from oah.ports.store.jobs import Job, JobFence, JobQueue
+from oah.ports.store.protocol import AcceptedRun, Store
+from oah.ports.store.requeue import RequeueFilter, RequeueResult
+from oah.services.dispatch.placement import SessionPlacement
+from oah.services.maintenance.jobs import ask
+from oah.services.runs.submit import enqueue_accepted
+
+KIND = "requeue"
+"""Job kind for bulk requeues."""
+REQUEUE_BATCH_SIZE = 100
+"""Maximum runs requeued inline, and per transaction."""
+MAX_REQUEUE_IDS = 10_000
+"""Maximum run IDs per request. Filters have no limit."""
+
+
+def requeue(
+    store: Store,
+    broker: Broker,
+    epoch: EpochId | None,
+    run_id: RunId,
+    workspace_id: WorkspaceId | None,
+    *,
+    by: str,
+    reason: str | None = None,
+) -> AcceptedRun:
+    """Requeue one run.
+
+    Raises `NotFound`, `Conflict` (`run_requeue_invalid_status`), or `Unavailable` for SQL failures.
+    """
+    accepted = store.requeues.requeue(run_id, workspace_id, by=by, reason=reason)
+    _enqueue(broker, store, epoch, [accepted])
+    return accepted
+
+
+def requeue_batch(
+    store: Store,
+    broker: Broker,
+    epoch: EpochId | None,
+    run_ids: Sequence[RunId],
+    workspace_id: WorkspaceId | None,
+    *,
+    by: str,
+    reason: str | None = None,
+    dry_run: bool = False,
+) -> list[RequeueResult]:
+    """Requeue up to `REQUEUE_BATCH_SIZE` runs and return their results in order.
+
+    A dry run only validates. Raises `Unavailable` for SQL failures.
+    """
+    done = store.requeues.requeue_runs(run_ids, workspace_id, by=by, reason=reason, dry_run=dry_run)
+    _enqueue(broker, store, epoch, [each.accepted for each in done if each.accepted is not None])
+    return done
+
+
+def create_requeue_job(
+    store: Store,
+    queue: JobQueue,
+    ids: Ids,
+    *,
+    workspace_id: WorkspaceId | None,
+    by: str,
+    run_ids: Sequence[RunId] = (),
+    where: RequeueFilter | None = None,
+    reason: str | None = None,
+) -> Job:
+    """Create a job that requeues runs by ID or filter.
+
+    `workspace_id` limits both the job's visibility and the runs it may change. Raises `InvalidRequest`.
+    """
+    if len(run_ids) > MAX_REQUEUE_IDS:
+        raise InvalidRequest(f"at most {MAX_REQUEUE_IDS} runs by id", hint="use a filter")
+    arguments: dict[str, Any] = {"reason": reason}
+    if where is None:
+        arguments["run_ids"] = list(run_ids)
+    else:
+        arguments["filter"] = serialize_filter(validate_filter(where))
+    return ask(store, queue, ids, KIND, workspace_id=workspace_id, arguments=arguments, by=by)
+
+
+def validate_filter(where: RequeueFilter) -> RequeueFilter:
+    """Raise `InvalidRequest` unless the filter selects only failed, timed-out or cancelled runs."""
+    if where == RequeueFilter(workspace_id=where.workspace_id):
+        raise InvalidRequest("the filter says nothing", hint="name at least a status: failed, timed_out or cancelled")
+    wrong = [status for status in where.status if not status.terminal or status is RunStatus.COMPLETED]
+    if wrong or not where.status:
+        names = ", ".join(wrong) or "no status"
+        raise InvalidRequest(
+            f"a filter cannot requeue {names}", code="run_requeue_invalid_status", hint="completed runs go by id only"
+        )
+    return where
+
+
+def serialize_filter(where: RequeueFilter) -> dict[str, Any]:
+    """Serialize a filter for a job's arguments."""
+    timestamps = {name: getattr(where, name) for name in ("created_after", "since", "until")}
+    return {
+        "workspace_id": where.workspace_id,
+        "session_id": where.session_id,
+        "agent": where.agent,
+        "status": [status.value for status in where.status],
+        "error_code": where.error_code,
+        "recovery_state": where.recovery_state and where.recovery_state.value,
+        **{name: moment and moment.isoformat() for name, moment in timestamps.items()},
+    }
+
+
+def parse_filter(kept: Mapping[str, Any]) -> RequeueFilter:
+    """Parse a filter from a job's arguments."""
+
+    def moment(name: str) -> datetime | None:
+        return datetime.fromisoformat(kept[name]) if kept.get(name) else None
+
+    workspace_id, session_id, state = kept.get("workspace_id"), kept.get("session_id"), kept.get("recovery_state")
+    return RequeueFilter(
+        workspace_id=None if workspace_id is None else WorkspaceId(workspace_id),
+        session_id=None if session_id is None else SessionId(session_id),
+        agent=kept.get("agent"),
+        status=tuple(RunStatus(status) for status in kept["status"]),
+        error_code=kept.get("error_code"),
+        recovery_state=None if state is None else RecoveryState(state),
+        created_after=moment("created_after"),
+        since=moment("since"),
+        until=moment("until"),
+    )
+
+
+LISTED = "listed"
+"""Job cursor value that marks the selection as complete. Earlier values are store cursors."""
+
+
+@dataclass(frozen=True, slots=True)
+class RequeueJobHandler:
+    """Job handler that stores the selection page by page, then requeues it in chunks.
+
+    If `broker` is None, enqueueing is left to the relay.
+    """
+
+    store: Store
+    broker: Broker | None
+    epoch: Callable[[], EpochId | None]
+
+    def __call__(self, job: Job, fence: JobFence) -> bool:
+        """Process one page or chunk. Raises `Unavailable` or `LeaseError` (`job_lost`)."""
+        if job.cursor != LISTED:
+            self._store_selection(job, fence)
+            return False
+        accepted = self.store.requeues.requeue_items(
+            fence, job.workspace_id, by=job.created_by, reason=job.arguments.get("reason"), limit=REQUEUE_BATCH_SIZE
+        )
+        if accepted is None:
+            return True
+        if self.broker is not None:
+            _enqueue(self.broker, self.store, self._epoch(), accepted)
+        return False
+
+    def _store_selection(self, job: Job, fence: JobFence) -> None:
+        if (stored := job.arguments.get("filter")) is not None:
+            self.store.requeues.stage_requeue_by_filter(fence, parse_filter(stored), last=LISTED)
+            return
+        run_ids = [RunId(run_id) for run_id in job.arguments["run_ids"]]
+        self.store.requeues.stage_requeue_by_ids(fence, run_ids, job.workspace_id, last=LISTED)
+
+    def _epoch(self) -> EpochId | None:
+        try:
+            return self.epoch()
+        except (LeaseError, Unavailable):
+            return None
+
+
+def _enqueue(broker: Broker, store: Store, epoch: EpochId | None, accepted: Sequence[AcceptedRun]) -> None:
+    if not accepted:
+        return
+    try:
+        enqueued_epoch = enqueue_accepted(broker, store, epoch, accepted)
+        if enqueued_epoch is not None:  # enqueueing alone does not clear a retry backoff hold
+            places, sessions = SessionPlacement(store, broker), {each.run.session_id for each in accepted}
+            places.put(enqueued_epoch, store.queues.get_queued_sessions(list(sessions), enqueued_epoch))
+            places.mark_enqueued(enqueued_epoch, [each.run.id for each in accepted])
+    except (Unavailable, LeaseError):
+        return  # committed; the relay and reconciliation will update Redis

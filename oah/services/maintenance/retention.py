@@ -1,0 +1,115 @@
+"""Delete data past its retention period, in batches, removing dependent data first.
+
+A blob is deleted before the row that references it. A crash in between leaves a dangling reference, which readers treat
+as a missing recording and the next scan removes. The opposite order would leak the file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from datetime import timedelta
+
+from oah.core.model.artifact import home_archive_prefix, run_blob_prefixes
+from oah.core.model.ids import RunId
+from oah.core.policy.retention import PruneStep, RetentionKind, Rules, plan_pruning
+from oah.ports.blobs import Blobs
+from oah.ports.broker.protocol import WorkerRegistry
+from oah.ports.store.retention import RetentionCursor, RetentionStore
+from oah.ports.telemetry import Telemetry
+
+
+@dataclass(slots=True)
+class RetentionPruner:
+    """Deletes expired data, `window` rows at a time.
+
+    `registry` protects the rows of live workers; without it, no worker rows are deleted. Scan cursors are kept between
+    passes. Raises `Unavailable`.
+    """
+
+    store: RetentionStore
+    blobs: Blobs
+    registry: WorkerRegistry | None
+    telemetry: Telemetry
+    rules: Rules
+    window: int = 500
+    windows: int | None = 8
+    """Maximum batches per kind of data in one pass. None scans to the end."""
+    _marks: dict[RetentionKind, RetentionCursor] = field(default_factory=dict)
+
+    def __call__(
+        self, going_on: Callable[[], bool] = lambda: True, *, dry_run: bool = False
+    ) -> dict[RetentionKind, int]:
+        """Run one pass and return the number deleted per kind. A dry run only counts."""
+        alive = {worker.id for worker in self.registry.list_workers()} if self.registry is not None else set()
+        counts: dict[RetentionKind, int] = {}
+        for due in plan_pruning(self.rules):
+            if due.what is RetentionKind.WORKERS and self.registry is None:
+                continue
+            counts[due.what] = 0
+            for _ in range(self.windows or 1_000_000_000):
+                if not going_on():
+                    return counts
+                count, cursor = self._prune_batch(due, self._marks.pop(due.what, None), alive, dry_run=dry_run)
+                counts[due.what] += count
+                if cursor is None:
+                    break
+                self._marks[due.what] = cursor
+        return counts
+
+    def _prune_batch(
+        self, due: PruneStep, after: RetentionCursor | None, alive: Collection[str], *, dry_run: bool
+    ) -> tuple[int, RetentionCursor | None]:
+        match due.what:
+            case RetentionKind.RECORDINGS:
+                count, cursor = self._prune_recordings(due.age, after, dry_run=dry_run)
+            case RetentionKind.HOMES:
+                count, cursor = self._prune_homes(due.age, after, dry_run=dry_run)
+            case RetentionKind.RUNS:
+                count, cursor = self._prune_runs(due.age, after, dry_run=dry_run)
+            case _:
+                done = self.store.prune(due.what, due.age, after=after, limit=self.window, keep=alive, dry_run=dry_run)
+                count, cursor = done.count, done.mark
+        if count and not dry_run:
+            self.telemetry.count("oah_pruned_total", count, what=str(due.what))
+        return count, cursor
+
+    def _prune_recordings(
+        self, age: timedelta, after: RetentionCursor | None, *, dry_run: bool
+    ) -> tuple[int, RetentionCursor | None]:
+        found = self.store.find_expired_recordings(age, after=after, limit=self.window)
+        if found.items and not dry_run:
+            for each in found.items:
+                self.blobs.delete(each.key)
+            self.store.clear_recording_refs(found.items)
+        return len(found.items), found.mark
+
+    def _prune_homes(
+        self, age: timedelta, after: RetentionCursor | None, *, dry_run: bool
+    ) -> tuple[int, RetentionCursor | None]:
+        """Delete home archives. Directories are handled by `oah/services/maintenance/home_cleanup.py`."""
+        found = self.store.find_expired_archives(age, after=after, limit=self.window)
+        if found.ids and not dry_run:
+            for session_id in found.ids:
+                for key in list(self.blobs.keys(home_archive_prefix(session_id))):
+                    self.blobs.delete(key)
+            self.store.clear_archive_refs(found.ids)
+        return len(found.ids), found.mark
+
+    def _prune_runs(
+        self, age: timedelta, after: RetentionCursor | None, *, dry_run: bool
+    ) -> tuple[int, RetentionCursor | None]:
+        found = self.store.find_prunable_runs(age, after=after, limit=self.window, with_events=dry_run)
+        if dry_run:
+            return len(found.ids), found.mark
+        for key in found.blobs:
+            self.blobs.delete(key)
+        for run_id in found.ids:
+            self._delete_unreferenced_blobs(run_id)
+        return self.store.prune_runs(found.ids, age), found.mark
+
+    def _delete_unreferenced_blobs(self, run_id: RunId) -> None:
+        """Delete blobs that no row references: recordings of lost attempts and results of retried ones."""
+        for prefix in run_blob_prefixes(run_id):
+            for key in list(self.blobs.keys(prefix)):
+                self.blobs.delete(key)

@@ -1,0 +1,1 @@
+"""Use cases for mailboxes, stored messages and their delivery to agents."""

@@ -1,0 +1,1 @@
+"""Use cases for queue statistics and the reasons why runs wait."""

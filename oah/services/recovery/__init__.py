@@ -1,0 +1,1 @@
+"""Use cases for recovering stale runs and rebuilding Redis queues from SQL."""

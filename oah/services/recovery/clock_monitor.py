@@ -1,0 +1,90 @@
+"""Suspend recovery after a clock jump or a database outage.
+
+The Redis and database clocks are compared with CLOCK_BOOTTIME. After a jump or an outage, the liveness marks of healthy
+workers can look as stale as those of dead ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from oah.core.policy import clock_jumps as clocks
+from oah.ports.broker.protocol import Broker
+from oah.ports.clock import Clock
+from oah.ports.store.protocol import Store
+from oah.ports.telemetry import Telemetry
+from oah.services.decision_log import DecisionLog
+
+
+class ClockMonitor:
+    """Tracks clock readings for one leader.
+
+    Call `begin` on gaining leadership, `poll` on every pass, and `check` before every recovery decision.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        broker: Broker,
+        clock: Clock,
+        telemetry: Telemetry,
+        rules: clocks.Rules,
+        decisions: DecisionLog,
+    ) -> None:
+        self._sources: dict[str, Callable[[], float]] = {"redis": broker.now, "database": store.now}
+        self._clock = clock
+        self._telemetry = telemetry
+        self._rules = rules
+        self._decisions = decisions
+        self._watches: dict[str, clocks.ClockState] = {}
+        self._marks_seen_at: float | None = None
+        self.begin()
+
+    def begin(self) -> None:
+        """Reset the baselines and suspend recovery for one lease period."""
+        now = self._clock.boottime()
+        self._watches = {name: clocks.create_clock_state(now, self._rules) for name in self._sources}
+        self._marks_seen_at = None
+
+    def poll(self) -> bool:
+        """Take a periodic reading and return whether recovery is suspended.
+
+        Detecting a jump needs an earlier reading, so this must run even when there is nothing to recover. A database
+        outage longer than half a lease suspends recovery for one lease. That gives workers, or their restarted
+        successors, time to deliver spooled outcomes. Raises `Unavailable`.
+        """
+        self._read("database")
+        seen_at, now = self._marks_seen_at, self._clock.boottime()
+        self._marks_seen_at = now
+        lease = self._rules.lease.total_seconds()
+        if seen_at is not None and now - seen_at > lease / 2:
+            watch = self._watches["database"]
+            self._watches["database"] = replace(watch, hold_until=max(watch.hold_until, now + lease))
+            self._decisions.record("clock", "database", "recovery_on_hold", f"was away for {now - seen_at:.3f} s")
+        self._read("redis")
+        return self.on_hold()
+
+    def check(self) -> bool:
+        """Read both clocks and return whether recovery is suspended. On `Unavailable`, recovery must not proceed."""
+        for name in self._sources:
+            self._read(name)
+        return self.on_hold()
+
+    def _read(self, name: str) -> None:
+        before = self._clock.boottime()
+        timestamp = self._sources[name]()
+        reading = clocks.ClockSample(before, timestamp, self._clock.boottime())
+        previous = self._watches[name]
+        updated = clocks.record_clock_sample(previous, reading, self._rules)
+        if updated.last_step != previous.last_step:
+            self._telemetry.gauge("oah_clock_step_seconds", updated.last_step, clock=name)
+            self._decisions.record("clock", name, "recovery_on_hold", f"stepped by {updated.last_step:.3f} s")
+        self._watches[name] = updated
+
+    def on_hold(self) -> bool:
+        """Return whether recovery is suspended, based on the latest readings."""
+        boottime = self._clock.boottime()
+        held = any(watch.on_hold(boottime) for watch in self._watches.values())
+        self._telemetry.gauge("oah_recovery_on_hold", int(held))
+        return held

@@ -1,0 +1,41 @@
+"""Process expired Redis leases once a second."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from oah.core.model.ids import EpochId
+from oah.ports.broker.protocol import Broker
+from oah.ports.store.protocol import OwnerStore
+from oah.services.decision_log import DecisionLog
+from oah.services.dispatch.placement import NO_TOKEN, DeadLease, SessionPlacement
+from oah.services.recovery.orphans import OwnerChecker, OwnerCheckResult
+
+
+@dataclass(frozen=True, slots=True)
+class ExpiredLeaseSweep:
+    """Checks the owners of expired leases.
+
+    A lease without an owner row is released. It comes from a claim that never started or from a lost release.
+    """
+
+    store: OwnerStore
+    broker: Broker
+    places: SessionPlacement
+    judge: OwnerChecker
+    decisions: DecisionLog
+    limit: int = 1_000
+
+    def __call__(self, epoch: EpochId) -> OwnerCheckResult:
+        """Process one batch. Stops on `Unavailable` or `EpochMismatch`."""
+        expired = self.broker.expire(epoch, limit=self.limit, lease=self.judge.rules.lease)
+        if not expired:
+            return OwnerCheckResult()
+        owners = {row.session_id: row for row in self.store.get_owners([each.session_id for each in expired])}
+        unowned = [
+            DeadLease(each.session_id, each.token or NO_TOKEN) for each in expired if each.session_id not in owners
+        ]
+        self.places.release_unowned(epoch, unowned)
+        for lease in unowned:
+            self.decisions.record("lease", lease.session_id, "freed", "passed, and SQL names no owner")
+        return self.judge(epoch, list(owners.values()))

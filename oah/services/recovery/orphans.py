@@ -1,0 +1,96 @@
+"""Check session owners against their Redis leases and SQL liveness marks.
+
+A fresh mark restores a missing lease. If neither store confirms the owner, the session is recovered. The read order is
+SQL (by the caller), Redis, then the clocks. If either store is unavailable, the error propagates and nothing is
+decided.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+
+from oah.core.model.epoch import EpochState
+from oah.core.model.ids import ClaimToken, EpochId, SessionId
+from oah.core.policy import orphan
+from oah.core.policy.orphan import Orphan, Restore
+from oah.ports.broker.protocol import Broker, LeaseView
+from oah.ports.store.protocol import OwnerRow
+from oah.services.decision_log import DecisionLog
+from oah.services.dispatch.placement import SessionPlacement
+from oah.services.recovery.clock_monitor import ClockMonitor
+from oah.services.recovery.recover import RecoverOwners, RecoveryResult
+
+
+@dataclass(frozen=True, slots=True)
+class OwnerCheckResult:
+    """The leases restored and owners recovered by one check."""
+
+    restored: int = 0
+    recovered: tuple[RecoveryResult, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class OwnerChecker:
+    """Applies `oah/core/policy/orphan.py` to owner rows, then restores leases or recovers runs."""
+
+    broker: Broker
+    places: SessionPlacement
+    recover: RecoverOwners
+    clocks: ClockMonitor
+    rules: orphan.Rules
+    decisions: DecisionLog
+    holder: str
+
+    def __call__(self, epoch: EpochId, rows: Sequence[OwnerRow]) -> OwnerCheckResult:
+        """Check the given rows. May raise `Unavailable` or `EpochMismatch` before or between commits."""
+        if not rows:
+            return OwnerCheckResult()
+        open_for = self._open_for(epoch)
+        leases = self.broker.get_leases(epoch, [row.session_id for row in rows])
+        on_hold = self.clocks.check()
+        ttls: dict[SessionId, timedelta] = {}
+        replaced_tokens: dict[SessionId, ClaimToken] = {}
+        fresh: list[OwnerRow] = []
+        orphans: list[OwnerRow] = []
+        for row, lease in zip(rows, leases, strict=True):
+            decision = orphan.evaluate_owner(self._view(row, lease, open_for, on_hold=on_hold), self.rules)
+            match decision:
+                case Orphan():
+                    orphans.append(row)
+                case Restore(life=life):
+                    fresh.append(row)
+                    ttls[row.session_id] = life
+                    if lease.token is not None and lease.token != row.token and _is_expired(lease):
+                        replaced_tokens[row.session_id] = lease.token
+                case _:
+                    pass
+        done = self.places.restore(epoch, fresh, ttls, replaced_tokens)
+        for row, restored in zip(fresh, done, strict=True):
+            if restored:
+                self.decisions.record(
+                    "lease", row.session_id, "restored", "mark is fresh", run_id=row.run_id, worker_id=row.worker_id
+                )
+        recovered = self.recover(orphans, cause="worker_lost", by=self.holder)
+        return OwnerCheckResult(sum(done), tuple(recovered))
+
+    def _open_for(self, epoch: EpochId) -> timedelta | None:
+        view = self.broker.read_epoch()
+        return view.open_for if view.id == epoch and view.state is EpochState.OPEN else None
+
+    @staticmethod
+    def _view(row: OwnerRow, lease: LeaseView, open_for: timedelta | None, *, on_hold: bool) -> orphan.View:
+        return orphan.View(
+            mark_age=row.age,
+            place=lease.place,
+            same_token=lease.token == row.token,
+            life=lease.life,
+            open_for=open_for,
+            on_hold=on_hold,
+        )
+
+
+def _is_expired(lease: LeaseView) -> bool:
+    """Return whether a lease has expired. An unexpired foreign lease is an in-flight claim and must be kept."""
+    return lease.life is not None and lease.life <= timedelta(0)

@@ -1,0 +1,162 @@
+"""Apply the recovery policy to the runs of dead workers in SQL, then update Redis.
+
+The caller has established that the worker is dead, either through `orphans.py` or by locking the worker's name and
+killing its leftover processes. An error for one run does not stop the rest of the batch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from oah.core.model.ids import WorkerId
+from oah.core.policy import recovery
+from oah.core.policy.recovery import Cancel, DropOwner, Fail, Quarantine, Requeue
+from oah.errors import EpochMismatch, LeaseError, OahError, Unavailable
+from oah.ports.broker.epochs import EpochSource
+from oah.ports.store.protocol import (
+    OwnerRow,
+    OwnerStore,
+    RecoveryAction,
+    RecoveryStore,
+    RecoveryWrite,
+    RunTransitionResult,
+)
+from oah.ports.telemetry import Telemetry
+from oah.services.decision_log import DecisionLog
+from oah.services.dispatch.placement import DeadLease, SessionPlacement
+
+_ACTIONS: dict[type[recovery.Decision], RecoveryAction] = {
+    Requeue: RecoveryAction.REQUEUE,
+    Fail: RecoveryAction.FAIL,
+    Quarantine: RecoveryAction.QUARANTINE,
+    Cancel: RecoveryAction.CANCEL,
+    DropOwner: RecoveryAction.DROP_OWNER,
+}
+
+_ACTION_LABELS = {
+    RecoveryAction.REQUEUE: "requeued",
+    RecoveryAction.FAIL: "failed",
+    RecoveryAction.QUARANTINE: "quarantined",
+    RecoveryAction.CANCEL: "cancelled",
+    RecoveryAction.DROP_OWNER: "freed",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryResult:
+    """The result for one owner row. `applied` is false after an error, a lost race, or if the owner is alive."""
+
+    owner: OwnerRow
+    action: RecoveryAction
+    reason: str
+    applied: bool
+    error: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RecoverOwners:
+    """Recovers a batch of orphaned sessions. Compare-and-set writes make retrying after `Unavailable` safe.
+
+    `rules` holds the deployment defaults, and `profiles` the overrides by profile name.
+    """
+
+    owner_store: OwnerStore
+    recovery_store: RecoveryStore
+    places: SessionPlacement
+    epochs: EpochSource
+    telemetry: Telemetry
+    rules: recovery.Rules
+    decisions: DecisionLog
+    profiles: Mapping[str, recovery.Override] = field(default_factory=dict)
+
+    def __call__(self, orphans: Sequence[OwnerRow], *, cause: str, by: str) -> list[RecoveryResult]:
+        """Recover the sessions and release their leases. `cause` is a reason such as `worker_lost`."""
+        if not orphans:
+            return []
+        writes = [self._decide(owner, cause=cause, by=by) for owner in orphans]
+        results = [self._record_result(write, reply) for write, reply in zip(writes, self._apply(writes), strict=True)]
+        applied = [DeadLease(each.owner.session_id, each.owner.token) for each in results if each.applied]
+        self._release_leases(applied)
+        return results
+
+    def recover_dead_workers(self, workers: Sequence[WorkerId], *, by: str) -> list[RecoveryResult]:
+        """Recover all sessions of workers whose process trees the caller has killed and verified empty."""
+        if not workers:
+            return []
+        return self(self.owner_store.list_owners_by_worker(workers), cause="worker_restarted", by=by)
+
+    def _decide(self, owner: OwnerRow, *, cause: str, by: str) -> RecoveryWrite:
+        view = recovery.View(owner.run_status, owner.recovery_attempts, owner.cancel_requested)
+        resolved = recovery.resolve(
+            self.rules,
+            run=owner.run_policy,
+            profile=self.profiles.get(owner.lane.profile, recovery.NO_OVERRIDE),
+            workspace=owner.workspace_policy,
+        )
+        decision = recovery.decide(view, resolved.rules)
+        return RecoveryWrite(
+            owner=owner,
+            action=_ACTIONS[type(decision)],
+            strategy=str(resolved.rules.strategy),
+            max_attempts=resolved.rules.max_attempts,
+            reason=_reason(decision, cause),
+            by=by,
+            policy_from=resolved.sources,
+        )
+
+    def _apply(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult | OahError]:
+        try:
+            return list(self.recovery_store.apply_recovery(writes))
+        except Unavailable:
+            raise
+        except OahError:
+            return [self._apply_one(write) for write in writes]
+
+    def _apply_one(self, write: RecoveryWrite) -> RunTransitionResult | OahError:
+        try:
+            return self.recovery_store.apply_recovery([write])[0]
+        except Unavailable:
+            raise
+        except OahError as error:
+            return error
+
+    def _record_result(self, write: RecoveryWrite, reply: RunTransitionResult | OahError) -> RecoveryResult:
+        owner = write.owner
+        if isinstance(reply, OahError):
+            self.decisions.record("recovery", owner.session_id, "error", reply.message, run_id=owner.run_id)
+            return RecoveryResult(owner, write.action, write.reason, applied=False, error=reply.message)
+        if not reply.applied:
+            self.telemetry.count("oah_writes_refused_total", write="recover")
+            return RecoveryResult(owner, write.action, write.reason, applied=False)
+        self.telemetry.count("oah_recoveries_total", decision=_ACTION_LABELS[write.action])
+        if write.action is RecoveryAction.QUARANTINE:
+            self.telemetry.count("oah_runs_quarantined_total")
+        self.decisions.record(
+            "recovery",
+            owner.session_id,
+            _ACTION_LABELS[write.action],
+            write.reason,
+            run_id=owner.run_id,
+            worker_id=owner.worker_id,
+        )
+        return RecoveryResult(owner, write.action, write.reason, applied=True)
+
+    def _release_leases(self, dead: Sequence[DeadLease]) -> None:
+        """Release the leases in Redis. The lease sweep, rehydration or reconciliation repairs any failure."""
+        try:
+            try:
+                self.places.release_unowned(self.epochs.current(), dead)
+            except EpochMismatch:
+                self.places.release_unowned(self.epochs.refresh(), dead)
+        except (Unavailable, LeaseError):
+            self.telemetry.count("oah_redis_errors_total", kind="other")
+
+
+def _reason(decision: recovery.Decision, cause: str) -> str:
+    """Return the policy's specific reason if it gave one, otherwise `cause`."""
+    match decision:
+        case Quarantine(reason=reason) | Cancel(reason=reason):
+            return reason
+        case Requeue() | Fail() | DropOwner():
+            return cause

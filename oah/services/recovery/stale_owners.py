@@ -1,0 +1,34 @@
+"""Periodically check every owner row with a stale liveness mark, independently of Redis's lease lists."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import timedelta
+
+from oah.core.model.ids import EpochId, SessionId
+from oah.ports.store.protocol import OwnerStore
+from oah.services.recovery.orphans import OwnerChecker, OwnerCheckResult
+
+
+@dataclass(frozen=True, slots=True)
+class StaleOwnerSweep:
+    """Finds stale owners whose Redis lease was flushed, lost or taken by another worker."""
+
+    store: OwnerStore
+    judge: OwnerChecker
+    lease: timedelta
+    page: int = 1_000
+
+    def __call__(self, epoch: EpochId, going_on: Callable[[], bool]) -> OwnerCheckResult:
+        """Check all stale owner rows, one page at a time. Raises `Unavailable` or `EpochMismatch`."""
+        total = OwnerCheckResult()
+        after: SessionId | None = None
+        while going_on():
+            rows = self.store.list_owners(stale_for=self.lease, limit=self.page, after=after)
+            result = self.judge(epoch, rows)
+            total = OwnerCheckResult(total.restored + result.restored, total.recovered + result.recovered)
+            if len(rows) < self.page:
+                break
+            after = rows[-1].session_id
+        return total

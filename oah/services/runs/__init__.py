@@ -1,0 +1,1 @@
+"""Use cases for runs and sessions: submission, cancellation, steps and child runs."""

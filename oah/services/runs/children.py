@@ -1,0 +1,123 @@
+"""Authorize an agent to create child sessions and to submit, read and cancel child runs.
+
+The agent authenticates with its run key, and its writes are fenced by its attempt. Unrelated resources are reported as
+not found. Children belong to the run, so a later attempt inherits those of earlier attempts.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.run import Run
+from oah.core.model.session import Session
+from oah.core.policy import admission, children
+from oah.errors import NotFound
+from oah.ports.clock import Clock, Ids
+from oah.ports.store.children import ParentAttempt
+from oah.ports.store.protocol import RunFence, RunStore, Store
+from oah.services.runs import sessions
+from oah.services.runs.submit import SubmitRequest
+
+
+@dataclass(frozen=True, slots=True)
+class ChildRunRules:
+    """Deployment-wide limits on child runs."""
+
+    bounds: children.ChildBounds = field(default_factory=children.ChildBounds)
+    reach: children.ChildAllowlist = field(default_factory=children.ChildAllowlist)
+
+
+@dataclass(frozen=True, slots=True)
+class ParentScope:
+    """The child sessions and runs that one attempt may access."""
+
+    store: Store
+    fence: RunFence
+    rules: ChildRunRules
+    own: Session
+    """The attempt's own session."""
+
+    @property
+    def workspace_id(self) -> WorkspaceId:
+        """The workspace shared by the parent and its children."""
+        return self.own.workspace_id
+
+    @property
+    def parent(self) -> ParentAttempt:
+        """The parent reference that fences child submits."""
+        fence = self.fence
+        return ParentAttempt(fence.session_id, fence.run_id, fence.attempt, fence.token, self.rules.bounds)
+
+    def session(self, session_id: SessionId) -> Session:
+        """Return a session created by this run. Raises `NotFound` for any other."""
+        if session_id == self.own.id:
+            raise NotFound(f"no session {session_id}")
+        return self._get_accessible_session(session_id)
+
+    def _get_accessible_session(self, session_id: SessionId) -> Session:
+        session = self.store.sessions.get_session(session_id, self.workspace_id)
+        if not children.can_submit_to(session, self.own, self.fence.run_id):
+            raise NotFound(f"no session {session_id}")
+        return session
+
+    def prepare_submit(self, asked: SubmitRequest) -> SubmitRequest:
+        """Validate a child submit and scope its idempotency key to this run.
+
+        Raises `Forbidden`, `NotFound`, `InvalidRequest` or `Conflict` (`own_session`).
+        """
+        children.resolve_parent(asked.parent_run_id, self.fence.run_id)
+        children.validate_child_run(asked.run_class, asked.on_busy)
+        self._get_accessible_session(asked.session_id)
+        key = admission.validate_idempotency_key(asked.idempotency_key)
+        return replace(asked, idempotency_key=None if key is None else _scope_idempotency_key(self.fence.run_id, key))
+
+    def create_session(
+        self,
+        asked: sessions.SessionRequest,
+        key: str | None,
+        *,
+        clock: Clock,
+        ids: Ids,
+        agents: Callable[[], frozenset[str]],
+        rules: admission.Rules,
+    ) -> tuple[Session, bool]:
+        """Create a child session, and return it with whether the idempotency key was already used.
+
+        Raises `Forbidden`, or any error from validating and storing the session.
+        """
+        if asked.workspace_id != self.workspace_id:
+            raise NotFound(f"no workspace '{asked.workspace_id[:80]}'")
+        session = sessions.prepare(self.store.access, clock, ids, asked, agents=agents, rules=rules)
+        self.rules.reach.check(session.lane, self.own.lane)
+        children.validate_child_session(asked.env, asked.worktree, self.own, wake=asked.wake)
+        if session.worktree is not None and not children.has_repository(session.worktree, self.own):
+            session = replace(session, worktree=None)  # drop the workspace's default worktree
+        session = replace(session, parent_run_id=self.fence.run_id)
+        if admission.validate_idempotency_key(key) is not None:
+            session = replace(session, id=SessionId(f"ses_{_digest(self.fence.run_id, str(key))[:26]}"))
+        return self.store.child_runs.open_child_session(session, self.parent)
+
+
+def load_parent_scope(store: Store, fence: RunFence, rules: ChildRunRules) -> ParentScope:
+    """Load the scope of the attempt identified by `fence`. Raises `NotFound` or `Unavailable`."""
+    return ParentScope(store, fence, rules, store.sessions.get_session(fence.session_id, None))
+
+
+def get_child_run(store: RunStore, parent: RunId, run_id: RunId) -> Run:
+    """Return a child of `parent`. Raises `NotFound` if the run is missing or has another parent."""
+    run = store.get_run(run_id, None)
+    if run.parent_run_id != parent:
+        raise NotFound(f"no run {run_id}")
+    return run
+
+
+def _scope_idempotency_key(run_id: RunId, key: str) -> str:
+    """Prefix an idempotency key so that it cannot collide with another run's keys."""
+    return f"{run_id}:{_digest(run_id, key)}"
+
+
+def _digest(run_id: RunId, key: str) -> str:
+    return hashlib.sha256(f"{run_id}\n{key}".encode()).hexdigest()

@@ -1,0 +1,60 @@
+"""Validate and store answers to an agent's questions, then notify the owning worker.
+
+The run resumes when its worker has a free slot. An invalid answer is rejected with the list of valid choices.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import dataclass
+
+from oah.core.model.question import Question, question_from_dict
+from oah.core.model.run import Run, Step
+from oah.core.policy import admission
+from oah.errors import InvalidRequest, Unavailable
+from oah.ports.broker.protocol import Broker
+from oah.ports.store.protocol import RunStore
+from oah.ports.store.questions import QuestionStore
+from oah.ports.store.steps import RunCaller
+
+
+@dataclass(frozen=True, slots=True)
+class QuestionService:
+    """Question operations for one caller and one run."""
+
+    question_store: QuestionStore
+    run_store: RunStore
+    broker: Broker
+    rules: admission.Rules
+    inside: RunCaller
+
+    def question(self) -> Step | None:
+        """Return the agent's open question, if any. Raises `NotFound`."""
+        return self.question_store.get_open_question(self.inside)
+
+    def answer(self, asked: Step, text: str, *, number: int | None) -> Run:
+        """Store an answer and return the run, which now waits for a slot.
+
+        `number` identifies the question; None means the current one. Raises `InvalidRequest` (`answer_unfit`) or
+        `Conflict` (`question_over`, `already_answered`, `run_not_waiting`).
+        """
+        question = question_from_dict(asked.data["question"])
+        admission.validate_run_input(text, self.rules)
+        admission.validate_typed_text(text)
+        if number in (None, asked.number) and not question.accepts(text):
+            raise InvalidRequest(
+                "that is no answer to what the program asks", code="answer_unfit", hint=_format_choices(question)
+            )
+        chosen = question.match_choice(text)
+        given = text if chosen is None else chosen.key
+        owner = self.question_store.answer_question(self.inside, asked.number if number is None else number, given)
+        if owner is not None:
+            with contextlib.suppress(Unavailable):
+                self.broker.notify_workers([owner])
+        return self.run_store.get_run(self.inside.run_id, self.inside.workspace_id)
+
+
+def _format_choices(question: Question) -> str:
+    """Describe the valid answers for an error hint."""
+    offered = [f"{choice.key} ({choice.words})" for choice in question.choices]
+    return "; ".join([*offered, *(["any text"] if question.free else [])])[:2_000]

@@ -1,0 +1,230 @@
+"""Create, update, close, pause and resume sessions."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from oah.core.model.home import Worktree, is_valid_git_ref
+from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
+from oah.core.model.lane import Lane
+from oah.core.model.message import WakeMode
+from oah.core.model.session import EnvValue, HoldReason, Session, SessionState
+from oah.core.policy import admission
+from oah.errors import InvalidRequest, LeaseError, Unavailable
+from oah.ports.broker.protocol import Broker, HoldRequest
+from oah.ports.clock import Clock, Ids
+from oah.ports.store.commands import CommandKind, CommandStore
+from oah.ports.store.protocol import AccessStore, SessionStore, Store
+from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
+from oah.services.runs.cancel import cancel
+
+DEFAULT_POOL = "default"
+MAX_CANCELS_ON_CLOSE = 1_000
+"""Maximum runs cancelled on close. Matches the default limit on queued runs per session."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SessionRequest:
+    """An unvalidated request to create a session."""
+
+    agent: str
+    workspace_id: WorkspaceId
+    pool: str = DEFAULT_POOL
+    title: str | None = None
+    cwd: str | None = None
+    worktree: Worktree | None = None
+    env: Mapping[str, EnvValue] = field(default_factory=dict)
+    labels: Mapping[str, str] = field(default_factory=dict)
+    metadata: Mapping[str, Any] = field(default_factory=dict)
+    wake: WakeMode = WakeMode.LAZY
+
+
+def create(
+    access_store: AccessStore,
+    session_store: SessionStore,
+    clock: Clock,
+    ids: Ids,
+    asked: SessionRequest,
+    *,
+    agents: Callable[[], frozenset[str]],
+    rules: admission.Rules,
+) -> Session:
+    """Create an open session.
+
+    Raises `InvalidRequest` (`unknown_agent`), `PayloadTooLarge`, or `NotFound` for an unknown workspace.
+    """
+    return session_store.create_session(prepare(access_store, clock, ids, asked, agents=agents, rules=rules))
+
+
+def prepare(
+    store: AccessStore,
+    clock: Clock,
+    ids: Ids,
+    asked: SessionRequest,
+    *,
+    agents: Callable[[], frozenset[str]],
+    rules: admission.Rules,
+) -> Session:
+    """Validate a request and build an unsaved session.
+
+    Reads SQL only for the workspace's default worktree. Raises the same errors as `create`.
+    """
+    lane, changes = validate_request(asked, agents=agents, rules=rules)
+    worktree = asked.worktree
+    if worktree is None and asked.cwd is None:
+        worktree = store.get_workspace(asked.workspace_id).worktree
+    return Session(
+        id=SessionId(ids.new("ses")),
+        workspace_id=asked.workspace_id,
+        lane=lane,
+        state=SessionState.OPEN,
+        created_at=clock.now(),
+        wake=asked.wake,
+        worktree=worktree,
+        **changes,
+    )
+
+
+def validate_request(
+    asked: SessionRequest, *, agents: Callable[[], frozenset[str]], rules: admission.Rules
+) -> tuple[Lane, dict[str, Any]]:
+    """Validate a request and return its lane and user-supplied fields. Raises the same errors as `create`."""
+    lane = Lane(admission.validate_name(asked.pool, what="pool"), admission.validate_name(asked.agent, what="agent"))
+    known = agents()
+    if lane.profile not in known:
+        raise InvalidRequest(
+            f"no agent '{lane.profile}' is known",
+            code="unknown_agent",
+            hint=f"known: {', '.join(sorted(known)) or '-'}",
+        )
+    changes = validate_fields(
+        {"title": asked.title, "cwd": asked.cwd, "env": asked.env, "labels": asked.labels, "metadata": asked.metadata},
+        rules,
+    )
+    if asked.worktree is not None:
+        if asked.cwd is not None:
+            raise InvalidRequest("a session has a cwd or a worktree, not both")
+        check_worktree(asked.worktree)
+    return lane, changes
+
+
+def check_worktree(worktree: Worktree) -> None:
+    """Validate a worktree's syntax, or raise `InvalidRequest`. Only the worker can check the repository."""
+    admission.validate_text(worktree.repo, what="worktree.repo", limit=4096, empty=False)
+    if not worktree.repo.startswith("/"):
+        raise InvalidRequest("worktree.repo must be an absolute path")
+    if worktree.ref is not None and not is_valid_git_ref(worktree.ref):
+        raise InvalidRequest("worktree.ref must name a branch, tag or commit")
+
+
+def update(
+    store: SessionStore,
+    session_id: SessionId,
+    workspace_id: WorkspaceId | None,
+    changes: Mapping[str, Any],
+    *,
+    rules: admission.Rules,
+) -> Session:
+    """Update a session's editable fields. Raises `NotFound`, `InvalidRequest` or `PayloadTooLarge`."""
+    return store.update_session(session_id, workspace_id, validate_fields(changes, rules))
+
+
+def validate_fields(changes: Mapping[str, Any], rules: admission.Rules) -> dict[str, Any]:
+    """Validate user-supplied session fields. Raises `InvalidRequest` or `PayloadTooLarge`."""
+    for name, value in changes.items():
+        if value is None:
+            continue
+        match name:
+            case "title":
+                admission.validate_text(value, what=name, limit=rules.title_bytes)
+            case "cwd":
+                admission.validate_text(value, what=name, limit=4096, empty=False)
+                if not value.startswith("/"):
+                    raise InvalidRequest("cwd must be an absolute path")
+            case "wake":
+                WakeMode(value)
+            case "env":
+                admission.validate_environment(value, rules)
+            case _:
+                admission.validate_document(value, what=name, rules=rules)
+    return dict(changes)
+
+
+def close(
+    store: Store,
+    broker: Broker,
+    epoch: EpochId | None,
+    session_id: SessionId,
+    workspace_id: WorkspaceId | None,
+    *,
+    cancelling: bool,
+    by: str,
+    children_of: RunId | None = None,
+) -> Session:
+    """Close a session to new runs.
+
+    With `cancelling`, its runs are cancelled. `children_of` restricts that to one run's children and lets the others
+    finish. Raises `NotFound`, or `Conflict` (`session_busy`) if a run is active and `cancelling` is false.
+    """
+    session = store.sessions.get_session(session_id, workspace_id)
+    if session.state is SessionState.CLOSED:
+        return session
+    # Close first, so that no run can be submitted after the last cancellation.
+    closing = store.sessions.close_session(session_id, workspace_id, cancelling=cancelling)
+    _close_warm_agent(store.commands, broker, session_id, by=by)
+    if not cancelling or closing.state is SessionState.CLOSED:
+        return closing
+    for run in store.runs.list_session_queue(session_id, limit=MAX_CANCELS_ON_CLOSE):
+        if children_of is None or run.parent_run_id == children_of:
+            cancel(store, broker, epoch, run.id, workspace_id, by=by)
+    return store.sessions.get_session(session_id, workspace_id)
+
+
+def _close_warm_agent(store: CommandStore, broker: Broker, session_id: SessionId, *, by: str) -> None:
+    """Ask the worker to close the warm agent after the last run. The idle timeout is the fallback."""
+    with contextlib.suppress(Unavailable, LeaseError):
+        owner = store.send_session_command(session_id, CommandKind.CLOSE, by=by)
+        if owner is not None:
+            broker.notify_workers([owner], quick=True)
+
+
+def pause(
+    store: SessionStore, broker: Broker, epoch: EpochId | None, session_id: SessionId, workspace_id: WorkspaceId | None
+) -> Session:
+    """Stop starting the session's runs; an active run continues. Raises `NotFound` or `Unavailable` (SQL)."""
+    session = store.hold_session(session_id, workspace_id, HoldReason.PAUSED, until_in=None)
+    if epoch is not None:
+        try:
+            broker.hold(epoch, [HoldRequest(session_id, tuple(session.holds), None)])
+        except (Unavailable, LeaseError):
+            return session  # SQL enforces the hold at start
+    return session
+
+
+def resume(
+    store: Store,
+    broker: Broker,
+    epoch: EpochId | None,
+    session_id: SessionId,
+    workspace_id: WorkspaceId | None,
+    *,
+    unkillable: bool = False,
+) -> Session:
+    """Resume a paused session. Raises `NotFound` or `Unavailable` (SQL).
+
+    Set `unkillable` to also clear that hold, after confirming that the process is gone.
+    """
+    session = store.sessions.unhold_session(session_id, workspace_id, HoldReason.PAUSED)
+    if unkillable:
+        session = store.sessions.unhold_session(session_id, workspace_id, HoldReason.UNKILLABLE)
+    if epoch is not None:
+        try:
+            SessionPlacement(store, broker).put(
+                epoch, [force_ready_if_unheld(each) for each in store.queues.get_queued_sessions([session_id], epoch)]
+            )
+        except (Unavailable, LeaseError):
+            return session  # reconciliation will make it ready
+    return session

@@ -1,0 +1,1 @@
+"""Use cases for measuring worker pools and changing their size automatically."""

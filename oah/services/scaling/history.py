@@ -1,0 +1,168 @@
+"""Record a pool's scaling decisions and metrics, skipping consecutive duplicates."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, replace
+from datetime import timedelta
+from typing import Any
+
+from oah.core.policy.scaling import Decision, History, Rules, Signals
+from oah.errors import OahError
+from oah.ports.clock import Ids
+from oah.ports.store.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome, ScalingStore
+from oah.ports.telemetry import Telemetry
+from oah.services.monitoring.pool_load import PoolView
+from oah.services.scaling.observation import PoolObservation
+
+_DURATIONS = ("oldest_wait", "wait_p95")
+EXTERNAL_RESIZE_REASON = "outside"
+"""Decision reason for a resize made outside the autoscaler."""
+
+UNAPPLIED_OUTCOMES = (ScaleOutcome.FAILED, ScaleOutcome.HELD)
+
+
+def serialize_inputs(
+    view: PoolView, signals: Signals, decision: Decision, rules: Rules, *, staying: int
+) -> dict[str, Any]:
+    """Serialize the policy's inputs and computed pressures. `staying` is the size without departing workers."""
+    counts = {name: value for name, value in asdict(signals).items() if name not in _DURATIONS}
+    waits = {f"{name}_seconds": _seconds(getattr(signals, name)) for name in _DURATIONS}
+    return {
+        **counts,
+        **waits,
+        "staying": staying,
+        "reporting": len(view.workers),
+        "capped": view.capped,
+        "unserved": view.unserved,
+        "bound": sum(view.bound.values()),
+        "doubts": list(view.doubts),
+        "minimum": rules.minimum,
+        "maximum": rules.maximum,
+        "per_unit": rules.per_unit,
+        "slots_per_unit": rules.slots_per_unit,
+        "capacities": sorted({each.capacity for each in view.workers}),
+        "suggested": decision.suggested,
+        "pressures": dict(decision.pressures),
+        "strained": decision.history.strained is not None and decision.history.strained == decision.history.last_up,
+    }
+
+
+def serialize_target_error(error: OahError) -> dict[str, Any]:
+    """Serialize a target error for a decision's details."""
+    return {"error": error.message, "code": error.code}
+
+
+def restore_history(rows: Sequence[ScaleDecision], *, today: float, now: float) -> History:
+    """Restore the policy's history from decisions ordered newest first.
+
+    `db_now` is the database time, and `now` is the same instant on the policy's clock.
+    """
+
+    def moment(found: Sequence[ScaleDecision]) -> float | None:
+        return now - max(0.0, today - found[0].at.timestamp()) if found else None
+
+    ours = [row for row in rows if row.outcome not in UNAPPLIED_OUTCOMES and row.reason != EXTERNAL_RESIZE_REASON]
+    done = [row for row in ours if row.desired != _remaining_size(row)]
+    grown = [row for row in done if row.desired > _remaining_size(row)]
+    strained = [row for row in grown if row.inputs.get("strained")]
+    return History(last_up=moment(grown), last_change=moment(done), started=bool(rows), strained=moment(strained))
+
+
+def _remaining_size(row: ScaleDecision) -> int:
+    found: Mapping[str, Any] = row.inputs
+    return int(found.get("staying", row.current))
+
+
+def _seconds(value: timedelta | None) -> float | None:
+    return None if value is None else value.total_seconds()
+
+
+log = logging.getLogger(__name__)
+
+_UNIT_LABELS = ("size", "desired", "going", "reporting")
+
+
+class ScalingRecorder:
+    """Records scaling activity for one pool and leader. Not thread-safe."""
+
+    def __init__(
+        self, store: ScalingStore, ids: Ids, telemetry: Telemetry, *, pool: str, target: str, holder: str
+    ) -> None:
+        self._store = store
+        self._ids = ids
+        self._telemetry = telemetry
+        self._pool = pool
+        self._target = target
+        self._holder = holder
+        self.reset()
+
+    def reset(self) -> None:
+        """Reset the state for a new leadership term."""
+        self.failure: str | None = None
+        """The target's latest error message, while it keeps failing."""
+        self.recorded_size: int | None = None
+        """The last target size checked against the stored decisions."""
+        self._size = 0
+
+    def clear(self) -> None:
+        """Remove the gauges after losing leadership."""
+        for what in _UNIT_LABELS:
+            self._telemetry.remove_gauge("oah_scale_units", pool=self._pool, what=what)
+
+    def build_decision(self, current: int, desired: int, reason: str, outcome: ScaleOutcome) -> NewDecision:
+        """Build an unsaved decision row."""
+        return NewDecision(
+            id=self._ids.new("dec"),
+            pool=self._pool,
+            target=self._target,
+            holder=self._holder,
+            current=current,
+            desired=desired,
+            reason=str(reason),
+            outcome=outcome,
+        )
+
+    def record_outcome(self, row: ScaleDecision, outcome: ScaleOutcome, detail: Mapping[str, Any]) -> None:
+        """Store a decision's outcome and count it."""
+        self._store.update_decision(row, outcome=outcome, detail=detail, going=row.going, by=self._holder)
+        self._telemetry.count("oah_scale_decisions_total", pool=self._pool, reason=row.reason, outcome=str(outcome))
+
+    def record_recommendation(
+        self, look: PoolObservation, decision: Decision, decision_inputs: Mapping[str, Any]
+    ) -> None:
+        """Record a decision for a pool without a target, if the desired size has changed."""
+        rows = self._store.list_scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items
+        if decision.desired == (rows[0].desired if rows else look.state.size):
+            return
+        row = self.build_decision(look.state.size, decision.desired, decision.reason, ScaleOutcome.HELD)
+        self._store.add_decision(replace(row, inputs=decision_inputs, detail={"why": "there is no target"}))
+        self._telemetry.count("oah_scale_decisions_total", pool=self._pool, reason=row.reason, outcome=str(row.outcome))
+
+    def record_external_resize(self, size: int) -> None:
+        """Record an external resize if the size differs from the last completed decision."""
+        rows = self._store.list_scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items
+        if rows and rows[0].outcome is ScaleOutcome.SCALED and rows[0].desired != size:
+            self._store.add_decision(
+                self.build_decision(rows[0].desired, size, EXTERNAL_RESIZE_REASON, ScaleOutcome.SCALED)
+            )
+        self.recorded_size = size
+
+    def record_failure(self, error: OahError) -> None:
+        """Count a target failure. Log and store it only if it differs from the ongoing failure."""
+        self._telemetry.count("oah_scale_target_failures_total", pool=self._pool, target=self._target)
+        if error.message == self.failure:
+            return
+        self.failure = error.message
+        log.error("target %s of pool %s: %s", self._target, self._pool, error.message)
+        row = self.build_decision(self._size, self._size, "target", ScaleOutcome.FAILED)
+        self._store.add_decision(replace(row, detail=serialize_target_error(error)))
+
+    def update_gauges(self, look: PoolObservation, decision: Decision) -> None:
+        """Update the pool size gauges."""
+        self._size = look.state.size
+        reporting = sum(1 for each in look.members if each.report is not None)
+        seen = (look.state.size, decision.desired, len(look.departing), reporting)
+        for what, count in zip(_UNIT_LABELS, seen, strict=True):
+            self._telemetry.gauge("oah_scale_units", count, pool=self._pool, what=what)

@@ -1,0 +1,191 @@
+"""Collect the autoscaler's inputs: target state, worker reports and the open decision."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+
+from oah.core.model.scaling import PendingRemoval
+from oah.core.model.worker import WorkerReport
+from oah.core.policy.scale_down import Member
+from oah.errors import Broken, Conflict, OahError, Unavailable
+from oah.ports.clock import Clock
+from oah.ports.store.protocol import Store
+from oah.ports.store.scaling import NO_SCALE_TARGET, ScaleDecision, ScaleTarget, TargetState
+from oah.services.monitoring.pool_load import PoolLoadReader, PoolView, usable_slots
+
+RETRY_INTERVAL = timedelta(seconds=15)
+"""Time after which an ignored drain command is resent, or an unconfirmed removal is treated as failed."""
+
+
+ROLLOUT_IN_PROGRESS = "a rolling restart is under way"
+"""Blocks scale-down during a rollout, so that the two do not remove workers concurrently."""
+
+NAME_MISMATCH = "workers report under other names than those of the target: none of its members is known"
+"""Blocks scale-down when names do not match, because busy workers would be mistaken for dead ones."""
+
+MISSING_TIMEOUT = timedelta(seconds=60)
+"""How long to wait for missing units, or for another target's decision, before giving up."""
+
+
+class TargetFailed(Exception):
+    """A scale target call failed. `cause` is the original error."""
+
+    def __init__(self, cause: OahError) -> None:
+        super().__init__(cause.message)
+        self.cause = cause
+
+
+@contextlib.contextmanager
+def wrap_target_errors() -> Iterator[None]:
+    """Convert errors from a target call to `TargetFailed`."""
+    try:
+        yield
+    except (Unavailable, Broken, Conflict) as error:
+        raise TargetFailed(error) from error
+
+
+@dataclass(frozen=True, slots=True)
+class PoolObservation:
+    """The state observed in one autoscaler pass. `open` is the unfinished decision, if any."""
+
+    state: TargetState
+    view: PoolView
+    members: tuple[Member, ...]
+    open: ScaleDecision | None
+    lacking: timedelta = timedelta(0)
+    """How long requested units have been missing from the target."""
+    foreign_for: timedelta | None = None
+    """How long the open decision has belonged to another target, or None if it does not."""
+
+    @property
+    def reliable(self) -> bool:
+        """Whether the observation is reliable enough for scaling down."""
+        return self.view.signals.sure
+
+    @property
+    def membership_stable(self) -> bool:
+        """Whether all requested units exist or have timed out. Until then, the target's removal order is unknown."""
+        return not self.pending_units or self.lacking >= MISSING_TIMEOUT
+
+    @property
+    def departing(self) -> dict[str, PendingRemoval]:
+        """Members chosen for removal, by name."""
+        return {each.name: each.going for each in self.members if each.going is not None}
+
+    @property
+    def remaining_size(self) -> int:
+        """The size after all departing members are removed."""
+        return self.state.size - len(self.departing)
+
+    @property
+    def pending_units(self) -> int:
+        """The number of requested units that do not exist yet."""
+        return max(0, self.state.size - len(self.state.members))
+
+    def count_starting(self, longest: timedelta) -> int:
+        """Count units that are still starting: not yet created, or silent for less than `longest`."""
+        silent = [each for each in self.members if each.report is None and each.going is None]
+        return self.pending_units + sum(1 for each in silent if each.silent < longest)
+
+    def get_member(self, name: str) -> Member:
+        """Return the named member, or a placeholder if it is unknown."""
+        return next((each for each in self.members if each.name == name), Member(name=name))
+
+
+class PoolObserver:
+    """Observes a pool and tracks how long conditions have persisted. Not thread-safe."""
+
+    def __init__(
+        self, store: Store, signals: PoolLoadReader, target: ScaleTarget | None, clock: Clock, pool: str
+    ) -> None:
+        self._store = store
+        self._signals = signals
+        self._target = target
+        self._clock = clock
+        self._pool = pool
+        self._timers: dict[str, dict[str, float]] = {}
+
+    def reset(self) -> None:
+        """Reset the timers for a new leadership term."""
+        self._timers.clear()
+
+    def observe(self) -> PoolObservation:
+        """Observe the pool. Raises `TargetFailed`, or `Unavailable` for SQL; a Redis outage makes it unreliable."""
+        target = self._target
+        with wrap_target_errors():
+            state = None if target is None else target.read()
+        view = self._signals.view(self._pool)
+        if any(each.pool == self._pool for each in self._store.rollouts.list_open_rollouts()):
+            view = replace(view, signals=replace(view.signals, sure=False), doubts=(*view.doubts, ROLLOUT_IN_PROGRESS))
+        if state is None:  # without a target, use the live workers
+            state = TargetState(len(view.workers), {each.name: each.id for each in view.workers})
+        row = self._store.scaling.get_open_decision(self._pool)
+        db_now = None if row is None else self.database_now()
+        reports = {
+            each.name: each
+            for each in sorted(view.workers, key=lambda each: each.started_at)
+            if state.host in (None, each.host)
+        }
+        view = _restrict_to_target(view, state)
+        for timers in self._timers.values():
+            for name in [each for each in timers if each and each not in state.members]:
+                del timers[name]
+        members = tuple(self._build_member(name, reports.get(name), row, db_now) for name in state.members)
+        observation = PoolObservation(state, view, members, row)
+        foreign = row is not None and row.target != (NO_SCALE_TARGET if target is None else target.name)
+        foreign_for = timedelta(seconds=self.track_duration("foreign", "", holds=foreign))
+        lacking = timedelta(seconds=self.track_duration("lacking", "", holds=observation.pending_units > 0))
+        return replace(observation, lacking=lacking, foreign_for=foreign_for if foreign else None)
+
+    def track_duration(self, what: str, name: str, *, holds: bool) -> float:
+        """Return the seconds for which this leader has seen a condition hold, resetting it when false."""
+        timers = self._timers.setdefault(what, {})
+        if not holds:
+            timers.pop(name, None)
+            return 0.0
+        now = self._clock.monotonic()
+        return now - timers.setdefault(name, now)
+
+    def database_now(self) -> datetime:
+        """Return the database's current time."""
+        return datetime.fromtimestamp(self._store.now(), UTC)
+
+    def _build_member(
+        self, name: str, report: WorkerReport | None, row: ScaleDecision | None, today: datetime | None
+    ) -> Member:
+        silent = self.track_duration("silent", name, holds=report is None)
+        departure = None if row is None else row.going.get(name)
+        removing = self.track_duration("removing", name, holds=departure is not None and departure.removing)
+        member = Member(name=name, report=report, silent=timedelta(seconds=silent))
+        if departure is None or today is None:
+            return member
+        if report is not None and not departure.ours and not member.is_unschedulable:
+            return member  # an external cordon was lifted
+        if removing >= RETRY_INTERVAL.total_seconds():
+            departure = replace(departure, removing=False)
+        return replace(member, going=departure, chosen=today - departure.since)
+
+
+def _restrict_to_target(view: PoolView, state: TargetState) -> PoolView:
+    """Restrict a pool's signals to the workers that the target manages.
+
+    Load and capacity on other workers are subtracted. Sessions bound to the target's host are added, because new
+    workers would start there.
+    """
+    # Match by name: a crashed incarnation may still be registered, and SQL may still count its runs.
+    others = [each for each in view.workers if each.name not in state.members or state.host not in (None, each.host)]
+    if others and state.members and len(others) == len(view.workers):
+        return replace(view, signals=replace(view.signals, sure=False), doubts=(*view.doubts, NAME_MISMATCH))
+    signals = view.signals
+    if state.host is not None:
+        signals = replace(signals, ready=signals.ready + view.bound.get(state.host, 0))
+    signals = replace(
+        signals,
+        running=max(0, signals.running - sum(each.used_slots for each in others)),
+        slots=max(0, signals.slots - sum(usable_slots(each) for each in others)),
+        idle_slots=max(0, signals.idle_slots - sum(each.free_slots for each in others)),
+    )
+    return replace(view, signals=signals)

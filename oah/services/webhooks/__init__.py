@@ -1,0 +1,1 @@
+"""Use cases for webhook endpoints and the delivery of events to them."""

@@ -1,0 +1,144 @@
+"""Create, update and test webhook endpoints. Signing secrets are returned only once."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any
+
+from oah.core.model.ids import WorkspaceId
+from oah.core.policy import admission, webhooks
+from oah.core.policy import egress as addresses
+from oah.core.policy import webhook_signatures as signatures
+from oah.errors import InvalidRequest, Unavailable
+from oah.ports.clock import Ids
+from oah.ports.store.jobs import JobQueue
+from oah.ports.store.webhooks import DeliveryStore, NewWebhook, Webhook, WebhookDelivery, WebhookStore
+
+log = logging.getLogger(__name__)
+
+TASK = "webhook"
+"""Task name for webhook delivery, handled by `DeliverWebhook`."""
+NON_NULLABLE_FIELDS = ("url", "events", "timeout_seconds", "secret", "active")
+MAX_WEBHOOK_TIMEOUT = timedelta(seconds=30)
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """Allowed webhook destinations and the default request timeout."""
+
+    addresses: addresses.Rules = field(default_factory=addresses.Rules)
+    timeout: timedelta = timedelta(seconds=10)
+
+
+@dataclass(frozen=True, slots=True)
+class CreatedWebhook:
+    """A new webhook and its signing secret, which is not returned again."""
+
+    webhook: Webhook
+    secret: str
+
+
+def create(
+    store: WebhookStore,
+    ids: Ids,
+    limits: Limits,
+    *,
+    workspace_id: WorkspaceId,
+    url: str,
+    events: Iterable[str] | None,
+    description: str | None,
+    timeout_seconds: float | None,
+    secret: str | None,
+    by: str,
+) -> CreatedWebhook:
+    """Create a webhook.
+
+    Raises `NotFound`, or `InvalidRequest` with a code such as `invalid_url`, `address_refused` or `unknown_event`.
+    """
+    given = {"url": url, "description": description, "timeout_seconds": timeout_seconds, "secret": secret}
+    options = _validate_fields({name: value for name, value in given.items() if value is not None}, limits)
+    secret = secret or signatures.encode_secret(bytes.fromhex(ids.nonce() + ids.nonce()))
+    webhook = store.create_webhook(
+        NewWebhook(
+            id=ids.new("wh"),
+            workspace_id=workspace_id,
+            url=url,
+            secret=secret,
+            events=webhooks.validate_subscription(events),
+            timeout=options.get("timeout", limits.timeout),
+            description=description,
+            by=by,
+        )
+    )
+    return CreatedWebhook(webhook, secret)
+
+
+def update(
+    store: WebhookStore,
+    limits: Limits,
+    webhook_id: str,
+    workspace_id: WorkspaceId | None,
+    changes: Mapping[str, Any],
+    *,
+    by: str,
+) -> Webhook:
+    """Update the given fields. Raises the same errors as `create`."""
+    return store.update_webhook(webhook_id, workspace_id, _validate_fields(changes, limits), by=by)
+
+
+def _validate_fields(changes: Mapping[str, Any], limits: Limits) -> dict[str, Any]:
+    validated = dict(changes)
+    for name in NON_NULLABLE_FIELDS:
+        if name in validated and validated[name] is None:
+            raise InvalidRequest(f"{name} cannot be null")
+    if "url" in validated:
+        addresses.validate_target(addresses.parse_target_url(validated["url"]), limits.addresses)
+    if "events" in validated:
+        validated["events"] = webhooks.validate_subscription(validated["events"])
+    if validated.get("description") is not None:
+        admission.validate_text(validated["description"], what="description", limit=2_000)
+    if "secret" in validated:
+        signatures.decode_secret(validated["secret"])
+    if "timeout_seconds" in validated:
+        validated["timeout"] = _validate_timeout(validated.pop("timeout_seconds"))
+    return validated
+
+
+def _validate_timeout(seconds: float) -> timedelta:
+    if not 0.1 <= seconds <= MAX_WEBHOOK_TIMEOUT.total_seconds():
+        raise InvalidRequest(f"timeout_seconds must be 0.1 to {MAX_WEBHOOK_TIMEOUT.total_seconds():g}")
+    return timedelta(seconds=seconds)
+
+
+def send_test(
+    store: DeliveryStore, queue: JobQueue, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str
+) -> WebhookDelivery:
+    """Queue a test delivery that is not retried. Raises `NotFound` or `Conflict` (`webhook_inactive`)."""
+    delivery = store.add_test_delivery(webhook_id, workspace_id, by=by)
+    _enqueue(queue, webhook_id)
+    return delivery
+
+
+def redeliver(
+    store: DeliveryStore,
+    queue: JobQueue,
+    webhook_id: str,
+    delivery_id: str,
+    workspace_id: WorkspaceId | None,
+    *,
+    by: str,
+) -> WebhookDelivery:
+    """Queue a delivery again, whatever its state. Raises `NotFound` or `Conflict` (`webhook_inactive`)."""
+    delivery = store.redeliver(webhook_id, delivery_id, workspace_id, by=by)
+    _enqueue(queue, webhook_id)
+    return delivery
+
+
+def _enqueue(queue: JobQueue, webhook_id: str) -> None:
+    try:
+        queue.enqueue(TASK, webhook_id)
+    except Unavailable as error:
+        log.warning("webhook %s is told to the queue later: %s", webhook_id, error)

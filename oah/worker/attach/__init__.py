@@ -1,0 +1,1 @@
+"""Serve live terminals to the API over the worker's private endpoint."""

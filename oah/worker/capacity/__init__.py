@@ -1,0 +1,1 @@
+"""Slots of a worker: their threads, their number and their division between lanes."""

@@ -1,0 +1,1 @@
+"""Apply commands to a worker and its runs: cancel, steer, cordon, drain and shut down."""

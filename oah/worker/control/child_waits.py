@@ -1,0 +1,91 @@
+"""Free the slot of a run while it waits for its children. Its turn continues in its own thread.
+
+The wait is stored in SQL, and a command announces it. Meanwhile the session is parked in Redis and counts against no
+cap. When the last child ends, it becomes claimable in the `resume` class, ahead of new work. The run returns to
+`running` only once it has a slot, which is the state its agent waits for.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+
+from oah.core.model.ids import SessionId
+from oah.errors import LeaseError, Unavailable
+from oah.ports.broker.protocol import FreeRequest, TargetPlacement
+from oah.ports.store.commands import WorkerCommand
+from oah.worker.capacity.slots import Slots
+from oah.worker.context import WorkerContext
+from oah.worker.control.run_commands import RunCommandHandler
+from oah.worker.state.assignments import Assignment
+from oah.worker.state.lease_table import LeaseTable
+from oah.worker.state.waiting_runs import WaitingRuns
+
+
+class ChildWaitHandler:
+    """Thread-safe handler that lends the slots of waiting parent runs."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        slots: Slots,
+        waiting: WaitingRuns,
+        run_commands: RunCommandHandler,
+        *,
+        freed: Callable[[], None],
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._slots = slots
+        self._waiting = waiting
+        self._freed = freed
+        run_commands.lend = self.lend
+        self._lock = threading.Lock()
+        self._pending_parks: dict[SessionId, FreeRequest] = {}
+        """Sessions parked locally but not yet in Redis."""
+
+    def __call__(self) -> None:
+        """Retry pending Redis updates and poll all waiting runs. The loop retries on `Unavailable`."""
+        self._flush_parks()
+        self._waiting()
+
+    def lend(self, command: WorkerCommand) -> None:
+        """Lend a run's slot unless its turn has ended. On `Unavailable`, Redis is updated later."""
+        assignment = self._find_assignment(command)
+        if assignment is None or not self._table.set_waiting_for_children(assignment.fence):
+            return
+        fence = assignment.fence
+        assignment.lent = int(command.data["number"])
+        self._waiting.add_child_wait(assignment)
+        if not self._slots.lend(assignment):  # the turn has just ended
+            self._waiting.remove_child_wait(assignment)
+            return
+        with self._lock:
+            self._pending_parks[fence.session_id] = FreeRequest(fence.session_id, fence.token, TargetPlacement.PARKED)
+        self._freed()
+        self._flush_parks()
+
+    def _find_assignment(self, command: WorkerCommand) -> Assignment | None:
+        for assignment in self._slots.working:
+            if (assignment.fence.run_id, assignment.fence.attempt) == (command.run_id, command.attempt):
+                return assignment
+        return None
+
+    def _flush_parks(self) -> None:
+        with self._lock:
+            frees = [
+                free for session_id, free in self._pending_parks.items() if self._waiting.has_child_wait(session_id)
+            ]
+            self._pending_parks = {free.session_id: free for free in frees}
+        if not frees:
+            return
+        epochs = self._context.epochs
+        try:
+            self._context.broker.free(epochs.current(), frees)
+        except LeaseError as error:
+            epochs.refresh()
+            raise Unavailable(f"park again: {error.message}") from error
+        with self._lock:
+            for free in frees:
+                self._pending_parks.pop(free.session_id, None)

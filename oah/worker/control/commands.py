@@ -1,0 +1,75 @@
+"""Read worker commands from SQL and execute them in order."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+
+from oah.core.model.drain import parse_drain_options
+from oah.errors import Unavailable
+from oah.ports.store.commands import CommandKind, WorkerCommand
+from oah.worker.context import WorkerContext
+from oah.worker.control.cordons import CordonState
+from oah.worker.control.drain import DrainController
+from oah.worker.control.run_commands import RunCommandHandler
+from oah.worker.dispatch.claimer import Claimer
+
+log = logging.getLogger(__name__)
+
+
+class CommandHandler:
+    """Executes commands. Calls from the listener and the heartbeat are serialized to preserve order.
+
+    `stopping` returns whether shutdown has begun, which an uncordon cannot reverse.
+    """
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        claimer: Claimer,
+        cordons: CordonState,
+        drains: DrainController,
+        run_commands: RunCommandHandler,
+        *,
+        stopping: Callable[[], bool],
+    ) -> None:
+        self._context = context
+        self._claimer = claimer
+        self._cordons = cordons
+        self._drains = drains
+        self._run_commands = run_commands
+        self._stopping = stopping
+        self._lock = threading.Lock()
+
+    def __call__(self) -> None:
+        """Execute all pending commands. Each is read only once, so `Unavailable` is raised after the whole batch."""
+        failed: Unavailable | None = None
+        with self._lock:
+            for command in self._context.store.commands.take_commands(self._context.worker_id):
+                log.info("%s by %s", command.kind, command.by)
+                try:
+                    self._execute(command)
+                except Unavailable as error:
+                    log.warning("%s by %s: %s", command.kind, command.by, error)
+                    failed = failed or error
+                except Exception:  # e.g. a command from another release; keep running
+                    log.exception("%s by %s", command.kind, command.by)
+        if failed is not None:
+            raise failed
+
+    def _execute(self, command: WorkerCommand) -> None:
+        match command.kind:
+            case CommandKind.CORDON:
+                self._cordons.begin(command)
+            case CommandKind.UNCORDON:
+                # Also cancel any drain, so that newly claimed runs are not released.
+                self._drains.end()
+                if not self._stopping():  # shutdown controls this flag itself
+                    self._claimer.stopped = False
+                self._cordons.end()
+            case CommandKind.DRAIN:
+                self._drains.begin(parse_drain_options(command.data))
+                self._cordons.cordon_until_restart()
+            case CommandKind.KILL | CommandKind.CLOSE | CommandKind.STEER | CommandKind.INPUT | CommandKind.LEND:
+                self._run_commands(command)

@@ -1,0 +1,135 @@
+"""Carry out a drain command: let active runs finish, and apply the requested action at the deadline.
+
+A drain can be cancelled until the worker is empty. The worker then exits so that its supervisor can restart it, unless
+it is embedded or was asked to stay.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+
+from oah.core.model.drain import AtDeadline, DrainOptions
+from oah.worker.context import WorkerContext
+from oah.worker.execution.executor import close_in_background
+from oah.worker.state.assignments import Assignment
+
+log = logging.getLogger(__name__)
+
+
+class DrainController:
+    """Advances a drain on each call from one thread. `begin` and `end` may be called from others."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        *,
+        working: Callable[[], Sequence[Assignment]],
+        empty: Callable[[], bool],
+        stop_claims: Callable[[], None],
+        end_parked: Callable[[], None],
+        end_waiting: Callable[[AtDeadline | None], None],
+    ) -> None:
+        self._context = context
+        self._working = working
+        self._empty = empty
+        self._stop_claims = stop_claims
+        self._end_parked = end_parked
+        self._end_waiting = end_waiting
+        self._lock = threading.Lock()
+        self._request: DrainOptions | None = None
+        self._started_at = 0.0
+        self._completed = False
+        """Whether the drain's completion has been reported."""
+        self._overdue_logged = False
+        """Whether the warning about runs continuing past the deadline has been logged."""
+
+    @property
+    def active(self) -> bool:
+        """Whether a drain is in effect."""
+        return self._request is not None
+
+    @property
+    def deadline_action(self) -> AtDeadline | None:
+        """The explicit action for unfinished runs.
+
+        If None, running attempts are released, and those waiting for an answer go to the recovery policy.
+        """
+        request, default_action = self._request, self._context.rules.drain_then
+        action = None if request is None else request.then
+        if action is None and default_action is AtDeadline.FAIL:
+            return default_action
+        return None if action is AtDeadline.WAIT else action
+
+    def _waits_indefinitely(self, order: DrainOptions) -> bool:
+        return (self._context.rules.drain_then if order.then is None else order.then) is AtDeadline.WAIT
+
+    def begin(self, order: DrainOptions) -> None:
+        """Start a drain, replacing any earlier one. Its deadline counts from now."""
+        with self._lock:
+            self._request, self._started_at = order, self._context.clock.monotonic()
+            self._completed = self._overdue_logged = False
+
+    def end(self) -> None:
+        """Cancel the drain."""
+        with self._lock:
+            self._request = None
+
+    @property
+    def expired(self) -> bool:
+        """Whether the deadline has passed and the remaining runs must be stopped."""
+        with self._lock:
+            return self._request is not None and self._is_expired(self._request)
+
+    def _is_expired(self, order: DrainOptions) -> bool:
+        return not self._waits_indefinitely(order) and self._is_late(order)
+
+    def _is_late(self, order: DrainOptions) -> bool:
+        deadline = self._context.rules.drain_grace if order.deadline is None else order.deadline
+        return self._context.clock.monotonic() - self._started_at >= deadline.total_seconds()
+
+    def __call__(self) -> None:
+        """Close warm agents, then check for completion or the deadline."""
+        request = self._request
+        if request is None:
+            return
+        self._end_parked()  # repeat even after completion, in case a store has recovered
+        with self._lock:  # the drain may have been cancelled while agents were closing
+            if self._request is request and not self._completed:
+                self._advance(request)
+
+    def _advance(self, order: DrainOptions) -> None:
+        """Complete the drain or enforce its deadline. Hold the lock, so that a cancelled drain cannot act."""
+        if self._empty():
+            self._completed = True
+            log.info("drained")
+            if not order.stay:
+                self._context.on_drain()
+        elif self._is_expired(order):
+            self._stop_claims()
+            interrupt_assignments(self._working(), self.deadline_action)
+            self._end_waiting(self.deadline_action)
+        elif self._is_late(order) and not self._overdue_logged:
+            self._overdue_logged = True
+            log.warning("the deadline of the drain has passed, runs go on: %d", len(self._working()))
+
+
+def interrupt_assignments(working: Sequence[Assignment], said: AtDeadline | None) -> None:
+    """Close each active agent once. Its slot thread then determines the run's result."""
+    for assignment in working:
+        if assignment.give_back:
+            continue
+        assignment.drained = said
+        assignment.give_back = True
+        close_in_background(assignment.agent)
+
+
+UNLIMITED_GRACE = timedelta(days=3650)
+"""Effectively unlimited grace period."""
+
+
+def resolve_shutdown_grace(then: AtDeadline, grace: timedelta) -> timedelta:
+    """Return the grace period for a shutdown signal. A second signal cuts it short."""
+    return UNLIMITED_GRACE if then is AtDeadline.WAIT else grace

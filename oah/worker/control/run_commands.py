@@ -1,0 +1,65 @@
+"""Handle commands for individual runs and sessions: steer, input, kill, lend and close."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from datetime import timedelta
+
+from oah.core.model.ids import SessionId
+from oah.ports.store.commands import CommandKind, WorkerCommand
+from oah.ports.store.protocol import RunTransitionResult
+from oah.worker.capacity.slots import Slots
+from oah.worker.context import WorkerContext
+from oah.worker.control.steering import SteeringHandler
+from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
+from oah.worker.state.assignments import Assignment
+from oah.worker.state.lease_table import LeaseTable
+
+
+class RunCommandHandler:
+    """Dispatches run and session commands. Call `on_parked` for every agent that stays warm."""
+
+    def __init__(self, context: WorkerContext, table: LeaseTable, slots: Slots, evictor: WarmAgentEvictor) -> None:
+        self._table = table
+        self._slots = slots
+        self._evictor = evictor
+        self.steering = SteeringHandler(context, table, slots)
+        self.waiting: Callable[[], list[Assignment]] = list
+        """Returns the runs that are waiting without a slot."""
+        self.lend: Callable[[WorkerCommand], None] = lambda command: None
+        """Called when a run starts waiting for its children."""
+        self._closed: set[SessionId] = set()
+        """Closed sessions that this worker still owns."""
+
+    def __call__(self, command: WorkerCommand) -> None:
+        """Handle a command without waiting for the agent."""
+        match command.kind:
+            case CommandKind.KILL:
+                self._request_kill(command)
+            case CommandKind.LEND:
+                self.lend(command)
+            case CommandKind.CLOSE:
+                self._close(SessionId(command.data["session_id"]))
+            case _:
+                self.steering.submit(command)
+
+    def on_parked(self, session_id: SessionId, after: RunTransitionResult) -> None:
+        """Close a warm agent if its session is closed and has no more eligible runs."""
+        if session_id in self._closed and after.waiting is None:
+            self._evict(session_id)
+
+    def _request_kill(self, command: WorkerCommand) -> None:
+        for assignment in [*self._slots.working, *self.waiting()]:
+            if (assignment.fence.run_id, assignment.fence.attempt) == (command.run_id, command.attempt):
+                self._table.request_kill(assignment.fence, timedelta(milliseconds=int(command.data["after_ms"])))
+
+    def _close(self, session_id: SessionId) -> None:
+        self._closed = {each for each in self._closed if self._table.has_session(each)}
+        if self._table.has_session(session_id):
+            self._closed.add(session_id)
+            self._evict(session_id)
+
+    def _evict(self, session_id: SessionId) -> None:
+        """Evict the warm agent in the background. Does nothing if it is running or claimed for another run."""
+        threading.Thread(target=self._evictor.evict, args=([session_id],), name="close", daemon=True).start()

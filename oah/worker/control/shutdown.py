@@ -1,0 +1,185 @@
+"""Shut down a worker gracefully.
+
+The worker stops claiming, lets runs finish within the grace period, and by default releases the rest without penalty.
+It then closes all agents. Drain commands reuse these steps while the worker keeps running.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+
+from oah.core.model.drain import AtDeadline
+from oah.errors import OahError
+from oah.runtime.component import Component
+from oah.worker.capacity.slots import Slots
+from oah.worker.context import WorkerContext
+from oah.worker.control.drain import DrainController, interrupt_assignments
+from oah.worker.dispatch.claimer import Claimer
+from oah.worker.dispatch.settler import Settler
+from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
+from oah.worker.execution.hooks import HookRunner
+from oah.worker.leases.renewal import HealthMonitor
+from oah.worker.state.waiting_runs import WaitingRuns
+from oah.worker.state.warm_agents import WarmAgents
+
+log = logging.getLogger(__name__)
+
+TICK_SECONDS = 0.25
+"""Seconds between the main loop's progress reports to the health monitor."""
+
+CLAIM_TIMEOUT_SECONDS = 5.0
+"""Seconds to wait for an in-flight claim or start. After that, its leases are left to expire."""
+
+FLUSH_TIMEOUT_SECONDS = 10.0
+"""Seconds to wait for outcomes to be recorded."""
+
+HOOK_TIMEOUT_SECONDS = 5.0
+"""Seconds to wait for the hooks of finished runs."""
+
+JOIN_TIMEOUT_SECONDS = 3.0
+"""Seconds to wait for component threads. A thread stuck in a store call is abandoned and starts no more work."""
+
+KILL_TIMEOUT_SECONDS = 30.0
+"""Seconds to wait for slots to finish after their agents are closed."""
+
+
+class WorkerShutdown:
+    """Runs the shutdown sequence on the main thread, reporting progress to the health monitor.
+
+    Waiting for slots ends early if `crashed` returns true. `grace` returns the current grace period, which a second
+    signal shortens.
+    """
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        health: HealthMonitor,
+        claimer: Claimer,
+        settler: Settler,
+        slots: Slots,
+        waiting: WaitingRuns,
+        parked: WarmAgents,
+        evictor: WarmAgentEvictor,
+        hooks: HookRunner,
+        *,
+        crashed: Callable[[], bool],
+        grace: Callable[[], timedelta],
+    ) -> None:
+        self._context = context
+        self._health = health
+        self._claimer = claimer
+        self._settler = settler
+        self._slots = slots
+        self._waiting = waiting
+        self._warm_agents = parked
+        self._evictor = evictor
+        self._hooks = hooks
+        self._crashed = crashed
+        self._grace = grace
+        self.drains = DrainController(
+            context,
+            working=lambda: slots.working,
+            empty=lambda: self._is_empty,
+            stop_claims=self.stop_claims,
+            end_parked=self._close_warm_agents,
+            end_waiting=self._end_waiting,
+        )
+
+    def __call__(self, components: Sequence[Component]) -> None:
+        """Drain the worker, record the outcomes, then stop the components in the given order."""
+        self._claimer.draining = True
+        log.info("worker %s drains", self._context.worker_id)
+        # An in-flight start may still produce an assignment.
+        self._wait_until(lambda: not self._claimer.busy, CLAIM_TIMEOUT_SECONDS)
+        self._close_warm_agents()
+        self.wait_idle(None)
+        self.stop_claims()
+        self._wait_until(lambda: not self._claimer.busy, CLAIM_TIMEOUT_SECONDS)
+        action = self.drains.deadline_action
+        interrupt_assignments(self._slots.working, action)
+        self._end_waiting(action)
+        self.wait_idle(KILL_TIMEOUT_SECONDS)
+        self._flush()
+        self._end_waiting(action)  # include questions that were just recorded
+        self._close_warm_agents()
+        self.wait_idle(KILL_TIMEOUT_SECONDS)
+        self._flush()
+        self._wait_until(lambda: self._hooks.idle, HOOK_TIMEOUT_SECONDS)
+        self._stop_components(components)
+        self._context.agent_host.stop()
+        with contextlib.suppress(OahError):
+            self._context.witness_broker.deregister_worker(self._context.worker_id)
+
+    @property
+    def _is_empty(self) -> bool:
+        """Whether no claims, runs or warm agents remain. Work blocked by a store outage is ignored."""
+        done = self._settler.idle or self._settler.stuck
+        claims = self._claimer.busy and not self._claimer.backing_off
+        return not (claims or self._slots.working or len(self._waiting) or len(self._warm_agents)) and done
+
+    def wait_idle(self, limit: float | None) -> bool:
+        """Wait up to `limit` seconds for all runs to end, and return whether they did.
+
+        None uses the grace period, which a second signal or a drain deadline can shorten.
+        """
+        started_at = self._context.clock.monotonic()
+        while not self._slots.wait_idle(TICK_SECONDS) or len(self._waiting):
+            self._health.report_progress()
+            if not self._slots.working:  # questions can still be answered during the grace period
+                threading.Event().wait(TICK_SECONDS)
+            longest = limit if limit is not None else 0.0 if self.drains.expired else self._grace().total_seconds()
+            if self._context.clock.monotonic() - started_at >= longest or self._crashed():
+                return False
+        return True
+
+    def stop_claims(self) -> None:
+        """Stop claiming, and do not start sessions that are already claimed."""
+        self._claimer.stopped = True
+
+    def _end_waiting(self, said: AtDeadline | None) -> None:
+        """End waiting runs, which cannot move mid-turn. Without an explicit action, the recovery policy decides."""
+        for assignment in self._waiting.all():
+            assignment.drained = said
+            assignment.give_back = True
+            self._waiting.end(assignment)
+
+    def _close_warm_agents(self) -> None:
+        """Close all warm agents concurrently, reporting progress while they use their grace period."""
+        threads = [
+            threading.Thread(target=self._evictor.evict, args=([s],), daemon=True) for s in self._warm_agents.sessions()
+        ]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            while thread.is_alive():
+                self._health.report_progress()
+                thread.join(TICK_SECONDS)
+
+    def _flush(self) -> None:
+        """Wait for outcomes to reach SQL, or spool them to disk during an outage.
+
+        The next incarnation delivers spooled outcomes, and Redis leases expire by themselves.
+        """
+        self._wait_until(lambda: self._settler.idle or self._settler.stuck, FLUSH_TIMEOUT_SECONDS)
+        if not self._settler.idle:
+            log.warning("a store is away: what has ended is kept here")
+            self._settler.spool_pending()
+
+    def _stop_components(self, components: Sequence[Component]) -> None:
+        for component in components:
+            component.stop(timedelta(0))
+        started_at = self._context.clock.monotonic()
+        for component in components:
+            left = JOIN_TIMEOUT_SECONDS - (self._context.clock.monotonic() - started_at)
+            component.join(timedelta(seconds=max(left, 0.0)))
+
+    def _wait_until(self, done: Callable[[], bool], seconds: float) -> None:
+        """Wait for a condition or the timeout, reporting progress to the health monitor."""
+        started_at = self._context.clock.monotonic()
+        while not done() and self._context.clock.monotonic() - started_at < seconds:
+            self._health.report_progress()
+            threading.Event().wait(0.02)

@@ -1,0 +1,61 @@
+"""Keep the claimer and listener in sync when the worker's ability to accept runs changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from oah.worker.capacity.slot_scaler import SlotScaler
+from oah.worker.dispatch.claimer import Claimer
+from oah.worker.dispatch.listener import DispatchListener
+
+
+class ClaimGate:
+    """Thread-safe control over claiming. `changed` triggers a heartbeat."""
+
+    def __init__(
+        self, claimer: Claimer, listener: DispatchListener, scaler: SlotScaler, *, changed: Callable[[], None]
+    ) -> None:
+        self._claimer = claimer
+        self._listener = listener
+        self._changed = changed
+        scaler.on_pressure, scaler.on_slots_opened = self.set_pressure, self.on_slots_opened
+        scaler.is_accepting = lambda: claimer.accepting
+
+    @property
+    def cordoned(self) -> bool:
+        """Whether the worker is cordoned."""
+        return self._claimer.cordoned
+
+    @property
+    def accepting(self) -> bool:
+        """Whether the worker is neither cordoned nor under resource pressure."""
+        return not (self._claimer.cordoned or self._claimer.under_pressure)
+
+    def cordon(self, *, cordoned: bool) -> None:
+        """Set or clear the cordon."""
+        self._claimer.cordoned = cordoned
+        self._notify_change()
+
+    def set_pressure(self, *, under: bool) -> None:
+        """Set whether the host is under resource pressure."""
+        self._claimer.under_pressure = under
+        self._notify_change()
+
+    def on_slots_opened(self) -> None:
+        """Check for work after slots are opened."""
+        self._notify_change()
+
+    def on_slot_freed(self) -> None:
+        """Check for work after a slot becomes idle."""
+        self._claimer.slot_freed(deaf=self._listener.skipping_lanes)
+        self._listener.resume_lanes()
+
+    def on_settled(self) -> None:
+        """Resume listening if settling outcomes has freed claim capacity."""
+        if self._listener.skipping_lanes and self._claimer.new_run_capacity() > 0:
+            self._listener.resume_lanes()
+
+    def _notify_change(self) -> None:
+        self._changed()
+        self._claimer.notify_work()
+        self._listener.restart_wait()

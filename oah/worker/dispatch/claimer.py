@@ -1,0 +1,263 @@
+"""Claim sessions and start their runs in batches, from a single thread and with no batching delay.
+
+A worker has at most one claim in flight. After a lost reply it repeats the same request ID, and it releases sessions
+that arrive too late. An uncertain start is resolved before anything is released. Claims pause while SQL is unavailable.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+from oah.core.model.ids import ClaimToken
+from oah.core.model.lane import Lane
+from oah.core.policy.claim_order import Rules, View, build_claim_order
+from oah.errors import LeaseError, Unavailable
+from oah.ports.broker.protocol import ClaimedSession, ClaimReply, ClaimRequest
+from oah.services.dispatch.claim import ClaimSessions
+from oah.worker.capacity.lane_shares import LaneShare, LaneShares
+from oah.worker.capacity.slots import Slots
+from oah.worker.context import WorkerContext
+from oah.worker.dispatch.run_starter import RunStarter
+from oah.worker.state.lease_table import LeaseTable
+from oah.worker.state.waiting_runs import WaitingRuns
+
+log = logging.getLogger(__name__)
+
+PROMOTION_STALE_AFTER = timedelta(seconds=2)
+"""The listener promotes due runs itself if no process has done so for this long."""
+
+
+@dataclass(slots=True)
+class _InFlight:
+    """An unanswered claim. Its leases are timed from `first_sent` (CLOCK_BOOTTIME), even after retries."""
+
+    request: ClaimRequest
+    first_sent: float
+
+
+class Claimer:
+    """Dispatch task that claims sessions for idle slots."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        slots: Slots,
+        *,
+        wake: Callable[[], None],
+        waiting: WaitingRuns | None = None,
+        shares: LaneShares | None = None,
+    ) -> None:
+        self._shares = shares or LaneShares(context.all_lanes, context.slot_weight, slots=context.rules.slots)
+        self._waiting = WaitingRuns(context, table) if waiting is None else waiting
+        self._shares.max_idle_slots = lambda: context.rules.slots - (0 if self._parents_wait else self._excess_waiting)
+        self._context = context
+        self._table = table
+        self._slots = slots
+        self._wake = wake
+        self._claim = ClaimSessions(context.broker, context.epochs, context.telemetry)
+        self.starter = RunStarter(context, table, slots, self._waiting, stopped=lambda: self.stopped)
+        self._work_available = threading.Event()
+        self._in_flight: _InFlight | None = None
+        self._retry_at = self._backoff = 0.0
+        self._more = False
+        self._stepping = False
+        self._claim_count = 0
+        """Rotates lane and class order. The lease table's counter is unsuitable because it also counts releases."""
+        self.stopped = False
+        """Whether all claims have stopped, including resumes."""
+        self.draining = False
+        self.cordoned = False
+        """Blocks new runs, but lets waiting runs resume."""
+        self.under_pressure = False
+        """Whether the host is under resource pressure, which has the same effect as a cordon."""
+        self.on_full: Callable[[], None] = lambda: None
+        """Called when ready work may exceed the open slots."""
+        self.may_open: Callable[[], bool] = lambda: False
+        """Returns whether more slots can be opened."""
+        self.tick_stale = False
+        self.next_due: timedelta | None = None
+        self.unsettled: Callable[[], int] = lambda: 0
+
+    # --- from other threads ---
+
+    def notify_work(self) -> None:
+        """Signal that sessions may be ready to claim."""
+        self._shares.begin()
+        self._work_available.set()
+        if self._should_grow and self.new_run_capacity() <= self._context.claim_rules.subagent_reserve:
+            self.on_full()
+        self._wake()
+
+    def slot_freed(self, *, deaf: bool) -> None:
+        """Handle a freed slot. `missed_wakeups` means that the listener was not watching every lane."""
+        if self._more or deaf or self._shares.mixed:
+            self.notify_work()
+
+    def claim_capacity(self) -> int:
+        """Return how many sessions to claim for new runs or, if none can start, for answered runs."""
+        if self.stopped:
+            return 0
+        return self.new_run_capacity() or min(self._slots.idle, self._waiting.resumable_count)
+
+    @property
+    def accepting(self) -> bool:
+        """Whether the worker accepts new runs."""
+        return not (self.stopped or self.cordoned or self.draining or self.under_pressure)
+
+    def new_run_capacity(self) -> int:
+        """Return how many new runs may start, given idle slots, unsettled outcomes and excess waiting runs."""
+        if not self.accepting:
+            return 0
+        idle = self._slots.idle if self._parents_wait else self._available_slots
+        # Limit active runs plus unsettled outcomes to twice the slots, so that one batch can commit while the next
+        # runs. In measurements, limiting them to the slot count halved the batch size.
+        capacity = self._context.rules.slots + idle - self.unsettled()
+        return max(min(idle, capacity), 0)
+
+    @property
+    def _available_slots(self) -> int:
+        """Idle slots minus the number of waiting runs over the limit."""
+        return self._slots.idle - self._excess_waiting
+
+    @property
+    def _excess_waiting(self) -> int:
+        return max(len(self._waiting) - self._context.rules.waiting, 0)
+
+    @property
+    def _parents_wait(self) -> bool:
+        """Whether waiting runs exceed the limit and include parents, whose children must still be allowed to start."""
+        return self._excess_waiting > 0 and self._waiting.child_wait_count > 0
+
+    @property
+    def _should_grow(self) -> bool:
+        """Whether opening slots would help. It would not while excess waiting runs block new ones."""
+        return self.accepting and self.may_open() and not self._excess_waiting
+
+    def lanes(self) -> tuple[Lane, ...]:
+        """Return the lanes for which the worker could start a run or open more slots."""
+        if self._should_grow:
+            return self._context.all_lanes
+        wanted = self.new_run_capacity()
+        return self._shares.claimable_lanes(wanted) if wanted > 0 else ()
+
+    @property
+    def busy(self) -> bool:
+        """Whether a claim or start is in progress and may still produce an assignment."""
+        return self._stepping or self._in_flight is not None or self.starter.has_pending_parks
+
+    @property
+    def backing_off(self) -> bool:
+        """Whether the last store call failed. Any claimed sessions are freed when their leases expire."""
+        return self._backoff > 0
+
+    # --- dispatch task ---
+
+    def pending(self) -> float | None:
+        """Return the seconds until `step` is due, or None if there is no work."""
+        unfinished = self._in_flight is not None or self.starter.has_pending_parks
+        if not unfinished and (not self._work_available.is_set() or self.claim_capacity() <= 0):
+            return None
+        return max(self._retry_at - self._context.clock.monotonic(), 0.0)
+
+    def step(self) -> None:
+        """Claim one batch and start its runs."""
+        self._stepping = True
+        self._work_available.clear()
+        try:
+            self.starter.flush_parks()
+            self.starter.check()
+            answered = self._send_claim()
+            if answered is not None:
+                self._handle_reply(*answered)
+        except LeaseError:
+            self._abandon_claim()
+        except Unavailable as error:
+            self._schedule_retry(error)
+        else:
+            self._backoff = 0.0
+        finally:
+            self._stepping = False
+
+    def _send_claim(self) -> tuple[ClaimReply, list[ClaimedSession]] | None:
+        """Send or repeat a claim. Return the reply and the sessions that may be started."""
+        if self._in_flight is None:
+            want = self.claim_capacity()
+            if want <= 0:
+                return None
+            token = ClaimToken(self._context.ids.nonce())
+            counter = self._table.register_claim(token)
+            self._claim_count += 1
+            can_take_suspect = self._table.suspects == 0
+            resumes_only = self.new_run_capacity() <= 0
+            share = LaneShare((), want) if resumes_only else self._shares.next(want)
+            sessions, idle, rules = self._plan_claim(share, want)
+            request = ClaimRequest(
+                worker_id=self._context.worker_id,
+                request=token,
+                lease=self._context.rules.lease,
+                counter=counter,
+                want=sessions,
+                order=build_claim_order(View(share.lanes, idle, can_take_suspect), rules, counter=self._claim_count),
+                suspect_place=can_take_suspect,
+                resumes_only=resumes_only,
+            )
+            self._in_flight = _InFlight(request, self._context.clock.boottime())
+        flight = self._in_flight
+        reply = self._claim(flight.request)
+        return reply, self._table.apply_claim(flight.request.request, reply.sessions, sent_at=flight.first_sent)
+
+    def _plan_claim(self, share: LaneShare, idle: int) -> tuple[int, int, Rules]:
+        """Return the session count, idle slot count and ordering rules for a claim.
+
+        Reserved slots are left for subagents in the next claim, unless an agent would not fit without them.
+        """
+        rules = self._context.claim_rules
+        if not share.lanes:
+            return share.want, idle, rules
+        weight, left = self._shares.weight(share.lanes[0].profile), self._available_slots
+        if self._parents_wait:
+            if weight > left:
+                return share.want, idle, replace(rules, subagent_reserve=idle)
+            idle = min(idle, left)
+        rest = idle - rules.subagent_reserve
+        return (idle // weight if rest <= 0 else max(rest // weight, 1)), idle, rules
+
+    def _handle_reply(self, reply: ClaimReply, ours: Sequence[ClaimedSession]) -> None:
+        assert self._in_flight is not None
+        flight, self._in_flight = self._in_flight, None
+        if flight.request.order:
+            self._more = reply.more_left
+        self.next_due = reply.next_due_in
+        self.tick_stale = reply.ticked_ago is None or reply.ticked_ago > PROMOTION_STALE_AFTER
+        if ours:
+            self.starter(ours, flight.first_sent)
+        self._schedule_next_claim(reply, self.claim_capacity())
+
+    def _schedule_next_claim(self, reply: ClaimReply, capacity: int) -> None:
+        if reply.more_left and capacity > 0:
+            self.notify_work()  # Redis also left a wake token for other workers
+        elif self._shares.has_remaining and self.new_run_capacity() > 0:
+            self._work_available.set()  # try lanes of another weight
+        elif reply.more_left:
+            self.on_full()
+
+    def _abandon_claim(self) -> None:
+        """Abandon the claim after an epoch change or rebuild. A later renewal releases any sessions it took."""
+        if self._in_flight is not None:
+            self._table.abandon_claim(self._in_flight.request.request)
+            self._in_flight = None
+        self._retry_at = self._context.clock.monotonic() + 0.25
+        self._shares.begin()
+        self._work_available.set()
+
+    def _schedule_retry(self, error: Unavailable) -> None:
+        self._backoff = min(max(self._backoff * 2, 0.1), 2.0)
+        self._retry_at = self._context.clock.monotonic() + self._backoff
+        self._shares.begin()
+        self._work_available.set()
+        log.warning("claim again in %.1f s: %s", self._backoff, error)

@@ -1,0 +1,109 @@
+"""Block on the worker's Redis control list and, while slots are idle, on its lanes' wake lists.
+
+Notifications only prompt a claim or a SQL poll. A lost notification delays work by at most one timeout.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from datetime import timedelta
+
+from oah.errors import LeaseError, Unavailable
+from oah.ports.broker.protocol import WakeKind
+from oah.runtime.component import ThreadComponent
+from oah.worker.context import WorkerContext
+from oah.worker.dispatch.claimer import Claimer
+
+log = logging.getLogger(__name__)
+
+MAX_WAIT = timedelta(seconds=5)
+"""Maximum duration of one blocking call. A claim follows, in case a wake token was lost."""
+
+MIN_POLL_INTERVAL_SECONDS = 1.0
+"""Minimum seconds between SQL polls that the worker's own notifications may have triggered."""
+
+MIN_WAIT = timedelta(milliseconds=50)
+
+
+class DispatchListener(ThreadComponent):
+    """Listens for notifications on a dedicated thread and Redis connection."""
+
+    def __init__(self, context: WorkerContext, claimer: Claimer, *, look: Callable[[], None]) -> None:
+        super().__init__("ear")
+        self._context = context
+        self._claimer = claimer
+        self._on_control = look
+        self._restart_requested = threading.Event()
+        self._polled_at = 0.0
+        self.skipping_lanes = False
+        """Whether the current wait omits lanes for which the worker has no capacity."""
+
+    def resume_lanes(self) -> None:
+        """Restart the wait after a slot is freed, if it omits any lanes."""
+        if self.skipping_lanes:
+            self.restart_wait()
+
+    def restart_wait(self) -> None:
+        """Interrupt the current wait, at most once, so that the lanes are selected again."""
+        if self._restart_requested.is_set():
+            return
+        self._restart_requested.set()
+        try:
+            self._context.broker.notify_workers([self._context.worker_id])
+        except Unavailable:
+            log.debug("ear not nudged")
+
+    def interrupt(self) -> None:
+        """Unblock the thread so that it can stop."""
+        self.skipping_lanes = True
+        self._restart_requested.clear()
+        self.resume_lanes()
+
+    def run(self) -> None:
+        """Listen until stopped, retrying after broker errors. The claimer handles epoch changes."""
+        self.mark_started()
+        self._claimer.notify_work()
+        while not self.stopping.is_set():
+            try:
+                self._listen()
+            except (Unavailable, LeaseError) as error:
+                log.debug("ear: %s", error)
+                self.stopping.wait(0.5)
+                self._claimer.notify_work()
+
+    def _listen(self) -> None:
+        # Set the flag before reading the lanes, so that a slot freed in between is not missed.
+        self._restart_requested.clear()
+        self.skipping_lanes = True
+        lanes = self._claimer.lanes()
+        self.skipping_lanes = len(lanes) < len(self._context.all_lanes)
+        kind = self._context.broker.wait(self._context.worker_id, lanes, timeout=self._timeout())
+        if kind is WakeKind.WORK and not self._claimer.accepting:
+            # The worker stopped accepting runs during the wait. Pass the token on, so that other workers need not wait
+            # for their timeout.
+            self._context.broker.wake(lanes)
+        if self.stopping.is_set():
+            return
+        if kind is WakeKind.LOOK:
+            self._handle_control()
+        if kind is None and self._claimer.tick_stale:
+            self._context.promote()
+        self._claimer.notify_work()
+
+    def _handle_control(self) -> None:
+        """Poll SQL, throttling after self-notifications, which look like any other and occur with every batch."""
+        now = self._context.clock.monotonic()
+        if self._restart_requested.is_set() and now - self._polled_at < MIN_POLL_INTERVAL_SECONDS:
+            return
+        self._polled_at = now
+        self._on_control()
+
+    def _timeout(self) -> timedelta:
+        due = self._claimer.next_due
+        # A token sent to a dead connection delays work by one wait, so limit the wait to one renewal period.
+        longest = min(MAX_WAIT, self._context.rules.period)
+        if self._claimer.tick_stale:
+            longest = min(longest, timedelta(seconds=2))
+        return max(min(longest, due), MIN_WAIT) if due is not None else longest

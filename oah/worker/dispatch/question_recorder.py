@@ -1,0 +1,86 @@
+"""Record agent questions and automatic answers from the settler's thread."""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+
+from oah.core.model.ids import SessionId
+from oah.ports.agent import Agent
+from oah.ports.store.protocol import RunFence
+from oah.ports.store.questions import NewQuestion
+from oah.services.dispatch.settle import SettledSession, SettleRuns
+from oah.worker.context import WorkerContext
+from oah.worker.state.assignments import AutoAnswer, SuspendedAttempt
+from oah.worker.state.lease_table import LeaseTable
+from oah.worker.state.waiting_runs import WaitingRuns, set_question_number
+
+
+class QuestionRecorder:
+    """Writes questions and automatic answers to SQL. Retry the writes after `Unavailable`."""
+
+    def __init__(self, context: WorkerContext, table: LeaseTable, waiting: WaitingRuns, service: SettleRuns) -> None:
+        self._context = context
+        self._table = table
+        self._waiting = waiting
+        self._service = service
+        self._lock = threading.Lock()
+        self._answers: deque[AutoAnswer] = deque()
+
+    @property
+    def pending(self) -> bool:
+        """Whether any automatic answers have yet to be recorded."""
+        return bool(self._answers)
+
+    def queue_answer(self, answered: AutoAnswer) -> None:
+        """Queue an automatic answer for recording. Thread-safe."""
+        with self._lock:
+            self._answers.append(answered)
+
+    def flush_answers(self, on_events: Callable[[Sequence[tuple[SessionId, int]]], None]) -> None:
+        """Write one event per queued answer, calling `on_events` after each commit."""
+        while self._answers:
+            each = self._answers[0]
+            data = {"by": "policy", "rule": each.rule, "how": each.how, "choice": each.choice}
+            question = {"name": each.question.name, "kind": each.question.kind.value, "text": each.question.text}
+            number = self._context.store.questions.record_auto_answer(each.fence, {**data, "question": question})
+            with self._lock:
+                self._answers.popleft()
+            self._context.telemetry.count("oah_questions_total", kind=each.question.kind.value, outcome=each.how)
+            if number:
+                on_events([(each.fence.session_id, number)])
+
+    def record_questions(
+        self, items: Sequence[SuspendedAttempt], refused: Callable[[RunFence, Agent | None], None]
+    ) -> list[SettledSession]:
+        """Mark runs as waiting for an answer, and return their sessions to be parked in Redis."""
+        replies = self._service.record_questions([self._build_record(item) for item in items])
+        ended: list[SettledSession] = []
+        for item, reply in zip(items, replies, strict=True):
+            if not reply.after.applied:
+                refused(item.fence, item.waited.agent)
+                continue
+            kind = item.waited.question.kind.value
+            self._context.telemetry.count("oah_questions_total", kind=kind, outcome="asked")
+            self._waiting.put(set_question_number(item.assignment, reply.number))
+            self._table.set_waiting(item.fence)
+            ended.append(SettledSession(item.fence.session_id, item.fence.token, reply.after, parked=True, waits=True))
+        return ended
+
+    def _build_record(self, item: SuspendedAttempt) -> NewQuestion:
+        waited = item.waited
+        return NewQuestion(
+            item.fence, waited.key, _summarize_question(item), waited.question.to_dict(), self._wait_timeout(item)
+        )
+
+    def _wait_timeout(self, item: SuspendedAttempt) -> timedelta:
+        return self._context.wait_timeout(item.assignment.started.session.lane.profile)
+
+
+def _summarize_question(item: SuspendedAttempt) -> str:
+    """Summarize a question in one line."""
+    question = item.waited.question
+    first = next((line.strip() for line in question.text.splitlines() if line.strip()), "")
+    return f"{question.kind.value}: {first}"[:500]

@@ -1,0 +1,264 @@
+"""Turn a batch of claimed sessions into slot assignments, and release those that cannot start.
+
+If the start transaction's result is uncertain, nothing is released until it has been read back.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Sequence
+
+from oah.core.model.ids import SessionId
+from oah.core.model.run import ReadyClass
+from oah.errors import EpochMismatch, InDoubt, Unavailable
+from oah.ports.broker.protocol import ClaimedSession, FreeRequest, TargetPlacement
+from oah.ports.store.protocol import RunFence, StartClaim, StartedRun, StartReply
+from oah.ports.store.questions import ResumedAnswer
+from oah.services.dispatch.host_affinity import HostAffinity
+from oah.services.dispatch.start import StartRuns
+from oah.worker.capacity.slots import Slots
+from oah.worker.context import WorkerContext
+from oah.worker.dispatch.wait_stats import WaitStats
+from oah.worker.state.assignments import Assignment
+from oah.worker.state.lease_table import LeaseTable
+from oah.worker.state.waiting_runs import WaitingRuns
+
+log = logging.getLogger(__name__)
+
+StartedCallback = Callable[[Sequence[tuple[SessionId, int]]], None]
+
+
+class RunResumer:
+    """Resumes waiting runs from the claimer's thread."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        slots: Slots,
+        waiting: WaitingRuns,
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._slots = slots
+        self._waiting = waiting
+
+    def __call__(self, claimed: Sequence[ClaimedSession], started: StartedCallback) -> tuple[list[FreeRequest], bool]:
+        """Resume claimed runs. Return the sessions to park again and whether SQL responded.
+
+        After a SQL failure, the sessions stay claimable so that the resume is retried. `started` receives the resume
+        events.
+        """
+        fences = [self._table.get_resuming_fence(claim.session_id, claim.token) for claim in claimed]
+        waits = [(fence, self._waiting.get_step_number(fence.session_id)) for fence in fences if fence is not None]
+        try:
+            replies = self._context.store.questions.resume_answered(self._context.worker_id, waits)
+        except (InDoubt, Unavailable) as error:
+            log.warning("go on again: %s", error)
+            return [
+                FreeRequest(each.session_id, each.token, TargetPlacement.PARKED, ReadyClass.RESUME) for each in claimed
+            ], False
+        return [
+            FreeRequest(claim.session_id, claim.token, TargetPlacement.PARKED)
+            for claim, (fence, _), reply in zip(claimed, waits, replies, strict=True)
+            if reply is None or not self._resume_assignment(claim, fence, reply, started)
+        ], True
+
+    def _resume_assignment(
+        self, claim: ClaimedSession, fence: RunFence, resumed: ResumedAnswer, started: StartedCallback
+    ) -> bool:
+        """Give a resumed run a slot, unless it is being ended. Always returns True."""
+        assignment = self._waiting.take(claim.session_id)
+        if assignment is None or assignment.fence != fence:
+            return True  # another thread is ending the run
+        suspect = assignment.started.run.recovery_attempts > 0
+        if self._table.set_running(fence, suspect=suspect) is None:
+            assignment.lost = True
+        if assignment.lent is not None:  # the turn is still running and only needs its slot back
+            assignment.lent = None
+            self._slots.reclaim(assignment)
+        else:
+            assignment.answer = resumed.answer or None  # empty if answered at the terminal
+            self._context.telemetry.count("oah_questions_total", kind=_question_kind(assignment), outcome="answered")
+            self._slots.assign(assignment)
+        if resumed.event_number:
+            started([(claim.session_id, resumed.event_number)])
+        return True
+
+
+def _question_kind(assignment: Assignment) -> str:
+    assert assignment.waited is not None  # the run has an open question
+    return assignment.waited.question.kind.value
+
+
+class RunStarter:
+    """Starts runs from the claimer's thread, until `stopped` returns true."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        slots: Slots,
+        waiting: WaitingRuns,
+        *,
+        stopped: Callable[[], bool],
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._slots = slots
+        self._stopped = stopped
+        bound, lease = (
+            HostAffinity(context.store.conversations, context.broker, context.rules.home_wait),
+            context.rules.lease,
+        )
+        self._start = StartRuns(context.store, context.broker, context.epochs, context.telemetry, lease, bound)
+        self._resumer = RunResumer(context, table, slots, waiting)
+        self._store_down = False
+        self._pending_parks: dict[SessionId, FreeRequest] = {}
+        """Parked sessions that were claimed but not started. They cannot be claimed until Redis parks them again."""
+        self.waits = WaitStats(context.clock)
+        self.report_progress: Callable[[], None] = lambda: None
+        """Reports liveness while an uncertain start is being resolved."""
+        self.on_started: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
+        """Called with (session ID, event number) pairs for the started runs."""
+
+    @property
+    def has_pending_parks(self) -> bool:
+        """Whether any sessions still have to be parked again in Redis."""
+        return bool(self._pending_parks)
+
+    def check(self) -> None:
+        """Probe SQL if the last start failed. Raises `Unavailable`, which prevents the next claim."""
+        if self._store_down:
+            self._context.store.check()
+            self._store_down = False
+
+    def flush_parks(self) -> None:
+        """Park pending sessions in Redis. Raises `Unavailable` or `LeaseError`.
+
+        Call this before the next claim, so that it cannot park a session that has been claimed again.
+        """
+        if not self._pending_parks:
+            return
+        frees = list(self._pending_parks.values())
+        try:
+            self._context.broker.free(self._context.epochs.current(), frees)
+        except EpochMismatch:
+            self._context.epochs.refresh()
+            raise
+        for free in frees:
+            self._table.revert_claim(free.session_id, free.token)
+        self._pending_parks.clear()
+
+    def __call__(self, claimed: Sequence[ClaimedSession], sent_at: float) -> None:
+        """Start or resume the claimed sessions, whose leases are timed from `sent_at` (CLOCK_BOOTTIME).
+
+        If SQL is down, release the claims and raise `Unavailable`.
+        """
+        rules = self._context.rules
+        begun_at = self._context.clock.boottime()
+        deadline = sent_at + (rules.lease - rules.margin).total_seconds()
+        if self._stopped() or begun_at + rules.margin.total_seconds() >= deadline:
+            self._context.telemetry.count("oah_starts_total", len(claimed), answer="late")
+            self._release_claims(claimed)
+            return
+        waiting = [
+            claim for claim in claimed if self._table.get_resuming_fence(claim.session_id, claim.token) is not None
+        ]
+        if waiting:
+            self._resume(waiting)
+            claimed = [claim for claim in claimed if claim not in waiting]
+        if claimed:
+            self._start_runs(claimed, begun_at)
+
+    def _resume(self, claimed: Sequence[ClaimedSession]) -> None:
+        """Resume the runs whose wait is over, and queue the others to be parked again."""
+        frees, store_responded = self._resumer(claimed, self.on_started)
+        self._pending_parks.update({free.session_id: free for free in frees})
+        self._store_down = self._store_down or not store_responded
+
+    def _start_runs(self, claimed: Sequence[ClaimedSession], begun_at: float) -> None:
+        claims = self._build_claims(claimed)
+        in_doubt = False
+        try:
+            replies = self._start.commit(self._context.worker_id, claims)
+        except InDoubt as error:
+            log.warning("start in doubt: %s", error)
+            in_doubt, replies = True, self._resolve_outcome(claims)
+        except Unavailable:
+            self._store_down = True
+            self._release_claims(claimed)
+            raise
+        self._assign(claimed, replies, begun_at)
+        broker_updated = self._start.place(claimed, replies, in_doubt=in_doubt)
+        self._drop_claims(
+            [c for c, r in zip(claimed, replies, strict=True) if not isinstance(r, StartedRun)], told=broker_updated
+        )
+
+    def _assign(self, claimed: Sequence[ClaimedSession], replies: Sequence[StartReply], begun_at: float) -> None:
+        started: list[tuple[ClaimedSession, StartedRun]] = []
+        for claim, reply in zip(claimed, replies, strict=True):
+            if isinstance(reply, StartedRun):
+                started.append((claim, reply))
+                entry = self._table.record_start(reply, claim.token, begun_at=begun_at)
+                assert entry.fence is not None
+                self._record_metrics(claim, reply)
+                self._slots.assign(Assignment(reply, entry.fence, claim.ready_class, begun_at=begun_at))
+        if started:
+            self.on_started([(claim.session_id, reply.event_number) for claim, reply in started])
+
+    def _build_claims(self, claimed: Sequence[ClaimedSession]) -> list[StartClaim]:
+        """Build the start requests.
+
+        If the worker holds no suspect, one request may start one. A session claimed in the suspect class is preferred.
+        """
+        can_take_suspect = self._table.suspects == 0
+        chosen = next((c for c in claimed if c.ready_class is ReadyClass.SUSPECT), claimed[0])
+        here = self._context.place
+        return [
+            StartClaim(
+                c.session_id, c.token, suspect_place=can_take_suspect and c is chosen, place=None if c.parked else here
+            )
+            for c in claimed
+        ]
+
+    def _resolve_outcome(self, claims: Sequence[StartClaim]) -> list[StartReply]:
+        pause = threading.Event()
+        wait = 0.1
+        while True:
+            self.report_progress()
+            try:
+                return self._start.resolve_outcome(self._context.worker_id, claims)
+            except Unavailable as error:
+                log.warning("start still in doubt: %s", error)
+                pause.wait(wait)
+                wait = min(wait * 2, 2.0)
+
+    def _release_claims(self, claimed: Sequence[ClaimedSession]) -> None:
+        self._drop_claims(claimed, told=self._start.release_claims(claimed))
+
+    def _drop_claims(self, claimed: Sequence[ClaimedSession], *, told: bool) -> None:
+        """Update the lease table for claims that did not start.
+
+        If Redis missed the release of a new session, the next renewal or lease expiry frees it.
+        """
+        for claim in claimed:
+            if not claim.parked:
+                self._table.drop(claim.session_id, claim.token)
+            elif told:
+                self._table.revert_claim(claim.session_id, claim.token)
+            else:
+                self._pending_parks[claim.session_id] = FreeRequest(
+                    claim.session_id, claim.token, TargetPlacement.PARKED, claim.ready_class
+                )
+
+    def _record_metrics(self, claim: ClaimedSession, started: StartedRun) -> None:
+        run = started.run
+        self._context.telemetry.count(
+            "oah_runs_started_total", class_=str(claim.ready_class), reason=str(started.reason)
+        )
+        if run.started_at is not None:
+            waited = max((run.started_at - run.queued_at).total_seconds(), 0.0)
+            self._context.telemetry.observe("oah_run_wait_seconds", waited, class_=str(claim.ready_class))
+            self.waits.add(str(run.run_class), waited)

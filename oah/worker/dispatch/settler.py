@@ -1,0 +1,388 @@
+"""Record attempt results in batches, from a single thread and with no batching delay.
+
+Each batch is committed to SQL before its sessions are freed in Redis. During a SQL outage, outcomes are spooled to disk
+and their leases are kept. During a Redis outage, settled sessions wait in memory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
+
+from oah.core.model.ids import ClaimToken, SessionId
+from oah.core.model.run import RunStatus
+from oah.core.model.session import HoldReason
+from oah.core.policy import retry
+from oah.errors import LeaseError, OahError, Unavailable
+from oah.ports.agent import Agent
+from oah.ports.store.protocol import OutputChunk, OwnerRow, RunFence, RunTransitionResult
+from oah.services.dispatch.settle import SettledSession, SettleRuns
+from oah.worker.context import WorkerContext
+from oah.worker.dispatch.question_recorder import QuestionRecorder
+from oah.worker.state.assignments import (
+    AutoAnswer,
+    EvictedAgent,
+    ExecutionResult,
+    FinishedAttempt,
+    OrphanedAttempt,
+    ReleasedAttempt,
+    SuspendedAttempt,
+)
+from oah.worker.state.lease_table import LeaseTable
+from oah.worker.state.waiting_runs import WaitingRuns
+from oah.worker.state.warm_agents import WarmAgents
+
+log = logging.getLogger(__name__)
+
+BATCH_SIZE = 64
+"""Maximum items per transaction. Larger batches hold more locks for little measured gain."""
+
+STUCK_AFTER_SECONDS = 2.0
+"""Seconds without a successful write after which a drain stops waiting for the settler."""
+
+
+ROLLBACK_GRACE = timedelta(seconds=2)
+"""Grace period for closing the idle agent of a rolled-back run."""
+
+
+class Settler:
+    """Dispatch task that records output and attempt results, then frees their sessions."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        parked: WarmAgents,
+        *,
+        wake: Callable[[], None],
+        waiting: WaitingRuns | None = None,
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._warm_agents = parked
+        self._wake = wake
+        self._service = SettleRuns(context.store, context.broker, context.epochs, context.telemetry)
+        self._questions = QuestionRecorder(
+            context, table, WaitingRuns(context, table) if waiting is None else waiting, self._service
+        )
+        self._lock = threading.Lock()
+        self._results: deque[ExecutionResult] = deque()
+        self._chunks: deque[OutputChunk] = deque()
+        self._unplaced: list[SettledSession] = []
+        self._spooled: set[RunFence] = set()
+        """Fences of the outcomes spooled to disk."""
+        self._store_unavailable = False
+        self._batch: Sequence[ExecutionResult] = ()
+        """The batch being recorded."""
+        self._trying_since: float | None = None
+        self._stepping = False
+        self._retry_at = 0.0
+        self._backoff = 0.0
+        self.on_work_ready: Callable[[], None] = lambda: None
+        """Called when a newly parked session already has more work."""
+        self.on_events: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
+        """Called with (session ID, latest event number) pairs after events are committed."""
+        self.on_attempt_settled: Callable[[FinishedAttempt, RunTransitionResult], None] = lambda item, after: None
+        """Called for each settled attempt."""
+        self.on_parked: Callable[[SessionId, RunTransitionResult], None] = lambda session_id, after: None
+        """Called for each agent that stays warm."""
+        self.on_batch_settled: Callable[[], None] = lambda: None
+        """Called after each batch, which may have freed claim capacity."""
+
+    # --- from other threads ---
+
+    def queue_results(self, *results: ExecutionResult) -> None:
+        """Queue attempt results. During a known SQL outage, spool them to disk first."""
+        if self._store_unavailable:
+            self._spool(results)
+        with self._lock:
+            self._results.extend(results)
+        self._wake()
+
+    def queue_output(self, chunk: OutputChunk) -> None:
+        """Queue output from an active attempt."""
+        with self._lock:
+            self._chunks.append(chunk)
+        self._wake()
+
+    def queue_answer(self, answered: AutoAnswer) -> None:
+        """Queue an automatic answer."""
+        self._questions.queue_answer(answered)
+        self._wake()
+
+    @property
+    def unsettled(self) -> int:
+        """The number of results waiting to be committed or freed."""
+        with self._lock:
+            return len(self._results) + len(self._unplaced)
+
+    @property
+    def idle(self) -> bool:
+        """Whether no result is queued or being recorded."""
+        return not self._stepping and self.unsettled == 0
+
+    @property
+    def stuck(self) -> bool:
+        """Whether writes have failed or hung for longer than `STUCK_AFTER_SECONDS`."""
+        since = self._trying_since
+        return since is not None and self._context.clock.monotonic() - since > STUCK_AFTER_SECONDS
+
+    def spool_pending(self) -> None:
+        """Spool all unrecorded outcomes to disk, including the batch in progress."""
+        with self._lock:
+            left = [*self._batch, *self._results]
+        self._spool(left)
+
+    # --- dispatch task ---
+
+    def pending(self) -> float | None:
+        """Return the seconds until `step` is due, or None if there is no work."""
+        with self._lock:
+            if not (self._results or self._chunks or self._unplaced or self._questions.pending):
+                return None
+        return max(self._retry_at - self._context.clock.monotonic(), 0.0)
+
+    def step(self) -> None:
+        """Record one batch and free its sessions."""
+        self._stepping = True
+        try:
+            self._step()
+        finally:
+            self._stepping = False
+
+    def _step(self) -> None:
+        with self._lock:
+            chunks = [self._chunks.popleft() for _ in range(min(len(self._chunks), BATCH_SIZE))]
+            batch = [self._results.popleft() for _ in range(min(len(self._results), BATCH_SIZE))]
+            self._batch = batch
+        if self._trying_since is None:
+            self._trying_since = self._context.clock.monotonic()
+        self._context.telemetry.gauge("oah_outcomes_unsettled", len(batch) + self.unsettled)
+        try:
+            self._record(chunks, batch)
+            self._place()
+        except Unavailable as error:
+            self._schedule_retry(error)
+        else:
+            self._backoff, self._trying_since = 0.0, None
+            self.on_batch_settled()
+        finally:
+            self._batch = ()
+
+    def deliver_spooled(self) -> list[SessionId]:
+        """Commit the outcomes spooled by an earlier incarnation. Raises `Unavailable`."""
+        spooled = self._context.outcomes.list_pending()
+        if spooled:
+            self._service.commit(spooled, repeated=True)
+            self._context.outcomes.mark_delivered([s.fence for s in spooled])
+        return [s.fence.session_id for s in spooled]
+
+    def _record(self, chunks: Sequence[OutputChunk], batch: Sequence[ExecutionResult]) -> None:
+        """Write output before results, because settling closes the fence. Unwritten items stay queued."""
+        try:
+            self._write_output(chunks)
+            self._questions.flush_answers(self.on_events)
+        except Unavailable:
+            self._requeue_batch(batch)
+            raise
+        self._commit(batch)
+        if chunks or batch:
+            self._store_unavailable = False
+
+    def _requeue_batch(self, batch: Sequence[ExecutionResult]) -> None:
+        with self._lock:
+            self._results.extendleft(reversed(batch))
+            waiting = list(self._results)
+        self._store_unavailable = True
+        self._spool(waiting)
+
+    def _spool(self, results: Sequence[ExecutionResult]) -> None:
+        """Write outcomes to disk, skipping those already spooled."""
+        items = [item.settlement for item in results if isinstance(item, FinishedAttempt)]
+        new = [settlement for settlement in items if settlement.fence not in self._spooled]
+        if not new:
+            return
+        try:
+            self._context.outcomes.save(new)
+        except Unavailable as error:
+            log.error("%d outcomes are in memory only: %s", len(new), error)
+        else:
+            self._spooled.update(settlement.fence for settlement in new)
+
+    def _write_output(self, chunks: Sequence[OutputChunk]) -> None:
+        if not chunks:
+            return
+        try:
+            numbers = self._service.record_output(chunks)
+        except Unavailable:
+            with self._lock:
+                self._chunks.extendleft(reversed(chunks))
+            raise
+        self.on_events([(c.fence.session_id, n) for c, n in zip(chunks, numbers, strict=True) if n is not None])
+
+    def _commit(self, batch: Sequence[ExecutionResult]) -> None:
+        finished = [item for item in batch if isinstance(item, FinishedAttempt)]
+        returned = [item for item in batch if isinstance(item, ReleasedAttempt)]
+        orphaned = [item for item in batch if isinstance(item, OrphanedAttempt)]
+        unparked = [item for item in batch if isinstance(item, EvictedAgent)]
+        questions = [item for item in batch if isinstance(item, SuspendedAttempt)]
+        groups: list[tuple[Sequence[ExecutionResult], Callable[[], None]]] = [
+            (finished, lambda: self._finish(finished)),
+            (returned, lambda: self._release(returned)),
+            (orphaned, lambda: self._recover_orphans(orphaned)),
+            (unparked, lambda: self._unpark(unparked)),
+            (questions, lambda: self._record_questions(questions)),
+        ]
+        try:
+            while groups:
+                items, write = groups[0]
+                if items:
+                    write()
+                groups.pop(0)
+        except Unavailable:
+            self._requeue_batch([item for items, _ in groups for item in items])
+            raise
+
+    def _finish(self, items: Sequence[FinishedAttempt]) -> None:
+        replies = self._service.commit([item.settlement for item in items], repeated=bool(self._backoff))
+        spooled = [item.settlement.fence for item in items if item.settlement.fence in self._spooled]
+        if spooled:
+            self._context.outcomes.mark_delivered(spooled)
+            self._spooled.difference_update(spooled)
+        for item, after in zip(items, replies, strict=True):
+            fence = item.settlement.fence
+            if not after.applied:
+                self._handle_rejection(item)
+                continue
+            self._record_metrics(item, after)
+            self.on_attempt_settled(item, after)
+            if item.agent is not None and after.voided:
+                self._close_rolled_back(item, item.agent, after)
+                continue
+            if item.agent is not None:
+                self._warm_agents.put(fence.session_id, fence.token, item.agent)
+                self._table.set_parked(fence.session_id, fence.token)
+                self.on_parked(fence.session_id, after)
+            self._unplaced.append(SettledSession(fence.session_id, fence.token, after, parked=item.agent is not None))
+
+    def _close_rolled_back(self, item: FinishedAttempt, agent: Agent, after: RunTransitionResult) -> None:
+        """Close a rolled-back run's agent, whose context is now invalid, before freeing the session."""
+        fence = item.settlement.fence
+        self.on_events([(fence.session_id, after.event_number)])
+
+        def end() -> None:
+            empty = agent.close(ROLLBACK_GRACE)
+            self._table.set_agent(fence.session_id, fence.token, None)
+            self._context.telemetry.count("oah_agents_killed_total", reason="close" if empty else "unkillable")
+            self.queue_results(EvictedAgent(fence.session_id, fence.token, empty))
+
+        threading.Thread(target=end, name="end-voided", daemon=True).start()
+
+    def _record_metrics(self, item: FinishedAttempt, after: RunTransitionResult) -> None:
+        outcome = item.settlement.outcome
+        if outcome.status is RunStatus.TIMED_OUT and outcome.error is not None:
+            self._context.telemetry.count("oah_timeouts_total", code=outcome.error.code)
+        if item.settlement.retry is not None and after.status is RunStatus.QUEUED:
+            code = None if outcome.error is None else outcome.error.code
+            self._context.telemetry.count("oah_retries_total", reason=retry.error_code_label(code))
+            self._context.telemetry.observe("oah_run_duration_seconds", item.seconds, status=str(outcome.status))
+            return
+        status = str(after.status or outcome.status)
+        self._context.telemetry.count("oah_runs_settled_total", status=status, class_=str(item.ready_class))
+        self._context.telemetry.observe("oah_run_duration_seconds", item.seconds, status=status)
+
+    def _release(self, items: Sequence[ReleasedAttempt]) -> None:
+        replies = self._service.release([item.fence for item in items])
+        for item, after in zip(items, replies, strict=True):
+            if after.applied:
+                self._unplaced.append(SettledSession(item.fence.session_id, item.fence.token, after))
+            else:
+                self._table.drop(item.fence.session_id, item.fence.token)
+
+    def _recover_orphans(self, items: Sequence[OrphanedAttempt]) -> None:
+        """Recover this worker's orphaned runs immediately, since their process trees are verified empty.
+
+        A concurrent liveness mark makes the compare-and-set fail, in which case the item is queued again.
+        """
+        tokens = {item.fence.session_id: item.fence.token for item in items}
+        rows = self._load_owned_rows(tokens)
+        refused: set[SessionId] = set()
+        for reason in sorted({item.reason for item in items}):
+            sessions = {item.fence.session_id for item in items if item.reason == reason}
+            chosen = [row for row in rows if row.session_id in sessions]
+            done = self._context.recover(chosen, cause=reason, by=self._context.worker_id)
+            refused |= {each.owner.session_id for each in done if not each.applied and each.error is None}
+        again = {row.session_id for row in self._load_owned_rows({s: tokens[s] for s in refused})} if refused else set()
+        for item in items:
+            if item.fence.session_id in again:
+                self.queue_results(item)
+            else:
+                self._table.drop(item.fence.session_id, item.fence.token)
+
+    def _load_owned_rows(self, tokens: Mapping[SessionId, ClaimToken]) -> list[OwnerRow]:
+        """Return the owner rows that still have these claim tokens."""
+        return [
+            row for row in self._context.store.owners.get_owners(list(tokens)) if row.token == tokens[row.session_id]
+        ]
+
+    def _record_questions(self, items: Sequence[SuspendedAttempt]) -> None:
+        self._unplaced += self._questions.record_questions(items, self._discard_session)
+
+    def _unpark(self, items: Sequence[EvictedAgent]) -> None:
+        for item in items:
+            if not item.empty:  # hold first, so that no second agent can start
+                self._context.store.sessions.hold_session(item.session_id, None, HoldReason.UNKILLABLE, until_in=None)
+        pairs = [(item.session_id, item.token) for item in items]
+        for (session_id, token), after in zip(
+            pairs, self._context.store.attempts.drop_owner(self._context.worker_id, pairs), strict=True
+        ):
+            self._queue_placement(session_id, token, after)
+
+    def _queue_placement(self, session_id: SessionId, token: ClaimToken, after: RunTransitionResult) -> None:
+        if after.applied:
+            self._unplaced.append(SettledSession(session_id, token, after))
+        else:
+            self._table.drop(session_id, token)
+
+    def _place(self) -> None:
+        if not self._unplaced:
+            return
+        items, self._unplaced = self._unplaced, []
+        try:
+            has_work = self._service.place(items)
+        except Unavailable:
+            self._unplaced = items + self._unplaced
+            raise
+        except LeaseError as error:
+            self._unplaced = items + self._unplaced
+            self._read_epoch()
+            raise Unavailable(f"free again: {error.message}") from error
+        self.on_events([(i.session_id, i.after.event_number) for i in items if i.after.event_number])
+        for item in items:
+            if not item.parked:
+                self._table.drop(item.session_id, item.token)
+        if has_work:
+            self.on_work_ready()
+
+    def _read_epoch(self) -> None:
+        with contextlib.suppress(OahError):
+            self._context.epochs.refresh()
+
+    def _handle_rejection(self, item: FinishedAttempt) -> None:
+        fence = item.settlement.fence
+        log.warning("the fence refused the outcome of run %s, attempt %s", fence.run_id, fence.attempt)
+        self._discard_session(fence, item.agent)
+
+    def _discard_session(self, fence: RunFence, agent: Agent | None) -> None:
+        self._table.drop(fence.session_id, fence.token)
+        if agent is not None:
+            threading.Thread(target=agent.close, args=(self._context.rules.ladder.key,), daemon=True).start()
+
+    def _schedule_retry(self, error: Unavailable) -> None:
+        self._backoff = min(max(self._backoff * 2, 0.1), 2.0)
+        self._retry_at = self._context.clock.monotonic() + self._backoff
+        log.warning("settle again in %.1f s: %s", self._backoff, error)

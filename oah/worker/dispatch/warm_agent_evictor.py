@@ -1,0 +1,109 @@
+"""Evict warm agents that are unused or that delay a queued run.
+
+A session stays with the worker that has its warm agent. If it has queued work, it is released after one affinity window
+when all slots are busy, or immediately when the worker is cordoned. If a cap or pause blocks it, it is released after
+several windows, because freed capacity may wake a different worker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from oah.core.model.ids import SessionId
+from oah.ports.clock import Clock
+from oah.ports.store.protocol import QueuedSession
+from oah.worker.capacity.slot_scaler import SlotScaler
+from oah.worker.capacity.slots import Slots
+from oah.worker.context import WorkerContext
+from oah.worker.dispatch.settler import Settler
+from oah.worker.state.assignments import EvictedAgent
+from oah.worker.state.lease_table import LeaseTable
+from oah.worker.state.warm_agents import WarmAgent, WarmAgents
+
+MAX_BLOCKED_WINDOWS = 5
+"""Affinity windows for which a warm agent is kept while its run is blocked despite idle slots."""
+
+
+class WarmAgentEvictor:
+    """Checks warm agents for eviction once a second."""
+
+    def __init__(self, context: WorkerContext, table: LeaseTable, slots: Slots, settler: Settler) -> None:
+        self._context = context
+        self._table = table
+        self._slots = slots
+        self._settler = settler
+        self._full_since: float | None = None
+        self._checked_at = 0.0
+        self._blocked: dict[SessionId, float] = {}
+        """The time each session was first seen with queued work despite idle slots."""
+        self.warm_agents: WarmAgents
+        self.is_accepting: Callable[[], bool] = lambda: True
+        """Returns whether the worker accepts runs. If not, parked sessions with work must be released."""
+        self.scaler: SlotScaler | None = None
+        """Reports memory pressure, under which each pass evicts the least recently used agent."""
+        self.cordon: Callable[[str], None] = lambda reason: None
+
+    @property
+    def _clock(self) -> Clock:
+        return self._context.clock
+
+    def __call__(self) -> None:
+        """Evict idle, excess and dead agents, and those whose queued runs cannot get a slot."""
+        self._context.telemetry.gauge("oah_worker_parked", len(self.warm_agents))
+        self.evict(self.warm_agents.expired())
+        if self.scaler is not None and self.scaler.short_of_memory:
+            self.evict(self.warm_agents.sessions()[:1])
+        accepting, now = self.is_accepting(), self._clock.monotonic()
+        window = self._context.rules.affinity.total_seconds()
+        if not len(self.warm_agents) or (self._slots.idle > 0 and accepting):
+            self._full_since = None
+            self._evict_blocked(now, window)
+            return
+        under_pressure = self.scaler is not None and self.scaler.pressure
+        if self._full_since is None:
+            self._full_since = now
+        if now - self._full_since >= (window if accepting or under_pressure else 0.0):
+            self._full_since = now
+            self.evict(self._ready_session_ids())
+
+    def evict(self, sessions: list[SessionId]) -> None:
+        """Close warm agents. The worker owns their sessions until the settler removes the owner rows."""
+        for session_id in sessions:
+            self.warm_agents.evict([session_id])
+
+    def on_agent_closed(self, warm: WarmAgent, *, empty: bool) -> None:
+        """Pass a closed agent's session to the settler. Called in the thread that closed the agent."""
+        if not self._table.set_ending(warm.session_id, warm.token):
+            return
+        self._table.set_agent(warm.session_id, warm.token, None)
+        self._context.telemetry.count("oah_agents_killed_total", reason="close" if empty else "unkillable")
+        if not empty:
+            self.cordon(f"the warm agent of session {warm.session_id} cannot be killed")
+        self._settler.queue_results(EvictedAgent(warm.session_id, warm.token, empty))
+
+    def ready_profiles(self) -> list[str]:
+        """Return the profile of each warm agent with an eligible run. Raises `Unavailable`."""
+        return [queued.lane.profile for queued in self._load_ready_sessions()] if len(self.warm_agents) else []
+
+    def _ready_session_ids(self) -> list[SessionId]:
+        return [queued.session_id for queued in self._load_ready_sessions()]
+
+    def _load_ready_sessions(self) -> list[QueuedSession]:
+        """Return the parked sessions that have an eligible run and no hold."""
+        sessions = self._context.store.queues.get_queued_sessions(
+            self.warm_agents.sessions(), self._context.epochs.current()
+        )
+        return [queued for queued in sessions if queued.ready_class is not None and not queued.holds]
+
+    def _evict_blocked(self, now: float, window: float) -> None:
+        """Evict agents whose runs stay queued although slots are idle."""
+        if not len(self.warm_agents):
+            self._blocked.clear()
+            return
+        if now - self._checked_at < window:
+            return
+        self._checked_at = now
+        self._blocked = {session_id: self._blocked.get(session_id, now) for session_id in self._ready_session_ids()}
+        self.evict(
+            [session_id for session_id, since in self._blocked.items() if now - since >= MAX_BLOCKED_WINDOWS * window]
+        )

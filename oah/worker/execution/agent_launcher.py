@@ -1,0 +1,170 @@
+"""Reuse a session's warm agent, or launch one that resumes its conversation.
+
+Two processes never share a conversation. The caller holds the session's lease, which also covers a warm agent, and
+takes that agent before launching another.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from oah.core.model.session import Session
+from oah.errors import AgentError, LeaseError, OahError
+from oah.ports.agent import RESUME_REFUSED, Agent, AgentKind, AgentSpec, TurnResult
+from oah.ports.homes import PreparedHome
+from oah.ports.store.resume_state import OpenedAgent
+from oah.worker.context import WorkerContext
+from oah.worker.state.assignments import Assignment
+from oah.worker.state.lease_table import LeaseEntry, LeaseTable
+from oah.worker.state.warm_agents import CLOSE_GRACE, WarmAgents
+
+log = logging.getLogger(__name__)
+
+
+class AgentLauncher:
+    """Provides agents to slot threads."""
+
+    def __init__(self, context: WorkerContext, table: LeaseTable, parked: WarmAgents) -> None:
+        self._context = context
+        self._table = table
+        self._warm_agents = parked
+        self._homes: WeakKeyDictionary[Agent, PreparedHome] = WeakKeyDictionary()
+
+    def __call__(self, assignment: Assignment, entry: LeaseEntry) -> tuple[Agent, str]:
+        """Return an agent and its kind, such as `warm` or `resumed`.
+
+        Raises any agent factory error, or `AgentError` (`home_unavailable`, `secret_missing`).
+        """
+        run, session = assignment.started.run, assignment.started.session
+        agent = self._warm_agents.take(session.id)
+        if agent is not None:
+            try:
+                agent.bind(run_id=run.id, attempt=run.attempt)
+            except Exception as error:
+                if not agent.close(CLOSE_GRACE):
+                    raise AgentError("the agent's process tree could not be killed", code="agent_unkillable") from error
+                raise
+            kind = AgentKind.WARM
+        else:
+            agent = self._launch(assignment, entry)
+            kind = agent.resume_info.kind
+        self._context.telemetry.count("oah_agents_opened_total", agent=str(kind))
+        assignment.agent = agent
+        return agent, str(kind)
+
+    def collect_outcome_fields(self, assignment: Assignment, result: TurnResult, kind: str) -> dict[str, Any]:
+        """Save the home after a turn, and return the outcome fields for the agent, conversation and home."""
+        agent, session = assignment.agent, assignment.started.session
+        if agent is None:
+            return {"agent": kind}
+        opening = agent.resume_info
+        warm = kind == AgentKind.WARM
+        found: dict[str, Any] = {
+            "agent": kind if warm else str(opening.kind),
+            "agent_reason": opening.reason if not warm or opening.reason == "forked" else None,
+        }
+        if opening.resumable:
+            found["session_ref"] = result.session_ref or opening.session_ref
+        place, rules = self._homes.get(agent), self._context.home_rules(session.lane.profile)
+        if place is not None and rules is not None:
+            home = self._context.homes.save(place, session, rules)
+            found["home_mode"] = str(home.mode)
+            found["home"] = home if home != session.home else None
+        return found
+
+    # --- launching ---
+
+    def _launch(self, assignment: Assignment, entry: LeaseEntry) -> Agent:
+        session = assignment.started.session
+        rules = self._context.home_rules(session.lane.profile)
+        place = None if rules is None else self._context.homes.prepare(session, rules)
+        env = self._resolve_env(session)
+        lost = None if place is None else place.lost
+        try:
+            agent = self._open(assignment, entry, place, env, fresh_because=lost)
+        except AgentError as error:
+            if error.code != RESUME_REFUSED:
+                raise
+            log.warning("session %s: %s: a new conversation begins", session.id, error.message)
+            agent = self._open(assignment, entry, place, env, fresh_because="refused")
+        if place is not None:
+            self._homes[agent] = place
+            self._record_launch(assignment, agent, place)
+        return agent
+
+    def _open(
+        self,
+        assignment: Assignment,
+        entry: LeaseEntry,
+        place: PreparedHome | None,
+        env: dict[str, str],
+        *,
+        fresh_because: str | None,
+    ) -> Agent:
+        run, session = assignment.started.run, assignment.started.session
+        agent_id = f"{session.id}.{self._context.ids.nonce()[:12]}"
+        self._table.set_agent(session.id, entry.token, agent_id)
+        deadline = self._table.deadline(session.id, entry.token)
+        if deadline is None:
+            raise LeaseError("the session was lost before its agent was opened")
+        return self._context.agents.open(
+            AgentSpec(
+                agent_id=agent_id,
+                session_id=session.id,
+                workspace_id=session.workspace_id,
+                profile=session.lane.profile,
+                run_id=run.id,
+                attempt=run.attempt,
+                worker_id=self._context.worker_id,
+                cwd="/" if place is None else place.cwd,
+                own_cwd=place is not None and place.own_cwd,
+                home="/" if place is None else place.home,
+                deadline_boottime=deadline,
+                env=env,
+                session_ref=session.session_ref,
+                fresh_because=fresh_because,
+                uid=self._context.rules.agent_uid,
+                gid=self._context.rules.agent_gid,
+            )
+        )
+
+    def _resolve_env(self, session: Session) -> dict[str, str]:
+        """Build the session's environment. This is the only place where its secrets are resolved."""
+        env: dict[str, str] = {}
+        for name, value in session.env.items():
+            if isinstance(value, str):
+                env[name] = value
+                continue
+            secret_name = value.get("secret", "")
+            found = self._context.secrets.get_secret(secret_name, session.workspace_id)
+            if found is None:
+                raise AgentError(
+                    f"the environment's {name} is the secret {secret_name}, which this worker does not have",
+                    code="secret_missing",
+                    hint=(
+                        f"set OAH_SECRET_{secret_name} for the worker, or put a file {secret_name} into OAH_SECRETS_DIR"
+                    ),
+                )
+            env[name] = found
+        return env
+
+    def _record_launch(self, assignment: Assignment, agent: Agent, place: PreparedHome) -> None:
+        """Store resume state before the turn, for recovery. If this fails, it is stored with the outcome."""
+        opening = agent.resume_info
+        if not opening.resumable:
+            return
+        try:
+            self._context.store.conversations.record_agent_opened(
+                assignment.fence,
+                OpenedAgent(
+                    agent=str(opening.kind),
+                    reason=opening.reason,
+                    session_ref=opening.session_ref,
+                    home=place.state,
+                    before=opening.before,
+                ),
+            )
+        except OahError as error:
+            log.warning("session %s: its agent is not recorded: %s", assignment.fence.session_id, error)

@@ -1,0 +1,400 @@
+"""Execute one attempt in a slot thread: acquire an agent, send the input and report the result.
+
+Agent errors fail the run, not the slot. A lost PTY host or an expired lease goes to the recovery policy, and a drain
+releases the run. A session is handed to another worker only after its process tree is verified empty.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
+
+from oah.core.model.question import Question
+from oah.core.model.run import Outcome, Run, RunError, RunStatus
+from oah.core.model.timeout import TimeoutReason
+from oah.core.policy import auto_answer as answers
+from oah.errors import AgentError, InvalidRequest, LeaseError, OahError, Unavailable
+from oah.ports.agent import Agent, TurnRequest, TurnResult, TurnStatus
+from oah.ports.store.protocol import Settlement
+from oah.services.access.run_keys import run_key
+from oah.worker.context import WorkerContext
+from oah.worker.dispatch.settler import Settler
+from oah.worker.execution.agent_launcher import AgentLauncher
+from oah.worker.execution.failures import CLOSE_GRACE, NOT_STARTED, FailureHandler
+from oah.worker.execution.hooks import HookRunner
+from oah.worker.execution.message_delivery import MessageDeliverer, NextAction
+from oah.worker.execution.retries import RetryPlanner
+from oah.worker.execution.turn_control import WorkerTurnControl
+from oah.worker.state.assignments import (
+    Assignment,
+    ExecutionResult,
+    FinishedAttempt,
+    OrphanedAttempt,
+    ReleasedAttempt,
+    SuspendedAttempt,
+    SuspendedTurn,
+)
+from oah.worker.state.lease_table import LeaseEntry, LeaseTable
+from oah.worker.state.waiting_runs import time_until_deadline
+from oah.worker.state.warm_agents import WarmAgents
+
+log = logging.getLogger(__name__)
+
+
+class AttemptExecutor:
+    """Executes assignments. Called concurrently from slot threads."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        parked: WarmAgents,
+        settler: Settler,
+        *,
+        cordon: Callable[[str], None],
+        draining: Callable[[], bool],
+        mark_now: Callable[[], None],
+        hooks: HookRunner,
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._warm_agents = parked
+        self._launcher = AgentLauncher(context, table, parked)
+        self._settler = settler
+        self._failures = FailureHandler(context, parked, cordon)
+        self._draining = draining
+        self._retries = RetryPlanner(context.retry_rules, context.ids.random_fraction)
+        self._mark_now = mark_now
+        self._hooks = hooks
+        self.messages = MessageDeliverer(context)
+
+    def __call__(self, assignment: Assignment) -> None:
+        """Execute an assignment and pass its result to the settler, unless the lease was lost."""
+        started_at = self._context.clock.monotonic()
+        ending = (
+            self._start_attempt(assignment, started_at)
+            if assignment.waited is None
+            else self._resume_attempt(assignment, started_at)
+        )
+        fence = assignment.fence
+        if ending is None:
+            self._table.drop(fence.session_id, fence.token)
+            return
+        if isinstance(ending, FinishedAttempt):
+            settlement = self._with_retry(assignment, ending.settlement)
+            ending = replace(ending, settlement=settlement, assignment=assignment)
+        kept = isinstance(ending, SuspendedAttempt) or (
+            isinstance(ending, FinishedAttempt) and ending.agent is not None
+        )
+        if not kept:
+            self._table.set_agent(fence.session_id, fence.token, None)
+        self._table.set_ending(fence.session_id, fence.token)
+        self._settler.queue_results(ending)
+
+    def _with_retry(self, assignment: Assignment, settlement: Settlement) -> Settlement:
+        run, profile = assignment.started.run, assignment.started.session.lane.profile
+        return self._retries(settlement, run, profile, left=time_until_deadline(self._context, assignment))
+
+    # --- the attempt ---
+
+    def _start_attempt(self, assignment: Assignment, begun: float) -> ExecutionResult | None:
+        fence = assignment.fence
+        entry = self._table.get_by_fence(fence)
+        if entry is None:
+            return None
+        refused = self._preflight(assignment, entry, begun) or self._complete_empty_wake(assignment, begun)
+        if refused is not None:
+            return refused
+        opened = self._acquire_agent(assignment, entry, begun)
+        if not isinstance(opened, tuple):
+            return opened
+        agent, kind = opened
+        return self._begin_turns(assignment, entry, agent, kind, begun)
+
+    def _acquire_agent(
+        self, assignment: Assignment, entry: LeaseEntry, begun: float
+    ) -> tuple[Agent, str] | ExecutionResult:
+        """Return an agent and its kind, or the attempt's result if the launch fails."""
+        try:
+            return self._launcher(assignment, entry)
+        except LeaseError:
+            self._failures.count_kill("deadman")
+            return OrphanedAttempt(assignment.fence, "deadline_passed")
+        except OahError as error:
+            return self._failures.handle_launch_error(assignment, begun, error)
+        except Exception as error:
+            log.exception("opening the agent of %s", assignment.fence.session_id)
+            return self._failures.handle_launch_error(assignment, begun, AgentError(repr(error), code="agent_error"))
+
+    def _preflight(self, assignment: Assignment, entry: LeaseEntry, begun: float) -> ExecutionResult | None:
+        """Run the pre-launch checks and hooks. Return a result if the attempt must end here."""
+        expired = self._check_start_limits(assignment.started.run)
+        if expired is not None:
+            return self._failures.handle_late_start(assignment, begun, expired)
+        if not self._is_lease_expired(entry):
+            self._hooks.before_run(assignment, stop=lambda: entry.cancel_requested or assignment.is_withdrawn())
+        if self._is_lease_expired(entry) or assignment.give_back or self._draining():
+            if not self._failures.close_warm_agent(assignment.fence.session_id):
+                return self._failures.handle_unkillable(assignment, begun, "")
+            return ReleasedAttempt(assignment.fence, assignment.ready_class)
+        return None
+
+    def _complete_empty_wake(self, assignment: Assignment, begun: float) -> ExecutionResult | None:
+        """Complete a wake that needs no agent, keeping any warm agent."""
+        session_id = assignment.fence.session_id
+        if not self.messages.skip_wake(assignment, warm=session_id in self._warm_agents.sessions()):
+            return None
+        try:
+            agent = self._warm_agents.take(session_id)
+        except AgentError:
+            return self._failures.handle_unkillable(assignment, begun, "")
+        settlement = Settlement(assignment.fence, Outcome(RunStatus.COMPLETED, agent=""), keep_owner=agent is not None)
+        return FinishedAttempt(settlement, assignment.ready_class, self._failures.elapsed_since(begun), agent)
+
+    def _begin_turns(
+        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, begun: float
+    ) -> ExecutionResult | None:
+        if assignment.is_withdrawn():
+            return self._abandon_attempt(assignment, agent, kind, begun)
+        try:
+            self.messages.begin(assignment, agent, kind)
+        except AgentError as error:
+            return self._failures.handle_agent_error(assignment, agent, kind, begun, error)
+        except Unavailable as error:
+            log.warning("session %s: its messages wait: %s", assignment.fence.session_id, error)
+            assignment.letters = False
+        return self._run_turns(assignment, entry, agent, kind, begun)
+
+    def _abandon_attempt(self, assignment: Assignment, agent: Agent, kind: str, begun: float) -> ExecutionResult | None:
+        if not agent.close(CLOSE_GRACE):
+            return self._failures.handle_unkillable(assignment, begun, kind)
+        return None if assignment.is_lost() else ReleasedAttempt(assignment.fence, assignment.ready_class)
+
+    def _resume_attempt(self, assignment: Assignment, begun: float) -> ExecutionResult | None:
+        """Resume a turn that asked a question. Without an answer, it is resumed only to end it."""
+        suspended = assignment.waited
+        assert suspended is not None  # only suspended turns are resumed
+        entry, agent = self._table.get_by_fence(assignment.fence), suspended.agent
+        if entry is None or assignment.is_withdrawn():
+            if not agent.close(CLOSE_GRACE):
+                return self._failures.handle_unkillable(assignment, begun, suspended.kind)
+            if entry is None or assignment.is_lost():
+                return None
+            return self._failures.handle_drain(assignment, begun, suspended.kind, asked=True)
+        assignment.agent = agent
+        return self._run_turns(assignment, entry, agent, suspended.kind, begun)
+
+    def _run_turns(
+        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, begun: float
+    ) -> ExecutionResult | None:
+        """Deliver pending messages one turn at a time, then the run's input unless it is a wake."""
+        if assignment.waited is None:
+            self.messages.take_next(assignment)
+        while True:
+            result = self._next_turn(assignment, entry, agent, kind, begun)
+            if not isinstance(result, TurnResult):
+                return result
+            if assignment.letter is None or result.status is TurnStatus.WAITING:
+                return self._finish_attempt(assignment, result, agent, kind, begun)
+            after = self.messages.finish_turn(assignment, assignment.letter, result)
+            if after is NextAction.END:
+                return self._finish_attempt(assignment, result, agent, kind, begun)
+            if after is NextAction.BACK or assignment.is_withdrawn():
+                return self._abandon_attempt(assignment, agent, kind, begun)
+            opened = (agent, kind) if agent.warm else self._relaunch_agent(assignment, entry, agent, result, begun)
+            if not isinstance(opened, tuple):
+                return opened
+            agent, kind = opened
+            self.messages.take_next(assignment)
+
+    def _next_turn(
+        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, begun: float
+    ) -> TurnResult | ExecutionResult | None:
+        """Run the next turn, or summarize a wake that has delivered all its messages."""
+        if assignment.waited is None and assignment.letter is None and assignment.is_wake:
+            return self.messages.summarize_wake(assignment, agent)
+        return self._run_turn(assignment, entry, agent, kind, begun)
+
+    def _relaunch_agent(
+        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, result: TurnResult, begun: float
+    ) -> tuple[Agent, str] | ExecutionResult:
+        """Relaunch a single-turn agent, resuming the conversation of the previous turn."""
+        started = assignment.started
+        ref = result.session_ref or agent.resume_info.session_ref or started.session.session_ref
+        assignment.started = replace(started, session=replace(started.session, session_ref=ref))
+        if not (result.tree_empty or agent.close(CLOSE_GRACE)):
+            return self._failures.handle_unkillable(assignment, begun, "")
+        return self._acquire_agent(assignment, entry, begun)
+
+    def _run_turn(
+        self, assignment: Assignment, entry: LeaseEntry, agent: Agent, kind: str, begun: float
+    ) -> TurnResult | ExecutionResult | None:
+        """Run one turn, converting exceptions to results."""
+        fence, turn_started_at = assignment.fence, self._context.clock.monotonic()
+        try:
+            result = self._call_agent(assignment, entry, agent)
+        except LeaseError:
+            if not agent.close(CLOSE_GRACE):
+                return self._failures.handle_unkillable(assignment, begun, kind)
+            self._failures.count_kill("deadman")
+            return None if assignment.is_lost() else OrphanedAttempt(fence, "deadline_passed")
+        except Exception as error:
+            log.exception("run %s", fence.run_id)
+            result = TurnResult(status=TurnStatus.FAILED, error_code="agent_error", error_message=repr(error))
+        assignment.spent += timedelta(seconds=self._failures.elapsed_since(turn_started_at))
+        self._count_truncations(result)
+        return result
+
+    def _finish_attempt(
+        self, assignment: Assignment, result: TurnResult, agent: Agent, kind: str, begun: float
+    ) -> ExecutionResult | None:
+        """Finish the attempt, or suspend it if the agent asked a question."""
+        fence = assignment.fence
+        if not self._table.set_ending(fence.session_id, fence.token):
+            agent.close(CLOSE_GRACE)
+            return None
+        if result.status is TurnStatus.WAITING and not assignment.is_withdrawn():
+            assert result.question is not None  # always set when waiting
+            return self._suspend_for_question(assignment, agent, kind, result.question)
+        keep = result.keep_warm and not self._draining() and not assignment.is_lost() and self._context.rules.parked > 0
+        if not keep and not (result.tree_empty or agent.close(CLOSE_GRACE)):
+            return self._failures.handle_unkillable(assignment, begun, kind)
+        return self._build_result(assignment, result, agent if keep else None, kind, begun)
+
+    def _call_agent(self, assignment: Assignment, entry: LeaseEntry, agent: Agent) -> TurnResult:
+        request, control = self._build_request(assignment), self._build_control(entry, assignment)
+        suspended, answer = assignment.waited, assignment.answer
+        assignment.waited = assignment.answer = None
+        if suspended is None:
+            return agent.run_turn(request, control)
+        try:
+            result = agent.resume(request, answer, control)
+        except InvalidRequest as error:
+            # The dialog or its choices changed after it was answered, so nothing was typed.
+            log.warning("run %s: the answer does not fit: %s", assignment.fence.run_id, error.message)
+            return TurnResult(status=TurnStatus.WAITING, question=suspended.question)
+        to_end = answer is None and (control.cancel_requested() or control.overdue() is not None)
+        return (
+            _terminate_waiting_turn(result, control, agent)
+            if to_end and result.status is TurnStatus.WAITING
+            else result
+        )
+
+    def _build_request(self, assignment: Assignment) -> TurnRequest:
+        """Build a turn request with the remaining time. Waiting for an answer counts only towards the deadline."""
+        run, message = assignment.started.run, assignment.letter
+        more = {} if message is None else self.messages.build_turn_options(assignment, message)
+        return TurnRequest(
+            run_id=run.id,
+            attempt=run.attempt,
+            input=run.input if message is None else self.messages.format_input(message),
+            command=run.allows_command and message is None,
+            timeout=None if run.timeout is None else max(run.timeout - assignment.spent, timedelta(0)),
+            deadline_in=time_until_deadline(self._context, assignment),
+            idle=run.idle_timeout,
+            env=self._run_env(assignment),
+            ladder=self._context.rules.ladder,
+            **more,
+        )
+
+    def _suspend_for_question(
+        self, assignment: Assignment, agent: Agent, kind: str, question: Question
+    ) -> SuspendedAttempt:
+        suspended = SuspendedTurn(
+            agent, kind, question, self._context.ids.nonce(), since=self._context.clock.monotonic()
+        )
+        assignment.waited, assignment.agent = suspended, None
+        return SuspendedAttempt(assignment, suspended)
+
+    def _count_truncations(self, result: TurnResult) -> None:
+        if result.dropped_bytes:
+            self._context.telemetry.count("oah_output_truncated_total", what="buffer")
+        if result.output_blob is not None:
+            self._context.telemetry.count("oah_output_truncated_total", what="result")
+        if result.output_cut:
+            self._context.telemetry.count("oah_output_truncated_total", what="screen")
+
+    def _build_result(
+        self, assignment: Assignment, result: TurnResult, agent: Agent | None, kind: str, begun: float
+    ) -> ExecutionResult | None:
+        if assignment.is_lost():
+            self._failures.count_kill("lost")
+            return None
+        if result.error_code == "host_lost":
+            self._failures.count_kill("host_lost")
+            return OrphanedAttempt(assignment.fence, "host_lost")
+        if result.error_code in NOT_STARTED:
+            return ReleasedAttempt(assignment.fence, assignment.ready_class)
+        if assignment.give_back and result.status in (TurnStatus.FAILED, TurnStatus.WAITING):
+            return self._failures.handle_drain(assignment, begun, kind, asked=False)
+        error = None
+        if result.error_code is not None:
+            error = RunError(result.error_code, result.error_message or result.error_code)
+        outcome = Outcome(
+            status=RunStatus(result.status),
+            output=result.output,
+            result_blob=result.output_blob,
+            exit_code=result.exit_code,
+            error=error,
+            recording_blob=result.recording,
+            output_cut=result.output_cut,
+            **self._launcher.collect_outcome_fields(assignment, result, kind),
+        )
+        settlement = Settlement(assignment.fence, outcome, keep_owner=agent is not None)
+        return FinishedAttempt(settlement, assignment.ready_class, self._failures.elapsed_since(begun), agent)
+
+    # --- the agent ---
+
+    def _build_control(self, entry: LeaseEntry, assignment: Assignment) -> WorkerTurnControl:
+        limit, boottime = self._context.rules.output_bytes, self._context.clock.boottime
+        session = assignment.started.session
+        policy = answers.Rules(
+            self._context.workspace_answers(session.workspace_id), self._context.answers(session.lane.profile)
+        )
+        return WorkerTurnControl(entry, assignment, self._settler, limit, boottime, self._mark_now, policy)
+
+    def _run_env(self, assignment: Assignment) -> dict[str, str]:
+        """Build the environment variables that let the agent call OAH as this run."""
+        fence = assignment.fence
+        env = {"OAH_RUN_ID": fence.run_id, "OAH_ATTEMPT": str(fence.attempt), "OAH_RUN_KEY": run_key(fence)}
+        urls = {"OAH_API_URL": self._context.api_url(), "OAH_NATS_URL": self._context.nats_url}
+        return env | {name: url for name, url in urls.items() if url is not None}
+
+    def _check_start_limits(self, run: Run) -> TimeoutReason | None:
+        """Return the limit that had passed when the run started, if any, using database timestamps."""
+        if run.started_at is None:
+            return None
+        if run.deadline_at is not None and run.started_at >= run.deadline_at:
+            return TimeoutReason.DEADLINE
+        late = run.attempt == 1 and run.start_by is not None and run.started_at >= run.start_by
+        return TimeoutReason.START if late else None
+
+    def _is_lease_expired(self, entry: LeaseEntry) -> bool:
+        deadline = self._table.deadline(entry.session_id, entry.token)
+        return deadline is None or self._context.clock.boottime() >= deadline
+
+
+def _terminate_waiting_turn(result: TurnResult, control: WorkerTurnControl, agent: Agent) -> TurnResult:
+    """Close an agent that is still asking a question after a cancel or timeout."""
+    reason = control.overdue()
+    empty = agent.close(CLOSE_GRACE)
+    if reason is None:
+        return replace(result, status=TurnStatus.CANCELLED, question=None, tree_empty=empty)
+    code, message = reason.error.code, reason.error.message
+    return replace(
+        result,
+        status=TurnStatus.TIMED_OUT,
+        question=None,
+        tree_empty=empty,
+        error_code=code,
+        error_message=message,
+    )
+
+
+def close_in_background(agent: Agent | None) -> None:
+    """Close an agent immediately from a background thread, without waiting for it."""
+    if agent is not None:
+        threading.Thread(target=agent.close, args=(timedelta(0),), daemon=True).start()

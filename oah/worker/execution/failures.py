@@ -1,0 +1,102 @@
+"""Build results for attempts that end abnormally: failed launches, late starts, drains and unkillable agents."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+
+from oah.core.model.drain import AtDeadline
+from oah.core.model.ids import SessionId
+from oah.core.model.run import Outcome, RunError, RunStatus
+from oah.core.model.session import HoldReason
+from oah.core.model.timeout import TimeoutReason
+from oah.errors import AgentError, OahError, Unavailable
+from oah.ports.agent import Agent
+from oah.ports.store.protocol import Settlement
+from oah.worker.context import WorkerContext
+from oah.worker.state.assignments import Assignment, ExecutionResult, FinishedAttempt, OrphanedAttempt, ReleasedAttempt
+from oah.worker.state.warm_agents import WarmAgents
+
+CLOSE_GRACE = timedelta(seconds=2)
+"""Grace period for closing an agent after its turn."""
+
+NOT_STARTED = ("deadline_passed", "host_away")
+"""Error codes for an expired lease or a missing PTY host. Nothing ran, so the run is released without penalty."""
+
+
+class FailureHandler:
+    """Builds abnormal attempt results. `cordon` is called with a reason when an agent cannot be killed."""
+
+    def __init__(self, context: WorkerContext, parked: WarmAgents, cordon: Callable[[str], None]) -> None:
+        self._context = context
+        self._warm_agents = parked
+        self._cordon = cordon
+
+    def close_warm_agent(self, session_id: SessionId) -> bool:
+        """Close the session's warm agent, if any. Return False if processes remain."""
+        try:
+            warm = self._warm_agents.take(session_id)
+        except AgentError:
+            return False
+        return warm is None or warm.close(CLOSE_GRACE)
+
+    def handle_launch_error(self, assignment: Assignment, begun: float, error: OahError) -> ExecutionResult:
+        """Build the result for an agent that could not be launched."""
+        if error.code in NOT_STARTED:
+            return ReleasedAttempt(assignment.fence, assignment.ready_class)
+        if isinstance(error, Unavailable):
+            return OrphanedAttempt(assignment.fence, "host_lost")
+        if error.code == "agent_unkillable":
+            return self.handle_unkillable(assignment, begun, "fresh")
+        outcome = Outcome(RunStatus.FAILED, error=RunError(error.code, error.message), agent="fresh")
+        return FinishedAttempt(Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun))
+
+    def handle_late_start(self, assignment: Assignment, begun: float, reason: TimeoutReason) -> ExecutionResult:
+        """Time out a run before launch. Any warm agent is closed, because parking it again requires a turn."""
+        if not self.close_warm_agent(assignment.fence.session_id):
+            return self.handle_unkillable(assignment, begun, "")
+        outcome = Outcome(RunStatus.TIMED_OUT, error=reason.error, agent="")
+        return FinishedAttempt(Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun))
+
+    def handle_agent_error(
+        self, assignment: Assignment, agent: Agent, kind: str, begun: float, error: AgentError
+    ) -> ExecutionResult:
+        """Close the agent and fail the attempt before its first turn."""
+        if not agent.close(CLOSE_GRACE):
+            return self.handle_unkillable(assignment, begun, kind)
+        outcome = Outcome(RunStatus.FAILED, error=RunError(error.code, error.message), agent=kind)
+        return FinishedAttempt(Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun))
+
+    def handle_drain(self, assignment: Assignment, begun: float, kind: str, *, asked: bool) -> ExecutionResult:
+        """Build the result for a turn interrupted by a drain.
+
+        `asked` means that a question is open, which cannot move to another worker. The recovery policy then decides,
+        unless the drain specifies an action.
+        """
+        self.count_kill("drain")
+        if assignment.drained is AtDeadline.FAIL:
+            error = RunError("worker_drained", "its worker was drained, and the time given to its runs was over")
+            outcome = Outcome(RunStatus.FAILED, error=error, agent=kind or "fresh")
+            return FinishedAttempt(
+                Settlement(assignment.fence, outcome), assignment.ready_class, self.elapsed_since(begun)
+            )
+        if asked and assignment.drained is None:
+            return OrphanedAttempt(assignment.fence, "worker_drained")
+        return ReleasedAttempt(assignment.fence, assignment.ready_class)
+
+    def handle_unkillable(self, assignment: Assignment, begun: float, kind: str) -> ExecutionResult:
+        """Fail the run, hold the session and cordon the worker because the agent's processes cannot be killed."""
+        self.count_kill("unkillable")
+        self._cordon(f"the agent of session {assignment.fence.session_id} cannot be killed")
+        error = RunError("agent_unkillable", "the agent's process tree could not be killed; the session is held")
+        outcome = Outcome(RunStatus.FAILED, error=error, agent=kind or "fresh")
+        settlement = Settlement(assignment.fence, outcome, keep_owner=False, hold=HoldReason.UNKILLABLE)
+        return FinishedAttempt(settlement, assignment.ready_class, self.elapsed_since(begun))
+
+    def count_kill(self, reason: str) -> None:
+        """Increment the counter of killed agents."""
+        self._context.telemetry.count("oah_agents_killed_total", reason=reason)
+
+    def elapsed_since(self, begun: float) -> float:
+        """Return the seconds elapsed since a monotonic timestamp."""
+        return max(self._context.clock.monotonic() - begun, 0.0)

@@ -1,0 +1,179 @@
+"""Run lifecycle hooks. A hook never fails a run, and delays it by at most the hook's timeout.
+
+Only `before_run` hooks block. The others run on a small thread pool with a bounded queue. Failures become `hook.notice`
+session events; successes are only counted.
+"""
+
+from __future__ import annotations
+
+import logging
+import queue
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
+from typing import Any
+
+from oah.core.model.hook import Hook, HookTrigger
+from oah.core.model.ids import SessionId
+from oah.core.model.run import Outcome, RunStatus
+from oah.errors import OahError, Unavailable
+from oah.ports.hooks import HookResult
+from oah.ports.store.protocol import RunTransitionResult
+from oah.worker.context import WorkerContext
+from oah.worker.state.assignments import Assignment, FinishedAttempt
+
+log = logging.getLogger(__name__)
+
+THREADS = 4
+MAX_QUEUED_CALLS = 256
+"""Maximum queued calls. Further calls are dropped and logged."""
+MAX_NOTICE_ATTEMPTS = 5
+"""Attempts to record a notice while SQL is unavailable, one second apart."""
+
+
+class HookRunner:
+    """Thread-safe runner for lifecycle hooks."""
+
+    def __init__(self, context: WorkerContext) -> None:
+        self._context = context
+        self._lock = threading.Lock()
+        self._queue: queue.Queue[Callable[[], None]] = queue.Queue(MAX_QUEUED_CALLS)
+        self._threads = 0
+        self.on_events: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
+        """Called after events are committed."""
+
+    # --- lifecycle events ---
+
+    def before_run(self, assignment: Assignment, *, stop: Callable[[], bool]) -> None:
+        """Run the `before_run` hooks sequentially in the slot thread."""
+        for hook in self._select_hooks(assignment, HookTrigger.BEFORE_RUN):
+            if stop():
+                return
+            facts = self._build_variables(assignment, HookTrigger.BEFORE_RUN, hook)
+            self._record_result(assignment, HookTrigger.BEFORE_RUN, hook, self._call(hook, facts, stop))
+
+    def on_cancel(self, assignment: Assignment, *, by: str, reason: str) -> None:
+        """Queue the `on_cancel` hooks for a run that was asked to stop."""
+        self._queue_hooks(assignment, HookTrigger.ON_CANCEL, {"stopped_by": by, "stop_reason": reason})
+
+    def after_run(self, item: FinishedAttempt, after: RunTransitionResult) -> None:
+        """Queue the `after_run` hooks, and the final-status hooks unless the run will be retried."""
+        assignment, outcome = item.assignment, item.settlement.outcome
+        if assignment is None:
+            return
+        will_retry = after.status is RunStatus.QUEUED
+        facts = {**_outcome_variables(outcome), "final": "0" if will_retry else "1"}
+        self._queue_hooks(assignment, HookTrigger.AFTER_RUN, facts)
+        ended = None if will_retry else HookTrigger.for_status(outcome.status)
+        if ended is not None:
+            self._queue_hooks(assignment, ended, facts)
+
+    @property
+    def idle(self) -> bool:
+        """Whether no background call is running or queued."""
+        return not self._queue.unfinished_tasks
+
+    # --- calls ---
+
+    def _select_hooks(self, assignment: Assignment, when: HookTrigger) -> list[Hook]:
+        hooks = self._context.hooks(assignment.started.session.lane.profile)
+        return [hook for hook in hooks if when in hook.when]
+
+    def _queue_hooks(self, assignment: Assignment, when: HookTrigger, more: Mapping[str, str]) -> None:
+        for hook in self._select_hooks(assignment, when):
+            facts = {**self._build_variables(assignment, when, hook), **more}
+
+            def act(hook: Hook = hook, facts: Mapping[str, str] = facts) -> None:
+                self._record_result(assignment, when, hook, self._call(hook, facts, lambda: False))
+
+            if not self._submit(act):
+                log.warning("hook %s at %s is dropped: too many wait", hook.name, when)
+                self._context.telemetry.count("oah_hooks_total", when=when.value, outcome="dropped")
+
+    def _call(self, hook: Hook, facts: Mapping[str, str], stop: Callable[[], bool]) -> HookResult:
+        try:
+            return self._context.hook_caller.call(hook, facts, stop=stop)
+        except Exception as error:
+            log.exception("hook %s", hook.name)
+            return HookResult("not_started", repr(error), timedelta(0))
+
+    def _record_result(self, assignment: Assignment, when: HookTrigger, hook: Hook, answer: HookResult) -> None:
+        outcome = "ok" if answer.reason is None else "timeout" if answer.reason == "timeout" else "failed"
+        self._context.telemetry.count("oah_hooks_total", when=when.value, outcome=outcome)
+        if answer.reason is None or answer.reason == "interrupted":
+            return
+        log.warning("hook %s at %s: %s (%s)", hook.name, when, answer.reason, answer.message)
+        data = {
+            "hook": hook.name,
+            "when": when.value,
+            "reason": answer.reason,
+            "message": answer.message[:500],
+            "seconds": round(answer.took.total_seconds(), 3),
+            "output": answer.output,
+        }
+        if not self._submit(lambda: self._write_notice(assignment, data)):
+            log.warning("its notice is dropped: too many wait")
+
+    def _write_notice(self, assignment: Assignment, data: Mapping[str, Any]) -> None:
+        fence = assignment.fence
+        for _ in range(MAX_NOTICE_ATTEMPTS):
+            try:
+                number = self._context.store.steps.record_hook_notice(
+                    fence.session_id, fence.run_id, fence.attempt, data
+                )
+            except Unavailable:
+                threading.Event().wait(1.0)
+                continue
+            except OahError as error:
+                log.warning("a hook's notice is lost: %s", error)
+                return
+            if number:
+                self.on_events([(fence.session_id, number)])
+            return
+
+    def _build_variables(self, assignment: Assignment, when: HookTrigger, hook: Hook) -> dict[str, str]:
+        session, fence = assignment.started.session, assignment.fence
+        return {
+            "hook": hook.name,
+            "hook_when": when.value,
+            "run_id": fence.run_id,
+            "session_id": fence.session_id,
+            "workspace_id": session.workspace_id,
+            "attempt": str(fence.attempt),
+            "agent": session.lane.profile,
+            "pool": session.lane.pool,
+            "worker_id": self._context.worker_id,
+        }
+
+    # --- threads ---
+
+    def _submit(self, act: Callable[[], None]) -> bool:
+        try:
+            self._queue.put_nowait(act)
+        except queue.Full:
+            return False
+        with self._lock:
+            begin = self._threads < THREADS
+            self._threads += begin
+        if begin:
+            threading.Thread(target=self._serve, name="hooks", daemon=True).start()
+        return True
+
+    def _serve(self) -> None:
+        while True:
+            act = self._queue.get()
+            try:
+                act()
+            except Exception:
+                log.exception("a hook's thread")
+            finally:
+                self._queue.task_done()
+
+
+def _outcome_variables(outcome: Outcome) -> dict[str, str]:
+    facts = {"status": outcome.status.value}
+    if outcome.exit_code is not None:
+        facts["exit_code"] = str(outcome.exit_code)
+    if outcome.error is not None:
+        facts |= {"error_code": outcome.error.code, "error_message": outcome.error.message[:2_000]}
+    return facts

@@ -1,0 +1,1 @@
+"""Renew session leases and stop the agents whose lease is lost."""

@@ -1,0 +1,68 @@
+"""Handle lost leases and stop requests reported by the SQL liveness mark."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+
+from oah.ports.store.protocol import StopRequest
+from oah.worker.capacity.slots import Slots
+from oah.worker.context import WorkerContext
+from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
+from oah.worker.execution.executor import close_in_background
+from oah.worker.execution.hooks import HookRunner
+from oah.worker.state.lease_table import LeaseEntry, LeaseTable
+from oah.worker.state.waiting_runs import WaitingRuns
+
+log = logging.getLogger(__name__)
+
+
+class LeaseLossHandler:
+    """Runs in the liveness mark thread. `poll_waiting` triggers a check of the waiting runs."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        slots: Slots,
+        waiting: WaitingRuns,
+        evictor: WarmAgentEvictor,
+        hooks: HookRunner,
+        *,
+        look: Callable[[], None],
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._slots = slots
+        self._waiting = waiting
+        self._evictor = evictor
+        self._hooks = hooks
+        self._poll_waiting = look
+
+    def lost(self, entries: list[LeaseEntry]) -> None:
+        """Close the agents of sessions that this worker no longer owns, without recording outcomes."""
+        ids = {(entry.session_id, entry.token) for entry in entries}
+        log.warning("sessions lost: %s", ", ".join(sorted(session for session, _ in ids)))
+        self._context.telemetry.count("oah_leases_lost_total", len(ids), how="told")
+        for assignment in self._slots.working:
+            if (assignment.fence.session_id, assignment.fence.token) in ids:
+                assignment.lost = True
+                close_in_background(assignment.agent)
+        for assignment in self._waiting.all():
+            if (assignment.fence.session_id, assignment.fence.token) in ids:
+                assignment.lost = True
+                self._waiting.end(assignment)
+        warm = [entry.session_id for entry in entries if entry.phase == "parked"]
+        if warm:
+            threading.Thread(target=self._evictor.evict, args=(warm,), daemon=True).start()
+
+    def stop_runs(self, stops: tuple[StopRequest, ...]) -> None:
+        """Flag runs to stop. Their slot threads notice within 250 ms."""
+        new_stops = {stop.fence: stop for stop in stops if self._table.request_stop(stop)}
+        for assignment in [*self._slots.working, *self._waiting.all()] if new_stops else ():
+            stop = new_stops.get(assignment.fence)
+            if stop is not None:
+                self._hooks.on_cancel(assignment, by=stop.by, reason=stop.reason.value)
+        if new_stops:
+            self._poll_waiting()

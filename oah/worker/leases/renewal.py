@@ -1,0 +1,223 @@
+"""Confirm leases independently through Redis renewals and SQL liveness marks.
+
+Each has its own thread, bypasses write queues and times out after half a renewal period. Either confirmation extends
+the session's deadline, which is sent to the PTY host immediately. Agents are killed if the host stops acknowledging or
+the main loop hangs. A hung main loop also stops both confirmations.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from typing import Protocol
+
+from oah.core.model.ids import ClaimToken, EpochId, SessionId
+from oah.errors import EpochMismatch, LeaseError, Unavailable
+from oah.ports.broker.protocol import HeldLease, RenewalStatus, RenewReply, RestoreRequest
+from oah.ports.store.protocol import StopRequest
+from oah.worker.context import WorkerContext
+from oah.worker.state.lease_table import LeaseEntry, LeaseTable
+
+log = logging.getLogger(__name__)
+
+_IDLE_PASSES = 15
+"""An idle worker renews only once in this many passes, since it could find only unexpected leases."""
+
+
+class HealthMonitor:
+    """Checks that the main loop and PTY host are healthy enough to keep confirming leases."""
+
+    def __init__(self, context: WorkerContext) -> None:
+        self._context = context
+        self._lock = threading.Lock()
+        self._requested_at: dict[str, float] = {}
+        self._progress_at = context.clock.boottime()
+        self.stopped = False
+
+    def report_progress(self) -> None:
+        """Record that the main loop is making progress."""
+        self._progress_at = self._context.clock.boottime()
+
+    def check(self, witness: str) -> bool:
+        """Check health before a renewal or mark. Return False if it must be skipped.
+
+        Passes can run back to back, so the host gets one full period from the first unacknowledged request.
+        """
+        now = self._context.clock.boottime()
+        rules, host = self._context.rules, self._context.agent_host
+        if now - self._progress_at > rules.lease.total_seconds() / 2:
+            if host.live_agent_ids():
+                host.abandon("the main loop of the worker hangs")
+            return False
+        with self._lock:
+            requested_at = self._requested_at.get(witness)
+            silent = requested_at is not None and bool(host.live_agent_ids()) and host.acknowledged_at() < requested_at
+            if requested_at is None or not silent:
+                self._requested_at[witness] = now
+        if requested_at is not None and silent and now - requested_at >= rules.period.total_seconds():
+            host.abandon("no deadline was acknowledged for one period")
+        host.extend({})  # request an acknowledgement for the next pass to check
+        return True
+
+
+class LeaseRenewer:
+    """Renews the worker's Redis leases and handles those reported as lost."""
+
+    def __init__(
+        self, context: WorkerContext, table: LeaseTable, health: HealthMonitor, *, mark_now: Callable[[], None]
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._health = health
+        self._mark_now = mark_now
+        self._passes = 0
+        self._synced_drop_count = 0
+        """The lease table's drop count at the last successful renewal."""
+        self._to_restore: list[LeaseEntry] = []
+        self._unknown_sessions: tuple[SessionId, ...] = ()
+        self._lock = threading.Lock()
+
+    def restore(self, entries: list[LeaseEntry]) -> None:
+        """Queue leases that Redis lost but SQL confirmed, to be restored on the next pass."""
+        with self._lock:
+            self._to_restore.extend(entries)
+
+    def __call__(self) -> None:
+        """Renew all leases and update the agents' deadlines. The loop retries on `Unavailable`."""
+        if not self._health.check("renew"):
+            return
+        self._restore()
+        drop_count = self._table.drop_count
+        held, counter, pending = self._table.renew_view()
+        self._passes += 1
+        has_work = held or pending or self._unknown_sessions or drop_count != self._synced_drop_count
+        if not has_work and self._passes % _IDLE_PASSES:
+            return
+        sent_at = self._context.clock.boottime()
+        try:
+            reply = self._renew(held, counter, pending)
+        except EpochMismatch:
+            self._count("epoch", 1)
+            return
+        except Unavailable:
+            self._count("error", 1)
+            raise
+        self._synced_drop_count = drop_count
+        self._apply(held, reply, sent_at)
+
+    def _renew(self, held: list[HeldLease], counter: int, pending: list[ClaimToken]) -> RenewReply:
+        try:
+            return self._send(self._context.epochs.current(), held, counter, pending)
+        except EpochMismatch:
+            return self._send(
+                self._context.epochs.refresh_for_renewal(self._context.witness_broker), held, counter, pending
+            )
+
+    def _send(self, epoch: EpochId, held: list[HeldLease], counter: int, pending: list[ClaimToken]) -> RenewReply:
+        return self._context.witness_broker.renew(
+            epoch,
+            self._context.worker_id,
+            held,
+            lease=self._context.rules.lease,
+            counter=counter,
+            pending=pending,
+            agentless=[session for session in self._unknown_sessions if not self._table.has_session(session)],
+        )
+
+    def _apply(self, held: list[HeldLease], reply: RenewReply, sent_at: float) -> None:
+        by_state: dict[RenewalStatus, list[HeldLease]] = {state: [] for state in RenewalStatus}
+        for each, state in zip(held, reply.states, strict=True):
+            by_state[state].append(each)
+        self._table.record_renewal(by_state[RenewalStatus.EXTENDED], sent_at=sent_at)
+        for state, members in by_state.items():
+            self._count(str(state), len(members))
+        self._unknown_sessions = reply.strangers
+        if by_state[RenewalStatus.LOST]:
+            self._table.flag_unconfirmed(by_state[RenewalStatus.LOST])
+            self._mark_now()
+        self._context.agent_host.extend(self._table.deadlines())
+        self._context.telemetry.gauge("oah_witness_age_seconds", 0.0, witness="renew")
+
+    def _restore(self) -> None:
+        with self._lock:
+            entries, self._to_restore = self._to_restore, []
+        restores = [
+            RestoreRequest(
+                session_id=e.session_id,
+                worker_id=self._context.worker_id,
+                token=e.token,
+                parked=e.phase.parked,
+                lane=e.lane,
+                workspace_id=e.workspace_id,
+                ready_class=e.ready_class,
+                life=self._context.rules.lease,
+            )
+            for e in entries
+            if e.lane is not None and e.workspace_id is not None
+        ]
+        if not restores:
+            return
+        try:
+            self._context.witness_broker.restore(self._context.epochs.current(), restores)
+        except (LeaseError, Unavailable) as error:
+            log.debug("restore again with the next mark: %s", error)
+
+    def _count(self, outcome: str, number: int) -> None:
+        if number:
+            self._context.telemetry.count("oah_renewals_total", number, outcome=outcome)
+
+
+class LossListener(Protocol):
+    """Receives lost leases and stop requests from the SQL liveness mark."""
+
+    def lost(self, entries: list[LeaseEntry]) -> None: ...
+    def stop_runs(self, stops: tuple[StopRequest, ...]) -> None: ...
+
+
+class LivenessMarker:
+    """Updates the liveness mark on the worker's owner rows and collects stop requests."""
+
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        health: HealthMonitor,
+        renew: LeaseRenewer,
+        losses: LossListener,
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._health = health
+        self._renewer = renew
+        self._losses = losses
+
+    def __call__(self) -> None:
+        """Mark all owned sessions and update the agents' deadlines. The loop retries on `Unavailable`."""
+        if not self._health.check("mark"):
+            return
+        view = self._table.mark_view()
+        begun_at = self._context.clock.boottime()
+        if not view:
+            return
+        try:
+            reply = self._context.store.attempts.mark(
+                self._context.worker_id, view, timeout=self._context.rules.period / 2
+            )
+        except Unavailable:
+            self._context.telemetry.count("oah_marks_total", outcome="error")
+            raise
+        read = [pair for pair in view if pair[0] not in reply.unread]
+        self._table.record_activity(reply.heard, begun_at=begun_at)
+        to_restore, lost = self._table.apply_mark(read, reply.confirmed, begun_at=begun_at)
+        self._context.agent_host.extend(self._table.deadlines())
+        self._context.agent_host.confirm_mark(begun_boottime=begun_at)
+        self._context.telemetry.count("oah_marks_total", len(reply.confirmed), outcome="kept")
+        self._context.telemetry.gauge("oah_witness_age_seconds", 0.0, witness="mark")
+        if to_restore:
+            self._renewer.restore(to_restore)
+        if lost:
+            self._context.telemetry.count("oah_marks_total", len(lost), outcome="lost")
+            self._losses.lost(lost)
+        if reply.stops:
+            self._losses.stop_runs(reply.stops)

@@ -1,0 +1,63 @@
+"""Clean up after earlier incarnations of this worker before the first claim.
+
+They are known to be dead, so recovery need not wait for their leases to expire.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+
+from oah.core.model.ids import WorkerId
+from oah.errors import Broken, OahError
+from oah.ports.terminal import HostLost
+from oah.worker.context import WorkerContext
+from oah.worker.dispatch.settler import Settler
+
+log = logging.getLogger(__name__)
+
+
+def prepare_worker(
+    context: WorkerContext,
+    settler: Settler,
+    stopping: threading.Event,
+    *,
+    host_lost: Callable[[HostLost], None],
+    mark_now: Callable[[], None],
+    cordons: Callable[[], None],
+) -> None:
+    """Kill leftover processes, deliver spooled outcomes, recover runs and load cordons, in that order.
+
+    Raises `Broken` (`agent_unkillable`) if a leftover process survives.
+    """
+    swept = context.agent_host.sweep()
+    if not swept.clean:
+        raise Broken(f"processes of an earlier incarnation cannot be killed: {swept.left}", code="agent_unkillable")
+    if swept.killed:
+        context.telemetry.count("oah_agents_killed_total", swept.killed, reason="swept")
+    context.agent_host.start(host_lost, on_frozen=mark_now)
+    worker_id = context.worker_id
+    previous_ids = [WorkerId(each) for each in context.outcomes.worker_ids()]
+    _retry(lambda: context.store.recovery.record_worker(worker_id, context.name, context.host), stopping)
+    _retry(settler.deliver_spooled, stopping)
+    if previous_ids:
+        _retry(lambda: context.recover.recover_dead_workers(previous_ids, by=worker_id), stopping)
+    context.outcomes.record_worker_id(worker_id)
+    _retry(context.epochs.current, stopping)
+    _retry(cordons, stopping)
+
+
+def _retry(operation: Callable[[], object], stopping: threading.Event) -> None:
+    """Repeat an operation after retryable errors until it succeeds or the worker stops."""
+    wait = 0.1
+    while not stopping.is_set():
+        try:
+            operation()
+            return
+        except OahError as error:
+            if not error.retryable:
+                raise
+            log.warning("not ready yet, again in %.1f s: %s", wait, error)
+            stopping.wait(wait)
+            wait = min(wait * 2, 2.0)

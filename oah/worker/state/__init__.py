@@ -1,0 +1,1 @@
+"""In-memory state of a worker: leases, assignments, warm agents and waiting runs."""

@@ -1,0 +1,144 @@
+"""Assignments and results passed between the claimer, the slots and the settler."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import timedelta
+
+from oah.core.model.drain import AtDeadline
+from oah.core.model.ids import ClaimToken, SessionId
+from oah.core.model.message import AgentMessage
+from oah.core.model.question import Question
+from oah.core.model.run import ReadyClass, RunKind
+from oah.ports.agent import Agent
+from oah.ports.store.protocol import RunFence, Settlement, StartedRun
+
+
+@dataclass(frozen=True, slots=True)
+class SuspendedTurn:
+    """A turn suspended on a question. `number` is its step number in SQL, or 0 until it is stored."""
+
+    agent: Agent
+    kind: str
+    question: Question
+    key: str
+    """Idempotency key for recording the question."""
+    number: int = 0
+    since: float = 0.0
+    """When the wait began, in monotonic seconds."""
+
+
+@dataclass(slots=True)
+class Assignment:
+    """A started run and its execution state.
+
+    `give_back` means that a drain is releasing the run. `lost` means that the lease is lost and nothing may be written.
+    Another thread sets either flag and then closes `agent`.
+    """
+
+    started: StartedRun
+    fence: RunFence
+    ready_class: ReadyClass
+    agent: Agent | None = None
+    begun_at: float | None = None
+    """CLOCK_BOOTTIME just before the start was sent to SQL."""
+    give_back: bool = False
+    drained: AtDeadline | None = None
+    """The drain's explicit action. None releases the run, or applies the recovery policy if a question is open."""
+    lost: bool = False
+    said: int = field(default=0)
+    """Bytes of `run.output` text queued so far."""
+    waited: SuspendedTurn | None = None
+    """The suspended turn to resume, if the agent asked a question."""
+    answer: str | None = None
+    """The answer to type. None if it was given at the terminal or the turn is being ended."""
+    lent: int | None = None
+    """The step number of the child wait, while the run has lent its slot."""
+    spent: timedelta = timedelta(0)
+    """Time spent in turns, excluding time suspended on questions."""
+    letter: AgentMessage | None = None
+    """The message being delivered, or None for the run's own input."""
+    letters: bool = True
+    """Whether to check for more messages before sending the run's input."""
+    typed: bool = False
+    """Whether the current message was typed, with or without confirmation."""
+    replies: list[str] = field(default_factory=list)
+    """The agent's replies to messages."""
+
+    @property
+    def is_wake(self) -> bool:
+        """Whether the run only delivers messages and has no input of its own."""
+        return self.started.run.kind is RunKind.WAKE
+
+    def is_lost(self) -> bool:
+        """Return whether the lease is lost. Another thread may change this at any time."""
+        return self.lost
+
+    def is_withdrawn(self) -> bool:
+        """Return whether a lost lease or a drain prevents further turns."""
+        return self.lost or self.give_back
+
+
+@dataclass(frozen=True, slots=True)
+class FinishedAttempt:
+    """An outcome to settle. `agent` is set if the agent stays warm."""
+
+    settlement: Settlement
+    ready_class: ReadyClass
+    seconds: float
+    """Duration of the attempt."""
+    agent: Agent | None = None
+    assignment: Assignment | None = None
+    """The executed assignment, for hooks."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReleasedAttempt:
+    """A run to release without penalty. Its process tree is verified empty."""
+
+    fence: RunFence
+    ready_class: ReadyClass
+
+
+@dataclass(frozen=True, slots=True)
+class OrphanedAttempt:
+    """A run for the recovery policy, e.g. after PTY host loss or a deadman kill. Its tree is verified empty."""
+
+    fence: RunFence
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class EvictedAgent:
+    """A closed warm agent whose owner row must be removed. If `empty` is false, the session is also held."""
+
+    session_id: SessionId
+    token: ClaimToken
+    empty: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class SuspendedAttempt:
+    """An attempt that frees its slot to wait for an answer."""
+
+    assignment: Assignment
+    waited: SuspendedTurn
+
+    @property
+    def fence(self) -> RunFence:
+        """The attempt's fence."""
+        return self.assignment.fence
+
+
+@dataclass(frozen=True, slots=True)
+class AutoAnswer:
+    """An automatic answer. `how` is `allowed` or `denied`."""
+
+    fence: RunFence
+    question: Question
+    choice: str
+    rule: str
+    how: str
+
+
+ExecutionResult = FinishedAttempt | ReleasedAttempt | OrphanedAttempt | EvictedAgent | SuspendedAttempt

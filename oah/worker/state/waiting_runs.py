@@ -1,0 +1,246 @@
+"""Track runs that wait for an answer or for their children without occupying a slot.
+
+Their agents are never evicted. A wait ends with an answer, a cancel, a timeout or worker shutdown. Each pass polls SQL
+and enqueues resumable sessions in the `resume` class until they are claimed, so Redis data loss is harmless. Runs that
+must stop do so in their own threads.
+
+A question that disappears from the screen is recorded as answered at the terminal, whether by a person or by the
+agent's own countdown.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
+
+from oah.core.model.ids import SessionId
+from oah.core.model.run import ReadyClass
+from oah.errors import Conflict, LeaseError, NotFound
+from oah.ports.broker.protocol import EnsureRequest
+from oah.ports.store.questions import TERMINAL_ACTOR
+from oah.ports.store.steps import RunCaller
+from oah.worker.context import WorkerContext
+from oah.worker.state.assignments import Assignment
+from oah.worker.state.lease_table import LeaseTable
+
+log = logging.getLogger(__name__)
+
+REENQUEUE_INTERVAL_SECONDS = 1.0
+"""Seconds before an unclaimed resumable session is enqueued again."""
+
+
+class WaitingRuns:
+    """Thread-safe registry of waiting runs."""
+
+    def __init__(self, context: WorkerContext, table: LeaseTable) -> None:
+        self._context = context
+        self._table = table
+        self._lock = threading.Lock()
+        self._waiting: dict[SessionId, Assignment] = {}
+        self._ending: dict[SessionId, Assignment] = {}
+        self._lent: dict[SessionId, Assignment] = {}
+        """Runs waiting for their children. Their turns continue in threads that hold no slot."""
+        self._enqueued_at: dict[SessionId, float] = {}
+        self._off_screen: set[SessionId] = set()
+        """Sessions whose question was off screen in the last pass. A single miss may be a repaint."""
+        self.finish: Callable[[Assignment], None] = lambda assignment: None
+        """Ends a waiting turn. Called in a separate thread."""
+        self.on_work_ready: Callable[[], None] = lambda: None
+        """Called after a session is enqueued for resumption."""
+
+    # --- registry ---
+
+    def put(self, assignment: Assignment) -> None:
+        """Add a run whose question has been stored in SQL."""
+        with self._lock:
+            self._waiting[assignment.fence.session_id] = assignment
+
+    def add_child_wait(self, assignment: Assignment) -> None:
+        """Add a run that is waiting for its children mid-turn."""
+        with self._lock:
+            self._lent[assignment.fence.session_id] = assignment
+
+    def remove_child_wait(self, assignment: Assignment) -> None:
+        """Remove a run's child wait after its turn has ended."""
+        with self._lock:
+            if self._lent.get(assignment.fence.session_id) is assignment:
+                del self._lent[assignment.fence.session_id]
+                self._enqueued_at.pop(assignment.fence.session_id, None)
+
+    def has_child_wait(self, session_id: SessionId) -> bool:
+        """Return whether the session's run is waiting for its children."""
+        with self._lock:
+            return session_id in self._lent
+
+    def take(self, session_id: SessionId) -> Assignment | None:
+        """Remove and return a run to resume, or None if it is being ended."""
+        with self._lock:
+            self._enqueued_at.pop(session_id, None)
+            self._off_screen.discard(session_id)
+            return self._waiting.pop(session_id, None) or self._lent.pop(session_id, None)
+
+    def get_step_number(self, session_id: SessionId) -> int:
+        """Return the step number of the session's question or child wait, or 0 if it is not waiting."""
+        with self._lock:
+            assignment, lent = self._waiting.get(session_id), self._lent.get(session_id)
+        if lent is not None:
+            return lent.lent or 0
+        suspended = None if assignment is None else assignment.waited
+        return 0 if suspended is None else suspended.number
+
+    def all(self) -> list[Assignment]:
+        """Return the runs that wait for an answer or are being ended."""
+        with self._lock:
+            return [*self._waiting.values(), *self._ending.values()]
+
+    @property
+    def resumable_count(self) -> int:
+        """The number of runs enqueued for resumption."""
+        with self._lock:
+            return len(self._enqueued_at)
+
+    def resumable_profiles(self) -> list[str]:
+        """Return the profile of each run enqueued for resumption."""
+        with self._lock:
+            resumable = [self._waiting.get(each) or self._lent.get(each) for each in self._enqueued_at]
+        return [each.started.session.lane.profile for each in resumable if each is not None]
+
+    @property
+    def child_wait_count(self) -> int:
+        """The number of runs waiting for their children."""
+        with self._lock:
+            return len(self._lent)
+
+    def __len__(self) -> int:
+        with self._lock:
+            return len(self._waiting) + len(self._ending) + len(self._lent)
+
+    # --- polling ---
+
+    def __call__(self) -> None:
+        """End stopped runs and enqueue resumable ones. The loop retries on `Unavailable`."""
+        with self._lock:
+            waiting, lent = list(self._waiting.values()), list(self._lent.values())
+        self._context.telemetry.gauge("oah_worker_waiting", len(waiting) + len(lent))
+        for assignment in waiting:
+            if self._should_end(assignment):
+                self.end(assignment)
+            elif self._is_question_gone(assignment):
+                self._record_terminal_answer(assignment)
+        if waiting or lent:
+            self._poll_resumable([*waiting, *lent])
+
+    def _should_end(self, assignment: Assignment) -> bool:
+        entry = self._table.get_by_fence(assignment.fence)
+        if entry is None or assignment.is_withdrawn() or entry.cancel_requested:
+            return True
+        agent = assignment.waited.agent if assignment.waited is not None else None
+        if agent is None or not agent.is_alive():
+            return True
+        left = time_until_deadline(self._context, assignment)
+        return left is not None and left <= timedelta(0)
+
+    def _is_question_gone(self, assignment: Assignment) -> bool:
+        """Return whether the question has been off screen for two consecutive passes."""
+        session_id, suspended = assignment.fence.session_id, assignment.waited
+        if suspended is None or suspended.agent.has_pending_question():
+            self._off_screen.discard(session_id)
+            return False
+        seen_before = session_id in self._off_screen
+        self._off_screen.add(session_id)
+        return seen_before
+
+    def _record_terminal_answer(self, assignment: Assignment) -> None:
+        """Record that the question was answered at the terminal, so the run can resume. Raises `Unavailable`."""
+        fence, suspended = assignment.fence, assignment.waited
+        if suspended is None or fence.session_id in self._enqueued_at:
+            return
+        self._off_screen.discard(fence.session_id)
+        try:
+            inside = RunCaller(fence.run_id, fence=fence, by=TERMINAL_ACTOR)
+            self._context.store.questions.answer_question(inside, suspended.number, "")
+        except (Conflict, NotFound) as error:
+            log.debug("run %s: %s", fence.run_id, error)  # a concurrent answer wins
+        else:
+            log.info("run %s: its question was answered at the terminal", fence.run_id)
+
+    def end(self, assignment: Assignment) -> None:
+        """End a waiting turn in a new thread, unless another thread has already taken it."""
+        session_id = assignment.fence.session_id
+        with self._lock:
+            if self._waiting.get(session_id) is not assignment:
+                return
+            del self._waiting[session_id]
+            self._enqueued_at.pop(session_id, None)
+            self._off_screen.discard(session_id)
+            self._ending[session_id] = assignment
+
+        def act() -> None:
+            try:
+                self.finish(assignment)
+            except Exception:
+                log.exception("ending the turn of %s", session_id)
+            finally:
+                with self._lock:
+                    self._ending.pop(session_id, None)
+
+        threading.Thread(target=act, name="end-waiting", daemon=True).start()
+
+    def _poll_resumable(self, waiting: list[Assignment]) -> None:
+        """Enqueue the runs that have an answer or no unfinished children."""
+        by_run = {each.fence.run_id: each for each in waiting}
+        steps = self._context.store.steps.get_open_waits(list(by_run))
+        parents = [run_id for run_id, step in steps.items() if "children" in step.data]
+        children_done = (
+            set(parents) - self._context.store.child_runs.filter_runs_with_live_children(parents) if parents else set()
+        )
+        now = self._context.clock.monotonic()
+        due: list[Assignment] = []
+        with self._lock:
+            for run_id, step in steps.items():
+                session_id = by_run[run_id].fence.session_id
+                if "answer" not in step.data and run_id not in children_done:
+                    continue
+                if session_id not in self._waiting and session_id not in self._lent:
+                    continue
+                if now - self._enqueued_at.get(session_id, -REENQUEUE_INTERVAL_SECONDS) >= REENQUEUE_INTERVAL_SECONDS:
+                    due.append(by_run[run_id])
+        if due:
+            self._enqueue_resumes(due, now)
+
+    def _enqueue_resumes(self, due: list[Assignment], now: float) -> None:
+        entries = []
+        for assignment in due:
+            session = assignment.started.session
+            entries.append(EnsureRequest(session.id, session.lane, session.workspace_id, ReadyClass.RESUME))
+        epochs = self._context.epochs
+        try:
+            self._context.broker.ensure(epochs.current(), entries)
+        except LeaseError as error:
+            log.debug("called again later: %s", error)
+            epochs.refresh()
+            return
+        with self._lock:
+            for assignment in due:
+                if assignment.fence.session_id in self._waiting or assignment.fence.session_id in self._lent:
+                    self._enqueued_at[assignment.fence.session_id] = now
+        self.on_work_ready()
+
+
+def time_until_deadline(context: WorkerContext, assignment: Assignment) -> timedelta | None:
+    """Return the time until the run's deadline, from SQL's timestamps at start and local elapsed time."""
+    run, begun = assignment.started.run, assignment.begun_at
+    if run.deadline_at is None or run.started_at is None:
+        return None
+    spent = 0.0 if begun is None else context.clock.boottime() - begun
+    return max(run.deadline_at - run.started_at - timedelta(seconds=spent), timedelta(0))
+
+
+def set_question_number(assignment: Assignment, number: int) -> Assignment:
+    """Set the question's step number on the assignment, and return the assignment."""
+    assert assignment.waited is not None  # the run has an open question
+    assignment.waited = replace(assignment.waited, number=number)
+    return assignment

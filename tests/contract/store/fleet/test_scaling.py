@@ -1,0 +1,134 @@
+"""Decisions of scaling as rows: one open one for a pool, changed by compare-and-set, listed newest first, pruned."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from oah.core.model.drain import DrainOptions
+from oah.core.model.ids import WorkerId
+from oah.core.model.scaling import PendingRemoval
+from oah.core.policy.retention import RetentionKind
+from oah.errors import Conflict, InvalidRequest
+from oah.ports.store.audit import AuditFilter
+from oah.ports.store.commands import CommandKind
+from oah.ports.store.rollouts import NewWorkerCommand
+from oah.ports.store.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome
+from tests.support.store_driver import Clerk
+
+SINCE = datetime(2026, 1, 2, 3, 4, 5, 678901, tzinfo=UTC)
+GOING = {"w-1": PendingRemoval(SINCE, WorkerId("w-1.a")), "w-2": PendingRemoval(SINCE, None, ours=False, removing=True)}
+
+ORDERS = (
+    NewWorkerCommand(WorkerId("w-1.a"), CommandKind.DRAIN, DrainOptions(timedelta(seconds=5), stay=True)),
+    NewWorkerCommand(WorkerId("w-3.a"), CommandKind.UNCORDON),
+)
+
+
+def new(
+    number: int, outcome: ScaleOutcome = ScaleOutcome.BEGUN, *, pool: str = "default", **more: object
+) -> NewDecision:
+    return NewDecision(
+        id=f"dec_{number}",
+        pool=pool,
+        target="fake",
+        holder="h",
+        current=10,
+        desired=4,
+        reason="scale_down",
+        outcome=outcome,
+        **more,  # type: ignore[arg-type]
+    )
+
+
+def ids(clerk: Clerk, **where: object) -> list[str]:
+    return [each.id for each in clerk.store.scaling.list_scale_decisions(DecisionFilter(**where)).items]  # type: ignore[arg-type]
+
+
+def test_a_decision_is_read_as_it_was_written(clerk: Clerk) -> None:
+    store = clerk.store
+    assert store.scaling.get_open_decision("default") is None
+    written = store.scaling.add_decision(new(1, going=GOING, inputs={"ready": 3}, detail={"size": 4}))
+    assert store.scaling.get_open_decision("default") == written
+    assert store.scaling.get_open_decision("other") is None
+    assert (written.going, written.inputs, written.detail) == (GOING, {"ready": 3}, {"size": 4})
+    changed = store.scaling.update_decision(
+        written, outcome=ScaleOutcome.DRAINING, detail={}, going={"w-1": GOING["w-1"]}, by="h"
+    )
+    assert store.scaling.get_open_decision("default") == changed
+    assert (changed.at, changed.inputs, list(changed.going)) == (written.at, {"ready": 3}, ["w-1"])
+    done = store.scaling.update_decision(
+        changed, outcome=ScaleOutcome.SCALED, detail={"removed": ["w-1"]}, going={}, by="h"
+    )
+    assert store.scaling.get_open_decision("default") is None
+    assert store.scaling.list_scale_decisions(DecisionFilter()).items == (done,)
+
+
+def test_commands_are_given_with_the_row_that_they_follow_from(clerk: Clerk) -> None:
+    store = clerk.store
+    row = store.scaling.add_decision(new(1, going=GOING), orders=ORDERS)
+    [first, second] = [store.commands.take_commands(order.worker_id) for order in ORDERS]
+    assert [(each.kind, each.by, each.data) for each in (*first, *second)] == [
+        (CommandKind.DRAIN, "controller:h", {"deadline_ms": 5000, "stay": True}),
+        (CommandKind.UNCORDON, "controller:h", {}),
+    ]
+    store.scaling.update_decision(
+        row, outcome=ScaleOutcome.DRAINING, detail={}, going={}, by="other", orders=ORDERS[:1]
+    )
+    assert [each.by for each in store.commands.take_commands(ORDERS[0].worker_id)] == ["controller:other"]
+    assert {each.action for each in store.audit_log.list_audit_entries(AuditFilter()).items} == {
+        "worker.drain",
+        "worker.uncordon",
+    }
+
+
+def test_of_two_leaders_one_writes(clerk: Clerk) -> None:
+    store = clerk.store
+    read = store.scaling.add_decision(new(1, going=GOING))
+    with pytest.raises(Conflict) as caught:
+        store.scaling.add_decision(new(2), orders=ORDERS)
+    assert caught.value.code == "scaling_taken"
+    store.scaling.add_decision(new(3, pool="other"))
+    store.scaling.add_decision(new(4, ScaleOutcome.FAILED))
+    store.scaling.update_decision(read, outcome=ScaleOutcome.DRAINING, detail={}, going=GOING, by="h")
+    for late in (
+        lambda: store.scaling.update_decision(
+            read, outcome=ScaleOutcome.SCALED, detail={}, going={}, by="h", orders=ORDERS
+        ),
+        lambda: store.scaling.add_decision(new(5), over=read, orders=ORDERS),
+    ):
+        with pytest.raises(Conflict):
+            late()
+    assert store.commands.take_commands(WorkerId("w-1.a")) == [], "nothing of what lost"
+    current = store.scaling.get_open_decision("default")
+    assert current is not None and current.outcome is ScaleOutcome.DRAINING
+    after = store.scaling.add_decision(new(6, going=GOING), over=current)
+    assert store.scaling.get_open_decision("default") == after
+    assert {
+        each.id: each.outcome for each in store.scaling.list_scale_decisions(DecisionFilter(pool="default")).items
+    } == {
+        "dec_6": ScaleOutcome.BEGUN,
+        "dec_4": ScaleOutcome.FAILED,
+        "dec_1": ScaleOutcome.OVERTAKEN,
+    }
+
+
+def test_they_are_listed_by_pages_and_pools(clerk: Clerk) -> None:
+    for number in range(5):
+        clerk.store.scaling.add_decision(new(number, ScaleOutcome.SCALED, pool="a" if number % 2 else "b"))
+    assert ids(clerk) == ["dec_4", "dec_3", "dec_2", "dec_1", "dec_0"]
+    assert ids(clerk, pool="a") == ["dec_3", "dec_1"]
+    first = clerk.store.scaling.list_scale_decisions(DecisionFilter(limit=3))
+    assert len(first.items) == 3
+    assert ids(clerk, limit=3, cursor=first.next_cursor) == ["dec_1", "dec_0"]
+    for wrong in (DecisionFilter(limit=0), DecisionFilter(cursor="x")):
+        with pytest.raises(InvalidRequest):
+            clerk.store.scaling.list_scale_decisions(wrong)
+
+
+def test_what_is_done_ages_out(clerk: Clerk) -> None:
+    store = clerk.store
+    store.scaling.add_decision(new(1, ScaleOutcome.SCALED))
+    kept: ScaleDecision = store.scaling.add_decision(new(2, going=GOING))
+    assert store.retention.prune(RetentionKind.SCALE_DECISIONS, timedelta(days=1), after=None, limit=10).count == 0
+    gone = store.retention.prune(RetentionKind.SCALE_DECISIONS, timedelta(0), after=None, limit=10)
+    assert (gone.count, ids(clerk)) == (1, [kept.id])

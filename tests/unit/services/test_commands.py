@@ -1,0 +1,58 @@
+"""Who is meant by a name, and that a command does not depend on its hint."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from oah.core.model.drain import DrainOptions
+from oah.core.model.ids import WorkerId
+from oah.core.model.worker import WorkerReport, WorkerState
+from oah.errors import Conflict, NotFound, Unavailable
+from oah.ports.store.commands import CommandKind
+from oah.services.fleet import commands
+from tests.support.worker_doubles import Scripted, ScriptedStore
+
+BEGIN = datetime(2030, 1, 1, tzinfo=UTC)
+FIRST = WorkerReport(
+    id=WorkerId("w.1"), name="w", host="ant", pid=1, pool="default", profiles=("shell",), state=WorkerState.BUSY,
+    slots=4, busy=1, parked=0, cordoned=False, draining=False, version="1", started_at=BEGIN,
+)  # fmt: skip
+SECOND = replace(FIRST, id=WorkerId("w.2"), started_at=BEGIN + timedelta(minutes=1))
+ELSEWHERE = replace(FIRST, id=WorkerId("w.3"), host="bee", pool="gpu")
+
+
+def test_of_a_name_the_latest_life_is_meant() -> None:
+    """A worker that was killed is in the registry until its report expires; the command must not go to it."""
+    for order in ([FIRST, SECOND], [SECOND, FIRST]):
+        assert commands.find_worker(Scripted(list_workers=[order]), "w") == SECOND
+    assert commands.find_worker(Scripted(list_workers=[[FIRST, SECOND]]), "w.1") == FIRST
+
+
+def test_a_name_that_several_hosts_have_is_not_guessed() -> None:
+    broker = Scripted(list_workers=[[FIRST, ELSEWHERE]])
+    with pytest.raises(Conflict) as caught:
+        commands.find_worker(broker, "w")
+    assert caught.value.code == "ambiguous_worker" and "ant, bee" in caught.value.message
+    assert commands.find_worker(broker, "w.3") == ELSEWHERE
+    with pytest.raises(NotFound):
+        commands.find_worker(broker, "nobody")
+
+
+def test_a_pool_is_told_with_one_hint_which_may_be_lost() -> None:
+    store = ScriptedStore(send_worker_command=[None])
+    broker = Scripted(list_workers=[[SECOND, FIRST, ELSEWHERE]], notify_workers=[Unavailable("away")])
+    wish = DrainOptions(timedelta(seconds=1))
+    told = commands.send_pool_command(store.commands, broker, "default", CommandKind.DRAIN, by="op", drain=wish)
+    assert [each.id for each in told] == ["w.1", "w.2"]
+    assert [(args[0], more["data"]) for _, args, more in store.calls] == [
+        ("w.1", wish.to_payload()),
+        ("w.2", wish.to_payload()),
+    ]
+    assert broker.called("notify_workers") == 1
+    commands.send_pool_command(store.commands, broker, "gpu", CommandKind.CORDON, by="op", drain=wish)
+    assert store.calls[-1][2]["data"] is None, "only a drain says how long"
+    with pytest.raises(NotFound):
+        commands.send_pool_command(store.commands, broker, "none", CommandKind.CORDON, by="op")

@@ -1,0 +1,28 @@
+"""What a submit that interrupts does after its commit: a user waits for the answer, so Redis is not waited for."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
+from oah.core.model.run import OnBusy
+from oah.errors import Unavailable
+from oah.ports.store.protocol import InterruptedRun, NewRun
+from oah.services.runs.interrupt import interrupt_current_run
+from tests.support.worker_doubles import Scripted, ScriptedStore
+
+OWNER = WorkerId("w.1")
+
+
+@pytest.mark.parametrize("look", [None, Unavailable("no answer")])
+def test_the_owner_is_told_without_waiting_and_its_absence_is_no_error(look: Any) -> None:
+    new = NewRun(RunId("new"), SessionId("s"), WorkspaceId("w"), input="x", on_busy=OnBusy.INTERRUPT)
+    accepted: Any = SimpleNamespace(replayed=False, stopped=InterruptedRun(RunId("old"), OWNER))
+    store: Any = ScriptedStore(list_children_to_cancel=[[]])
+    broker: Any = Scripted(notify_workers=[look])
+    interrupt_current_run(store, broker, None, new, accepted)
+    assert broker.calls == [("look", ([OWNER],), {"quick": True})]
+    assert store.called("list_children_to_cancel") == 1, "SQL is there"

@@ -1,0 +1,52 @@
+"""A text for a run that waits: what its asker is told when nobody knows whether it was said."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from oah.core.model.ids import RunId
+from oah.core.policy import admission
+from oah.errors import InDoubt, Unavailable
+from oah.ports.store.commands import InputDelivery, RunCommandStatus
+from oah.ports.store.steps import RunCaller
+from oah.services.runs.steps import StepService
+from tests.support.worker_doubles import Scripted, ScriptedStore
+
+RUN, REQUEST = RunId("r"), RunId("q")
+AWAY = Unavailable("the store is away")
+TYPED = RunCommandStatus(7, RUN, taken=True, answer=InputDelivery.DELIVERED)
+WAITS = RunCommandStatus(7, RUN, taken=False, answer=None)
+
+
+def answer(**answers: Any) -> Any:
+    store: Any = ScriptedStore(send_input_command=[None], **answers)
+    speaking = StepService(store, Scripted(), admission.Rules(), RunCaller(RUN))  # type: ignore[arg-type]
+    return speaking.send_input("yes", REQUEST, lambda: None, tries=2)
+
+
+def test_it_was_said() -> None:
+    assert answer(spoken=[TYPED], run=["the run"]) == ("the run", InputDelivery.DELIVERED)
+
+
+@pytest.mark.parametrize("answers", [{"spoken": [AWAY]}, {"spoken": [WAITS, AWAY]}, {"spoken": [TYPED], "run": [AWAY]}])
+def test_a_store_that_goes_away_after_the_question_leaves_a_doubt(answers: dict[str, Any]) -> None:
+    with pytest.raises(InDoubt) as raised:
+        answer(**answers)
+    assert raised.value.code == "in_doubt", "nobody repeats it without looking"
+
+
+def test_what_no_worker_has_taken_was_not_said() -> None:
+    with pytest.raises(Unavailable) as raised:
+        answer(spoken=[WAITS], withdraw_command=[True])
+    assert raised.value.code == "worker_silent"
+
+
+def test_before_the_question_nothing_was_said() -> None:
+    store: Any = ScriptedStore(send_input_command=[AWAY])
+    with pytest.raises(Unavailable) as raised:
+        StepService(store, Scripted(), admission.Rules(), RunCaller(RUN)).send_input(  # type: ignore[arg-type]
+            "yes", REQUEST, lambda: None, tries=2
+        )
+    assert not isinstance(raised.value, InDoubt)

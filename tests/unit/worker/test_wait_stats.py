@@ -1,0 +1,26 @@
+"""How long the runs that a worker started lately had waited."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from oah.core.policy.quantiles import bucket_index
+from oah.worker.dispatch.wait_stats import LONG_WINDOW, SHORT_WINDOW, WaitStats
+from tests.support.clock import StillClock
+
+
+def test_a_minute_five_minutes_and_no_more() -> None:
+    clock = StillClock()
+    waits = WaitStats(clock)
+    waits.add("interactive", 1.0)
+    waits.add("interactive", 1.0)
+    clock.seconds += 90
+    waits.add("background", 5.0)
+    assert waits.within(SHORT_WINDOW) == {"background": {bucket_index(5.0): 1}}
+    assert waits.within(LONG_WINDOW) == {"interactive": {bucket_index(1.0): 2}, "background": {bucket_index(5.0): 1}}
+    clock.seconds += 240
+    assert waits.within(SHORT_WINDOW) == {}
+    assert waits.within(LONG_WINDOW) == {"background": {bucket_index(5.0): 1}}
+    clock.seconds += 3600
+    waits.add("subagent", 0.0)
+    assert waits.within(timedelta(days=1)) == {"subagent": {0: 1}}, "the rest is forgotten"
