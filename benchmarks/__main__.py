@@ -1,4 +1,4 @@
-"""`python -m benchmarks [NAME …]`."""
+"""Command-line entry point: `python -m benchmarks [NAME ...]`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from benchmarks.figures import ALL
 @click.option("--quick", is_flag=True, help="Fewer runs: to see that it works, not for figures.")
 @click.option("--out", type=click.Path(dir_okay=False, path_type=Path), help="Also write the JSON to this file.")
 def main(names: tuple[str, ...], *, quick: bool, out: Path | None) -> None:
-    """Measure, and print one JSON document. Without NAME: everything."""
+    """Run the named benchmarks (default: all) and print JSON."""
     document = {"python": platform.python_version(), "machine": platform.machine(), "quick": quick, "figures": {}}
     for name in names or tuple(ALL):
         click.echo(f"measuring {name} …", err=True)

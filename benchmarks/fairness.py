@@ -1,10 +1,9 @@
-"""How fairly slots are shared: real scripts on a real server, time that is simulated.
+"""Measure slot fairness with a real broker and simulated time.
 
-    python -m benchmarks.fairness [--sessions 100000]
+Usage: `python -m benchmarks.fairness [--sessions 100000]`.
 
-Workers with slots claim as workers do (`core/policy/claim_order`, a claim for whatever slots are idle), each run takes
-its time of a clock that only this program turns, and what ends is freed. So an hour of load takes seconds, and what is
-measured is what the broker and the policy decide, nothing else.
+Simulated workers fill idle slots using the real claim order policy. An hour of load takes seconds, and the results
+reflect only broker and policy decisions.
 """
 
 from __future__ import annotations
@@ -36,12 +35,12 @@ from oah.ports.broker.protocol import Broker, ClaimRequest, EnqueueRequest, Free
 
 LANE = Lane("default", "shell")
 LEASE = timedelta(hours=10)
-"""Nobody is lost here, and the server's clock stands still for us."""
+"""Long enough that no lease expires during the benchmark."""
 
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """A run that began. Seconds of the simulated clock."""
+    """A run start, with times in simulated seconds."""
 
     workspace: str
     ready_class: ReadyClass
@@ -50,7 +49,7 @@ class Start:
 
     @property
     def waited(self) -> float:
-        """From its submit."""
+        """Return the seconds from submit to start."""
         return self.at - self.submitted
 
 
@@ -63,7 +62,7 @@ class _Worker:
 
 @dataclass
 class Pool:
-    """Workers, sessions with one run each, and a clock."""
+    """Simulated workers that serve sessions with one run each."""
 
     broker: Broker
     epoch: EpochId
@@ -72,7 +71,7 @@ class Pool:
     rules: Rules = field(default_factory=Rules)
     lane: Lane = LANE
     seconds: float = 1.0
-    """What a run takes."""
+    """Mean run duration."""
     seed: int = 1
 
     def __post_init__(self) -> None:
@@ -80,7 +79,7 @@ class Pool:
         self.starts: list[Start] = []
         self.running: Counter[str] = Counter()
         self.peak: Counter[str] = Counter()
-        """The most that ran at once, by workspace, and of all (``""``)."""
+        """Peak concurrency by workspace. The empty key holds the overall peak."""
         self.claims = 0
         self.claim_seconds = 0.0
         self._numbers = itertools.count(1)
@@ -92,7 +91,7 @@ class Pool:
     def submit(
         self, workspace: str, runs: int, ready_class: ReadyClass = ReadyClass.INTERACTIVE, *, priority: int = 0
     ) -> None:
-        """So many sessions of a workspace get a run each, now."""
+        """Enqueue `runs` new sessions with one run each."""
         hears = []
         for _ in range(runs):
             session = SessionId(f"{workspace}-{next(self._numbers)}")
@@ -103,7 +102,7 @@ class Pool:
             self.broker.enqueue(self.epoch, hears[begin : begin + 5_000])
 
     def run(self, until: float) -> list[Start]:
-        """Let time pass; what began meanwhile. A worker claims whenever a slot of its is idle."""
+        """Advance the clock to `until`, filling idle slots, and return the new starts."""
         first = len(self.starts)
         for worker in self._workers:
             self._claim(worker)
@@ -140,12 +139,12 @@ class Pool:
 
 
 def p95(values: Iterable[float]) -> float:
-    """Of at least two."""
+    """Return the 95th percentile of at least two values."""
     return quantiles(list(values), n=20, method="inclusive")[-1]
 
 
 def flood(pool: Pool, *, big: int, small: int) -> dict[str, Any]:
-    """One workspace has `big` runs queued; another comes with `small`. How long do those wait?"""
+    """Measure the waits of `small` runs submitted behind another workspace's `big` backlog."""
     pool.submit("big", big)
     pool.run(until=5.0)
     pool.submit("small", small)
@@ -156,7 +155,7 @@ def flood(pool: Pool, *, big: int, small: int) -> dict[str, Any]:
 
 
 def weights(pool: Pool, shares: dict[str, int], *, seconds: float) -> dict[str, float]:
-    """Everybody has always more than fits: what each got, as parts of the smallest weight."""
+    """Measure each workspace's share under saturation, normalized to the smallest weight."""
     pool.broker.set_workspace_limits(
         pool.epoch, [WorkspaceLimit(WorkspaceId(name), weight) for name, weight in shares.items()]
     )
@@ -168,7 +167,7 @@ def weights(pool: Pool, shares: dict[str, int], *, seconds: float) -> dict[str, 
 
 
 def classes(pool: Pool, *, seconds: float) -> dict[str, Any]:
-    """Every class has always more than fits: how often each began, and the longest gap between two of its starts."""
+    """Measure each class's start count and longest gap between starts under saturation."""
     kinds = (ReadyClass.INTERACTIVE, ReadyClass.SUBAGENT, ReadyClass.BACKGROUND)
     for kind in kinds:
         pool.submit("ws", int(pool.workers * pool.slots * seconds * 2), kind)
@@ -182,7 +181,7 @@ def classes(pool: Pool, *, seconds: float) -> dict[str, Any]:
 
 
 def measure(broker: Broker, *, sessions: int) -> dict[str, Any]:
-    """All three, on an empty broker, each in a lane of its own."""
+    """Run the three scenarios in separate lanes on an empty broker."""
     epoch = EpochId("fairness")
     assert broker.mint(epoch, seen=broker.read_epoch().id) and broker.open(epoch)
     begun = time.perf_counter()
@@ -199,7 +198,7 @@ def measure(broker: Broker, *, sessions: int) -> dict[str, Any]:
 
 
 def fairness(*, quick: bool) -> dict[str, Any]:
-    """On a server of its own."""
+    """Run the fairness benchmark on a private server."""
     return _measured(5_000 if quick else 100_000)
 
 
@@ -211,7 +210,7 @@ def _measured(sessions: int) -> dict[str, Any]:
 
 
 def main(words: Sequence[str]) -> None:
-    """Print JSON."""
+    """Run the benchmark and print JSON."""
     asked = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     asked.add_argument("--sessions", type=int, default=100_000, help="of the workspace that floods")
     given = asked.parse_args(words)

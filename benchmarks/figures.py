@@ -1,4 +1,4 @@
-"""The measurements. Each is a function `(quick) -> dict` and needs nothing but this machine."""
+"""Core benchmarks. Each takes `quick`, runs locally and returns a dict."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 from benchmarks.fairness import fairness
 from benchmarks.mail import mail
-from benchmarks.world import LANE, World, cpu_seconds, world
+from benchmarks.world import LANE, BenchmarkEnv, benchmark_env, cpu_seconds
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.run import ReadyClass
 from oah.core.model.workspace import DEFAULT_WORKSPACE
@@ -22,9 +22,9 @@ DURABLE = {"postgresql": "fsync=on, synchronous_commit=on", "sqlite": "WAL, sync
 
 
 def throughput(*, quick: bool) -> Figures:
-    """No-op runs a second with one worker process: from the first start to the last settle, by the database's clock.
+    """Measure no-op runs per second with one worker process, a controller and a prefilled queue.
 
-    The queue is full before the worker starts; a controller runs beside it.
+    The interval runs from the first start to the last settle, by the database clock.
     """
     rows = []
     for database in ("postgresql", "sqlite"):
@@ -35,7 +35,7 @@ def throughput(*, quick: bool) -> Figures:
 
 
 def _drain(database: str, *, slots: int, sessions: int, runs: int) -> Figures:
-    with world(database) as w:
+    with benchmark_env(database) as w:
         w.start("controller", "run")
         epoch = w.epoch()
         ids = w.sessions(sessions)
@@ -68,7 +68,7 @@ def _drain(database: str, *, slots: int, sessions: int, runs: int) -> Figures:
         }
 
 
-def _span(w: World) -> float:
+def _span(w: BenchmarkEnv) -> float:
     if w.postgres:
         text = "SELECT extract(epoch FROM max(ended_at) - min(started_at)) FROM runs"
         return float(w.query(text)[0][0])
@@ -76,7 +76,7 @@ def _span(w: World) -> float:
     return float(last - first) / 1e6
 
 
-def _counters(w: World) -> dict[str, float]:
+def _counters(w: BenchmarkEnv) -> dict[str, float]:
     info = w.client.info("all")
     stats = w.client.info("commandstats")
     commits = 0.0
@@ -92,11 +92,11 @@ def _counters(w: World) -> dict[str, float]:
 
 
 def submit(*, quick: bool) -> Figures:
-    """Accepted runs a second: one transaction a batch, then one pipeline to the broker."""
+    """Measure submits per second, with one transaction and one broker pipeline per batch."""
     rows = []
     for database in ("postgresql", "sqlite"):
         for size in (1, 16, 64, 256):
-            with world(database) as w:
+            with benchmark_env(database) as w:
                 w.start("controller", "run")
                 epoch = w.epoch()
                 ids = w.sessions(500)
@@ -117,10 +117,10 @@ def submit(*, quick: bool) -> Figures:
 
 
 def latency(*, quick: bool) -> Figures:
-    """Idle system: submit call → the run's start, by the database's clock from the row's insertion."""
+    """Measure submit-to-start latency on an idle system, by the database clock."""
     rows = []
     for database in ("postgresql", "sqlite"):
-        with world(database) as w:
+        with benchmark_env(database) as w:
             w.start("controller", "run")
             epoch = w.epoch()
             w.start("worker", "run", "--slots", "4", OAH_WORKER__PROFILES='["noop"]')
@@ -157,20 +157,20 @@ def _spread(values: list[float]) -> Figures:
 
 
 def claim(*, quick: bool) -> Figures:
-    """Server-side µs of one claim by the number of ready sessions, warm; Redis bytes per session and further run."""
+    """Measure server time per claim by backlog size, and Redis bytes per session and additional run."""
     rows = []
     sizes = (200, 20_000) if quick else (200, 20_000, 200_000)
     for size in sizes:
-        with world("sqlite") as w:
+        with benchmark_env("sqlite") as w:
             epoch = EpochId(w.ids.nonce())
             assert w.broker.mint(epoch, seen=None) and w.broker.open(epoch)
             empty = _memory(w)
             sessions = [SessionId(w.ids.new("ses")) for _ in range(size)]
-            _hear(w, epoch, sessions)
+            _enqueue_runs(w, epoch, sessions)
             ready = _memory(w)
-            _hear(w, epoch, sessions)
+            _enqueue_runs(w, epoch, sessions)
             twice = _memory(w)
-            # The first two of each kind warm caches and scripts.
+            # Discard two warm-up rounds of each kind.
             warm = [_server_us(w, epoch, 300, rotate=False) for _ in range(12)][2:]
             rounds = [_server_us(w, epoch, 300, rotate=True) for _ in range(12)][2:]
             rows.append(
@@ -193,8 +193,8 @@ def claim(*, quick: bool) -> Figures:
     }
 
 
-def _server_us(w: World, epoch: EpochId, count: int, *, rotate: bool) -> float:
-    """Mean µs inside the server of the scripts of so many claims and their frees."""
+def _server_us(w: BenchmarkEnv, epoch: EpochId, count: int, *, rotate: bool) -> float:
+    """Return the mean server microseconds per script over `count` claims and releases."""
     w.client.config_resetstat()
     _claim_many(w, epoch, count, rotate=rotate)
     stats = w.client.info("commandstats")
@@ -202,7 +202,7 @@ def _server_us(w: World, epoch: EpochId, count: int, *, rotate: bool) -> float:
     return float(sum(s["usec"] for s in scripts) / sum(s["calls"] for s in scripts))
 
 
-def _hear(w: World, epoch: EpochId, sessions: list[SessionId]) -> None:
+def _enqueue_runs(w: BenchmarkEnv, epoch: EpochId, sessions: list[SessionId]) -> None:
     for first in range(0, len(sessions), 1_000):
         batch = sessions[first : first + 1_000]
         w.broker.enqueue(
@@ -214,7 +214,7 @@ def _hear(w: World, epoch: EpochId, sessions: list[SessionId]) -> None:
         )
 
 
-def _claim_many(w: World, epoch: EpochId, count: int, *, rotate: bool) -> None:
+def _claim_many(w: BenchmarkEnv, epoch: EpochId, count: int, *, rotate: bool) -> None:
     worker, lease = WorkerId("bench.1"), timedelta(seconds=30)
     order = ((LANE, ReadyClass.INTERACTIVE),)
     for n in range(count):
@@ -228,20 +228,20 @@ def _claim_many(w: World, epoch: EpochId, count: int, *, rotate: bool) -> None:
                 w.broker.release(epoch, [ReleaseRequest(claimed.session_id, token, ReadyClass.INTERACTIVE)])
 
 
-def _memory(w: World) -> int:
+def _memory(w: BenchmarkEnv) -> int:
     return int(w.client.info("memory")["used_memory_dataset"])
 
 
 def idle(*, quick: bool) -> Figures:
-    """What a worker that has nothing to do costs: Redis commands a second and CPU, a controller and one without."""
+    """Measure the Redis command rate and CPU use of an idle controller and worker."""
     seconds = 15 if quick else 40
-    with world("postgresql") as w:
+    with benchmark_env("postgresql") as w:
         controller = w.start("controller", "run")
         w.epoch()
         base = _window(w, [controller.pid], seconds)
         worker = w.start("worker", "run", "--slots", "8")
         w.store.check()
-        time.sleep(8)  # it has started and said so
+        time.sleep(8)  # let the worker start and register
         both = _window(w, [worker.pid], seconds)
     return {
         "what": f"idle for {seconds} s, default lease (30 s)",
@@ -253,7 +253,7 @@ def idle(*, quick: bool) -> Figures:
     }
 
 
-def _window(w: World, pids: list[int], seconds: float) -> dict[str, float]:
+def _window(w: BenchmarkEnv, pids: list[int], seconds: float) -> dict[str, float]:
     cpu, commands = cpu_seconds(pids), w.client.info("stats")["total_commands_processed"]
     time.sleep(seconds)
     after = w.client.info("stats")["total_commands_processed"]

@@ -1,9 +1,8 @@
-"""The gateway under load: how long a message takes, how many fit in a second, what many mailboxes and readers cost.
+"""Measure gateway latency, throughput and the cost of many mailboxes and subscribers.
 
-    python -m benchmarks.gateway [--mailboxes 10000] [--readers 1000]
+Usage: `python -m benchmarks.gateway [--mailboxes 10000] [--readers 1000]`.
 
-Starts an API, a controller and a gateway of its own on SQLite and the private server, below a temporary directory.
-Prints one JSON document.
+Starts an API, a controller and a gateway on SQLite and the embedded broker in a temporary directory. Prints JSON.
 """
 
 from __future__ import annotations
@@ -26,18 +25,18 @@ from oah.testing.fleet import GATEWAY, Fleet
 SAMPLES = 300
 SENDS = 5_000
 SETTLE_SECONDS = 5.0
-"""After the last SUB is answered: each subscriber then reads its mailbox for the first time."""
+"""Time allowed for subscribers' initial mailbox reads after the last SUB."""
 IDLE_SECONDS = 30.0
 
 
-class Line:
-    """As little of a client as measures: frames are read as lines and lengths."""
+class NatsClient:
+    """Minimal NATS client for benchmarking."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
 
     @classmethod
-    async def open(cls, port: int) -> Line:
+    async def open(cls, port: int) -> NatsClient:
         line = cls(*await asyncio.open_connection("127.0.0.1", port))
         await line.reader.readline()
         line.writer.write(b'CONNECT {"verbose":false,"headers":true}\r\n')
@@ -68,13 +67,13 @@ def subject(address: str) -> bytes:
     return f"$mq9.AI.MAILBOX.MSG.{address}".encode()
 
 
-async def create(line: Line, count: int) -> list[str]:
+async def create(line: NatsClient, count: int) -> list[str]:
     return [(await line.ask("$mq9.AI.MAILBOX.CREATE", b'{"ttl":3600}'))["mail_id"] for _ in range(count)]
 
 
 async def latency(port: int) -> dict[str, float]:
-    """From the write of a PUB to the read of the MSG on another connection, one at a time."""
-    sender, reader = await Line.open(port), await Line.open(port)
+    """Measure PUB-to-MSG latency between two connections, one message at a time."""
+    sender, reader = await NatsClient.open(port), await NatsClient.open(port)
     box = (await create(sender, 1))[0]
     reader.writer.write(b"SUB %b 1\r\n" % subject(box))
     await reader.flush()
@@ -89,8 +88,8 @@ async def latency(port: int) -> dict[str, float]:
 
 
 async def rate(port: int) -> float:
-    """Sends a second, pipelined from one connection, until all are stored."""
-    line = await Line.open(port)
+    """Measure stored messages per second, pipelined from one connection."""
+    line = await NatsClient.open(port)
     box = (await create(line, 1))[0]
     frame = b"PUB %b 100\r\n%b\r\n" % (subject(box), b"x" * 100)
     begun = time.perf_counter()
@@ -102,7 +101,7 @@ async def rate(port: int) -> float:
 
 
 def fill(database: Path, count: int) -> None:
-    """Further mailboxes that nobody reads, as rows in one transaction: each CREATE is a commit with fsync."""
+    """Insert unused mailboxes in one transaction, avoiding an fsync per CREATE."""
     with closing(sqlite3.connect(database, timeout=30)) as connection, connection:
         names = [
             row[1] for row in connection.execute("PRAGMA table_info(mailboxes)") if row[1] not in ("id", "address")
@@ -112,16 +111,16 @@ def fill(database: Path, count: int) -> None:
         connection.executemany(statement, ((f"mbx_{number}", f"m-{number:032x}") for number in range(count)))
 
 
-async def crowd(port: int, pid: int, database: Path, mailboxes: int, readers: int) -> dict[str, float]:
-    """Memory and idle CPU with many mailboxes and readers; then each reader gets one message."""
+async def measure_many_readers(port: int, pid: int, database: Path, mailboxes: int, readers: int) -> dict[str, float]:
+    """Measure memory, idle CPU and the time to deliver one message to each of many readers."""
     process = psutil.Process(pid)
     before = process.memory_info().rss
-    makers = [await Line.open(port) for _ in range(8)]
+    makers = [await NatsClient.open(port) for _ in range(8)]
     made = await asyncio.gather(*(create(maker, readers // len(makers)) for maker in makers))
     boxes = [box for each in made for box in each]
     readers = len(boxes)
     fill(database, mailboxes - readers)
-    lines = [await Line.open(port) for _ in range(readers)]
+    lines = [await NatsClient.open(port) for _ in range(readers)]
     for line, box in zip(lines, boxes, strict=False):
         line.writer.write(b"SUB %b 1\r\n" % subject(box))
     await asyncio.gather(*(line.flush() for line in lines))
@@ -150,7 +149,7 @@ async def measure(fleet: Fleet, mailboxes: int, readers: int) -> dict[str, Any]:
     deadline = time.monotonic() + 60
     while True:
         try:
-            await Line.open(port)
+            await NatsClient.open(port)
             break
         except OSError:
             if time.monotonic() > deadline:
@@ -159,7 +158,7 @@ async def measure(fleet: Fleet, mailboxes: int, readers: int) -> dict[str, Any]:
     return {
         "send_to_push": await latency(port),
         "sends_per_second": await rate(port),
-        "crowd": await crowd(port, pid, fleet.data_dir / "oah.db", mailboxes, readers),
+        "crowd": await measure_many_readers(port, pid, fleet.data_dir / "oah.db", mailboxes, readers),
     }
 
 

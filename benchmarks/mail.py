@@ -1,4 +1,4 @@
-"""Mailboxes: sends a second by group commit, and how long a reader in another process waits for what is sent."""
+"""Benchmark mailbox group commit throughput and notification latency."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from datetime import timedelta
 from statistics import median, quantiles
 from typing import Any
 
-from benchmarks.world import World, world
+from benchmarks.world import BenchmarkEnv, benchmark_env
 from oah.adapters.redis.factory import open_broker
 from oah.adapters.system.clock import SystemClock
 from oah.core.model.ids import MailboxId
@@ -25,31 +25,34 @@ BOXES = 64
 
 
 def mail(*, quick: bool) -> dict[str, Any]:
-    """Threads of one process send messages of 200 bytes to 64 mailboxes; then one message at a time on an idle
-    system, until the watch of a process with connections of its own has called its reader."""
+    """Measure send throughput and idle notification latency.
+
+    Threads send 200-byte messages to 64 mailboxes. Single messages are then timed until a watcher with its own broker
+    connection is notified.
+    """
     rows = []
     for database in ("postgresql", "sqlite"):
-        with world(database) as w:
+        with benchmark_env(database) as w:
             post = _post(w)
             boxes = [post.create(DEFAULT_WORKSPACE, address=f"box.{n}", public=True).mailbox for n in range(BOXES)]
             for threads in (1, 16):
                 rows.append({"database": database, **_sends(post, threads, 400 if quick else 3_000)})
-            rows.append({"database": database, **_told(w, post, boxes[0].id, 50 if quick else 300)})
+            rows.append({"database": database, **_notification_latency(w, post, boxes[0].id, 50 if quick else 300)})
     return {"what": "sends/s; send returned and send → reader called, idle, through Valkey", "rows": rows}
 
 
-def _post(w: World) -> MailboxService:
+def _post(w: BenchmarkEnv) -> MailboxService:
     rules = MailRules(max_messages=1_000_000)
     return MailboxService(w.store, w.broker, w.ids, rules, NullTelemetry(), together=GroupCommit)
 
 
-def _letter(number: int) -> OutgoingMessage:
+def _make_message(number: int) -> OutgoingMessage:
     return OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address=f"box.{number % BOXES}", payload=PAYLOAD)
 
 
 def _sends(post: MailboxService, threads: int, count: int) -> dict[str, Any]:
     def send(number: int) -> bool:
-        return isinstance(post.send([_letter(number)])[0], SendReceipt)
+        return isinstance(post.send([_make_message(number)])[0], SendReceipt)
 
     began = time.perf_counter()
     with ThreadPoolExecutor(threads) as pool:
@@ -59,7 +62,7 @@ def _sends(post: MailboxService, threads: int, count: int) -> dict[str, Any]:
     return {"threads": threads, "sends": count, "sends_per_second": round(count / seconds, 1)}
 
 
-def _told(w: World, post: MailboxService, box: MailboxId, count: int) -> dict[str, Any]:
+def _notification_latency(w: BenchmarkEnv, post: MailboxService, box: MailboxId, count: int) -> dict[str, Any]:
     broker = open_broker(w.redis_url)
     watch = MailboxWatcher(w.store.mailboxes, broker, SystemClock())
     heard, done = threading.Event(), threading.Event()
@@ -78,14 +81,14 @@ def _told(w: World, post: MailboxService, box: MailboxId, count: int) -> dict[st
     watch.watch(box, call)
     thread = threading.Thread(target=listen)
     thread.start()
-    time.sleep(0.5)  # it has subscribed and looked
+    time.sleep(0.5)  # let the watcher subscribe and poll
     answers, calls = [], []
     for _ in range(count):
         head = w.store.mailboxes.get_changed_heads([box])[box]
         heard.clear()
         wanted[0] = head.last_seq + 1
         began = time.perf_counter()
-        post.send([_letter(0)])
+        post.send([_make_message(0)])
         answers.append(time.perf_counter() - began)
         assert heard.wait(5)
         calls.append(at[-1] - began)

@@ -1,6 +1,6 @@
-"""What figures cost: the broker's and SQL's, with much in the queues. Prints milliseconds per call.
+"""Measure milliseconds per broker and SQL statistics query with a large backlog.
 
-.venv/bin/python -m benchmarks.queue_cost --sessions 100000 --workspaces 200 --runs-per-session 1
+Usage: `python -m benchmarks.queue_cost --sessions 100000 --workspaces 200 --runs-per-session 1`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.ports.broker.protocol import EnsureRequest, WorkspaceLimit
 from tests.support.servers_redis import RealServer, valkey_binary
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 LANE = Lane("default", "shell")
 CHUNK = 1_000
@@ -36,7 +36,7 @@ def timed(what: str, call: Callable[[], Any], *, times: int = 9) -> None:
     print(f"{what:34} median {median(took):8.2f} ms   most {max(took):8.2f} ms")
 
 
-def broker_figures(sessions: int, workspaces: int) -> None:
+def time_broker_stats(sessions: int, workspaces: int) -> None:
     server = RealServer("valkey", valkey_binary())
     server.start()
     try:
@@ -60,12 +60,12 @@ def _ensure(number: int, workspaces: int) -> EnsureRequest:
     return EnsureRequest(name, LANE, WorkspaceId(f"ws{number % workspaces}"), ReadyClass.INTERACTIVE)
 
 
-def sql_figures(sessions: int, runs: int) -> None:
+def time_sql_stats(sessions: int, runs: int) -> None:
     with tempfile.TemporaryDirectory() as directory:
         url = f"sqlite:///{Path(directory) / 'oah.db'}"
         store = open_store(url)
         store.migrate()
-        clerk = Clerk(store, url)
+        clerk = StoreDriver(store, url)
         names = [f"s{n:06}" for n in range(sessions)]
         for name in names:
             clerk.session(name)
@@ -89,8 +89,8 @@ def main() -> None:
     asked.add_argument("--sql-sessions", type=int, default=2_000)
     asked.add_argument("--runs-per-session", type=int, default=50)
     given = asked.parse_args()
-    broker_figures(given.sessions, given.workspaces)
-    sql_figures(given.sql_sessions, given.runs_per_session)
+    time_broker_stats(given.sessions, given.workspaces)
+    time_sql_stats(given.sql_sessions, given.runs_per_session)
 
 
 if __name__ == "__main__":

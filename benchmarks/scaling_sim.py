@@ -1,6 +1,8 @@
-"""`python -m benchmarks.scaling_sim [--out DIR]`: the scaling policy over simulated loads, a plot and figures of each.
+"""Run the scaling policy against simulated loads and produce plots and statistics.
 
-Nothing is measured: time is simulated and chance has a seed, so the figures are the same on every machine.
+Usage: `python -m benchmarks.scaling_sim [--out DIR]`.
+
+Time is simulated and randomness is seeded, so the results are the same on every machine.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from typing import Any
 
 import click
 
-from benchmarks.scaling_world import Course, Fleet, Sample, Scene
+from benchmarks.scaling_world import Fleet, Sample, Scenario, SimulationResult
 from oah.core.policy.scaling import Rules
 
 PODS = Rules(
@@ -27,13 +29,13 @@ PODS = Rules(
     down_window=60,
     down_cooldown=timedelta(minutes=2),
 )
-"""For units that take most of a minute to start: a shrink goes to the most of five minutes (a sample every 5 s)."""
+"""Rules for pods that take almost a minute to start. Shrinking uses the five-minute peak, sampled every 5 s."""
 
 HOUR = 3_600
 
 
 def step(at: float) -> float:
-    """0 → 100 → 0 → 100."""
+    """Return a load that alternates between 0 and 100."""
     return 100.0 if 60 <= at < 660 or 1_260 <= at < 1_860 else 0.0
 
 
@@ -46,22 +48,22 @@ def burst(at: float) -> float:
 
 
 def diurnal(at: float) -> float:
-    """A day in four hours."""
+    """Return a daily load cycle compressed into four hours."""
     return 60 - 50 * math.cos(2 * math.pi * at / (4 * HOUR))
 
 
 SCENES = {
     scene.name: scene
     for scene in (
-        Scene(name="step", seconds=2_280, rules=PODS, sessions=step),
-        Scene(name="ramp", seconds=2_280, rules=PODS, sessions=ramp),
-        Scene(name="burst", seconds=2_700, rules=PODS, sessions=burst),
-        Scene(name="diurnal", seconds=8 * HOUR, rules=PODS, sessions=diurnal, tick=10, step=5),
-        Scene(name="arrivals", seconds=HOUR, rules=PODS, arrivals=lambda at: step(at) / 120, run_seconds=120),
-        Scene(
+        Scenario(name="step", seconds=2_280, rules=PODS, sessions=step),
+        Scenario(name="ramp", seconds=2_280, rules=PODS, sessions=ramp),
+        Scenario(name="burst", seconds=2_700, rules=PODS, sessions=burst),
+        Scenario(name="diurnal", seconds=8 * HOUR, rules=PODS, sessions=diurnal, tick=10, step=5),
+        Scenario(name="arrivals", seconds=HOUR, rules=PODS, arrivals=lambda at: step(at) / 120, run_seconds=120),
+        Scenario(
             name="steady", seconds=2 * HOUR, rules=PODS, arrivals=lambda _: 50 / 120, run_seconds=120, random_gaps=True
         ),
-        Scene(
+        Scenario(
             name="failover",
             seconds=2_280,
             rules=PODS,
@@ -73,7 +75,7 @@ SCENES = {
 }
 
 
-def figures(course: Course, scene: Scene) -> dict[str, Any]:
+def summarize_simulation(course: SimulationResult, scene: Scenario) -> dict[str, Any]:
     return {
         "actions": len(course.actions),
         "turns": course.turns,
@@ -94,8 +96,8 @@ LINES: Sequence[tuple[str, str, str, Callable[[Sample], float]]] = (
 )
 
 
-def plot(course: Course, title: str) -> str:
-    """An SVG: load in runs, desired and actual in slots, over minutes."""
+def plot(course: SimulationResult, title: str) -> str:
+    """Render an SVG of load (runs) and desired and actual capacity (slots) over time."""
     samples = course.samples
     end = samples[-1].at or 1.0
     top = max(1.0, *(max(s.load, s.desired, s.actual) for s in samples)) * 1.05
@@ -130,7 +132,7 @@ def plot(course: Course, title: str) -> str:
 
 
 def _path(points: Sequence[tuple[float, float]], place: Callable[[float, float], tuple[float, float]]) -> str:
-    """Steps; samples between two that say the same are left out."""
+    """Build an SVG step path, omitting unchanged samples."""
     said, last = [], None
     for at, value in points:
         if value != last:
@@ -147,12 +149,12 @@ def _path(points: Sequence[tuple[float, float]], place: Callable[[float, float],
 @click.option("--seed", default=1, show_default=True)
 @click.argument("names", nargs=-1, type=click.Choice(sorted(SCENES)))
 def main(names: tuple[str, ...], *, out: Path | None, seed: int) -> None:
-    """Simulate, and print one JSON document. Without NAME: every scene."""
+    """Simulate the named scenarios (default: all) and print JSON."""
     found = {}
     for name in names or tuple(SCENES):
         scene = replace(SCENES[name], seed=seed)
         course = Fleet(scene).play()
-        found[name] = figures(course, scene)
+        found[name] = summarize_simulation(course, scene)
         if out is not None:
             out.mkdir(parents=True, exist_ok=True)
             title = (

@@ -1,8 +1,7 @@
-"""A simulated fleet under the scaling policy: sessions that want runs, pods that take their time to start, a controller
-that may restart, lose its leadership or see nothing. Time is counted, never slept; chance has a seed.
+"""Deterministic simulation of an autoscaled fleet with slow pod starts, leader failover and registry outages.
 
-The controller here does what the real one does with a decision: it starts pods, takes back those it was draining before
-it starts new ones, drains idle pods first, and lets a draining pod go when it is empty.
+Like the real controller, it reuses draining pods before starting new ones, drains idle pods first and removes a
+draining pod once it is empty.
 """
 
 from __future__ import annotations
@@ -19,15 +18,19 @@ from oah.core.policy.scaling import History, Reason, Rules, Signals, decide
 
 HOLDS = {Reason.STEADY, Reason.WINDOW_HOLD, Reason.COOLDOWN_HOLD, Reason.BLIND_HOLD}
 P95_OVER = 300.0
-"""Seconds that the percentile of waiting looks back."""
+"""Window of the wait percentile, in seconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scene:
-    """`sessions(t)`: how many conversations want a run, always the next when one ends. `arrivals(t)`: runs a second
-    that come whatever happens to those before, evenly or (`random_gaps`) as a Poisson process. `away`: (from, until)
-    without any leader; the next one remembers nothing. `blind`: (from, until) in which the registry shows nobody and
-    says so."""
+class Scenario:
+    """Load and failures for one simulation.
+
+    `sessions(t)` is the number of sessions that submit runs back to back. `arrivals(t)` is the rate of independent runs
+    per second, evenly spaced or Poisson with `random_gaps`.
+
+    `away` lists (start, end) intervals without a leader, which reset the scaling history. `blind` lists intervals in
+    which the registry is empty and flagged unreliable.
+    """
 
     name: str
     seconds: int
@@ -53,7 +56,7 @@ class Pod:
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """In slots, except `waiting`: runs."""
+    """Fleet state at one time. Counts are in slots, except `waiting`, which is in runs."""
 
     at: float
     load: float
@@ -64,8 +67,11 @@ class Sample:
 
 
 @dataclass(slots=True)
-class Course:
-    """What happened. `actions`: (when, from, to, why), sizes in pods. `ended_with`: runs of pods that went."""
+class SimulationResult:
+    """Results of one simulation.
+
+    `actions` holds (time, old pod count, new pod count, reason). `ended_with` holds each removed pod's run count.
+    """
 
     samples: list[Sample] = field(default_factory=list)
     actions: list[tuple[float, int, int, Reason]] = field(default_factory=list)
@@ -77,7 +83,7 @@ class Course:
 
     @property
     def turns(self) -> int:
-        """How often the direction changed."""
+        """Return the number of scaling direction changes."""
         ups = [to > at for _, at, to, _ in self.actions]
         return sum(a != b for a, b in pairwise(ups))
 
@@ -90,11 +96,11 @@ def _p95(waits: Sequence[float]) -> float:
 
 
 class Fleet:
-    """One world; `play` runs it to its end."""
+    """Simulated fleet. `play` runs the scenario to completion."""
 
-    def __init__(self, scene: Scene) -> None:
+    def __init__(self, scene: Scenario) -> None:
         self.scene = scene
-        self.course = Course()
+        self.course = SimulationResult()
         self._chance = random.Random(scene.seed)
         self._pods = [Pod(ready_at=0.0) for _ in range(scene.rules.minimum)]
         self._queue: deque[float] = deque()
@@ -104,7 +110,7 @@ class Fleet:
         self._lately: deque[tuple[float, float]] = deque()
         self._history = History()
 
-    def play(self) -> Course:
+    def play(self) -> SimulationResult:
         scene = self.scene
         for now in range(0, scene.seconds, scene.step):
             self._finish(now)
@@ -145,7 +151,7 @@ class Fleet:
         return many
 
     def _claim(self, now: float) -> None:
-        """Whoever has most free slots asks first."""
+        """Assign queued runs, preferring pods with the most free slots."""
         slots = self.scene.rules.slots_per_unit
         free = [(pod.runs, n, pod) for n, pod in enumerate(self._pods) if self._open(pod, now) and pod.runs < slots]
         heapq.heapify(free)

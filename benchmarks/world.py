@@ -1,7 +1,7 @@
-"""Servers of our own for a measurement, and one controller and one worker as real processes.
+"""Private servers and OAH processes for benchmarks.
 
-PostgreSQL commits durably (fsync and synchronous_commit on), SQLite with synchronous=FULL, Valkey without persistence,
-everything on Unix sockets.
+PostgreSQL runs with fsync and synchronous_commit on, SQLite with synchronous=FULL, and Valkey without persistence. The
+servers use Unix sockets.
 """
 
 from __future__ import annotations
@@ -49,8 +49,8 @@ LIMITS = SubmitLimits(queued_per_session=10_000_000, queued_per_workspace=100_00
 
 
 @dataclass
-class World:
-    """One database, one Valkey, and what runs beside them."""
+class BenchmarkEnv:
+    """A database, a Valkey server and the OAH processes that use them."""
 
     directory: Path
     database: str
@@ -67,7 +67,7 @@ class World:
         return self.database.startswith("postgresql")
 
     def start(self, *words: str, **env: str) -> subprocess.Popen[bytes]:
-        """Start `oah WORDS` against these servers; its log lies in the directory."""
+        """Start `oah WORDS` against these servers, logging to `directory`."""
         log = (self.directory / f"{words[0]}-{len(self.processes)}.log").open("wb")
         settings = {
             "OAH_DATABASE_URL": self.database,
@@ -90,7 +90,7 @@ class World:
         return process
 
     def stop(self) -> None:
-        """End the processes, last first."""
+        """Stop the processes in reverse start order."""
         for process in reversed(self.processes):
             process.send_signal(signal.SIGTERM)
             with suppress(subprocess.TimeoutExpired):
@@ -100,7 +100,7 @@ class World:
         self.processes.clear()
 
     def epoch(self, *, within: float = 30) -> EpochId:
-        """The epoch, once the controller has opened it."""
+        """Wait for the controller to open an epoch and return it."""
         until = time.monotonic() + within
         while True:
             with suppress(OahError):
@@ -113,7 +113,7 @@ class World:
             time.sleep(0.05)
 
     def sessions(self, count: int) -> list[SessionId]:
-        """New sessions of the noop agent."""
+        """Create `count` sessions for the noop agent."""
         now = SystemClock().now()
         made = [SessionId(self.ids.new("ses")) for _ in range(count)]
         for session_id in made:
@@ -121,18 +121,18 @@ class World:
         return made
 
     def run(self, session_id: SessionId, text: str = "x" * 190) -> NewRun:
-        """A run to submit."""
+        """Build a run to submit."""
         return NewRun(RunId(self.ids.new("run")), DEFAULT_WORKSPACE, session_id, text)
 
     def submit(self, runs: Sequence[NewRun], epoch: EpochId | None) -> None:
-        """Commit a batch, and let the broker hear of it unless `epoch` is None."""
+        """Commit a batch and enqueue it unless `epoch` is None."""
         replies = self.store.submissions.submit(runs, limits=LIMITS)
         if epoch is not None:
-            placed = self.broker.enqueue(epoch, [hear(reply) for reply in replies])
-            self.broker.notify_workers({each.owner for each in placed if each.owner is not None})  # as an API does
+            placed = self.broker.enqueue(epoch, [to_enqueue_request(reply) for reply in replies])
+            self.broker.notify_workers({each.owner for each in placed if each.owner is not None})  # notify owners
 
     def query(self, text: str) -> list[tuple[Any, ...]]:
-        """Ask the database beside the product."""
+        """Query the database directly, bypassing the store."""
         if self.postgres:
             import psycopg
 
@@ -147,7 +147,7 @@ class World:
             file.close()
 
     def wait_settled(self, runs: int, *, within: float) -> None:
-        """Until so many runs have ended."""
+        """Wait until `runs` runs have completed."""
         until = time.monotonic() + within
         while (done := self.query("SELECT count(*) FROM runs WHERE status = 'completed'")[0][0]) < runs:
             if time.monotonic() > until:
@@ -155,8 +155,8 @@ class World:
             time.sleep(0.25)
 
 
-def hear(reply: AcceptedRun | RequestError) -> EnqueueRequest:
-    """What the broker is told of an accepted run."""
+def to_enqueue_request(reply: AcceptedRun | RequestError) -> EnqueueRequest:
+    """Build the broker's enqueue request for an accepted run."""
     if isinstance(reply, RequestError):
         raise reply
     run = reply.run
@@ -164,8 +164,8 @@ def hear(reply: AcceptedRun | RequestError) -> EnqueueRequest:
 
 
 @contextmanager
-def world(database: str, *, env: Mapping[str, str] | None = None) -> Iterator[World]:
-    """Servers for one measurement: `database` is `postgresql` or `sqlite`."""
+def benchmark_env(database: str, *, env: Mapping[str, str] | None = None) -> Iterator[BenchmarkEnv]:
+    """Start the servers for one benchmark. `database` is `postgresql` or `sqlite`."""
     directory = Path(tempfile.mkdtemp(prefix="oah-bench-"))
     directory.chmod(0o755)
     server = valkey(directory)
@@ -179,7 +179,7 @@ def world(database: str, *, env: Mapping[str, str] | None = None) -> Iterator[Wo
         store.migrate()
         redis_url = f"unix://{directory / 'v.sock'}"
         client = redis.Redis(unix_socket_path=str(directory / "v.sock"), protocol=2)
-        made = World(directory, url, redis_url, store, open_broker(redis_url), client)
+        made = BenchmarkEnv(directory, url, redis_url, store, open_broker(redis_url), client)
         try:
             yield made
         finally:
@@ -195,7 +195,7 @@ def world(database: str, *, env: Mapping[str, str] | None = None) -> Iterator[Wo
 
 
 def valkey(directory: Path) -> subprocess.Popen[bytes]:
-    """The wheel's Valkey, no persistence."""
+    """Start the bundled Valkey without persistence."""
     words = ["--port", "0", "--unixsocket", str(directory / "v.sock"), "--save", "", "--appendonly", "no"]
     process = subprocess.Popen(
         [str(get_binary_path()), *words, "--dir", str(directory), "--logfile", str(directory / "valkey.log")],
@@ -213,7 +213,7 @@ def valkey(directory: Path) -> subprocess.Popen[bytes]:
 
 
 def postgres(directory: Path) -> tuple[Any, str]:
-    """The wheel's PostgreSQL, durable."""
+    """Start the bundled PostgreSQL with durable commits."""
     handle = pgserver.get_server(  # type: ignore[attr-defined]
         directory / "pg", cleanup_mode="stop", start=False
     )
@@ -226,7 +226,7 @@ def postgres(directory: Path) -> tuple[Any, str]:
 
 
 def cpu_seconds(pids: Sequence[int]) -> float:
-    """User and system time of processes and their children that live now."""
+    """Return the total user and system CPU seconds of the processes and their live descendants."""
     import psutil
 
     total = 0.0

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.real_agents import told
+from tests.support.real_agents import summary_line
 
 pytest_plugins = [
     "tests.support.ordering",
@@ -31,7 +31,7 @@ def pytest_configure() -> None:
 
 def pytest_report_header(config: pytest.Config) -> list[str]:
     """Which real programs this run drives is said, not left to be found out."""
-    return [] if config.option.markexpr == "not system" else [told()]
+    return [] if config.option.markexpr == "not system" else [summary_line()]
 
 
 @pytest.fixture(autouse=True)

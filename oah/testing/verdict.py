@@ -167,7 +167,10 @@ def _check_ledger_output(facts: Facts) -> Iterator[Violation]:
     for row in facts.runs:
         reported = _LINES.search(row["result"] or "") if row["status"] == "completed" else None
         if reported and int(reported[1]) > line_counts[row["id"], row["attempt"]]:
-            detail = f"{row['id']} says {reported[0]}, its attempt {row['attempt']} wrote {line_counts[row['id'], row['attempt']]}"
+            detail = (
+                f"{row['id']} says {reported[0]}, its attempt {row['attempt']} wrote "
+                f"{line_counts[row['id'], row['attempt']]}"
+            )
             yield Violation("no-end", row["session_id"], detail)
 
 

@@ -1,4 +1,4 @@
-"""What is special about a program stands in its profile, and nowhere else."""
+"""Check that agent-specific behaviour exists only in profiles."""
 
 import re
 
@@ -19,5 +19,5 @@ def test_no_module_names_an_agent_program(program: str) -> None:
     assert naming == []
 
 
-def test_there_are_profiles_to_look_for() -> None:
+def test_agent_profiles_are_discovered() -> None:
     assert len(PROGRAMS) >= 9

@@ -1,4 +1,4 @@
-"""The settings that users read about are the settings there are."""
+"""Check setting defaults and their documentation."""
 
 import os
 import re
@@ -58,7 +58,7 @@ def test_the_page_lists_every_setting_with_its_default(settings: Settings) -> No
     assert listed == there
 
 
-def test_the_defaults_of_the_protocol(settings: Settings) -> None:
+def test_protocol_defaults_are_unchanged(settings: Settings) -> None:
     lease = timedelta(seconds=30)
     assert (settings.lease, settings.period, settings.margin) == (lease, lease / 6, lease / 6)
     assert (settings.controller.leader_lease_seconds, settings.controller.leader_renew_seconds) == (15, 5)

@@ -1,4 +1,4 @@
-"""Deployment files agree with the settings, the console scripts and the worker's need for time."""
+"""Check deployment files against the settings, console scripts and drain grace period."""
 
 import re
 
@@ -10,13 +10,13 @@ from tests.support.source import ROOT, files, name, pyproject
 DEPLOY = ROOT / "deploy"
 DRAIN = WorkerSettings().drain_grace_seconds
 
-# Variables that settings do not know: they name the file that settings are read from, or belong to the demo and tests.
+# Valid variables that are not settings, starting with the configuration file path.
 OTHER_VARIABLES = {"OAH_CONFIG"}
-# What agents and hooks find in their environment, what the profile of any program reads, and where tests find programs.
+# Variables for agents, hooks, the generic profile and tests.
 OTHER_VARIABLES |= {"OAH_RUN_ID", "OAH_ATTEMPT", "OAH_RUN_KEY", "OAH_NATS_URL", "OAH_STATUS"}
 OTHER_VARIABLES |= {"OAH_AGENTS_DIR", "OAH_TEST_AGENTS", "OAH_TEST_FULL", "OAH_PROGRAM"}
 OTHER_VARIABLES |= {"OAH_SESSION_ID", "OAH_WORKER_ID", "OAH_SCRATCH"}
-# A secret of the name that follows.
+# Example secrets.
 OTHER_VARIABLES |= {"OAH_SECRET_NAME", "OAH_SECRET_GITHUB_TOKEN"}
 
 
@@ -31,7 +31,7 @@ def _known(section: type[BaseModel], prefix: str = "OAH_") -> set[str]:
     return found
 
 
-def test_every_variable_that_is_written_somewhere_is_a_setting() -> None:
+def test_documented_and_deployed_variables_exist() -> None:
     known = _known(Settings) | OTHER_VARIABLES
     pages = [*files(under=DEPLOY), *files(".md"), ROOT / "Makefile", ROOT / "Procfile", ROOT / ".ci" / "run"]
     wrong = {
@@ -51,7 +51,7 @@ def test_every_process_that_is_started_is_a_console_script() -> None:
     assert started == {"oah", "oah-api", "oah-worker", "oah-controller", "oah-gateway"} <= scripts
 
 
-def test_units_signal_the_main_process_alone_and_leave_time_to_drain() -> None:
+def test_systemd_units_use_mixed_kill_mode_and_allow_drain() -> None:
     units = files(".service", under=DEPLOY / "systemd")
     assert len(units) == 5
     for unit in units:

@@ -1,4 +1,4 @@
-"""Every test that the table of failures names exists: a guarantee without its test is a wish."""
+"""Check that the documented failure scenarios refer to existing tests."""
 
 import ast
 import re
@@ -23,8 +23,8 @@ def test_every_test_of_the_table_exists() -> None:
     assert not sorted(named - _tests())
 
 
-def test_a_story_that_a_test_is_named_for_is_in_the_table() -> None:
-    """`test_p09_…` is row P09's."""
+def test_scenario_tests_are_listed_in_their_rows() -> None:
+    """For example, a test named `test_p09_*` must appear in row P09."""
     named = {(name, found[1].upper()) for name in _tests() if (found := re.match(r"test_(p\d\d)_", name))}
     rows = {
         line.split("|")[1].strip(): line for line in PAGE.read_text().splitlines() if re.match(r"\| [BP]\d+ \|", line)
@@ -32,7 +32,7 @@ def test_a_story_that_a_test_is_named_for_is_in_the_table() -> None:
     assert not sorted(name for name, story in named if f"`{name}`" not in rows.get(story, ""))
 
 
-def test_every_row_names_a_test_or_the_judge() -> None:
+def test_every_row_names_test_or_validator() -> None:
     rows = [line for line in PAGE.read_text().splitlines() if re.match(r"\| [A-Z]+\d+ \|", line)]
     assert len(rows) >= 48
     assert not [row for row in rows if "`test_" not in row.split("|")[4] and "the judge" not in row.split("|")[4]]

@@ -1,4 +1,4 @@
-"""Who may import whom. The rules are the contracts in pyproject.toml; here they run, and are shown to bite."""
+"""Run the import contracts in pyproject.toml and check that they detect violations."""
 
 import ast
 import os
@@ -37,7 +37,7 @@ PLANTED = {
 }
 
 
-def test_the_contracts_bite(tmp_path: Path) -> None:
+def test_contracts_detect_injected_violations(tmp_path: Path) -> None:
     shutil.copytree(PACKAGE, tmp_path / "oah", ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     for file, (text, _) in PLANTED.items():
@@ -50,7 +50,7 @@ def test_the_contracts_bite(tmp_path: Path) -> None:
     assert any(line.startswith("adapters do not import each other") for line in broken), broken
 
 
-def test_a_new_top_level_package_must_be_placed(tmp_path: Path) -> None:
+def test_new_top_level_package_requires_layer(tmp_path: Path) -> None:
     shutil.copytree(PACKAGE, tmp_path / "oah", ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     (tmp_path / "oah" / "attic").mkdir()
@@ -70,7 +70,7 @@ def _imported(path: Path) -> set[str]:
     return found
 
 
-def test_every_third_party_library_has_a_home() -> None:
+def test_every_third_party_library_has_import_contract() -> None:
     contracts = pyproject()["tool"]["importlinter"]["contracts"]
     housed = {module for one in contracts if one["id"].startswith("home-") for module in one["forbidden_modules"]}
     homeless = {
@@ -81,11 +81,11 @@ def test_every_third_party_library_has_a_home() -> None:
     assert not homeless, "a library without a home: add a contract home-… to pyproject.toml"
 
 
-# Imports by name: each is of something that may be absent.
+# Modules allowed to import dynamically, with the reason.
 BY_NAME = {"oah/testing/forker.py": "a warm process has what others need at once or soon, and uses nothing of it"}
 
 
-def test_imports_are_absolute_and_visible() -> None:
+def test_imports_are_absolute_and_static() -> None:
     for path in python():
         for node in ast.walk(tree(path)):
             assert not (isinstance(node, ast.ImportFrom) and node.level), f"{name(path)}:{node.lineno} relative import"
@@ -93,7 +93,7 @@ def test_imports_are_absolute_and_visible() -> None:
         assert by_name == (name(path) in BY_NAME), f"{name(path)} hides an import"
 
 
-def test_core_asks_no_clock_and_opens_nothing() -> None:
+def test_core_uses_no_clock_or_io() -> None:
     forbidden = {"now", "today", "utcnow", "open", "print", "input", "exec", "eval", "urandom"}
     for path in python(PACKAGE / "core"):
         for node in ast.walk(tree(path)):

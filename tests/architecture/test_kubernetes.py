@@ -1,5 +1,4 @@
-"""What deploy/ tells a cluster: valid by the schemas of Kubernetes, accepted by the settings, with the rights that the
-adapters need and no others, and time to drain. Offline."""
+"""Validate the Kubernetes manifests and Helm chart offline: schemas, settings, RBAC and drain time."""
 
 from __future__ import annotations
 
@@ -53,7 +52,7 @@ COMPONENTS = [each.name for each in sorted((TREES / "components").iterdir())]
 
 @pytest.fixture(scope="module")
 def rendered() -> dict[str, list[Document]]:
-    """By what they are of; nobody changes them."""
+    """Return the rendered manifests by variant. Tests must not modify them."""
     return {
         **{f"chart {name}": render(values(name)) for name in ENVIRONMENTS},
         "chart": render(GIVEN),
@@ -79,7 +78,7 @@ def _is_patch(component: str, file: str) -> bool:
 
 
 class TestValid:
-    def test_every_document_is_one_of_kubernetes(self, rendered: dict[str, list[Document]]) -> None:
+    def test_manifests_match_kubernetes_schemas(self, rendered: dict[str, list[Document]]) -> None:
         seen = set()
         for documents in rendered.values():
             for document in documents:
@@ -91,14 +90,14 @@ class TestValid:
         assert kinds >= {"Deployment", "StatefulSet", "Job", "NetworkPolicy", "HorizontalPodAutoscaler", "Ingress"}
         assert len(seen) > 60
 
-    def test_a_field_that_kubernetes_does_not_know_is_found(self) -> None:
+    def test_unknown_field_fails_validation(self) -> None:
         wrong = copy.deepcopy(by_name(build(TREES / "base"), "StatefulSet")["oah-worker"])
         wrong["spec"]["template"]["spec"]["terminationGraceSeconds"] = 3
         with pytest.raises(Exception, match="terminationGraceSeconds"):
             validate(wrong)
 
     @pytest.mark.parametrize("name", ENVIRONMENTS)
-    def test_helm_has_nothing_to_say_about_the_chart(self, name: str) -> None:
+    def test_chart_passes_helm_lint(self, name: str) -> None:
         report = helm_python.lint(CHART, values(name), strict=True)
         assert report["errors"] == []
         assert [each for each in report["messages"] if each["severity"] > 1] == []
@@ -115,17 +114,17 @@ class TestValid:
             ({"controller": {"enabled": False}, "worker": {"scaling": {"by": "controller"}}}, "not enabled"),
         ],
     )
-    def test_values_that_cannot_be_meant_are_refused(self, changes: Document, says: str) -> None:
+    def test_invalid_chart_values_are_rejected(self, changes: Document, says: str) -> None:
         with pytest.raises(helm_python.HelmError, match=says):
             render({**GIVEN, **changes})
 
-    def test_the_chart_is_of_this_release(self) -> None:
+    def test_chart_version_matches_package(self) -> None:
         (chart,) = load((CHART / "Chart.yaml").read_text())
         assert chart["appVersion"] == pyproject()["project"]["version"]
         images = {container["image"] for _, _, container in containers(render(GIVEN))}
         assert images == {f"oah:{chart['appVersion']}"}
 
-    def test_alerts_and_dashboards_are_those_of_the_repository(self, rendered: dict[str, list[Document]]) -> None:
+    def test_chart_alerts_and_dashboards_match_repository(self, rendered: dict[str, list[Document]]) -> None:
         documents = rendered["chart production"]
         (rules,) = load((ROOT / "deploy" / "prometheus" / "rules.yml").read_text())
         assert by_name(documents, "PrometheusRule")["oah"]["spec"] == rules
@@ -135,7 +134,7 @@ class TestValid:
 
 
 class TestPods:
-    def test_none_is_more_than_it_needs_to_be(self, rendered: dict[str, list[Document]]) -> None:
+    def test_pods_use_least_privilege(self, rendered: dict[str, list[Document]]) -> None:
         for name, documents in rendered.items():
             for document, pods, container in containers(documents):
                 where = f"{name}: {document['metadata']['name']}"
@@ -153,16 +152,14 @@ class TestPods:
                 if document["kind"] != "Pod":
                     assert container["resources"]["requests"].keys() == {"cpu", "memory"}, where
 
-    def test_only_a_controller_that_asks_the_cluster_is_handed_a_token(
-        self, rendered: dict[str, list[Document]]
-    ) -> None:
+    def test_only_controller_with_role_mounts_token(self, rendered: dict[str, list[Document]]) -> None:
         for documents in rendered.values():
             asks = bool(by_name(documents, "Role")) and bool(by_name(documents, "Deployment"))
             for document, pods, _ in containers(documents):
                 controller = document["metadata"]["name"] == "oah-controller"
                 assert pods["automountServiceAccountToken"] is (controller and asks)
 
-    def test_every_process_is_asked_how_it_is(self, rendered: dict[str, list[Document]]) -> None:
+    def test_every_server_has_health_probes(self, rendered: dict[str, list[Document]]) -> None:
         for documents in rendered.values():
             for _, _, container in containers(documents):
                 if not container.get("ports"):
@@ -173,10 +170,10 @@ class TestPods:
                 }
                 assert paths == {"startup": "/healthz", "readiness": "/readyz", "liveness": "/healthz"}
                 patience = container["livenessProbe"]["periodSeconds"] * container["livenessProbe"]["failureThreshold"]
-                assert patience >= 60  # busy is not dead
+                assert patience >= 60  # tolerate a busy process
                 assert {port["name"] for port in container["ports"]} >= {"http"}
 
-    def test_doctor_has_nothing_to_say_about_workers(self, rendered: dict[str, list[Document]]) -> None:
+    def test_worker_pods_pass_doctor(self, rendered: dict[str, list[Document]]) -> None:
         seen = 0
         for documents in rendered.values():
             for _, pods, container in containers(documents):
@@ -188,13 +185,13 @@ class TestPods:
                     seen += 1
         assert seen >= 9
 
-    def test_the_settings_take_every_environment(self, rendered: dict[str, list[Document]]) -> None:
+    def test_container_environments_are_valid_settings(self, rendered: dict[str, list[Document]]) -> None:
         for name, documents in rendered.items():
             for _, _, container in containers(documents) if name != "base and components" else ():
                 if container["name"] not in {"migrate", "ready"}:
                     settings(documents, container)
 
-    def test_processes_listen_where_they_are_asked(self, rendered: dict[str, list[Document]]) -> None:
+    def test_listen_ports_match_container_ports(self, rendered: dict[str, list[Document]]) -> None:
         documents = rendered["chart production"]
         for _, _, container in containers(documents):
             found = settings(documents, container)
@@ -212,7 +209,7 @@ class TestPods:
 
 
 class TestTogether:
-    def test_agents_reach_what_they_speak_to(self, rendered: dict[str, list[Document]]) -> None:
+    def test_agent_urls_point_to_existing_services(self, rendered: dict[str, list[Document]]) -> None:
         seen = 0
         for name, documents in rendered.items():
             services = by_name(documents, "Service")
@@ -231,7 +228,7 @@ class TestTogether:
                     seen += 1
         assert seen >= 18
 
-    def test_where_agents_speak_to_can_be_said(self) -> None:
+    def test_agent_urls_can_be_overridden(self) -> None:
         elsewhere = {"OAH_API_URL": "https://oah.example", "OAH_GATEWAY__URL": "nats://x:1"}
         for changes in ({"config": elsewhere}, {"worker": {"env": elsewhere}}):
             documents = render({**GIVEN, **changes})
@@ -267,7 +264,7 @@ class TestTogether:
                 assert len(services) >= 4
 
     @pytest.mark.parametrize("name", ["chart staging", "chart production", "chart everything", "overlays/production"])
-    def test_the_controller_has_the_rights_that_it_needs_and_no_others(
+    def test_controller_role_grants_exactly_required_permissions(
         self, name: str, rendered: dict[str, list[Document]]
     ) -> None:
         documents = rendered[name]
@@ -301,7 +298,7 @@ class TestTogether:
         for workload in wanted:
             assert workload.name in by_name(documents, str(workload.kind))
 
-    def test_one_who_scales_and_nobody_else_writes_the_size(self, rendered: dict[str, list[Document]]) -> None:
+    def test_autoscaled_workloads_omit_replicas(self, rendered: dict[str, list[Document]]) -> None:
         documents = rendered["chart everything"]
         sizes = {name: each["spec"].get("replicas") for name, each in by_name(documents, "Deployment").items()}
         sizes |= {name: each["spec"].get("replicas") for name, each in by_name(documents, "StatefulSet").items()}
@@ -323,7 +320,7 @@ class TestTogether:
         assert "Pool fixed: of a fixed size." in said
         assert "replicas" not in by_name(rendered["overlays/production"], "StatefulSet")["oah-worker"]["spec"]
 
-    def test_the_chart_and_the_plain_manifests_are_the_same_system(self, rendered: dict[str, list[Document]]) -> None:
+    def test_chart_matches_plain_manifests(self, rendered: dict[str, list[Document]]) -> None:
         ours, plain = ({**_processes(rendered[name])} for name in ("chart", "base"))
         for process, (pods, container) in plain.items():
             pods_here, here = ours[process]
@@ -334,21 +331,21 @@ class TestTogether:
             assert pods_here["terminationGracePeriodSeconds"] == pods["terminationGracePeriodSeconds"]
             told = {each["name"]: each.get("value") for each in container.get("env", ())}
             said = {each["name"]: each.get("value") for each in here.get("env") or ()}
-            extra = {"OAH_CONTROLLER__ELECTION", "OAH_WORKER__DRAIN_THEN"}  # their defaults, said aloud
+            extra = {"OAH_CONTROLLER__ELECTION", "OAH_WORKER__DRAIN_THEN"}  # the chart sets these defaults explicitly
             assert {name: value for name, value in said.items() if name not in extra} == told, process
 
-    def test_a_migration_comes_before_an_upgrade_and_not_before_there_is_anything(self) -> None:
+    def test_migration_runs_only_as_pre_upgrade_hook(self) -> None:
         (job,) = (each for each in render(GIVEN, upgrade=True) if each["kind"] == "Job")
         assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade"
         assert pods_of(job)["containers"][0]["args"] == ["oah", "db", "upgrade"]
         assert not [each for each in render({**GIVEN, "migration": {"enabled": False}}) if each["kind"] == "Job"]
 
-    def test_large_numbers_stay_whole(self) -> None:
+    def test_large_numbers_render_as_integers(self) -> None:
         documents = render({**GIVEN, "config": {"OAH_GATEWAY__MAX_PENDING_BYTES": 67_108_864}, "worker": {"slots": 12}})
         config = by_name(documents, "ConfigMap")["oah"]["data"]
         assert config["OAH_GATEWAY__MAX_PENDING_BYTES"] == "67108864"
 
-    def test_what_others_define_is_used_only_where_it_is_asked_for(self) -> None:
+    def test_custom_resources_are_opt_in(self) -> None:
         assert not [each for each in render(GIVEN) if each["apiVersion"] in OTHERS]
         assert not [each for each in build(TREES / "base") if each["apiVersion"] in OTHERS]
 
@@ -377,9 +374,9 @@ def _processes(documents: list[Document]) -> dict[str, tuple[Document, Document]
     }
 
 
-def test_the_image_is_what_the_manifests_believe() -> None:
+def test_dockerfile_matches_manifest_assumptions() -> None:
     text = (ROOT / "deploy" / "docker" / "Dockerfile").read_text()
-    assert 'ENTRYPOINT ["tini", "--"]' in text  # process 1 reaps; manifests give args, no command
+    assert 'ENTRYPOINT ["tini", "--"]' in text  # PID 1 must reap, so manifests set only args
     assert "USER 10001:10001" in text
     assert '".[kubernetes]"' in text
     assert "useradd --uid 10002 --gid agent" in text

@@ -1,4 +1,4 @@
-"""The page about messages: its diagram is the code's, and every test that it names exists."""
+"""Check the diagram and test references in the messages documentation."""
 
 import ast
 import re
@@ -9,7 +9,7 @@ from tests.support.source import ROOT, python, tree
 PAGE = ROOT / "docs" / "explanation" / "messages.md"
 
 
-def test_the_diagram_is_the_table() -> None:
+def test_diagram_matches_transition_table() -> None:
     assert f"```mermaid\n{MESSAGE.mermaid()}\n```" in PAGE.read_text()
 
 

@@ -1,4 +1,4 @@
-"""Figures: what code reports, what dashboards and alerts ask for, and the one table between them."""
+"""Check code, dashboards and alerts against the metric definitions."""
 
 import ast
 import json
@@ -27,7 +27,7 @@ def _reports() -> Iterator[tuple[Path, ast.Call, str, str]]:
                 yield path, call, method, str(first.value)
 
 
-def test_code_reports_only_what_the_table_knows() -> None:
+def test_code_reports_only_declared_metrics() -> None:
     for path, call, method, metric in _reports():
         where = f"{name(path)}:{call.lineno} {metric}"
         assert metric in TABLE, where
@@ -43,8 +43,8 @@ def test_code_reports_only_what_the_table_knows() -> None:
                 assert value.value in closed, f"{where} {label}={value.value}"
 
 
-def test_everything_in_the_table_is_reported_by_somebody() -> None:
-    """A figure that nobody reports is a promise; it comes into the table with the code that reports it."""
+def test_every_declared_metric_is_reported() -> None:
+    """Declare a metric together with the code that reports it."""
     text = "".join(
         path.read_text() for path in python() if path.name not in ("table.py", "pool_table.py", "scale_table.py")
     )
@@ -95,7 +95,7 @@ RULES = ROOT / "deploy" / "prometheus" / "rules.yml"
 
 
 @pytest.mark.parametrize("path", DASHBOARDS, ids=name)
-def test_dashboards_ask_for_what_exists(path: Path) -> None:
+def test_dashboards_query_existing_metrics(path: Path) -> None:
     dashboard = json.loads(path.read_text())
     assert dashboard["title"]
     assert dashboard["uid"]
@@ -105,7 +105,7 @@ def test_dashboards_ask_for_what_exists(path: Path) -> None:
         _check(name(path), expression)
 
 
-def test_the_dashboard_of_mail_shows_every_figure_of_mail() -> None:
+def test_mail_dashboard_covers_all_mail_metrics() -> None:
     dashboard = json.loads((ROOT / "grafana" / "dashboards" / "mail.json").read_text())
     shown = {series for expression in _expressions(dashboard) for series in SERIES.findall(expression)}
     shown |= {re.sub(r"_(bucket|sum|count)$", "", series) for series in shown}
@@ -118,13 +118,13 @@ def test_the_dashboard_of_mail_shows_every_figure_of_mail() -> None:
     assert of_mail <= shown
 
 
-def test_there_are_dashboards_with_ids_of_their_own() -> None:
+def test_dashboard_uids_are_unique() -> None:
     uids = [json.loads(path.read_text())["uid"] for path in DASHBOARDS]
     assert uids
     assert len(set(uids)) == len(uids)
 
 
-def test_alerts_ask_for_what_exists() -> None:
+def test_alerts_query_existing_metrics() -> None:
     expressions = re.findall(r"^\s+expr:\s*(?:[|>]-?\n((?:\s{10,}.*\n)+)|(.*)$)", RULES.read_text(), flags=re.M)
     alerts = re.findall(r"^\s+- alert: (\w+)$", RULES.read_text(), flags=re.M)
     assert len(expressions) == len(alerts) > 5
@@ -132,6 +132,6 @@ def test_alerts_ask_for_what_exists() -> None:
         _check(name(RULES), (block or line).strip())
 
 
-def test_no_code_but_the_adapter_knows_the_client_library() -> None:
+def test_only_adapter_uses_prometheus_client() -> None:
     users = {name(path) for path in python() if "prometheus_client" in path.read_text()}
     assert users == {name(PACKAGE / "adapters" / "prometheus" / "telemetry.py")}

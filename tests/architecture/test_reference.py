@@ -1,4 +1,4 @@
-"""The reference says what there is: every command, route, metric, key and script."""
+"""Check that the reference covers every command, route, metric, key and script."""
 
 import re
 
@@ -26,12 +26,12 @@ def test_the_page_lists_every_command() -> None:
 
 
 @pytest.mark.parametrize("name", TABLES)
-def test_tables_are_what_the_code_says(name: str) -> None:
+def test_generated_tables_are_up_to_date(name: str) -> None:
     page, _ = TABLES[name]
     assert page.read_text() == fresh(name), "python -m tests.support.reference_pages"
 
 
-def test_the_documents_use_no_command_that_is_not_there() -> None:
+def test_docs_use_only_existing_commands() -> None:
     there = _commands(oah, ["oah"])
     groups = {" ".join(command.split()[:2]) for command in there if len(command.split()) > 2}
     pages = [*(ROOT / "docs").rglob("*.md"), ROOT / "README.md", ROOT / "CHANGELOG.md"]
@@ -45,7 +45,10 @@ def test_the_documents_use_no_command_that_is_not_there() -> None:
 
 
 def _code(text: str) -> str:
-    """What is typed; of other programs, that may call a namespace or a release ``oah``, what follows their ``--``."""
+    """Extract console blocks and inline code.
+
+    For kubectl, helm and docker, keep only the text after `--`, because `oah` may name a namespace or release.
+    """
     blocks = re.findall(r"```console\n(.*?)```", text, flags=re.S)
     others = r"^\$ (?:kubectl|helm|docker) (?:.* -- |(?!.* -- ).*)"
     blocks = [re.sub(others, "", block, flags=re.M) for block in blocks]

@@ -1,4 +1,4 @@
-"""Lua scripts and Redis keys: headers, what may run over maxmemory, what never runs on the hot path."""
+"""Check Lua script headers, maxmemory flags, command complexity and Redis key definitions."""
 
 import re
 
@@ -12,7 +12,7 @@ LUA = PACKAGE / "adapters" / "redis" / "lua"
 SCRIPTS = [path for path in files(".lua", under=LUA) if path.parent == LUA]
 LIBRARIES = files(".lua", under=LUA / "lib")
 
-# What ends work must never be refused because Redis is full; what begins work may be.
+# When Redis is full, scripts that finish work must still run. Scripts that start work may be rejected.
 OVER_MAXMEMORY = ("renew", "hold", "restore", "free", "release", "recover", "expire", "cancel", "ensure", "tick")
 REFUSED_WHEN_FULL = ("enqueue", "claim")
 
@@ -21,7 +21,7 @@ WHOLE = re.compile(
     r"'(?:SMEMBERS|HGETALL|HKEYS|HVALS)', (key_\w+)|'(?:LRANGE|Z(?:REV)?RANGE)', (key_\w+)\([^)]*\), 0, -1"
 )
 
-# Collections that a script may read as a whole: none of them grows with the backlog.
+# Collections that scripts may read in full because they do not grow with the backlog.
 BOUNDED = {
     "key_owned": "sessions of one worker: its slots and parked sessions",
     "key_lanes": "lanes: pools and profiles that are configured",
@@ -42,11 +42,11 @@ def test_every_script_has_a_header_that_the_loader_reads(path) -> None:
 
 
 @pytest.mark.parametrize("path", LIBRARIES, ids=name)
-def test_every_library_says_what_it_is_for(path) -> None:
+def test_every_library_has_header_comment(path) -> None:
     assert path.read_text().startswith("-- ")
 
 
-def test_what_ends_work_runs_over_maxmemory_what_begins_it_does_not() -> None:
+def test_maxmemory_blocks_new_work_but_not_completion() -> None:
     assert [script for script in OVER_MAXMEMORY if not load(script).over_maxmemory] == []
     assert [script for script in REFUSED_WHEN_FULL if load(script).over_maxmemory] == []
 
@@ -59,6 +59,6 @@ def test_no_script_walks_a_backlog(path) -> None:
     assert whole <= BOUNDED.keys(), "reads a whole collection that may grow with the backlog"
 
 
-def test_every_key_has_one_healer() -> None:
+def test_keys_are_unique_and_declare_repair_mechanism() -> None:
     assert all(key.healer and key.meaning for key in KEYS)
     assert len({key.pattern for key in KEYS}) == len(KEYS)

@@ -1,4 +1,4 @@
-"""How big things may be."""
+"""Enforce size limits for modules, scripts and functions."""
 
 import ast
 import json
@@ -14,8 +14,8 @@ MODULE_LINES = 750
 TEST_LINES = 1000
 LUA_LINES = 120
 
-# Functions that are honest as one piece although they are over 40 statements or complexity 8: parsers and state
-# machines. At most ten, each with its reason; each also carries its noqa where it stands.
+# Functions allowed to exceed 40 statements or complexity 8, such as parsers and state machines. At most ten, each with
+# a reason here and a lint suppression at its definition.
 EXCEPTIONS: dict[str, str] = {}
 
 BANNED = {"utils", "util", "helpers", "helper", "common", "manager", "managers", "misc"}
@@ -47,7 +47,7 @@ def _function_at(path: Path, line: int) -> str:
     return f"line {line}"
 
 
-def test_functions_are_small_but_for_a_short_list() -> None:
+def test_functions_meet_size_limits_unless_exempt() -> None:
     ruff = [
         sys.executable,
         "-m",
@@ -72,7 +72,7 @@ def test_the_list_of_exceptions_is_short_and_reasoned() -> None:
     assert all(len(reason) > 20 for reason in EXCEPTIONS.values())
 
 
-def test_names_say_what_is_inside() -> None:
+def test_module_names_are_not_generic() -> None:
     for path in files(".py", ".lua"):
         parts = {part.strip("_") for part in path.relative_to(ROOT).with_suffix("").parts}
         assert not parts & BANNED, name(path)

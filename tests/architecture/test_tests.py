@@ -1,11 +1,11 @@
-"""Tests wait for conditions, run everywhere, and are allowed to fail."""
+"""Check that tests never sleep, are never skipped and always assert something."""
 
 import ast
 from pathlib import Path
 
 from tests.support.source import ROOT, calls, dotted, name, python, tree
 
-# Places that may sleep: none of them waits for something to have happened.
+# Files allowed to sleep, with the reason.
 ALLOWED_SLEEPS = {
     "tests/support/waiting.py": "polls a condition until a deadline: what everybody else uses",
 }
@@ -31,7 +31,7 @@ def _sleeps(path: Path) -> list[int]:
 
 
 def _yields(call: ast.Call) -> bool:
-    """`asyncio.sleep(0)` waits for nothing: it lets the loop run what is ready."""
+    """Return whether the call is `asyncio.sleep(0)`, which only yields to the event loop."""
     first = call.args[0] if call.args else None
     return dotted(call.func) == "asyncio.sleep" and isinstance(first, ast.Constant) and first.value == 0
 
@@ -73,7 +73,7 @@ def _checks(node: ast.AST) -> bool:
 
 
 def test_every_test_checks_something() -> None:
-    """By itself or through what it calls: a test that checks nothing cannot fail for the right reason."""
+    """The assertion can be in the test or in a function that it calls."""
     functions = _functions()
     checking = {name for name, nodes in functions.items() if any(map(_checks, nodes))}
     while more := {

@@ -1,4 +1,4 @@
-"""The tree: charters, packages with content, documents whose links hold, nothing of the machine it was written on."""
+"""Check repository layout, module docstrings, documentation links and portability."""
 
 import ast
 import re
@@ -14,18 +14,18 @@ REQUIRED = (
 )
 
 
-def test_what_belongs_to_a_project_is_there() -> None:
+def test_required_project_files_exist() -> None:
     assert not [path for path in REQUIRED if not (ROOT / path).exists()]
 
 
-def test_every_package_has_a_charter() -> None:
+def test_every_package_has_descriptive_docstring() -> None:
     for path in python():
         if path.name == "__init__.py":
             charter = ast.get_docstring(tree(path)) or ""
             assert len(charter.split()) >= 8, f"{name(path)}: say what belongs here and what does not"
 
 
-def test_every_module_says_why_it_exists() -> None:
+def test_every_module_has_docstring() -> None:
     silent = [name(path) for path in python() if not ast.get_docstring(tree(path))]
     assert not silent
 
@@ -42,7 +42,7 @@ def test_every_folder_of_modules_is_a_package() -> None:
         assert (path.parent / "__init__.py").exists(), f"{name(path.parent)} has no charter"
 
 
-# Names of registries and of machines: an image or a pin that names a host works in one place only.
+# Registry hosts and local paths that would tie the project to one environment.
 HOSTS = re.compile(
     r"(--(extra-)?index-url|find-links|trusted-host|/opt/pypi|pypi-more|artifactory|docker\.io/|ghcr\.io|quay\.io"
     r"|gcr\.io|registry\.[a-z0-9.-]+/|pypi\.org|pythonhosted|\.corp\b|/work/(main|shared|tmp))"
@@ -87,7 +87,7 @@ LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 
 
 @pytest.mark.parametrize("path", files(".md"), ids=name)
-def test_links_of_documents_lead_somewhere(path) -> None:
+def test_documentation_links_resolve(path) -> None:
     for target in LINK.findall(re.sub(r"```.*?```", "", path.read_text(), flags=re.S)):
         if re.match(r"[a-z]+:", target):
             continue
@@ -104,8 +104,8 @@ def _anchor(heading: str) -> str:
     return text.replace(" ", "-")
 
 
-def test_every_page_can_be_found() -> None:
-    """A page that no other page links to is not there for a reader."""
+def test_every_page_is_linked() -> None:
+    """Readers cannot find a page that nothing links to."""
     linked = set()
     for path in files(".md"):
         for target in LINK.findall(path.read_text()):

@@ -1,4 +1,4 @@
-"""Single stories that users of such systems tell, each made to happen on purpose (docs/explanation/failures.md)."""
+"""Reproduce failure scenarios from docs/explanation/failures.md."""
 
 import os
 import signal
@@ -11,7 +11,7 @@ import pytest
 from oah.adapters.sql.store import open_store
 from oah.cli.doctor.consistency import check_consistency
 from tests.support import eventually
-from tests.support.scenes import LEASE, Act, Scene, play
+from tests.support.scenes import LEASE, OutageHarness, RunTracker, open_outage_harness
 from tests.support.servers_redis import RealServer, valkey_binary
 from tests.support.servers_sql import PostgresServer
 
@@ -19,20 +19,19 @@ pytestmark = pytest.mark.chaos
 
 
 @pytest.fixture(scope="module")
-def scene(postgres_server: PostgresServer) -> Iterator[Scene]:
-    with play(postgres_server, RealServer("valkey", valkey_binary()), workers=2, slots=4) as found:
+def scene(postgres_server: PostgresServer) -> Iterator[OutageHarness]:
+    with open_outage_harness(postgres_server, RealServer("valkey", valkey_binary()), workers=2, slots=4) as found:
         yield found
 
 
-def place(scene: Scene, session: str) -> dict[str, str]:
-    """What Redis holds of a session."""
+def place(scene: OutageHarness, session: str) -> dict[str, str]:
+    """Return the session's Redis hash."""
     found = scene.server.client().hgetall(f"oah:{{0}}:session:{session}")
     return {key.decode(): value.decode() for key, value in found.items()}
 
 
-def test_b02_sigterm_between_claim_and_start_gives_the_session_back(scene: Scene) -> None:
-    """The worker has claimed and not yet started when it is told to end: no attempt is spent, nothing waits for a
-    lease to end, and the process ends in order."""
+def test_sigterm_between_claim_and_start_releases_session(scene: OutageHarness) -> None:
+    """The worker exits cleanly without using an attempt or waiting for lease expiry."""
     with scene.act() as act:
         session = act.session()
         with scene.only("worker-1"):
@@ -51,8 +50,8 @@ def test_b02_sigterm_between_claim_and_start_gives_the_session_back(scene: Scene
         assert took < LEASE + 2
 
 
-def faults(scene: Scene) -> dict[str, tuple[str, ...]]:
-    """What an audit finds wrong."""
+def faults(scene: OutageHarness) -> dict[str, tuple[str, ...]]:
+    """Return the faults found by a queue audit."""
     store, broker = open_store(scene.postgres.url(scene.database)), scene.server.broker()
     try:
         found = check_consistency(store, broker, lease=timedelta(seconds=LEASE), pause=lambda _: None)
@@ -62,9 +61,8 @@ def faults(scene: Scene) -> dict[str, tuple[str, ...]]:
         broker.close()
 
 
-def test_b04_each_key_of_redis_may_vanish_by_itself(scene: Scene) -> None:
-    """Two keys describe one fact, and one of them is gone. SQL is asked, not the other key: each time everything has
-    its place again within seconds, the agents that run are not disturbed and nothing runs twice."""
+def test_loss_of_any_redis_key_is_repaired(scene: OutageHarness) -> None:
+    """State is restored from SQL within seconds, without interrupting or duplicating runs."""
     with scene.act() as act:
         client = scene.server.client()
         busy, paused = act.sessions(2), act.session()
@@ -91,13 +89,12 @@ def test_b04_each_key_of_redis_may_vanish_by_itself(scene: Scene) -> None:
         act.untouched(act.runs)
 
 
-def test_b28_who_was_cut_off_hears_again(scene: Scene) -> None:
-    """Connections are killed again and again, the server sleeps, restarts, is emptied: after each the next run starts
-    within seconds, and no process had to be restarted for it."""
+def test_processes_reconnect_after_redis_faults(scene: OutageHarness) -> None:
+    """After disconnects, stalls, restarts and flushes, runs start within seconds without a process restart."""
     processes = dict(scene.fleet.pids)
     took: dict[str, float] = {}
 
-    def heard(act: Act, what: str) -> None:
+    def heard(act: RunTracker, what: str) -> None:
         begun = time.monotonic()
         act.wait_terminal(act.submit_all(act.sessions(2), "0.05"), within=30)
         took[what] = time.monotonic() - begun
@@ -120,9 +117,8 @@ def test_b28_who_was_cut_off_hears_again(scene: Scene) -> None:
     assert max(took.values()) < 25
 
 
-def test_b12_and_b17_waiting_costs_nothing_and_who_just_started_is_not_dead(scene: Scene) -> None:
-    """Runs longer than two leases fill every slot, more wait behind them than there are slots, and workers come and go
-    meanwhile: what runs is not given away, what waits is started once, and nobody who lives is taken for lost."""
+def test_long_runs_and_worker_churn_cause_no_recovery(scene: OutageHarness) -> None:
+    """Runs longer than two lease periods fill all slots while more are queued and workers come and go."""
     with scene.act() as act:
         scene.fleet.kill("worker-2", signal.SIGTERM)
         long = act.submit_all(act.sessions(4), f"{2 * LEASE + 2:g}")
@@ -144,9 +140,8 @@ def test_b12_and_b17_waiting_costs_nothing_and_who_just_started_is_not_dead(scen
 WAITING = "SELECT id FROM runs WHERE status = 'queued' AND NOT deferred"
 
 
-def test_b11_a_frozen_worker_comes_back_and_writes_nothing(scene: Scene) -> None:
-    """Frozen for two leases, then it goes on: its agents are long dead, its successor's attempt is the only one that
-    counts, and it works again."""
+def test_frozen_worker_is_fenced_after_resuming(scene: OutageHarness) -> None:
+    """After a freeze of two lease periods, only the successor's attempt counts. The worker then takes new runs."""
     with scene.act() as act:
         with scene.only("worker-1"):
             run = act.submit(act.session(), "9")

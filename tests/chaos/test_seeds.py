@@ -1,7 +1,7 @@
-"""A minute of chaos whose seed is fixed, and the judge of it proven with real violations.
+"""Run one minute of chaos with a fixed seed.
 
-``make chaos`` plays more and longer ones. A failure prints its seed, the plan and what was done; the logs of all
-processes, the ledger and the story lie where it says.
+`make chaos` runs more and longer scenarios. A failure prints the seed, plan, actions and location of the logs and
+ledger.
 """
 
 import os
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.chaos.driver import play_story
+from tests.support.chaos.driver import run_seed
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(420)]
 
@@ -20,6 +20,6 @@ SECONDS = float(os.environ.get("OAH_CHAOS_SECONDS", "20"))
 
 def test_a_minute_of_chaos_loses_nothing_and_does_nothing_twice() -> None:
     keep = Path(tempfile.gettempdir()) / "oah-chaos"
-    story = play_story(SEED, SECONDS, keep=keep)
+    story = run_seed(SEED, SECONDS, keep=keep)
     print(story.summary)
     assert not story.violations, str(story)

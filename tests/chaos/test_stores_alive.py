@@ -1,4 +1,4 @@
-"""A worker whose stores are black holes is not ready, and alive: starting it again would help nobody."""
+"""Test that a worker with unresponsive stores is live but not ready, since restarting it would not help."""
 
 import time
 
@@ -6,7 +6,7 @@ import pytest
 
 from oah.cli.supervisor.stack import free_port
 from tests.process.fleet.test_pool import page
-from tests.support.scenes import play
+from tests.support.scenes import open_outage_harness
 from tests.support.servers_redis import RealServer, valkey_binary
 from tests.support.servers_sql import PostgresServer
 from tests.support.waiting import eventually
@@ -14,13 +14,15 @@ from tests.support.waiting import eventually
 pytestmark = pytest.mark.chaos
 
 LIMIT = 30.0
-"""Half of the default: no call of a store may keep the claim loop for so long."""
+"""Half the default. No store call may block the claim loop this long."""
 
 
 def test_a_worker_without_its_stores_is_alive(postgres_server: PostgresServer) -> None:
     port = free_port()
     own = {"OAH_WORKER__PORT": str(port), "OAH_WORKER__STUCK_SECONDS": f"{LIMIT:g}"}
-    with play(postgres_server, RealServer("valkey", valkey_binary()), workers=1, own={"worker-1": own}) as scene:
+    with open_outage_harness(
+        postgres_server, RealServer("valkey", valkey_binary()), workers=1, own={"worker-1": own}
+    ) as scene:
         client = scene.fleet.client
         sessions = [client.create_session("shell")["id"] for _ in range(12)]
         runs = [client.submit(session, "sleep 0.3")["id"] for session in sessions for _ in range(4)]

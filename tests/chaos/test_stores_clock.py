@@ -1,31 +1,34 @@
-"""The clock of the host that Redis runs on jumps."""
+"""Test clock jumps on the Redis host."""
 
 from collections.abc import Iterator
 
 import pytest
 
 from tests.support import eventually
-from tests.support.scenes import LEASE, LIFE, Scene, boottime, play
+from tests.support.scenes import LEASE, LIFE, OutageHarness, boottime, open_outage_harness
 from tests.support.servers_sql import PostgresServer
-from tests.support.shifted_clock import FalseClock
+from tests.support.shifted_clock import ShiftedRedis
 
 pytestmark = pytest.mark.chaos
 
 
 @pytest.fixture(scope="module")
-def server() -> FalseClock:
-    return FalseClock()
+def server() -> ShiftedRedis:
+    return ShiftedRedis()
 
 
 @pytest.fixture(scope="module")
-def scene(postgres_server: PostgresServer, server: FalseClock) -> Iterator[Scene]:
-    with play(postgres_server, server, slots=12) as found:
+def scene(postgres_server: PostgresServer, server: ShiftedRedis) -> Iterator[OutageHarness]:
+    with open_outage_harness(postgres_server, server, slots=12) as found:
         yield found
 
 
-def test_a_redis_clock_that_jumps_moves_no_session_of_a_living_agent(scene: Scene, server: FalseClock) -> None:
-    """HB4: a minute ahead, every lease has passed. Who has a fresh mark is left alone; a worker that cannot mark loses
-    its agents first, and its sessions a lease later."""
+def test_redis_clock_jump_does_not_reassign_live_sessions(scene: OutageHarness, server: ShiftedRedis) -> None:
+    """A one-minute jump expires all leases.
+
+    Workers with fresh SQL marks are unaffected. The others lose their agents first and their sessions one lease period
+    later.
+    """
     with scene.act() as act:
         with scene.only("worker-2"):
             fresh = act.submit_all(act.sessions(4), "20")

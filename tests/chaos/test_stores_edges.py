@@ -1,4 +1,4 @@
-"""What comes in at the edges: stores that are not there at the start, garbage under every key, senseless requests."""
+"""Test unavailable stores at startup, corrupt Redis keys and invalid requests."""
 
 import os
 import shutil
@@ -17,14 +17,14 @@ from oah.cli.main import oah
 from oah.cli.supervisor.stack import free_port
 from oah.core.model.lane import Lane
 from tests.support import eventually
-from tests.support.scenes import Act, Scene, play
+from tests.support.scenes import OutageHarness, RunTracker, open_outage_harness
 from tests.support.servers_redis import RealServer, valkey_binary
 from tests.support.servers_sql import PostgresServer
 
 pytestmark = pytest.mark.chaos
 
 PLACE = Path(tempfile.gettempdir()) / f"oah-edge-{os.getpid()}"
-"""Where the programs of these agents are not, at first."""
+"""Directory for agent programs that are initially missing."""
 PROGRAMS = {
     "absent": f'name = "absent"\nkind = "command"\nargv = ["{PLACE}/absent", "{{input}}"]\n',
     "forbidden": f'name = "forbidden"\nkind = "command"\nargv = ["{PLACE}/forbidden"]\n',
@@ -35,7 +35,7 @@ PORTS = {"worker-1": free_port(), "controller": free_port()}
 
 
 @pytest.fixture(scope="module")
-def scene(postgres_server: PostgresServer) -> Iterator[Scene]:
+def scene(postgres_server: PostgresServer) -> Iterator[OutageHarness]:
     own = {
         "worker-1": {"OAH_WORKER__PORT": str(PORTS["worker-1"])},
         "controller": {"OAH_CONTROLLER__PORT": str(PORTS["controller"])},
@@ -44,27 +44,27 @@ def scene(postgres_server: PostgresServer) -> Iterator[Scene]:
     PLACE.mkdir()
     (PLACE / "forbidden").touch(mode=0o644)
     try:
-        with play(postgres_server, server, slots=4, cold=True, own=own, profiles=PROGRAMS) as found:
+        with open_outage_harness(postgres_server, server, slots=4, cold=True, own=own, profiles=PROGRAMS) as found:
             yield found
     finally:
         shutil.rmtree(PLACE)
 
 
 def ask(url: str) -> httpx.Response | None:
-    """An answer, or None while nobody listens."""
+    """Return the response, or None if the server is not listening."""
     try:
         return httpx.get(url, timeout=10)
     except httpx.TransportError:
         return None
 
 
-def refused(scene: Scene, name: str) -> int:
-    """How often this process has said that it is not ready."""
+def refused(scene: OutageHarness, name: str) -> int:
+    """Count the process's "not ready" log lines."""
     return sum("not ready" in line for line in scene.fleet.lines(name))
 
 
-def test_processes_wait_for_stores_that_are_not_there(scene: Scene) -> None:
-    """Alive, not ready, saying why, at growing distances; they work once the stores are there, one after the other."""
+def test_processes_wait_for_stores_that_are_not_there(scene: OutageHarness) -> None:
+    """Processes stay live, report why they are not ready and retry with backoff until both stores are up."""
     urls = {name: f"http://127.0.0.1:{port}" for name, port in PORTS.items()} | {"api": scene.fleet.url}
     waiting = ("worker-1", "controller", "api", "worker-2")
     for name, url in urls.items():
@@ -87,7 +87,7 @@ def test_processes_wait_for_stores_that_are_not_there(scene: Scene) -> None:
     assert ready is not None and ready.status_code == 503
     assert "Redis" in ready.text and "PostgreSQL" not in ready.text
     session = scene.client.create_session("ledger", env={"OAH_LEDGER": str(scene.fleet.data_dir / "early")})["id"]
-    run = scene.client.submit(session, "0.1")["id"]  # accepted without Redis
+    run = scene.client.submit(session, "0.1")["id"]  # Accepted without Redis.
 
     scene.heal()
     scene.fleet.wait_ready(within=30)
@@ -96,8 +96,8 @@ def test_processes_wait_for_stores_that_are_not_there(scene: Scene) -> None:
         eventually(lambda url=url: ask(f"{url}/readyz").status_code == 200, within=20, what=f"{name} is ready")  # type: ignore[misc,union-attr]
 
 
-def places(scene: Scene, session: str, lane: Lane) -> list[tuple[Key, str]]:
-    """Every key there is, as it stands for this session, this lane and each worker."""
+def places(scene: OutageHarness, session: str, lane: Lane) -> list[tuple[Key, str]]:
+    """List every Redis key for this session, its lane and each worker."""
     found = []
     for key in KEYS:
         if key.kind == "channel":
@@ -107,12 +107,14 @@ def places(scene: Scene, session: str, lane: Lane) -> list[tuple[Key, str]]:
             parts |= {"p": lane.profile, "n": "1"}
             for group in ("ws:default", f"profile:{lane.profile}", "all") if "group" in key.parts else ("",):
                 found.append((key, key.build(*({**parts, "group": group}[part] for part in key.parts))))
-    return sorted(found, key=lambda place: place[0].name != "poison")  # so that there is a list of the others
+    return sorted(found, key=lambda place: place[0].name != "poison")  # Poison index first, so it lists the rest.
 
 
-def test_garbage_under_any_key_is_set_aside(scene: Scene) -> None:
-    """One key after the other holds something of another type, while a run is active, one waits for its time and an
-    agent is warm. Work goes on each time, no process ends, nothing is interrupted."""
+def test_garbage_under_any_key_is_set_aside(scene: OutageHarness) -> None:
+    """Give each key a wrong type in turn, with an active run, a delayed run and a warm agent.
+
+    Nothing may be interrupted.
+    """
     scene.heal()
     scene.fleet.wait_ready(within=30)
     processes = dict(scene.fleet.pids)
@@ -170,15 +172,15 @@ REASONS = {
 }
 
 
-def failed(act: Act, run: str, code: str, words: str) -> None:
-    """This run ended so."""
+def failed(act: RunTracker, run: str, code: str, words: str) -> None:
+    """Assert that the run failed with this code and message."""
     document = act.client.run(run)
     assert (document["status"], document["error"]["code"]) == ("failed", code), document
     assert words in document["error"]["message"]
 
 
-def test_senseless_requests_are_typed_errors_and_senseless_programs_failed_runs(scene: Scene) -> None:
-    """And the workers go on after each."""
+def test_bad_requests_and_programs_give_typed_errors(scene: OutageHarness) -> None:
+    """Workers keep running after each error."""
     scene.heal()
     scene.fleet.wait_ready(within=30)
     processes = dict(scene.fleet.pids)
@@ -207,8 +209,8 @@ def test_senseless_requests_are_typed_errors_and_senseless_programs_failed_runs(
     assert scene.fleet.pids == processes, "a process has ended"
 
 
-def says_why(scene: Scene, run: str, lane: str, why: str) -> None:
-    """Everywhere where somebody would look: nobody serves it, and why the workers that are there do not."""
+def assert_no_worker_reason(scene: OutageHarness, run: str, lane: str, why: str) -> None:
+    """Assert that diagnostics report the unserved lane and why workers withdrew it."""
     client = scene.client
     document = client.run(run)
     assert document["status"] == "queued"
@@ -224,8 +226,8 @@ def says_why(scene: Scene, run: str, lane: str, why: str) -> None:
     assert waiting["wait_reason"] == {"code": "no_worker", "message": reason["message"]}
 
 
-def test_a_run_whose_program_no_worker_has_says_so_and_runs_once_one_has_it(scene: Scene) -> None:
-    """What it would have failed with is for those whose program goes while a worker serves it."""
+def test_run_waits_until_program_is_installed(scene: OutageHarness) -> None:
+    """A missing program fails a run only if it disappears while a worker serves the profile."""
     scene.heal()
     scene.fleet.wait_ready(within=30)
     scene.fleet.wait_workers()
@@ -234,7 +236,7 @@ def test_a_run_whose_program_no_worker_has_says_so_and_runs_once_one_has_it(scen
         sessions = {name: act.session(name) for name in programs}
         first = {name: act.submit(sessions[name], "x") for name in programs}
         for name, path in programs.items():
-            says_why(scene, first[name], f"default/{name}", f"no program {str(path)!r} on the PATH")
+            assert_no_worker_reason(scene, first[name], f"default/{name}", f"no program {str(path)!r} on the PATH")
         for path in programs.values():
             path.write_text("#!/bin/sh\nexit 0\n")
             path.chmod(0o755)

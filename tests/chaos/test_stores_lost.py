@@ -1,4 +1,4 @@
-"""Redis loses what it holds, or its answers, or has no room: under load with runs in every state."""
+"""Test Redis data loss, lost replies and memory exhaustion under load."""
 
 import time
 from collections.abc import Iterator
@@ -9,7 +9,7 @@ import pytest
 from tests.support import eventually
 from tests.support.load import Load
 from tests.support.proxy import Loss
-from tests.support.scenes import PERIOD, Scene, Stuck, play
+from tests.support.scenes import PERIOD, OutageHarness, StallMonitor, open_outage_harness
 from tests.support.servers_redis import REDIS_7, RealServer
 from tests.support.servers_sql import PostgresServer
 
@@ -17,16 +17,16 @@ pytestmark = pytest.mark.chaos
 
 
 @pytest.fixture(scope="module")
-def scene(postgres_server: PostgresServer) -> Iterator[Scene]:
-    with play(postgres_server, RealServer("redis7", REDIS_7), slots=25) as found:
+def scene(postgres_server: PostgresServer) -> Iterator[OutageHarness]:
+    with open_outage_harness(postgres_server, RealServer("redis7", REDIS_7), slots=25) as found:
         yield found
 
 
-def test_a_flush_under_load_interrupts_nothing_and_loses_nothing(scene: Scene) -> None:
+def test_a_flush_under_load_interrupts_nothing_and_loses_nothing(scene: OutageHarness) -> None:
     with scene.act() as act:
         load = Load.begin(act, running=12)
         for ends in (scene.near, scene.far):
-            ends.redis.delay(0.01)  # what rebuilds and what works meet more often
+            ends.redis.delay(0.01)  # Make races with the rebuild more likely.
         took = []
         for _ in range(3):
             begun, before = time.monotonic(), scene.epoch()
@@ -42,8 +42,8 @@ def test_a_flush_under_load_interrupts_nothing_and_loses_nothing(scene: Scene) -
         load.end(act)
 
 
-def test_an_old_snapshot_under_load_interrupts_nothing_and_loses_nothing(scene: Scene) -> None:
-    """The server comes back with the right epoch and yesterday's queues."""
+def test_an_old_snapshot_under_load_interrupts_nothing_and_loses_nothing(scene: OutageHarness) -> None:
+    """The server restarts with the right epoch but stale queues."""
     with scene.act() as act:
         load = Load.begin(act, running=12, seconds=10)
         redis = scene.server.client()
@@ -63,10 +63,9 @@ def test_an_old_snapshot_under_load_interrupts_nothing_and_loses_nothing(scene: 
         act.untouched(newer)
 
 
-def test_every_twentieth_answer_of_redis_is_lost(scene: Scene) -> None:
-    """The connection breaks, or nothing comes: nothing is started twice, and nothing is leased for nobody for longer
-    than two periods."""
-    with scene.act() as act, Stuck(scene) as stuck:
+def test_every_twentieth_answer_of_redis_is_lost(scene: OutageHarness) -> None:
+    """Disconnects and dropped replies cause no duplicate starts, and orphaned leases last at most two periods."""
+    with scene.act() as act, StallMonitor(scene) as stuck:
         before = scene.commands()
         for ends in (scene.near, scene.far):
             ends.redis.lose(every=20, how=(Loss.CUT, Loss.MUTE))
@@ -92,9 +91,9 @@ def test_every_twentieth_answer_of_redis_is_lost(scene: Scene) -> None:
         act.untouched(act.runs)
 
 
-def test_every_eighth_commit_is_in_doubt(scene: Scene) -> None:
-    """PostgreSQL has committed, nobody hears of it: nothing is started or settled twice, nothing is forgotten."""
-    with scene.act() as act, Stuck(scene) as stuck:
+def test_every_eighth_commit_is_in_doubt(scene: OutageHarness) -> None:
+    """Lost commit replies must not duplicate or lose starts and outcomes."""
+    with scene.act() as act, StallMonitor(scene) as stuck:
         ledgers, shells = act.sessions(24), act.sessions(6, "shell")
         for ends in (scene.near, scene.far):
             ends.sql.lose(every=8, how=(Loss.CUT,))
@@ -119,8 +118,8 @@ def test_every_eighth_commit_is_in_doubt(scene: Scene) -> None:
         act.untouched(act.runs)
 
 
-def test_a_redis_without_room_stops_dispatch_and_nothing_else(scene: Scene) -> None:
-    """HB13: over maxmemory nobody's lease may end; all agents finish, submits are accepted, and dispatched later."""
+def test_maxmemory_pauses_only_dispatch(scene: OutageHarness) -> None:
+    """Leases stay valid, agents finish and submits are accepted for later dispatch."""
     with scene.act() as act:
         running = act.submit_all(act.sessions(48), "7")
         again = act.submit_all(act.sessions(2, "shell"), "sleep 6; echo done")

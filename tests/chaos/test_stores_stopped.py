@@ -1,4 +1,4 @@
-"""Stores that stop, and ways to them that break: agents go on while one of the two witnesses is left."""
+"""Test that agents survive outages while either Redis or SQL confirms their lease."""
 
 import signal
 import threading
@@ -10,7 +10,7 @@ import pytest
 
 from oah.client import Client
 from tests.support import eventually
-from tests.support.scenes import LEASE, LIFE, Act, Scene, boottime, play
+from tests.support.scenes import LEASE, LIFE, OutageHarness, RunTracker, boottime, open_outage_harness
 from tests.support.servers_redis import RealServer, valkey_binary
 from tests.support.servers_sql import PostgresServer
 
@@ -18,13 +18,13 @@ pytestmark = pytest.mark.chaos
 
 
 @pytest.fixture(scope="module")
-def scene(postgres_server: PostgresServer) -> Iterator[Scene]:
-    with play(postgres_server, RealServer("valkey", valkey_binary()), workers=3) as found:
+def scene(postgres_server: PostgresServer) -> Iterator[OutageHarness]:
+    with open_outage_harness(postgres_server, RealServer("valkey", valkey_binary()), workers=3) as found:
         yield found
 
 
-def submit_meanwhile(act: Act, sessions: list[str], until: float) -> tuple[list[str], float]:
-    """A run a second until that moment, each accepted; they, and how long an answer took (the median)."""
+def submit_meanwhile(act: RunTracker, sessions: list[str], until: float) -> tuple[list[str], float]:
+    """Submit one run per second until `until`. Return the runs and median latency."""
     runs, took, waiting = [], list[float](), iter(sessions)
     while time.monotonic() < until:
         begun = time.monotonic()
@@ -35,15 +35,14 @@ def submit_meanwhile(act: Act, sessions: list[str], until: float) -> tuple[list[
 
 
 @pytest.mark.parametrize("emptied", [False, True])
-def test_redis_away_for_three_leases_kills_no_agent(scene: Scene, emptied: bool) -> None:
-    """Runs settle in SQL, submits are accepted, a worker drains in order, dispatch pauses; it goes on when Redis is
-    back, with or without what it held."""
+def test_long_redis_outage_kills_no_agent(scene: OutageHarness, emptied: bool) -> None:
+    """Settles, submits and drains still work. Dispatch resumes when Redis returns, with or without its data."""
     with scene.act() as act:
         with scene.only("worker-3"):
             released = act.submit_all(act.sessions(2), "30 grandchild")
             act.wait_running(released)
         scene.cordon("worker-3")
-        # Long enough that all are running at once also where starts take seconds, and over before Redis is back.
+        # Long enough to overlap despite slow starts, but short enough to end before Redis returns.
         short = act.submit_all(act.sessions(4), "12")
         long = act.submit_all(act.sessions(4), "31")
         conversation = act.session("shell")
@@ -84,9 +83,11 @@ def test_redis_away_for_three_leases_kills_no_agent(scene: Scene, emptied: bool)
         assert resumed < 15
 
 
-def test_a_worker_cut_from_both_stores_loses_its_agents_in_time(scene: Scene) -> None:
-    """Its agents are dead before the successors begin; nobody else's is touched; when the way is open again its late
-    words change nothing, and it works again."""
+def test_a_worker_cut_from_both_stores_loses_its_agents_in_time(scene: OutageHarness) -> None:
+    """Only this worker's agents die, before their successors start.
+
+    After reconnecting, its stale writes are fenced and it takes new runs.
+    """
     with scene.act() as act:
         with scene.only("worker-1"):
             lost = act.submit_all(act.sessions(2), "7 grandchild")
@@ -123,9 +124,11 @@ def test_a_worker_cut_from_both_stores_loses_its_agents_in_time(scene: Scene) ->
             act.wait_terminal([act.submit(act.session(), "0.2")], within=30)
 
 
-def test_postgres_away_outcomes_arrive_when_it_is_back(scene: Scene) -> None:
-    """Agents go on and end; what they said is kept on this machine and delivered, also by the next incarnation of a
-    worker that died or drained meanwhile; submits are refused with a time to come back; nobody hammers Redis."""
+def test_outcomes_are_settled_after_postgres_outage(scene: OutageHarness) -> None:
+    """Outcomes are spooled locally and survive worker restarts.
+
+    Submits are rejected with Retry-After, and Redis traffic stays bounded.
+    """
     with scene.act() as act:
         with scene.only("worker-1"):
             killed = act.submit_all(act.sessions(2), "12")
@@ -178,8 +181,8 @@ def test_postgres_away_outcomes_arrive_when_it_is_back(scene: Scene) -> None:
         act.wait_terminal([act.submit(act.session(), "0.2")])
 
 
-def refused_submits(scene: Scene, *, until: float) -> list[float]:
-    """Submits until that moment, each refused with 503 and a time to come back; how long each answer took."""
+def refused_submits(scene: OutageHarness, *, until: float) -> list[float]:
+    """Submit until `until`, expecting 503 with Retry-After. Return the latencies."""
     took = []
     while time.monotonic() < until:
         begun = time.monotonic()
@@ -192,9 +195,8 @@ def refused_submits(scene: Scene, *, until: float) -> list[float]:
     return took
 
 
-def test_streams_go_on_over_an_api_that_dies(scene: Scene) -> None:
-    """Killed once and ended once while two clients stream: they come back with the last number they have seen, and
-    see every event exactly once. Workers do not notice."""
+def test_streams_resume_after_api_restart(scene: OutageHarness) -> None:
+    """Two clients see each event exactly once across an API kill and a graceful stop. Workers are unaffected."""
     with scene.act() as act:
         session = act.session("shell")
         run = act.submit(session, "for i in $(seq 45); do echo line $i; sleep 0.2; done")

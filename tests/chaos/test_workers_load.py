@@ -1,7 +1,7 @@
-"""The main job at load: many sessions, five runs each, two workers; without faults, and with SIGKILL at random.
+"""Load-test two workers with five runs per session, with and without random SIGKILL.
 
-``OAH_CHAOS_SESSIONS`` says how many sessions (60, in full 200), ``OAH_CHAOS_SEED`` repeats a story of kills,
-``OAH_CHAOS_STOPS=1`` stops processes as well (by itself, without a deadline for CI: a stopped worker costs its lease).
+`OAH_CHAOS_SESSIONS` sets the session count (60, or 200 in full mode). `OAH_CHAOS_SEED` replays a kill sequence.
+`OAH_CHAOS_STOPS=1` also stops processes. Run that outside CI deadlines, since each stop costs a lease period.
 """
 
 import os
@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.arena import Arena, Killer, Row, ledger_line, open_arena
+from tests.support.arena import FleetHarness, Killer, Row, ledger_line, open_fleet_harness
 from tests.support.ordering import FULL
 from tests.support.servers_sql import PostgresServer
 
@@ -22,15 +22,15 @@ RUNS = 5
 
 
 @pytest.fixture
-def arena(postgres_server: PostgresServer) -> Iterator[Arena]:
+def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_CONTROLLER__LEADER_LEASE_SECONDS": "4", "OAH_CONTROLLER__LEADER_RENEW_SECONDS": "1"}
     env |= {"OAH_STALE_RUN_RECOVERY_MAX_ATTEMPTS": "50"}
-    with open_arena(postgres_server, workers=2, slots=8, env=env) as opened:
+    with open_fleet_harness(postgres_server, workers=2, slots=8, env=env) as opened:
         yield opened
 
 
-def _work(arena: Arena, chance: random.Random) -> list[str]:
-    """Half of the sessions a shell that stays warm, half the ledger agent; every fifth run of a shell is pure shell."""
+def _work(arena: FleetHarness, chance: random.Random) -> list[str]:
+    """Submit runs to warm shells and ledger agents in equal shares. Every fifth shell run is plain shell."""
     sessions = [(arena.session("shell" if n % 2 else "ledger"), bool(n % 2)) for n in range(SESSIONS)]
     items = []
     for number in range(RUNS):
@@ -45,17 +45,17 @@ def _work(arena: Arena, chance: random.Random) -> list[str]:
     return arena.submit_all(items)
 
 
-def _report(arena: Arena, what: str, began: float, *more: str) -> None:
+def _report(arena: FleetHarness, what: str, began: float, *more: str) -> None:
     starts = arena.sql("SELECT count(*) AS runs, sum(attempt) AS starts, max(attempt) AS most FROM runs")[0]
     print(f"{what}: {time.monotonic() - began:.1f} s, {starts}", *more)
 
 
-def test_without_faults_every_run_completes_once(arena: Arena) -> None:
+def test_without_faults_every_run_completes_once(arena: FleetHarness) -> None:
     began = time.monotonic()
     runs = _work(arena, random.Random(1))
     rows = arena.wait_done(*runs, within=180)
     _report(arena, f"{SESSIONS} x {RUNS} without faults", began)
-    assert _unlike(rows) == [], arena.story(*[row["id"] for row in rows if row["attempt"] != 1][:3])
+    assert _incomplete_runs(rows) == [], arena.story(*[row["id"] for row in rows if row["attempt"] != 1][:3])
     assert {row["attempt"] for row in rows} == {1}, arena.story(*[row["id"] for row in rows if row["attempt"] != 1][:3])
     for row in rows:
         if row["input"].startswith("echo"):
@@ -63,7 +63,7 @@ def test_without_faults_every_run_completes_once(arena: Arena) -> None:
     arena.check()
 
 
-def test_with_sigkill_at_random_nothing_is_lost_doubled_or_stuck(arena: Arena) -> None:
+def test_with_sigkill_at_random_nothing_is_lost_doubled_or_stuck(arena: FleetHarness) -> None:
     seed = int(os.environ.get("OAH_CHAOS_SEED", "0")) or random.SystemRandom().randrange(1, 10**6)
     print(f"seed {seed}: OAH_CHAOS_SEED={seed} OAH_CHAOS_SESSIONS={SESSIONS}")
     killer = Killer(arena.fleet, seed, stops=os.environ.get("OAH_CHAOS_STOPS") == "1")
@@ -78,15 +78,15 @@ def test_with_sigkill_at_random_nothing_is_lost_doubled_or_stuck(arena: Arena) -
     killer.revive()
     rows = arena.wait_done(*runs, within=180)
     _report(arena, f"{SESSIONS} x {RUNS} with kills", began, str(killer.harmed))
-    assert _unlike(rows) == [], arena.story(*[row["id"] for row in rows if row["status"] != "completed"][:3])
+    assert _incomplete_runs(rows) == [], arena.story(*[row["id"] for row in rows if row["status"] != "completed"][:3])
     arena.check()
 
 
-def _left(arena: Arena) -> int:
+def _left(arena: FleetHarness) -> int:
     rows = arena.sql("SELECT count(*) AS n FROM pg_sleep(0.2), runs WHERE status IN ('queued', 'running')")
     return int(rows[0]["n"])
 
 
-def _unlike(rows: list[Row]) -> list[str]:
-    """Runs that did not complete, and why."""
+def _incomplete_runs(rows: list[Row]) -> list[str]:
+    """List the runs that did not complete, with their errors."""
     return [f"{row['id']}: {row['error_code']} {row['error_message']}" for row in rows if row["status"] != "completed"]

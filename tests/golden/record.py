@@ -1,8 +1,10 @@
-"""Records what real programs draw, for the golden tests: ``python -m tests.golden.record NAME [COLUMNSxROWS]``.
+"""Record real agent programs for the golden tests.
 
-A recording is an asciicast (`asciinema play FILE`): what the program wrote (``o``), what was typed (``i``), and marks
-(``m``): ``ready``, ``turn N`` when its text has been taken, ``asks``, ``over N`` when it was. The header says program,
-version and the texts; the model's answers are foretold by them.
+Usage: `python -m tests.golden.record NAME [COLUMNSxROWS]`.
+
+A recording is an asciicast (`asciinema play FILE`) with output (`o`), input (`i`) and marker (`m`) events. The markers
+are `ready`, `turn N`, `asks`, `over N` and `quit`. The header stores the program, its version and the prompts, which
+determine the mock model's replies.
 """
 
 from __future__ import annotations
@@ -33,8 +35,8 @@ TALK = ("hello there", "[[wait:2]]first line\nsecond line\nthird line", "[[long:
 TALK_LINE = ("hello there", "[[wait:2]]one line", "[[long:1200]]say more")
 
 
-class _Tape:
-    """Everything that passes the screen, with its time."""
+class _EventRecorder:
+    """Timestamped log of terminal events."""
 
     def __init__(self) -> None:
         self.events: list[tuple[float, str, str]] = []
@@ -56,7 +58,9 @@ class _Tape:
         return Taped
 
 
-def _talk(desk: Bench, tape: _Tape, name: str, texts: tuple[str, ...], env: dict[str, str], where: Path) -> list[str]:
+def _run_turns(
+    desk: Bench, tape: _EventRecorder, name: str, texts: tuple[str, ...], env: dict[str, str], where: Path
+) -> list[str]:
     (where / "home").mkdir()
     (where / "work").mkdir()
     agent: Any = desk.open(name, env=env, home=str(where / "home"), cwd=str(where / "work"))
@@ -98,8 +102,8 @@ def _talk(desk: Bench, tape: _Tape, name: str, texts: tuple[str, ...], env: dict
 
 
 def record(name: str, columns: int, rows: int, *, permission: bool = False) -> Path:
-    """One recording of this program at this size; its file."""
-    program, tape = PROGRAMS[name], _Tape()
+    """Record the program at the given size and return the file's path."""
+    program, tape = PROGRAMS[name], _EventRecorder()
     texts = (f"{program.tool}make a file",) if permission else TALK_LINE if name == "llm" else TALK
     directory = Path(tempfile.mkdtemp(prefix="oah-g-", dir="/tmp"))
     screen_agent.ScreenEmulator = tape.model()  # type: ignore[misc]
@@ -107,7 +111,7 @@ def record(name: str, columns: int, rows: int, *, permission: bool = False) -> P
         profile = desk.agents._profiles[name]
         desk.agents._profiles[name] = replace(profile, rows=rows, cols=columns)
         env = environment(name, model.url, directory / "settings")
-        said = _talk(desk, tape, name, texts, env, directory)
+        said = _run_turns(desk, tape, name, texts, env, directory)
         version = VersionProbe(env["PATH"]).probe(profile).version
     what = "permission" if permission else "talk"
     header = {

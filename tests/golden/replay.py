@@ -1,4 +1,4 @@
-"""Plays recordings back: bytes → screens → readings → judgements, on the clock of the recording."""
+"""Replay recordings through screen classification and turn detection, using the recorded timestamps."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ from oah.core.dialogue.screens.reply import extract_reply, is_reply_truncated
 
 RECORDINGS = Path(__file__).parent / "recordings"
 TICK = 0.1
-"""Seconds between two looks while nothing comes, as in the driver."""
+"""Polling interval in seconds while there is no output, as in the driver."""
 
 Mutation = Callable[[str], str]
 
 
 @cache
 def rules_of(profile: str) -> ScreenProfile:
-    """The rules of a profile."""
+    """Return a profile's screen rules."""
     found = load_profiles()[profile]
     return parse_screen_profile(found.tables, compile_re2, source=found.source)
 
 
 @dataclass(frozen=True)
 class Recording:
-    """A recording's header and events: (seconds, kind, text)."""
+    """A recording's header and its (seconds, kind, text) events."""
 
     path: Path
     profile: str
@@ -50,7 +50,7 @@ class Recording:
 
 @cache
 def recording(name: str) -> Recording:
-    """By its file's name."""
+    """Load a recording by file name."""
     path = RECORDINGS / name
     first, *rest = path.read_text(encoding="utf-8").splitlines()
     header = json.loads(first)
@@ -68,14 +68,16 @@ def recording(name: str) -> Recording:
 
 
 def names(what: str) -> list[str]:
-    """Recordings of a kind: `talk`, `permission`."""
+    """List the recordings of one kind: `talk` or `permission`."""
     return sorted(path.name for path in RECORDINGS.glob(f"*-{what}-*.cast"))
 
 
 @dataclass
-class Seen:
-    """One turn as it was judged. `over_at`: when it was said to be over, with the reply of that moment; `ended_at`:
-    when the recording's driver saw it."""
+class ReplayedTurn:
+    """Result of replaying one turn.
+
+    `over_at` is when the replay detected the end and captured `reply`. `ended_at` is when the recording driver did.
+    """
 
     number: int
     begun_at: float
@@ -88,16 +90,16 @@ class Seen:
 
 
 class Replay:
-    """The whole of a recording, judged as the driver would. `mutate`: what is drawn instead of what was."""
+    """Evaluate a recording as the driver would, after transforming its output with `mutate`."""
 
     def __init__(self, recorded: Recording, mutate: Mutation = lambda text: text) -> None:
         self.recorded = recorded
         self.model = ScreenEmulator(rows=recorded.rows, columns=recorded.columns)
-        self.turns: list[Seen] = []
+        self.turns: list[ReplayedTurn] = []
         self.start: list[ScreenState] = []
-        """What was read before the first turn, without repetitions."""
+        """Conditions before the first turn, without consecutive duplicates."""
         self.asking: list[ScreenClassification] = []
-        """What was read where the driver was asked something."""
+        """Screen classifications at each `asks` marker."""
         self._mutate = mutate
         self._state: turn.TurnState | None = None
         self._mark = 0
@@ -133,7 +135,7 @@ class Replay:
             screen = self.model.capture()
             composer = classify_screen(screen, self.recorded.rules.screen).composer
             self._mark = screen.scrolled + (composer.first if composer is not None else screen.row)
-            self.turns.append(Seen(int(rest), at))
+            self.turns.append(ReplayedTurn(int(rest), at))
             self._state = None
             self._before = self._reply()
         elif word == "over" and self.turns:
@@ -176,15 +178,15 @@ def _ticks(begin: float, end: float) -> Iterator[float]:
 
 
 def sizes(recordings: list[str]) -> dict[str, set[tuple[int, int]]]:
-    """Profile → sizes recorded."""
+    """Return the recorded terminal sizes by profile."""
     found: dict[str, set[tuple[int, int]]] = {}
     for each in map(recording, recordings):
         found.setdefault(each.profile, set()).add((each.columns, each.rows))
     return found
 
 
-def foretold(text: str) -> tuple[str, ...]:
-    """Words that the model's answer to this text contains, in their order."""
+def expected_phrases(text: str) -> tuple[str, ...]:
+    """Return the phrases expected in the mock model's reply, in order."""
     import re
 
     plain = " ".join(re.sub(r"\[\[.*?\]\](?!\])", "", text, flags=re.DOTALL).split())

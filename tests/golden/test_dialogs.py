@@ -1,4 +1,4 @@
-"""Screens on which programs ask, or cannot go on: recorded, and each is known for what it is."""
+"""Golden tests for recognising dialogs and blocking screens."""
 
 import tomllib
 from pathlib import Path
@@ -14,7 +14,7 @@ PERMISSIONS = names("permission")
 
 
 @pytest.mark.parametrize("name", PERMISSIONS)
-def test_a_permission_is_asked_with_its_choices(name: str) -> None:
+def test_permission_dialog_is_recognised_with_choices(name: str) -> None:
     replay = Replay(recording(name))
     reading = replay.asking[0]
     assert reading.condition is ScreenState.ASKING
@@ -26,15 +26,15 @@ def test_a_permission_is_asked_with_its_choices(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", PERMISSIONS)
-def test_a_turn_that_asks_is_not_over(name: str) -> None:
-    """Not before the answer: what came before it is never the end."""
+def test_turn_does_not_end_at_dialog(name: str) -> None:
+    """Output before the answer must not end the turn."""
     replay = Replay(recording(name))
     seen = replay.turns[0]
     assert ScreenState.ASKING in seen.conditions
     assert seen.over_at is None or "make a file" in seen.reply
 
 
-def test_programs_that_ask_were_recorded() -> None:
+def test_permission_recordings_cover_expected_profiles() -> None:
     assert {recording(name).profile for name in PERMISSIONS} == {
         "claude-code", "copilot", "gemini", "opencode", "qwen",
     }  # fmt: skip
@@ -45,8 +45,8 @@ INDEX = tomllib.loads((SCREENS / "index.toml").read_text(encoding="utf-8"))
 
 
 @pytest.mark.parametrize("name", sorted(INDEX))
-def test_a_start_that_stops_is_never_ready(name: str) -> None:
-    """Whatever part of it has been drawn."""
+def test_startup_dialog_is_never_classified_as_ready(name: str) -> None:
+    """Partially drawn screens are checked too."""
     entry, data = INDEX[name], (SCREENS / f"{name}.bin").read_bytes()
     rules = rules_of(entry["profile"])
     model = ScreenEmulator(rows=40, columns=100)

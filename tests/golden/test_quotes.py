@@ -1,7 +1,6 @@
-"""What we say, and what a program says, looks like its own dialogs and its own status: it is neither.
+"""Check that quoted text is not mistaken for a dialog or status line.
 
-The screens are recorded ones; the lines above a dialog, or the end of a reply, are replaced by such texts as the
-program would show them.
+The tests insert lookalike text into recorded screens, formatted as each program would display it.
 """
 
 from __future__ import annotations
@@ -31,13 +30,13 @@ SHOWN = {
     "opencode": ("  ┃  ", "  ┃  "),
     "qwen": ("  > ", "    "),
 }
-"""How a program shows the first line of our text, and the others."""
+"""Each program's prefixes for the first and later lines of echoed input."""
 NO_DIALOGS = {"llm", "pi", "generic"}
 ALLOW = Rule(Action.ALLOW, "secret", kinds=(DialogKind.PERMISSION,), pattern=pattern("SECRET"))
 
 
-class _Kept(Replay):
-    """Keeps the screens where it was asked, and where it worked or was ready."""
+class _CapturingReplay(Replay):
+    """Replay that captures screens at dialogs, during work and at turn ends."""
 
     def _marked(self, text: str, at: float) -> None:
         super()._marked(text, at)
@@ -54,33 +53,32 @@ class _Kept(Replay):
 
 
 @cache
-def kept(name: str) -> dict[str, list[Screen]]:
-    return dict(_Kept(recording(name)).__dict__)
+def captured_screens(name: str) -> dict[str, list[Screen]]:
+    return dict(_CapturingReplay(recording(name)).__dict__)
 
 
 @cache
-def asked(profile: str) -> Screen:
-    """A screen on which it asks for a permission."""
+def permission_screen(profile: str) -> Screen:
+    """Return a screen that shows the profile's permission dialog."""
     if profile != "codex":
-        return kept(f"{profile}-permission-100x40.cast")["asked_on"][0]
+        return captured_screens(f"{profile}-permission-100x40.cast")["asked_on"][0]
     model = ScreenEmulator(rows=40, columns=100)
     model.feed((SCREENS / "dialog-codex-permission.bin").read_bytes())
     return model.capture()
 
 
-def ask(screen: Screen, profile: str) -> ScreenClassification:
+def classify_for_profile(screen: Screen, profile: str) -> ScreenClassification:
     return classify_screen(screen, rules_of(profile).screen)
 
 
-def own_rows(screen: Screen, profile: str) -> int:
-    """The first row of the dialog."""
-    dialog = ask(screen, profile).dialog
+def dialog_first_row(screen: Screen, profile: str) -> int:
+    dialog = classify_for_profile(screen, profile).dialog
     assert dialog is not None
     first = next(line for line in dialog.text.splitlines() if line.strip())
     return max(row for row, line in enumerate(screen.lines) if first in line)
 
 
-def test_every_program_that_asks_is_tried() -> None:
+def test_all_profiles_with_permission_dialogs_are_covered() -> None:
     asking = {
         name
         for name, each in load_profiles().items()
@@ -91,11 +89,11 @@ def test_every_program_that_asks_is_tried() -> None:
 
 
 @pytest.mark.parametrize("profile", sorted(SHOWN))
-def test_what_stands_above_a_dialog_is_no_part_of_it(profile: str) -> None:
-    screen = asked(profile)
-    dialog = ask(screen, profile).dialog
+def test_dialog_excludes_preceding_text(profile: str) -> None:
+    screen = permission_screen(profile)
+    dialog = classify_for_profile(screen, profile).dialog
     assert dialog is not None and dialog.whole
-    first = own_rows(screen, profile)
+    first = dialog_first_row(screen, profile)
     above = "\n".join(screen.lines[: first - 2])
     assert "make a file" in above or profile == "codex", "the text that we gave is on the screen"
     assert "[[use" not in dialog.text and "[[tool" not in dialog.text
@@ -104,17 +102,17 @@ def test_what_stands_above_a_dialog_is_no_part_of_it(profile: str) -> None:
 
 @pytest.mark.parametrize("profile", sorted(SHOWN))
 @pytest.mark.parametrize("gap", [0, 1])
-def test_a_text_that_quotes_a_question_word_for_word_is_never_matched(profile: str, gap: int) -> None:
-    """It stands right above the real one."""
-    screen = asked(profile)
-    first = own_rows(screen, profile) - 2 - gap
-    own = [line for line in screen.lines[own_rows(screen, profile) - 1 :] if line.strip()]
+def test_quoted_dialog_never_matches_allow_rule(profile: str, gap: int) -> None:
+    """The quote is directly above the real dialog."""
+    screen = permission_screen(profile)
+    first = dialog_first_row(screen, profile) - 2 - gap
+    own = [line for line in screen.lines[dialog_first_row(screen, profile) - 1 :] if line.strip()]
     begin, more = SHOWN[profile]
     quoted = [begin + "SECRET", *(more + re.sub("touch", "SECRET", line) for line in own)][: first - 1]
     inner = [more + line.strip("│┃ ") + " SECRET" for line in own][: first - 1]
     for text in (quoted, inner):
         lines = (*[""] * (first - len(text)), *text, *screen.lines[first:])
-        reading = ask(replace(screen, lines=lines), profile)
+        reading = classify_for_profile(replace(screen, lines=lines), profile)
         assert reading.condition is ScreenState.ASKING, "the real one is still seen"
         assert reading.dialog is not None
         question = reading.dialog.question
@@ -123,22 +121,22 @@ def test_a_text_that_quotes_a_question_word_for_word_is_never_matched(profile: s
 
 
 @pytest.mark.parametrize("profile", sorted(SHOWN))
-def test_a_quoted_question_alone_is_none(profile: str) -> None:
-    """No composer is there, because the program is at work."""
-    screen = asked(profile)
-    first = own_rows(screen, profile) - 2
+def test_quoted_dialog_alone_is_ignored(profile: str) -> None:
+    """The program is busy, so no composer is visible."""
+    screen = permission_screen(profile)
+    first = dialog_first_row(screen, profile) - 2
     begin, more = SHOWN[profile]
     own = [line for line in screen.lines[first:] if line.strip()]
     lines = [f"{begin}look at this:", *(more + line for line in own), ""]
-    reading = ask(replace(screen, lines=(*lines, *[""] * (len(screen.lines) - len(lines)))), profile)
+    reading = classify_for_profile(replace(screen, lines=(*lines, *[""] * (len(screen.lines) - len(lines)))), profile)
     assert reading.condition not in (ScreenState.ASKING, ScreenState.BLOCKED)
 
 
-def test_a_dialog_that_is_cut_off_is_asked_about_and_matched_by_no_pattern() -> None:
-    screen = asked("gemini")
-    first = own_rows(screen, "gemini") + 1
+def test_truncated_dialog_defers_pattern_rules_to_user() -> None:
+    screen = permission_screen("gemini")
+    first = dialog_first_row(screen, "gemini") + 1
     cut = replace(screen, lines=(*screen.lines[first:], *[""] * first))
-    dialog = ask(cut, "gemini").dialog
+    dialog = classify_for_profile(cut, "gemini").dialog
     assert dialog is not None and not dialog.whole and len(dialog.choices) == 3
     deny = Rule(Action.DENY, "never", pattern=pattern("rm -rf"))
     allow = Rule(Action.ALLOW, "all", kinds=(DialogKind.PERMISSION,))
@@ -146,35 +144,35 @@ def test_a_dialog_that_is_cut_off_is_asked_about_and_matched_by_no_pattern() -> 
     assert isinstance(decide(dialog.question, Rules(workspace=(deny,), profile=(allow,))), AskUser)
 
 
-def test_aider_asks_where_its_cursor_is() -> None:
+def test_aider_dialog_must_be_at_cursor() -> None:
     prompt = "Run shell command? (Y)es/(N)o/(D)on't ask again [Yes]:"
     lines = ("ask> SECRET quoted: (Y)es/(N)o [Yes]:", "", "touch SECRET", prompt, *[""] * 20)
     at = Screen(lines=lines, columns=100, row=3, column=len(prompt) + 1)
-    dialog = ask(at, "aider").dialog
+    dialog = classify_for_profile(at, "aider").dialog
     assert dialog is not None and dialog.text == prompt
     elsewhere = Screen(lines=(*lines[:3], "░█         Waiting for x", *lines[4:]), columns=100, row=3)
-    assert ask(elsewhere, "aider").condition is ScreenState.WORKING
+    assert classify_for_profile(elsewhere, "aider").condition is ScreenState.WORKING
 
 
 # --- status ---
 
 BUSY = ("claude-code", "codex", "copilot", "gemini", "opencode", "pi", "qwen")
 STILL = {"codex", "pi", "qwen"}
-"""Their status stands where the last line of a reply may stand."""
+"""Profiles whose status line can occupy the same row as a reply's last line."""
 
 
 def status(profile: str) -> list[str]:
-    """Lines that said that it works, as they stood."""
+    """Return the profile's recorded busy status lines."""
     rules = rules_of(profile).screen
-    screens = kept(f"{profile}-talk-100x40.cast")["worked_on"]
+    screens = captured_screens(f"{profile}-talk-100x40.cast")["worked_on"]
     return sorted({line for screen in screens for line in screen.lines if any(p.search(line) for p in rules.busy)})
 
 
 @pytest.mark.parametrize("profile", BUSY)
-def test_a_reply_that_quotes_a_status_is_no_work(profile: str) -> None:
-    """Anywhere in it, with and without the indent that replies have."""
-    over = kept(f"{profile}-talk-100x40.cast")["over_on"][-1]
-    composer = ask(over, profile).composer
+def test_quoted_status_line_does_not_mean_working(profile: str) -> None:
+    """Try every reply row, with and without indentation."""
+    over = captured_screens(f"{profile}-talk-100x40.cast")["over_on"][-1]
+    composer = classify_for_profile(over, profile).composer
     assert composer is not None
     spoken = [row for row in range(composer.first) if "of a long answer" in over.lines[row]]
     assert len(spoken) > 3
@@ -184,18 +182,20 @@ def test_a_reply_that_quotes_a_status_is_no_work(profile: str) -> None:
         for quoted in (line, "  " + line.strip(), "● " + line.strip(), line.strip()):
             for row in spoken:
                 lines = (*over.lines[:row], quoted, *over.lines[row + 1 :])
-                reading = ask(replace(over, lines=lines), profile)
+                reading = classify_for_profile(replace(over, lines=lines), profile)
                 assert reading.condition is ScreenState.READY, (row, quoted)
 
 
 @pytest.mark.parametrize("profile", sorted(STILL))
-def test_a_last_line_like_a_status_holds_no_turn_for_ever(profile: str) -> None:
-    """It does not move: somebody is asked, and nothing is over that may go on."""
-    over = kept(f"{profile}-talk-100x40.cast")["over_on"][-1]
-    composer = ask(over, profile).composer
+def test_status_like_last_line_does_not_hang_turn(profile: str) -> None:
+    """A static status line prompts the user instead of ending a turn that may still be running."""
+    over = captured_screens(f"{profile}-talk-100x40.cast")["over_on"][-1]
+    composer = classify_for_profile(over, profile).composer
     assert composer is not None
     row = composer.first - max(rules_of(profile).screen.busy_above or 0, 1)
-    reading = ask(replace(over, lines=(*over.lines[:row], status(profile)[0], *over.lines[row + 1 :])), profile)
+    reading = classify_for_profile(
+        replace(over, lines=(*over.lines[:row], status(profile)[0], *over.lines[row + 1 :])), profile
+    )
     rules = rules_of(profile).turn
     if reading.condition is ScreenState.READY:
         return
@@ -205,5 +205,5 @@ def test_a_last_line_like_a_status_holds_no_turn_for_ever(profile: str) -> None:
     assert turn.evaluate_turn(state, reading, answered=True, now=61.0, rules=rules)[1] == turn.NeedsAnswer(None)
 
 
-def test_programs_that_show_their_work_were_recorded_at_it() -> None:
+def test_conversation_recordings_cover_expected_profiles() -> None:
     assert {recording(name).profile for name in names("talk")} == {*BUSY, "aider", "llm"}

@@ -1,7 +1,6 @@
-"""Conversations with real programs, recorded at three sizes of the terminal.
+"""Golden tests for conversations with real programs at three terminal sizes.
 
-Ready is seen, work is seen, a turn is over when its reply is there and not before, and what is drawn otherwise is not
-recognised rather than misread.
+A turn must end only once its reply is complete. A changed interface must be unrecognised rather than misread.
 """
 
 from collections.abc import Callable
@@ -12,14 +11,14 @@ import pytest
 from oah.core.dialogue.config.versions import is_supported_version
 from oah.core.dialogue.screens.classify import ScreenState
 from oah.core.dialogue.terminal.screen import fold_text
-from tests.golden.replay import Recording, Replay, Seen, foretold, names, recording, sizes
+from tests.golden.replay import Recording, Replay, ReplayedTurn, expected_phrases, names, recording, sizes
 
 TALKS = names("talk")
 SILENT = {"llm"}
-"""Shows nothing while it works."""
+"""Profiles with no busy indicator."""
 SIZES = {(80, 24), (100, 40), (132, 50)}
 WIDEST = {"opencode": (116, 50)}
-"""Wider, it shows a column of its own beside the conversation; profiles use 100 columns."""
+"""Size overrides for programs that add a sidebar when wider. Profiles use 100 columns."""
 
 talks = pytest.mark.parametrize("name", TALKS)
 
@@ -37,21 +36,21 @@ def test_versions_of_recordings_are_known_to_their_profiles(name: str) -> None:
     assert is_supported_version(each.version, each.rules.versions)
 
 
-def _complete(seen: Seen, recorded: Recording, text: str) -> bool:
-    """Whether the reply has all of the model's words, or their end where the rest was scrolled out of reach."""
+def _complete(seen: ReplayedTurn, recorded: Recording, text: str) -> bool:
+    """Return whether the reply contains the last expected phrases. Earlier ones may have scrolled away."""
     reply = fold_text(text)
-    words = [fold_text(part) for part in foretold(recorded.texts[seen.number - 1])]
+    words = [fold_text(part) for part in expected_phrases(recorded.texts[seen.number - 1])]
     return all(word in reply for word in words[-3:])
 
 
 @cache
 def played(name: str) -> Replay:
-    """The recording as it is, judged once."""
+    """Return the cached replay of an unmodified recording."""
     return Replay(recording(name))
 
 
 @talks
-def test_a_turn_is_over_when_its_reply_is_there_and_not_before(name: str) -> None:
+def test_turn_ends_only_after_complete_reply(name: str) -> None:
     recorded = recording(name)
     replay = played(name)
     assert ScreenState.READY in replay.start
@@ -69,30 +68,30 @@ def test_a_turn_is_over_when_its_reply_is_there_and_not_before(name: str) -> Non
 
 
 @talks
-def test_the_reply_is_what_the_driver_has_read(name: str) -> None:
+def test_replayed_reply_matches_recorded_reply(name: str) -> None:
     recorded = recording(name)
     for seen, said in zip(played(name).turns, recorded.said, strict=True):
         assert fold_text(seen.reply) == fold_text(said)
 
 
 @talks
-def test_a_reply_that_is_not_whole_says_so(name: str) -> None:
-    """On a program's other screen nothing that scrolls away is kept."""
+def test_truncated_reply_is_flagged(name: str) -> None:
+    """The alternate screen has no scrollback."""
     recorded = recording(name)
     for seen in played(name).turns:
-        words = [fold_text(part) for part in foretold(recorded.texts[seen.number - 1])]
+        words = [fold_text(part) for part in expected_phrases(recorded.texts[seen.number - 1])]
         whole = all(word in fold_text(seen.reply) for word in words)
         assert seen.cut is not whole, (seen.number, seen.reply)
 
 
-# --- programs that have changed ---
+# Changed interfaces
 
 _FRAMES = str.maketrans(dict.fromkeys("─▄▀┃╹", "="))
 _MARKS = str.maketrans(dict.fromkeys("❯›>", "$"))
 _BUSY = ("esc to interrupt", "esc to cancel", "esc interrupt", "Working", "Waiting for", "esc esc", "Thinking")
 
 
-def _other_words(text: str) -> str:
+def _mask_busy_text(text: str) -> str:
     for word in _BUSY:
         text = text.replace(word, "x" * len(word))
     return text
@@ -102,7 +101,7 @@ FRAMED = {"claude-code", "opencode", "gemini", "qwen", "pi", "copilot"}
 MARKED = {"claude-code", "codex", "gemini", "qwen", "copilot", "aider", "llm"}
 
 
-def _never_taken_for_known(name: str, mutate: Callable[[str], str]) -> None:
+def _assert_unrecognised(name: str, mutate: Callable[[str], str]) -> None:
     replay = Replay(recording(name), mutate)
     assert ScreenState.READY not in replay.start, "a start that was drawn otherwise is not ready"
     for seen in replay.turns:
@@ -111,18 +110,18 @@ def _never_taken_for_known(name: str, mutate: Callable[[str], str]) -> None:
 
 @pytest.mark.parametrize("name", [each for each in TALKS if recording(each).profile in FRAMED])
 def test_other_frames_are_not_recognised(name: str) -> None:
-    _never_taken_for_known(name, lambda text: text.translate(_FRAMES))
+    _assert_unrecognised(name, lambda text: text.translate(_FRAMES))
 
 
 @pytest.mark.parametrize("name", [each for each in TALKS if recording(each).profile in MARKED])
 def test_other_prompts_are_not_recognised(name: str) -> None:
-    _never_taken_for_known(name, lambda text: text.translate(_MARKS))
+    _assert_unrecognised(name, lambda text: text.translate(_MARKS))
 
 
 @talks
-def test_with_other_words_for_work_no_turn_is_over_early(name: str) -> None:
+def test_changed_busy_text_does_not_end_turn_early(name: str) -> None:
     recorded = recording(name)
-    for seen in Replay(recorded, _other_words).turns:
+    for seen in Replay(recorded, _mask_busy_text).turns:
         assert seen.over_at is None or _complete(seen, recorded, seen.reply), f"turn {seen.number}: {seen.reply!r}"
 
 

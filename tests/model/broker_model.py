@@ -1,4 +1,4 @@
-"""The state table in Python: what each script does to one session, without any index."""
+"""Reference model of each broker script's effect on a session, without indexes."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ def highest(one: str | None, other: str | None) -> str | None:
 
 
 @dataclass(frozen=True)
-class Standing:
-    """Where a session stands. `cls` is the class it is ready in, or was claimed in."""
+class ModelSessionState:
+    """A session's state. `cls` is the class in which it is ready or was claimed."""
 
     place: str = "idle"
     cls: str | None = None
@@ -29,35 +29,35 @@ class Standing:
     counter: int = 0
     expired: bool = False
     reasons: frozenset[str] = frozenset()
-    """Of a held session, or of a parked one that is held where it stands."""
+    """Hold reasons of a held or parked session."""
 
     @property
     def owned(self) -> bool:
         return self.place in ("leased", "parked")
 
 
-IDLE = Standing()
+IDLE = ModelSessionState()
 
 
-def ready(cls: str | None) -> Standing:
-    return Standing("ready", cls or "interactive")
+def ready(cls: str | None) -> ModelSessionState:
+    return ModelSessionState("ready", cls or "interactive")
 
 
 class Model:
-    """Sessions by name; every method answers what the script should."""
+    """Session states by name. Each method returns the script's expected reply."""
 
     def __init__(self) -> None:
-        self.sessions: dict[str, Standing] = {}
+        self.sessions: dict[str, ModelSessionState] = {}
 
     def copy(self) -> Model:
         other = Model()
         other.sessions = dict(self.sessions)
         return other
 
-    def __getitem__(self, name: str) -> Standing:
+    def __getitem__(self, name: str) -> ModelSessionState:
         return self.sessions.get(name, IDLE)
 
-    def __setitem__(self, name: str, standing: Standing) -> None:
+    def __setitem__(self, name: str, standing: ModelSessionState) -> None:
         self.sessions[name] = standing
 
     def having(self, *places: str) -> list[str]:
@@ -86,14 +86,14 @@ class Model:
         if s.place == "parked":
             self[name] = replace(s, heard=None, reasons=s.reasons | {reason})
         elif not s.owned:
-            self[name] = Standing("held", s.cls, reasons=s.reasons | {reason})
+            self[name] = ModelSessionState("held", s.cls, reasons=s.reasons | {reason})
         return self[name].place
 
-    def claimed(self, name: str, worker: str, request: str, counter: int) -> Standing:
-        """The claim took it; it must have been takeable. What it stands as now."""
+    def claimed(self, name: str, worker: str, request: str, counter: int) -> ModelSessionState:
+        """Assert that the session was claimable, lease it and return its new state."""
         s = self[name]
         if s.place == "ready":
-            self[name] = Standing("leased", s.cls, None, worker, request, request, counter)
+            self[name] = ModelSessionState("leased", s.cls, None, worker, request, request, counter)
         else:
             assert (s.place, s.worker, s.expired) == ("parked", worker, False), f"{name} was {s}"
             assert s.heard, f"{name} was not called"
@@ -131,7 +131,9 @@ class Model:
             return False
         waited = s.cls if s.place == "ready" else s.heard
         reasons = s.reasons if parked else frozenset()
-        self[name] = Standing(place, "interactive", None if reasons else waited, worker, token, reasons=reasons)
+        self[name] = ModelSessionState(
+            place, "interactive", None if reasons else waited, worker, token, reasons=reasons
+        )
         return True
 
     def free(self, name: str, token: str, target: str, cls: str | None, *, held: bool = False) -> str:
@@ -145,7 +147,7 @@ class Model:
             heard, reasons = (None, frozenset({"backoff"})) if held else (highest(s.heard, cls), frozenset())
             self[name] = replace(s, place="parked", heard=heard, request=request, reasons=reasons)
         elif target == "held":
-            self[name] = Standing("held", s.cls, reasons=frozenset({"backoff"}))
+            self[name] = ModelSessionState("held", s.cls, reasons=frozenset({"backoff"}))
         elif target == "ready" or s.heard:
             self[name] = ready(highest(cls, s.heard) or s.cls)
         else:
@@ -168,7 +170,7 @@ class Model:
             return "other"
         if s.place in ("idle", "leased", "parked"):
             if target == "held":
-                self[name] = Standing("held", s.cls, reasons=frozenset({"backoff"}))
+                self[name] = ModelSessionState("held", s.cls, reasons=frozenset({"backoff"}))
             elif target == "ready" or s.heard:
                 self[name] = ready(highest(cls, s.heard) or s.cls)
             else:

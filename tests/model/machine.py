@@ -18,7 +18,7 @@ workers = st.sampled_from(["w1", "w2"])
 leaders = st.sampled_from([0, 1])
 indexes = st.integers(0, 2)
 few = st.integers(0, 7).map(lambda each: each == 0)
-"""Now and then."""
+"""True about one time in eight."""
 
 INTERLUDES = ("mark", "renew", "settle", "submit", "recover")
 BETWEEN = ("leases", "apply_recovery", "owners_of", "queued_sessions_of", "recover", "restore", "ensure", "free")
@@ -26,7 +26,7 @@ DUTIES = ("epoch", "sweep", "audit", "look_again", "reconcile", "relay", "promot
 
 
 class Protocol(RuleBasedStateMachine):
-    """Subclasses say where the stores are: ``make``."""
+    """Protocol state machine. Subclasses provide the stores through `make`."""
 
     make: Callable[[], World]
 
@@ -101,7 +101,7 @@ class Protocol(RuleBasedStateMachine):
     def kill(self, name: str, known_dead: bool) -> None:
         self.world.kill(name, known_dead=known_dead)
 
-    # --- time and trouble ---
+    # Time and faults
 
     @rule(seconds=st.sampled_from([0.5, 1.0, 2.1, 4.0, 6.5]))
     def advance(self, seconds: float) -> None:
@@ -109,7 +109,7 @@ class Protocol(RuleBasedStateMachine):
 
     @rule()
     def a_good_period(self) -> None:
-        """What mostly happens: everybody confirms, a second passes, the leader looks."""
+        """Confirm all leases, advance one second and run the leader."""
         for worker in self.world.workers.values():
             worker.renew()
             worker.mark()
@@ -118,7 +118,7 @@ class Protocol(RuleBasedStateMachine):
 
     @rule(name=workers, witness=st.sampled_from(["renew", "mark", "neither"]), steps=st.sampled_from([3, 6, 8]))
     def a_bad_period(self, name: str, witness: str, steps: int) -> None:
-        """One worker loses one store, or both; the others go on, and take what becomes free."""
+        """Cut one worker off from one or both stores while the other keeps claiming."""
         world = self.world
         other = world.workers["w1" if name == "w2" else "w2"]
         world.workers[name].claim()
@@ -179,7 +179,7 @@ class Protocol(RuleBasedStateMachine):
     def duty_with_interlude(
         self, number: int, duty: str, call: str, what: str, name: str, pick: int, before: float, after: float
     ) -> None:
-        """A leader that stalls between two of its calls, while the others go on."""
+        """Stall a leader between two calls while other actors continue."""
         leader = self.world.leaders[number]
 
         def interlude() -> None:
@@ -211,7 +211,7 @@ class Protocol(RuleBasedStateMachine):
                 if session is not None:
                     worker.settle(session)
 
-    # --- what must hold ---
+    # Invariant checks
 
     @invariant()
     def holds(self) -> None:
@@ -227,7 +227,7 @@ class Protocol(RuleBasedStateMachine):
                 self.close()
 
     def close(self) -> None:
-        """Give the stores back."""
+        """Release the stores."""
 
 
 def _pick(worker: SimWorker, phase: str, pick: int) -> SessionId | None:
@@ -236,7 +236,7 @@ def _pick(worker: SimWorker, phase: str, pick: int) -> SessionId | None:
 
 
 def _quiet(world: World) -> None:
-    """Everybody confirms, nobody takes new work: after two laps every session has its place (I11)."""
+    """Confirm leases without claiming, and assert that Redis converges to SQL."""
     for _ in range(10):
         for worker in world.workers.values():
             worker.pending = None
@@ -253,7 +253,7 @@ def _quiet(world: World) -> None:
 
 
 def _drain(world: World) -> None:
-    """A healthy pool finishes everything: nothing was lost, nothing is stuck (I1, I6)."""
+    """Assert that a healthy pool finishes every run."""
     for _ in range(60):
         for worker in world.workers.values():
             for act in (worker.renew, worker.mark, worker.claim, worker.start):

@@ -1,6 +1,6 @@
-"""Reaching behind the ports: let time pass in both stores, empty Redis, or bring an old snapshot of it back.
+"""Direct store access for simulating elapsed time, Redis flushes and stale snapshots.
 
-Time passes by ageing what the stores have stamped; what is compared with a server's clock then sees the difference.
+Time passes by backdating stored timestamps.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from tests.support.broker_audit import shift_time
 
 Content = dict[bytes, tuple[str, Any]]
 Aged = dict[str, tuple[str, ...]]
-"""Table → the moments in it."""
+"""Timestamp columns by table."""
 
 
-class RedisBehind:
+class RawRedis:
     """A plain client of the server that the broker uses."""
 
     def __init__(self, client: Any) -> None:
@@ -30,15 +30,15 @@ class RedisBehind:
         self.client.flushall()
 
     def age(self, ms: int) -> None:
-        """Every moment that is stamped lies `ms` earlier."""
+        """Backdate all timestamps by `ms`."""
         shift_time(self.client, ms)
 
     def age_waits(self, ms: int) -> None:
-        """Only due times and ends of holds: leases and marks stay as they are."""
+        """Backdate due times and holds, leaving leases unchanged."""
         shift_time(self.client, ms, waits_only=True)
 
     def snapshot(self) -> Content:
-        """All there is."""
+        """Copy all keys and values."""
         reads: dict[str, Callable[[Any], Any]] = {
             "string": self.client.get,
             "hash": self.client.hgetall,
@@ -53,7 +53,7 @@ class RedisBehind:
         return found
 
     def bring_back(self, content: Content) -> None:
-        """As a server that restarted from that snapshot."""
+        """Replace all data with a snapshot."""
         self.client.flushall()
         for key, (kind, value) in content.items():
             match kind:
@@ -77,8 +77,8 @@ AGED = {
 
 
 @dataclass(frozen=True)
-class SqliteBehind:
-    """The database file."""
+class RawSqlite:
+    """Direct access to a SQLite file."""
 
     path: Path
 
@@ -105,7 +105,7 @@ class SqliteBehind:
 
 
 @dataclass(frozen=True)
-class PostgresBehind:
+class RawPostgres:
     """A plain connection (psycopg, autocommit)."""
 
     connection: Any

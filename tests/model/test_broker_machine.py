@@ -1,7 +1,6 @@
-"""Random lives of sessions in the broker against the state table in Python, with everything lost that can be lost.
+"""Compare the broker with a reference model under random operations, lost replies and data loss.
 
-After every step: the audit of all keys (at most one place, every index agrees), the model and Redis say the same, a
-token that was given up changes nothing, the oldest of a class and workspace goes first, caps hold.
+Each step checks index consistency, agreement with the model, stale tokens, claim order and caps.
 """
 
 from __future__ import annotations
@@ -98,7 +97,7 @@ class BrokerMachine(RuleBasedStateMachine):
             self.broker.close()
             self.client.close()
 
-    # what happens to sessions
+    # Session operations
 
     @rule(name=names, cls=run_classes, priority=priorities)
     def enqueue(self, name: str, cls: str, priority: int) -> None:
@@ -176,7 +175,7 @@ class BrokerMachine(RuleBasedStateMachine):
         }
         known = self.client.get(f"oah:{{0}}:claim:{worker}") == request.request.encode()
         if not known:
-            return  # it took nothing, or Redis has been emptied: as good as a new one
+            return  # The claim was empty or Redis was flushed, so there is nothing to replay.
         reply = self.broker.claim(self.epoch, request)
         assert {claimed.session_id: claimed.token for claimed in reply.sessions} == mine
         del self.lost[worker]
@@ -184,7 +183,7 @@ class BrokerMachine(RuleBasedStateMachine):
 
     @rule(worker=workers, data=st.data())
     def renew(self, worker: WorkerId, data: st.DataObject) -> None:
-        """With a table that may lack sessions it owns and list some that it does not."""
+        """Renew with a list that may omit owned sessions and include others."""
         owned = {name: s.token for name, s in self.model.sessions.items() if s.owned and s.worker == worker}
         listed = {name: token for name, token in owned.items() if data.draw(st.integers(0, 4)) > 0}
         for name, token in self.tokens[-3:]:
@@ -214,7 +213,7 @@ class BrokerMachine(RuleBasedStateMachine):
             SessionId(name), ClaimToken(token), TargetPlacement(goal), cls and ReadyClass(cls), None, reasons
         )
         expected = self.model.free(name, token, goal, cls, held=held)
-        for _ in range(1 + (stale == 0)):  # the answer was lost, or not
+        for _ in range(1 + (stale == 0)):  # Sometimes repeat, as after a lost reply.
             (freed,) = self.broker.free(self.epoch, [free])
             assert (freed.place or "other") == expected
             assert (freed.owner is not None) is (expected == "parked" and self.model[name].heard is not None)
@@ -286,11 +285,11 @@ class BrokerMachine(RuleBasedStateMachine):
 
     @rule(caps=st.dictionaries(st.sampled_from(GROUPS), st.sampled_from([0, 1, 3]), max_size=2))
     def change_caps(self, caps: dict[Group, int]) -> None:
-        """0: paused. A pool has no other."""
+        """Set caps. Zero means paused and is the only value for a pool."""
         given = {group: 0 if group.kind is GroupKind.POOL else most for group, most in caps.items()}
         self.broker.set_group_caps(self.epoch, [GroupCap(group, most) for group, most in given.items()])
 
-    # what is lost
+    # Fault injection
 
     @rule()
     def leases_pass(self) -> None:
@@ -307,7 +306,7 @@ class BrokerMachine(RuleBasedStateMachine):
 
     @rule()
     def flush(self) -> None:
-        """Everything is gone; SQL's owners come back while rebuilding, the rest by ensure."""
+        """Flush Redis and restore the owners in a new epoch."""
         truth, self.model = self.model, Model()
         self.client.flushall()
         self.refused()
@@ -327,7 +326,7 @@ class BrokerMachine(RuleBasedStateMachine):
             self.client.restore(key, 0, value)
         self.model = model.copy()
         self.cap = self.stored_cap()
-        # Leases of the snapshot may have passed meanwhile: make that certain, both ways.
+        # The snapshot's leases may have expired. Expire them in both Redis and the model.
         shift_time(self.client, 61_000)
         for name in self.model.having("leased", "parked"):
             s = self.model[name]
@@ -344,7 +343,7 @@ class BrokerMachine(RuleBasedStateMachine):
         assert self.broker.open(self.epoch)
         self.rebuilding = False
 
-    # always
+    # Invariant checks
 
     @invariant()
     def redis_is_what_the_model_says(self) -> None:
@@ -360,7 +359,7 @@ class BrokerMachine(RuleBasedStateMachine):
                 assert fields.get("class") == s.cls, name
             assert set(fields.get("reasons", "").split(",")) - {""} == s.reasons, name
 
-    # pieces
+    # Helper methods
 
     cap: int | None = None
 
@@ -395,12 +394,12 @@ class BrokerMachine(RuleBasedStateMachine):
         return int(value) if value else None
 
     def caps(self) -> dict[Group, int]:
-        """As the broker has them: a snapshot may have brought others back."""
+        """Read caps from Redis, since a snapshot may have restored old ones."""
         stored = self.client.hgetall("oah:{0}:caps")
         return {group: int(stored[word]) for group in GROUPS if (word := encode_group(group).encode()) in stored}
 
     def within_caps(self, taken: list[str], open_to: dict[str, str | None], before: dict[str, dict[str, str]]) -> None:
-        """Only what waited and goes on may exceed one."""
+        """Assert that only resumes exceed a cap."""
         active = [name for name, fields in before.items() if fields["state"] == "leased"]
         for group, most in self.caps().items():
             there = sum(group.contains(lane(name), workspace(name)) for name in active)
@@ -408,7 +407,7 @@ class BrokerMachine(RuleBasedStateMachine):
             assert len(new) <= max(0, most - there), f"{new} beyond the cap of {group}"
 
     def token(self, name: str, stale: int, data: st.DataObject) -> str:
-        """The right one, or one that was right once, for this or another session."""
+        """Return the current token or a previously issued one."""
         if stale == 0 and self.tokens:
             return data.draw(st.sampled_from(self.tokens))[1]
         return self.model[name].token or "0" * 32
@@ -424,7 +423,7 @@ class BrokerMachine(RuleBasedStateMachine):
         return found
 
     def nothing_left(self, taken: list[str], open_to: dict[str, str | None], suspects: list[str]) -> None:
-        """A claim that came short left only further suspects, and what a cap refused."""
+        """Assert that a short claim left only extra suspects and capped sessions."""
         leased = self.model.having("leased")
         active = Counter(workspace(name) for name in leased)
         closed = [

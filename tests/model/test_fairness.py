@@ -1,4 +1,4 @@
-"""Who gets the slots: the real scripts and the real policy under load, in simulated time (benchmarks/fairness.py)."""
+"""Test scheduling fairness with the real scripts and policy in simulated time."""
 
 from __future__ import annotations
 
@@ -16,9 +16,8 @@ from oah.ports.broker.protocol import Broker, GroupCap, WorkspaceLimit
 from tests.support.servers_redis import open_epoch
 
 
-def test_ten_runs_beside_a_hundred_thousand_of_another_workspace(valkey_server: Any) -> None:
-    """8 slots, runs of 1 s: the small workspace waits for its turn, not for the flood. And a claim costs what it always
-    does."""
+def test_large_backlog_does_not_starve_small_workspace(valkey_server: Any) -> None:
+    """Uses 8 slots and 1 s runs. Claims must also stay fast with 100,000 runs queued."""
     valkey_server.reset()
     with closing(valkey_server.broker()) as broker:
         pool = Pool(broker, open_epoch(broker))
@@ -27,18 +26,18 @@ def test_ten_runs_beside_a_hundred_thousand_of_another_workspace(valkey_server: 
         assert pool.claim_seconds / pool.claims < 0.05, "a claim in a full queue"
 
 
-def test_a_flood_on_every_server(broker: Broker, epoch: EpochId) -> None:
+def test_backlog_fairness_holds_on_every_backend(broker: Broker, epoch: EpochId) -> None:
     assert flood(Pool(broker, epoch), big=400, small=10)["p95"] < 3.0
 
 
-def test_weights_one_to_three(real_server: Any) -> None:
+def test_workspace_shares_follow_weights(real_server: Any) -> None:
     with closing(real_server.broker()) as broker:
         got = weights(Pool(broker, open_epoch(broker)), {"one": 1, "three": 3}, seconds=60)
         assert got["three"] == pytest.approx(3, rel=0.1), got
 
 
 def test_no_class_starves_and_shares_follow_the_weights(real_server: Any) -> None:
-    """Under weights 8, 4, 1: background never waits longer than a few of its turns at 8 starts a second."""
+    """With weights 8, 4 and 1 and 8 starts per second, every class starts regularly."""
     with closing(real_server.broker()) as broker:
         found = classes(Pool(broker, open_epoch(broker)), seconds=60)
         starts = {name: facts["starts"] for name, facts in found.items()}
@@ -63,7 +62,7 @@ def test_caps_hold_at_every_moment_and_leave_no_slot_idle(real_server: Any) -> N
         assert len(started) == pytest.approx(6 * 30, rel=0.1), "what the caps allow is used"
 
 
-def test_priorities_start_first_and_never_cost_another_workspace(broker: Broker, epoch: EpochId) -> None:
+def test_priority_does_not_reduce_other_workspace_share(broker: Broker, epoch: EpochId) -> None:
     pool = Pool(broker, epoch)
     pool.submit("loud", 100)
     pool.submit("quiet", 40)
@@ -76,8 +75,7 @@ def test_priorities_start_first_and_never_cost_another_workspace(broker: Broker,
     assert abs(got["loud"] - got["quiet"]) <= 4, "half of the slots each, as before"
 
 
-def test_a_suspect_class_is_looked_at_in_its_turn(broker: Broker, epoch: EpochId) -> None:
-    """Suspects too, behind a flood of others."""
+def test_suspects_are_not_starved_by_backlog(broker: Broker, epoch: EpochId) -> None:
     pool = Pool(broker, epoch)
     pool.submit("ws", 150)
     pool.submit("ws", 3, ReadyClass.SUSPECT)

@@ -1,8 +1,7 @@
-"""A small model of mailboxes beside the real ones: sends, readers, groups, deaths, time, in any order.
+"""Compare mailboxes with a reference model under random operations.
 
-The model is a list of messages, a set of what each group is done with, and a clock; it is written from the words of the
-port, not from the statements. Readers go on where they were, so what they have had is compared message by message.
-Its clock counts minutes: the real one goes on meanwhile, by what a case takes.
+The model follows the port's contract, independently of the SQL. Its clock counts minutes, so real elapsed time is
+negligible.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import NotFound
 from oah.ports.store.dead_letters import DeadLetterFilter
 from oah.ports.store.mailboxes import SendReceipt, Watermarks
-from tests.support.mail_driver import MINUTE, MailClerk
+from tests.support.mail_driver import MINUTE, MailDriver
 
 NAMES = ["a", "b"]
 GROUPS = ["g", "h"]
 HOLDERS = ["h1", "h2"]
 LIMIT = 6
 LEASE, MOST_ATTEMPTS = 10, 2
-"""Minutes, and hand-outs before a dead letter."""
+"""Lease duration in minutes, and deliveries before dead-lettering."""
 LIFE = 25
 """Minutes that mailbox ``b`` lives."""
 A_NAME = st.sampled_from(NAMES)
@@ -52,7 +51,7 @@ SENDS = st.tuples(
 
 @dataclass
 class ModelMessage:
-    """A message as the model knows it; ``seq`` None: delayed."""
+    """A modelled message. `seq` is None while it is delayed."""
 
     id: str
     priority: Priority
@@ -64,7 +63,7 @@ class ModelMessage:
 
 @dataclass
 class ModelLease:
-    """What a group has below its cursor."""
+    """An unacknowledged message behind a group's cursor."""
 
     attempts: int
     until: int | None
@@ -74,7 +73,7 @@ class ModelLease:
 
 @dataclass
 class ModelGroup:
-    """How far it is in each priority."""
+    """A group's leases and its cursor for each priority."""
 
     cursors: dict[Priority, int] = field(default_factory=lambda: dict.fromkeys(Priority, 0))
     leases: dict[int, ModelLease] = field(default_factory=dict)
@@ -82,7 +81,7 @@ class ModelGroup:
 
 @dataclass
 class ModelBox:
-    """One life of a mailbox."""
+    """A modelled mailbox, from creation to expiry or deletion."""
 
     id: str
     ends: int | None
@@ -96,7 +95,7 @@ class ModelBox:
 
 
 class MailMachine(RuleBasedStateMachine):
-    """Random lives of two mailboxes, one of which expires again and again."""
+    """State machine with two mailboxes, one of which repeatedly expires."""
 
     template: Path
 
@@ -106,7 +105,7 @@ class MailMachine(RuleBasedStateMachine):
         self.directory = Path(tempfile.mkdtemp(prefix="oah-mail-", dir=shared))
         shutil.copy(self.template, self.directory / "oah.db")
         url = f"sqlite:///{self.directory / 'oah.db'}"
-        self.mail = MailClerk(open_store(url), url)
+        self.mail = MailDriver(open_store(url), url)
         self.now = 0
         self.boxes: dict[str, ModelBox] = {}
         self.dead: list[str] = []
@@ -120,14 +119,14 @@ class MailMachine(RuleBasedStateMachine):
             self.mail.store.close()
             shutil.rmtree(self.directory, ignore_errors=True)
 
-    # --- what the model thinks ---
+    # Model helpers
 
     def alive(self, name: str) -> ModelBox | None:
         box = self.boxes.get(name)
         return None if box is None or (box.ends is not None and box.ends <= self.now) else box
 
     def live(self, box: ModelBox) -> list[ModelMessage]:
-        """In the order in which they are read."""
+        """Return the readable messages in delivery order."""
         there = [each for each in box.messages if each.seq and not self.expired(each)]
         return sorted(there, key=lambda each: (-each.priority, each.seq))
 
@@ -148,13 +147,13 @@ class MailMachine(RuleBasedStateMachine):
                     self.drop(box, each)
 
     def done(self, box: ModelBox, message: ModelMessage) -> None:
-        """Delete it if every group is through with it."""
+        """Delete the message if every group has finished with it."""
         seq = message.seq or 0
         if all(g.cursors[message.priority] >= seq and seq not in g.leases for g in box.groups.values()):
             self.drop(box, message)
 
     def over(self, box: ModelBox, group: ModelGroup, message: ModelMessage, until: int | None) -> None:
-        """A lease of it has ended without an ack."""
+        """End a lease without an ack."""
         lease = group.leases[message.seq or 0]
         if lease.attempts >= MOST_ATTEMPTS:
             if not self.expired(message):
@@ -164,7 +163,7 @@ class MailMachine(RuleBasedStateMachine):
         else:
             lease.until, lease.lease_id, lease.holder = until, None, None
 
-    # --- what happens ---
+    # State transitions
 
     @rule(name=st.sampled_from(NAMES))
     def create(self, name: str) -> None:
@@ -187,7 +186,7 @@ class MailMachine(RuleBasedStateMachine):
 
     @rule(name=A_NAME, count=st.integers(3, 8))
     def fill(self, name: str, count: int) -> None:
-        """Plain ones, until it is full."""
+        """Send plain messages, possibly beyond capacity."""
         self.send(name, [(Priority(n % 3), None, None, None, None) for n in range(count)])
 
     @rule(name=A_NAME, sends=st.lists(SENDS, min_size=1, max_size=4))
@@ -237,7 +236,7 @@ class MailMachine(RuleBasedStateMachine):
             assert (answer.seq, answer.duplicate) == (message.seq, False)
             if dedup is not None:
                 box.dedup[dedup] = (new.id, message.seq, self.now + 20)
-        if box is not None:  # of a batch the newest of a key stays
+        if box is not None:  # Keep only the newest message for each key.
             for key, newest in begun.items():
                 for each in list(box.messages):
                     if each.key == key and each.seq is not None and each.seq < (newest.seq or 0):
@@ -245,14 +244,14 @@ class MailMachine(RuleBasedStateMachine):
 
     @rule(name=A_NAME, key=st.sampled_from(["k1", "k2"]))
     def replace(self, name: str, key: str) -> None:
-        """The second of a key takes the place of the first."""
+        """Send two messages with one key, so that the second replaces the first."""
         for priority in (Priority.URGENT, Priority.NORMAL):
             self.send(name, [(priority, key, None, None, None)])
 
     @rule()
     @precondition(lambda self: self.alive("b") is not None)
     def outlive(self) -> None:
-        """What is sent to a mailbox after its end."""
+        """Send to an expired mailbox."""
         self.time_passes(LIFE)
         self.send("b", [(Priority.NORMAL, None, None, None, None)])
 
@@ -332,7 +331,7 @@ class MailMachine(RuleBasedStateMachine):
         name=A_NAME, group=st.sampled_from(GROUPS), acks=st.lists(st.booleans(), min_size=2, max_size=2), delay=DELAYS
     )
     def work(self, name: str, group: str, acks: list[bool], delay: int) -> None:
-        """A member as it should be: takes some and settles them."""
+        """Lease messages and settle them."""
         taken = len(self.old_leases)
         self.lease(name, group, "h1", len(acks))
         for (box, lease_id), ack in zip(self.old_leases[taken:], acks, strict=False):
@@ -340,7 +339,7 @@ class MailMachine(RuleBasedStateMachine):
 
     @rule(name=A_NAME, group=st.sampled_from(GROUPS))
     def give_back_for_later(self, name: str, group: str) -> None:
-        """And ask again before it is later."""
+        """Nack with a delay, then lease again before it elapses."""
         taken = len(self.old_leases)
         self.lease(name, group, "h1", 2)
         for box, lease_id in self.old_leases[taken:]:
@@ -349,7 +348,7 @@ class MailMachine(RuleBasedStateMachine):
 
     @rule(name=A_NAME)
     def both_groups_are_done(self, name: str) -> None:
-        """Everything that can be handed out is acknowledged by all groups."""
+        """Lease and acknowledge messages in both groups."""
         for group in GROUPS:
             self.work(name, group, [True, True, True], 0)
 
@@ -377,7 +376,7 @@ class MailMachine(RuleBasedStateMachine):
     def member_dies(self, holder: str) -> None:
         self.mail.store.queue_groups.release_holder(holder)
         for name in NAMES:
-            # Of a mailbox that has just expired nobody sees what becomes of it.
+            # Changes to an expired mailbox are not observable.
             box = self.boxes.get(name)
             for group in [] if box is None else box.groups.values():
                 for seq, lease in list(group.leases.items()):
@@ -433,7 +432,7 @@ class MailMachine(RuleBasedStateMachine):
             had = had.advance(each)
         self.had[box.id] = (had, seen)
 
-    # --- what is always so ---
+    # Invariant checks
 
     @invariant()
     def the_same_is_seen_everywhere(self) -> None:
@@ -455,7 +454,7 @@ class MailMachine(RuleBasedStateMachine):
         self.mail.audit()
 
 
-def test_any_order_of_things_in_mailboxes(sqlite_template: Path) -> None:
+def test_mailboxes_match_model(sqlite_template: Path) -> None:
     machine = type("OneMail", (MailMachine,), {"template": sqlite_template})
     run_state_machine_as_test(
         machine,

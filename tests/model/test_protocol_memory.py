@@ -13,7 +13,7 @@ from oah.adapters.embedded.memory import start_memory
 from oah.adapters.redis.factory import open_broker
 from oah.adapters.sql.store import open_store
 from tests.model.machine import Protocol
-from tests.model.stores import RedisBehind, SqliteBehind
+from tests.model.stores import RawRedis, RawSqlite
 from tests.model.world import World
 
 
@@ -28,7 +28,7 @@ def _template() -> Path:
 
 
 class OnMemory(Protocol):
-    """One file and one in-process server an example."""
+    """Uses a new SQLite file and in-process Redis for each example."""
 
     def make(self) -> World:
         self.folder = Path(tempfile.mkdtemp(prefix="oah-model-"))
@@ -38,7 +38,7 @@ class OnMemory(Protocol):
         self.store = open_store(f"sqlite:///{path}")
         self.broker = open_broker("memory://", server=server)
         client = fakeredis.FakeRedis(server=server.settings["server"])
-        return World(self.store, self.broker, SqliteBehind(path), RedisBehind(client))
+        return World(self.store, self.broker, RawSqlite(path), RawRedis(client))
 
     def close(self) -> None:
         self.broker.close()

@@ -1,4 +1,4 @@
-"""The same random lives on PostgreSQL and Valkey: fewer, because every step is a real round trip and a real commit."""
+"""Run the protocol state machine on PostgreSQL and Valkey, with fewer examples because steps are slower."""
 
 import os
 from contextlib import closing
@@ -9,7 +9,7 @@ from hypothesis.stateful import run_state_machine_as_test
 
 from oah.adapters.sql.store import open_store
 from tests.model.machine import Protocol
-from tests.model.stores import PostgresBehind, RedisBehind
+from tests.model.stores import RawPostgres, RawRedis
 from tests.model.world import World
 from tests.support.servers_redis import RealServer
 from tests.support.servers_sql import PostgresServer
@@ -32,7 +32,7 @@ def test_the_protocol_on_servers(valkey_server: RealServer, postgres_server: Pos
             def make(self) -> World:
                 valkey_server.reset()
                 behind.execute(f"TRUNCATE {TABLES}")
-                return World(store, broker, PostgresBehind(behind), RedisBehind(valkey_server.client()))
+                return World(store, broker, RawPostgres(behind), RawRedis(valkey_server.client()))
 
         run_state_machine_as_test(  # type: ignore[no-untyped-call]
             OnServers,

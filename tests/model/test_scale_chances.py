@@ -1,6 +1,8 @@
-"""Scaling while everything happens by chance: leaders die between any two writes or act at once, targets refuse,
-workers crash, fall silent and come back, claims are late, operators cordon, load comes and goes. Nobody who works is
-ever ended; and once it is quiet the pool has its size, nothing is left open, and only an operator's cordons stand."""
+"""Test scaling under random leader crashes, competing leaders, worker failures, cordons and load.
+
+No busy worker may be stopped. Once faults end, the pool reaches its size with no open decision and only operator
+cordons.
+"""
 
 from __future__ import annotations
 
@@ -25,14 +27,14 @@ RULES = Rules(
 )  # fmt: skip
 
 
-class Died(BaseException):
-    """A process that ends where it stands."""
+class SimulatedCrash(BaseException):
+    """Abrupt exit of a leader process."""
 
 
-class Deadly:
-    """Calls after or before which the caller may die."""
+class CrashInjector:
+    """Wrapper that may crash the caller before or after a write."""
 
-    def __init__(self, inner: Any, chances: Chances) -> None:
+    def __init__(self, inner: Any, chances: RandomScenario) -> None:
         self._inner, self._chances = inner, chances
 
     def __getattr__(self, name: str) -> Any:
@@ -51,8 +53,8 @@ class Deadly:
         return call
 
 
-class Chances:
-    """One course of events."""
+class RandomScenario:
+    """A seeded sequence of random events."""
 
     def __init__(self, world: ScaleWorld, seed: int) -> None:
         self.world = world
@@ -61,21 +63,21 @@ class Chances:
         self.rules = RULES
         self.cordoned: set[str] = set()
         self.leaders: list[Autoscaler] = []
-        self.real, world.store = world.store, Deadly(world.store, self)
+        self.real, world.store = world.store, CrashInjector(world.store, self)
 
     def may_die(self) -> None:
         if self.chance.random() < self.deadly:
-            raise Died
+            raise SimulatedCrash
 
     def leader(self) -> Autoscaler:
-        return self.world.leader(self.rules, f"l{self.chance.random()}", target=Deadly(self.world.target, self))
+        return self.world.leader(self.rules, f"l{self.chance.random()}", target=CrashInjector(self.world.target, self))
 
     def lead(self) -> None:
-        """Whoever believes to lead does a pass, in any order."""
+        """Run one pass of every leader, in random order."""
         for leader in self.chance.sample(self.leaders, len(self.leaders)):
             try:
                 leader()
-            except Died:
+            except SimulatedCrash:
                 self.leaders.remove(leader)
             except Unavailable:
                 pass
@@ -85,7 +87,7 @@ class Chances:
             self.leaders.pop()
 
     def work(self) -> None:
-        """Runs end, workers claim: those that were cordoned a moment ago may have a claim under way."""
+        """Finish and claim runs. A newly cordoned worker may still have a claim in flight."""
         world, chance = self.world, self.chance
         before = {unit.name: unit.cordoned for unit in world.units.values()}
         world.tick(chance.choice((0.5, 1.0, 1.0, 5.0)))
@@ -122,7 +124,7 @@ class Chances:
         world.sure = chance.random() > 0.1 and sum(unit.silent for unit in world.units.values()) * 3 < len(world.units)
 
     def calm(self) -> None:
-        """Nothing happens any more, what was asked for is worked off, and the pool shall be no smaller than now."""
+        """Stop faults, raise the minimum size to 8 and finish the backlog."""
         world = self.world
         self.deadly, world.target.fails, world.sure = 0.0, None, True
         world.target.quota = 1000
@@ -142,10 +144,10 @@ class Chances:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_whatever_happens_nobody_who_works_is_ended(tmp_path: Path, sqlite_template: Path, seed: int) -> None:
+def test_random_faults_never_stop_busy_worker(tmp_path: Path, sqlite_template: Path, seed: int) -> None:
     world = ScaleWorld(Path(shutil.copy(sqlite_template, tmp_path)), slots=2)
     world.have(busy=3, idle=2)
-    course = Chances(world, seed)
+    course = RandomScenario(world, seed)
     course.deadly = 0.05
     for _ in range(STEPS):
         course.happen()

@@ -1,5 +1,4 @@
-"""The controller itself, with its rows in a real database, under simulated load: pods that take 45 s to start, runs of
-any length, leaders that die in the middle of things, a registry that goes blind. Nobody's work is interrupted."""
+"""Test the real scaler and database under simulated load, leader crashes and registry outages."""
 
 from __future__ import annotations
 
@@ -29,7 +28,7 @@ def world(tmp_path: Path, sqlite_template: Path) -> Iterator[ScaleWorld]:
 
 
 class Load:
-    """Sessions that want a run, always the next when one ends."""
+    """Closed-loop load: each session submits a new run when its last one ends."""
 
     def __init__(
         self, world: ScaleWorld, sessions: Callable[[float], float], *, run: float = 30, seed: int = 1
@@ -47,7 +46,7 @@ class Load:
         return self._world.clock.seconds - self._begin
 
     def work(self) -> None:
-        """What ends has ended, what can be claimed is claimed by whoever has most room."""
+        """Finish due runs and assign waiting ones to the least busy workers."""
         now = self._world.clock.seconds
         while self._ends and self._ends[0][0] <= now:
             heapq.heappop(self._ends)[2].busy -= 1
@@ -69,7 +68,7 @@ class Load:
 
 
 def changes(world: ScaleWorld) -> list[tuple[int, int]]:
-    """What was decided and done, from the rows."""
+    """Return the recorded size changes as (from, to) pairs."""
     rows = [
         each
         for each in world.decisions()
@@ -78,18 +77,18 @@ def changes(world: ScaleWorld) -> list[tuple[int, int]]:
     return [(int(each.inputs["staying"]), each.desired) for each in rows if each.inputs["staying"] != each.desired]
 
 
-def test_a_step_with_leaders_that_die_and_a_registry_that_goes_blind(world: ScaleWorld) -> None:
-    rules = replace(PODS, down_window=24)  # two minutes: the shrinks, too, fall into what is simulated
+def test_step_load_survives_leader_and_registry_failures(world: ScaleWorld) -> None:
+    rules = replace(PODS, down_window=24)  # Two minutes, so that scale-downs fit in the simulation.
     load, chance = Load(world, step), random.Random(3)
     leader, leaders = world.leader(rules, holder="leader 1"), 1
     sizes: dict[float, int] = {}
     while load.at < 1_860:
         world.sure = not (300 <= load.at < 360 or 800 <= load.at < 815)
         load.work()
-        if chance.random() < 0.02:  # once in four minutes, in the midst of whatever there is
+        if chance.random() < 0.02:  # About once every four minutes.
             leaders += 1
             leader = world.leader(rules, holder=f"leader {leaders}")
-        if not 640 <= load.at < 700:  # for a minute there is none at all
+        if not 640 <= load.at < 700:  # No leader for one minute.
             leader()
         sizes[load.at] = world.target.size
         world.tick(TICK)
@@ -104,8 +103,8 @@ def test_a_step_with_leaders_that_die_and_a_registry_that_goes_blind(world: Scal
     assert sum(a != b for a, b in pairwise(ups)) == 2  # up, down, up
 
 
-def test_what_comes_back_in_the_middle_of_a_shrink_takes_back_who_was_going(world: ScaleWorld) -> None:
-    """100 sessions, then 20, and 100 again while those that are to go still work: hardly a pod is started anew."""
+def test_returning_load_reuses_draining_workers(world: ScaleWorld) -> None:
+    """Load drops from 100 sessions to 20 and returns while workers are still draining."""
     rules = replace(PODS, down_window=3, down_cooldown=timedelta(seconds=10))
     load = Load(world, lambda at: 20.0 if 200 <= at < 300 else 100.0, run=120)
     leader, going = world.leader(rules), 0
@@ -119,5 +118,5 @@ def test_what_comes_back_in_the_middle_of_a_shrink_takes_back_who_was_going(worl
     assert going >= 5
     assert (world.target.size, world.going()) == (25, set())
     assert not any(unit.cordoned for unit in world.units.values())
-    assert world.target._numbers == 25 + len(world.ended)  # who was going stayed: only who had gone was replaced
+    assert world.target._numbers == 25 + len(world.ended)  # Only stopped workers were replaced.
     assert len(world.ended) <= 20 - going

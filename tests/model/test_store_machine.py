@@ -1,7 +1,7 @@
-"""A small model of the store beside the real one: every step of any order keeps I2, I3 and I4.
+"""Compare the store with a reference model under random operations.
 
-The model knows a session as a list of places, a run as its status, and who holds what; it is written from the words of
-the protocol, not from the statements.
+Checks fencing, start order and that a session has at most one active run. The model follows the protocol, independently
+of the SQL.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from oah.ports.store.protocol import (
     SessionSuspect,
     StartedRun,
 )
-from tests.support.store_driver import EPOCH, Clerk, accepted, fence_of
+from tests.support.store_driver import EPOCH, StoreDriver, accepted, fence_of
 
 SESSIONS = ["s1", "s2"]
 CLASSES = [RunClass.INTERACTIVE, RunClass.SUBAGENT, RunClass.BACKGROUND]
@@ -76,7 +76,7 @@ class ModelRun:
 
 @dataclass
 class ModelSession:
-    """A session: its runs, who owns it, how often its owner was marked, and its holds."""
+    """A modelled session with its runs, owner and holds."""
 
     runs: list[ModelRun] = field(default_factory=list)
     owner: str | None = None
@@ -117,7 +117,7 @@ class ModelSession:
 
 
 class StoreMachine(RuleBasedStateMachine):
-    """Random lives of two sessions."""
+    """State machine over two sessions."""
 
     template: Path
 
@@ -127,7 +127,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.directory = Path(tempfile.mkdtemp(prefix="oah-model-", dir=shared))
         shutil.copy(self.template, self.directory / "oah.db")
         url = f"sqlite:///{self.directory / 'oah.db'}"
-        self.clerk = Clerk(open_store(url), url)
+        self.clerk = StoreDriver(open_store(url), url)
         self.model = {name: ModelSession() for name in SESSIONS}
         self.by_id: dict[str, ModelRun] = {}
         self.runs: list[str] = []
@@ -156,7 +156,7 @@ class StoreMachine(RuleBasedStateMachine):
     def step(
         self, what: str, name: str, which: int, yes: bool, seldom: bool, run_class: RunClass, action: RecoveryAction
     ) -> None:
-        """One rule for all: the kinds of steps stay mixed in every example. ``which`` prefers what is recent."""
+        """Run one operation. A single rule keeps operations mixed in every example. `which` favours recent items."""
         run_id = self.runs[-1 - which * which] if which * which < len(self.runs) else self.runs[0]
         fence = self.fences[-1 - which] if which < len(self.fences) else None
         owner = self.owners[-1 - which] if which < len(self.owners) else None
@@ -234,7 +234,7 @@ class StoreMachine(RuleBasedStateMachine):
             self.fences.append(fence_of(reply))
 
     def fence_holds(self, fence: RunFence) -> ModelRun | None:
-        """I3."""
+        """Return the run if it is active and matches the fence."""
         run = self.by_id[fence.run_id]
         same = (run.attempt, run.token) == (fence.attempt, fence.token)
         return run if same and run.status.active else None
@@ -393,7 +393,7 @@ class StoreMachine(RuleBasedStateMachine):
 
 def test_any_order_of_steps_keeps_the_invariants(sqlite_template: Path) -> None:
     StoreMachine.template = sqlite_template
-    # Without shrinking: it takes longer than a test may. The steps of the failure are printed in any case.
+    # Shrinking would exceed the test timeout. The failing steps are still printed.
     chosen = settings(
         max_examples=60,
         stateful_step_count=40,

@@ -1,8 +1,7 @@
-"""A whole deployment in one thread: simulated workers, two leaders, a clock that the test moves, stores that lie.
+"""Single-threaded deployment simulation with two workers, two real leaders and a controlled clock.
 
-Workers follow the rules of the protocol with the product's services and keep their own deadlines; what lives on them is
-a flag that the deadman takes down. Leaders are the product's. Replies get lost after the call was executed, or calls
-before it; whatever happens between two calls of a leader can be put there by a test.
+Workers use the real services and track their own deadlines. An agent is a flag that the deadman clears. Tests can drop
+calls or replies and run code between two leader calls.
 """
 
 from __future__ import annotations
@@ -62,16 +61,15 @@ from tests.support.store_doubles import intercept
 
 LANE = Lane("default", "shell")
 SECOND = timedelta(seconds=10)
-"""What the world calls a second, in the time of servers: what a busy machine takes between two steps is little
-beside it."""
+"""Server time per simulated second, large enough to make real delays negligible."""
 LEASE = 6 * SECOND
 BACKOFF = 3 * SECOND
 MAX_RETRIES = 2
 GONE = (Unavailable, LeaseError)
 
 
-class Lying:
-    """A port whose calls can fail before or after they were executed, or be preceded by something else."""
+class FaultyPort:
+    """Port wrapper that can fail a call, drop its reply or run a callback first."""
 
     def __init__(self, inner: Any, world: World) -> None:
         self._inner = inner
@@ -83,11 +81,11 @@ class Lying:
         """Seconds that this server's clock has jumped."""
 
     def now(self) -> float:
-        """The servers' clocks go with the world's."""
+        """Return the server time plus the simulated offsets."""
         return float(self._call("now", self._inner.now)) + self._world.shift + self.step
 
     def heal(self) -> None:
-        """No more lies."""
+        """Clear all injected faults."""
         self.before.clear()
         self.fails.clear()
         self.loses.clear()
@@ -111,7 +109,10 @@ class Lying:
 
 @dataclass
 class Entry:
-    """A session of a worker. ``confirmed``: when the later confirmation was sent. ``agent``: its tree lives."""
+    """A worker's session.
+
+    `confirmed` is the send time of the latest lease confirmation, and `agent` is whether its agent is alive.
+    """
 
     claimed: ClaimedSession
     confirmed: float
@@ -122,7 +123,7 @@ class Entry:
 
 @dataclass
 class SimWorker:
-    """One incarnation."""
+    """A simulated worker process."""
 
     world: World
     name: str
@@ -143,7 +144,7 @@ class SimWorker:
         self._settle = SettleRuns(*parts)
 
     def claim(self, *, want: int = 2, lost: bool = False) -> None:
-        """Ask, or ask again what was never answered."""
+        """Claim sessions, or repeat an unanswered claim."""
         world = self.world
         if self.pending is None:
             self.counter += 1
@@ -170,7 +171,7 @@ class SimWorker:
                 self.entries[claimed.session_id] = Entry(claimed, sent)
 
     def start(self, *, in_doubt: bool = False) -> None:
-        """Start what is claimed and not too late; the rest goes back."""
+        """Start claimed sessions and release those past their deadline."""
         now = self.world.clock.boottime()
         waiting = [e for e in self.entries.values() if e.phase in ("claimed", "called")]
         late = [e for e in waiting if now >= e.confirmed + self.world.deadman_after]
@@ -208,7 +209,7 @@ class SimWorker:
         free_lost: bool = False,
         in_doubt: bool = False,
     ) -> None:
-        """The agent's turn is over. ``fails``: and is retried as long as the rules allow."""
+        """End the agent's turn. With `fails`, report a failure and request a retry."""
         entry = self.entries[session]
         assert entry.fence is not None
         entry.agent = entry.agent and park
@@ -233,7 +234,7 @@ class SimWorker:
                 self._settle.place([SettledSession(session, entry.claimed.token, after, parked=park)])
 
     def release(self, session: SessionId) -> None:
-        """Drain: the tree is killed and verified, the run goes back."""
+        """Stop the agent and requeue its run, as in a drain."""
         entry = self.entries[session]
         assert entry.fence is not None
         self._drop(entry)
@@ -243,7 +244,7 @@ class SimWorker:
                 self._settle.place([SettledSession(session, entry.claimed.token, after)])
 
     def end_parked(self, session: SessionId) -> None:
-        """A warm agent is ended: the row goes once the tree is empty."""
+        """Stop a warm agent, then delete its owner row."""
         entry = self.entries[session]
         self._drop(entry)
         after = self.world.store.attempts.drop_owner(self.id, [(session, entry.claimed.token)])[0]
@@ -252,7 +253,7 @@ class SimWorker:
                 self._settle.place([SettledSession(session, entry.claimed.token, after)])
 
     def renew(self, *, lost: bool = False) -> None:
-        """The Redis witness. What it calls lost, the mark decides."""
+        """Renew leases in Redis. Leases reported lost are checked against SQL."""
         table = [HeldLease(s, e.claimed.token) for s, e in self.entries.items()]
         pending = [self.pending.request] if self.pending is not None else []
         sent = self.world.clock.boottime()
@@ -290,7 +291,7 @@ class SimWorker:
         self.mark(only=[s for s in sessions if s in self.entries], restore=True)
 
     def mark(self, *, lost: bool = False, only: list[SessionId] | None = None, restore: bool = False) -> None:
-        """The SQL witness: a write. A row that is not there any more is a loss."""
+        """Confirm leases in SQL and drop sessions whose owner row is gone."""
         marked = {
             s: e
             for s, e in self.entries.items()
@@ -326,14 +327,14 @@ class SimWorker:
                 self.world.broker.restore(self.epochs.current(), restores)
 
     def deadman(self) -> None:
-        """The host: a tree whose deadline has come is dead, and its worker knows."""
+        """Kill agents whose deadline has passed, as the PTY host would."""
         now = self.world.clock.boottime()
         for entry in list(self.entries.values()):
             if entry.agent and now >= entry.confirmed + self.world.deadman_after:
                 self._drop(entry)
 
     def living(self) -> list[SessionId]:
-        """Sessions whose tree lives here."""
+        """Return the sessions with a live agent on this worker."""
         return [session for session, entry in self.entries.items() if entry.agent]
 
     def _drop(self, entry: Entry) -> None:
@@ -342,7 +343,7 @@ class SimWorker:
 
     @contextlib.contextmanager
     def _epoch(self) -> Iterator[None]:
-        """`EPOCH` is neither a confirmation nor a loss; the id is read again."""
+        """Suppress store errors and refresh the epoch on a mismatch, which neither confirms nor loses a lease."""
         try:
             yield
         except GONE as error:
@@ -352,7 +353,7 @@ class SimWorker:
 
 
 class WorldClock:
-    """Real time, plus what the test has let pass."""
+    """Real time plus the simulated offset."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -368,17 +369,17 @@ class WorldClock:
 
 @dataclass
 class Leader:
-    """A controller's services, between stores that lie to it."""
+    """A controller's services with fault-injecting ports."""
 
-    store: Lying
-    broker: Lying
+    store: FaultyPort
+    broker: FaultyPort
     epochs: EpochTracker
     services: LeaderServices
     rota: PeriodicRunner
 
 
 class _Overrides(Mapping[str, recovery.Override]):
-    """Strategies as overrides, as they stand when they are asked for."""
+    """Live view of strategies as recovery overrides."""
 
     def __init__(self, strategies: Mapping[str, recovery.Strategy]) -> None:
         self._strategies = strategies
@@ -394,7 +395,7 @@ class _Overrides(Mapping[str, recovery.Override]):
 
 
 class World:
-    """Stores, sessions, workers, leaders."""
+    """A simulated deployment of stores, sessions, workers and leaders."""
 
     def __init__(
         self,
@@ -421,7 +422,7 @@ class World:
         self.workers = {name: SimWorker(self, name) for name in ("w1", "w2")}
         rules = recovery.Rules(strategy, max_attempts)
         self.profiles: dict[str, recovery.Strategy] = {}
-        """What profiles say about recovery, as far as leaders and starting workers know them."""
+        """Recovery strategies by profile."""
         self.leaders = [self._leader(f"leader-{n}", rules) for n in range(2)]
         self.snapshots: list[tuple[Any, float]] = []
 
@@ -429,11 +430,11 @@ class World:
         return seconds * self.second // timedelta(milliseconds=1)
 
     def keeper(self) -> EpochTracker:
-        """A process's own belief."""
+        """Create a per-process epoch tracker."""
         return EpochTracker(self.store.recovery, self.broker, self.ids, NullTelemetry())
 
     def _leader(self, holder: str, rules: recovery.Rules) -> Leader:
-        store, broker = Lying(self.store, self), Lying(self.broker, self)
+        store, broker = FaultyPort(self.store, self), FaultyPort(self.broker, self)
         epochs = EpochTracker(store.recovery, broker, self.ids, NullTelemetry())  # type: ignore[arg-type]
         context = ControllerContext(
             store=store,  # type: ignore[arg-type]
@@ -456,13 +457,13 @@ class World:
         return Leader(store, broker, epochs, services, services.create_periodic_runner(context))
 
     def open_session(self, session: SessionId, lane: Lane = LANE) -> None:
-        """One more."""
+        """Create a session."""
         self.store.sessions.create_session(
             Session(session, DEFAULT_WORKSPACE, lane, SessionState.OPEN, datetime.now(UTC))
         )
 
     def advance(self, seconds: float) -> None:
-        """Time passes for everybody, in steps finer than the deadman's margin. `seconds` are the world's."""
+        """Advance by simulated seconds and run each worker's deadman."""
         ms = self._ms(seconds)
         self.redis.age(ms)
         self.sql.age(ms)
@@ -471,7 +472,7 @@ class World:
             worker.deadman()
 
     def pass_waits(self, seconds: float) -> None:
-        """What waits for a moment has waited so long (the world's seconds); for leases and marks no time has passed."""
+        """Advance due times and holds by simulated seconds, leaving leases and marks unchanged."""
         self.redis.age_waits(self._ms(seconds))
         self.sql.age_waits(self._ms(seconds))
 
@@ -484,7 +485,7 @@ class World:
         order: OrderMode = OrderMode.STRICT,
         deadline_at: datetime | None = None,
     ) -> AcceptedRun:
-        """Accepted is committed; hearing may be lost."""
+        """Commit a run. Unless `heard` is false, also enqueue it in Redis."""
         run = NewRun(
             RunId(self.ids.new("run")),
             DEFAULT_WORKSPACE,
@@ -503,7 +504,7 @@ class World:
         return accepted
 
     def first_eligible(self, session: SessionId) -> RunId | None:
-        """Which run must start next, read in SQL."""
+        """Return the run that must start next according to SQL."""
         rows = self.sql.rows(
             f"SELECT id FROM runs WHERE session_id = '{session}'"
             " AND status = 'queued' AND NOT deferred ORDER BY position"
@@ -511,11 +512,11 @@ class World:
         return rows[0][0] if rows else None
 
     def held(self, session: SessionId) -> bool:
-        """Whether SQL holds it."""
+        """Return whether the session is held in SQL."""
         return bool(self.sql.rows(f"SELECT held FROM sessions WHERE id = '{session}'")[0][0])
 
     def kill(self, name: str, *, known_dead: bool = False) -> None:
-        """SIGKILL: the host kills the trees; the same name starts again, and may know that it has swept."""
+        """Kill and restart a worker. With `known_dead`, recover its sessions immediately."""
         before = self.workers[name]
         self.workers[name] = SimWorker(self, name)
         before.entries.clear()
@@ -524,7 +525,7 @@ class World:
                 self.leaders[0].services.recover.recover_dead_workers([before.id], by=self.workers[name].id)
 
     def lead(self, number: int, *duties: str) -> None:
-        """One pass of a leader; what a store's absence ends is left to the next one."""
+        """Run one leader pass. Duties that fail on a store outage are left for the next."""
         leader = self.leaders[number]
         for duty in duties or ("epoch", "sweep", "audit", "look_again", "reconcile", "relay", "promote"):
             try:
@@ -561,23 +562,23 @@ class World:
                 services.expire(epoch)
 
     def flush(self) -> None:
-        """Everything in Redis is gone."""
+        """Flush Redis."""
         self.redis.flush()
 
     def remember(self) -> None:
-        """A snapshot on the server's disk."""
+        """Take a Redis snapshot."""
         self.snapshots = [(self.redis.snapshot(), self.shift)]
 
     def bring_back(self) -> None:
-        """The server restarts from it: right epoch, yesterday's queues."""
+        """Restore the Redis snapshot with its stale queues."""
         content, at = self.snapshots[0]
         self.redis.bring_back(content)
         self.redis.age(int((self.shift - at) * 1000))
 
-    # --- what must hold ---
+    # Invariant checks
 
     def check(self) -> None:
-        """After every step."""
+        """Assert the invariants that hold after every step."""
         self._check_runs()
         self._check_agents()
         audit(self.redis.client)
@@ -602,7 +603,7 @@ class World:
         assert len(living) == len(set(living)), "I5: two trees of one session live"
 
     def check_places(self) -> None:
-        """I11, once a lap of reconcile has gone over everything."""
+        """Assert that Redis session states match SQL after a full reconciliation."""
         epoch = self.leaders[0].epochs.refresh()
         queued = {each.session_id: each for each in self.store.queues.get_queued_sessions(self.sessions, epoch)}
         owners = {row.session_id: row for row in self.store.owners.get_owners(self.sessions)}
@@ -618,6 +619,6 @@ class World:
                 assert lease.place in fine | {Placement.LEASED, Placement.PARKED}, (session, lease, queued[session])
 
     def _check_hold(self, session: SessionId, lease: LeaseView, queued: QueuedSession | None) -> None:
-        """The end of a hold is known in Redis also while the session is parked."""
+        """Assert that Redis tracks the hold of a parked session."""
         if lease.place is Placement.PARKED and queued is not None and queued.holds and queued.ready_class is not None:
             assert self.redis.client.zscore(keys.HELD.build(), session) is not None, (session, lease, queued)

@@ -1,6 +1,6 @@
-"""What tests share: waiting for a condition with a deadline, and the servers they run against.
+"""Shared test helpers for starting servers and waiting for conditions.
 
-No test sleeps to let something happen; it waits here, and fails with what it was waiting for.
+Tests poll with `eventually` instead of sleeping, so a timeout names the unmet condition.
 """
 
 from tests.support.waiting import eventually

@@ -1,4 +1,4 @@
-"""Short words for tests about messages for agents, in front of the clerk of the store."""
+"""Test helpers for agent messages, built on the store driver."""
 
 from __future__ import annotations
 
@@ -16,33 +16,33 @@ from oah.errors import RequestError
 from oah.ports.store.agent_messages import AgentMessageSweepResult, InjectionReport, MessageFilter
 from oah.ports.store.mailboxes import AgentDeliveryOptions, NewMessage, SendReceipt
 from oah.ports.store.protocol import RunFence, RunTransitionResult, Settlement
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 HOUR = timedelta(hours=1)
 NOW = Rules(pause=timedelta(0), failures=3)
 
 
 class AgentMail:
-    """One session, its messages, and an attempt that delivers them."""
+    """Driver that sends messages to one session and simulates their delivery."""
 
-    def __init__(self, clerk: Clerk, session: str) -> None:
+    def __init__(self, clerk: StoreDriver, session: str) -> None:
         self.clerk = clerk
         self.store = clerk.store
         self.session = SessionId(session)
         self._ids = count(1)
 
     def eager(self) -> AgentMail:
-        """Messages start its agent."""
+        """Let incoming messages start the session's agent."""
         self.store.sessions.update_session(self.session, None, {"wake": WakeMode.EAGER.value})
         return self
 
     def resumable(self) -> AgentMail:
-        """Its conversation has a name."""
+        """Set a conversation reference so that the session can be resumed."""
         self.store.sessions.update_session(self.session, None, {"session_ref": "ref-1"})
         return self
 
     def send(self, *texts: str, **more: Any) -> list[SendReceipt]:
-        """Send, each accepted."""
+        """Send messages and assert that all are accepted."""
         answers = self.try_send(*texts, **more)
         sent = [each for each in answers if isinstance(each, SendReceipt)]
         assert len(sent) == len(answers), answers
@@ -82,37 +82,37 @@ class AgentMail:
         return begun.run, fence_of(begun)
 
     def start_parked(self) -> tuple[Run, RunFence]:
-        """The owner of a warm agent starts the next run."""
+        """Start the next run as the owner of the warm agent."""
         owner = self.clerk.owner(self.session)
         begun = self.clerk.start(self.session, owner.token, worker=owner.worker_id)
         return begun.run, fence_of(begun)
 
     def nothing_to_start(self) -> bool:
-        """No run is eligible."""
+        """Try to start a run and return whether none was eligible."""
         return type(self.clerk.try_start(self.clerk.claim(self.session))[0]).__name__ == "NothingEligible"
 
     def take(self, fence: RunFence, *, most: int = 5) -> AgentMessage | None:
-        """The next one."""
+        """Take the next message, if any."""
         taken = self.store.agent_messages.take_messages(fence, limit=1, most_attempts=most).messages
         return taken[0] if taken else None
 
     def taken(self, fence: RunFence, *, most: int = 5) -> AgentMessage:
-        """The next one, which there is."""
+        """Take the next message, which must exist."""
         message = self.take(fence, most=most)
         assert message is not None
         return message
 
     def over(self, fence: RunFence, message: AgentMessage, outcome: str = "confirmed") -> MessageState:
-        """Its turn has ended."""
+        """Report that the message's turn has ended."""
         return self.done(fence, message, outcome, turn_over=True)
 
     def done(self, fence: RunFence, message: AgentMessage, outcome: str = "confirmed", **more: Any) -> MessageState:
-        """What became of it."""
+        """Report a delivery outcome and return the message's new state."""
         done = InjectionReport(message_id=message.message_id, delivery_id=message.delivery_id, outcome=outcome, **more)
         return self.store.agent_messages.record_injections(fence, [done]).states[0]
 
     def deliver_all(self, fence: RunFence) -> list[str]:
-        """As a worker does: one after the other; their texts."""
+        """Deliver and acknowledge all messages in order. Return their texts."""
         texts = []
         while (message := self.take(fence)) is not None:
             texts.append(message.payload.decode())
@@ -128,46 +128,46 @@ class AgentMail:
         return self.store.attempts.settle([Settlement(fence, outcome, keep_owner=keep)])[0]
 
     def talked(self, *, keep: bool = False) -> None:
-        """There was a conversation."""
+        """Complete one run so that the session has a conversation."""
         self.clerk.submit(self.session)
         _, fence = self.start()
         self.end(fence, keep=keep)
 
     def sweep(self, rules: Rules = NOW) -> AgentMessageSweepResult:
-        """One pass of the leader."""
+        """Run one message sweep."""
         return self.store.message_recovery.sweep_messages(rules)
 
     def states(self) -> list[str]:
-        """Of all messages, oldest first."""
+        """Return the states of all messages, oldest first."""
         return [each.state.value for each in self.all()]
 
     def all(self) -> Sequence[AgentMessage]:
-        """Oldest first."""
+        """Return all messages, oldest first."""
         found = self.store.agent_messages.list_agent_messages(MessageFilter(session_id=self.session, limit=1_000)).items
         return sorted(found, key=lambda message: message.seq or 0)
 
     def one(self, message_id: str) -> AgentMessage:
-        """With its content."""
+        """Return a message with its payload."""
         return self.store.agent_messages.get_agent_message(MessageId(message_id), None)
 
     def events(self, kind: str = "message.") -> list[str]:
-        """Types of its events."""
+        """Return the session's event types that start with `kind`."""
         return [each for each in self.clerk.events(self.session) if each.startswith(kind)]
 
     def expire(self, message_id: str) -> None:
-        """Its time is over."""
+        """Move the message's expiry into the past."""
         moment = "1" if self.clerk.url.startswith("sqlite") else "now() - interval '1 second'"
         for table, key in (("agent_messages", "message_id"), ("messages", "id")):
             self.clerk.behind.query(f"UPDATE {table} SET expires_at = {moment} WHERE {key} = ?", message_id)
 
     def older(self, message_id: str) -> None:
-        """It was sent two hours before."""
+        """Backdate the message by two hours."""
         sqlite = self.clerk.url.startswith("sqlite")
         moment = "created_at - 7200000000" if sqlite else "created_at - interval '2 hours'"
         self.clerk.behind.query(f"UPDATE agent_messages SET created_at = {moment} WHERE message_id = ?", message_id)
 
     def audit(self) -> None:
-        """The rows of runs are sound, and the count of unsettled messages is exact."""
+        """Assert the store invariants and the count of unsettled messages."""
         self.clerk.audit()
         [(counted, unsettled)] = self.clerk.behind.query(
             "SELECT unsettled, (SELECT count(*) FROM agent_messages WHERE session_id = s.id"

@@ -1,6 +1,6 @@
-"""A running API over real stores, and hands to do what a worker would.
+"""API fixtures with real stores and helpers that simulate a worker.
 
-`Deployment` serves on loopback with a real uvicorn. Its `store` and `broker` can be told to be away.
+`Deployment` runs uvicorn on loopback. Its `store` and `broker` can simulate outages.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ EPOCH = EpochId("epoch-1")
 WORKER = WorkerId("w1.0123456789abcdef0123456789abcdef")
 
 
-class Switched:
-    """A port that can be switched off: every call then raises Unavailable. `calls` names what was called."""
+class SwitchablePort:
+    """Port wrapper that records calls and raises `Unavailable` while switched off."""
 
     def __init__(self, inner: Any) -> None:
         self._inner = inner
@@ -77,7 +77,7 @@ class Switched:
 
 @dataclass
 class Deployment:
-    """One API process in this one."""
+    """An API server running inside the test process."""
 
     store: Any
     broker: Any
@@ -104,7 +104,7 @@ class Deployment:
         headers = {"authorization": f"Bearer {self.secrets[who]}"} if who else {}
         return httpx.Client(base_url=self.url, headers=headers, timeout=20, verify=False, **more)
 
-    # --- what a worker would do ---
+    # Simulated worker
 
     def start(self, session_id: str, token: str | None = None) -> StartedRun:
         """Start the session's first eligible run."""
@@ -172,13 +172,13 @@ SECRETS = {
     "operator": (DEFAULT_WORKSPACE, {Scope.OPERATE}),
     "foreigner": ("foreign", {Scope.OPERATE}),
 }
-"""Keys of every deployment besides `admin`: name → workspace and scopes."""
+"""Workspace and scopes of each non-admin API key, by name."""
 
 
 @contextmanager
 def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Deployment]:
-    """Serve for as long as the block lasts."""
-    store, switched = Switched(open_store(store_url)), Switched(broker)
+    """Run an API server for the duration of the block."""
+    store, switched = SwitchablePort(open_store(store_url)), SwitchablePort(broker)
     ids, clock = SystemIds(), SystemClock()
     telemetry = PrometheusTelemetry(process="test", version="1")
     assert store.recovery.mint_epoch(EPOCH, over=None)
@@ -249,7 +249,7 @@ def apis(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Deployment]
 
 @pytest.fixture(scope="module", params=["sqlite", "postgresql"])
 def shared_api(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
-    """One API for a module's tests that leave nothing behind which others would stumble over."""
+    """One API per module, for tests that do not interfere with each other."""
     tmp = tmp_path_factory.mktemp("shared-api")
     broker = FakeServer().broker()
     if request.param == "sqlite":
@@ -267,7 +267,7 @@ def shared_api(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
 
 
 def nothing() -> None:
-    """A file goes with its directory."""
+    """Do nothing: the SQLite file is removed with its directory."""
 
 
 @pytest.fixture

@@ -1,6 +1,7 @@
-"""A fleet of real processes on PostgreSQL and Valkey, agents that prove when they lived, and the facts afterwards.
+"""Harness for a fleet of real processes on PostgreSQL and Valkey.
 
-The facts are read from SQL and from the ledger directly, never asked of the processes that are being tried.
+Agents record their activity in a ledger. Checks read SQL and the ledger directly instead of trusting the processes
+under test.
 """
 
 from __future__ import annotations
@@ -35,16 +36,16 @@ Row = dict[str, Any]
 
 
 def ledger_line(seconds: float, *more: str) -> str:
-    """The ledger agent as a shell's line."""
+    """Build a shell command that runs the ledger agent."""
     return " ".join([LEDGER_AGENT, f"{seconds:g}", *more])
 
 
 def first_long(seconds: float, *more: str, then: float = 0.2) -> str:
-    """A shell's line: long at the first attempt, short at any further one."""
+    """Build a shell command that is slow on the first attempt and fast on later ones."""
     return f'if [ "$OAH_ATTEMPT" = 1 ]; then {ledger_line(seconds, *more)}; else {ledger_line(then)}; fi'
 
 
-class Arena:
+class FleetHarness:
     """One fleet with its stores and its ledger."""
 
     def __init__(self, fleet: Fleet, server: PostgresServer, database: str, redis: RealServer, ledger: Path) -> None:
@@ -61,16 +62,16 @@ class Arena:
     # --- work ---
 
     def session(self, agent: str = "shell", **more: Any) -> str:
-        """A new session whose agents write the ledger."""
+        """Create a session whose agents write to the ledger."""
         env = {"OAH_LEDGER": str(self.ledger), **more.pop("env", {})}
         return str(self.fleet.client.create_session(agent, env=env, **more)["id"])
 
     def submit(self, session: str, text: str, **more: Any) -> str:
-        """A new run."""
+        """Submit a run and return its ID."""
         return str(self.fleet.client.submit(session, text, **more)["id"])
 
     def submit_all(self, items: Sequence[tuple[str, str]]) -> list[str]:
-        """Many, (session, input) each, in order."""
+        """Submit (session, input) pairs in order."""
         ids: list[str] = []
         for begin in range(0, len(items), 1_000):
             part: list[Any] = [{"session_id": s, "input": text} for s, text in items[begin : begin + 1_000]]
@@ -78,7 +79,7 @@ class Arena:
         return ids
 
     def only(self, *names: str) -> None:
-        """Let these workers take runs, and no others that run now."""
+        """Uncordon the named workers and cordon all other live ones."""
         client = self.fleet.client
         workers = [each for each in client.workers() if self.fleet.pids.get(each["name"]) == each["pid"]]
         wrong = [each for each in workers if each["cordoned"] == (each["name"] in names)]
@@ -89,17 +90,17 @@ class Arena:
                 lambda each=each: client.worker(each["id"])["cordoned"] != each["cordoned"], within=15, what="told"
             )
 
-    # --- facts ---
+    # State queries
 
     def sql(self, statement: str, *arguments: Any) -> list[Row]:
-        """Rows of any query, positional arguments."""
+        """Run a query and return its rows."""
         return self._sql.execute(statement, arguments).fetchall()  # type: ignore[arg-type]
 
     def run(self, run_id: str) -> Row:
         return self.sql("SELECT * FROM runs WHERE id = %s", run_id)[0]
 
     def attempts(self, run_id: str) -> list[Row]:
-        """Why each was started, by whom, and how it ended."""
+        """Return the run's attempt rows in order."""
         return self.sql("SELECT * FROM run_attempts WHERE run_id = %s ORDER BY attempt", run_id)
 
     def events(self, run_id: str, kind: str | None = None) -> list[Row]:
@@ -110,7 +111,7 @@ class Arena:
         return self.sql("SELECT *, extract(epoch FROM clock_timestamp() - seen_at)::float8 AS age FROM session_owners")
 
     def lines(self, run_id: str, attempt: int | None = None) -> list[Line]:
-        """What its agents wrote."""
+        """Return the run's ledger lines."""
         return [
             line
             for line in read_ledger(self.ledger)
@@ -118,19 +119,19 @@ class Arena:
         ]
 
     def worker_of(self, run_id: str) -> str | None:
-        """The name of the process that runs it now."""
+        """Return the name of the worker executing the run."""
         worker_id = self.run(run_id)["worker_id"]
         return None if worker_id is None else self.fleet.worker_of(str(worker_id))
 
     def place(self, session: str) -> Row:
-        """What Redis holds of a session, {} when it is idle there."""
+        """Return the session's Redis hash, which is empty if it is idle."""
         found = self.redis.client().hgetall(f"oah:{{0}}:session:{session}")
         return {key.decode(): value.decode() for key, value in found.items()}
 
     # --- waiting ---
 
     def wait(self, check: Callable[[], Any], *runs: str, within: float, what: str) -> Any:
-        """`eventually`, with the stories of these runs in the failure."""
+        """Call `eventually`, adding diagnostics for `runs` on failure."""
         try:
             return eventually(check, within=within, every=0.05, what=what)
         except AssertionError as error:
@@ -138,12 +139,12 @@ class Arena:
             raise
 
     def wait_lives(self, run_id: str, attempt: int = 1, *, within: float = 30) -> str:
-        """Until an agent of it has written; the name of its worker."""
+        """Wait until the attempt writes to the ledger. Return its worker's name."""
         self.wait(lambda: self.lines(run_id, attempt), run_id, within=within, what=f"attempt {attempt} writes")
         return str(self.worker_of(run_id))
 
     def wait_done(self, *runs: str, within: float = 60) -> list[Row]:
-        """Until all are terminal; their rows in this order."""
+        """Wait until all runs are terminal. Return their rows in the given order."""
         rows: dict[str, Row] = {}
 
         def done() -> bool:
@@ -159,10 +160,10 @@ class Arena:
             raise
         return [rows[run] for run in runs]
 
-    # --- judgement ---
+    # Invariant checks
 
     def violations(self, *sessions: str) -> list[Violation]:
-        """What the judge says of these sessions (of all when none is named)."""
+        """Return ledger violations for the given sessions, or for all."""
         runs = self.sql("SELECT id, session_id, position, attempt, status, result, order_mode FROM runs")
         rows = [
             LedgerRun(
@@ -180,22 +181,24 @@ class Arena:
         return judge(lines, rows)
 
     def unexplained(self) -> list[str]:
-        """Second starts without a recorded reason, and recorded reasons that contradict each other. Nobody requeues
-        anything here, so that is no reason either."""
+        """List restarts with a missing or inconsistent reason.
+
+        These tests never requeue, so requeues are listed too.
+        """
         attempts = self.sql("SELECT * FROM run_attempts ORDER BY run_id, attempt")
         events = self.sql("SELECT run_id, attempt, type FROM run_events WHERE run_id IS NOT NULL")
         wrong = [*verdict.unexplained(attempts, events), *(row for row in attempts if row["reason"] == "requeued")]
         return [f"{row['run_id']}#{row['attempt']}: {row['reason']}" for row in wrong]
 
     def check(self, *sessions: str) -> None:
-        """No overlap, order kept, every second start explained, nobody left in charge of what is over."""
+        """Assert that agents never overlapped, order was kept and every restart has a reason."""
         found = self.violations(*sessions)
         assert not found, "\n".join([*map(str, found[:10]), self.story(*{v.detail.split("#")[0][4:] for v in found})])
         unexplained = self.unexplained()
         assert not unexplained, unexplained[:10]
 
     def story(self, *runs: str) -> str:
-        """All that is known of these runs, and the last lines of every process."""
+        """Format diagnostics for the runs, with the log tail of every process."""
         parts = []
         for run_id in runs:
             with contextlib.suppress(IndexError):
@@ -217,11 +220,13 @@ Own = dict[str, dict[str, str]]
 
 
 @contextlib.contextmanager
-def open_arena(
+def open_fleet_harness(
     server: PostgresServer, *, own: Callable[[Path, str, RealServer], Own] | None = None, **options: Any
-) -> Iterator[Arena]:
-    """Stores of its own and a fleet on them. ``own``: settings of single processes, made of a short directory, the
-    database's address and the running Redis."""
+) -> Iterator[FleetHarness]:
+    """Start a fleet on dedicated stores.
+
+    `own` builds per-process settings from the directory, the database URL and the Redis server.
+    """
     with contextlib.ExitStack() as stack:
         directory = Path(tempfile.mkdtemp(prefix="oah-a-", dir="/tmp"))
         stack.callback(shutil.rmtree, directory, ignore_errors=True)
@@ -237,18 +242,18 @@ def open_arena(
         fleet = stack.enter_context(
             Fleet(directory / "d", database_url=url, redis_url=redis.url, starter=warm(), **options)
         )
-        arena = Arena(fleet, server, database, redis, directory / "ledger")
+        arena = FleetHarness(fleet, server, database, redis, directory / "ledger")
         stack.callback(arena.close)
         yield arena
 
 
-# --- harm ----------------------------------------------------------------------------------------------------------
+# Fault injection
 
 
 class Killer:
-    """Harms processes of a fleet at random and undoes it with the next step. One seed, one story of choices.
+    """Seeded fault injector that sends SIGKILL to workers, PTY hosts and controllers.
 
-    SIGKILL of workers, PTY hosts and controllers; with ``stops`` also SIGSTOP of them, until the next step.
+    With `stops` it also uses SIGSTOP. Each step undoes the previous one.
     """
 
     def __init__(self, fleet: Fleet, seed: int, *, stops: bool = False) -> None:
@@ -260,20 +265,20 @@ class Killer:
         self._stopped: list[int] = []
 
     def step(self) -> str:
-        """One harm; what was harmed before is well again first."""
+        """Undo the previous fault and inject a new one."""
         self.revive()
         kind = self.chance.choices(("worker", "host", "controller"), weights=(4, 4, 1))[0]
         names = [
             each for each in self.fleet.pids if each.startswith("controller" if kind == "controller" else "worker")
         ]
         name, number = self.chance.choice(sorted(names)), self.chance.choice(self._signals)
-        with contextlib.suppress(OahError, ProcessLookupError):  # between two PTY hosts there is none
+        with contextlib.suppress(OahError, ProcessLookupError):  # The PTY host may be restarting.
             self._harm(name, number, self.fleet.host_pid(name) if kind == "host" else self.fleet.pids[name])
             self.harmed.append(f"{number.name} {kind if kind == 'host' else ''} {name}")
         return self.harmed[-1]
 
     def revive(self) -> None:
-        """Start what is dead, continue what was stopped."""
+        """Restart killed processes and resume stopped ones."""
         for pid in self._stopped:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGCONT)
@@ -292,7 +297,7 @@ class Killer:
 
 
 def writers(ledger: Path) -> list[int]:
-    """Living processes that are ledger agents of this ledger."""
+    """Return the PIDs of live agents that write to this ledger."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():

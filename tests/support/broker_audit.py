@@ -1,4 +1,4 @@
-"""What must be true of the broker's keys after every call: one place per session, and every index agrees with it."""
+"""Check the broker's invariants: each session has one state, and every index agrees with it."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ SHARD = keys.EPOCH.build().removesuffix("epoch")
 
 
 def shift_time(client: Any, ms: int, *, waits_only: bool = False) -> None:
-    """As if `ms` had passed: everything that is stamped lies that much earlier. `waits_only`: due times and ends of
-    holds, while leases stay as they are."""
+    """Backdate stored timestamps by `ms`.
+
+    With `waits_only`, leave leases unchanged and shift only due times and holds.
+    """
     waits = [keys.DUE.build(), keys.HELD.build(), keys.AFFINITY.build()]
     for key in waits if waits_only else [*waits, keys.LEASES.build(), *client.keys(SHARD + "ready:since:*")]:
         for member, score in client.zrange(key, 0, -1, withscores=True):
@@ -26,7 +28,7 @@ def shift_time(client: Any, ms: int, *, waits_only: bool = False) -> None:
 
 
 def sessions(client: Any) -> dict[str, dict[str, str]]:
-    """Session → its hash."""
+    """Return the Redis hashes by session ID."""
     found = {}
     for key in client.keys(SHARD + "session:*"):
         name = key.decode().removeprefix(SHARD + "session:")

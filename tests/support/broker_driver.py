@@ -1,4 +1,4 @@
-"""A short way to say what happens to sessions in the broker."""
+"""Test driver with shorthand for broker operations."""
 
 from __future__ import annotations
 
@@ -41,8 +41,8 @@ INTERACTIVE, BACKGROUND = ReadyClass.INTERACTIVE, ReadyClass.BACKGROUND
 S = SessionId("s")
 
 
-class Desk:
-    """One broker, its open epoch, and a plain client beside it."""
+class BrokerDriver:
+    """A broker with its open epoch and a raw Redis client."""
 
     def __init__(self, broker: Broker, epoch: EpochId, client: Any) -> None:
         self.broker, self.epoch, self.client = broker, epoch, client
@@ -92,7 +92,7 @@ class Desk:
         return self.broker.claim(self.epoch, asked)
 
     def take(self, session: str = S, worker: WorkerId = W1, *, ws: str = WS, lease: timedelta = LEASE) -> ClaimToken:
-        """Make it ready, claim it; its token."""
+        """Enqueue and claim a session. Return its claim token."""
         self.hear(session, ws=ws)
         reply = self.claim(worker, lease=lease)
         assert [claimed.session_id for claimed in reply.sessions] == [session]
@@ -145,7 +145,7 @@ class Desk:
 
 @pytest.fixture
 def desk(redis_server: Any, broker: Broker, epoch: EpochId) -> Any:
-    """On each kind of server; every test ends with the audit of all keys."""
-    found = Desk(broker, epoch, redis_server.client())
+    """A broker driver on each Redis backend. Invariants are checked at teardown."""
+    found = BrokerDriver(broker, epoch, redis_server.client())
     yield found
     found.audit()

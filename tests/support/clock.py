@@ -3,8 +3,8 @@
 from datetime import UTC, datetime
 
 
-class StillClock:
-    """Moves only when it is told to."""
+class ManualClock:
+    """Clock that advances only when `seconds` is changed."""
 
     def __init__(self) -> None:
         self.seconds = 1000.0

@@ -1,4 +1,4 @@
-"""Fixtures for tests with real processes: a short directory (Unix sockets lie below it) and fleets in it."""
+"""Fixtures for fleets of real processes, in directories short enough for Unix socket paths."""
 
 import shutil
 import tempfile
@@ -16,7 +16,7 @@ from tests.support.warm import warm
 
 @pytest.fixture
 def short_tmp() -> Iterator[Path]:
-    """A directory with a short path, gone afterwards together with the private server that lived in it."""
+    """A short temporary directory. Teardown also stops private servers inside it."""
     directory = Path(tempfile.mkdtemp(prefix="oah-t-", dir="/tmp"))
     yield directory
     for data_dir in (directory, *directory.glob("*")):
@@ -26,8 +26,7 @@ def short_tmp() -> Iterator[Path]:
 
 @pytest.fixture
 def start_fleet(short_tmp: Path) -> Iterator[Callable[..., Fleet]]:
-    """``start_fleet(workers=2, …)``: a running fleet, stopped at the end of the test. One per test and directory.
-    ``starter=execute`` where fresh interpreters matter."""
+    """Factory for fleets that stop at teardown, one per directory. Pass `starter=execute` for fresh interpreters."""
     with ExitStack() as stack:
 
         def start(name: str = "d", **options: Any) -> Fleet:

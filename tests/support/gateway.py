@@ -1,4 +1,4 @@
-"""Gateways inside the test's process, and a client that speaks to them in bytes."""
+"""In-process gateway fixtures and a raw NATS client."""
 
 from __future__ import annotations
 
@@ -50,8 +50,8 @@ RULES = GatewayConfig(
 PATIENCE = 20.0
 
 
-class Line:
-    """A client in bytes. What it reads it must have asked for: a test says what comes next."""
+class RawNatsClient:
+    """Socket client that reads only when the test asks it to."""
 
     def __init__(self, address: tuple[str, int], *, receive_buffer: int | None = None) -> None:
         self.socket = socket.socket()
@@ -62,12 +62,12 @@ class Line:
         self._kept = b""
 
     def say(self, *pieces: bytes) -> None:
-        """Each piece in a write of its own."""
+        """Send each piece in a separate write."""
         for piece in pieces:
             self.socket.sendall(piece)
 
     def line(self) -> bytes:
-        """The next line without its CRLF; empty at the end."""
+        """Read a line without its CRLF. Return empty bytes at EOF."""
         while b"\r\n" not in self._kept:
             if not self._more():
                 return b""
@@ -89,7 +89,7 @@ class Line:
         return bool(data)
 
     def at_end(self) -> bool:
-        """Whether the other side has closed, with nothing more said."""
+        """Return whether the server closed the connection without sending more data."""
         return self.line() == b"" and not self._kept
 
     def info(self) -> dict[str, Any]:
@@ -98,15 +98,15 @@ class Line:
         found: dict[str, Any] = json.loads(line[5:])
         return found
 
-    def connect(self, **options: Any) -> Line:
-        """INFO, CONNECT, PING, PONG."""
+    def connect(self, **options: Any) -> RawNatsClient:
+        """Perform the INFO, CONNECT, PING, PONG handshake."""
         self.info()
         self.say(b"CONNECT " + json.dumps({"verbose": False, **options}).encode() + b"\r\nPING\r\n")
         assert (answer := self.line()) == b"PONG", answer
         return self
 
     def settle(self) -> None:
-        """All that was said has been heard, and nothing else has been answered."""
+        """Flush with a PING and assert that the next line is the PONG."""
         self.say(b"PING\r\n")
         assert (answer := self.line()) == b"PONG", answer
 
@@ -128,7 +128,7 @@ class Line:
         return [self.message() for _ in range(count)]
 
     def ask(self, subject: str, payload: bytes | dict[str, Any] = b"") -> dict[str, Any]:
-        """A request of our own, with a subscription for its answer."""
+        """Send a request and return its JSON reply."""
         body = payload if isinstance(payload, bytes) else json.dumps(payload).encode()
         inbox = b"_INBOX.test.%d" % id(self)
         self.say(b"SUB %b 9999\r\nUNSUB 9999 1\r\n" % inbox)
@@ -150,7 +150,7 @@ class Line:
         self.socket.close()
 
     def reset(self) -> None:
-        """Gone without a word, as of a client that was killed."""
+        """Abort the connection with a TCP reset."""
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\x01\0\0\0\0\0\0\0")
         self.socket.close()
 
@@ -174,7 +174,7 @@ class Message:
 
 
 class Gateway:
-    """A running one with all that is behind it."""
+    """A gateway server with its services and background loops."""
 
     def __init__(self, store: Store, broker: Any, rules: GatewayConfig, mail: MailRules) -> None:
         self.store, self.rules = store, rules
@@ -188,7 +188,7 @@ class Gateway:
         step = Loop("mail_watch", self._step, interval=timedelta(seconds=1), clock=self.clock, floor=timedelta(0))
         sweep = Loop("mail_sweep", self._sweep, interval=timedelta(milliseconds=100), clock=self.clock)
         self.group = ComponentGroup([step, sweep, self.server], clock=self.clock)
-        self._lines: list[Line] = []
+        self._lines: list[RawNatsClient] = []
 
     @property
     def address(self) -> tuple[str, int]:
@@ -212,18 +212,18 @@ class Gateway:
         swept = self.store.message_expiry.sweep_mailboxes()
         self.watch.apply_hints([*swept.changed, *((each, HINT_GONE) for each in swept.gone)])
 
-    def dial(self, **options: Any) -> Line:
-        """A socket to it; INFO is still to be read."""
-        line = Line(self.address, **options)
+    def dial(self, **options: Any) -> RawNatsClient:
+        """Open a connection without reading INFO."""
+        line = RawNatsClient(self.address, **options)
         self._lines.append(line)
         return line
 
-    def line(self, **options: Any) -> Line:
-        """A client that is through with its CONNECT."""
+    def line(self, **options: Any) -> RawNatsClient:
+        """Open a connection and complete the handshake."""
         return self.dial().connect(**options)
 
     def box(self, **body: Any) -> str:
-        """A new mailbox's address."""
+        """Create a mailbox and return its address."""
         created = self.post.create(self.rules.workspace, **body)
         return created.mailbox.address
 
@@ -242,8 +242,10 @@ def subject(address: str, suffix: str = "") -> str:
 
 
 class MakeGateway:
-    """``make(**rules)``: a gateway of the test's own; ``mail=``: rules of the mailboxes. Several of one test share the
-    store and the server of the broker."""
+    """Factory for gateways that share a store and a Redis server.
+
+    Keywords override gateway rules, and `mail` sets mailbox rules.
+    """
 
     def __init__(self, url: str, server: FakeServer | RealServer, stack: ExitStack) -> None:
         self._store = stack.enter_context(closing(open_store(url)))
@@ -272,7 +274,7 @@ def make_gateway(sqlite_template: Path, tmp_path: Path) -> Iterator[MakeGateway]
 
 @pytest.fixture(scope="module")
 def shared_gateway(sqlite_template: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Gateway]:
-    """One for all tests of a file that make their own mailboxes; nothing of it goes on while other files are tried."""
+    """One gateway per module, for tests that create their own mailboxes."""
     with ExitStack() as stack:
         url = _sqlite(sqlite_template, tmp_path_factory.mktemp("gateway"))
         yield MakeGateway(url, FakeServer(), stack)(mail=MailRules())
@@ -280,7 +282,7 @@ def shared_gateway(sqlite_template: Path, tmp_path_factory: pytest.TempPathFacto
 
 @pytest.fixture
 def gateway(shared_gateway: Gateway) -> Gateway:
-    """The shared one."""
+    """The module's shared gateway."""
     return shared_gateway
 
 

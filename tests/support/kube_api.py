@@ -1,9 +1,7 @@
-"""A Kubernetes API server that keeps state and is strict: formats, versions, rights; and the controllers behind it.
+"""Stateful fake Kubernetes API server that enforces schemas, resource versions and permissions.
 
-What it refuses, the real one refuses, in the same words where they matter; whole documents are also held against
-Kubernetes' own schemas. The controllers act when `reconcile` is
-called, on pods as they were when `tell` was called last: two watches that lag. Where Kubernetes leaves a choice to
-chance, `grudge` makes it the worst one.
+Controllers run when `reconcile` is called and see pods as of the last `tell`, which simulates watch lag. `grudge` picks
+the worst pod wherever Kubernetes would choose arbitrarily.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ import kubernetes_validate
 Document = dict[str, Any]
 NAMESPACE = "fleet"
 RELEASE = "1.37"
-"""Whose schemas are asked."""
+"""Kubernetes release used for schema validation."""
 COST = "controller.kubernetes.io/pod-deletion-cost"
 MICRO_TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}(Z|[+-]\d\d:\d\d)")
 LEASE_FIELDS = {
@@ -51,7 +49,7 @@ REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 
 
 class Refusal(Exception):
-    """An answer that is a Status."""
+    """An error response with a Status body."""
 
     def __init__(self, code: int, reason: str, message: str, headers: Mapping[str, str] | None = None) -> None:
         super().__init__(message)
@@ -70,9 +68,11 @@ class Refusal(Exception):
 
 
 @dataclass(frozen=True)
-class Drip:
-    """An answer of which so many bytes come one by one, of its head or of its body. `each` is called before each.
-    Unless `ends`, the rest never comes."""
+class SlowResponse:
+    """Response that sends `count` header or body bytes one at a time, calling `each` before each byte.
+
+    Unless `ends` is set, it never completes.
+    """
 
     where: str
     count: int
@@ -80,7 +80,7 @@ class Drip:
     ends: bool = True
 
     def parts(self) -> tuple[bytes, bytes, bytes]:
-        """What comes at once, what comes slowly, and the rest."""
+        """Return the prefix, the slow bytes and the suffix."""
         slow, body = b"x" * self.count, b'{"metadata":{"name":"%s"}}'
         head = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\nX-Slow: %s\r\n\r\n"
         if self.where == "head":
@@ -91,29 +91,29 @@ class Drip:
 
 
 @dataclass
-class Trick:
-    """What happens to requests (`METHOD path`) that a pattern matches."""
+class RequestOverride:
+    """Handler for requests whose `METHOD path` matches a pattern."""
 
     pattern: re.Pattern[str]
     times: int
-    do: Callable[[], Refusal | Drip | tuple[int, Mapping[str, str], bytes] | None]
+    do: Callable[[], Refusal | SlowResponse | tuple[int, Mapping[str, str], bytes] | None]
 
 
 @dataclass
 class KubeApi:
-    """The server; one namespace. `rights`: bearer token → what it may (`verb resource.group`, or ``*``)."""
+    """Single-namespace API server. `rights` maps bearer tokens to permissions (`verb resource.group` or `*`)."""
 
     rights: dict[str, set[str]] = field(default_factory=dict)
     grudge: Callable[[str], bool] = lambda name: False
     requests: list[str] = field(default_factory=list)
     callers: list[str] = field(default_factory=list)
-    """Tokens of who asked."""
+    """Bearer tokens of received requests."""
     objects: dict[tuple[str, str], Document] = field(default_factory=dict)
     deleted: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.lock = threading.RLock()
-        self.tricks: list[Trick] = []
+        self.tricks: list[RequestOverride] = []
         self.versions = itertools.count(1000)
         self.seconds = itertools.count()
         self.heard: dict[str, Document] = {}
@@ -135,7 +135,7 @@ class KubeApi:
             self.server.server_close()
             self.thread.join(60)
 
-    # --- what tests arrange -------------------------------------------------------------------------------------
+    # Test setup
 
     def workload(self, kind: str, name: str, *, size: int, labels: Mapping[str, str], **spec: Any) -> None:
         """A Deployment or StatefulSet, its pods running and ready."""
@@ -153,7 +153,7 @@ class KubeApi:
         self.settle(resource, name)
 
     def settle(self, resource: str, name: str) -> None:
-        """The controllers act until nothing is to be done, and every pod becomes ready."""
+        """Run the controllers and mark all of the workload's pods ready."""
         self.tell()
         self.reconcile()
         for pod in self.pods_of(name):
@@ -198,11 +198,14 @@ class KubeApi:
             return (self.objects["pods", name]["metadata"].get("annotations") or {}).get(COST)
 
     def on(self, pattern: str, *, times: int = 1) -> Callable[[Callable[[], Any]], None]:
-        """Do something instead of answering requests that match, so often; None: and then answer."""
+        """Register a handler for the next `times` matching requests.
+
+        If it returns None, the request proceeds normally.
+        """
 
         def add(do: Callable[[], Any]) -> None:
             with self.lock:
-                self.tricks.append(Trick(re.compile(pattern), times, do))
+                self.tricks.append(RequestOverride(re.compile(pattern), times, do))
 
         return add
 
@@ -212,22 +215,25 @@ class KubeApi:
         self.on(pattern, times=times)(lambda: Refusal(code, "Refused", message, headers))
 
     def hang(self, pattern: str, *, times: int = 1, passes: Callable[[], None] | None = None) -> None:
-        """Answer nothing until the test is over. `passes`: moves the client's clock beyond its patience meanwhile: the
-        client is shown one byte, and finds that its time is up, however the machine's own time goes."""
+        """Stall matching requests.
+
+        If given, `passes` advances the client's clock past its timeout. One byte is then sent so that the client
+        notices without waiting in real time.
+        """
         if passes is None:
             self.on(pattern, times=times)(lambda: self.over.wait(30) and None)
         else:
-            self.on(pattern, times=times)(lambda: Drip("head", 1, passes, ends=False))
+            self.on(pattern, times=times)(lambda: SlowResponse("head", 1, passes, ends=False))
 
     # --- the controllers ----------------------------------------------------------------------------------------
 
     def tell(self) -> None:
-        """The controllers hear of pods as they are now."""
+        """Refresh the controllers' view of pods."""
         with self.lock:
             self.heard = {name: copy.deepcopy(each) for (kind, name), each in self.objects.items() if kind == "pods"}
 
     def reconcile(self) -> None:
-        """They make the number of pods what the specification says, by what they have heard of pods."""
+        """Create or delete pods to match replica counts, using the cached view."""
         with self.lock:
             for (resource, name), document in list(self.objects.items()):
                 if resource in ("deployments", "statefulsets"):
@@ -267,7 +273,7 @@ class KubeApi:
             self.put(resource, document)
 
     def _removal(self, pod: Document) -> tuple[Any, ...]:
-        """Lower goes first: kubernetes/pkg/controller, ActivePodsWithRanks."""
+        """Return the deletion rank, lowest first, as in Kubernetes' ActivePodsWithRanks."""
         phase = {"Pending": 0, "Unknown": 1, "Running": 2}[pod["status"]["phase"]]
         cost = int((pod["metadata"].get("annotations") or {}).get(COST, "0"))
         return bool(pod["spec"].get("nodeName")), phase, _ready(pod), cost, not self.grudge(pod["metadata"]["name"])
@@ -293,7 +299,7 @@ class KubeApi:
     # --- requests -----------------------------------------------------------------------------------------------
 
     def answer(self, method: str, target: str, headers: Mapping[str, str], body: bytes) -> Document:
-        """Raises Refusal."""
+        """Handle a request, or raise `Refusal`."""
         url = urlsplit(target)
         who = self._who(headers)
         data = _body(method, headers, body)
@@ -422,7 +428,7 @@ class _Handler(BaseHTTPRequestHandler):
             if isinstance(done, tuple):
                 self._send(*done)
                 return
-            if isinstance(done, Drip):
+            if isinstance(done, SlowResponse):
                 self._drip(done)
                 return
             document = self.api.answer(self.command, self.path, self.headers, body)
@@ -442,7 +448,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
-    def _drip(self, drip: Drip) -> None:
+    def _drip(self, drip: SlowResponse) -> None:
         before, slow, after = drip.parts()
         self.wfile.write(before)
         for byte in slow:
@@ -455,7 +461,7 @@ class _Handler(BaseHTTPRequestHandler):
             self.close_connection = True
 
     def log_message(self, *_: object) -> None:
-        """Not to standard error."""
+        """Suppress request logging."""
 
 
 _JSON = {"Content-Type": "application/json"}
@@ -487,7 +493,7 @@ def _same(kind: str, name: str | None, data: Document) -> None:
 
 
 def _check(document: Document) -> None:
-    """By the strict schema of a release."""
+    """Validate a document against the strict Kubernetes schema."""
     try:
         kubernetes_validate.validate(document, RELEASE, strict=True)
     except kubernetes_validate.ValidationError as error:
@@ -530,7 +536,7 @@ def _invalid(message: str) -> None:
 
 
 def _merged(now: Any, patch: Any) -> Any:
-    """RFC 7386."""
+    """Apply a JSON merge patch (RFC 7386)."""
     if not isinstance(patch, dict):
         return copy.deepcopy(patch)
     merged = dict(now) if isinstance(now, dict) else {}

@@ -1,4 +1,4 @@
-"""A pool whose workers are pods of a fake cluster: what its controllers end is ended, working or not."""
+"""Simulated pool whose workers are pods in a fake cluster. Deleting a pod stops its worker, even if busy."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ def cluster_of(
     token_file: Path | None = None,
     monotonic: Callable[[], float] = time.monotonic,
 ) -> KubernetesClient:
-    """Whoever uses it closes it."""
+    """Create a cluster client, which the caller must close."""
     seconds = timedelta(seconds=timeout)
     options = ClusterOptions(api_url=kube.url, namespace=NAMESPACE, timeout=seconds, token_file=token_file)
     return KubernetesClient(options, monotonic=monotonic)
 
 
 class KubeWorld(ScaleWorld):
-    """`world.target` is that of a workload ``oah-worker``. Between two passes the cluster's controllers act."""
+    """Scaling simulation for the `oah-worker` workload. Cluster controllers run between passes."""
 
     def __init__(self, books: Path, kube: KubeApi, kind: str, *, heard: bool = True) -> None:
         super().__init__(books)
@@ -56,7 +56,7 @@ class KubeWorld(ScaleWorld):
         return int(self.kube.get(self.resource, "oah-worker")["spec"]["replicas"])
 
     def have(self, busy: int, idle: int = 0) -> None:
-        """The first ones are busy: of a StatefulSet those of the lowest ordinals."""
+        """Create the pods. Busy ones come first, with the lowest ordinals in a StatefulSet."""
         self.kube.workload(self.kind, "oah-worker", size=busy + idle, labels={"app": "oah"})
         for number, pod in enumerate(self.kube.pods_of("oah-worker")):
             unit = self.start(pod, timedelta(0))
@@ -67,7 +67,7 @@ class KubeWorld(ScaleWorld):
         return super().leader(rules, holder, target=self.target, **more)
 
     def tick(self, seconds: float) -> None:
-        self.kube.reconcile()  # on what they have heard of pods
+        self.kube.reconcile()  # Uses the stale view of pods.
         self.kube.tell()
         self.kube.reconcile()
         self._follow()

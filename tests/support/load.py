@@ -1,10 +1,10 @@
-"""Runs in every state, for tests that take something away under them."""
+"""Workload with runs in every state, for outage tests."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tests.support.scenes import Act
+from tests.support.scenes import RunTracker
 
 
 @dataclass
@@ -21,7 +21,7 @@ class Load:
     """The sessions of ``paused``."""
 
     @staticmethod
-    def begin(act: Act, *, running: int, seconds: int = 9) -> Load:
+    def begin(act: RunTracker, *, running: int, seconds: int = 9) -> Load:
         parked = act.sessions(8, "shell")
         act.wait_terminal(act.submit_all(parked, "x=kept; echo ready"))
         held = act.sessions(10)
@@ -36,8 +36,8 @@ class Load:
         delayed += act.submit_all(behind[:15], "0.1", delay_seconds=5)
         return Load(busy, queued, delayed, paused, parked, held)
 
-    def end(self, act: Act) -> None:
-        """All that may run ends; the paused ones have not moved, and run once they may."""
+    def end(self, act: RunTracker) -> None:
+        """Finish the workload. Assert that pauses held and that no run or warm agent was interrupted."""
         again = act.submit_all(self.parked, "echo $x")
         act.wait_terminal([*self.running, *self.queued, *self.delayed, *again])
         rows = act.rows(self.paused)

@@ -1,4 +1,4 @@
-"""A clerk for mailboxes: short words for what tests do with them, and time that passes when it is told to."""
+"""Test driver with shorthand for mailbox operations and simulated time."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import RequestError
 from oah.ports.store.mailboxes import LeasedMessage, NewMailbox, NewMessage, SendReceipt, Watermarks
 from oah.ports.store.protocol import Store
-from tests.support.store_driver import Behind
+from tests.support.store_driver import RawDatabase
 
 SECOND = timedelta(seconds=1)
 MINUTE = timedelta(minutes=1)
@@ -29,23 +29,23 @@ MOMENTS = {
 }
 
 
-class MailClerk:
-    """One store, one workspace; ids count up."""
+class MailDriver:
+    """Mailbox driver for the default workspace, with sequential IDs."""
 
     def __init__(self, store: Store, url: str) -> None:
         self.store = store
         self.url = url
-        self.behind = Behind(url)
+        self.behind = RawDatabase(url)
         self._numbers = count(1)
 
     def box(self, address: str = "team.reviews", *, ttl: timedelta | None = None, most: int = 1_000) -> MailboxId:
-        """A mailbox, made if there is none."""
+        """Get or create a mailbox and return its ID."""
         return self.store.mailboxes.create_mailbox(self.new_box(address, ttl=ttl, most=most)).mailbox.id
 
     def new_box(
         self, address: str, *, ttl: timedelta | None = None, most: int = 1_000, workspace: WorkspaceId | None = None
     ) -> NewMailbox:
-        """One to create."""
+        """Build a mailbox creation request."""
         return NewMailbox(
             id=MailboxId(f"mbx_{next(self._numbers):04d}"),
             workspace_id=workspace or DEFAULT_WORKSPACE,
@@ -62,7 +62,7 @@ class MailClerk:
         return NewMessage(id=message_id, workspace_id=DEFAULT_WORKSPACE, address=to, payload=text, **more)
 
     def send(self, payload: bytes | str = b"x", *, to: str = "team.reviews", **more: Any) -> SendReceipt:
-        """Send one that is stored."""
+        """Send a message and assert that it is accepted."""
         answer = self.try_send(payload, to=to, **more)
         assert isinstance(answer, SendReceipt), answer
         return answer
@@ -70,43 +70,43 @@ class MailClerk:
     def try_send(
         self, payload: bytes | str = b"x", *, to: str = "team.reviews", **more: Any
     ) -> SendReceipt | RequestError:
-        """Send one."""
+        """Send a message and return the result or error."""
         return self.store.message_sends.send_messages([self.new(payload, to=to, **more)])[0]
 
     def ready(self, box: MailboxId, had: Watermarks | None = None, **more: Any) -> list[Message]:
-        """What a reader finds."""
+        """Read the messages after the watermarks."""
         more.setdefault("limit", 100)
         return self.store.messages.read_messages(box, had or Watermarks(), **more)
 
     def texts(self, box: MailboxId) -> list[str]:
-        """The payloads that a new reader finds, in its order."""
+        """Return all readable payloads in delivery order."""
         return [message.payload.decode() for message in self.ready(box, limit=1_000)]
 
     def lease(self, box: MailboxId, group: str = "g", **more: Any) -> list[LeasedMessage]:
-        """What a member gets."""
+        """Lease messages as a group member."""
         words: dict[str, Any] = {"holder": "h1", "limit": 100, "lease": MINUTE, "most_attempts": 3, **more}
         return self.store.queue_groups.lease_messages(box, group, **words)
 
     def pass_time(self, by: timedelta) -> None:
-        """Everything that is stamped lies so much earlier."""
+        """Backdate all mailbox timestamps."""
         given: Any = by // timedelta(microseconds=1) if self.url.startswith("sqlite") else by
         for table, columns in MOMENTS.items():
             changes = ", ".join(f"{column} = {column} - ?" for column in columns)
             self.behind.query(f"UPDATE {table} SET {changes}", *[given] * len(columns))
 
     def ends_in(self, table: str, left: timedelta) -> None:
-        """All rows of the table expire so long from now on, by the database's own clock."""
+        """Make all rows of the table expire after `left`, by the database clock."""
         if self.url.startswith("sqlite"):
             self.behind.query(f"UPDATE {table} SET expires_at = ?", now_us() + left // timedelta(microseconds=1))
         else:
             self.behind.query(f"UPDATE {table} SET expires_at = clock_timestamp() + ?", left)
 
     def rows(self, table: str) -> int:
-        """How many rows there are."""
+        """Count the rows of a table."""
         return int(self.behind.query(f"SELECT count(*) FROM {table}")[0][0])
 
     def audit(self) -> None:
-        """What must be true of the rows whatever has happened."""
+        """Assert that counters and leases match the stored rows."""
         counted = dict(self.behind.query("SELECT mailbox_id, count(*) FROM messages GROUP BY mailbox_id"))
         for box, number in self.behind.query("SELECT id, messages FROM mailboxes WHERE session_id IS NULL"):
             assert number == counted.get(box, 0), f"{box} counts {number}, has {counted.get(box, 0)}"
@@ -126,13 +126,13 @@ class MailClerk:
 
 
 def priorities(*words: str) -> list[Priority]:
-    """By their first letters."""
+    """Convert initial letters to priorities."""
     return [{"n": Priority.NORMAL, "u": Priority.URGENT, "c": Priority.CRITICAL}[word] for word in words]
 
 
 @pytest.fixture
-def mail(store: Store, store_url: str) -> Iterator[MailClerk]:
-    """A clerk of a fresh database, of both dialects in turn; the rows are audited at the end."""
-    clerk = MailClerk(store, store_url)
+def mail(store: Store, store_url: str) -> Iterator[MailDriver]:
+    """A mail driver on each database. Invariants are checked at teardown."""
+    clerk = MailDriver(store, store_url)
     yield clerk
     clerk.audit()

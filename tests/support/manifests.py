@@ -1,4 +1,4 @@
-"""What a cluster would be told: the chart rendered by Helm, kustomize trees built by the few rules that they use."""
+"""Render the Helm chart and build kustomize trees for manifest tests."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ Document = dict[str, Any]
 CHART = ROOT / "deploy" / "helm" / "oah"
 TREES = ROOT / "deploy" / "kubernetes"
 OLDEST, NEWEST = "1.27", "1.37"
-"""Releases of Kubernetes whose schemas are asked: what Chart.yaml says it needs, and the newest that there is."""
-kubernetes_validate.utils.schema_contents = functools.cache(kubernetes_validate.utils.schema_contents)  # megabytes each
-# Definitions that are installed into a cluster by others; their schemas are not Kubernetes'.
+"""Kubernetes releases to validate against: the minimum in Chart.yaml and the latest."""
+# Each schema is several MB.
+kubernetes_validate.utils.schema_contents = functools.cache(kubernetes_validate.utils.schema_contents)
+# Third-party CRDs, which the Kubernetes schemas do not cover.
 OTHERS = {"monitoring.coreos.com/v1", "keda.sh/v1alpha1"}
 _MERGED_BY = {
     "containers": "name",
@@ -44,33 +45,32 @@ def chart() -> helm_python.Chart:
 
 
 def values(environment: str) -> Document:
-    """Of an environment's file."""
+    """Load an environment's values file."""
     (found,) = load((CHART / f"values-{environment}.yaml").read_text())
     return found
 
 
 def render(given: Mapping[str, Any], *, upgrade: bool = False) -> list[Document]:
-    """What Helm would send, hooks included."""
+    """Render the chart's manifests, including hooks."""
     texts = chart().render(dict(given), name="oah", namespace="oah", is_install=not upgrade, is_upgrade=upgrade)
     return [each for path, text in texts.items() if path.endswith(".yaml") for each in load(text)]
 
 
 def notes(given: Mapping[str, Any]) -> str:
-    """What Helm would say."""
+    """Render the chart's NOTES.txt."""
     texts = chart().render(dict(given), name="oah", namespace="oah")
     return next(text for path, text in texts.items() if path.endswith("NOTES.txt"))
 
 
 def validate(document: Document) -> None:
-    """By the strict schemas of two releases: no field that they do not know. Raises what kubernetes-validate raises."""
+    """Validate a document against the strict schemas of the oldest and newest releases."""
     if document["apiVersion"] not in OTHERS:
         for release in (OLDEST, NEWEST):
             kubernetes_validate.validate(document, release, strict=True)
 
 
 def build(folder: Path) -> list[Document]:
-    """What `kubectl kustomize` makes of a kustomization that uses resources, components, patches, images, replicas and
-    a namespace, and nothing else."""
+    """Emulate `kubectl kustomize` for resources, components, patches, images, replicas and namespace only."""
     return _built(folder, [])
 
 
@@ -125,19 +125,19 @@ def _merged(have: Any, wish: Any, name: str = "") -> Any:
 
 
 def pods_of(document: Document) -> Document:
-    """The specification of its pods; empty when it has none."""
+    """Return the document's pod spec, or an empty dict."""
     if document["kind"] == "Pod":
         return document["spec"]
     return ((document.get("spec") or {}).get("template") or {}).get("spec") or {}
 
 
 def by_name(documents: list[Document], kind: str) -> dict[str, Document]:
-    """Those of a kind."""
+    """Index the documents of one kind by name."""
     return {each["metadata"]["name"]: each for each in documents if each["kind"] == kind}
 
 
 def containers(documents: list[Document]) -> Iterator[tuple[Document, Document, Document]]:
-    """(document, specification of its pods, container)."""
+    """Yield (document, pod spec, container) tuples."""
     for each in documents:
         pods = pods_of(each)
         for container in pods.get("containers", ()):
@@ -145,7 +145,7 @@ def containers(documents: list[Document]) -> Iterator[tuple[Document, Document, 
 
 
 def environment(documents: list[Document], container: Document) -> dict[str, str]:
-    """What the process finds; values that Kubernetes fills in are their paths."""
+    """Return a container's environment. Field references appear as their paths."""
     found: dict[str, str] = {}
     for source in container.get("envFrom", ()):
         if "configMapRef" in source:
@@ -156,7 +156,7 @@ def environment(documents: list[Document], container: Document) -> dict[str, str
 
 
 def settings(documents: list[Document], container: Document) -> Settings:
-    """What the process makes of it. Raises when a value is none, or a name is unknown."""
+    """Load settings from a container's environment. Invalid values and unknown names raise."""
     given = {name: value for name, value in environment(documents, container).items() if name.startswith("OAH_")}
     kept = dict(os.environ)
     try:

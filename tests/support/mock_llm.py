@@ -1,14 +1,10 @@
-"""A language model that is none: answers that a test can foretell, in the four dialects that agent programs speak.
+"""Deterministic mock LLM server for the OpenAI chat and responses, Anthropic and Gemini APIs, with streaming.
 
-``POST …/chat/completions`` and ``…/responses`` (OpenAI), ``…/messages`` (Anthropic), ``…:generateContent`` and
-``…:streamGenerateContent`` (Gemini), each whole or streamed. The answer to a request is made of the request alone::
+The reply is `ANSWER turns=<user message count> heard=<end of the last message>`, so `turns` shows whether a
+conversation was resumed.
 
-    ANSWER turns=<texts of the user so far> heard=<end of the last one>
-
-so that ``turns`` tells whether a conversation went on. What the last text contains changes it: ``[[say:TEXT]]``,
-``[[long:CHARACTERS]]``, ``[[wait:SECONDS]]`` before it begins, ``[[fail:STATUS]]``, and
-``[[use:NAME {json}]]``: first a
-call of that tool, the answer once its result came. Every question is kept in ``asked``.
+Directives in the last message change the reply: `[[say:TEXT]]`, `[[long:CHARACTERS]]`, `[[wait:SECONDS]]`,
+`[[fail:STATUS]]` and `[[use:NAME {json}]]`, which calls a tool first. Requests are recorded in `asked`.
 """
 
 from __future__ import annotations
@@ -26,7 +22,7 @@ from typing import Any
 MODEL = "mock-model"
 _WISH = re.compile(r"\[\[(say|long|wait|fail|use):(.*?)\]\](?!\])", re.DOTALL)
 _CONTEXT = re.compile(r"<([A-Za-z_-]+)>.*?</\1>", re.DOTALL)
-"""Programs put what they add themselves into tags."""
+"""Matches tagged context that agent programs add to user messages."""
 
 _numbers = itertools.count(1)
 Json = dict[str, Any]
@@ -34,8 +30,8 @@ Event = tuple[str | None, Json | str]
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
-    """One question: the path, the user's texts in it, and its whole body."""
+class ModelRequest:
+    """A recorded request with its path, user messages and body."""
 
     path: str
     texts: tuple[str, ...]
@@ -113,7 +109,7 @@ def _answer(items: list[Json], texts: tuple[str, ...]) -> _Answer:
     )
 
 
-# --- dialects: the whole answer, and the events of a streamed one ---
+# API formats: each returns a full response and its stream events
 
 
 def _chat(answer: _Answer, number: int) -> tuple[Json, list[Event]]:
@@ -251,7 +247,7 @@ class _Handler(BaseHTTPRequestHandler):
         if speak is None:
             return self._whole(404, {"error": {"type": "not_found_error", "message": f"no {path}"}})
         items = _items(body)
-        asked = Asked(path, _texts(items), body)
+        asked = ModelRequest(path, _texts(items), body)
         answer = _answer(items, asked.texts)
         self.server.model.asked.append(asked)
         self.server.model.closing.wait(answer.wait)
@@ -305,10 +301,10 @@ class _Server(ThreadingHTTPServer):
 
 
 class MockModel:
-    """The server, listening. `url` without a path; `asked`: every question so far."""
+    """A running mock server. `url` is its base URL, and `asked` records all requests."""
 
     def __init__(self) -> None:
-        self.asked: list[Asked] = []
+        self.asked: list[ModelRequest] = []
         self.closing = threading.Event()
         self._gates: dict[str, threading.Event] = {}
         self._server = _Server(("127.0.0.1", 0), _Handler)
@@ -318,36 +314,36 @@ class MockModel:
         self._thread.start()
 
     def close(self) -> None:
-        """Answer what waits, and nothing more."""
+        """Release waiting requests and stop the server."""
         self.closing.set()
         self.let_go()
         self._server.shutdown()
         self._server.server_close()
 
     def hold(self, *words: str) -> None:
-        """Questions with these in a text of the user are answered when they are let go."""
+        """Block requests whose user messages contain any of `words` until `let_go` is called."""
         self._gates.update((word, threading.Event()) for word in words)
 
     def let_go(self) -> None:
-        """Answer what is held, and what else comes."""
+        """Release blocked requests and stop blocking."""
         gates, self._gates = self._gates, {}
         for gate in gates.values():
             gate.set()
 
-    def pass_gates(self, asked: Asked) -> None:
-        """Wait as long as a question is held."""
+    def pass_gates(self, asked: ModelRequest) -> None:
+        """Block while the request is held."""
         for word, gate in self._gates.items():
             if any(word in text for text in asked.texts):
                 gate.wait()
 
-    def heard(self, text: str) -> list[Asked]:
-        """The questions whose last text contains this."""
+    def heard(self, text: str) -> list[ModelRequest]:
+        """Return the requests whose last user message contains `text`."""
         return [each for each in list(self.asked) if text in each.last]
 
 
 @contextlib.contextmanager
 def mock_model() -> Iterator[MockModel]:
-    """For one test or session."""
+    """Run a mock server for the duration of the block."""
     model = MockModel()
     try:
         yield model

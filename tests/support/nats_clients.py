@@ -1,7 +1,4 @@
-"""Clients of the NATS protocol that others wrote: nats-py beside the tests, nats.js on their node.
-
-Both run the same scenario against a gateway and print what they saw as one JSON document.
-"""
+"""Run the same gateway scenario with nats-py and nats.js. Each prints a JSON report."""
 
 from __future__ import annotations
 
@@ -22,7 +19,7 @@ SECONDS = 60
 
 
 def run(client: str, url: str, *, token: str | None = None, ca: Path | None = None) -> dict[str, Any]:
-    """The scenario's report. Raises AssertionError with what the client said."""
+    """Run the scenario and return its report. On failure, raise AssertionError with the client's output."""
     env = {**os.environ, "NATS_URL": url, "NATS_TOKEN": token or "", "NATS_CA": str(ca or "")}
     if client == "nats-py":
         command = [sys.executable, str(HERE / "nats_scenario.py")]
@@ -45,7 +42,7 @@ def _installed() -> bool:
 
 
 def _install() -> Path:
-    """nats.js at this version, from the registry that npm is configured for."""
+    """Install the pinned nats.js from the configured npm registry."""
     CACHE.mkdir(parents=True, exist_ok=True)
     with (CACHE / ".nats.js.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -1,4 +1,4 @@
-"""What a user of nats-py does: ordinary subjects, mailboxes, a group, a refusal, a drain. Prints a JSON report."""
+"""Exercise subjects, mailboxes, queue groups and errors with nats-py, and print a JSON report."""
 
 import asyncio
 import json

@@ -1,9 +1,7 @@
-"""How long the suite takes: which files begin first, and what the processes of tests need not do again and again.
+"""Pytest plugin that orders test files and reduces interpreter overhead.
 
-Files are spread over workers by pytest-xdist in the order of collection. Files that take long must begin early, or
-one of them is alone at the end; and files that mostly wait (for leases to end) begin beside files that mostly compute,
-or the machine idles first and is overloaded later. `SECONDS` are measured (`--junitxml` has the times), on two cores,
-five files at once; what is not in it is taken for short. It need not be exact, and no test depends on it.
+pytest-xdist distributes files in collection order. Slow files start first, and files that mostly wait are interleaved
+with CPU-bound ones. `SECONDS` was measured with `--junitxml` on two cores, five files at a time. It need not be exact.
 """
 
 from __future__ import annotations
@@ -107,15 +105,14 @@ SECONDS: dict[str, int] = {
     "process/agents/test_scripted.py": 12,
 }
 FULL = bool(os.environ.get("OAH_TEST_FULL"))
-"""Whether what is dear is tried in full (`make test-full`): thousands of runs and starts, hundreds of megabytes. An
-ordinary run tries the same with fewer."""
+"""Whether expensive tests run at full size (`make test-full`) instead of a reduced one."""
 WAITING = ("chaos", "process")
 """Folders whose files mostly wait."""
 FOLDERS = {"chaos": 15, "process": 10, "integration": 4, "model": 4, "contract": 3, "golden": 3}
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Files keep the order that they have here; what tests start may keep the bytecode that it compiles."""
+    """Keep the file order, allow bytecode caching and disable GC during collection."""
     config.option.loadscopereorder = False
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     if not _only_distributes(config):
@@ -123,26 +120,26 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """The longest files first, of both kinds so that they end together; each file's tests as they stand there."""
+    """Put the slowest files first, keeping the test order within each file."""
     files = dict.fromkeys(item.path.relative_to(config.rootpath) for item in items)
     order = _order(list(files))
     items.sort(key=lambda item: order[item.path.relative_to(config.rootpath)])
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Thousands of tests that are collected stay: the garbage collector need not look at them ever again."""
+    """Freeze collected objects so that the garbage collector skips them."""
     if not _only_distributes(session.config):
         gc.freeze()
         gc.enable()
 
 
 def _only_distributes(config: pytest.Config) -> bool:
-    """Whether this is the process that gives the tests to others."""
+    """Return whether this is the xdist controller process."""
     return bool(config.getoption("numprocesses", default=None)) and not hasattr(config, "workerinput")
 
 
 def _order(files: list[Path]) -> dict[Path, float]:
-    """File → which part of its kind's time is over when it begins."""
+    """Map each file to its start time as a fraction of its group's total."""
     found: dict[Path, float] = {}
     for waiting in (True, False):
         mine = [path for path in files if (path.parts[1] in WAITING) is waiting] if files else []
@@ -155,7 +152,7 @@ def _order(files: list[Path]) -> dict[Path, float]:
 
 
 def _seconds(path: Path) -> int:
-    """Of a file below the root. One that nobody has measured is taken for what its folder usually is."""
+    """Return a file's measured duration, or the default for its folder."""
     if path.parts[0] != "tests":
         return 0
     return SECONDS.get(path.relative_to("tests").as_posix(), FOLDERS.get(path.parts[1], 1))

@@ -1,9 +1,7 @@
-"""A man in the middle of a store's Unix socket: stalls, cuts, delays, and loses every n-th reply.
+"""Unix socket proxy that stalls, cuts or delays traffic, or drops every n-th reply, from its own thread.
 
-It runs in a thread of its own. What a reply is depends on the protocol: ``RedisReplies`` counts every answer,
-``Commits`` the answers to COMMIT. A reply is never dropped out of the middle of a connection, which no network does:
-the connection is cut in its place (the client learns at once that it will not come), or goes mute from there on (the
-client waits for its own time-out).
+`RedisReplies` counts all replies, and `Commits` only replies to COMMIT. A real network never skips a reply mid-stream,
+so the connection is either cut or stays silent until the client times out.
 """
 
 from __future__ import annotations
@@ -21,13 +19,13 @@ PIECE = 1 << 16
 
 
 class Replies(Protocol):
-    """Cuts what one server connection says into pieces: (bytes, whether they end a reply that counts)."""
+    """Parser that splits server output into (bytes, is a counted reply) pairs."""
 
     def feed(self, data: bytes) -> Iterator[tuple[bytes, bool]]: ...
 
 
 class RedisReplies:
-    """RESP2: every whole answer counts."""
+    """RESP2 parser that counts every complete reply."""
 
     def __init__(self) -> None:
         self._rest = b""
@@ -40,7 +38,7 @@ class RedisReplies:
 
 
 def _redis_end(data: bytes, at: int) -> int | None:
-    """Where the answer that begins at ``at`` ends; None when it is not all there."""
+    """Return the end offset of the reply starting at `at`, or None if it is incomplete."""
     line = data.find(b"\r\n", at)
     if line < 0:
         return None
@@ -59,7 +57,7 @@ def _redis_end(data: bytes, at: int) -> int | None:
 
 
 class Commits:
-    """PostgreSQL: "command complete" of a COMMIT counts; everything else passes."""
+    """PostgreSQL parser that counts only CommandComplete for COMMIT."""
 
     def __init__(self) -> None:
         self._rest = b""
@@ -79,8 +77,7 @@ class Loss(StrEnum):
 
 
 class Proxy:
-    """Listens on ``listen`` and speaks to ``target``: from ``heal`` on, before nothing is there to connect to. All
-    methods are for the test's thread."""
+    """Proxy from `listen` to `target`. It listens only after `heal`. Call its methods from the test thread."""
 
     def __init__(self, listen: Path, target: Path, *, replies: Callable[[], Replies] = RedisReplies) -> None:
         self.listen = listen
@@ -102,17 +99,17 @@ class Proxy:
         self._never = asyncio.Event()
 
     def start(self) -> Proxy:
-        """Heal it, for one expression."""
+        """Start listening and return the proxy."""
         self.heal()
         return self
 
     @property
     def url(self) -> str:
-        """Of a Redis behind it."""
+        """The Redis URL of the proxy."""
         return f"unix://{self.listen}"
 
     def stall(self) -> None:
-        """A black hole: connections stay and open, nothing passes. With ``heal`` what was sent arrives, late."""
+        """Block traffic but keep connections open. `heal` delivers the buffered data."""
         self._loop.call_soon_threadsafe(self._gate.clear)
 
     def cut(self) -> None:
@@ -126,16 +123,16 @@ class Proxy:
         self._loop.call_soon_threadsafe(self._gate.set)
 
     def lose(self, *, every: int, how: Sequence[Loss] = (Loss.CUT,)) -> None:
-        """From now on every n-th reply is lost, in these ways in turn."""
+        """Drop every n-th reply, cycling through the modes in `how`."""
         self._how = itertools.cycle(how)
         self._every = every
 
     def delay(self, seconds: float) -> None:
-        """From now on everything arrives so much later."""
+        """Delay all traffic by `seconds`."""
         self._delay = seconds
 
     def close(self) -> None:
-        """End everything, for good."""
+        """Close all connections and stop the thread."""
         self._call(self._cut())
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(60)
@@ -182,7 +179,7 @@ class Proxy:
                 end.transport.abort()
 
     async def _pump(self, source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
-        """Client to server. When the client has gone, what it has sent still arrives."""
+        """Forward client data to the server, even after the client disconnects."""
         with suppress(OSError):
             while data := await source.read(PIECE):
                 await self._pass(data, target)

@@ -1,4 +1,4 @@
-"""A man in the middle of a PostgreSQL socket: cuts or stalls a connection at the moment of COMMIT."""
+"""PostgreSQL proxy that cuts or stalls a connection at COMMIT."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ class AtCommit(StrEnum):
 
     PASS = "pass"
     CUT_BEFORE = "cut_before"
-    """The server never sees it."""
+    """The server never receives the COMMIT."""
     CUT_AFTER = "cut_after"
-    """The server commits, the client never hears."""
+    """The server commits, but the client gets no reply."""
     STALL = "stall"
     """The client is cut at once, the server sees the COMMIT when ``release`` is called."""
 
 
 class CommitProxy:
-    """Listens on a socket of its own; ``url`` leads through it. ``at_commit`` is used up by the next COMMIT."""
+    """Proxy reachable at `url`. `at_commit` applies only to the next COMMIT."""
 
     def __init__(self, url: str, directory: Path) -> None:
         parts = conninfo_to_dict(url)
@@ -78,7 +78,7 @@ class CommitProxy:
             self._released.wait(30)
         if what is not AtCommit.CUT_BEFORE:
             server.sendall(data)
-            return  # the other pump reads the answer into nothing, and the end of the session closes it
+            return  # The other thread discards the reply. The socket is closed later.
         _end(server)
 
 
@@ -98,7 +98,7 @@ def _end(end: socket.socket) -> None:
 
 @contextmanager
 def commit_proxy(url: str) -> Iterator[CommitProxy]:
-    """A proxy before the server of this address; in a short directory, for sockets have short names."""
+    """Run a proxy for `url` in a directory short enough for a socket path."""
     with tempfile.TemporaryDirectory(prefix="oah-px-") as directory:
         proxy = CommitProxy(url, Path(directory))
         try:

@@ -1,9 +1,7 @@
-"""A worker process that tests kill and stop: a PTY host, agents, and witnesses that extend and mark until told to be
-silent.
+"""Minimal worker process for kill tests. It runs a PTY host and confirms leases until silenced.
 
-``python -m tests.support.pty_worker STATE_DIR MARGIN LIFE`` then one JSON list per line on stdin: ``["spawn", id,
-argv…]``, ``["silent"]``,
-``["host"]``. Each is answered by one line of JSON.
+Run `python -m tests.support.pty_worker STATE_DIR MARGIN LIFE` and send one JSON list per line: `["spawn", id,
+argv...]`, `["silent"]` or `["host"]`. Each gets a one-line JSON reply.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Thousands of quarantined runs, written as rows: what days of bad luck would leave."""
+"""Bulk-insert quarantined runs for requeue tests."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from oah.adapters.sql.schema.runs import CLASS_RANKS, run_attempts, runs, sessio
 from oah.adapters.sql.store import open_store
 from oah.core.model.run import RunClass
 from oah.core.model.workspace import DEFAULT_WORKSPACE
-from tests.support.store_driver import Behind
+from tests.support.store_driver import RawDatabase
 
 EACH = 100
-"""Runs of a session."""
+"""Runs per session."""
 LETTERS = 500
 """Dead letters that are kept; those of older runs were evicted."""
 
 
 def quarantine(url: str, count: int) -> None:
-    """So many runs, a hundred a session, each executed once; the last ones have a dead letter still."""
+    """Insert `count` quarantined runs. Only the newest have dead letters."""
     at = datetime.now(UTC) - timedelta(hours=1)
     names = [f"q{number:05d}" for number in range(count)]
     places = [(f"qs{number // EACH:03d}", number % EACH + 1) for number in range(count)]
@@ -67,8 +67,8 @@ def quarantine(url: str, count: int) -> None:
     store.close()
 
 
-def each_was_requeued_once(behind: Behind, count: int, job_id: str) -> None:
-    """By rows alone."""
+def each_was_requeued_once(behind: RawDatabase, count: int, job_id: str) -> None:
+    """Assert in SQL that every run was requeued exactly once."""
     [(states, moved)] = behind.query(
         "SELECT count(*), sum(CASE WHEN attempt = 1 AND recovery_state = 'requeued' THEN 1 ELSE 0 END) FROM runs"
         " WHERE status = 'queued'"

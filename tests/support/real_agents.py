@@ -1,9 +1,8 @@
-"""Real agent programs for tests: where they are installed, and how each is pointed at the mock model.
+"""Install real agent programs and configure them for the mock model.
 
-``python -m tests.support.real_agents [NAME...]`` installs (all, when none is named; ``quick``: those of an ordinary run
-of the tests); so does a test that needs one. They live in a cache directory (``OAH_AGENTS_DIR``, else below the user's
-cache), from the registries that pip and npm are configured for, at the versions that the profiles were made for. Node
-comes with our own environment, as a wheel.
+Tests install on demand. `python -m tests.support.real_agents [NAME...]` installs the named programs, all of them, or
+the default set with `quick`. Pinned versions come from the configured pip and npm registries and go to `OAH_AGENTS_DIR`
+or the user's cache. Node comes from a wheel.
 """
 
 from __future__ import annotations
@@ -28,14 +27,16 @@ CACHE = Path(os.environ.get("OAH_AGENTS_DIR") or Path.home() / ".cache" / "oah-a
 _SYSTEM = "/usr/local/bin:/usr/bin:/bin"
 
 Write = Callable[[str, str], Path]
-"""A file in the program's configuration directory: (path, text) → where it is."""
+"""Callback that writes a configuration file from (path, text) and returns its location."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Program:
-    """A profile's program. `package` with its version, from pip or npm. `tool`: a directive that makes the mock model
-    ask for a command which needs permission. `moved`: where it keeps its files below HOME, and the variable by which
-    `settings` moves them."""
+    """An agent program with its pinned pip or npm `package`.
+
+    `tool` is a mock model directive that triggers a permission prompt. `moved` is the data directory under HOME and the
+    variable that `settings` uses to relocate it.
+    """
 
     package: str
     binary: str
@@ -160,25 +161,25 @@ PROGRAMS: Mapping[str, Program] = {
 
 
 QUICK = ("llm", "codex", "qwen")
-"""What an ordinary run of the tests installs by itself: free software that is there in seconds."""
+"""Programs tested by default: free software that installs in seconds."""
 
 _WISH = "OAH_TEST_AGENTS"
 
 
 def chosen() -> tuple[str, ...]:
-    """The programs of this run of the tests: `OAH_TEST_AGENTS` names them, ``all`` or a list; else the quick ones."""
+    """Return the programs named by `OAH_TEST_AGENTS` (`all` or a list), or the default set."""
     wish = os.environ.get(_WISH, "")
     return tuple(PROGRAMS) if wish == "all" else tuple(filter(None, wish.replace(",", " ").split())) or QUICK
 
 
 def few() -> tuple[str, ...]:
-    """Of these, what dear tests take: in an ordinary run one."""
+    """Return the programs for expensive tests, by default only one."""
     names = chosen()
     return names if os.environ.get(_WISH) else names[1:2] or names
 
 
-def told() -> str:
-    """One line about that, for the head of a run."""
+def summary_line() -> str:
+    """Describe the selected programs for the pytest header."""
     names = chosen()
     left = [name for name in PROGRAMS if name not in names]
     return f"real agents: {', '.join(names)}; not in this run: {', '.join(left) or 'none'} (node {_node()})"
@@ -195,7 +196,7 @@ def _node_root() -> Path | None:
 
 
 def node() -> Path:
-    """The node that programs from npm run on: our environment's, else the one on the PATH. Raises RuntimeError."""
+    """Return node from the wheel or PATH, or raise RuntimeError."""
     root = _node_root()
     there = str(root / "bin" / "node") if root is not None else shutil.which("node")
     if there is None:
@@ -204,7 +205,7 @@ def node() -> Path:
 
 
 def npm(*arguments: str, seconds: float = 600.0) -> None:
-    """Run npm with that node. Raises RuntimeError with what it said."""
+    """Run npm. On failure, raise RuntimeError with its output."""
     root = _node_root()
     cli = [str(root / "lib" / "node_modules" / "npm" / "bin" / "npm-cli.js")] if root is not None else []
     there = str(node()) if root is not None else shutil.which("npm")
@@ -222,7 +223,7 @@ def _node() -> str:
 
 
 def path(*names: str) -> str:
-    """A PATH on which these programs are, and what they run on. Installs what is not there."""
+    """Install the programs if needed and return a PATH with them and their runtime."""
     found = [str(install(name)) for name in names]
     if not all(PROGRAMS[name].pip for name in names):
         found.append(str(node().parent))
@@ -237,20 +238,18 @@ def _prefix(name: str) -> Path:
 
 
 def binaries(name: str) -> Path:
-    """Where its executable lies once it is installed."""
+    """Return the directory of the program's executable."""
     return _prefix(name) / ("bin" if PROGRAMS[name].pip else "node_modules/.bin")
 
 
 def installed(name: str) -> bool:
-    """Whether it is there, at this version."""
+    """Return whether the pinned version is installed."""
     stamp = _prefix(name) / ".package"
     return stamp.is_file() and stamp.read_text() == PROGRAMS[name].package
 
 
 def install(name: str) -> Path:
-    """Install it unless it is there; the directory of its executable. Raises RuntimeError with what the installer said.
-
-    Held back while another process installs the same."""
+    """Install the program under a file lock if needed, and return its bin directory. Raise RuntimeError on failure."""
     program, prefix = PROGRAMS[name], _prefix(name)
     CACHE.mkdir(parents=True, exist_ok=True)
     with (CACHE / f".{name}.lock").open("w") as lock:
@@ -283,8 +282,10 @@ def _run(*argv: str, seconds: float = 600.0, env: Mapping[str, str] | None = Non
 
 
 def environment(name: str, url: str, directory: Path) -> dict[str, str]:
-    """What a session's environment must contain so that it talks to the model at `url`. Its settings go below
-    `directory`. Installs it when it is not there."""
+    """Return the environment for using the model at `url`.
+
+    Install the program if needed and write its settings under `directory`.
+    """
     program = PROGRAMS[name.removesuffix("-headless")]
 
     def write(path: str, text: str) -> Path:
@@ -296,8 +297,8 @@ def environment(name: str, url: str, directory: Path) -> dict[str, str]:
     return {"PATH": path(name.removesuffix("-headless")), **program.settings(url, write)}
 
 
-def housed(name: str, url: str) -> tuple[dict[str, str], dict[str, str]]:
-    """As `environment`, but everything is in the session's home: the variables, and its files by their paths there."""
+def home_environment(name: str, url: str) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the variables and home-relative files that configure the program inside a session home."""
     program, files = PROGRAMS[name], {}
     place, variable = program.moved or ("", "")
 
@@ -312,7 +313,7 @@ def housed(name: str, url: str) -> tuple[dict[str, str], dict[str, str]]:
 
 
 def main(names: list[str]) -> int:
-    """Install; one line for each. 1 when one failed."""
+    """Install the programs and print a line for each. Return 1 if any fails."""
     failed = False
     for name in QUICK if names == ["quick"] else names or list(PROGRAMS):
         begun = time.monotonic()

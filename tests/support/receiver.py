@@ -1,4 +1,4 @@
-"""A receiver of webhooks on loopback: keeps what it is sent, answers as it is told."""
+"""Loopback webhook receiver that records requests and sends scripted responses."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 from oah.client import verify_webhook
 
 NAME = "receiver.test"
-"""Whom the certificate is for. It and its key are made for these tests and guard nothing."""
+"""Host name of the certificate. The certificate and key are for tests only and protect nothing."""
 CERTIFICATE = """\
 -----BEGIN CERTIFICATE-----
 MIIBojCCAUegAwIBAgIUDzQLFlrKLu4/csLMYgHuOWRoEBAwCgYIKoZIzj0EAwIw
@@ -40,7 +40,7 @@ cU3gyJx7j3ElmvAqR+Fs9hIXRXKhRANCAAT99hEJmFV5DvL5BU+8lia7S9WpuFzU
 
 
 @dataclass
-class Got:
+class ReceivedRequest:
     """One request."""
 
     path: str
@@ -74,14 +74,14 @@ def status(code: int, text: str = "", **headers: str) -> Answer:
 
 @dataclass
 class Receiver:
-    """``answers`` are given in turn, the last one for ever. ``released`` lets those go on that wait for it."""
+    """Receiver state. `answers` are used in order, and the last repeats. `released` unblocks stalled responses."""
 
     port: int = 0
     answers: list[Answer] = field(default_factory=lambda: [status(204)])
-    got: list[Got] = field(default_factory=list)
+    got: list[ReceivedRequest] = field(default_factory=list)
     released: threading.Event = field(default_factory=threading.Event)
     names: list[str | None] = field(default_factory=list)
-    """What TLS clients asked for."""
+    """SNI names sent by TLS clients."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     @property
@@ -91,7 +91,7 @@ class Receiver:
     def take(self, handler: BaseHTTPRequestHandler) -> Answer:
         body = handler.rfile.read(int(handler.headers.get("content-length", 0)))
         with self._lock:
-            self.got.append(Got(handler.path, {k.lower(): v for k, v in handler.headers.items()}, body))
+            self.got.append(ReceivedRequest(handler.path, {k.lower(): v for k, v in handler.headers.items()}, body))
             return self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
 
     def silence(self, handler: BaseHTTPRequestHandler) -> None:
@@ -100,14 +100,14 @@ class Receiver:
         handler.close_connection = True
 
     def drip(self, handler: BaseHTTPRequestHandler) -> None:
-        """A byte now and then, so that no single read times out."""
+        """Send the response byte by byte, so that no single read times out."""
         for byte in b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nx: " + b"y" * 10_000:
             handler.wfile.write(bytes([byte]))
             if self.released.wait(0.05):
                 return
 
     def hang_up(self, handler: BaseHTTPRequestHandler) -> None:
-        """Close without a word."""
+        """Close the connection without responding."""
         handler.close_connection = True
 
 
@@ -123,14 +123,14 @@ def receiving(tls: ssl.SSLContext | None = None) -> Iterator[Receiver]:
             made.take(self)(self)
 
         def log_message(self, *_: Any) -> None:
-            """Quiet."""
+            """Suppress request logging."""
 
     class Quiet(ThreadingHTTPServer):
         daemon_threads = True
         request_queue_size = 128
 
         def handle_error(self, *_: Any) -> None:
-            """A client that has gone away is what many of these tests are about."""
+            """Ignore errors, since many tests disconnect on purpose."""
 
     with Quiet(("127.0.0.1", 0), Handler) as server:
         if tls is not None:

@@ -30,7 +30,7 @@ def _table(head: str, rows: list[list[str]]) -> str:
 
 
 def metrics() -> str:
-    """Every metric, in the order of the one table."""
+    """Render the metrics table."""
     rows = []
     for metric in METRICS:
         labels = [
@@ -55,7 +55,7 @@ def routes() -> str:
 
 
 def keys() -> str:
-    """Every key of the key file."""
+    """Render the Redis keys table."""
     rows = [[f"`{key.pattern}`", key.kind, key.meaning, key.healer] for key in KEYS]
     return _table("key | type | meaning | made right by", rows)
 
@@ -103,7 +103,7 @@ TABLES: dict[str, tuple[Path, Callable[[], str]]] = {
 
 
 def fresh(name: str) -> str:
-    """The page of a table with that table made anew. Raises ValueError when its marks are missing."""
+    """Return the page with the named table regenerated. Raise ValueError if its markers are missing."""
     page, table = TABLES[name]
     text, found = re.subn(
         rf"(<!-- {name} -->\n).*?(<!-- end -->\n)",

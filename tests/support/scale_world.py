@@ -1,7 +1,6 @@
-"""A pool under a clock of the test: workers that take commands from SQL, a target that starts and ends them, leaders.
+"""Simulated worker pool and scaling target on a manual clock.
 
-Decisions and commands are rows of a real store; what the registry and the figures say is made here. Whoever ends a
-worker that works is found out: ``interrupted``.
+Decisions and commands use a real store. Workers stopped while busy are recorded in `interrupted`.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from oah.ports.store.scaling import DecisionFilter, ScaleDecision, ScaleOutcome,
 from oah.ports.telemetry import NullTelemetry
 from oah.services.monitoring.pool_load import PoolView
 from oah.services.scaling.autoscaler import Autoscaler, ScaleRules
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.store_doubles import StoreOverrides
 
 POOL = "default"
@@ -36,7 +35,7 @@ QUICK = scaling.Rules(
 
 @dataclass(slots=True)
 class Unit:
-    """A worker. ``silent``: it works on, and the registry knows nothing of it."""
+    """A simulated worker. If `silent`, it keeps working but is missing from the registry."""
 
     name: str
     begins: float
@@ -50,7 +49,7 @@ class Unit:
     deaf: bool = False
     """Takes no commands."""
     shown: int | None = None
-    """Runs that its report tells of; None: as it is. The store always knows."""
+    """Busy count in its report, or None for the true count. The store always sees the true count."""
     heard: list[str] = field(default_factory=list)
     told: dict[str, Any] = field(default_factory=dict)
 
@@ -70,7 +69,7 @@ class Unit:
 
 
 class FakeTarget:
-    """A Deployment that does as it is told. ``fails``: what it answers next. ``highest``: takes the last names."""
+    """Fake Deployment. It raises `fails` if set. With `highest`, it removes the highest-numbered workers."""
 
     name = "fake"
 
@@ -81,7 +80,7 @@ class FakeTarget:
         self.fails: OahError | None = None
         self.highest = False
         self.quota = 1000
-        """More units than this are asked for in vain."""
+        """Maximum number of units that can start."""
         self.before_resize: Callable[[], None] = lambda: None
         self._numbers = 0
 
@@ -109,21 +108,21 @@ class FakeTarget:
         self.come()
 
     def come(self) -> None:
-        """Those that are asked for and can come do."""
+        """Start requested units, up to the quota."""
         while len(self._world.units) < min(self.size, self.quota):
             self._numbers += 1
             self._world.start(f"w{self._numbers}", STARTS)
 
     def close(self) -> None:
-        """Nothing."""
+        """Do nothing."""
 
     def _fail(self) -> None:
         if self.fails is not None:
             raise self.fails
 
 
-class Books(StoreOverrides):
-    """A real store whose clock is the world's, and in which workers own what the world says."""
+class SimulatedStore(StoreOverrides):
+    """Store wrapper that takes its clock and session owners from the simulation."""
 
     def __init__(self, world: ScaleWorld, path: Path) -> None:
         self._world = world
@@ -145,10 +144,10 @@ class Books(StoreOverrides):
 
 
 class ScaleWorld:
-    """One pool of units with ``slots`` slots each. ``books``: a SQLite database that has its tables."""
+    """Simulated pool with `slots` slots per unit. `books` is the path of a migrated SQLite database."""
 
     def __init__(self, books: Path, *, slots: int = 1) -> None:
-        self.clock = StillClock()
+        self.clock = ManualClock()
         self.slots = slots
         self.units: dict[str, Unit] = {}
         self.ready = 0
@@ -159,14 +158,14 @@ class ScaleWorld:
         self.interrupted: list[str] = []
         self.ended: list[str] = []
         self.target = FakeTarget(self)
-        self.store: Any = Books(self, books)
+        self.store: Any = SimulatedStore(self, books)
         self._ids = 0
 
     def close(self) -> None:
         self.store.real.close()
 
     def have(self, busy: int, idle: int = 0) -> None:
-        """A pool that has been there for a while."""
+        """Populate the pool with established busy and idle workers."""
         for number in range(1, busy + idle + 1):
             unit = self.start(f"w{number}", timedelta(0))
             unit.born -= 1000 - number
@@ -185,7 +184,7 @@ class ScaleWorld:
             self.interrupted.append(name)
 
     def restart(self, name: str) -> None:
-        """A new incarnation, which knows nothing of what its predecessor was told."""
+        """Restart a worker with a new ID and fresh state."""
         old = self.units[name]
         self.units[name] = Unit(name, begins=self.clock.seconds, born=self.clock.seconds, nonce=old.nonce + 1)
 
@@ -204,7 +203,7 @@ class ScaleWorld:
         )
 
     def passes(self, leader: Autoscaler, count: int = 1, *, seconds: float = 5) -> None:
-        """So many passes of the leader, with the workers doing what they were told in between."""
+        """Run `count` leader passes, letting workers process commands after each."""
         for _ in range(count):
             leader()
             self.tick(seconds)
@@ -218,7 +217,7 @@ class ScaleWorld:
                 unit.cordoned = unit.draining = command.kind is not CommandKind.UNCORDON
 
     def decisions(self) -> list[ScaleDecision]:
-        """The oldest first."""
+        """Return the decisions, oldest first."""
         return list(self.store.scaling.list_scale_decisions(DecisionFilter(pool=POOL)).items)[::-1]
 
     def outcomes(self) -> list[tuple[int, int, ScaleOutcome]]:
@@ -247,5 +246,5 @@ class ScaleWorld:
 
 
 def bounds(least: int, most: int) -> scaling.Rules:
-    """Rules that only differ in these."""
+    """Return the default test rules with the given size limits."""
     return replace(QUICK, minimum=least, maximum=most)

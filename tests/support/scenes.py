@@ -1,8 +1,7 @@
-"""A fleet between two real stores that a test makes fail, and what is true of its runs afterwards.
+"""Harness for store outage tests with a fleet of real processes.
 
-``worker-1`` reaches Redis and PostgreSQL through proxies of its own (``near``), everybody else through another pair
-(``far``): one worker can be cut off, or a whole store. ``Scene.act`` is one test on it: whatever the test broke is
-healed at the end, everything that was submitted is terminal, and the judge has found nothing.
+`worker-1` uses the `near` proxies and all other processes the `far` ones, so a test can isolate one worker or a whole
+store. `OutageHarness.act` wraps a test, checks its runs and removes its faults.
 """
 
 from __future__ import annotations
@@ -45,13 +44,13 @@ TERMINAL = ("completed", "failed", "cancelled", "timed_out")
 
 
 def boottime() -> float:
-    """The clock of ledgers and deadlines, in seconds."""
+    """Return CLOCK_BOOTTIME in seconds, as used by ledgers and deadlines."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 @dataclass
-class Ends:
-    """One way to both stores."""
+class StoreProxies:
+    """A pair of proxies for Redis and PostgreSQL."""
 
     redis: Proxy
     sql: Proxy
@@ -71,15 +70,15 @@ class Ends:
 
 
 @dataclass
-class Scene:
-    """The fleet, its stores, and the ways between them."""
+class OutageHarness:
+    """A fleet with its stores and proxies."""
 
     fleet: Fleet
     server: RealServer
     postgres: PostgresServer
     database: str
-    near: Ends
-    far: Ends
+    near: StoreProxies
+    far: StoreProxies
     acts: int = 0
 
     @property
@@ -87,21 +86,21 @@ class Scene:
         return self.fleet.client
 
     def query(self, statement: str, *arguments: object) -> list[Any]:
-        """Straight from the database, past every proxy."""
+        """Query the database directly, bypassing the proxies."""
         with self.postgres.connect(self.database) as connection:
             return connection.execute(statement, arguments or None).fetchall()
 
     def post(self, path: str, body: object) -> httpx.Response:
-        """One request, never repeated."""
+        """Send a POST without retries."""
         headers = {"authorization": f"Bearer {self.fleet.key}"}
         return httpx.post(f"{self.fleet.url}{path}", json=body, headers=headers, timeout=30)
 
     def commands(self) -> int:
-        """How many Redis has answered to everybody; what scripts call inside does not count."""
+        """Count Redis replies to all clients, excluding calls inside scripts."""
         return self.near.redis.replies + self.far.redis.replies
 
     def epoch(self) -> str | None:
-        """The id that Redis has, once it is open."""
+        """Return the epoch ID in Redis, or None if it is not open."""
         found = self.server.client().hgetall("oah:{0}:epoch")
         return found[b"id"].decode() if found.get(b"state") == b"open" else None
 
@@ -112,14 +111,14 @@ class Scene:
             return [str(row[0]) for row in history.execute("SELECT run_id FROM outcomes")]
 
     def worker_ids(self) -> dict[str, str]:
-        """Process name → id of its living incarnation, as the registry has it; a predecessor may stand there, too."""
+        """Map process names to current worker IDs, ignoring stale registry entries."""
         self.fleet.wait_workers()
         living = [each for each in self.client.workers() if self.fleet.pids.get(each["name"]) == each["pid"]]
         return {worker["name"]: worker["id"] for worker in living}
 
     @contextmanager
     def only(self, name: str) -> Iterator[None]:
-        """Only this worker takes runs."""
+        """Cordon all other workers for the duration of the block."""
         others = [worker_id for other, worker_id in self.worker_ids().items() if other != name]
         for worker_id in others:
             self.client.cordon(worker_id)
@@ -132,7 +131,7 @@ class Scene:
             self._wait_cordoned(others, cordoned=False)
 
     def cordon(self, name: str) -> None:
-        """Until it is: a command is a row that the worker has to read."""
+        """Cordon a worker and wait until it reports so."""
         worker_id = self.worker_ids()[name]
         self.client.cordon(worker_id)
         self._wait_cordoned([worker_id], cordoned=True)
@@ -154,7 +153,7 @@ class Scene:
         self.postgres.handle.ensure_postgres_running()
 
     def heal(self) -> None:
-        """Whatever the test has broken."""
+        """Restart the stores and remove all faults."""
         if self.server.process is None:
             self.server.start()
         self.server.signal(signal.SIGCONT)
@@ -164,10 +163,10 @@ class Scene:
         self.server.client().config_set("maxmemory", 0)
 
     @contextmanager
-    def act(self) -> Iterator[Act]:
-        """One test."""
+    def act(self) -> Iterator[RunTracker]:
+        """Track one test's runs, check them afterwards and restore the fleet."""
         self.acts += 1
-        act = Act(self, self.fleet.data_dir / f"ledger-{self.acts}")
+        act = RunTracker(self, self.fleet.data_dir / f"ledger-{self.acts}")
         try:
             yield act
             act.judge()
@@ -181,19 +180,19 @@ class Scene:
             self._wake_up()
 
     def _wake_up(self) -> None:
-        """For the next act: what a failed one left running is stopped, whoever died is started again, all take runs."""
+        """Restart dead processes and clear cordons for the next test."""
         for name in [spec.name for spec in self.fleet.plan.specs()]:
             if name not in self.fleet.pids:
                 self.fleet.restart(name)
         self.fleet.wait_ready(within=30)
-        for kept in self.client.cordons():  # also of those that were started again just now
+        for kept in self.client.cordons():  # Includes the workers that were just restarted.
             self.client.uncordon(kept["worker_id"])
 
 
-class Act:
+class RunTracker:
     """The runs of one test."""
 
-    def __init__(self, scene: Scene, ledger: Path) -> None:
+    def __init__(self, scene: OutageHarness, ledger: Path) -> None:
         self.scene = scene
         self.ledger = ledger
         self.runs: list[str] = []
@@ -225,7 +224,7 @@ class Act:
         return found
 
     def rows(self, runs: Sequence[str] | None = None) -> dict[str, dict[str, Any]]:
-        """Runs of this act as SQL has them."""
+        """Return the runs' SQL rows by ID."""
         names = "id, session_id, status, attempt, position, recovery_attempts, worker_id, error_code, queued_reason"
         found = self.scene.query(
             f"SELECT {names} FROM runs WHERE id = ANY(%s)", list(self.runs if runs is None else runs)
@@ -233,7 +232,7 @@ class Act:
         return {row[0]: dict(zip(names.split(", "), row, strict=True)) for row in found}
 
     def wait_running(self, runs: Sequence[str], *, within: float = 30) -> None:
-        """Until SQL says that all run, and those that write a ledger write."""
+        """Wait until all runs are running and their ledger agents have written."""
 
         def all_run() -> bool:
             return all(row["status"] == "running" for row in self.rows(runs).values())
@@ -243,7 +242,7 @@ class Act:
         eventually(lambda: writers <= {line.run for line in self.lines()}, within=20, every=0.2, what="they write")
 
     def wait_terminal(self, runs: Sequence[str] | None = None, *, within: float = 60) -> None:
-        """Until SQL says that all have ended."""
+        """Wait until all runs are terminal in SQL."""
 
         def open_runs() -> list[str]:
             return [run for run, row in self.rows(runs).items() if row["status"] not in TERMINAL]
@@ -251,7 +250,7 @@ class Act:
         eventually(lambda: not open_runs(), within=within, every=0.1, what="all runs end")
 
     def on(self, worker: str, runs: Sequence[str] | None = None) -> list[str]:
-        """Which of these run on this worker now."""
+        """Return the runs currently on this worker."""
         rows = self.rows(runs).items()
         return [r for r, row in rows if row["worker_id"] and row["worker_id"].rpartition(".")[0] == worker]
 
@@ -259,7 +258,7 @@ class Act:
         return read_ledger(self.ledger)
 
     def untouched(self, runs: Sequence[str], status: str = "completed") -> None:
-        """These ended well in their first attempt: nobody killed or doubled them."""
+        """Assert that the runs reached `status` on their first attempt."""
         wrong = {
             run: row
             for run, row in self.rows(runs).items()
@@ -268,7 +267,7 @@ class Act:
         assert not wrong, f"{len(wrong)} of {len(runs)} were interrupted: {list(wrong.values())[:5]}"
 
     def judge(self) -> None:
-        """All is terminal, and nobody ever saw two agents of a session at once, or an order turned."""
+        """Assert that all runs ended in order, with no overlapping agents in a session."""
         rows = list(self.rows().values())
         assert len(rows) == len(self.runs)
         assert not [row for row in rows if row["status"] not in TERMINAL], "runs are left"
@@ -280,7 +279,7 @@ class Act:
         return row["session_id"] in self._writing
 
     def explain(self) -> str:
-        """What is not terminal, and where Redis has it."""
+        """Describe unfinished runs and their Redis state."""
         said = []
         client = self.scene.server.client()
         open_rows = [row for row in self.rows().values() if row["status"] not in TERMINAL]
@@ -299,15 +298,17 @@ WHERE r.status = 'queued' AND NOT r.deferred AND s.held = 0 AND NOT EXISTS (
 STARTS = "SELECT coalesce(sum(attempt), 0) FROM runs"
 
 
-class Stuck:
-    """Watches past every proxy what should not last. ``unlisted``: how long, in seconds, a session was leased in Redis
-    that nobody works on (a claim whose answer was lost, a free that never came). ``idle``: how long nothing was started
-    although something could be, on a fleet with slots to spare. A machine that stalls between two looks has given the
-    processes no more time than it has given these looks: of a gap `LONGEST_GAP` counts."""
+class StallMonitor:
+    """Measure stalls by polling the stores directly.
+
+    `unlisted` is the longest time in seconds that a Redis lease had no SQL owner. `idle` is the longest time that
+    nothing started despite eligible runs. A gap between polls counts for at most `LONGEST_GAP`, since a stalled machine
+    also stalls the fleet.
+    """
 
     LONGEST_GAP = 0.3
 
-    def __init__(self, scene: Scene) -> None:
+    def __init__(self, scene: OutageHarness) -> None:
         self._scene = scene
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._watch, name="stuck", daemon=True)
@@ -318,7 +319,7 @@ class Stuck:
         self.idle = 0.0
         self.looks = 0
 
-    def __enter__(self) -> Stuck:
+    def __enter__(self) -> StallMonitor:
         self._thread.start()
         return self
 
@@ -357,8 +358,8 @@ class Stuck:
         self.idle = max(self.idle, now - self._starts[1])
 
 
-def ends_in(place: Path, server: RealServer, database_url: str, stack: ExitStack) -> Ends:
-    """Proxies of their own in this directory."""
+def create_store_proxies(place: Path, server: RealServer, database_url: str, stack: ExitStack) -> StoreProxies:
+    """Create both proxies with sockets in the given directory."""
     place.mkdir()
     parts = conninfo_to_dict(database_url)
     socket = Path(f"{parts['host']}/.s.PGSQL.{parts.get('port') or 5432}")
@@ -366,11 +367,11 @@ def ends_in(place: Path, server: RealServer, database_url: str, stack: ExitStack
     sql = Proxy(place / ".s.PGSQL.5432", socket, replies=Commits)
     for proxy in (redis, sql):
         stack.callback(proxy.close)
-    return Ends(redis, sql, f"postgresql://{parts['user']}@/{parts['dbname']}?host={place}")
+    return StoreProxies(redis, sql, f"postgresql://{parts['user']}@/{parts['dbname']}?host={place}")
 
 
 @contextmanager
-def play(
+def open_outage_harness(
     postgres: PostgresServer,
     server: RealServer,
     *,
@@ -379,16 +380,21 @@ def play(
     cold: bool = False,
     own: Mapping[str, Mapping[str, str]] | None = None,
     profiles: Mapping[str, str] | None = None,
-) -> Iterator[Scene]:
-    """A scene for as long as the block lasts. ``cold``: neither store is there when the processes
-    start, until ``heal``. ``own``: what single processes are told besides. ``profiles``: further agents, as TOML."""
+) -> Iterator[OutageHarness]:
+    """Start a fleet behind proxies.
+
+    With `cold`, both stores are unreachable until `heal`. `own` holds per-process settings, and `profiles` extra agent
+    profiles as TOML.
+    """
     with ExitStack() as stack:
         directory = Path(tempfile.mkdtemp(prefix="oah-s-", dir="/tmp"))
         stack.callback(shutil.rmtree, directory, ignore_errors=True)
         database = postgres.create()
         stack.callback(postgres.drop, database)
         stack.callback(server.remove)
-        near, far = (ends_in(directory / name, server, postgres.url(database), stack) for name in ("near", "far"))
+        near, far = (
+            create_store_proxies(directory / name, server, postgres.url(database), stack) for name in ("near", "far")
+        )
         if not cold:
             server.start()
             near.heal()
@@ -408,5 +414,5 @@ def play(
             starter=warm(),
         )
         with fleet:
-            yield Scene(fleet, server, postgres, database, near, far)
+            yield OutageHarness(fleet, server, postgres, database, near, far)
         assert fleet.stubborn == [], f"had to be killed: {fleet.stubborn}\n{fleet.report()}"

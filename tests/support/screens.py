@@ -1,4 +1,4 @@
-"""Screens drawn by hand, for judgements about them."""
+"""Synthetic terminal screens for testing screen rules."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ RULES = ScreenRules(
 
 
 def screen(text: str, *, rows: int = 20, row: int | None = None, **more: object) -> Screen:
-    """From its lines; the cursor is in the last one."""
+    """Build a screen from text, by default with the cursor on its last line."""
     lines = text.split("\n")
     values: dict[str, object] = {"row": len(lines) - 1 if row is None else row, "columns": 80, **more}
     return Screen(lines=(*lines, *[""] * (rows - len(lines))), **values)  # type: ignore[arg-type]

@@ -1,7 +1,7 @@
-"""Databases for tests: one PostgreSQL server a session on a Unix socket, a fresh database or file a test.
+"""Database fixtures: one PostgreSQL server per test session and an empty database per test.
 
-The server comes from the wheel. Started by root, the wheel runs it as a user of its own, which therefore must be able
-to reach the directory: it lies directly below the system's temporary directory, where the socket path is short, too.
+Under root, PostgreSQL runs as a separate user. Its directory is directly under the system temporary directory, so that
+this user can reach it and the socket path is short.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from psycopg import sql
 
 from oah.adapters.sql.store import open_store
 from oah.ports.store.protocol import Store
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 CONFIGURATION = """
 # Tests: many connections, no waiting for the disk (what the disk does is measured elsewhere).
@@ -54,7 +54,7 @@ class PostgresServer:
         return psycopg.connect(self.url(database), autocommit=True)
 
     def create(self, *, template: str = "oah_template") -> str:
-        """A fresh database with the schema; its name."""
+        """Create a database from the template and return its name."""
         name = f"t{next(self._names)}"
         with self.connect("postgres") as connection:
             # The copy by files is the quickest for a small template on a server without fsync.
@@ -63,14 +63,14 @@ class PostgresServer:
         return name
 
     def empty(self, name: str) -> None:
-        """Delete every row that a test left, whoever is still connected."""
+        """Disconnect all clients and delete the previous test's rows."""
         with self.connect(name) as connection:
             connection.execute(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
                 " WHERE datname = current_database() AND pid <> pg_backend_pid()"
             )
             rows = connection.execute("SELECT tablename FROM pg_tables WHERE schemaname = 'public'").fetchall()
-            last = ["runs", "sessions"]  # others point at them
+            last = ["runs", "sessions"]  # Referenced by foreign keys.
             others = sorted({row[0] for row in rows} - {"alembic_version", "workspaces", *last})
             with connection.transaction():
                 for table in [*others, *last]:
@@ -79,7 +79,7 @@ class PostgresServer:
                 connection.execute("UPDATE workspaces SET weight = 1, max_active_runs = NULL, max_queued_runs = NULL")
 
     def drop(self, name: str) -> None:
-        """Remove a database with whoever is connected to it."""
+        """Drop a database, disconnecting its clients."""
         with self.connect("postgres") as connection:
             connection.execute(sql.SQL("DROP DATABASE IF EXISTS {} WITH (FORCE)").format(sql.Identifier(name)))
 
@@ -120,7 +120,7 @@ def sqlite_template(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="session")
 def postgres_shared(postgres_server: PostgresServer) -> str:
-    """The database that tests use one after the other; to make one for each costs half a second."""
+    """A database reused across tests, since creating one takes half a second."""
     return postgres_server.create()
 
 
@@ -162,8 +162,8 @@ def store(store_url: str) -> Iterator[Store]:
 
 
 @pytest.fixture
-def clerk(store: Store, store_url: str) -> Clerk:
+def clerk(store: Store, store_url: str) -> StoreDriver:
     """A store with one session, ``s1``, of both dialects in turn."""
-    made = Clerk(store, store_url)
+    made = StoreDriver(store, store_url)
     made.session()
     return made

@@ -1,6 +1,6 @@
-"""A clerk in front of a store: short words for what tests do all the time, a look behind it, and the audit of rows.
+"""Test driver for the store, with direct SQL access and invariant checks.
 
-The audit states the invariants in plain SQL, independent of the code under test.
+The checks use plain SQL and are independent of the code under test.
 """
 
 from __future__ import annotations
@@ -42,14 +42,14 @@ LANE = Lane("default", "shell")
 ACTIVE = ("running", "waiting_tool")
 
 
-class Behind:
-    """The same database without the store."""
+class RawDatabase:
+    """Direct database access that bypasses the store."""
 
     def __init__(self, url: str) -> None:
         self._url = url
 
     def query(self, statement: str, *arguments: Any) -> list[tuple[Any, ...]]:
-        """Rows of a statement whose parameters are question marks."""
+        """Run a statement with `?` placeholders and return its rows."""
         if self._url.startswith("sqlite"):
             with closing(sqlite3.connect(self._url.removeprefix("sqlite:///"), timeout=10)) as connection:
                 rows = connection.execute(statement, arguments).fetchall()
@@ -61,7 +61,7 @@ class Behind:
             return cursor.fetchall() if cursor.description else []
 
     def age_owner(self, session_id: str, by: timedelta) -> None:
-        """Let the mark of a session's owner be older by so much."""
+        """Backdate the liveness mark of a session's owner."""
         if self._url.startswith("sqlite"):
             us = by // timedelta(microseconds=1)
             self.query("UPDATE session_owners SET seen_at = seen_at - ? WHERE session_id = ?", us, session_id)
@@ -69,52 +69,52 @@ class Behind:
             self.query("UPDATE session_owners SET seen_at = seen_at - ? WHERE session_id = ?", by, session_id)
 
 
-class Clerk:
-    """Short words."""
+class StoreDriver:
+    """Shorthand for common store operations."""
 
     def __init__(self, store: Store, url: str) -> None:
         self.store = store
         self.url = url
-        self.behind = Behind(url)
+        self.behind = RawDatabase(url)
         self._runs = count(1)
         self._tokens = count(1)
 
     def session(
         self, session_id: str = "s1", *, workspace: WorkspaceId = DEFAULT_WORKSPACE, lane: Lane = LANE
     ) -> SessionId:
-        """A new open session."""
+        """Create an open session."""
         session = Session(SessionId(session_id), workspace, lane, SessionState.OPEN, datetime.now(UTC))
         return self.store.sessions.create_session(session).id
 
     def new(self, session_id: str = "s1", run_id: str | None = None, **more: Any) -> NewRun:
-        """A run to submit; ids count up."""
+        """Build a run to submit, by default with a sequential ID."""
         run_id = run_id or f"r{next(self._runs):04d}"
         more.setdefault("workspace_id", DEFAULT_WORKSPACE)
         more.setdefault("input", f"input of {run_id}")
         return NewRun(id=RunId(run_id), session_id=SessionId(session_id), **more)
 
     def send(self, *runs: NewRun, limits: SubmitLimits | None = None) -> list[AcceptedRun | RequestError]:
-        """Submit them in one batch."""
+        """Submit runs in one batch."""
         return self.store.submissions.submit(runs, limits=limits or SubmitLimits())
 
     def submit(self, session_id: str = "s1", run_id: str | None = None, **more: Any) -> Run:
-        """Submit one that is accepted."""
+        """Submit a run and assert that it is accepted."""
         return accepted(self.send(self.new(session_id, run_id, **more))[0]).run
 
     def token(self) -> ClaimToken:
-        """A token that was never given before."""
+        """Generate a unique claim token."""
         return ClaimToken(f"{next(self._tokens):032x}")
 
     def claim(self, session_id: str = "s1", token: str | None = None, *, suspect: bool = True) -> StartClaim:
-        """A claimed session."""
+        """Build a claim for a session."""
         return StartClaim(SessionId(session_id), ClaimToken(token) if token else self.token(), suspect)
 
     def try_start(self, *claims: StartClaim, worker: str = "w.1", epoch: EpochId = EPOCH) -> list[StartReply]:
-        """Start them in one batch."""
+        """Start the claimed sessions in one batch."""
         return self.store.attempts.start(WorkerId(worker), epoch, claims)
 
     def start(self, session_id: str = "s1", token: str | None = None, *, worker: str = "w.1") -> StartedRun:
-        """Start one that starts."""
+        """Start the session's next run and assert success."""
         return started(self.try_start(self.claim(session_id, token), worker=worker)[0])
 
     def settle(
@@ -138,26 +138,26 @@ class Clerk:
         return self.store.recovery.apply_recovery([RecoveryWrite(owner, action, **words)])[0]
 
     def run(self, run_id: str) -> Run:
-        """The row."""
+        """Fetch a run."""
         return self.store.runs.get_run(RunId(run_id), None)
 
     def events(self, session_id: str = "s1") -> list[str]:
-        """The types of its events, in order."""
+        """Return the session's event types in order."""
         return [event.type for event in self.store.events.list_events(SessionId(session_id), after=0, limit=10_000)]
 
     def audit(self) -> None:
-        """Every invariant that rows can show."""
+        """Assert the database invariants."""
         audit(self.behind)
 
 
 def accepted(answer: AcceptedRun | RequestError) -> AcceptedRun:
-    """The answer of a submit that must have been accepted."""
+    """Assert that a submit was accepted and return its result."""
     assert isinstance(answer, AcceptedRun), answer
     return answer
 
 
 def started(reply: StartReply) -> StartedRun:
-    """The reply of a start that must have started."""
+    """Assert that a run started and return the reply."""
     assert isinstance(reply, StartedRun), reply
     return reply
 
@@ -169,7 +169,7 @@ def fence_of(start: StartedRun) -> RunFence:
     return RunFence(run.session_id, run.id, run.attempt, run.claim_token)
 
 
-def audit(behind: Behind) -> None:
+def audit(behind: RawDatabase) -> None:
     """Raise AssertionError with the first broken invariant."""
     runs = behind.query(
         "SELECT id, session_id, workspace_id, status, attempt, worker_id, claim_token, started_at IS NULL,"
@@ -205,7 +205,7 @@ def _audit_run(run: Sequence[Any], owners: dict[str, tuple[Any, ...]]) -> None:
         assert status != "queued" or not_started, f"queued {run_id} has a start time"
 
 
-def _audit_counts(behind: Behind, runs: Sequence[Sequence[Any]]) -> None:
+def _audit_counts(behind: RawDatabase, runs: Sequence[Sequence[Any]]) -> None:
     queued = Counter(run[1] for run in runs if run[3] == "queued")
     for session, counted in behind.query("SELECT id, queued_count FROM sessions"):
         assert counted == queued[session], f"{session} counts {counted} queued, has {queued[session]}"
@@ -216,7 +216,7 @@ def _audit_counts(behind: Behind, runs: Sequence[Sequence[Any]]) -> None:
     assert max(places.values(), default=1) == 1, "two runs of a session in one place"
 
 
-def _audit_events(behind: Behind) -> None:
+def _audit_events(behind: RawDatabase) -> None:
     numbers = defaultdict(list)
     for session, number in behind.query("SELECT session_id, number FROM run_events ORDER BY session_id, number"):
         numbers[session].append(number)
@@ -224,4 +224,4 @@ def _audit_events(behind: Behind) -> None:
         assert numbers[session] == list(range(1, last + 1)), f"events of {session} have gaps: {numbers[session]}"
 
 
-__all__ = ["EPOCH", "LANE", "Behind", "Clerk", "RunClass", "accepted", "audit", "fence_of", "started"]
+__all__ = ["EPOCH", "LANE", "RawDatabase", "StoreDriver", "RunClass", "accepted", "audit", "fence_of", "started"]

@@ -34,13 +34,13 @@ _numbers = itertools.count(1)
 
 
 def resident_kib(pid: int) -> int:
-    """Memory of a process that is in RAM."""
+    """Return a process's resident memory in KiB."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * resource.getpagesize() // 1024
 
 
 @contextlib.contextmanager
 def watched_memory(*pids: int) -> Iterator[dict[int, int]]:
-    """What each process has grown by at most, in KiB, filled in at the end."""
+    """Track peak memory growth in KiB by PID. The dict is filled when the block exits."""
     before = {pid: resident_kib(pid) for pid in pids}
     most = dict(before)
     over = threading.Event()
@@ -60,19 +60,18 @@ def watched_memory(*pids: int) -> Iterator[dict[int, int]]:
         grown.update((pid, most[pid] - before[pid]) for pid in pids)
 
 
-def nap(number: int) -> str:
+def sleep_argument(number: int) -> str:
     """An argument for `sleep` that only this test of this process uses."""
     return f"{number}.{os.getpid()}"
 
 
-def napping(number: int) -> list[int]:
-    """Living processes that sleep so."""
-    return processes.with_argument(nap(number))
+def sleeping_pids(number: int) -> list[int]:
+    """Return the live processes that use this `sleep` argument."""
+    return processes.with_argument(sleep_argument(number))
 
 
 def pass_time(seconds: float) -> None:
-    """Until so many seconds of CLOCK_BOOTTIME have passed: for rules about time itself, never to let something
-    happen."""
+    """Wait `seconds` of CLOCK_BOOTTIME. Use this only to test time-based rules, never to wait for an event."""
     end = boottime() + seconds
     eventually(lambda: boottime() >= end, within=seconds + 10, what=f"{seconds} s")
 
@@ -95,7 +94,7 @@ def spec(*argv: str, life: float = 60.0, agent_id: str | None = None, **more: ob
 
 @contextlib.contextmanager
 def pty_host(directory: Path, *, margin: float = 5.0, **more: object) -> Iterator[PtyHostClient]:
-    """A started host; everything is dead afterwards."""
+    """Run a PTY host and assert that no process survives it."""
     host = PtyHostClient(
         state_dir=directory / "incarnations", worker_id="w.1", margin=timedelta(seconds=margin), **more
     )  # type: ignore[arg-type]
@@ -107,7 +106,7 @@ def pty_host(directory: Path, *, margin: float = 5.0, **more: object) -> Iterato
 
 
 def read_all(process: PtyProcess, *, within: float = 20.0) -> bytes:
-    """Everything until nobody holds the terminal."""
+    """Read the terminal until EOF."""
     chunks: list[bytes] = []
 
     def ended() -> bool:
@@ -120,7 +119,7 @@ def read_all(process: PtyProcess, *, within: float = 20.0) -> bytes:
 
 
 def read_until(process: PtyProcess, text: bytes, *, within: float = 20.0) -> bytes:
-    """What was written up to this text and beyond, as far as it came."""
+    """Read until `text` appears and return all output read."""
     seen = bytearray()
 
     def found() -> bool:
@@ -161,12 +160,12 @@ class Bench:
         return agent
 
     def fresh(self) -> "Bench":
-        """For the next test: run numbers begin at 1 again."""
+        """Reset run numbering for the next test."""
         self.runs = itertools.count(1)
         return self
 
     def close_agents(self) -> None:
-        """End what a test opened; every tree must be empty."""
+        """Close all opened agents and assert that no process remains."""
         while self.opened:
             assert self.opened.pop().close(timedelta(0))
         assert self.host.live_agent_ids() == ()

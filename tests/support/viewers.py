@@ -11,7 +11,7 @@ from oah.core.dialogue.frames import Frame, Note, Output, Snapshot
 
 
 class Watcher:
-    """Paints what a terminal sends; `notes` by type, the latest last."""
+    """Terminal emulator fed by received frames. `notes` are in arrival order."""
 
     def __init__(self, terminal: Terminal, *, rows: int = 40, columns: int = 100) -> None:
         self.terminal = terminal
@@ -46,7 +46,7 @@ class Watcher:
                     self.model.resize(rows=frame.data["rows"], columns=frame.data["cols"])
 
     def until(self, seen: Callable[[], object], *, within: float = 20) -> None:
-        """Take frames until it is seen."""
+        """Process frames until `seen` returns true."""
         end = time.monotonic() + within
         while not seen():
             assert time.monotonic() < end, f"not seen; {self.notes[-5:]}\n{self.text}"
@@ -58,7 +58,7 @@ class Watcher:
                 assert seen(), f"ended: {self.terminal.code} {self.terminal.reason}; {self.notes[-5:]}\n{self.text}"
 
     def _take_what_is_there(self) -> None:
-        """Up to so much of it: to look at the screen costs more than to paint a frame of a flood."""
+        """Process up to 100 buffered frames, since inspecting the screen after each is slow."""
         for _ in range(100):
             frame = self.terminal.receive(timeout=0)
             if frame is None:

@@ -6,15 +6,14 @@ from typing import TypeVar
 
 T = TypeVar("T")
 PATIENCE = 3
-"""How many times longer than a test says a machine may take that is busy with other tests. It costs nothing when all
-is well, and how fast things are is no test's question (`benchmarks/`)."""
+"""Timeout multiplier for loaded machines. It does not slow passing tests. Speed is measured in `benchmarks/`."""
 
 
 def eventually(probe: Callable[[], T], *, within: float = 10.0, every: float = 0.01, what: str = "") -> T:
-    """Call `probe` until it answers something true and return that; AssertionError after `PATIENCE` times `within` s.
+    """Poll `probe` and return its first truthy result.
 
-    An AssertionError raised by the probe counts as "not yet" and is shown when time is up. Choose `within` at least
-    three times the expected time: it costs nothing when all is well.
+    Raise AssertionError after `PATIENCE * within` seconds. An AssertionError from the probe is retried and reported on
+    timeout. Set `within` to at least three times the expected duration.
     """
     patient = within * PATIENCE
     deadline = time.monotonic() + patient

@@ -1,4 +1,4 @@
-"""The nursery of this pytest process: fleets of tests are forked from it, unless they ask for fresh processes."""
+"""Fork server that starts test fleets quickly, one per pytest process."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oah.cli.supervisor.process import ProcessStarter, spawn_child
 from oah.testing.nursery import Nursery
 
 _ENVIRONMENT: dict[str, str] = {}
-"""As pytest found and configured it, before any test changed it."""
+"""The environment at session start, before any test changes it."""
 
 
 def pytest_sessionstart() -> None:
@@ -23,7 +23,7 @@ def _nursery() -> Nursery:
 
 
 def warm() -> ProcessStarter:
-    """How a fleet's processes come to be when the test does not look at how: forks where there is a nursery."""
+    """Return the fork server on Linux, or a starter of fresh processes elsewhere."""
     return _nursery() if sys.platform == "linux" else spawn_child
 
 

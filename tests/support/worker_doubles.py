@@ -1,4 +1,4 @@
-"""Doubles for tests of one part of a worker: stores and brokers that fail when they are told to."""
+"""Test doubles for worker components, including scriptable stores and brokers."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from oah.ports.store.protocol import RunFence, RunTransitionResult, Settlement, 
 from oah.ports.telemetry import NullTelemetry
 from oah.worker.context import WorkerContext, WorkerRules
 from oah.worker.state.assignments import FinishedAttempt
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.store_doubles import PORTS, RepositoryDouble
 
 WORKER = WorkerId("w.1")
 
 
 class Scripted:
-    """Answers any method with what was scripted for it, oldest first; the last answer stays. Remembers the calls."""
+    """Stub that records calls and returns scripted results in order, repeating the last."""
 
     def __init__(self, **answers: Any) -> None:
         self.answers: dict[str, list[Any]] = {name: list(given) for name, given in answers.items()}
@@ -50,7 +50,7 @@ class Scripted:
         return call
 
     def called(self, name: str) -> int:
-        """How often."""
+        """Count the calls to a method."""
         return sum(1 for each, _, _ in self.calls if each == name)
 
 
@@ -87,11 +87,11 @@ class Log:
 
 
 def epochs() -> Scripted:
-    """One epoch."""
+    """Return a stub with a constant epoch."""
     return Scripted(current=[EpochId("e1")], refresh=[EpochId("e1")])
 
 
-def context(store: Any, broker: Any, *, clock: StillClock | None = None, **rest: Any) -> WorkerContext:
+def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest: Any) -> WorkerContext:
     """A context whose ports are the doubles given."""
     rules = WorkerRules(
         slots=2,
@@ -115,7 +115,7 @@ def context(store: Any, broker: Any, *, clock: StillClock | None = None, **rest:
         "broker": broker,
         "witness_broker": broker,
         "epochs": epochs(),
-        "clock": clock or StillClock(),
+        "clock": clock or ManualClock(),
         "ids": SimpleNamespace(nonce=lambda: "f" * 32, chance=lambda: 0.0, new=lambda kind: f"{kind}_1"),
         "telemetry": NullTelemetry(),
         "agent_host": Scripted(live=[()], extend=[None], marked=[None], acknowledged_at=[1e9], abandon=[None]),
@@ -145,17 +145,17 @@ def finished(of: RunFence, agent: Agent | None = None) -> FinishedAttempt:
 
 
 def settled(*, waiting: ReadyClass | None = None) -> RunTransitionResult:
-    """SQL took it."""
+    """Build the result of an applied settle."""
     return RunTransitionResult(True, waiting, event_number=3, status=RunStatus.COMPLETED)
 
 
 def refused(status: RunStatus | None = RunStatus.QUEUED) -> RunTransitionResult:
-    """The fence refused it."""
+    """Build the result of a settle rejected by the fence."""
     return RunTransitionResult(False, None, status=status)
 
 
 def started(session_id: SessionId, token: ClaimToken) -> StartedRun:
-    """SQL has started a run of that session under that token."""
+    """Build a successful start reply."""
     moment = datetime(2030, 1, 1, tzinfo=UTC)
     workspace = WorkspaceId("default")
     session = Session(session_id, workspace, Lane("default", "noop"), SessionState.OPEN, moment)
@@ -177,7 +177,7 @@ def started(session_id: SessionId, token: ClaimToken) -> StartedRun:
 
 
 class WarmAgent:
-    """An idle agent. ``on_close`` happens while it is ended; ``empty`` says what came of it."""
+    """Idle agent stub whose `close` calls `on_close` and returns `empty`."""
 
     def __init__(self, on_close: Callable[[], object] = lambda: None, *, empty: bool = True) -> None:
         self.agent_id = "agent"

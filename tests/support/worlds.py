@@ -1,4 +1,4 @@
-"""Worlds (tests/model/world.py) on the embedded default and on real servers."""
+"""Fixtures for simulated deployments on embedded and real stores."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ import pytest
 
 from oah.adapters.sql.store import open_store
 from oah.core.policy.recovery import Strategy
-from tests.model.stores import PostgresBehind, RedisBehind, SqliteBehind
+from tests.model.stores import RawPostgres, RawRedis, RawSqlite
 from tests.model.world import SECOND, World
 from tests.support.servers_redis import FakeServer
 
 
 class MakeWorld(Protocol):
-    """A fresh deployment whose shard has been open, and whose leaders have led, for a lease."""
+    """Factory for a simulated deployment that has been up for one lease period."""
 
     def __call__(
         self,
@@ -31,8 +31,8 @@ class MakeWorld(Protocol):
     ) -> World: ...
 
 
-def begun(world: World) -> World:
-    """The first epoch is minted, and a lease has passed."""
+def warm_up(world: World) -> World:
+    """Create the first epoch and advance by one lease period."""
     world.lead(0, "epoch")
     world.advance(world.lease / world.second + 0.1)
     return world
@@ -45,7 +45,7 @@ def make_world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MakeW
 
         def make(**kw: Any) -> World:
             found = _on_memory if request.param == "memory" else _on_servers
-            return begun(found(request, stack, tmp_path, kw))
+            return warm_up(found(request, stack, tmp_path, kw))
 
         yield make
 
@@ -56,7 +56,7 @@ def _on_memory(request: pytest.FixtureRequest, stack: ExitStack, tmp_path: Path,
     server = FakeServer()
     store = stack.enter_context(closing(open_store(f"sqlite:///{path}")))
     broker = stack.enter_context(closing(server.broker()))
-    return World(store, broker, SqliteBehind(path), RedisBehind(server.client()), **kw)
+    return World(store, broker, RawSqlite(path), RawRedis(server.client()), **kw)
 
 
 def _on_servers(request: pytest.FixtureRequest, stack: ExitStack, tmp_path: Path, kw: dict[str, Any]) -> World:
@@ -68,4 +68,4 @@ def _on_servers(request: pytest.FixtureRequest, stack: ExitStack, tmp_path: Path
     store = stack.enter_context(closing(open_store(postgres.url(name))))
     broker = stack.enter_context(closing(server.broker()))
     behind = stack.enter_context(psycopg.connect(postgres.url(name), autocommit=True))
-    return World(store, broker, PostgresBehind(behind), RedisBehind(server.client()), **kw)
+    return World(store, broker, RawPostgres(behind), RawRedis(server.client()), **kw)

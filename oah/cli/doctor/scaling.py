@@ -46,7 +46,10 @@ def _check_pool(pool: str, decision: Mapping[str, Any], ready: int, now: datetim
         )
     expected_slots, capacities = inputs.get("slots_per_unit"), inputs.get("capacities") or ()
     if target != "none" and any(each != expected_slots for each in capacities):
-        message = f"pool {pool}: workers have {', '.join(map(str, capacities))} slots, the controller counts on {expected_slots}"
+        message = (
+            f"pool {pool}: workers have {', '.join(map(str, capacities))} slots, "
+            f"the controller counts on {expected_slots}"
+        )
         yield warn("scaling", message, "OAH_WORKER__SLOTS has to be the same for controllers and workers")
     if ready and target != "none" and "maximum" in inputs and decision.get("desired") == inputs["maximum"]:
         yield warn("scaling", f"pool {pool} is at its maximum, and {ready} slot(s) more are wanted", _MAXIMUM_HINT)

@@ -44,7 +44,8 @@ def check_diagnosis(document: Mapping[str, Any]) -> Iterator[Finding]:
         found.append(
             warn(
                 "stuck_unplaced",
-                f"{len(unplaced)} session(s) with waiting runs have no place in the broker: {_join_truncated(unplaced)}",
+                f"{len(unplaced)} session(s) with waiting runs have no place in "
+                f"the broker: {_join_truncated(unplaced)}",
                 "a leader puts that right within a minute; now: oah queue repair",
             )
         )
@@ -76,7 +77,8 @@ def _check_undelivered_messages(document: Mapping[str, Any], cut: set[str]) -> I
     if waiting:
         yield warn(
             "stuck_messages",
-            f"{_format_count(waiting, cut, 'undelivered')} session(s) with messages that nobody delivers: {_format_items(waiting)}",
+            f"{_format_count(waiting, cut, 'undelivered')} session(s) with messages "
+            f"that nobody delivers: {_format_items(waiting)}",
             "oah session show SESSION says under wake why; oah session wake SESSION tries again",
         )
 

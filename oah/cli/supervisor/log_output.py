@@ -65,7 +65,8 @@ class InterruptCounter:
 def report_child_exit(child_exit: ChildExit, lines: LogOutput) -> None:
     """Report a child's exit, with its last output lines if it keeps exiting."""
     lines.log(
-        f"{child_exit.name} ended with {describe_exit(child_exit.exit_code)}; starting it again in {child_exit.restart_in:g} s"
+        f"{child_exit.name} ended with {describe_exit(child_exit.exit_code)}; "
+        f"starting it again in {child_exit.restart_in:g} s"
         + (f" (death {child_exit.in_a_row} in a row)" if child_exit.in_a_row > 1 else "")
     )
     if child_exit.in_a_row > 1:

@@ -1,4 +1,4 @@
-"""Sessions whose home is on one host: claimed elsewhere once, then by that host alone, until it is gone."""
+"""Test host affinity: only the host that has a session's home can claim it, until that host disappears."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from oah.core.model.session import HoldReason, Placement
 from oah.core.model.worker import WorkerReport, WorkerState
 from oah.ports.broker.protocol import BindRequest, BoundSession, TargetPlacement, UnbindRequest
 from oah.services.dispatch.host_affinity import HostAffinity
-from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, LEASE, ORDER, W1, W2, Desk, S
+from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, LEASE, ORDER, W1, W2, BrokerDriver, S
 
 SECOND = timedelta(seconds=1)
 WAIT = timedelta(seconds=30)
@@ -23,16 +23,16 @@ THERE = LANE.with_host("beef")
 THERE_TOO = (*ORDER, *((THERE, ready_class) for ready_class in READY_CLASS_ORDER))
 
 
-def bind(desk: Desk, token: str, cls: ReadyClass = INTERACTIVE) -> Placement | None:
+def bind(desk: BrokerDriver, token: str, cls: ReadyClass = INTERACTIVE) -> Placement | None:
     [freed] = desk.broker.bind(desk.epoch, [BindRequest(S, token, cls, "beef", WAIT)])  # type: ignore[arg-type]
     return freed.place
 
 
-def claimed(desk: Desk, worker: WorkerId, order: Any = ORDER) -> list[str]:
+def claimed(desk: BrokerDriver, worker: WorkerId, order: Any = ORDER) -> list[str]:
     return [each.session_id for each in desk.claim(worker, want=9, order=order).sessions]
 
 
-def serve(desk: Desk, *, ago: float = 0.0) -> None:
+def serve(desk: BrokerDriver, *, ago: float = 0.0) -> None:
     report = WorkerReport(
         id=W2, name="two", host="h", pid=1, pool="pool", profiles=("shell",), state=WorkerState.IDLE, slots=1, busy=0,
         parked=0, cordoned=False, draining=False, version="0", started_at=datetime.now(UTC),
@@ -43,7 +43,7 @@ def serve(desk: Desk, *, ago: float = 0.0) -> None:
         desk.client.zadd(keys.SERVED.build(), {str(THERE): score - ago * 1000})
 
 
-def test_only_workers_of_its_host_find_a_bound_session(desk: Desk) -> None:
+def test_only_workers_of_its_host_find_a_bound_session(desk: BrokerDriver) -> None:
     token = desk.take()
     assert bind(desk, token) is Placement.READY
     desk.audit()
@@ -55,7 +55,7 @@ def test_only_workers_of_its_host_find_a_bound_session(desk: Desk) -> None:
     assert desk.broker.tick(desk.epoch, limit=9).bound == ()
 
 
-def test_a_bound_session_keeps_its_place_and_wakes_its_host(desk: Desk) -> None:
+def test_a_bound_session_keeps_its_place_and_wakes_its_host(desk: BrokerDriver) -> None:
     token = desk.take()
     score = desk.client.hget("oah:{0}:session:s", "score")
     assert bind(desk, token, BACKGROUND) is Placement.READY
@@ -66,7 +66,7 @@ def test_a_bound_session_keeps_its_place_and_wakes_its_host(desk: Desk) -> None:
     desk.audit()
 
 
-def test_binding_needs_the_token_and_can_be_repeated(desk: Desk) -> None:
+def test_binding_needs_the_token_and_can_be_repeated(desk: BrokerDriver) -> None:
     token = desk.take()
     assert bind(desk, "f" * 32) is None
     assert bind(desk, token) is Placement.READY
@@ -75,7 +75,7 @@ def test_binding_needs_the_token_and_can_be_repeated(desk: Desk) -> None:
 
 
 @pytest.mark.parametrize("how", ["hold", "cancel", "free", "release", "recover"])
-def test_whatever_moves_it_ends_the_binding(desk: Desk, how: str) -> None:
+def test_state_change_clears_binding(desk: BrokerDriver, how: str) -> None:
     bind(desk, desk.take())
     if how in ("free", "release", "recover"):
         [taken] = desk.claim(W2, order=THERE_TOO).sessions
@@ -95,7 +95,7 @@ def test_whatever_moves_it_ends_the_binding(desk: Desk, how: str) -> None:
         assert claimed(desk, W1) == [S], "whoever takes it next finds out anew"
 
 
-def test_the_tick_asks_once_its_time_has_come_and_heals_what_was_lost(desk: Desk) -> None:
+def test_tick_lists_due_bindings_and_repairs_index(desk: BrokerDriver) -> None:
     bind(desk, desk.take())
     assert desk.broker.tick(desk.epoch, limit=9).bound == ()
     desk.pass_time(31)
@@ -112,7 +112,7 @@ def test_the_tick_asks_once_its_time_has_come_and_heals_what_was_lost(desk: Desk
     ]
 
 
-def test_nothing_of_a_host_that_is_gone_stays(desk: Desk) -> None:
+def test_unbind_leaves_no_host_keys(desk: BrokerDriver) -> None:
     for _ in range(3):
         bind(desk, desk.take())
         desk.broker.unbind(desk.epoch, [UnbindRequest(S)])
@@ -123,11 +123,11 @@ def test_nothing_of_a_host_that_is_gone_stays(desk: Desk) -> None:
     assert [f for key in (b"oah:{0}:ws:ws", b"oah:{0}:rings") for f in desk.client.hkeys(key) if b"beef" in f] == []
 
 
-# -- the service --
+# Host affinity service
 
 
-class Homes:
-    """What SQL was told."""
+class FakeHomeStore:
+    """Store stub that records unbound homes."""
 
     def __init__(self) -> None:
         self.unbound: list[tuple[SessionId, str]] = []
@@ -137,12 +137,12 @@ class Homes:
         return len(sessions)
 
 
-def service(desk: Desk) -> tuple[HostAffinity, Homes]:
-    homes = Homes()
+def service(desk: BrokerDriver) -> tuple[HostAffinity, FakeHomeStore]:
+    homes = FakeHomeStore()
     return HostAffinity(homes, desk.broker, WAIT), homes  # type: ignore[arg-type]
 
 
-def test_a_host_that_is_there_is_waited_for_however_long(desk: Desk) -> None:
+def test_binding_persists_while_host_is_alive(desk: BrokerDriver) -> None:
     bound, homes = service(desk)
     desk.hear()
     bound.route_to_hosts(desk.epoch, [(desk.claim().sessions[0], THERE)])
@@ -155,7 +155,7 @@ def test_a_host_that_is_there_is_waited_for_however_long(desk: Desk) -> None:
     assert (homes.unbound, claimed(desk, W1), claimed(desk, W2, THERE_TOO)) == ([], [], [S])
 
 
-def test_a_host_that_is_gone_is_given_up(desk: Desk) -> None:
+def test_binding_ends_when_host_disappears(desk: BrokerDriver) -> None:
     bound, homes = service(desk)
     desk.hear()
     serve(desk, ago=5)
@@ -166,7 +166,7 @@ def test_a_host_that_is_gone_is_given_up(desk: Desk) -> None:
     assert (homes.unbound, claimed(desk, W1)) == ([(S, "beef")], [S])
 
 
-def test_a_host_that_has_been_gone_for_long_is_not_waited_for_at_all(desk: Desk) -> None:
+def test_long_absent_host_is_unbound_immediately(desk: BrokerDriver) -> None:
     bound, homes = service(desk)
     desk.hear()
     serve(desk, ago=31)
@@ -174,8 +174,8 @@ def test_a_host_that_has_been_gone_for_long_is_not_waited_for_at_all(desk: Desk)
     assert (homes.unbound, claimed(desk, W1)) == ([(S, "beef")], [S])
 
 
-def test_a_host_of_which_nothing_is_known_is_waited_for_once(desk: Desk) -> None:
-    """Redis was emptied a moment ago, or the host has not been there for days."""
+def test_unknown_host_gets_one_grace_period(desk: BrokerDriver) -> None:
+    """A host is unknown after a Redis flush or after days of absence."""
     bound, homes = service(desk)
     desk.hear()
     bound.route_to_hosts(desk.epoch, [(desk.claim().sessions[0], THERE)])

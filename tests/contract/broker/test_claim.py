@@ -1,4 +1,4 @@
-"""Claim: order, fairness, caps, suspects, called sessions, repeats; and what time brings."""
+"""Test claim order, fairness, caps, suspects, parked sessions, idempotency and due times."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from oah.ports.broker.protocol import (
     WakeKind,
     WorkspaceLimit,
 )
-from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, LEASE, ORDER, W1, W2, WS, Desk, S
+from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, LEASE, ORDER, W1, W2, WS, BrokerDriver, S
 
 SECOND = timedelta(seconds=1)
 
@@ -32,7 +32,7 @@ def names(reply) -> list[str]:
     return [claimed.session_id for claimed in reply.sessions]
 
 
-def test_oldest_first_and_only_once(desk: Desk) -> None:
+def test_sessions_are_claimed_once_oldest_first(desk: BrokerDriver) -> None:
     for name in "abcde":
         desk.hear(name)
     first = desk.claim(W1, want=3)
@@ -43,7 +43,7 @@ def test_oldest_first_and_only_once(desk: Desk) -> None:
     assert not second.more_left
 
 
-def test_classes_and_lanes_in_the_order_given(desk: Desk) -> None:
+def test_classes_and_lanes_in_the_order_given(desk: BrokerDriver) -> None:
     other = Lane("pool", "python")
     desk.hear("low", cls=BACKGROUND)
     desk.hear("high", cls=INTERACTIVE)
@@ -53,7 +53,7 @@ def test_classes_and_lanes_in_the_order_given(desk: Desk) -> None:
     assert names(desk.claim(want=9, order=((other, INTERACTIVE),))) == ["other"]
 
 
-def test_workspaces_take_turns_by_weight(desk: Desk) -> None:
+def test_workspaces_take_turns_by_weight(desk: BrokerDriver) -> None:
     desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WorkspaceId("heavy"), weight=3)])
     for n in range(40):
         for ws in ("heavy", "light"):
@@ -62,7 +62,7 @@ def test_workspaces_take_turns_by_weight(desk: Desk) -> None:
     assert got["heavy"] == pytest.approx(30, abs=1)
 
 
-def test_being_away_earns_nothing_and_costs_nothing(desk: Desk) -> None:
+def test_idle_time_does_not_change_workspace_share(desk: BrokerDriver) -> None:
     for n in range(60):
         desk.hear(f"busy-{n}", ws="busy")
     desk.claim(want=30)
@@ -70,7 +70,7 @@ def test_being_away_earns_nothing_and_costs_nothing(desk: Desk) -> None:
         desk.hear(f"new-{n}", ws="new")
     got = collections.Counter(name.split("-")[0] for name in names(desk.claim(want=20)))
     assert got["busy"] == pytest.approx(10, abs=1)
-    # One that always has a single session ready, and comes back after each, does not overtake.
+    # A workspace that enqueues one session at a time gets no more than its share.
     turns = collections.Counter[str]()
     for n in range(20):
         desk.hear(f"single-{n}", ws="aaa")
@@ -78,7 +78,7 @@ def test_being_away_earns_nothing_and_costs_nothing(desk: Desk) -> None:
     assert turns["single"] <= 10
 
 
-def test_repeated_request_repeats_its_answer(desk: Desk) -> None:
+def test_claim_is_idempotent(desk: BrokerDriver) -> None:
     for name in "abcd":
         desk.hear(name)
     request = desk.request()
@@ -90,7 +90,7 @@ def test_repeated_request_repeats_its_answer(desk: Desk) -> None:
     assert names(desk.claim(W1, want=2)) == ["c", "d"]
 
 
-def test_repeated_request_that_took_a_called_session(desk: Desk) -> None:
+def test_claim_of_parked_session_is_idempotent(desk: BrokerDriver) -> None:
     token = desk.take()
     desk.free(S, token, TargetPlacement.PARKED)
     desk.hear()
@@ -100,7 +100,7 @@ def test_repeated_request_that_took_a_called_session(desk: Desk) -> None:
         assert (claimed.token, claimed.parked) == (token, True)
 
 
-def test_called_sessions_come_first_and_use_slots(desk: Desk) -> None:
+def test_parked_sessions_are_claimed_first_and_use_slots(desk: BrokerDriver) -> None:
     token = desk.take("warm")
     desk.free("warm", token, TargetPlacement.PARKED)
     desk.hear("cold")
@@ -109,8 +109,8 @@ def test_called_sessions_come_first_and_use_slots(desk: Desk) -> None:
     assert names(desk.claim(W1, want=1)) == ["cold"]
 
 
-def test_called_sessions_that_a_full_claim_left_are_more(desk: Desk) -> None:
-    """Nobody else comes for them: their owner claims again as soon as a slot is free."""
+def test_more_left_includes_parked_sessions(desk: BrokerDriver) -> None:
+    """Only the owner can claim them, so it must claim again as soon as a slot is free."""
     for name in ("a", "b"):
         desk.free(name, desk.take(name), TargetPlacement.PARKED)
     for name in ("a", "b"):
@@ -121,17 +121,17 @@ def test_called_sessions_that_a_full_claim_left_are_more(desk: Desk) -> None:
     assert names(reply) == ["b"] and not reply.more_left
 
 
-def test_at_most_one_suspect(desk: Desk) -> None:
+def test_at_most_one_suspect(desk: BrokerDriver) -> None:
     for name in "abc":
         desk.ensure(name, cls=ReadyClass.SUSPECT)
     desk.hear("fine")
     assert names(desk.claim(W1, want=9, suspect=False)) == ["fine"]
     reply = desk.claim(W1, want=9)
     assert names(reply) == ["a"]
-    assert not reply.more_left  # nobody should wake for suspects that wait for a place
+    assert not reply.more_left  # Remaining suspects must not wake workers.
 
 
-def test_at_most_one_suspect_over_all_lanes(desk: Desk) -> None:
+def test_at_most_one_suspect_over_all_lanes(desk: BrokerDriver) -> None:
     other = Lane("pool", "python")
     desk.ensure("a", cls=ReadyClass.SUSPECT)
     desk.broker.ensure(desk.epoch, [EnsureRequest(SessionId("b"), other, WS, ReadyClass.SUSPECT)])
@@ -139,7 +139,7 @@ def test_at_most_one_suspect_over_all_lanes(desk: Desk) -> None:
     assert names(desk.claim(W1, want=9, order=both)) == ["a"]
 
 
-def test_a_called_suspect_needs_the_place_too(desk: Desk) -> None:
+def test_parked_suspect_counts_toward_suspect_limit(desk: BrokerDriver) -> None:
     token = desk.take()
     desk.free(S, token, TargetPlacement.PARKED, ready_class=ReadyClass.SUSPECT)
     assert names(desk.claim(W1, want=9, suspect=False)) == []
@@ -147,13 +147,13 @@ def test_a_called_suspect_needs_the_place_too(desk: Desk) -> None:
     assert names(desk.claim(W1, want=9)) == [S]
 
 
-def test_strays_are_dropped(desk: Desk) -> None:
+def test_strays_are_dropped(desk: BrokerDriver) -> None:
     desk.client.zadd("oah:{0}:ready:pool/shell:interactive:ws", {f"ghost-{n}": n for n in range(10)})
     desk.hear()
     assert names(desk.claim(want=2)) == [S]
 
 
-def test_cap_counts_sessions_that_hold_a_slot(desk: Desk) -> None:
+def test_cap_counts_sessions_that_hold_a_slot(desk: BrokerDriver) -> None:
     desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, max_active=2)])
     for name in "abcd":
         desk.hear(name)
@@ -162,16 +162,16 @@ def test_cap_counts_sessions_that_hold_a_slot(desk: Desk) -> None:
     assert sorted(names(desk.claim(W1, want=9, request=request))) == ["a", "b", "other"]
     assert names(desk.claim(W2, want=9)) == []
     desk.audit()
-    assert desk.free("a", request, TargetPlacement.PARKED).place is Placement.PARKED  # a parked one holds no slot
+    assert desk.free("a", request, TargetPlacement.PARKED).place is Placement.PARKED  # Parked sessions use no slot.
     (claimed,) = desk.claim(W2, want=9).sessions
     assert claimed.session_id == "c"
     desk.hear("a")
-    assert names(desk.claim(W1, want=9)) == []  # its owner is called, but the cap is reached
+    assert names(desk.claim(W1, want=9)) == []  # The owner is notified, but the cap is reached.
     desk.free("c", claimed.token, TargetPlacement.IDLE)
     assert names(desk.claim(W1, want=9)) == ["a"]
 
 
-def test_resume_may_exceed_a_cap(desk: Desk) -> None:
+def test_resume_may_exceed_a_cap(desk: BrokerDriver) -> None:
     desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, max_active=1)])
     token = desk.take()
     desk.free(S, token, TargetPlacement.PARKED)
@@ -180,7 +180,7 @@ def test_resume_may_exceed_a_cap(desk: Desk) -> None:
     assert names(desk.claim(W1)) == [S]
 
 
-def test_a_raised_cap_brings_the_workspace_back_and_wakes(desk: Desk) -> None:
+def test_removing_workspace_cap_wakes_workers(desk: BrokerDriver) -> None:
     desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, max_active=1)])
     desk.hear("a")
     desk.hear("b", cls=BACKGROUND)
@@ -191,7 +191,7 @@ def test_a_raised_cap_brings_the_workspace_back_and_wakes(desk: Desk) -> None:
     assert names(desk.claim(W2, want=9)) == ["b"]
 
 
-def test_tick_frees_a_cap_that_was_raised_behind_its_back(desk: Desk) -> None:
+def test_tick_detects_externally_raised_cap(desk: BrokerDriver) -> None:
     desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WS, max_active=1)])
     desk.hear("a")
     desk.hear("b")
@@ -201,7 +201,7 @@ def test_tick_frees_a_cap_that_was_raised_behind_its_back(desk: Desk) -> None:
     assert names(desk.claim(W2, want=9)) == ["b"]
 
 
-def test_membership_is_repaired_only_where_nobody_leases(desk: Desk) -> None:
+def test_drop_active_keeps_leased_sessions(desk: BrokerDriver) -> None:
     desk.take("a")
     desk.client.sadd("oah:{0}:active:ws:ws", "ghost")
     assert sorted(desk.broker.list_active_sessions([group_for_workspace(WS)])[0]) == ["a", "ghost"]
@@ -214,7 +214,7 @@ def test_membership_is_repaired_only_where_nobody_leases(desk: Desk) -> None:
     assert desk.broker.list_active_sessions([group_for_workspace(WS)])[0] == ["a"]
 
 
-def test_claim_tells_the_next_due_time_and_the_age_of_tick(desk: Desk) -> None:
+def test_claim_reports_next_due_time_and_tick_age(desk: BrokerDriver) -> None:
     assert desk.claim().next_due_in is None
     assert desk.claim().ticked_ago is None
     desk.hear("later", due=60 * SECOND)
@@ -228,7 +228,7 @@ def test_claim_tells_the_next_due_time_and_the_age_of_tick(desk: Desk) -> None:
     assert reply.ticked_ago < SECOND
 
 
-def test_due_runs_stay_listed_until_they_are_promoted(desk: Desk) -> None:
+def test_due_runs_stay_listed_until_they_are_promoted(desk: BrokerDriver) -> None:
     desk.hear("a", "run-a", due=SECOND)
     desk.hear("b", "run-b", due=SECOND)
     desk.hear("b", "run-later", due=60 * SECOND)
@@ -248,7 +248,7 @@ def test_due_runs_stay_listed_until_they_are_promoted(desk: Desk) -> None:
     assert 55 * SECOND < reply.next_due_in <= 58 * SECOND
 
 
-def test_an_earlier_due_time_wakes(desk: Desk) -> None:
+def test_an_earlier_due_time_wakes(desk: BrokerDriver) -> None:
     desk.hear("a", due=60 * SECOND)
     assert desk.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.WORK
     desk.hear("b", due=90 * SECOND)
@@ -257,9 +257,9 @@ def test_an_earlier_due_time_wakes(desk: Desk) -> None:
     assert desk.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.WORK
 
 
-def test_tick_arms_a_lost_token_again(desk: Desk) -> None:
+def test_tick_replaces_lost_wake_token(desk: BrokerDriver) -> None:
     desk.hear()
-    assert desk.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.WORK  # taken by somebody who froze
+    assert desk.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.WORK  # This worker takes the token and stalls.
     assert desk.broker.wait(W2, [LANE], timeout=SECOND / 20) is None
     reply = desk.broker.tick(desk.epoch, limit=9)
     assert reply.oldest_ready is not None
@@ -269,7 +269,7 @@ def test_tick_arms_a_lost_token_again(desk: Desk) -> None:
     assert desk.client.smembers("oah:{0}:lanes") == set()
 
 
-def test_a_short_claim_passes_a_token_on(desk: Desk) -> None:
+def test_partial_claim_wakes_another_worker(desk: BrokerDriver) -> None:
     for name in "abc":
         desk.hear(name)
     desk.client.delete("oah:{0}:wake:pool/shell")
@@ -279,21 +279,21 @@ def test_a_short_claim_passes_a_token_on(desk: Desk) -> None:
     assert desk.broker.wait(W2, [LANE], timeout=SECOND / 20) is None
 
 
-def test_tokens_are_bounded(desk: Desk) -> None:
+def test_tokens_are_bounded(desk: BrokerDriver) -> None:
     for n in range(100):
         desk.hear(f"s{n}")
     desk.broker.wake([LANE] * 10)
     assert desk.client.llen("oah:{0}:wake:pool/shell") == 64
 
 
-def test_ensure_places_by_age_and_later_ones_come_after(desk: Desk) -> None:
+def test_ensure_orders_sessions_by_score(desk: BrokerDriver) -> None:
     desk.ensure("old", score=1_764_500_000_000.5)
     desk.ensure("older", score=1_764_400_000_000.0)
     desk.hear("new")
     assert names(desk.claim(want=9)) == ["older", "old", "new"]
 
 
-def test_hint_list(desk: Desk) -> None:
+def test_run_hint_list_tracks_queue(desk: BrokerDriver) -> None:
     key = "oah:{0}:session:s:queue"
     for run in ("r1", "r2", "r3"):
         desk.hear(S, run)
@@ -305,10 +305,8 @@ def test_hint_list(desk: Desk) -> None:
     assert not desk.client.exists(key)
 
 
-def test_turn_frees_pops_and_claims_in_one_round_trip(desk: Desk) -> None:
-    desk.free(
-        "x", "f" * 32, TargetPlacement.IDLE
-    )  # the server knows the script: else only it would be repeated, after the claim
+def test_turn_frees_pops_and_claims_in_one_round_trip(desk: BrokerDriver) -> None:
+    desk.free("x", "f" * 32, TargetPlacement.IDLE)  # Preload the script. Otherwise it would be retried after the claim.
     token = desk.take("a")
     desk.hear("a", "r2")
     desk.hear("b")
@@ -328,7 +326,7 @@ def test_turn_frees_pops_and_claims_in_one_round_trip(desk: Desk) -> None:
     assert turn.refused is None
 
 
-def test_more_items_than_one_call_takes(desk: Desk) -> None:
+def test_large_batches_are_chunked(desk: BrokerDriver) -> None:
     count = 600
     ensures = [
         EnsureRequest(SessionId(f"s{n}"), LANE, WS, INTERACTIVE, runs=(f"r{n}",))  # type: ignore[arg-type]
@@ -342,7 +340,7 @@ def test_more_items_than_one_call_takes(desk: Desk) -> None:
     assert [freed.place for freed in desk.broker.free(desk.epoch, frees)] == [Placement.IDLE] * count
 
 
-def test_one_batch_that_leaves_and_enters_a_ring(desk: Desk) -> None:
+def test_batch_can_empty_and_refill_ring(desk: BrokerDriver) -> None:
     def hear(name: str, cls: ReadyClass) -> EnqueueRequest:
         return EnqueueRequest(SessionId(name), RunId(f"{name}-{cls}"), LANE, WS, cls)
 
@@ -352,7 +350,7 @@ def test_one_batch_that_leaves_and_enters_a_ring(desk: Desk) -> None:
     assert names(desk.claim(want=9)) == ["a", "b"]
 
 
-def test_many_workers_at_once_take_each_session_once(desk: Desk) -> None:
+def test_concurrent_workers_claim_each_session_once(desk: BrokerDriver) -> None:
     total, threads = 120, 6
     desk.broker.ensure(desk.epoch, [EnsureRequest(SessionId(f"s{n}"), LANE, WS, INTERACTIVE) for n in range(total)])
 
@@ -373,8 +371,8 @@ def test_many_workers_at_once_take_each_session_once(desk: Desk) -> None:
     assert sorted(taken) == sorted(f"s{n}" for n in range(total))
 
 
-def test_resumes_only_takes_what_waited_and_nothing_else(desk: Desk) -> None:
-    """A worker that takes no new runs still lets those go on that it has asked people about."""
+def test_resumes_only_claim_skips_new_runs(desk: BrokerDriver) -> None:
+    """A worker that accepts no new runs still resumes runs whose questions were answered."""
     waits, warm = desk.take("waits"), desk.take("warm")
     desk.free("waits", waits, TargetPlacement.PARKED)
     desk.free("warm", warm, TargetPlacement.PARKED)
@@ -390,7 +388,7 @@ def test_resumes_only_takes_what_waited_and_nothing_else(desk: Desk) -> None:
     assert {c.session_id for c in desk.claim(want=5).sessions} == {"warm", "new"}
 
 
-def test_what_waited_is_found_behind_others_that_were_called(desk: Desk) -> None:
+def test_resume_is_claimed_ahead_of_capped_sessions(desk: BrokerDriver) -> None:
     for number in range(20):
         name = f"warm{number}"
         desk.free(name, desk.take(name), TargetPlacement.PARKED)
@@ -404,7 +402,7 @@ def test_what_waited_is_found_behind_others_that_were_called(desk: Desk) -> None
     assert [c.session_id for c in desk.claim().sessions] == ["waits"], "beyond the cap, and past the others"
 
 
-def test_an_answer_while_the_session_is_claimed_for_another_reason_is_not_lost(desk: Desk) -> None:
+def test_resume_while_leased_is_not_lost(desk: BrokerDriver) -> None:
     token = desk.take("waits")
     desk.free("waits", token, TargetPlacement.PARKED)
     desk.hear("waits")
@@ -414,7 +412,7 @@ def test_an_answer_while_the_session_is_claimed_for_another_reason_is_not_lost(d
     assert desk.claim().sessions[0].ready_class is ReadyClass.RESUME
 
 
-def test_a_hold_does_not_keep_an_answer_away(desk: Desk) -> None:
+def test_hold_does_not_block_resume(desk: BrokerDriver) -> None:
     token = desk.take("waits")
     desk.free("waits", token, TargetPlacement.PARKED)
     desk.hold("waits")
@@ -422,7 +420,7 @@ def test_a_hold_does_not_keep_an_answer_away(desk: Desk) -> None:
     assert [c.ready_class for c in desk.claim(order=(), resumes_only=True).sessions] == [ReadyClass.RESUME]
 
 
-def test_a_session_that_waits_and_is_restored_is_parked_and_can_be_called(desk: Desk) -> None:
+def test_restored_parked_session_can_resume(desk: BrokerDriver) -> None:
     token = desk.request()
     assert desk.restore("waits", W1, token, parked=True)
     assert desk.view("waits").place is Placement.PARKED

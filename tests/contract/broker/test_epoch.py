@@ -1,4 +1,4 @@
-"""The epoch: a call under another id writes nothing; while rebuilding nothing is claimed and SQL's owner wins."""
+"""Test epoch fencing and rebuilds, during which claims are refused and the owner in SQL wins."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId
 from oah.core.model.session import HoldReason, Placement
 from oah.errors import EpochMismatch, Rebuilding
 from oah.ports.broker.protocol import Broker, ClaimRequest, FreeRequest, TargetPlacement, WorkspaceLimit
-from tests.support.broker_driver import LEASE, ORDER, W1, W2, WS, Desk
+from tests.support.broker_driver import LEASE, ORDER, W1, W2, WS, BrokerDriver
 
 CALLS = {
     "enqueue": lambda desk: desk.hear(),
@@ -48,7 +48,7 @@ def content(client: Any) -> dict[bytes, bytes]:
 
 
 @pytest.mark.parametrize("call", CALLS)
-def test_under_another_epoch_nothing_is_written(desk: Desk, call: str) -> None:
+def test_under_another_epoch_nothing_is_written(desk: BrokerDriver, call: str) -> None:
     desk.token = desk.take("leased")  # type: ignore[attr-defined]
     desk.hear("ready")
     desk.hear("delayed", "late", due=timedelta(seconds=60))
@@ -60,7 +60,7 @@ def test_under_another_epoch_nothing_is_written(desk: Desk, call: str) -> None:
 
 
 @pytest.mark.parametrize("call", CALLS)
-def test_after_a_flush_nothing_is_written(desk: Desk, call: str) -> None:
+def test_after_a_flush_nothing_is_written(desk: BrokerDriver, call: str) -> None:
     desk.token = desk.take("leased")  # type: ignore[attr-defined]
     desk.client.flushall()
     with pytest.raises(EpochMismatch):
@@ -68,11 +68,11 @@ def test_after_a_flush_nothing_is_written(desk: Desk, call: str) -> None:
     assert desk.client.keys("*") == []
 
 
-def test_mint_compares_with_what_was_seen(broker: Broker) -> None:
+def test_mint_is_compare_and_set(broker: Broker) -> None:
     assert broker.read_epoch().id is None
     assert not broker.mint(EpochId("a"), seen=EpochId("ghost"))
     assert broker.mint(EpochId("a"), seen=None)
-    assert broker.mint(EpochId("a"), seen=None)  # the answer was lost
+    assert broker.mint(EpochId("a"), seen=None)  # Retry after a lost reply.
     view = broker.read_epoch()
     assert (view.id, view.state, view.schema, view.open_for) == ("a", EpochState.REBUILDING, SCHEMA, None)
     assert not broker.mint(EpochId("b"), seen=None)
@@ -86,7 +86,7 @@ def test_mint_compares_with_what_was_seen(broker: Broker) -> None:
     assert view.open_for < timedelta(seconds=5)
 
 
-def test_the_server_is_known_by_its_run_id(redis_server: Any, broker: Broker, epoch: EpochId) -> None:
+def test_view_reports_server_run_id(redis_server: Any, broker: Broker, epoch: EpochId) -> None:
     view = broker.read_epoch()
     if redis_server.in_process:
         assert (view.run_id, view.server_run_id) == (None, None)
@@ -94,14 +94,14 @@ def test_the_server_is_known_by_its_run_id(redis_server: Any, broker: Broker, ep
         assert view.run_id == view.server_run_id == redis_server.client().info("server")["run_id"]
 
 
-def test_while_rebuilding(desk: Desk) -> None:
+def test_rebuild_blocks_only_claims(desk: BrokerDriver) -> None:
     desk.take("mine")
     desk.hear("ready")
     old, desk.epoch = desk.epoch, EpochId("new")
     assert desk.broker.mint(desk.epoch, seen=old)
     with pytest.raises(Rebuilding):
         desk.claim()
-    # Everything else works: owners and holds are put back, and SQL's owner always wins.
+    # Other calls still work, and the owner restored from SQL always wins.
     assert desk.hear("more").place is Placement.READY
     assert desk.restore("mine", W2, "b" * 32, parked=True)
     view = desk.view("mine")
@@ -121,7 +121,7 @@ def test_while_rebuilding(desk: Desk) -> None:
     assert {c.session_id for c in desk.claim(want=9).sessions} == {"more", "ready"}
 
 
-def test_what_a_flush_took_comes_back_from_sql(desk: Desk) -> None:
+def test_state_can_be_rebuilt_after_flush(desk: BrokerDriver) -> None:
     token = desk.take("running")
     desk.hear("queued")
     desk.client.flushall()
@@ -137,8 +137,8 @@ def test_what_a_flush_took_comes_back_from_sql(desk: Desk) -> None:
     assert desk.free("running", token, TargetPlacement.IDLE).place is Placement.READY
 
 
-def test_an_old_snapshot_is_corrected_not_wiped(desk: Desk) -> None:
-    """A was claimed and B enqueued after the snapshot that came back."""
+def test_an_old_snapshot_is_corrected_not_wiped(desk: BrokerDriver) -> None:
+    """Redis reverts to a snapshot taken before `a` was claimed and `b` was enqueued."""
     desk.hear("a")
     old = content(desk.client)
     token = desk.claim().sessions[0].token
@@ -157,17 +157,17 @@ def test_an_old_snapshot_is_corrected_not_wiped(desk: Desk) -> None:
 
 
 @pytest.mark.parametrize("call", ["ensure", "hold", "renew", "restore", "free", "release", "recover", "cancel", "tick"])
-def test_a_repeated_call_changes_nothing(desk: Desk, call: str) -> None:
+def test_a_repeated_call_changes_nothing(desk: BrokerDriver, call: str) -> None:
     desk.token = desk.take("leased")  # type: ignore[attr-defined]
     desk.hear("ready")
     CALLS[call](desk)
-    once = _meaning(desk.client)
+    once = _session_states(desk.client)
     CALLS[call](desk)
-    assert _meaning(desk.client) == once
+    assert _session_states(desk.client) == once
 
 
-def _meaning(client: Any) -> dict[str, Any]:
-    """Who stands where; moments and counters apart."""
+def _session_states(client: Any) -> dict[str, Any]:
+    """Return session states without timestamps and counters."""
     from tests.support.broker_audit import sessions
 
     return {

@@ -1,4 +1,4 @@
-"""Entries of the ready sets that no record confirms, found and removed, on every kind of server."""
+"""Test detection and removal of orphaned ready-set entries on every Redis backend."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from oah.core.model.lane import Lane
 from oah.core.model.session import Placement
 from oah.ports.broker.protocol import WorkspaceLimit
 from oah.ports.broker.ready_sets import EntryConsistency, ReadyEntry, ReadySet
-from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, WS, Desk
+from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, WS, BrokerDriver
 
 AGES = ReadySet(LANE, INTERACTIVE)
 TAKEN_FROM = ReadySet(LANE, INTERACTIVE, WS)
@@ -17,20 +17,22 @@ SINCE = "oah:{0}:ready:since:pool/shell:interactive"
 READY = "oah:{0}:ready:pool/shell:interactive:ws"
 
 
-def entries(desk: Desk, where: ReadySet = AGES, *, first: int = 0, limit: int = 1000) -> dict[str, EntryConsistency]:
+def entries(
+    desk: BrokerDriver, where: ReadySet = AGES, *, first: int = 0, limit: int = 1000
+) -> dict[str, EntryConsistency]:
     found = desk.broker.list_ready_entries(desk.epoch, where, first=first, limit=limit)
     assert {each.ready_set for each in found} <= {where}
     return {each.session_id: each.fit for each in found}
 
 
-def weed(desk: Desk, where: ReadySet, *sessions: str) -> int:
+def remove_strays(desk: BrokerDriver, where: ReadySet, *sessions: str) -> int:
     listed = desk.broker.list_ready_entries(desk.epoch, where, first=0, limit=1000)
     return desk.broker.remove_stray_entries(
         desk.epoch, [each for each in listed if not sessions or each.session_id in sessions]
     )
 
 
-def test_the_sets_that_are_not_empty(desk: Desk) -> None:
+def test_ready_sets_lists_nonempty_sets(desk: BrokerDriver) -> None:
     assert desk.broker.list_ready_sets() == []
     desk.hear("a")
     desk.hear("b", cls=BACKGROUND, ws="other")
@@ -48,7 +50,7 @@ def test_the_sets_that_are_not_empty(desk: Desk) -> None:
     ]
 
 
-def test_a_stretch_of_a_set_in_the_order_of_age(desk: Desk) -> None:
+def test_ready_entries_are_paged_by_age(desk: BrokerDriver) -> None:
     for n in range(5):
         desk.hear(f"s{n}")
         desk.pass_time(1)
@@ -57,7 +59,7 @@ def test_a_stretch_of_a_set_in_the_order_of_age(desk: Desk) -> None:
 
 
 @pytest.mark.parametrize(("where", "key"), [(AGES, SINCE), (TAKEN_FROM, READY)])
-def test_an_entry_that_nothing_confirms_is_removed(desk: Desk, where: ReadySet, key: str) -> None:
+def test_stray_entries_are_removed(desk: BrokerDriver, where: ReadySet, key: str) -> None:
     token = desk.take("leased")
     desk.hear("a")
     desk.client.zadd(key, {"stray": 1, "leased": 2})
@@ -66,35 +68,35 @@ def test_an_entry_that_nothing_confirms_is_removed(desk: Desk, where: ReadySet, 
         "leased": EntryConsistency.STRAY,
         "a": EntryConsistency.WELL,
     }
-    assert weed(desk, where) == 2
+    assert remove_strays(desk, where) == 2
     assert entries(desk, where) == {"a": EntryConsistency.WELL}
     assert desk.place("leased") is Placement.LEASED and token, "where it stands is not touched"
-    assert weed(desk, where) == 0
+    assert remove_strays(desk, where) == 0
 
 
-def test_a_ring_does_not_keep_a_workspace_of_strays(desk: Desk) -> None:
+def test_removing_last_stray_drops_workspace_from_ring(desk: BrokerDriver) -> None:
     desk.hear("a", ws="gone")
     desk.client.delete("oah:{0}:session:a", "oah:{0}:session:a:queue")
     where = ReadySet(LANE, INTERACTIVE, WorkspaceId("gone"))
     assert entries(desk, where) == {"a": EntryConsistency.STRAY}
-    assert weed(desk, where) == 1 and weed(desk, AGES) == 1
+    assert remove_strays(desk, where) == 1 and remove_strays(desk, AGES) == 1
     assert desk.broker.list_ready_sets() == []
     assert desk.client.zcard("oah:{0}:ring:pool/shell:interactive") == 0
 
 
 @pytest.mark.parametrize("lost", [SINCE, READY, "oah:{0}:ring:pool/shell:interactive"])
-def test_a_session_that_an_index_lacks_is_torn_and_ensure_mends_it(desk: Desk, lost: str) -> None:
+def test_ensure_repairs_partly_indexed_session(desk: BrokerDriver, lost: str) -> None:
     desk.hear("a")
     desk.client.delete(lost)
     desk.client.sadd("oah:{0}:lanes", "pool/shell")
     found = {**entries(desk), **entries(desk, TAKEN_FROM)}
     assert found == {"a": EntryConsistency.TORN}
-    assert weed(desk, AGES) == weed(desk, TAKEN_FROM) == 0, "its record stands"
+    assert remove_strays(desk, AGES) == remove_strays(desk, TAKEN_FROM) == 0, "its record stands"
     desk.ensure("a")
     assert entries(desk) == entries(desk, TAKEN_FROM) == {"a": EntryConsistency.WELL}
 
 
-def test_what_is_no_stray_any_more_stays(desk: Desk) -> None:
+def test_reenqueued_stray_is_kept(desk: BrokerDriver) -> None:
     desk.client.zadd(SINCE, {"stray": 1})
     desk.client.sadd("oah:{0}:lanes", "pool/shell")
     (seen,) = desk.broker.list_ready_entries(desk.epoch, AGES, first=0, limit=10)
@@ -109,7 +111,7 @@ def test_what_is_no_stray_any_more_stays(desk: Desk) -> None:
     assert desk.broker.remove_stray_entries(desk.epoch, []) == 0
 
 
-def test_a_lane_that_lost_its_index_and_was_dropped_is_seen_again(desk: Desk) -> None:
+def test_ensure_restores_dropped_lane(desk: BrokerDriver) -> None:
     desk.hear("a")
     desk.client.delete(SINCE)
     desk.broker.tick(desk.epoch, limit=1)

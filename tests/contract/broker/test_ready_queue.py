@@ -1,4 +1,4 @@
-"""The ready queue against SQL: what is wrong is found on two looks and put right, on every database and server."""
+"""Test checking the ready queue against SQL. Faults seen in two consecutive checks are repaired."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from oah.ports.broker.protocol import TargetPlacement
 from oah.services.decision_log import DecisionLog
 from oah.services.recovery.queue_repair import QueueRepair, ScanPage
 from oah.services.recovery.ready_set_cleanup import ReadySetCleanup
-from tests.support.broker_driver import LANE, Desk
-from tests.support.clock import StillClock
-from tests.support.store_driver import Clerk
+from tests.support.broker_driver import LANE, BrokerDriver
+from tests.support.clock import ManualClock
+from tests.support.store_driver import StoreDriver
 
 LEASE = timedelta(seconds=6)
 SINCE = "oah:{0}:ready:since:pool/shell:interactive"
 
 
-class Scene:
-    """Both stores in one epoch."""
+class QueueHarness:
+    """A store and a broker that share an epoch."""
 
-    def __init__(self, clerk: Clerk, desk: Desk) -> None:
+    def __init__(self, clerk: StoreDriver, desk: BrokerDriver) -> None:
         self.clerk, self.desk = clerk, desk
         self.meanwhile: Callable[[], object] = lambda: None
         self.pauses = 0
@@ -65,11 +65,11 @@ class Scene:
 
 
 @pytest.fixture
-def scene(clerk: Clerk, desk: Desk) -> Scene:
-    return Scene(clerk, desk)
+def scene(clerk: StoreDriver, desk: BrokerDriver) -> QueueHarness:
+    return QueueHarness(clerk, desk)
 
 
-def test_nothing_is_wrong_page_by_page(scene: Scene) -> None:
+def test_consistent_queue_has_no_faults(scene: QueueHarness) -> None:
     for n in range(7):
         scene.session(f"n{n}", runs=2)
     (claimed,) = scene.desk.claim().sessions
@@ -85,7 +85,7 @@ def test_nothing_is_wrong_page_by_page(scene: Scene) -> None:
     assert scene.mend() == []
 
 
-def test_what_was_forgotten_gets_its_place_and_what_is_held_loses_it(scene: Scene) -> None:
+def test_repair_enqueues_missing_and_holds_paused_sessions(scene: QueueHarness) -> None:
     scene.session("lost", heard=False)
     held = scene.session("held")
     scene.clerk.store.sessions.hold_session(held, None, HoldReason.PAUSED, until_in=None)
@@ -95,7 +95,7 @@ def test_what_was_forgotten_gets_its_place_and_what_is_held_loses_it(scene: Scen
     assert scene.faults() == {}
 
 
-def test_what_has_nothing_to_start_or_is_nobodys_goes(scene: Scene) -> None:
+def test_repair_removes_empty_and_unknown_sessions(scene: QueueHarness) -> None:
     scene.session("good")
     scene.session("empty", runs=0)
     scene.hear("nobodys")
@@ -109,7 +109,7 @@ def test_what_has_nothing_to_start_or_is_nobodys_goes(scene: Scene) -> None:
     assert scene.faults() == {}
 
 
-def test_entries_that_no_record_confirms_go_and_torn_ones_are_whole_again(scene: Scene) -> None:
+def test_repair_fixes_stray_and_partial_entries(scene: QueueHarness) -> None:
     scene.session("torn")
     key = scene.desk.client.keys("oah:{0}:ready:pool/shell:interactive:*")[0]
     scene.desk.client.delete(key)
@@ -121,7 +121,7 @@ def test_entries_that_no_record_confirms_go_and_torn_ones_are_whole_again(scene:
     scene.desk.client.flushall()
 
 
-def test_what_is_over_at_the_second_look_was_no_fault(scene: Scene) -> None:
+def test_transient_mismatch_is_not_a_fault(scene: QueueHarness) -> None:
     scene.session("late", heard=False)
     scene.session("empty", runs=0)
     happens = [lambda: scene.clerk.submit("empty"), lambda: scene.hear("late")]
@@ -130,7 +130,7 @@ def test_what_is_over_at_the_second_look_was_no_fault(scene: Scene) -> None:
     assert scene.pauses == 2
 
 
-def test_a_run_that_comes_while_its_session_is_taken_out_is_not_lost(scene: Scene) -> None:
+def test_submit_during_repair_is_not_lost(scene: QueueHarness) -> None:
     empty = scene.session("empty", runs=0)
     looks = scene.looks()
     scene.clerk.submit("empty")
@@ -139,7 +139,7 @@ def test_a_run_that_comes_while_its_session_is_taken_out_is_not_lost(scene: Scen
     assert scene.desk.place(empty) is Placement.READY
 
 
-def test_owners_are_the_leaders(scene: Scene) -> None:
+def test_owner_faults_are_reported_but_not_repaired(scene: QueueHarness) -> None:
     scene.session("owned")
     (claimed,) = scene.desk.claim().sessions
     scene.clerk.start("owned", claimed.token)
@@ -152,7 +152,7 @@ def test_owners_are_the_leaders(scene: Scene) -> None:
     assert scene.faults()[Fault.STALE_OWNER] == ["owned"]
 
 
-def test_the_broker_is_told_of_everything_once_more(scene: Scene) -> None:
+def test_reconcile_enqueues_all_queued_sessions(scene: QueueHarness) -> None:
     for n in range(5):
         scene.session(f"n{n}", heard=False)
     cursor, told = None, 0
@@ -165,8 +165,8 @@ def test_the_broker_is_told_of_everything_once_more(scene: Scene) -> None:
     assert scene.faults() == {}
 
 
-def test_the_leader_tends_the_sets_page_by_page(scene: Scene) -> None:
-    clock, telemetry = StillClock(), PrometheusTelemetry(process="test", version="1")
+def test_leader_repairs_ready_sets_in_pages(scene: QueueHarness) -> None:
+    clock, telemetry = ManualClock(), PrometheusTelemetry(process="test", version="1")
     tend = ReadySetCleanup(scene.clerk.store, scene.desk.broker, clock, telemetry, DecisionLog(clock), LEASE, page=2)
     scene.session("good")
     scene.session("lost", heard=False)
@@ -184,12 +184,12 @@ def test_the_leader_tends_the_sets_page_by_page(scene: Scene) -> None:
     assert telemetry.value("oah_queue_repairs_total", by="leader") == 3
 
 
-def test_a_cursor_that_is_none(scene: Scene) -> None:
+def test_invalid_cursor_is_rejected(scene: QueueHarness) -> None:
     for cursor in ("", "nowhere", "ready,x", "ready,pool/shell,interactive,zz,0", "ready,a,b,c,d,e"):
         with pytest.raises(InvalidRequest):
             scene.queue.check_page(cursor)
 
 
-def test_before_the_first_epoch(clerk: Clerk, desk: Desk) -> None:
+def test_check_without_epoch_raises_not_found(clerk: StoreDriver, desk: BrokerDriver) -> None:
     with pytest.raises(NotFound):
         QueueRepair(clerk.store, desk.broker, lease=LEASE, pause=lambda _: None).check_page()

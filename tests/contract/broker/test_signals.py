@@ -1,4 +1,4 @@
-"""Waking, looking, hints, the registry, the leader lease, figures, and values that cannot be read."""
+"""Test broker wake-ups, hints, the worker registry, the leader lease, statistics and corrupt values."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from oah.core.model.session import HoldReason, Placement
 from oah.core.model.worker import WorkerReport, WorkerState
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import Broker, TargetPlacement, WakeKind
-from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, W1, W2, Desk, S
+from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, W1, W2, BrokerDriver, S
 from tests.support.servers_redis import open_epoch
 from tests.support.waiting import eventually
 
@@ -68,20 +68,20 @@ def report(worker: WorkerId = W1, **more: Any) -> WorkerReport:
     return WorkerReport(**(values | more))
 
 
-def waits(server: Any) -> None:
-    """Somebody blocks in BLPOP now."""
+def wait_for_blocked_client(server: Any) -> None:
+    """Wait until a client blocks in BLPOP."""
     if not server.in_process:
         client = server.client()
         eventually(lambda: client.info("clients")["blocked_clients"] > 0, what="a blocked client")
 
 
-def test_wait_ends_without_anything(broker: Broker, epoch: EpochId) -> None:
+def test_wait_times_out(broker: Broker, epoch: EpochId) -> None:
     began = time.monotonic()
     assert broker.wait(W1, [LANE], timeout=timedelta(seconds=0.3)) is None
     assert 0.25 < time.monotonic() - began < 20
 
 
-def test_work_wakes_one_of_two(redis_server: Any, desk: Desk, pool: ThreadPoolExecutor) -> None:
+def test_work_wakes_one_of_two(redis_server: Any, desk: BrokerDriver, pool: ThreadPoolExecutor) -> None:
     waiting = [pool.submit(desk.broker.wait, worker, [LANE], timeout=LONG) for worker in (W1, W2)]
     if not redis_server.in_process:
         client = redis_server.client()
@@ -92,17 +92,17 @@ def test_work_wakes_one_of_two(redis_server: Any, desk: Desk, pool: ThreadPoolEx
     assert [future.result(timeout=60) for future in waiting] == [WakeKind.WORK] * 2
 
 
-def test_control_is_heard_also_without_lanes_and_goes_first(
-    redis_server: Any, desk: Desk, pool: ThreadPoolExecutor
+def test_control_signal_needs_no_lane_and_precedes_work(
+    redis_server: Any, desk: BrokerDriver, pool: ThreadPoolExecutor
 ) -> None:
     waiting = pool.submit(desk.broker.wait, W1, [], timeout=LONG)
-    waits(redis_server)
+    wait_for_blocked_client(redis_server)
     desk.hear()
     desk.broker.notify_workers([W2])
     desk.broker.notify_workers([W1])
     assert waiting.result(timeout=60) is WakeKind.LOOK
     desk.broker.notify_workers([W1])
-    desk.broker.notify_workers([W1])  # one unread hint is enough
+    desk.broker.notify_workers([W1])  # Unread signals are coalesced.
     assert desk.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.LOOK
     assert desk.broker.wait(W1, [LANE], timeout=SECOND) is WakeKind.WORK
     assert desk.broker.wait(W1, [LANE], timeout=SECOND / 20) is None
@@ -110,10 +110,10 @@ def test_control_is_heard_also_without_lanes_and_goes_first(
 
 def test_closing_ends_a_wait(redis_server: Any, epoch: EpochId, pool: ThreadPoolExecutor) -> None:
     if redis_server.in_process:
-        return  # a fake connection has no socket to close; the process that holds it ends
+        return  # A fake connection has no socket to close.
     other = redis_server.broker()
     waiting = pool.submit(other.wait, W1, [LANE], timeout=LONG)
-    waits(redis_server)
+    wait_for_blocked_client(redis_server)
     other.close()
     with pytest.raises(Unavailable):
         waiting.result(timeout=60)
@@ -121,7 +121,7 @@ def test_closing_ends_a_wait(redis_server: Any, epoch: EpochId, pool: ThreadPool
 
 def test_hints_reach_every_tailer(redis_server: Any, broker: Broker, epoch: EpochId, pool: ThreadPoolExecutor) -> None:
     other = redis_server.broker()
-    assert broker.receive_event_hints(timeout=SECOND / 20) == []  # subscribed from now on
+    assert broker.receive_event_hints(timeout=SECOND / 20) == []  # The first call subscribes.
     assert other.hints(timeout=SECOND / 20) == []
     waiting = [pool.submit(one.receive_event_hints, timeout=LONG) for one in (broker, other)]
     broker.publish_event_hints([(SessionId("a b"), 3), (SessionId("c"), 9)])
@@ -153,14 +153,14 @@ def test_reports_expire(broker: Broker) -> None:
     assert broker.list_workers() == []
 
 
-def test_forgetting_an_incarnation_leaves_its_leases_for_recovery(desk: Desk) -> None:
+def test_deregistering_worker_keeps_its_leases(desk: BrokerDriver) -> None:
     token = desk.take()
     desk.broker.notify_workers([W1])
     desk.broker.heartbeat(report(), ttl=timedelta(milliseconds=30))
     desk.free(S, token, TargetPlacement.PARKED, ready_class=INTERACTIVE)
     desk.broker.deregister_worker(W1)
     assert desk.view().token == token
-    desk.audit()  # it is still called
+    desk.audit()  # The session still has pending work for its owner.
     eventually(
         lambda: desk.broker.list_expired_workers() == [W1],
         what="it stays listed, so that somebody comes back for the rest",
@@ -192,7 +192,7 @@ def test_one_leader_among_many(redis_server: Any, broker: Broker, pool: ThreadPo
     assert sum(pool.map(compete, range(8))) == 1
 
 
-def test_figures(desk: Desk) -> None:
+def test_statistics_count_sessions_by_state(desk: BrokerDriver) -> None:
     for n in range(5):
         desk.hear(f"s{n}")
     desk.hear("low", cls=BACKGROUND)
@@ -208,7 +208,7 @@ def test_figures(desk: Desk) -> None:
     assert 3 * SECOND <= figures.oldest_ready < 10 * SECOND
 
 
-def test_facts_and_clock(redis_server: Any, broker: Broker) -> None:
+def test_reports_server_info_and_time(redis_server: Any, broker: Broker) -> None:
     facts = broker.server_info()
     assert facts["mode"] == ("in-process" if redis_server.in_process else "server")
     if not redis_server.in_process:
@@ -242,7 +242,7 @@ GARBAGE = (
 
 @pytest.mark.parametrize("name", GARBAGE)
 @pytest.mark.parametrize("kind", ["string", "stream"])
-def test_garbage_under_any_key_is_set_aside_and_work_goes_on(desk: Desk, name: str, kind: str) -> None:
+def test_corrupt_key_is_quarantined(desk: BrokerDriver, name: str, kind: str) -> None:
     key = f"oah:{{0}}:{name}"
     if kind == "string":
         desk.client.set(key, b"\xff\x00 not what it should be")
@@ -261,7 +261,7 @@ def test_garbage_under_any_key_is_set_aside_and_work_goes_on(desk: Desk, name: s
     assert desk.ensure().place is Placement.READY
     assert desk.cancel() is Placement.IDLE
     if name == f"claim:{W1}" and kind == "string":
-        return  # a request id like any other, only an unknown one
+        return  # Any string is a valid request ID.
     found = dict(desk.broker.peek_poison())
     assert key in found
     if kind == "string":
@@ -272,8 +272,8 @@ READ_PLAINLY = ("lanes", "leases", "due", "held", "ready:since:pool/shell:intera
 
 
 @pytest.mark.parametrize("name", READ_PLAINLY)
-def test_reads_of_the_leader_and_of_people_survive_garbage(desk: Desk, name: str) -> None:
-    """Whoever reads first: the scripts need not have met it."""
+def test_direct_reads_survive_corrupt_keys(desk: BrokerDriver, name: str) -> None:
+    """A direct read may find the corrupt key before any script does."""
     key = f"oah:{{0}}:{name}"
     desk.hear()
     desk.client.delete(key)
@@ -285,11 +285,11 @@ def test_reads_of_the_leader_and_of_people_survive_garbage(desk: Desk, name: str
     assert key in dict(desk.broker.peek_poison())
     desk.ensure()
     assert desk.claim().sessions[0].session_id == S
-    desk.client.flushall()  # what the garbage replaced is put back by reconcile, which is not here
+    desk.client.flushall()  # No reconciler runs here to restore the overwritten key.
     open_epoch(desk.broker)
 
 
-def test_a_hash_that_makes_no_sense_is_set_aside(desk: Desk) -> None:
+def test_invalid_session_hash_is_quarantined(desk: BrokerDriver) -> None:
     desk.client.hset("oah:{0}:session:s", mapping={"state": "leased", "lane": "pool/shell", "ws": "ws"})
     desk.client.hset("oah:{0}:session:t", mapping={"state": "somewhere"})
     assert desk.hear("s").place is Placement.READY
@@ -313,7 +313,7 @@ def test_undecodable_reports_lanes_and_hints(redis_server: Any, broker: Broker) 
     assert {value for _, value in broker.peek_poison()} == {b'{"id": \xff', b"\xffno lane", b"\xff\xfe"}
 
 
-def test_poison_is_bounded(redis_server: Any, desk: Desk) -> None:
+def test_poison_is_bounded(redis_server: Any, desk: BrokerDriver) -> None:
     for n in range(130):
         desk.client.set(f"oah:{{0}}:session:s{n}", "garbage")
         desk.hear(f"s{n}")
@@ -321,7 +321,7 @@ def test_poison_is_bounded(redis_server: Any, desk: Desk) -> None:
     assert len(desk.broker.peek_poison(limit=7)) == 7
 
 
-def test_an_undecodable_session_id_is_only_a_name(desk: Desk) -> None:
+def test_non_utf8_session_id_round_trips(desk: BrokerDriver) -> None:
     name = b"\xff\xfe".decode("utf-8", "surrogateescape")
     desk.hear(name)
     (claimed,) = desk.claim().sessions
@@ -329,13 +329,13 @@ def test_an_undecodable_session_id_is_only_a_name(desk: Desk) -> None:
     assert desk.free(name, claimed.token, TargetPlacement.IDLE).place is Placement.IDLE
 
 
-def test_lanes_of_other_pools_sleep_on(redis_server: Any, desk: Desk) -> None:
+def test_enqueue_does_not_wake_other_lanes(redis_server: Any, desk: BrokerDriver) -> None:
     desk.hear()
     assert desk.broker.wait(W1, [Lane("pool", "python")], timeout=SECOND / 20) is None
 
 
-def test_a_leader_lease_that_a_wrong_clock_has_written_ends_in_time(redis_server: Any, broker: Broker) -> None:
-    """Given while the clock was an hour ahead to one that has died: another leads after a lease, not after an hour."""
+def test_leader_lease_is_clamped_after_clock_skew(redis_server: Any, broker: Broker) -> None:
+    """A lease granted while the clock was an hour ahead expires within one lease period."""
     assert broker.acquire_leadership("a", lease=LONG)
     client = redis_server.client()
     client.pexpire("oah:{g}:leader", 3_600_000)

@@ -1,4 +1,4 @@
-"""Depth and age of the queues, and what of it more slots would help, on every kind of server."""
+"""Test queue depth, age and capped-session statistics on every Redis backend."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
 from oah.ports.broker.protocol import BindRequest, GroupCap, LaneDepth, WorkspaceLimit
-from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, Desk
+from tests.support.broker_driver import BACKGROUND, INTERACTIVE, LANE, BrokerDriver
 
 SECOND = timedelta(seconds=1)
 OTHER = Lane("pool", "python")
 
 
-def depths(desk: Desk) -> dict[tuple[Lane, ReadyClass], tuple[int, int]]:
-    """Lane and class → ready, and of these kept out."""
+def depths(desk: BrokerDriver) -> dict[tuple[Lane, ReadyClass], tuple[int, int]]:
+    """Return (ready, capped) counts by lane and class."""
     found = desk.broker.queue_stats().ready
     return {(depth.lane, depth.ready_class): (depth.sessions, depth.capped) for depth in found if depth.sessions}
 
 
-def depth(desk: Desk, ready_class: ReadyClass = INTERACTIVE) -> LaneDepth:
+def depth(desk: BrokerDriver, ready_class: ReadyClass = INTERACTIVE) -> LaneDepth:
     (found,) = [
         each for each in desk.broker.queue_stats().ready if each.lane == LANE and each.ready_class is ready_class
     ]
     return found
 
 
-def cap(desk: Desk, *caps: tuple[Group, int]) -> None:
+def cap(desk: BrokerDriver, *caps: tuple[Group, int]) -> None:
     desk.broker.set_group_caps(desk.epoch, [GroupCap(group, most) for group, most in caps])
 
 
-def test_age_is_that_of_the_oldest_of_its_lane_and_class(desk: Desk) -> None:
+def test_oldest_age_is_per_lane_and_class(desk: BrokerDriver) -> None:
     desk.hear("a")
     desk.pass_time(10)
     desk.hear("b", cls=BACKGROUND)
@@ -46,7 +46,7 @@ def test_age_is_that_of_the_oldest_of_its_lane_and_class(desk: Desk) -> None:
     assert depth(desk, ReadyClass.SUSPECT) == LaneDepth(LANE, ReadyClass.SUSPECT, 0)
 
 
-def test_what_waits_for_a_host_is_its_lanes_too(desk: Desk) -> None:
+def test_bound_sessions_count_toward_lane_depth(desk: BrokerDriver) -> None:
     desk.hear("a")
     for session, host in (("b", "h1"), ("c", "h2")):
         desk.hear(session, cls=BACKGROUND)
@@ -55,7 +55,7 @@ def test_what_waits_for_a_host_is_its_lanes_too(desk: Desk) -> None:
     assert depths(desk) == {(LANE, INTERACTIVE): (3, 0)}
 
 
-def test_a_workspace_waits_for_its_cap_and_not_for_slots(desk: Desk) -> None:
+def test_depth_reports_sessions_over_workspace_cap(desk: BrokerDriver) -> None:
     desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(WorkspaceId("small"), 1, 3)])
     for n in range(10):
         desk.hear(f"s{n}", ws="small")
@@ -75,7 +75,7 @@ def test_a_workspace_waits_for_its_cap_and_not_for_slots(desk: Desk) -> None:
     assert depth(desk, BACKGROUND).oldest is None
 
 
-def test_profiles_and_all_have_room_for_so_many(desk: Desk) -> None:
+def test_depth_reflects_profile_global_and_pool_caps(desk: BrokerDriver) -> None:
     for n in range(5):
         desk.hear(f"a{n}")
         desk.hear(f"b{n}", lane=OTHER)
@@ -94,15 +94,15 @@ def test_profiles_and_all_have_room_for_so_many(desk: Desk) -> None:
     assert {out for _, out in depths(desk).values()} == {0}
 
 
-def test_what_may_go_on_is_never_kept_out(desk: Desk) -> None:
+def test_resumes_are_never_counted_as_capped(desk: BrokerDriver) -> None:
     cap(desk, (ALL, 0))
     desk.ensure("r", cls=ReadyClass.RESUME)
     assert depths(desk) == {(LANE, ReadyClass.RESUME): (1, 0)}
 
 
 @pytest.mark.parametrize("caps_of", ["workspaces", "profiles"])
-def test_what_is_not_kept_out_is_what_workers_without_end_would_take(desk: Desk, caps_of: str) -> None:
-    """By chance: sessions of workspaces and profiles, caps of either and of all, some slots taken already."""
+def test_uncapped_depth_equals_claimable_sessions(desk: BrokerDriver, caps_of: str) -> None:
+    """Use random sessions and caps, with some slots already in use."""
     for seed in range(6):
         chance = random.Random(f"{caps_of}{seed}")
         lanes = [Lane("pool", f"{seed}-{name}") for name in ("shell", "python", "small")]
@@ -129,5 +129,5 @@ def test_what_is_not_kept_out_is_what_workers_without_end_would_take(desk: Desk,
         assert taken == free, (seed, limits, profiles)
         desk.broker.set_workspace_limits(desk.epoch, [WorkspaceLimit(name) for name in names])
         cap(desk)
-        while desk.claim(want=50, order=order).sessions:  # nothing is left for the next
+        while desk.claim(want=50, order=order).sessions:  # Empty the queue for the next seed.
             pass

@@ -1,4 +1,4 @@
-"""Workspaces, keys, sessions, runs and events as people see them."""
+"""Test reading and updating workspaces, keys, sessions, runs and events."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from oah.core.model.session import HoldReason, Session, SessionState
 from oah.core.model.workspace import Scope
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import CancelResult, CommandKind, RecoveryAction, RunFilter
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 S1, DEFAULT, OTHER = SessionId("s1"), WorkspaceId("default"), WorkspaceId("other")
 
 
-def workspace(clerk: Clerk, name: str = "other") -> WorkspaceId:
+def workspace(clerk: StoreDriver, name: str = "other") -> WorkspaceId:
     made = clerk.store.access.create_workspace(
         WorkspaceId(name), name, weight=2, max_active_runs=3, max_queued_runs=None
     )
     return made.id
 
 
-def test_a_workspace_default_is_there_and_others_are_made(clerk: Clerk) -> None:
+def test_create_and_get_workspace(clerk: StoreDriver) -> None:
     assert [w.id for w in clerk.store.access.list_workspaces()] == ["default"]
     made = clerk.store.access.create_workspace(
         WorkspaceId("ws_1"), "blue", weight=2, max_active_runs=3, max_queued_runs=None
@@ -42,7 +42,7 @@ def test_a_workspace_default_is_there_and_others_are_made(clerk: Clerk) -> None:
             )
 
 
-def test_a_workspace_changes(clerk: Clerk) -> None:
+def test_update_workspace(clerk: StoreDriver) -> None:
     workspace(clerk)
     changed = clerk.store.access.update_workspace("other", {"name": "new", "weight": 7, "max_active_runs": None})
     assert (changed.name, changed.weight, changed.max_active_runs) == ("new", 7, None)
@@ -55,7 +55,7 @@ def test_a_workspace_changes(clerk: Clerk) -> None:
         clerk.store.access.update_workspace("new", {"name": "nul\0"})
 
 
-def test_keys_are_found_by_their_digest_only(clerk: Clerk) -> None:
+def test_keys_are_found_by_their_digest_only(clerk: StoreDriver) -> None:
     scopes = frozenset({Scope.READ, Scope.RUN})
     ends = datetime(2031, 1, 1, 12, tzinfo=UTC)
     key = clerk.store.access.create_key(
@@ -85,7 +85,7 @@ def test_keys_are_found_by_their_digest_only(clerk: Clerk) -> None:
         clerk.store.access.revoke_key(KeyId("none"))
 
 
-def test_a_session_is_kept_as_it_was_given(clerk: Clerk) -> None:
+def test_session_round_trips(clerk: StoreDriver) -> None:
     given = Session(
         SessionId("s2"),
         DEFAULT,
@@ -111,7 +111,7 @@ def test_a_session_is_kept_as_it_was_given(clerk: Clerk) -> None:
         clerk.session("s3", workspace=WorkspaceId("nowhere"))
 
 
-def test_another_workspaces_things_are_not_found(clerk: Clerk) -> None:
+def test_workspaces_are_isolated(clerk: StoreDriver) -> None:
     workspace(clerk)
     clerk.submit(run_id="a")
     store, run = clerk.store, RunId("a")
@@ -134,7 +134,7 @@ def test_another_workspaces_things_are_not_found(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_session_changes(clerk: Clerk) -> None:
+def test_update_session(clerk: StoreDriver) -> None:
     changed = clerk.store.sessions.update_session(S1, DEFAULT, {"title": "t", "labels": {"a": "b"}, "session_ref": "r"})
     assert (changed.title, changed.labels, changed.session_ref) == ("t", {"a": "b"}, "r")
     assert clerk.store.sessions.update_session(S1, None, {"title": None}).title is None
@@ -143,7 +143,7 @@ def test_a_session_changes(clerk: Clerk) -> None:
             clerk.store.sessions.update_session(S1, None, bad)
 
 
-def test_listings_go_from_new_to_old_without_gap_or_repeat(clerk: Clerk) -> None:
+def test_listings_page_newest_first(clerk: StoreDriver) -> None:
     workspace(clerk)
     for n in range(5):
         clerk.session(f"t{n}", workspace=OTHER)
@@ -168,7 +168,7 @@ def test_listings_go_from_new_to_old_without_gap_or_repeat(clerk: Clerk) -> None
         clerk.store.runs.list_runs(RunFilter(limit=0))
 
 
-def test_runs_are_found_by_what_they_are(clerk: Clerk) -> None:
+def test_runs_can_be_filtered(clerk: StoreDriver) -> None:
     clerk.session("s2")
     clerk.submit(run_id="done")
     clerk.submit(run_id="lost")
@@ -188,7 +188,7 @@ def test_runs_are_found_by_what_they_are(clerk: Clerk) -> None:
     assert found(created_after=clerk.run("lost").created_at) == ["child"]
 
 
-def test_a_queue_is_shown_in_the_order_in_which_it_will_run(clerk: Clerk) -> None:
+def test_a_queue_is_shown_in_the_order_in_which_it_will_run(clerk: StoreDriver) -> None:
     clerk.submit(run_id="later", delay=timedelta(hours=1))
     clerk.submit(run_id="active")
     clerk.submit(run_id="next")
@@ -197,7 +197,7 @@ def test_a_queue_is_shown_in_the_order_in_which_it_will_run(clerk: Clerk) -> Non
     assert [run.id for run in clerk.store.runs.list_session_queue(S1, limit=1)] == ["active"]
 
 
-def test_cancel_removes_marks_or_comes_too_late(clerk: Clerk) -> None:
+def test_cancel_result_depends_on_run_status(clerk: StoreDriver) -> None:
     clerk.submit(run_id="active")
     clerk.submit(run_id="queued")
     start = clerk.start(worker="w.9")
@@ -219,7 +219,7 @@ def test_cancel_removes_marks_or_comes_too_late(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_cancel_of_a_deferred_run_and_of_the_last_one_of_a_closing_session(clerk: Clerk) -> None:
+def test_cancel_of_a_deferred_run_and_of_the_last_one_of_a_closing_session(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", delay=timedelta(hours=1))
     clerk.store.sessions.close_session(S1, None)
     assert clerk.store.runs.cancel(RunId("a"), None, by="x").result is CancelResult.REMOVED
@@ -228,7 +228,7 @@ def test_cancel_of_a_deferred_run_and_of_the_last_one_of_a_closing_session(clerk
     clerk.audit()
 
 
-def test_close(clerk: Clerk) -> None:
+def test_close(clerk: StoreDriver) -> None:
     clerk.submit()
     start = clerk.start()
     with pytest.raises(Conflict, match="active"):
@@ -239,7 +239,7 @@ def test_close(clerk: Clerk) -> None:
     assert clerk.store.sessions.close_session(S1, None).state is SessionState.CLOSED
 
 
-def test_a_manual_requeue_is_eligible_now_and_keeps_the_totals(clerk: Clerk) -> None:
+def test_a_manual_requeue_is_eligible_now_and_keeps_the_totals(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     clerk.start()
@@ -268,7 +268,7 @@ def test_a_manual_requeue_is_eligible_now_and_keeps_the_totals(clerk: Clerk) -> 
     clerk.audit()
 
 
-def test_a_closed_session_takes_no_requeue(clerk: Clerk) -> None:
+def test_closed_session_rejects_requeue(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.settle(clerk.start())
     clerk.store.sessions.close_session(S1, None)
@@ -276,14 +276,14 @@ def test_a_closed_session_takes_no_requeue(clerk: Clerk) -> None:
         clerk.store.requeues.requeue(RunId("a"), None, by="operator")
 
 
-def test_a_note_is_kept(clerk: Clerk) -> None:
+def test_a_note_is_kept(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     assert clerk.store.runs.annotate_run(RunId("a"), None, "looked at it").note == "looked at it"
     with pytest.raises(InvalidRequest):
         clerk.store.runs.annotate_run(RunId("a"), None, "\0")
 
 
-def test_events_are_read_after_a_number(clerk: Clerk) -> None:
+def test_events_are_read_after_a_number(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     clerk.settle(fence_of(clerk.start()))
@@ -297,7 +297,7 @@ def test_events_are_read_after_a_number(clerk: Clerk) -> None:
     assert [event.number for event in ours] == [1, 3, 4]
 
 
-def test_a_tailer_reads_many_sessions_and_starves_none(clerk: Clerk) -> None:
+def test_a_tailer_reads_many_sessions_and_starves_none(clerk: StoreDriver) -> None:
     for name in ("t1", "t2", "t3"):
         clerk.session(name)
     clerk.send(*(clerk.new("t1") for _ in range(50)))
@@ -315,7 +315,7 @@ def test_a_tailer_reads_many_sessions_and_starves_none(clerk: Clerk) -> None:
     assert clerk.store.events.list_events_since({}, limit=5) == []
 
 
-def test_a_command_of_a_later_release_says_nothing_and_keeps_none_from_being_heard(clerk: Clerk) -> None:
+def test_take_commands_skips_unknown_kinds(clerk: StoreDriver) -> None:
     worker = WorkerId("w.1")
     clerk.store.commands.send_worker_command(worker, CommandKind.UNCORDON, by="operator")
     clerk.store.commands.send_worker_command(worker, CommandKind.DRAIN, by="operator")
@@ -324,7 +324,7 @@ def test_a_command_of_a_later_release_says_nothing_and_keeps_none_from_being_hea
     assert clerk.store.commands.take_commands(worker) == []
 
 
-def test_commands_are_handed_out_once_and_written_down(clerk: Clerk) -> None:
+def test_commands_are_delivered_once_and_audited(clerk: StoreDriver) -> None:
     worker = WorkerId("w.1")
     clerk.store.commands.send_worker_command(worker, CommandKind.CORDON, by="operator")
     clerk.store.commands.send_worker_command(worker, CommandKind.DRAIN, by="operator")
@@ -344,7 +344,7 @@ def test_commands_are_handed_out_once_and_written_down(clerk: Clerk) -> None:
     ]
 
 
-def test_the_store_says_what_it_stands_on(clerk: Clerk) -> None:
+def test_store_reports_database_info(clerk: StoreDriver) -> None:
     clerk.store.check()
     assert abs(clerk.store.now() - datetime.now(UTC).timestamp()) < 5
     facts = clerk.store.server_info()

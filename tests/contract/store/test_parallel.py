@@ -1,4 +1,4 @@
-"""Many threads and several stores at once: no deadlock, no lost update, every invariant at the end."""
+"""Test that concurrent store access causes no deadlocks, lost updates or broken invariants."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from oah.ports.store.protocol import (
     StartClaim,
     StartedRun,
 )
-from tests.support.store_driver import EPOCH, Behind, Clerk, accepted, fence_of
+from tests.support.store_driver import EPOCH, RawDatabase, StoreDriver, accepted, fence_of
 
 SESSIONS = [SessionId(f"t{n}") for n in range(12)]
 
 
-class Player:
-    """One worker, one API and one recoverer in a thread, all at random; remembers what it was told."""
+class RandomClient:
+    """Client that performs random worker, API and recovery operations and records the results."""
 
-    def __init__(self, clerk: Clerk, number: int) -> None:
+    def __init__(self, clerk: StoreDriver, number: int) -> None:
         self.clerk = clerk
         self.store = clerk.store
         self.worker = WorkerId(f"w{number}.1")
@@ -39,7 +39,7 @@ class Player:
         self.serial = 0
 
     def play(self, moves: int) -> None:
-        """So many moves."""
+        """Perform `moves` random operations."""
         moves_there_are: list[Callable[[], None]] = [
             self.submit,
             self.submit,
@@ -58,7 +58,7 @@ class Player:
             self.chance.choice(moves_there_are)()
 
     def some(self) -> list[SessionId]:
-        return self.chance.sample(SESSIONS, self.chance.randint(1, 5))  # in any order: batches cross
+        return self.chance.sample(SESSIONS, self.chance.randint(1, 5))  # Unsorted, to exercise lock ordering.
 
     def submit(self) -> None:
         batch = []
@@ -109,12 +109,12 @@ class Player:
         self.store.submissions.mark_enqueued(self.submitted[-5:], EPOCH)
 
 
-def test_sixteen_threads_at_once_keep_every_invariant(clerk: Clerk) -> None:
+def test_sixteen_threads_at_once_keep_every_invariant(clerk: StoreDriver) -> None:
     for session in SESSIONS:
         clerk.session(session)
     other = open_store(clerk.url)
-    clerks = [clerk, Clerk(other, clerk.url)]
-    players = [Player(clerks[n % 2], n) for n in range(16)]
+    clerks = [clerk, StoreDriver(other, clerk.url)]
+    players = [RandomClient(clerks[n % 2], n) for n in range(16)]
     with ThreadPoolExecutor(16) as pool:
         for future in [pool.submit(player.play, 25) for player in players]:
             future.result()
@@ -122,7 +122,7 @@ def test_sixteen_threads_at_once_keep_every_invariant(clerk: Clerk) -> None:
     clerk.audit()
     for player in players:
         for run_id in player.submitted:
-            clerk.run(run_id)  # I1: what was accepted is there
+            clerk.run(run_id)  # Every accepted run must exist.
     completed = [run_id for player in players for run_id in player.completed]
     assert completed, "the game reached the end of some runs"
     assert len(completed) == len(set(completed)), "an outcome was taken twice"
@@ -130,8 +130,8 @@ def test_sixteen_threads_at_once_keep_every_invariant(clerk: Clerk) -> None:
     _starts_are_in_order(clerk.behind)
 
 
-def _starts_are_in_order(behind: Behind) -> None:
-    """I4: a run starts for the first time after every earlier one of its session that starts at all."""
+def _starts_are_in_order(behind: RawDatabase) -> None:
+    """Assert that first attempts start in queue order within each session."""
     rows = behind.query(
         "SELECT r.session_id, r.position, e.number FROM runs r JOIN run_events e ON e.run_id = r.id"
         " WHERE e.type = 'run.started' AND e.attempt = 1 ORDER BY r.session_id, r.position"
@@ -142,8 +142,8 @@ def _starts_are_in_order(behind: Behind) -> None:
         last[session] = number
 
 
-def test_crossing_batches_do_not_deadlock(clerk: Clerk) -> None:
-    """Two processes' batches over the same sessions in opposite orders, again and again."""
+def test_crossing_batches_do_not_deadlock(clerk: StoreDriver) -> None:
+    """Two stores repeatedly process the same sessions in opposite orders."""
     for session in SESSIONS:
         clerk.session(session)
     other = open_store(clerk.url)
@@ -153,7 +153,7 @@ def test_crossing_batches_do_not_deadlock(clerk: Clerk) -> None:
         sessions, mine = SESSIONS[::order], 0
         for n in range(15):
             barrier.wait(30)
-            Clerk(store, clerk.url).send(*(clerk.new(s, f"{who}-{s}-{n}") for s in sessions))  # type: ignore[arg-type]
+            StoreDriver(store, clerk.url).send(*(clerk.new(s, f"{who}-{s}-{n}") for s in sessions))  # type: ignore[arg-type]
             claims = [StartClaim(s, ClaimToken(f"{who}-{s}-{n}")) for s in sessions]
             replies = store.attempts.start(WorkerId(who), EPOCH, claims)  # type: ignore[attr-defined]
             fences = [fence_of(reply) for reply in replies if isinstance(reply, StartedRun)]

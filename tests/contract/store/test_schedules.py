@@ -1,4 +1,4 @@
-"""Schedules on both databases: exactly one run per fire time, whoever fires and dies in between."""
+"""Test that each fire time creates exactly one run, despite competing or crashing leaders."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ from oah.services.schedules.definitions import ScheduleService as Scheduler
 from oah.services.schedules.scheduler import CronScheduler
 from tests.support.servers_redis import FakeServer
 from tests.support.store_doubles import StoreOverrides
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 from tests.support.waiting import eventually
 
 S1 = SessionId("s1")
 
 
-class Skewed(SystemClock):
-    """The clock of a machine that is so many seconds off."""
+class SkewedClock(SystemClock):
+    """System clock offset by a number of seconds."""
 
     def __init__(self, by: float) -> None:
         self._by = timedelta(seconds=by)
@@ -49,14 +49,14 @@ class Skewed(SystemClock):
 
 
 @pytest.fixture
-def scheduler(clerk: Clerk) -> Callable[[float], Scheduler]:
+def scheduler(clerk: StoreDriver) -> Callable[[float], Scheduler]:
     broker = FakeServer().broker()
 
     def make(skew: float = 0) -> Scheduler:
         return Scheduler(
             store=clerk.store,
             broker=broker,
-            clock=Skewed(skew),
+            clock=SkewedClock(skew),
             ids=SystemIds(),
             times=CronSimTimes(),
             epoch=lambda: None,
@@ -65,7 +65,7 @@ def scheduler(clerk: Clerk) -> Callable[[float], Scheduler]:
     return make
 
 
-def asked(**more: Any) -> ScheduleRequest:
+def schedule_request(**more: Any) -> ScheduleRequest:
     values: dict[str, Any] = {
         "workspace_id": DEFAULT_WORKSPACE,
         "name": "nightly",
@@ -79,20 +79,20 @@ def fire(scheduler: Scheduler, *, catch_up: float = 60) -> None:
     CronScheduler(scheduler, NullTelemetry(), Rules(timedelta(seconds=catch_up)))()
 
 
-def overdue(clerk: Clerk, schedule: Schedule, *, minutes: int = 0) -> datetime:
-    """Let its time have come: the last whole minute, or one so many before."""
+def overdue(clerk: StoreDriver, schedule: Schedule, *, minutes: int = 0) -> datetime:
+    """Make the schedule due `minutes` before the last whole minute."""
     now = datetime.fromtimestamp(clerk.store.now(), UTC)
     due = now.replace(second=0, microsecond=0) - timedelta(minutes=minutes)
     clerk.store.schedules.update_schedule(schedule.id, None, {"next_at": due}, by="test")
     return due
 
 
-def outcomes(clerk: Clerk, schedule: Schedule) -> list[FiringOutcome]:
+def outcomes(clerk: StoreDriver, schedule: Schedule) -> list[FiringOutcome]:
     return [each.outcome for each in clerk.store.firings.firings(schedule.id)]
 
 
-def test_rows(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
-    made = scheduler().create(asked(timezone="Europe/Berlin", overlap=Overlap.QUEUE), by="someone")
+def test_create_update_and_delete_schedule(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+    made = scheduler().create(schedule_request(timezone="Europe/Berlin", overlap=Overlap.QUEUE), by="someone")
     assert made.next_at is not None and made.next_at > made.created_at
     assert (
         clerk.store.schedules.get_schedule("nightly", DEFAULT_WORKSPACE)
@@ -101,10 +101,10 @@ def test_rows(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
     )
     assert clerk.store.schedules.list_schedules(DEFAULT_WORKSPACE).items == (made,)
     with pytest.raises(Conflict):
-        scheduler().create(asked(), by="someone")
+        scheduler().create(schedule_request(), by="someone")
     with pytest.raises(NotFound):
-        scheduler().create(asked(name="other", session_id=SessionId("s9")), by="someone")
-    other = scheduler().create(asked(name="other"), by="someone")
+        scheduler().create(schedule_request(name="other", session_id=SessionId("s9")), by="someone")
+    other = scheduler().create(schedule_request(name="other"), by="someone")
     with pytest.raises(Conflict) as full:
         clerk.store.schedules.create_schedule(
             NewSchedule(
@@ -133,16 +133,16 @@ def test_rows(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
         clerk.store.schedules.get_schedule("other", None)
 
 
-def nothing_of_it(clerk: Clerk, schedule: Schedule, due: datetime) -> bool:
-    """Whether no trace of a fire time is in the database."""
+def is_unfired(clerk: StoreDriver, schedule: Schedule, due: datetime) -> bool:
+    """Return whether the fire time left no trace in the database."""
     others = [each for each in clerk.store.sessions.list_sessions(DEFAULT_WORKSPACE).items if each.id != S1]
     stands = clerk.store.schedules.get_schedule(schedule.id, None)
     traces = clerk.store.runs.list_runs(RunFilter()).items, clerk.store.firings.firings(schedule.id), others
     return not any(traces) and (stands.next_at, stands.last_at) == (due, None)
 
 
-def dies(monkeypatch: pytest.MonkeyPatch, where: str, *, done: bool) -> Callable[[], None]:
-    """Let the transaction of a firing break off before or after one of its parts. Returns what mends it."""
+def inject_crash(monkeypatch: pytest.MonkeyPatch, where: str, *, done: bool) -> Callable[[], None]:
+    """Abort the firing transaction before or after a step. Return a function that undoes the patch."""
     part = getattr(firings, where)
 
     def die(*arguments: Any, **named: Any) -> Any:
@@ -160,8 +160,8 @@ def dies(monkeypatch: pytest.MonkeyPatch, where: str, *, done: bool) -> Callable
     [("submit_within", False), ("submit_within", True), ("_write", True), ("_forget_oldest", True)],
     ids=["before_the_run", "after_the_run", "after_the_firing", "before_the_commit"],
 )
-def test_a_leader_that_dies_leaves_nothing_and_another_makes_one_run(
-    clerk: Clerk,
+def test_crashed_firing_rolls_back_and_fires_once_later(
+    clerk: StoreDriver,
     scheduler: Callable[..., Scheduler],
     monkeypatch: pytest.MonkeyPatch,
     where: str,
@@ -171,14 +171,14 @@ def test_a_leader_that_dies_leaves_nothing_and_another_makes_one_run(
 ) -> None:
     mine = scheduler()
     of = {} if session is None else {"session_id": None, "session": session}
-    made = mine.create(asked(**of), by="someone")
+    made = mine.create(schedule_request(**of), by="someone")
     due = overdue(clerk, made)
-    mend = dies(monkeypatch, where, done=done)
+    mend = inject_crash(monkeypatch, where, done=done)
     with pytest.raises(Unavailable):
         fire(mine)
     with pytest.raises(Unavailable):
         mine.trigger("nightly", None, by="someone") if where != "_forget_oldest" else fire(mine)
-    assert nothing_of_it(clerk, made, due)
+    assert is_unfired(clerk, made, due)
     mend()
     fire(mine)
     fire(mine)
@@ -196,12 +196,12 @@ def test_a_leader_that_dies_leaves_nothing_and_another_makes_one_run(
 
 @pytest.mark.parametrize("done", [False, True], ids=["before", "after"])
 @pytest.mark.parametrize("change", [{"cron": "0 0 1 1 *"}, {"paused": True}])
-def test_a_change_after_a_leader_died_leaves_no_run_without_its_firing(
-    clerk: Clerk, scheduler: Callable[..., Scheduler], change: dict[str, Any], *, done: bool
+def test_update_after_crash_keeps_runs_and_firings_paired(
+    clerk: StoreDriver, scheduler: Callable[..., Scheduler], change: dict[str, Any], *, done: bool
 ) -> None:
-    """Whether it died right before the commit or right after it, nobody comes back for this time."""
+    """The fire time is not retried, whether the leader crashed before or after the commit."""
     mine = scheduler()
-    made = mine.create(asked(), by="someone")
+    made = mine.create(schedule_request(), by="someone")
     due = overdue(clerk, made)
 
     class Dying(StoreOverrides):
@@ -220,11 +220,11 @@ def test_a_change_after_a_leader_died_leaves_no_run_without_its_firing(
     assert len(runs) == done
 
 
-def test_a_second_leader_waits_and_finds_it_done(
-    clerk: Clerk, scheduler: Callable[..., Scheduler], monkeypatch: pytest.MonkeyPatch
+def test_second_leader_does_not_fire_again(
+    clerk: StoreDriver, scheduler: Callable[..., Scheduler], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The first stands between the run and its row when the other comes."""
-    made = scheduler().create(asked(overlap=Overlap.QUEUE), by="someone")
+    """The second leader arrives after the first has submitted the run but before it records the firing."""
+    made = scheduler().create(schedule_request(overlap=Overlap.QUEUE), by="someone")
     overdue(clerk, made)
     between, comes = threading.Event(), threading.Event()
     write, found, failures = firings._insert_firing, [], []
@@ -266,8 +266,8 @@ def test_a_second_leader_waits_and_finds_it_done(
     assert [each.run_id for each in clerk.store.firings.firings(made.id)] == [run.id]
 
 
-def test_overlap(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
-    made = scheduler().create(asked(cron="* * * * * *"), by="someone")
+def test_overlap(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+    made = scheduler().create(schedule_request(cron="* * * * * *"), by="someone")
     mine = scheduler()
 
     def until(outcome: FiringOutcome, count: int = 1) -> list[Firing]:
@@ -292,8 +292,8 @@ def test_overlap(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
     ], "by hand, although the one before waits"
 
 
-def test_what_nobody_met_is_told_once(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
-    made = scheduler().create(asked(overlap=Overlap.QUEUE), by="someone")
+def test_missed_fire_times_are_recorded_once(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+    made = scheduler().create(schedule_request(overlap=Overlap.QUEUE), by="someone")
     due = overdue(clerk, made, minutes=10)
     fire(scheduler(), catch_up=3600)
     newest, missed = clerk.store.firings.firings(made.id)
@@ -302,9 +302,11 @@ def test_what_nobody_met_is_told_once(clerk: Clerk, scheduler: Callable[..., Sch
     assert len(clerk.store.runs.list_runs(RunFilter()).items) == 1
 
 
-def test_paused_closed_and_a_session_of_its_own(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
+def test_firing_handles_pause_new_session_and_closed_session(
+    clerk: StoreDriver, scheduler: Callable[..., Scheduler]
+) -> None:
     own = {"agent": "shell", "labels": {"by": "cron"}}
-    made = scheduler().create(asked(session_id=None, session=own, paused=True), by="someone")
+    made = scheduler().create(schedule_request(session_id=None, session=own, paused=True), by="someone")
     overdue(clerk, made)
     fire(scheduler())
     assert outcomes(clerk, made) == []
@@ -313,7 +315,7 @@ def test_paused_closed_and_a_session_of_its_own(clerk: Clerk, scheduler: Callabl
     [run] = clerk.store.runs.list_runs(RunFilter()).items
     session = clerk.store.sessions.get_session(run.session_id, None)
     assert (session.id != S1, dict(session.labels), str(session.state)) == (True, {"by": "cron"}, "closing")
-    closed = scheduler().create(asked(name="to-a-closed-one"), by="someone")
+    closed = scheduler().create(schedule_request(name="to-a-closed-one"), by="someone")
     clerk.store.sessions.close_session(S1, None)
     overdue(clerk, closed)
     fire(scheduler())
@@ -321,10 +323,10 @@ def test_paused_closed_and_a_session_of_its_own(clerk: Clerk, scheduler: Callabl
     assert firing.outcome is FiringOutcome.REFUSED and firing.detail is not None and "session_closed" in firing.detail
 
 
-def test_a_fire_time_that_has_a_firing_gets_no_other_run(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
-    """Somebody has put the schedule back."""
+def test_fire_time_is_never_fired_twice(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+    """The schedule's next fire time is reset to one that has already fired."""
     mine = scheduler()
-    made = mine.create(asked(cron="0 0 1 1 *", overlap=Overlap.QUEUE), by="someone")
+    made = mine.create(schedule_request(cron="0 0 1 1 *", overlap=Overlap.QUEUE), by="someone")
     due = overdue(clerk, made)
     fire(mine)
     clerk.store.schedules.update_schedule(made.id, None, {"next_at": due}, by="test")
@@ -341,11 +343,14 @@ def test_a_fire_time_that_has_a_firing_gets_no_other_run(clerk: Clerk, scheduler
      {"template": {"run": {"input": 5}, "session": {"agent": "shell"}}},
      {"template": {"run": {"input": "x"}, "session": {"agent": "shell", "env": {"A": 5}}}}],
 )  # fmt: skip
-def test_one_that_is_broken_keeps_no_other_from_firing(
-    clerk: Clerk, scheduler: Callable[..., Scheduler], broken: dict[str, Any]
+def test_invalid_schedule_does_not_block_others(
+    clerk: StoreDriver, scheduler: Callable[..., Scheduler], broken: dict[str, Any]
 ) -> None:
     own = {"agent": "shell"}
-    bad, good = (scheduler().create(asked(name=name, session_id=None, session=own), by="x") for name in ("bad", "good"))
+    bad, good = (
+        scheduler().create(schedule_request(name=name, session_id=None, session=own), by="x")
+        for name in ("bad", "good")
+    )
     overdue(clerk, bad, minutes=1)
     overdue(clerk, good)
     clerk.store.schedules.update_schedule(bad.id, None, broken, by="test")
@@ -364,11 +369,11 @@ def test_one_that_is_broken_keeps_no_other_from_firing(
     assert mended.next_at is not None
 
 
-def test_a_run_that_is_refused_leaves_no_session(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
+def test_a_run_that_is_refused_leaves_no_session(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
     clerk.submit(S1)
     clerk.submit(S1)
     mine = replace(scheduler(), limits=SubmitLimits(queued_per_session=100, queued_per_workspace=2))
-    made = mine.create(asked(session_id=None, session={"agent": "shell"}), by="someone")
+    made = mine.create(schedule_request(session_id=None, session={"agent": "shell"}), by="someone")
     overdue(clerk, made)
     fire(mine)
     with pytest.raises(LimitReached):
@@ -379,13 +384,12 @@ def test_a_run_that_is_refused_leaves_no_session(clerk: Clerk, scheduler: Callab
 
 
 @pytest.mark.parametrize("change", [{"cron": "0 0 1 1 *"}, {"paused": True}, {"name": "other"}, {"session_id": None}])
-def test_a_change_while_it_fires_hides_no_run(
-    clerk: Clerk, scheduler: Callable[..., Scheduler], change: dict[str, Any]
+def test_update_during_firing_uses_new_definition(
+    clerk: StoreDriver, scheduler: Callable[..., Scheduler], change: dict[str, Any]
 ) -> None:
-    """The leader has read it, then somebody changes the schedule, then the leader would fire it as it was. What is due
-    still is fired as it is now."""
+    """The schedule changes between the leader's read and its firing. If still due, it fires as updated."""
     mine = scheduler()
-    made = mine.create(asked(overlap=Overlap.CANCEL_PREVIOUS), by="someone")
+    made = mine.create(schedule_request(overlap=Overlap.CANCEL_PREVIOUS), by="someone")
     due = overdue(clerk, made)
     changes = {**change, "session": {"agent": "shell"}} if "session_id" in change else change
 
@@ -407,9 +411,9 @@ def test_a_change_while_it_fires_hides_no_run(
     )
 
 
-def test_two_that_change_it_at_once_lose_nothing(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
+def test_concurrent_updates_are_not_lost(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
     mine = scheduler()
-    made = mine.create(asked(cron="0 12 * * *"), by="someone")
+    made = mine.create(schedule_request(cron="0 12 * * *"), by="someone")
     meanwhile = iter([{"timezone": "Asia/Tokyo"}, {"run": {"input": "tock"}}, *[{"name": f"n{i}"} for i in range(5)]])
 
     class Slow(StoreOverrides):
@@ -426,13 +430,13 @@ def test_two_that_change_it_at_once_lose_nothing(clerk: Clerk, scheduler: Callab
     assert changed.template == {"run": {"input": "tock"}, "session": {"agent": "shell"}}
 
 
-def test_those_that_wait_for_their_turn_are_not_late(
-    clerk: Clerk, scheduler: Callable[..., Scheduler], monkeypatch: pytest.MonkeyPatch
+def test_backlogged_schedules_are_not_marked_missed(
+    clerk: StoreDriver, scheduler: Callable[..., Scheduler], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """More are due in one second than a leader fires within the time in which it catches up."""
+    """More schedules are due at once than the leader can fire within the catch-up window."""
     monkeypatch.setattr(fire_service, "BATCH_SIZE", 2)
     mine = scheduler()
-    made = [mine.create(asked(name=f"n{number}", cron="0 0 1 1 *"), by="someone") for number in range(6)]
+    made = [mine.create(schedule_request(name=f"n{number}", cron="0 0 1 1 *"), by="someone") for number in range(6)]
     for each in made[:5]:
         overdue(clerk, each)
     passed = count(0, 70)
@@ -450,17 +454,17 @@ def test_those_that_wait_for_their_turn_are_not_late(
     assert outcomes(clerk, made[5]) == [FiringOutcome.MISSED], "nobody was there for it"
 
 
-def test_an_id_is_meant_before_a_name(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
-    first = scheduler().create(asked(), by="someone")
-    second = scheduler().create(asked(name=first.id), by="someone")
+def test_lookup_prefers_id_to_name(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+    first = scheduler().create(schedule_request(), by="someone")
+    second = scheduler().create(schedule_request(name=first.id), by="someone")
     assert clerk.store.schedules.get_schedule(first.id, None) == first
     clerk.store.schedules.delete_schedule(first.id, None, by="someone")
     assert clerk.store.schedules.get_schedule(first.id, None) == second
 
 
-def test_three_that_believe_to_lead_with_wrong_clocks(clerk: Clerk, scheduler: Callable[..., Scheduler]) -> None:
-    """Every second, three at once, their clocks two seconds apart: each fire time exactly once."""
-    made = scheduler().create(asked(cron="* * * * * *", overlap=Overlap.QUEUE), by="someone")
+def test_concurrent_skewed_leaders_fire_once(clerk: StoreDriver, scheduler: Callable[..., Scheduler]) -> None:
+    """Three leaders, with clocks two seconds apart, share a schedule that fires every second."""
+    made = scheduler().create(schedule_request(cron="* * * * * *", overlap=Overlap.QUEUE), by="someone")
     stop = threading.Event()
     failures: list[BaseException] = []
 

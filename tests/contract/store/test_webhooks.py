@@ -1,4 +1,4 @@
-"""What the outbox of webhooks promises: a delivery with its event or neither, once per webhook; a log of all tries."""
+"""Test the webhook outbox: one delivery per webhook commits with its event, and attempts are logged."""
 
 from __future__ import annotations
 
@@ -19,47 +19,47 @@ from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState
 from oah.ports.store.protocol import RecoveryAction, Settlement
 from oah.ports.store.webhooks import DeliveryAttemptResult, DeliveryBatch, DeliveryState, NewWebhook, Webhook
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 SECOND = timedelta(seconds=1)
 OTHER = WorkspaceId("ws_other")
 
 
-def webhook(clerk: Clerk, name: str = "wh_a", events: list[str] | None = None, **more: Any) -> Webhook:
-    """A webhook of the default workspace."""
+def webhook(clerk: StoreDriver, name: str = "wh_a", events: list[str] | None = None, **more: Any) -> Webhook:
+    """Create a webhook, by default in the default workspace."""
     values = {"workspace_id": DEFAULT_WORKSPACE, "url": "https://example.org/x", "secret": "whsec_x", **more}
     return clerk.store.webhooks.create_webhook(
         NewWebhook(id=name, events=validate_subscription(events), timeout=10 * SECOND, by="someone", **values)
     )
 
 
-def told(clerk: Clerk, name: str = "wh_a") -> list[tuple[str, str | None]]:
-    """Type and run of what it is told, oldest first."""
+def list_deliveries(clerk: StoreDriver, name: str = "wh_a") -> list[tuple[str, str | None]]:
+    """Return the event type and run ID of each delivery, oldest first."""
     found = clerk.store.deliveries.list_deliveries(name, None, limit=1_000).items
     return [(each.type, each.run_id) for each in sorted(found, key=lambda each: (each.session_id or "", each.number))]
 
 
-def take(clerk: Clerk, name: str = "wh_a", *, limit: int = 16, hold: timedelta = 30 * SECOND) -> DeliveryBatch:
+def take(clerk: StoreDriver, name: str = "wh_a", *, limit: int = 16, hold: timedelta = 30 * SECOND) -> DeliveryBatch:
     return clerk.store.deliveries.claim_deliveries(name, limit=limit, hold=hold)
 
 
-def end(clerk: Clerk, found: DeliveryBatch, verdict: Any, *, off_after: int = 100, **entry: Any) -> bool:
+def end(clerk: StoreDriver, found: DeliveryBatch, verdict: Any, *, off_after: int = 100, **entry: Any) -> bool:
     tried = [DeliveryAttemptResult(sending=each, verdict=verdict, entry=entry) for each in found.sendings]
     return clerk.store.deliveries.settle_deliveries(found.webhook_id, tried, pause=60 * SECOND, off_after=off_after)
 
 
-def due(clerk: Clerk, delivery: str) -> None:
-    """Let it be due now, and its webhook be asked."""
+def due(clerk: StoreDriver, delivery: str) -> None:
+    """Make the delivery due now and clear webhook backoff."""
     clerk.behind.query("UPDATE webhook_deliveries SET next_at = created_at WHERE id = ?", delivery)
     clerk.behind.query("UPDATE webhooks SET not_before = NULL")
 
 
-def end_run(clerk: Clerk, run_id: str, status: RunStatus = RunStatus.COMPLETED) -> None:
+def end_run(clerk: StoreDriver, run_id: str, status: RunStatus = RunStatus.COMPLETED) -> None:
     clerk.submit(run_id=run_id)
     clerk.settle(clerk.start(), status)
 
 
-def test_every_end_of_a_run_is_told_once(clerk: Clerk) -> None:
+def test_each_terminal_event_creates_one_delivery(clerk: StoreDriver) -> None:
     webhook(clerk)
     for status in (RunStatus.COMPLETED, RunStatus.FAILED, RunStatus.TIMED_OUT, RunStatus.CANCELLED):
         end_run(clerk, f"r-{status}", status)
@@ -74,7 +74,7 @@ def test_every_end_of_a_run_is_told_once(clerk: Clerk) -> None:
     clerk.submit(run_id="lost")
     clerk.start()
     clerk.recover(clerk.owner(), RecoveryAction.QUARANTINE)
-    assert told(clerk) == [
+    assert list_deliveries(clerk) == [
         ("run.completed", "r-completed"),
         ("run.failed", "r-failed"),
         ("run.timed_out", "r-timed_out"),
@@ -88,7 +88,7 @@ def test_every_end_of_a_run_is_told_once(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_what_ends_nothing_is_told_to_who_asked_for_it(clerk: Clerk) -> None:
+def test_wildcards_include_nonterminal_events(clerk: StoreDriver) -> None:
     webhook(clerk, events=["run.*", "dead_letter.*"])
     clerk.submit(run_id="a")
     clerk.start()
@@ -101,7 +101,7 @@ def test_what_ends_nothing_is_told_to_who_asked_for_it(clerk: Clerk) -> None:
     clerk.start()
     clerk.recover(clerk.owner(), RecoveryAction.QUARANTINE)
     clerk.store.requeues.requeue(RunId("c"), None, by="someone")
-    assert told(clerk) == [
+    assert list_deliveries(clerk) == [
         ("run.recovered", "a"),
         ("run.voided", "a"),
         ("run.cancelled", "a"),
@@ -114,7 +114,7 @@ def test_what_ends_nothing_is_told_to_who_asked_for_it(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_only_what_was_asked_for_is_told_and_only_to_who_is_there(clerk: Clerk) -> None:
+def test_only_active_matching_webhooks_get_deliveries(clerk: StoreDriver) -> None:
     webhook(clerk, "wh_failed", ["run.failed"])
     webhook(clerk, "wh_group", ["run.*"])
     webhook(clerk, "wh_letters", ["dead_letter.*"])
@@ -125,13 +125,21 @@ def test_only_what_was_asked_for_is_told_and_only_to_who_is_there(clerk: Clerk) 
     end_run(clerk, "a")
     end_run(clerk, "b", RunStatus.FAILED)
     webhook(clerk, "wh_late")
-    assert told(clerk, "wh_failed") == [("run.failed", "b")]
-    assert told(clerk, "wh_group") == [("run.completed", "a"), ("run.failed", "b")], "and nothing that is not over"
-    assert told(clerk, "wh_letters") == told(clerk, "wh_off") == told(clerk, "wh_other") == told(clerk, "wh_late") == []
+    assert list_deliveries(clerk, "wh_failed") == [("run.failed", "b")]
+    assert list_deliveries(clerk, "wh_group") == [("run.completed", "a"), ("run.failed", "b")], (
+        "and nothing that is not over"
+    )
+    assert (
+        list_deliveries(clerk, "wh_letters")
+        == list_deliveries(clerk, "wh_off")
+        == list_deliveries(clerk, "wh_other")
+        == list_deliveries(clerk, "wh_late")
+        == []
+    )
     assert clerk.store.deliveries.list_due_webhooks(limit=10) == ["wh_failed", "wh_group"]
 
 
-def test_a_settle_that_is_undone_tells_nobody(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rolled_back_settle_creates_no_delivery(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     webhook(clerk)
     clerk.submit(run_id="a")
     start = clerk.start()
@@ -147,22 +155,22 @@ def test_a_settle_that_is_undone_tells_nobody(clerk: Clerk, monkeypatch: pytest.
         patched.setattr(statements, "look", power_cut)
         clerk.settle(start)
     assert seen == [("run.completed",)], "it was written in the transaction of the event"
-    assert told(clerk) == []
+    assert list_deliveries(clerk) == []
     assert clerk.run("a").status is RunStatus.RUNNING
     clerk.settle(start)
-    assert told(clerk) == [("run.completed", "a")]
+    assert list_deliveries(clerk) == [("run.completed", "a")]
 
 
-def test_telling_twice_tells_once(clerk: Clerk) -> None:
+def test_delivery_creation_is_idempotent(clerk: StoreDriver) -> None:
     webhook(clerk)
     end_run(clerk, "a")
     with clerk.store._database.hot() as sql:  # type: ignore[attr-defined]
         sql.enqueue_webhook_deliveries([("s1", number) for number in range(1, 4)] * 2)
         sql.enqueue_webhook_deliveries([])
-    assert told(clerk) == [("run.completed", "a")]
+    assert list_deliveries(clerk) == [("run.completed", "a")]
 
 
-def test_a_batch_tells_each_of_its_sessions(clerk: Clerk) -> None:
+def test_batch_settle_creates_delivery_per_session(clerk: StoreDriver) -> None:
     webhook(clerk)
     names = [f"s{number:02d}" for number in range(20)]
     for name in names:
@@ -170,10 +178,10 @@ def test_a_batch_tells_each_of_its_sessions(clerk: Clerk) -> None:
         clerk.submit(name, f"run-{name}")
     starts = [clerk.start(name) for name in names]
     clerk.store.attempts.settle([Settlement(fence_of(each), Outcome(RunStatus.COMPLETED)) for each in starts])
-    assert told(clerk) == [("run.completed", f"run-{name}") for name in names]
+    assert list_deliveries(clerk) == [("run.completed", f"run-{name}") for name in names]
 
 
-def test_the_body_says_what_happened_and_stays(clerk: Clerk) -> None:
+def test_body_describes_event_and_is_stable_across_retries(clerk: StoreDriver) -> None:
     webhook(clerk)
     clerk.submit(run_id="a", metadata={"ticket": 7}, input="secret input")
     clerk.settle(clerk.start(), RunStatus.FAILED, output="secret output")
@@ -194,7 +202,7 @@ def test_the_body_says_what_happened_and_stays(clerk: Clerk) -> None:
     assert take(clerk).sendings[0].body == sending.body, "a receiver hears the same each time"
 
 
-def test_a_delivery_is_taken_by_one_until_its_time_is_up(clerk: Clerk) -> None:
+def test_delivery_claim_is_exclusive_until_expiry(clerk: StoreDriver) -> None:
     webhook(clerk)
     end_run(clerk, "a")
     first = take(clerk)
@@ -220,7 +228,7 @@ def test_a_delivery_is_taken_by_one_until_its_time_is_up(clerk: Clerk) -> None:
     assert take(clerk).wait is None
 
 
-def test_rounds_that_fail_are_followed_by_pauses_and_single_tries(clerk: Clerk) -> None:
+def test_failed_round_backs_off_then_probes(clerk: StoreDriver) -> None:
     webhook(clerk)
     for name in "abc":
         end_run(clerk, name)
@@ -241,7 +249,7 @@ def test_rounds_that_fail_are_followed_by_pauses_and_single_tries(clerk: Clerk) 
     assert clerk.store.webhooks.get_webhook("wh_a", None).failures == 0
 
 
-def test_what_is_given_up_becomes_a_dead_letter_that_is_told_to_nobody(clerk: Clerk) -> None:
+def test_exhausted_delivery_is_dead_lettered_without_webhook(clerk: StoreDriver) -> None:
     webhook(clerk, events=["run.*", "dead_letter.*"])
     end_run(clerk, "a")
     found = take(clerk)
@@ -255,7 +263,7 @@ def test_what_is_given_up_becomes_a_dead_letter_that_is_told_to_nobody(clerk: Cl
     assert (letter.subject, letter.session_id, letter.code) == (delivery.id, "s1", "webhook_exhausted")
     assert clerk.store.dead_letters.get_dead_letter(letter.id, None).payload["body"] == found.sendings[0].body
     assert clerk.events()[-1] == "dead_letter.added"
-    assert told(clerk) == [("run.completed", "a")], "or it would go on for ever"
+    assert list_deliveries(clerk) == [("run.completed", "a")], "or it would go on for ever"
     clerk.audit()
 
     again = clerk.store.deliveries.redeliver("wh_a", delivery.id, None, by="someone")
@@ -274,7 +282,7 @@ def test_what_is_given_up_becomes_a_dead_letter_that_is_told_to_nobody(clerk: Cl
     clerk.audit()
 
 
-def test_a_dead_letter_of_a_delivery_is_redriven_as_itself(clerk: Clerk) -> None:
+def test_redrive_reuses_delivery_id_and_body(clerk: StoreDriver) -> None:
     webhook(clerk)
     end_run(clerk, "a")
     found = take(clerk)
@@ -294,7 +302,7 @@ def test_a_dead_letter_of_a_delivery_is_redriven_as_itself(clerk: Clerk) -> None
     clerk.audit()
 
 
-def test_a_redelivery_has_the_same_id_and_body(clerk: Clerk) -> None:
+def test_a_redelivery_has_the_same_id_and_body(clerk: StoreDriver) -> None:
     webhook(clerk)
     end_run(clerk, "a")
     first = take(clerk)
@@ -312,7 +320,7 @@ def test_a_redelivery_has_the_same_id_and_body(clerk: Clerk) -> None:
 @pytest.mark.parametrize(
     ("verdict", "reason"), [(AbandonDelivery("gone", gone=True), "gone"), (RetryDelivery(SECOND), "failing")]
 )
-def test_a_receiver_that_is_gone_is_switched_off(clerk: Clerk, verdict: Any, reason: str) -> None:
+def test_gone_or_failing_webhook_is_deactivated(clerk: StoreDriver, verdict: Any, reason: str) -> None:
     webhook(clerk)
     end_run(clerk, "a")
     end_run(clerk, "b")
@@ -325,7 +333,7 @@ def test_a_receiver_that_is_gone_is_switched_off(clerk: Clerk, verdict: Any, rea
     rows = clerk.behind.query("SELECT actor, subject FROM audit WHERE action = 'webhook.deactivated'")
     assert rows == [("webhooks", "wh_a")]
     end_run(clerk, "c")
-    assert len(told(clerk)) == 2, "nothing new is told"
+    assert len(list_deliveries(clerk)) == 2, "nothing new is told"
     assert take(clerk).wait is None
     with pytest.raises(Conflict):
         clerk.store.deliveries.redeliver(
@@ -338,7 +346,7 @@ def test_a_receiver_that_is_gone_is_switched_off(clerk: Clerk, verdict: Any, rea
     assert clerk.store.deliveries.list_due_webhooks(limit=10) == ["wh_a"], "what was pending goes on"
 
 
-def test_a_test_delivery_counts_for_nothing(clerk: Clerk) -> None:
+def test_failed_test_delivery_has_no_side_effects(clerk: StoreDriver) -> None:
     webhook(clerk)
     first, second = (clerk.store.deliveries.add_test_delivery("wh_a", None, by="someone") for _ in range(2))
     assert first.id != second.id
@@ -351,7 +359,7 @@ def test_a_test_delivery_counts_for_nothing(clerk: Clerk) -> None:
     assert clerk.store.webhooks.get_webhook("wh_a", None).active
 
 
-def test_webhooks_are_kept_listed_changed_and_deleted(clerk: Clerk) -> None:
+def test_webhooks_are_kept_listed_changed_and_deleted(clerk: StoreDriver) -> None:
     made = webhook(clerk, description="ours")
     assert (made.events, made.timeout, made.active, made.created_by) == (
         validate_subscription(None),
@@ -385,7 +393,7 @@ def test_webhooks_are_kept_listed_changed_and_deleted(clerk: Clerk) -> None:
         webhook(clerk, "wh_d", workspace_id=WorkspaceId("nowhere"))
 
 
-def test_another_workspaces_webhooks_are_not_there(clerk: Clerk) -> None:
+def test_webhooks_are_isolated_by_workspace(clerk: StoreDriver) -> None:
     webhook(clerk)
     end_run(clerk, "a")
     [delivery] = clerk.store.deliveries.list_deliveries("wh_a", DEFAULT_WORKSPACE).items
@@ -406,7 +414,7 @@ def test_another_workspaces_webhooks_are_not_there(clerk: Clerk) -> None:
     assert clerk.store.sessions.get_session(SessionId("s1"), None).id == "s1"
 
 
-def test_the_log_is_bounded(clerk: Clerk) -> None:
+def test_the_log_is_bounded(clerk: StoreDriver) -> None:
     webhook(clerk)
     end_run(clerk, "a")
     for _ in range(40):
@@ -417,8 +425,8 @@ def test_the_log_is_bounded(clerk: Clerk) -> None:
     assert [entry["try"] for entry in log] == list(range(9, 41))
 
 
-def test_many_settle_deliver_and_change_at_once(clerk: Clerk) -> None:
-    """Nobody waits for each other in a circle, and each delivery is tried by one at a time."""
+def test_concurrent_operations_do_not_deadlock(clerk: StoreDriver) -> None:
+    """Each delivery is also attempted by only one sender at a time."""
     names = [f"p{number}" for number in range(4)]
     for name in names:
         clerk.session(name)

@@ -1,4 +1,4 @@
-"""Busy sessions and cancels over HTTP: what is answered, what is told to whom, and what is never done twice."""
+"""Test busy-session policies, steering and cancellation over HTTP."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.api import EPOCH, WORKER, Deployment
 
 @contextmanager
 def answering(api: Deployment, how: Callable[[], InputDelivery | None]) -> Iterator[list[str]]:
-    """A worker's speaker: takes commands and answers each as told; None: it never answers. Yields what it was told."""
+    """Simulate a worker that answers commands with `how()`, unless that is None. Yield the received texts."""
     told: list[str] = []
     stop = threading.Event()
 
@@ -47,7 +47,7 @@ def session(api: Deployment) -> str:
     return str(api.client().create_session("shell")["id"])
 
 
-def test_an_interrupt_is_next_and_the_owner_is_told(apis: Deployment) -> None:
+def test_interrupt_queues_first_and_notifies_owner(apis: Deployment) -> None:
     client, of = apis.client(), session(apis)
     first = client.submit(of, "one")["id"]
     apis.start(of)
@@ -64,7 +64,7 @@ def test_an_interrupt_is_next_and_the_owner_is_told(apis: Deployment) -> None:
     assert refused.value.code == "session_busy"
 
 
-def test_a_rollback_voids_and_takes_the_children(apis: Deployment) -> None:
+def test_rollback_voids_run_and_cancels_children(apis: Deployment) -> None:
     client, of, other = apis.client(), session(apis), session(apis)
     parent = client.submit(of, "one")["id"]
     started = apis.start(of)
@@ -77,7 +77,7 @@ def test_a_rollback_voids_and_takes_the_children(apis: Deployment) -> None:
     assert "run.voided" in [event.type for event in apis.store.events.list_events(SessionId(of), after=0, limit=99)]
 
 
-def test_a_cancel_takes_children_and_their_children_and_a_leader_the_rest(apis: Deployment) -> None:
+def test_cancel_cascades_and_leader_cancels_missed_children(apis: Deployment) -> None:
     client = apis.client()
     of, other = session(apis), session(apis)
     top = client.submit(of, "top")["id"]
@@ -89,7 +89,7 @@ def test_a_cancel_takes_children_and_their_children_and_a_leader_the_rest(apis: 
     assert {name: run["stop_reason"] for name, run in runs.items()} == {top: "cancel", middle: "parent", leaf: "parent"}
     assert (runs[middle]["status"], runs[leaf]["status"]) == ("running", "cancelled")
     apis.settle(started)
-    # A crash between the parent's cancel and its children's.
+    # Simulate a crash after the parent is cancelled but before its children are.
     top = client.submit(of, "top again")["id"]
     left = [client.submit(other, "left", parent_run_id=top)["id"] for _ in range(3)]
     apis.store.runs.cancel(RunId(top), None, by="me", reason=StopReason.CANCEL)
@@ -98,7 +98,7 @@ def test_a_cancel_takes_children_and_their_children_and_a_leader_the_rest(apis: 
     assert CancelChildren(apis.store, apis.broker)(EPOCH) == 0
 
 
-def test_a_repeated_cancel_answers_the_same(apis: Deployment) -> None:
+def test_cancel_is_idempotent(apis: Deployment) -> None:
     client, of = apis.client(), session(apis)
     run = client.submit(of, "x")["id"]
     started = apis.start(of)
@@ -107,7 +107,7 @@ def test_a_repeated_cancel_answers_the_same(apis: Deployment) -> None:
     assert client.cancel(run)["result"] == "too_late"
 
 
-def test_a_cancel_may_say_when_the_agent_is_killed(apis: Deployment) -> None:
+def test_cancel_grace_sets_kill_delay(apis: Deployment) -> None:
     client, of = apis.client(), session(apis)
     run = client.submit(of, "x")["id"]
     started = apis.start(of)
@@ -123,7 +123,7 @@ def test_a_cancel_may_say_when_the_agent_is_killed(apis: Deployment) -> None:
 
 
 @pytest.mark.parametrize("delivery", [InputDelivery.DELIVERED, InputDelivery.UNVERIFIED])
-def test_a_text_for_the_live_run_is_answered_by_its_delivery(apis: Deployment, delivery: InputDelivery) -> None:
+def test_steer_returns_delivery_status(apis: Deployment, delivery: InputDelivery) -> None:
     client, of = apis.client(), session(apis)
     run = client.submit(of, "x")["id"]
     apis.start(of)
@@ -138,7 +138,7 @@ def test_a_text_for_the_live_run_is_answered_by_its_delivery(apis: Deployment, d
     assert refused.value.code == "idempotency_conflict"
 
 
-def test_an_agent_that_cannot_be_spoken_to_is_a_conflict(apis: Deployment) -> None:
+def test_unsupported_steer_is_a_conflict(apis: Deployment) -> None:
     client, of = apis.client(), session(apis)
     client.submit(of, "x")
     apis.start(of)
@@ -147,7 +147,7 @@ def test_an_agent_that_cannot_be_spoken_to_is_a_conflict(apis: Deployment) -> No
     assert refused.value.code == "steer_unsupported"
 
 
-def test_a_text_that_comes_too_late_is_a_run_once(apis: Deployment) -> None:
+def test_missed_steer_queues_one_run(apis: Deployment) -> None:
     client, of = apis.client(), session(apis)
     live = client.submit(of, "x")["id"]
     apis.start(of)
@@ -158,14 +158,14 @@ def test_a_text_that_comes_too_late_is_a_run_once(apis: Deployment) -> None:
     assert [run["id"] for run in client.session_queue(of)] == [live, answer["id"]]
 
 
-def test_a_text_for_an_idle_session_is_a_run(apis: Deployment) -> None:
+def test_steer_on_idle_session_queues_run(apis: Deployment) -> None:
     client, of = apis.client(), session(apis)
     answer = client.steer(of, "hello")
     assert (answer["delivery"], answer["status"]) == ("queued", "queued")
     assert client.run(answer["id"])["input"] == "hello"
 
 
-def test_texts_that_wait_leave_room_for_everybody_else(apis: Deployment) -> None:
+def test_steer_concurrency_limit_does_not_block_submits(apis: Deployment) -> None:
     client, of = apis.client(), session(apis)
     client.submit(of, "x")
     apis.start(of)
@@ -178,7 +178,7 @@ def test_texts_that_wait_leave_room_for_everybody_else(apis: Deployment) -> None
     assert apis.store.commands.take_commands(WORKER) == [], "nothing was said"
 
 
-def test_a_worker_that_does_not_answer(apis: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_steer_times_out_on_unresponsive_worker(apis: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(steer, "DELIVERY_TIMEOUT", timedelta(seconds=0.3))
     client, of = apis.client(), session(apis)
     client.submit(of, "x")
@@ -196,13 +196,13 @@ def test_a_worker_that_does_not_answer(apis: Deployment, monkeypatch: pytest.Mon
     ("text", "error"),
     [("press \x03", InvalidRequest), ("\x1b[A", InvalidRequest), ("x" * 4_001, PayloadTooLarge)],
 )
-def test_keys_are_no_text(apis: Deployment, text: str, error: type[Exception]) -> None:
+def test_steer_rejects_control_characters_and_long_text(apis: Deployment, text: str, error: type[Exception]) -> None:
     client, of = apis.client(), session(apis)
     with pytest.raises(error):
         client.steer(of, text)
 
 
-def test_what_acts_now_cannot_wait(apis: Deployment) -> None:
+def test_immediate_busy_policies_reject_delay(apis: Deployment) -> None:
     client, of = apis.client(), session(apis)
     for on_busy in ("interrupt", "rollback", "steer"):
         with pytest.raises(InvalidRequest):

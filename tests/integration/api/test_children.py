@@ -1,4 +1,4 @@
-"""What an agent starts over HTTP with the key of its run, what it sees of it, and what is refused."""
+"""Test creating and accessing child runs over HTTP with a run key."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.support.api import Deployment
 
 
 class Agent:
-    """The agent of an attempt, as the API sees it."""
+    """HTTP client authenticated with an attempt's run key."""
 
     def __init__(self, api: Deployment, started: StartedRun) -> None:
         self.api, self.run, self.fence = api, started.run, api.fence(started)
@@ -46,14 +46,14 @@ class Agent:
         return self.http.post(f"/sessions/{session}/runs", json={"input": text, **body}, headers=headers)
 
     def child(self, text: str = "x") -> Any:
-        """A run in a session of its own; its receipt."""
+        """Submit a child run in a new session and return its receipt."""
         made = self.submit(self.session().json()["id"], text)
         assert made.status_code == 202, made.text
         return made.json()
 
 
-def hired(api: Deployment, who: str = "admin", **session: Any) -> Agent:
-    """An agent at work."""
+def start_agent(api: Deployment, who: str = "admin", **session: Any) -> Agent:
+    """Start a run in a new session and return its agent."""
     with api.http(who) as http:
         opened = http.post("/v1/sessions", json={"agent": "shell", **session}).json()["id"]
         http.post(f"/v1/sessions/{opened}/runs", json={"input": "x"})
@@ -62,21 +62,21 @@ def hired(api: Deployment, who: str = "admin", **session: Any) -> Agent:
 
 @pytest.fixture
 def api(shared_api: Deployment) -> Deployment:
-    """One for all of them, on each database: what a run's key opens is its own."""
+    """Share one deployment per database, since run keys isolate the tests."""
     return shared_api
 
 
 @pytest.fixture
 def agent(api: Deployment) -> Iterator[Agent]:
-    made = hired(api, pool="far")
+    made = start_agent(api, pool="far")
     yield made
     made.http.close()
 
 
 @pytest.fixture
 def one(api: Deployment) -> Iterator[Agent]:
-    """Where nothing is said about pools."""
-    made = hired(api)
+    """Provide an agent in the default pool."""
+    made = start_agent(api)
     yield made
     made.http.close()
 
@@ -85,7 +85,7 @@ def code(answer: httpx.Response) -> tuple[int, str]:
     return answer.status_code, answer.json()["code"]
 
 
-def test_a_child_is_started_seen_and_awaited(api: Deployment, agent: Agent) -> None:
+def test_run_key_can_submit_read_and_await_child(api: Deployment, agent: Agent) -> None:
     opened = agent.session(title="review")
     assert opened.status_code == 201, opened.text
     session = opened.json()
@@ -109,9 +109,9 @@ def test_a_child_is_started_seen_and_awaited(api: Deployment, agent: Agent) -> N
     assert agent.http.delete(f"/sessions/{session['id']}").json()["state"] == "closed"
 
 
-def test_it_lists_and_ends_its_own_only(api: Deployment, agent: Agent) -> None:
+def test_run_key_lists_and_cancels_only_own_children(api: Deployment, agent: Agent) -> None:
     first, second = agent.child(), agent.child()
-    other = hired(api)
+    other = start_agent(api)
     theirs = other.child()
     listed = agent.http.get("/runs", params={"status": "queued"}).json()["items"]
     assert [each["id"] for each in listed] == [second["id"], first["id"]]
@@ -128,11 +128,11 @@ def test_it_lists_and_ends_its_own_only(api: Deployment, agent: Agent) -> None:
     other.http.close()
 
 
-def test_what_is_not_below_it_is_not_there(api: Deployment, one: Agent) -> None:
+def test_run_key_gets_404_except_for_direct_children(api: Deployment, one: Agent) -> None:
     child = one.child()
     below = Agent(api, api.start(child["session_id"]))
     grandchild = below.child()
-    foreign = hired(api, "foreigner").child()
+    foreign = start_agent(api, "foreigner").child()
     with api.http() as http:
         mine = http.post("/v1/sessions", json={"agent": "shell"}).json()["id"]
         stranger = http.post(f"/v1/sessions/{mine}/runs", json={"input": "secret"}).json()
@@ -148,14 +148,14 @@ def test_what_is_not_below_it_is_not_there(api: Deployment, one: Agent) -> None:
     assert refused == (409, "own_session"), "it would wait for itself"
     for method in ("GET", "DELETE"):
         assert code(one.http.request(method, f"/sessions/{one.run.session_id}")) == (404, "not_found")
-    # Cancelled, it takes all that is below with it.
+    # Cancelling a child also cancels its descendants.
     assert one.http.post(f"/runs/{child['id']}/cancel").json()["result"] == "signalled"
     assert api.store.runs.get_run(RunId(grandchild["id"]), None).status is RunStatus.CANCELLED
     below.http.close()
 
 
 @pytest.mark.parametrize("how", ["interrupt", "rollback"])
-def test_it_stops_nobody_elses_run_in_a_session_that_it_has_opened(api: Deployment, one: Agent, how: str) -> None:
+def test_run_key_cannot_stop_other_runs_in_child_session(api: Deployment, one: Agent, how: str) -> None:
     session = one.session().json()["id"]
     with api.http() as http:
         theirs = [http.post(f"/v1/sessions/{session}/runs", json={"input": "x"}).json()["id"] for _ in range(2)]
@@ -172,14 +172,14 @@ def test_it_stops_nobody_elses_run_in_a_session_that_it_has_opened(api: Deployme
     assert api.store.sessions.get_session(running.run.session_id, None).state == "closed"
 
 
-def test_it_interrupts_its_own_child(api: Deployment, one: Agent) -> None:
+def test_run_key_can_interrupt_own_child(api: Deployment, one: Agent) -> None:
     child = one.child()
     api.start(child["session_id"])
     assert one.submit(child["session_id"], on_busy="interrupt").status_code == 202
     assert api.store.runs.get_run(RunId(child["id"]), None).stop_reason == "interrupt"
 
 
-def test_a_child_is_refused(one: Agent) -> None:
+def test_invalid_child_submit_is_rejected(one: Agent) -> None:
     session = one.session().json()["id"]
     for body, status, said in (
         ({"parent_run_id": "run_other"}, 403, "not_its_child"),
@@ -198,7 +198,7 @@ def test_a_child_is_refused(one: Agent) -> None:
     assert (left["input"], left["parent_run_id"]) == ("good", one.run.id)
 
 
-def test_a_session_is_refused(one: Agent) -> None:
+def test_invalid_child_session_is_rejected(one: Agent) -> None:
     refused: tuple[tuple[dict[str, Any], int, str], ...] = (
         ({"agent": "python"}, 403, "child_agent"),
         ({"pool": "far"}, 403, "child_pool"),
@@ -213,8 +213,8 @@ def test_a_session_is_refused(one: Agent) -> None:
         assert code(one.session(**body)) == (status, said), body
 
 
-def test_the_repository_of_its_workspace_is_not_given_to_who_has_it_not(api: Deployment) -> None:
-    without, has = hired(api, cwd="/tmp"), hired(api, worktree={"repo": "/src/app"})
+def test_child_gets_workspace_worktree_only_if_parent_has_it(api: Deployment) -> None:
+    without, has = start_agent(api, cwd="/tmp"), start_agent(api, worktree={"repo": "/src/app"})
     api.store.access.update_workspace("default", {"worktree": {"repo": "/src/app"}})
     try:
         assert without.session().json()["worktree"] is None
@@ -225,7 +225,9 @@ def test_the_repository_of_its_workspace_is_not_given_to_who_has_it_not(api: Dep
         has.http.close()
 
 
-def test_what_the_deployment_names_is_allowed(api: Deployment, one: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_configured_child_limits_and_allowlists_apply(
+    api: Deployment, one: Agent, monkeypatch: pytest.MonkeyPatch
+) -> None:
     bounds = ChildBounds(depth=1, live=2, in_all=3)
     rules = ChildRunRules(bounds, ChildAllowlist(agents=frozenset({"python"}), pools=frozenset({"*"})))
     monkeypatch.setattr(api.state, "context", replace(api.context, children=rules))
@@ -244,8 +246,8 @@ def test_what_the_deployment_names_is_allowed(api: Deployment, one: Agent, monke
     below.http.close()
 
 
-def test_a_later_attempt_finds_the_children_of_the_one_before(api: Deployment, agent: Agent) -> None:
-    """Lost in the middle: its key is dead, its children go on, and the same lines find them again."""
+def test_later_attempt_finds_existing_children(api: Deployment, agent: Agent) -> None:
+    """Children outlive a lost attempt and its run key. The next attempt finds them by idempotency key."""
     session = agent.session("review").json()["id"]
     child = agent.submit(session, key="review").json()["id"]
     with agent.http.stream("GET", f"/runs/{child}/events") as streamed:
@@ -269,8 +271,8 @@ def test_a_later_attempt_finds_the_children_of_the_one_before(api: Deployment, a
     assert (found.json()["id"], found.headers["idempotent-replayed"]) == (child, "true")
     assert code(again.submit(session, "another text", key="review")) == (409, "idempotency_conflict")
     assert [each["id"] for each in again.http.get("/runs").json()["items"]] == [child]
-    # Keys are the run's own: another run's of the same name are others.
-    other = hired(api)
+    # Idempotency keys are scoped to the parent run.
+    other = start_agent(api)
     elsewhere = other.session("review").json()["id"]
     assert elsewhere != session and other.submit(elsewhere, key="review").json()["id"] != child
     again.http.close()
@@ -286,7 +288,7 @@ def test_a_stream_ends_with_the_attempt(api: Deployment, one: Agent, monkeypatch
     assert api.store.runs.get_run(RunId(child["id"]), None).status is RunStatus.QUEUED
 
 
-def test_its_streams_are_few(one: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_streams_per_run_key_are_limited(one: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream, "MAX_READERS_PER_RUN", 2)
     reading: list[Iterator[str]] = []
     path = f"/runs/{one.child()['id']}/events"
@@ -306,7 +308,7 @@ def test_its_streams_are_few(one: Agent, monkeypatch: pytest.MonkeyPatch) -> Non
     eventually(another, what="they are counted while they last")
 
 
-def test_of_streams_that_are_opened_at_once_not_one_is_too_many(one: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stream_limit_holds_under_concurrent_opens(one: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream, "MAX_READERS_PER_RUN", 2)
     path = f"/runs/{one.child()['id']}/events"
     under_way, goes_on, about = Semaphore(0), Event(), events._resolve_subject
@@ -336,14 +338,14 @@ def test_of_streams_that_are_opened_at_once_not_one_is_too_many(one: Agent, monk
         assert sorted(opened) == [200, 200, 429, 429]
 
 
-def test_one_that_is_asked_to_stop_starts_nothing(api: Deployment, one: Agent) -> None:
+def test_stopping_run_cannot_create_children(api: Deployment, one: Agent) -> None:
     session = one.session().json()["id"]
     api.store.runs.cancel(one.run.id, None, by="somebody")
     assert code(one.submit(session)) == (409, "run_stopping")
     assert code(one.session()) == (409, "run_stopping")
 
 
-def test_the_client_inside_a_run(api: Deployment, one: Agent) -> None:
+def test_sdk_manages_children_with_run_key(api: Deployment, one: Agent) -> None:
     with OwnRun(one.environment) as run:
         child = run.submit("review it", idempotency_key="k", title="t")
         assert run.submit("review it", idempotency_key="k", title="t") == {**child, "replayed": True}
@@ -360,7 +362,9 @@ def test_the_client_inside_a_run(api: Deployment, one: Agent) -> None:
     assert api.store.runs.get_run(RunId(child["id"]), None).run_class is RunClass.SUBAGENT
 
 
-def test_the_commands_inside_a_run(api: Deployment, one: Agent, monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> None:
+def test_cli_manages_children_with_run_key(
+    api: Deployment, one: Agent, monkeypatch: pytest.MonkeyPatch, tmp_path: Any
+) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("OAH_API_KEY", raising=False)
     for name, value in one.environment.items():

@@ -1,4 +1,4 @@
-"""The client: against a real API, and against servers that misbehave."""
+"""Test the client against a real API and scripted failures."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -29,7 +29,7 @@ from oah.errors import (
 from tests.support import eventually
 
 
-def test_the_main_job(apis):
+def test_submit_wait_and_read_result(apis):
     client = apis.client()
     session = client.create_session("shell", title="t", labels={"a": "b"})["id"]
     run = client.submit(session, "echo hi", timeout=timedelta(seconds=30), run_class="background")
@@ -52,7 +52,7 @@ def test_the_main_job(apis):
     assert caught.value.code == "no_recording"
 
 
-def test_the_rest_of_the_methods(api):
+def test_management_methods_work_against_api(api):
     client = api.client()
     session = client.create_session("python", pool="default", cwd="/tmp", env={"A": "1"}, metadata={"x": 1})["id"]
     assert client.update_session(session, title="new")["title"] == "new"
@@ -111,7 +111,7 @@ def test_the_rest_of_the_methods(api):
     assert client.close_session(session, cancel=True)["state"] == "closed"
 
 
-def test_lists_follow_their_pages(api, monkeypatch):
+def test_list_methods_paginate(api, monkeypatch):
     monkeypatch.setattr("oah.client.base.PAGE_SIZE", 3)
     client = api.client()
     session = client.create_session("shell")["id"]
@@ -121,7 +121,7 @@ def test_lists_follow_their_pages(api, monkeypatch):
     assert len({run["id"] for run in client.runs()}) == 10
 
 
-def test_many_at_once(api):
+def test_submit_many_returns_result_per_item(api):
     client = api.client()
     session = client.create_session("shell")["id"]
     answers = client.submit_many(
@@ -137,7 +137,7 @@ def test_many_at_once(api):
     assert client.run(answers[0]["id"])["class"] == "subagent"
 
 
-def test_waiting_has_an_end(api):
+def test_wait_and_stream_time_out(api):
     client = api.client()
     session = client.create_session("shell")["id"]
     run = client.submit(session, "x")["id"]
@@ -148,7 +148,7 @@ def test_waiting_has_an_end(api):
     assert client.run(run)["status"] == "queued", "the run goes on"
 
 
-def test_a_wait_survives_the_api_process(api):
+def test_wait_survives_api_restart(api):
     client = api.client(retries=20)
     session = client.create_session("shell")["id"]
     run = client.submit(session, "x")["id"]
@@ -209,11 +209,11 @@ def test_errors_are_typed(api):
         client.ready()
 
 
-# --- servers that misbehave ------------------------------------------------------------------------------------------
+# Server failures
 
 
 class Scripted(httpx.BaseTransport):
-    """Answers one after the other; an exception is raised, the last answer repeats."""
+    """Transport that returns or raises each scripted item in order, then repeats the last."""
 
     def __init__(self, *answers):
         self.answers = list(answers)
@@ -229,7 +229,7 @@ class Scripted(httpx.BaseTransport):
 
 @pytest.fixture
 def pauses(monkeypatch):
-    """Pauses between repeats, noted instead of waited."""
+    """Record retry delays without sleeping."""
     noted = []
     monkeypatch.setattr(wire.time, "sleep", noted.append)
     return noted
@@ -248,7 +248,7 @@ def scripted(*answers, **more):
     return Client("http://x", "k", transport=transport, **more), transport
 
 
-def test_a_lost_answer_is_repeated_with_the_same_key(pauses):
+def test_lost_response_is_retried_with_same_key(pauses):
     client, transport = scripted(
         httpx.ReadError("reset"), httpx.ConnectError("refused"), httpx.ReadTimeout("slow"), ok({"id": "run_1"})
     )
@@ -269,7 +269,7 @@ def test_retry_after_is_honoured(pauses):
     assert 7 <= pauses[0] <= 9
 
 
-def test_pauses_grow_and_spread(pauses):
+def test_backoff_is_exponential_with_jitter(pauses):
     client, transport = scripted(problem(503, "unavailable"), retries=6)
     with pytest.raises(Unavailable):
         client.run("run_1")
@@ -293,7 +293,7 @@ def test_pauses_grow_and_spread(pauses):
         (500, "broken", Broken),
     ],
 )
-def test_what_the_caller_must_fix_is_not_repeated(pauses, status, code, kind):
+def test_permanent_errors_are_not_retried(pauses, status, code, kind):
     client, transport = scripted(problem(status, code))
     with pytest.raises(kind) as caught:
         client.run("run_1")
@@ -304,7 +304,7 @@ def test_what_the_caller_must_fix_is_not_repeated(pauses, status, code, kind):
 
 
 @pytest.mark.parametrize(("code", "kind"), [("in_doubt", InDoubt), ("backpressure", Backpressure), ("x", Unavailable)])
-def test_kinds_of_absence(pauses, code, kind):
+def test_unavailable_codes_map_to_exception_types(pauses, code, kind):
     client, _ = scripted(problem(503, code), retries=1)
     with pytest.raises(kind):
         client.run("run_1")
@@ -320,14 +320,14 @@ def test_kinds_of_absence(pauses, code, kind):
         httpx.Response(418, text=""),
     ],
 )
-def test_answers_that_are_no_problem_documents(pauses, answer):
+def test_non_problem_response_raises_without_retry(pauses, answer):
     client, transport = scripted(answer)
     with pytest.raises(OahError):
         client.run("run_1")
     assert len(transport.requests) == 1, "a redirect is not followed: it would carry the key elsewhere"
 
 
-def test_an_api_that_is_not_there_says_so(pauses):
+def test_connection_failure_raises_api_unreachable(pauses):
     client = Client("http://127.0.0.1:9", "k", retries=1)
     with pytest.raises(Unavailable) as caught:
         client.runs()
@@ -345,7 +345,7 @@ def test_the_key_is_sent_as_a_bearer_and_only_if_there_is_one(pauses):
     assert "authorization" not in bare.requests[0].headers
 
 
-def test_ids_cannot_leave_their_path(pauses):
+def test_ids_are_escaped_in_paths(pauses):
     client, transport = scripted(ok({}))
     client.run("a/../../keys?x=1#y")
     assert transport.requests[0].url.raw_path == b"/v1/runs/a%2F..%2F..%2Fkeys%3Fx%3D1%23y"
@@ -364,7 +364,7 @@ def test_a_client_is_shared_by_threads(api):
         assert sorted(pool.map(submit, range(8))) == list(range(1, 9))
 
 
-def test_what_must_not_be_there_twice_is_repeated_only_if_it_was_never_sent(pauses):
+def test_non_idempotent_calls_retry_only_if_unprocessed(pauses):
     for call in (
         lambda client: client.create_session("shell"),
         lambda client: client.create_key("k"),

@@ -1,4 +1,4 @@
-"""Event streams on a real server: no gap, no repeat, whoever comes and goes."""
+"""Test that event streams on a real server have no gaps or duplicates."""
 
 import asyncio
 import threading
@@ -27,12 +27,12 @@ def take(events, count):
 
 
 def raw(api, path, headers=None, seconds=10.0):
-    """The lines of a stream until it ends."""
+    """Read a stream to its end and return the status, headers and lines."""
     with api.http() as http, http.stream("GET", path, headers=headers, timeout=seconds) as response:
         return response.status_code, response.headers, list(response.iter_lines())
 
 
-def test_a_stream_ends_with_its_key(api):
+def test_stream_ends_when_key_is_revoked(api):
     client = api.client()
     session, _ = session_of(client)
     made = client.create_key("short", workspace="default", scopes=["read"])
@@ -47,7 +47,7 @@ def test_a_stream_ends_with_its_key(api):
         assert http.get(path, headers=headers).status_code == 401
 
 
-def test_a_session_stream_tells_everything_in_order(apis):
+def test_session_stream_delivers_events_in_order(apis):
     client = apis.client()
     session, [first] = session_of(client)
     events = client.stream(session, timeout=20)
@@ -64,7 +64,7 @@ def test_a_session_stream_tells_everything_in_order(apis):
     events.close()
 
 
-def test_a_run_stream_tells_its_own_and_ends(apis):
+def test_run_stream_filters_by_run_and_ends(apis):
     client = apis.client()
     session, [first, second] = session_of(client, 2)
     apis.work(session)
@@ -122,7 +122,7 @@ def test_position_by_header_and_by_query(api):
     assert raw(api, path + "?after=-1")[0] == 422
 
 
-def test_a_requeued_run_goes_on_in_its_stream(api):
+def test_stream_continues_after_requeue(api):
     client = api.client()
     session, [run] = session_of(client)
     api.settle(api.start(session), error="exit_nonzero")
@@ -162,7 +162,7 @@ def test_events_arrive_without_hints_too(api):
     events.close()
 
 
-def test_the_store_may_go_away_and_come_back(api):
+def test_stream_survives_store_outage(api):
     client = api.client()
     session, _ = session_of(client)
     events = client.stream(session, timeout=30)
@@ -171,7 +171,7 @@ def test_the_store_may_go_away_and_come_back(api):
     api.store.broken.add("list_events_since")
     api.store.broken.add("list_events")
     seen = len(api.store.calls)
-    api.store.__dict__["_inner"]  # the writer goes on through the same store object
+    api.store.__dict__["_inner"]  # The writer keeps using the same store.
     api.output(run, "a")
     eventually(lambda: "events_since" in api.store.calls[seen:])
     api.store.broken.clear()
@@ -181,10 +181,10 @@ def test_the_store_may_go_away_and_come_back(api):
 
 
 @pytest.mark.parametrize("feed", [1000, 3])
-def test_readers_who_come_and_go_miss_nothing(apis, monkeypatch, feed):
-    """Six readers of one busy session subscribe at different moments; half of them hang up and resume again and again.
+def test_reconnecting_readers_miss_no_events(apis, monkeypatch, feed):
+    """Six readers subscribe to a busy session at different times, and two of them reconnect repeatedly.
 
-    With a small feed they are also sent back to SQL all the time.
+    A small buffer also forces frequent fallbacks to SQL.
     """
     monkeypatch.setattr(streams, "MAX_BUFFERED_EVENTS", feed)
     client = apis.client()
@@ -244,7 +244,7 @@ def test_reset_when_older_events_are_gone(api, sqlite_url):
     engine.dispose()
 
 
-def test_a_number_from_another_life_of_the_database(api):
+def test_position_beyond_last_event_resets_stream(api):
     client = api.client()
     session, _ = session_of(client)
     got = take(client.stream(session, after=999, timeout=20), 2)
@@ -320,7 +320,7 @@ def test_many_idle_streams_cost_one_statement_a_second(api):
     assert not api.state.streams.tailer._cursors
 
 
-def test_a_stream_of_nothing_is_refused_before_it_begins(api):
+def test_stream_for_unknown_id_returns_404(api):
     with api.http() as http:
         for path in ("/v1/runs/run_nothing/events", "/v1/sessions/ses_nothing/events"):
             answer = http.get(path)
@@ -328,8 +328,8 @@ def test_a_stream_of_nothing_is_refused_before_it_begins(api):
             assert answer.json()["code"] == "not_found"
 
 
-def test_connections_that_break_are_resumed_by_the_client(api):
-    """The client's own reconnecting, over a proxy that hangs up after every few hundred bytes."""
+def test_client_resumes_broken_stream(api):
+    """The transport drops each connection after about 900 bytes."""
     client = api.client()
     session, [run] = session_of(client)
     started = api.start(session)

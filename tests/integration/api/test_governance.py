@@ -1,4 +1,4 @@
-"""Pauses and caps over HTTP: they reach the broker at once, and leave a trace."""
+"""Test that pauses and caps set over HTTP apply immediately and are audited."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ LANE = Lane("default", "shell")
 
 
 def submit(api, session: str) -> str:
-    """A run of which the broker has heard."""
+    """Submit a run and wait until its session is ready in the broker."""
     run = api.client().submit(session, "echo hi")["id"]
     eventually(lambda: api.broker.get_leases(EPOCH, [SessionId(session)])[0].place is Placement.READY)
     return run
 
 
 def claim(api, want: int = 1) -> list[str]:
-    """Sessions that a worker gets."""
+    """Claim sessions as a worker and return their IDs."""
     token = ClaimToken(api.ids.nonce())
     request = ClaimRequest(WORKER, token, timedelta(seconds=6), 1, want, ((LANE, ReadyClass.INTERACTIVE),))
     return [each.session_id for each in api.broker.claim(EPOCH, request).sessions]
@@ -37,7 +37,7 @@ def free(api, session: str) -> None:
     api.broker.free(EPOCH, [FreeRequest(SessionId(session), token, TargetPlacement.IDLE)])
 
 
-def test_a_pause_stops_claims_at_once_and_says_so(api) -> None:
+def test_pause_blocks_claims_and_sets_wait_reason(api) -> None:
     client = api.client()
     for kind, name in (("workspace", "default"), ("pool", "default"), ("profile", "shell"), ("all", None)):
         session = client.create_session("shell")["id"]
@@ -71,7 +71,7 @@ def test_caps_reach_the_broker_at_once(api) -> None:
     assert claim(api) == []
 
 
-def test_what_cannot_be_paused_or_capped(api) -> None:
+def test_invalid_pause_or_cap_is_rejected(api) -> None:
     client = api.client()
     with pytest.raises(NotFound):
         client.pause("workspace", "nothing")
@@ -89,7 +89,7 @@ def test_what_cannot_be_paused_or_capped(api) -> None:
         own.set_cap("all", max_active_runs=3)
 
 
-def test_a_rate_is_429_with_the_time_to_come_again(api) -> None:
+def test_rate_limit_returns_429_with_retry_after(api) -> None:
     admin, client = api.client(), api.client("runner", retries=0)
     session = client.create_session("shell")["id"]
     admin.update_workspace("default", runs_per_minute=2, runs_burst=1)

@@ -1,7 +1,7 @@
-"""Every route × {no key, wrong key, revoked key, key without the scope, key of another workspace}.
+"""Test every route with missing, invalid, revoked, under-scoped and foreign-workspace keys.
 
-The routes come from the OpenAPI document, so that a new one cannot be forgotten: one that needs a body must be given
-one in BODIES, or the test fails.
+Routes come from the OpenAPI document, so new ones are covered automatically. A route that needs a body must have an
+entry in `BODIES`.
 """
 
 import re
@@ -67,7 +67,7 @@ BODIES = {
     ("POST", "/v1/rollouts"): {"pool": "default"},
 }
 LACKS = {"run": "reader", "operate": "runner", "admin": "operator"}
-"""Scope → a key of the same workspace that has it not. Every key may read."""
+"""Map each scope to a key in the same workspace that lacks it. Every key can read."""
 
 OWNED = re.compile(
     r"\{(session_id|run_id|workspace|dead_letter|webhook_id|schedule_id|job_id|address|lease_id|message_id)\}"
@@ -80,8 +80,8 @@ def operations(document):
             yield method.upper(), path, operation
 
 
-def bury(api: Deployment, session: str) -> str:
-    """A dead letter of the default workspace."""
+def create_dead_letter(api: Deployment, session: str) -> str:
+    """Create a dead letter in the default workspace."""
     kind = DeadLetterKind.MESSAGE
     letter = NewDeadLetter(
         id="dl_isolation", workspace_id=DEFAULT_WORKSPACE, kind=kind, subject="m1", code="lost", reason="secret words"
@@ -90,8 +90,8 @@ def bury(api: Deployment, session: str) -> str:
     return letter.id
 
 
-def ask_job(api: Deployment) -> str:
-    """A job of the default workspace."""
+def create_job(api: Deployment) -> str:
+    """Create a job in the default workspace."""
     api.store.jobs.create_job(
         "job_ours", "requeue", workspace_id=DEFAULT_WORKSPACE, arguments={"reason": "secret words"}, total=0, by="ours"
     )
@@ -99,13 +99,13 @@ def ask_job(api: Deployment) -> str:
 
 
 def begin_rollout(api: Deployment) -> str:
-    """A rolling restart of another pool."""
+    """Start a rollout in another pool."""
     member = Member(WorkerId("far.1"), "far", "away", "1.0.0", ("shell",))
     return api.store.rollouts.create_rollout("ro_ours", "far", [member], RolloutRules(), by="ours", reason=None).id
 
 
-def post(api: Deployment) -> dict[str, str]:
-    """A mailbox of the default workspace with two messages, one of them in somebody's hands."""
+def populate_mailbox(api: Deployment) -> dict[str, str]:
+    """Create a mailbox in the default workspace with two messages, one of them leased."""
     client = api.client("runner")
     address = client.create_mailbox()["address"]
     sent = client.send_message(address, "secret words")
@@ -116,7 +116,7 @@ def post(api: Deployment) -> dict[str, str]:
 
 @pytest.fixture(scope="module")
 def ids(shared_api):
-    """Things of the default workspace, and what they look like before anybody touched them."""
+    """Create resources in the default workspace and return their IDs."""
     with shared_api.http() as http:
         session = http.post("/v1/sessions", json={"agent": "shell", "title": "ours"}).json()["id"]
         run = http.post(f"/v1/sessions/{session}/runs", json={"input": "secret words"}).json()["id"]
@@ -134,17 +134,17 @@ def ids(shared_api):
         "worker_id": shared_api.report_worker().name,
         "pool": "default",
         "rollout_id": begin_rollout(shared_api),
-        "job_id": ask_job(shared_api),
+        "job_id": create_job(shared_api),
         "webhook_id": webhook,
         "delivery_id": delivery,
-        "dead_letter": bury(shared_api, session),
-        **post(shared_api),
+        "dead_letter": create_dead_letter(shared_api, session),
+        **populate_mailbox(shared_api),
     }
 
 
 @pytest.fixture(scope="module")
 def routes(shared_api):
-    """(method, path template, scope, body) of everything below /v1."""
+    """Return (method, path template, scope, body) for each /v1 route."""
     with shared_api.http(None) as http:
         document = http.get("/openapi.json").json()
     found = [one for one in operations(document) if one[1].startswith("/v1")]
@@ -158,7 +158,7 @@ def routes(shared_api):
 
 @pytest.fixture(scope="module")
 def call(shared_api):
-    """Call a route with the secret given, as raw bytes if need be."""
+    """Provide a function that calls a route, sending the secret as raw bytes."""
     with shared_api.http(None) as http:
 
         def send(secret, method, path, body, ids):
@@ -206,7 +206,7 @@ def _mail(api: Deployment, address):
 
 
 GUARDED = (
-    # The first line that matches says the scope: what the description says of itself must be what was decided.
+    # The first matching pattern gives the scope that the OpenAPI document must declare.
     (r"(POST|PATCH) /v1/workspaces", "admin"),
     (r"\w+ /v1/keys", "admin"),
     (r"PUT /v1/caps", "admin"),
@@ -221,13 +221,13 @@ GUARDED = (
 )
 
 
-def test_every_route_asks_for_the_scope_that_was_decided(routes):
+def test_every_route_declares_expected_scope(routes):
     for method, path, scope, _ in routes:
         decided = next(scope for pattern, scope in GUARDED if re.match(pattern, f"{method} {path}"))
         assert scope == decided, (method, path)
 
 
-def test_only_health_metrics_and_the_description_are_open(shared_api):
+def test_only_health_metrics_and_openapi_are_public(shared_api):
     with shared_api.http(None) as http:
         document = http.get("/openapi.json").json()
         open_paths = sorted(path for _, path, _ in operations(document) if not path.startswith("/v1"))
@@ -237,7 +237,7 @@ def test_only_health_metrics_and_the_description_are_open(shared_api):
 
 
 @pytest.mark.parametrize("secret", [None, "", "wrong", "oahk_" + "0" * 32, "x" * 300, "ünïcode", "a\tb"])
-def test_without_a_key_nothing_is_answered(shared_api, call, ids, routes, secret):
+def test_missing_or_invalid_key_returns_401(shared_api, call, ids, routes, secret):
     before = snapshot(shared_api, ids)
     for method, path, _, body in routes:
         answer = call(secret, method, path, body, ids)
@@ -247,7 +247,7 @@ def test_without_a_key_nothing_is_answered(shared_api, call, ids, routes, secret
     assert snapshot(shared_api, ids) == before
 
 
-def test_a_revoked_and_an_expired_key_open_nothing(shared_api, call, ids, routes):
+def test_revoked_or_expired_key_returns_401(shared_api, call, ids, routes):
     scopes = frozenset({Scope.ADMIN})
     revoked = keys.create(shared_api.store.access, shared_api.ids, name="gone", workspace_id=None, scopes=scopes)
     keys.revoke(shared_api.store.access, revoked.key.id)
@@ -274,7 +274,7 @@ def test_a_key_without_the_scope_changes_nothing(shared_api, call, ids, routes):
     assert snapshot(shared_api, ids) == before
 
 
-def test_another_workspaces_ids_are_the_ids_of_nothing(shared_api, call, ids, routes):
+def test_foreign_workspace_ids_return_404(shared_api, call, ids, routes):
     before = snapshot(shared_api, ids)
     tried = 0
     for method, path, scope, body in routes:
@@ -311,7 +311,7 @@ def test_lists_and_bodies_do_not_reach_into_another_workspace(shared_api, ids, r
             assert answer.status_code == 200, (path, answer.text)
             for ours in (ids["session_id"], ids["run_id"], "secret words", '"ours"', DEFAULT_WORKSPACE + '"'):
                 if path in ("/v1/workers", "/v1/queue", "/v1/pools"):
-                    continue  # fleet: pools and lanes of all, checked below
+                    continue  # These span workspaces; see below.
                 assert ours not in answer.text, (path, ours)
         for path in ("/v1/workers", "/v1/queue", f"/v1/workers/{ids['worker_id']}", f"/v1/pools/{ids['pool']}"):
             text = http.get(path).text
@@ -336,8 +336,8 @@ def test_lists_and_bodies_do_not_reach_into_another_workspace(shared_api, ids, r
     assert snapshot(shared_api, ids) == before
 
 
-def test_the_key_of_a_run_opens_nothing_of_other_runs(shared_api, call, ids, routes):
-    """Neither in its own workspace nor in another one. (Mailboxes have rules of their own.)"""
+def test_run_key_cannot_access_unrelated_runs(shared_api, call, ids, routes):
+    """This holds within and across workspaces. Mailboxes have separate rules."""
     for who in ("runner", "foreigner"):
         with shared_api.http(who) as http:
             session = http.post("/v1/sessions", json={"agent": "shell"}).json()["id"]
@@ -361,7 +361,7 @@ def test_the_key_of_a_run_opens_nothing_of_other_runs(shared_api, call, ids, rou
         assert snapshot(shared_api, ids) == before
 
 
-def test_what_workers_execute_is_shown_to_admins_only(shared_api):
+def test_worker_sessions_are_visible_only_to_admins(shared_api):
     shared_api.report_worker(name="busy", sessions={"ses_a": "run_a"})
     with shared_api.http("operator") as http:
         assert http.get("/v1/workers/busy").json()["sessions"] is None
@@ -369,7 +369,7 @@ def test_what_workers_execute_is_shown_to_admins_only(shared_api):
         assert http.get("/v1/workers/busy").json()["sessions"] == {"ses_a": "run_a"}
 
 
-def test_each_key_may_do_what_its_scope_says(shared_api, ids):
+def test_each_scope_permits_its_operations(shared_api, ids):
     with shared_api.http("reader") as http:
         assert http.get(f"/v1/runs/{ids['run_id']}").status_code == 200
     with shared_api.http("runner") as http:
@@ -417,7 +417,7 @@ def test_secrets_are_stored_as_digests(shared_api):
 
 
 def test_a_key_revoked_elsewhere_works_for_a_bounded_time(shared_api):
-    """Keys are remembered for a moment; the bound is part of the promise."""
+    """The key cache must expire entries within two seconds."""
     assert KEY_CACHE_SECONDS <= 2
     made = keys.create(
         shared_api.store.access,
@@ -461,7 +461,7 @@ def test_every_key_of_the_matrix_exists(shared_api):
 
 
 def test_a_route_below_v1_cannot_be_added_without_a_guard(shared_api):
-    """The middleware guards the prefix, not the single route."""
+    """The middleware authenticates the whole /v1 prefix."""
     app = create_app(shared_api.context)
     guarded = [layer.cls.__name__ for layer in app.user_middleware]
     assert guarded.index("Authenticate") < guarded.index("BodyLimit"), "nothing is read before the key is known"

@@ -1,4 +1,4 @@
-"""Readers of mailboxes over HTTP: streams without gap or repeat, receives that wait, leases, limits, ends."""
+"""Test mailbox subscriptions, long polling, leases and reader limits over HTTP."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def box(client: Client) -> str:
 
 
 class Reader:
-    """A subscriber in a thread; what it got, and how it ended."""
+    """Subscriber thread that records its messages and why it stopped."""
 
     def __init__(self, client: Client, address: str, **more: Any) -> None:
         self.got: list[dict[str, Any]] = []
@@ -63,7 +63,7 @@ class Reader:
 
 @contextmanager
 def stream(api: Deployment, address: str, who: str = "runner", **more: Any) -> Iterator[Iterator[str]]:
-    """The raw lines of a subscription."""
+    """Yield the raw lines of a subscription."""
     with api.http(who) as http, http.stream("GET", f"/v1/mailboxes/{address}/subscribe", **more) as response:
         assert response.status_code == 200, response.read()
         assert response.headers["content-type"].startswith("text/event-stream")
@@ -74,7 +74,7 @@ def readers(api: Deployment) -> int:
     return sum(api.state.bells._readers.values())
 
 
-def test_what_is_there_by_priority_then_what_comes(client: Client, box: str) -> None:
+def test_subscriber_gets_backlog_by_priority_then_live_messages(client: Client, box: str) -> None:
     for number, word in enumerate(["normal", "critical", "urgent", "normal"], 1):
         client.send_message(box, f"stored {number}", priority=word)
     first, second = Reader(client, box), Reader(client, box)
@@ -93,7 +93,7 @@ def test_what_is_there_by_priority_then_what_comes(client: Client, box: str) -> 
     assert len(first.got) == 6
 
 
-def test_a_stream_goes_on_where_it_was(shared_api: Deployment, client: Client, box: str) -> None:
+def test_stream_resumes_from_position(shared_api: Deployment, client: Client, box: str) -> None:
     for number in range(1, 7):
         client.send_message(box, str(number), priority="urgent" if number % 2 else "normal")
     whole = client.subscribe(box, timeout=20)
@@ -110,7 +110,7 @@ def test_a_stream_goes_on_where_it_was(shared_api: Deployment, client: Client, b
             assert (answer.status_code, answer.json()["code"]) == (400, "invalid_request"), wrong
 
 
-def test_a_position_of_an_earlier_mailbox_hides_nothing_of_the_new_one(client: Client) -> None:
+def test_stale_position_skips_nothing_in_recreated_mailbox(client: Client) -> None:
     name = f"again.{secrets.token_hex(4)}"
     client.create_mailbox(name)
     for number in range(5):
@@ -122,8 +122,8 @@ def test_a_position_of_an_earlier_mailbox_hides_nothing_of_the_new_one(client: C
     assert next(client.subscribe(name, after=old, timeout=20))["payload"] == b"new"
 
 
-def test_no_gap_and_no_repeat_while_many_send(apis: Deployment) -> None:
-    """The seam between what is stored and what comes, with readers that come and go at any moment."""
+def test_concurrent_sends_cause_no_gaps_or_duplicates(apis: Deployment) -> None:
+    """Readers connect and reconnect during the transition from stored to live messages."""
     client = apis.client("runner")
     box = client.create_mailbox()["address"]
     words = ["normal", "urgent", "critical"]
@@ -154,8 +154,8 @@ def test_no_gap_and_no_repeat_while_many_send(apis: Deployment) -> None:
             assert seqs == sorted(seqs), "in order inside a priority"
 
 
-def test_who_sends_elsewhere_is_heard_too(apis: Deployment) -> None:
-    """A message that another process stored: by its hint, or without it by the look."""
+def test_subscriber_receives_messages_from_other_processes(apis: Deployment) -> None:
+    """Messages arrive through a notification, or by polling if the notification is lost."""
     client = apis.client("runner")
     mailbox = client.create_mailbox()
     reader = Reader(client, mailbox["address"])
@@ -178,7 +178,7 @@ def test_who_sends_elsewhere_is_heard_too(apis: Deployment) -> None:
     assert reader.wait(2) == ["with a hint", "without"]
 
 
-def test_an_idle_stream_breathes_and_ends_with_its_mailbox(shared_api: Deployment, client: Client) -> None:
+def test_idle_stream_sends_keepalives_until_mailbox_expires(shared_api: Deployment, client: Client) -> None:
     box = client.create_mailbox(ttl=2)["address"]
     with stream(shared_api, box, params={"keep_alive": 1}) as lines:
         seen = list(lines)
@@ -198,8 +198,8 @@ def test_expired_messages_are_not_sent(client: Client, box: str) -> None:
     assert next(client.subscribe(box, timeout=10))["payload"] == b"long"
 
 
-def test_a_slow_reader_holds_a_batch_and_the_urgent_overtakes(shared_api: Deployment, client: Client, box: str) -> None:
-    """More than sockets take, for a client that reads nothing: it stays in SQL, and what is critical overtakes it."""
+def test_critical_message_overtakes_slow_reader_backlog(shared_api: Deployment, client: Client, box: str) -> None:
+    """A backlog larger than the socket buffers stays in SQL, where a critical message can overtake it."""
     for number in range(20):
         client.send_message(box, f"{number:02}" + "x" * 900_000)
     with stream(shared_api, box) as lines:
@@ -219,7 +219,7 @@ def test_a_slow_reader_holds_a_batch_and_the_urgent_overtakes(shared_api: Deploy
     eventually(lambda: readers(shared_api) == 0)
 
 
-def test_one_key_may_have_so_many_readers(
+def test_readers_per_key_are_limited(
     shared_api: Deployment, client: Client, box: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("oah.api.dependencies.mailbox_access.MAX_READERS_PER_KEY", 1)
@@ -238,7 +238,7 @@ def test_one_key_may_have_so_many_readers(
     eventually(lambda: readers(shared_api) == 0)
 
 
-# --- receive ---------------------------------------------------------------------------------------------------------
+# Receiving
 
 
 def test_messages_are_shared_out_in_a_group_and_each_group_gets_all(client: Client, box: str) -> None:
@@ -257,7 +257,7 @@ def test_messages_are_shared_out_in_a_group_and_each_group_gets_all(client: Clie
     assert (again["payload"], again["attempt"]) == (b"3", 2)
 
 
-def test_a_lease_that_is_over_settles_nothing(client: Client, box: str) -> None:
+def test_ended_lease_cannot_be_settled(client: Client, box: str) -> None:
     client.send_message(box, "x")
     [leased] = client.receive_messages(box)
     client.nack_message(leased["lease_id"])
@@ -274,7 +274,7 @@ def test_a_lease_that_is_over_settles_nothing(client: Client, box: str) -> None:
             client.ack_message(nonsense)
 
 
-def test_a_message_deleted_while_somebody_has_it_is_done_with(client: Client, box: str) -> None:
+def test_deleting_leased_message_ends_lease(client: Client, box: str) -> None:
     seq = client.send_message(box, "x")["seq"]
     [leased] = client.receive_messages(box)
     assert client.delete_message(box, seq) is True
@@ -283,7 +283,7 @@ def test_a_message_deleted_while_somebody_has_it_is_done_with(client: Client, bo
     assert client.receive_messages(box) == []
 
 
-def test_who_does_not_acknowledge_in_time_loses_it_and_who_extends_does_not(apis: Deployment) -> None:
+def test_lease_expires_unless_extended(apis: Deployment) -> None:
     apis.context.post.rules = MailRules(lease=timedelta(seconds=3), max_attempts=3)
     client = apis.client("runner")
     box = client.create_mailbox()["address"]
@@ -308,7 +308,7 @@ def test_who_does_not_acknowledge_in_time_loses_it_and_who_extends_does_not(apis
 
 
 def test_a_receive_waits_without_a_thread(shared_api: Deployment, client: Client, box: str) -> None:
-    """More of them than there are threads for requests, and everything else is answered meanwhile."""
+    """The API stays responsive with more long polls than request threads."""
     count = 45
     with (
         ThreadPoolExecutor(count) as pool,
@@ -330,13 +330,13 @@ def test_a_receive_waits_without_a_thread(shared_api: Deployment, client: Client
     assert readers(shared_api) == 0
 
 
-def test_a_receive_that_waits_in_vain_is_empty(client: Client, box: str) -> None:
+def test_receive_returns_empty_on_timeout(client: Client, box: str) -> None:
     begun = time.monotonic()
     assert client.receive_messages(box, wait=0.4) == []
     assert time.monotonic() - begun >= 0.4
 
 
-def test_a_waiting_receive_is_told_that_its_mailbox_is_gone(shared_api: Deployment, client: Client, box: str) -> None:
+def test_waiting_receive_fails_when_mailbox_is_deleted(shared_api: Deployment, client: Client, box: str) -> None:
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(client.receive_messages, box, wait=20)
         eventually(lambda: readers(shared_api) == 1)
@@ -345,7 +345,7 @@ def test_a_waiting_receive_is_told_that_its_mailbox_is_gone(shared_api: Deployme
             waiting.result(20)
 
 
-def test_nothing_is_handed_to_who_has_hung_up(shared_api: Deployment, client: Client, box: str) -> None:
+def test_disconnected_receiver_gets_no_lease(shared_api: Deployment, client: Client, box: str) -> None:
     headers = {"authorization": f"Bearer {shared_api.secrets['runner']}"}
     with pytest.raises(httpx.ReadTimeout):
         httpx.post(
@@ -360,7 +360,7 @@ def test_nothing_is_handed_to_who_has_hung_up(shared_api: Deployment, client: Cl
     assert leased["attempt"] == 1
 
 
-def test_what_is_given_back_rings(shared_api: Deployment, client: Client, box: str) -> None:
+def test_nack_wakes_waiting_receiver(shared_api: Deployment, client: Client, box: str) -> None:
     client.send_message(box, "x")
     [leased] = client.receive_messages(box)
     with ThreadPoolExecutor(1) as pool:
@@ -398,13 +398,13 @@ def test_a_payload_and_its_lease_as_plain_bytes(shared_api: Deployment, client: 
         {"typo": 1},
     ],
 )
-def test_receives_that_make_no_sense(shared_api: Deployment, box: str, body: dict[str, Any]) -> None:
+def test_invalid_receive_is_rejected(shared_api: Deployment, box: str, body: dict[str, Any]) -> None:
     with shared_api.http("runner") as http:
         answer = http.post(f"/v1/mailboxes/{box}/receive", json=body)
     assert answer.status_code in (400, 422), answer.text
 
 
-def test_only_some_priorities_are_taken(client: Client, box: str, shared_api: Deployment) -> None:
+def test_receive_filters_by_priority(client: Client, box: str, shared_api: Deployment) -> None:
     client.send_message(box, "n")
     client.send_message(box, "c", priority="critical")
     with shared_api.http("runner") as http:
@@ -413,10 +413,10 @@ def test_only_some_priorities_are_taken(client: Client, box: str, shared_api: De
     assert got["payload"] == "n"
 
 
-# --- the agent of a run ----------------------------------------------------------------------------------------------
+# Run keys
 
 
-def test_a_stream_ends_with_its_key(shared_api: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stream_ends_when_key_is_revoked(shared_api: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("oah.api.streaming.mailbox_subscriptions.ACCESS_CHECK_SECONDS", 0.0)
     monkeypatch.setattr("oah.api.auth.KEY_CACHE_SECONDS", 0.0)
     client = shared_api.client()
@@ -459,7 +459,7 @@ def test_a_stream_of_an_agent_ends_with_its_attempt(shared_api: Deployment, monk
     assert getattr(reader.ended, "code", None) == "unauthorized"
 
 
-def test_limits_of_an_agent_are_its_own(shared_api: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_run_key_has_separate_reader_limit(shared_api: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("oah.api.dependencies.mailbox_access.MAX_READERS_PER_RUN", 0)
     with shared_api.http() as http:
         session = http.post("/v1/sessions", json={"agent": "shell"}).json()["id"]
@@ -472,7 +472,7 @@ def test_limits_of_an_agent_are_its_own(shared_api: Deployment, monkeypatch: pyt
     shared_api.settle(started)
 
 
-def test_streams_end_when_the_process_goes_away(api: Deployment) -> None:
+def test_streams_end_when_api_drains(api: Deployment) -> None:
     client = api.client("runner")
     box = client.create_mailbox()["address"]
     with stream(api, box) as lines:
@@ -483,7 +483,7 @@ def test_streams_end_when_the_process_goes_away(api: Deployment) -> None:
         assert http.get(f"/v1/mailboxes/{box}/subscribe").status_code == 503
 
 
-def test_a_store_that_is_away_ends_the_stream_and_the_client_comes_back(api: Deployment) -> None:
+def test_subscriber_reconnects_after_store_outage(api: Deployment) -> None:
     client = api.client("runner")
     box = client.create_mailbox()["address"]
     reader = Reader(client, box)
@@ -497,6 +497,6 @@ def test_a_store_that_is_away_ends_the_stream_and_the_client_comes_back(api: Dep
     assert reader.wait(2) == ["1", "2"]
 
 
-def test_it_is_invalid_to_ask_for_an_unknown_priority(client: Client, box: str) -> None:
+def test_subscribe_rejects_unknown_priority(client: Client, box: str) -> None:
     with pytest.raises(InvalidRequest):
         next(client.subscribe(box, priorities=["highest"], timeout=5))

@@ -1,4 +1,4 @@
-"""Mailboxes over HTTP on both stores: made, sent to as JSON and as bytes, read, deleted; and every refusal."""
+"""Test mailbox and message operations over HTTP on both databases."""
 
 from __future__ import annotations
 
@@ -38,20 +38,19 @@ def http(shared_api: Deployment) -> Iterator[httpx.Client]:
 
 @pytest.fixture
 def box(client: Client) -> str:
-    """A private mailbox of this test."""
+    """Create a private mailbox for this test."""
     return str(client.create_mailbox()["address"])
 
 
-def fresh(name: str) -> str:
-    """A name that no other test has."""
+def unique_name(name: str) -> str:
     return f"{name}.{secrets.token_hex(4)}"
 
 
-def test_a_private_address_is_random_and_a_public_one_is_chosen_and_listed(client: Client) -> None:
+def test_only_named_mailboxes_are_publicly_listed(client: Client) -> None:
     private = client.create_mailbox(ttl=timedelta(minutes=5), description="mine")
     assert private["new"] and not private["public"] and private["ttl_seconds"] == 300
     assert private["address"].startswith("m-") and len(private["address"]) == 2 + 32
-    public = client.create_mailbox(fresh("team.reviews"), description="what waits")
+    public = client.create_mailbox(unique_name("team.reviews"), description="what waits")
     assert public["new"] and public["public"] and public["description"] == "what waits"
     again = client.create_mailbox(public["address"], ttl=1, description="other")
     assert not again["new"]
@@ -61,7 +60,7 @@ def test_a_private_address_is_random_and_a_public_one_is_chosen_and_listed(clien
     assert client.mailbox(private["address"])["id"] == private["id"]
 
 
-def test_who_lists_secret_addresses_must_operate(shared_api: Deployment, box: str) -> None:
+def test_listing_private_mailboxes_requires_operate_scope(shared_api: Deployment, box: str) -> None:
     with shared_api.http("runner") as http:
         assert http.get("/v1/mailboxes", params={"private": True}).status_code == 403
     operator = shared_api.client("operator")
@@ -88,21 +87,21 @@ def test_who_lists_secret_addresses_must_operate(shared_api: Deployment, box: st
         "b\n",
     ],
 )
-def test_names_that_nobody_may_choose(client: Client, address: str) -> None:
+def test_invalid_address_is_rejected(client: Client, address: str) -> None:
     with pytest.raises(InvalidRequest) as caught:
         client.create_mailbox(address)
     assert caught.value.code == "invalid_address"
 
 
 @pytest.mark.parametrize("ttl", [-1, 1e12, 1e300])
-def test_times_to_live_that_are_refused(client: Client, box: str, ttl: float) -> None:
+def test_invalid_ttl_is_rejected(client: Client, box: str, ttl: float) -> None:
     for call in (lambda: client.create_mailbox(ttl=ttl), lambda: client.send_message(box, "x", ttl=ttl)):
         with pytest.raises(InvalidRequest):
             call()
 
 
 @pytest.mark.parametrize("payload", [b"", b"x", "grüße".encode(), EVERY_BYTE, b"a\r\nb\r\n", b'{"msg_id": 1}'])
-def test_payloads_come_back_byte_by_byte(client: Client, http: httpx.Client, box: str, payload: bytes) -> None:
+def test_payload_round_trips_unchanged(client: Client, http: httpx.Client, box: str, payload: bytes) -> None:
     sent = client.send_message(box, payload)
     assert client.message(box, sent["seq"])["payload"] == payload
     raw = http.post(f"/v1/mailboxes/{box}/messages", content=payload, headers={"content-type": "application/x-any"})
@@ -116,7 +115,7 @@ def test_payloads_come_back_byte_by_byte(client: Client, http: httpx.Client, box
     assert got == [payload, payload]
 
 
-def test_a_message_carries_what_it_was_given(client: Client, http: httpx.Client, box: str) -> None:
+def test_message_preserves_attributes(client: Client, http: httpx.Client, box: str) -> None:
     headers = {"X-Kind": "test", "Trace": ["a", "b: c"]}
     sent = client.send_message(box, "hi", priority="urgent", headers=headers, ttl=60, key="k", tags=["a", "ü"])
     found = client.message(box, sent["seq"])
@@ -138,7 +137,7 @@ def test_a_message_carries_what_it_was_given(client: Client, http: httpx.Client,
     assert found["headers"] == {"reply-to": ["m-1"]} and found["payload"] == b"raw"
 
 
-def test_a_list_is_in_the_order_of_reading_and_without_payloads(client: Client, box: str) -> None:
+def test_list_uses_delivery_order_and_omits_payloads(client: Client, box: str) -> None:
     for number, word in enumerate(["normal", "critical", "urgent", "normal", "critical", "urgent"], 1):
         client.send_message(box, f"m{number}", priority=word, tags=["odd" if number % 2 else "even"])
     listed = client.messages(box)
@@ -149,7 +148,7 @@ def test_a_list_is_in_the_order_of_reading_and_without_payloads(client: Client, 
     assert client.messages(box, since=datetime.now(UTC) + timedelta(hours=1)) == []
 
 
-def test_lists_come_in_pages(http: httpx.Client, client: Client, box: str) -> None:
+def test_message_list_is_paginated(http: httpx.Client, client: Client, box: str) -> None:
     for number in range(5):
         client.send_message(box, str(number), priority="urgent" if number % 2 else "normal")
     seen, cursor = [], None
@@ -163,7 +162,7 @@ def test_lists_come_in_pages(http: httpx.Client, client: Client, box: str) -> No
     assert http.get(f"/v1/mailboxes/{box}/messages", params={"cursor": "made up"}).status_code == 400
 
 
-def test_only_the_newest_of_a_key_stays(client: Client, box: str) -> None:
+def test_message_replaces_older_one_with_same_key(client: Client, box: str) -> None:
     client.send_message(box, "old", key="status")
     client.send_message(box, "other")
     client.send_message(box, "new", key="status")
@@ -171,7 +170,7 @@ def test_only_the_newest_of_a_key_stays(client: Client, box: str) -> None:
     assert [one["seq"] for one in client.messages(box, key="status")] == [3]
 
 
-def test_sent_twice_under_one_key_it_is_one_message(http: httpx.Client, client: Client, box: str) -> None:
+def test_idempotency_key_deduplicates_sends(http: httpx.Client, client: Client, box: str) -> None:
     first = client.send_message(box, "once", idempotency_key="k-1")
     assert not first["duplicate"]
     again = client.send_message(box, "once", idempotency_key="k-1")
@@ -203,13 +202,13 @@ def test_deleted_is_true_only_if_something_was_deleted(client: Client, box: str)
     assert caught.value.code == "mailbox_not_found"
 
 
-def test_a_delayed_message_is_seen_when_it_is_due(client: Client, box: str) -> None:
+def test_delayed_message_is_hidden_before_due(client: Client, box: str) -> None:
     sent = client.send_message(box, "later", delay=0.3)
     assert sent["seq"] is None
     assert client.messages(box) == []
 
 
-def test_what_is_not_there_is_answered_by_name(http: httpx.Client) -> None:
+def test_unknown_mailbox_returns_404(http: httpx.Client) -> None:
     calls = [
         ("GET", "", None),
         ("DELETE", "", None),
@@ -254,7 +253,7 @@ def test_what_is_not_there_is_answered_by_name(http: httpx.Client) -> None:
         {"payload": "x", "headers": {"A": 5}},
     ],
 )
-def test_sends_that_make_no_sense(http: httpx.Client, client: Client, box: str, body: dict[str, Any]) -> None:
+def test_invalid_json_send_is_rejected(http: httpx.Client, client: Client, box: str, body: dict[str, Any]) -> None:
     answer = http.post(f"/v1/mailboxes/{box}/messages", json=body)
     assert answer.status_code in (400, 422), answer.text
     assert answer.json()["code"]
@@ -271,13 +270,13 @@ def test_sends_that_make_no_sense(http: httpx.Client, client: Client, box: str, 
         {"OAH-Prio": "urgent"},
     ],
 )
-def test_raw_sends_that_make_no_sense(http: httpx.Client, client: Client, box: str, headers: dict[str, str]) -> None:
+def test_invalid_raw_send_is_rejected(http: httpx.Client, client: Client, box: str, headers: dict[str, str]) -> None:
     answer = http.post(f"/v1/mailboxes/{box}/messages", content=b"x", headers=headers)
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid_request"), answer.text
     assert client.messages(box) == []
 
 
-def test_broken_json_is_no_payload(http: httpx.Client, client: Client, box: str) -> None:
+def test_malformed_json_is_rejected(http: httpx.Client, client: Client, box: str) -> None:
     for content in (b"{", b"", b"[]", b'{"payload": "\xff"}', b'{"payload": "\\ud800"}'):
         declared = {"content-type": "application/json; charset=utf-8"}
         answer = http.post(f"/v1/mailboxes/{box}/messages", content=content, headers=declared)
@@ -285,7 +284,7 @@ def test_broken_json_is_no_payload(http: httpx.Client, client: Client, box: str)
     assert client.messages(box) == []
 
 
-def test_limits_are_typed_refusals(apis: Deployment) -> None:
+def test_exceeded_limits_raise_typed_errors(apis: Deployment) -> None:
     post: MailboxService = apis.context.post
     post.rules = MailRules(max_payload_bytes=1_000, max_messages=3, max_mailboxes=2)
     client = apis.client("runner")
@@ -316,7 +315,7 @@ def test_limits_are_typed_refusals(apis: Deployment) -> None:
 
 
 def test_an_expired_mailbox_is_gone_and_its_name_is_free(shared_api: Deployment, client: Client) -> None:
-    name = fresh("short")
+    name = unique_name("short")
     first = client.create_mailbox(name, ttl=0.4)
     client.send_message(name, "old")
 
@@ -338,7 +337,7 @@ def test_an_expired_mailbox_is_gone_and_its_name_is_free(shared_api: Deployment,
     assert client.messages(name) == [] and client.receive_messages(name) == []
 
 
-def test_another_workspace_knows_nothing_of_it(shared_api: Deployment, client: Client, box: str) -> None:
+def test_mailboxes_are_isolated_by_workspace(shared_api: Deployment, client: Client, box: str) -> None:
     client.send_message(box, "secret words")
     foreigner = shared_api.client("foreigner")
     for call in (
@@ -355,7 +354,7 @@ def test_another_workspace_knows_nothing_of_it(shared_api: Deployment, client: C
     ):
         with pytest.raises(NotFound):
             call()
-    public = client.create_mailbox(fresh("shared"))["address"]
+    public = client.create_mailbox(unique_name("shared"))["address"]
     theirs = foreigner.create_mailbox(public)
     assert theirs["new"], "a name is taken in its own workspace only"
     foreigner.send_message(public, "theirs")
@@ -370,9 +369,9 @@ def test_another_workspace_knows_nothing_of_it(shared_api: Deployment, client: C
     client.ack_message(leased["lease_id"])
 
 
-def test_a_key_of_all_workspaces_names_one(shared_api: Deployment, client: Client) -> None:
+def test_admin_key_can_select_workspace(shared_api: Deployment, client: Client) -> None:
     admin = shared_api.client()
-    made = admin.create_mailbox(fresh("named"), workspace="foreign")
+    made = admin.create_mailbox(unique_name("named"), workspace="foreign")
     address = made["address"]
     admin.send_message(address, "x", workspace="foreign")
     assert len(admin.messages(address, workspace="foreign")) == 1
@@ -383,8 +382,8 @@ def test_a_key_of_all_workspaces_names_one(shared_api: Deployment, client: Clien
     assert shared_api.client("foreigner").mailbox(address)["id"] == made["id"]
 
 
-def test_without_keys_no_page_of_another_origin_sends(shared_api: Deployment, client: Client, box: str) -> None:
-    """JSON is asked about first (preflight); a form is not."""
+def test_cross_origin_send_is_rejected_with_auth_off(shared_api: Deployment, client: Client, box: str) -> None:
+    """Browsers send a CORS preflight for JSON requests, but not for form posts."""
     state = shared_api.state
     kept = state.context
     state.context = replace(kept, auth=AuthMode.OFF)
@@ -399,12 +398,12 @@ def test_without_keys_no_page_of_another_origin_sends(shared_api: Deployment, cl
     assert len(client.messages(box)) == 1
 
 
-# --- the agent of a run ----------------------------------------------------------------------------------------------
+# Run keys
 
 
 @pytest.fixture
 def agent(shared_api: Deployment) -> Iterator[Client]:
-    """A client with the key of a run that is under way."""
+    """Provide a client with the key of an active run."""
     with shared_api.http() as http:
         session = http.post("/v1/sessions", json={"agent": "shell"}).json()["id"]
         http.post(f"/v1/sessions/{session}/runs", json={"input": "x"})
@@ -416,9 +415,9 @@ def agent(shared_api: Deployment) -> Iterator[Client]:
         yield made
 
 
-def test_an_agent_makes_sends_reads_and_takes(agent: Client, client: Client) -> None:
+def test_run_key_can_create_send_and_receive(agent: Client, client: Client) -> None:
     mine = agent.create_mailbox()["address"]
-    public = client.create_mailbox(fresh("agents"))["address"]
+    public = client.create_mailbox(unique_name("agents"))["address"]
     assert public in [one["address"] for one in agent.mailboxes()]
     agent.send_message(public, EVERY_BYTE)
     found = client.message(public, 1)
@@ -431,7 +430,7 @@ def test_an_agent_makes_sends_reads_and_takes(agent: Client, client: Client) -> 
     assert agent.delete_message(public, 1) is True
 
 
-def test_what_an_agent_may_not(shared_api: Deployment, agent: Client, client: Client, box: str) -> None:
+def test_run_key_cannot_administer_mailboxes(shared_api: Deployment, agent: Client, client: Client, box: str) -> None:
     headers = {"authorization": f"Bearer {agent._api.key}"}
     with httpx.Client(base_url=shared_api.url, headers=headers, timeout=20) as http:
         assert http.delete(f"/v1/mailboxes/{box}").status_code == 403
@@ -445,7 +444,7 @@ def test_what_an_agent_may_not(shared_api: Deployment, agent: Client, client: Cl
         agent.send_message(box, "too late")
 
 
-def test_payloads_of_a_mebibyte(client: Client, box: str) -> None:
+def test_payload_limit_is_one_mebibyte(client: Client, box: str) -> None:
     payload = base64.b64decode(base64.b64encode(hashlib.sha256(b"x").digest() * 32_768))
     assert len(payload) == 1_048_576
     seq = client.send_message(box, payload)["seq"]
@@ -455,7 +454,7 @@ def test_payloads_of_a_mebibyte(client: Client, box: str) -> None:
         client.send_message(box, payload + b"x")
 
 
-# --- where a message has been ----------------------------------------------------------------------------------------
+# Message tracing
 
 
 def test_a_trace_of_a_message_in_a_mailbox(shared_api: Deployment, client: Client, box: str) -> None:
@@ -479,7 +478,7 @@ def test_a_trace_of_a_message_in_a_mailbox(shared_api: Deployment, client: Clien
             foreign.trace_message(message)
 
 
-def test_a_trace_of_a_dead_one(apis: Deployment) -> None:
+def test_trace_includes_dead_letter(apis: Deployment) -> None:
     apis.context.post.rules = MailRules(max_attempts=1)
     client = apis.client("runner")
     box = client.create_mailbox()["address"]

@@ -1,4 +1,4 @@
-"""Messages for agents over HTTP: sent and read with keys of people and of runs, acknowledged, woken by hand."""
+"""Test sending, reading and acknowledging agent messages over HTTP, and manual wakes."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ def session_of(api: Deployment, **more: object) -> str:
 
 
 def begin(api: Deployment, session: str) -> tuple[RunFence, httpx.Client]:
-    """A run of it that goes on, and its agent's voice."""
+    """Start a run and return its fence and a client that uses its run key."""
     with api.http() as http:
         http.post(f"/v1/sessions/{session}/runs", json={"input": "x"})
     fence = api.fence(api.start(session))
     return fence, httpx.Client(base_url=api.url, headers={"authorization": f"Bearer {run_key(fence)}"}, timeout=20)
 
 
-def test_sent_listed_read(api: Deployment) -> None:
+def test_sent_message_can_be_listed_and_read(api: Deployment) -> None:
     session, client = session_of(api), api.client("runner")
     sent = client.send_to_session(session, "hello", priority="urgent")
     assert (sent["state"], sent["mode"], sent["seq"], sent["wake_run_id"]) == ("queued", "wait", 1, None)
@@ -57,7 +57,7 @@ def test_sent_listed_read(api: Deployment) -> None:
         ({"text": "x" * 1_048_577}, 413, "payload_too_large"),
     ],
 )
-def test_what_is_refused(api: Deployment, body: dict[str, object], status: int, code: str) -> None:
+def test_invalid_message_is_rejected(api: Deployment, body: dict[str, object], status: int, code: str) -> None:
     session = session_of(api)
     with api.http("runner") as http:
         answer = http.post(f"/v1/sessions/{session}/messages", json=body)
@@ -65,7 +65,7 @@ def test_what_is_refused(api: Deployment, body: dict[str, object], status: int, 
         assert http.get(f"/v1/sessions/{session}/messages").json()["items"] == []
 
 
-def test_a_closed_session_says_so(api: Deployment) -> None:
+def test_closed_session_rejects_messages_and_wakes(api: Deployment) -> None:
     session = session_of(api)
     with api.http("runner") as http:
         http.delete(f"/v1/sessions/{session}")
@@ -101,7 +101,7 @@ def test_the_agent_reads_and_acknowledges_with_the_key_of_its_run(api: Deploymen
         assert agent.post(f"/v1/sessions/{other}/wake").status_code == 403
 
 
-def test_eager_sessions_are_woken_and_by_hand_lazy_ones_too(api: Deployment) -> None:
+def test_eager_sessions_wake_automatically_and_lazy_on_request(api: Deployment) -> None:
     client = api.client("runner")
     eager = session_of(api, wake="eager")
     sent = client.send_to_session(eager, "hello")

@@ -1,4 +1,4 @@
-"""Queue and pools: figures that agree wherever they are asked for, and what an autoscaler reads."""
+"""Test that queue and pool statistics agree across interfaces, and test the autoscaler metric."""
 
 from __future__ import annotations
 
@@ -27,35 +27,35 @@ HOUR = timedelta(hours=1)
 
 
 def submit(apis: Deployment, agent: str, count: int, *, pool: str = "default", **more: Any) -> list[str]:
-    """Sessions with a run each, of which the broker has heard from us alone."""
+    """Create sessions with one run each and enqueue them synchronously."""
     apis.state.hearing.put = lambda accepted: None
     client = apis.client()
     made = [client.create_session(agent, pool=pool)["id"] for _ in range(count)]
     for session in made:
         client.submit(session, "1", **more)
-    heard(apis, made)
+    enqueue_sessions(apis, made)
     return made
 
 
-def heard(apis: Deployment, sessions: list[str]) -> None:
+def enqueue_sessions(apis: Deployment, sessions: list[str]) -> None:
     queued = apis.store.queues.get_queued_sessions([SessionId(each) for each in sessions], EPOCH)
     SessionPlacement(apis.store, apis.broker).put(EPOCH, queued)
 
 
 def take(apis: Deployment, session: str) -> Any:
-    """As a worker would: the claim, then the start. Only this session of its lane may be ready."""
+    """Start a run and remove its session from the ready queue, as a claim would."""
     started = apis.start(session)
     apis.broker.cancel(EPOCH, [SessionId(session)])
     return started
 
 
-def trusted(apis: Deployment) -> None:
-    """The epoch has been open for longer than a lease."""
+def trust_epoch(apis: Deployment) -> None:
+    """Treat the epoch as open for longer than one lease period."""
     object.__setattr__(apis.context, "lease", timedelta(0))
 
 
-def measured(apis: Deployment) -> dict[str, float]:
-    """What the leader would show, as a scrape has it: series → value."""
+def scrape_metrics(apis: Deployment) -> dict[str, float]:
+    """Update the leader's gauges and return the value of each series."""
     context = apis.context
     signals = PoolLoadReader(apis.store.recovery, apis.store.stats, apis.broker, context.clock, trust=timedelta(0))
     QueueGauges(apis.store, apis.broker, context.telemetry, HOUR, context.clock)()
@@ -80,17 +80,17 @@ def sql(apis: Deployment, statement: str) -> dict[Any, int]:
     return {row[0] if len(row) == 2 else tuple(row[:-1]): int(row[-1]) for row in rows}
 
 
-def ageless(document: Any) -> Any:
-    """Without what grows while one looks."""
+def without_ages(document: Any) -> Any:
+    """Remove age fields, which change between requests."""
     if isinstance(document, list):
-        return [ageless(each) for each in document]
+        return [without_ages(each) for each in document]
     if isinstance(document, dict):
-        return {name: ageless(value) for name, value in document.items() if not re.match("oldest", name)}
+        return {name: without_ages(value) for name, value in document.items() if not re.match("oldest", name)}
     return document
 
 
 def busy_fleet(apis: Deployment) -> None:
-    """Two pools, every class, runs that run, wait, are delayed, held, or kept out by a cap."""
+    """Populate two pools with running, queued, delayed and held runs across all classes."""
     client = apis.client()
     ready = submit(apis, "shell", 5)
     submit(apis, "shell", 2, run_class="subagent")
@@ -107,14 +107,18 @@ def busy_fleet(apis: Deployment) -> None:
     apis.report_worker(name="w3", slots=4, busy=0, cordoned=True)
 
 
-def test_figures_agree_wherever_they_are_asked_for(apis: Deployment) -> None:
-    trusted(apis)
+def test_statistics_agree_across_api_cli_metrics_and_sql(apis: Deployment) -> None:
+    trust_epoch(apis)
     busy_fleet(apis)
-    queue, listed, shown = ageless(apis.client().queue()), ageless(apis.client().pools()), measured(apis)
+    queue, listed, shown = (
+        without_ages(apis.client().queue()),
+        without_ages(apis.client().pools()),
+        scrape_metrics(apis),
+    )
     pools = {one["pool"]: one for one in listed}
 
-    assert ageless(cli(apis, "queue", "stats")) == queue
-    assert ageless(cli(apis, "pool", "list")["items"]) == queue["pools"] == listed
+    assert without_ages(cli(apis, "queue", "stats")) == queue
+    assert without_ages(cli(apis, "pool", "list")["items"]) == queue["pools"] == listed
 
     by_status = sql(apis, "SELECT status, count(*) FROM runs GROUP BY status")
     assert {status: count for status, count in queue["runs"].items() if count} == by_status
@@ -158,8 +162,8 @@ def test_figures_agree_wherever_they_are_asked_for(apis: Deployment) -> None:
     assert 95 <= queue["queueWait"]["interactive"]["p95Ms"] <= 105
 
 
-def test_what_a_cap_keeps_out_is_shown_and_is_no_load(apis: Deployment) -> None:
-    trusted(apis)
+def test_capped_sessions_are_excluded_from_load(apis: Deployment) -> None:
+    trust_epoch(apis)
     [workspace] = [one for one in apis.store.access.list_workspaces() if one.name == "default"]
     submit(apis, "shell", 5)
     apis.broker.set_workspace_limits(EPOCH, [WorkspaceLimit(WorkspaceId(workspace.id), 1, 2)])
@@ -169,7 +173,7 @@ def test_what_a_cap_keeps_out_is_shown_and_is_no_load(apis: Deployment) -> None:
 
 
 def test_a_pool_with_its_workers_and_decisions(apis: Deployment) -> None:
-    trusted(apis)
+    trust_epoch(apis)
     client = apis.client()
     with pytest.raises(NotFound):
         client.pool("default")
@@ -192,13 +196,13 @@ def test_a_pool_with_its_workers_and_decisions(apis: Deployment) -> None:
         apis.client("runner").pools()
 
 
-def test_an_autoscaler_holds_while_the_load_could_be_more(apis: Deployment) -> None:
+def test_pool_metric_is_unavailable_while_load_is_uncertain(apis: Deployment) -> None:
     client = apis.client(retries=0)
     session = submit(apis, "shell", 1)[0]
     with pytest.raises(Unavailable) as raised:
         client.pool_metric("default")
     assert "rebuilt a moment ago" in raised.value.message
-    trusted(apis)
+    trust_epoch(apis)
     assert client.pool_metric("default") == {
         "pool": "default", "value": 1, "ready": 1, "running": 0, "waiting": 0, "slots": 0,
     }  # fmt: skip
@@ -212,7 +216,7 @@ def test_an_autoscaler_holds_while_the_load_could_be_more(apis: Deployment) -> N
         client.pool_metric("default")
 
 
-def test_the_leader_forgets_pools_that_are_empty_and_everything_when_it_leads_no_more(apis: Deployment) -> None:
+def test_gauges_clear_for_empty_pools_and_on_leadership_loss(apis: Deployment) -> None:
     context = apis.context
     session = submit(apis, "shell", 1)[0]
     measure = PoolGauges(

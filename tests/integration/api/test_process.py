@@ -1,4 +1,4 @@
-"""The HTTP process itself: its server, its first key, its health, its figures, what it lets the broker hear."""
+"""Test the API process: server lifecycle, initial key, health, metrics and enqueueing."""
 
 import os
 import socket
@@ -30,7 +30,7 @@ from tests.support.api import EPOCH, WORKER, deploy
 from tests.support.servers_redis import FakeServer
 
 
-def test_a_port_that_is_taken_is_an_error_of_the_caller(api):
+def test_port_in_use_raises_port_unavailable(api):
     second = Server(create_app(api.context), port=api.server.port)
     with pytest.raises(Unavailable) as caught:
         second.start()
@@ -45,7 +45,7 @@ def test_a_server_that_was_bound_and_never_started_can_be_stopped(api):
     assert idle.join(timedelta(seconds=1))
 
 
-def test_requests_in_flight_are_answered_before_the_end(sqlite_url, tmp_path):
+def test_shutdown_completes_in_flight_requests(sqlite_url, tmp_path):
     broker = FakeServer().broker()
     with deploy(sqlite_url, broker, tmp_path) as api, ThreadPoolExecutor() as pool:
         client = api.client(retries=0)
@@ -71,7 +71,7 @@ def test_requests_in_flight_are_answered_before_the_end(sqlite_url, tmp_path):
     broker.close()
 
 
-def test_what_was_accepted_last_is_heard_before_the_end(sqlite_url, tmp_path):
+def test_shutdown_enqueues_accepted_runs(sqlite_url, tmp_path):
     broker = FakeServer().broker()
     with deploy(sqlite_url, broker, tmp_path) as api:
         client = api.client()
@@ -83,7 +83,7 @@ def test_what_was_accepted_last_is_heard_before_the_end(sqlite_url, tmp_path):
     broker.close()
 
 
-def test_ready_says_what_is_missing_and_that_it_goes_away(api):
+def test_readiness_reports_failed_checks_and_draining(api):
     with api.http(None) as http:
         assert http.get("/readyz").json() == {
             "status": "ready",
@@ -123,10 +123,10 @@ def test_submits_are_counted(api):
     assert 'oah_runs_submitted_total{class="interactive"} 1.0' in client.metrics()
 
 
-# --- without keys ----------------------------------------------------------------------------------------------------
+# Authentication disabled
 
 
-def test_without_keys_only_this_machine_is_served(sqlite_url, tmp_path):
+def test_auth_off_serves_only_loopback(sqlite_url, tmp_path):
     broker = FakeServer().broker()
     with deploy(sqlite_url, broker, tmp_path, auth=AuthMode.OFF) as api:
         with api.http(None) as http:
@@ -136,7 +136,7 @@ def test_without_keys_only_this_machine_is_served(sqlite_url, tmp_path):
                 assert http.get("/v1/runs", headers={"host": host}).status_code == 403, host
             for host in ("localhost", "localhost:1", "127.0.0.1", "127.1.2.3:80", "[::1]", "[::1]:80"):
                 assert http.get("/v1/runs", headers={"host": host}).status_code == 200, host
-            # A form of a page in a browser cannot send JSON without asking first.
+            # A browser form cannot send JSON without a CORS preflight.
             form = http.post("/v1/sessions", content=b'{"agent": "shell"}', headers={"content-type": "text/plain"})
             assert form.status_code == 422
         for host in ("0.0.0.0", "::", "192.0.2.1"):
@@ -145,7 +145,7 @@ def test_without_keys_only_this_machine_is_served(sqlite_url, tmp_path):
     broker.close()
 
 
-# --- the first key ---------------------------------------------------------------------------------------------------
+# Initial admin key
 
 
 def test_the_first_start_makes_an_admin_key(store, tmp_path):
@@ -161,7 +161,7 @@ def test_the_first_start_makes_an_admin_key(store, tmp_path):
     assert sorted(os.listdir(tmp_path)) == sorted({"admin.key", *[n for n in os.listdir(tmp_path) if "oah.db" in n]})
 
 
-def test_keys_made_by_others_are_respected(store, tmp_path):
+def test_no_admin_key_is_created_if_one_exists(store, tmp_path):
     clock, ids = SystemClock(), SystemIds()
     keys.create_admin(store.access, ids)
     assert ensure_admin_key(store.access, clock, ids, tmp_path) is None
@@ -185,7 +185,7 @@ def test_the_first_key_needs_the_store(tmp_path):
     store.close()
 
 
-# --- queue and fleet -------------------------------------------------------------------------------------------------
+# Queue and fleet
 
 SIGNALS = {
     "readySessionCount", "readyQueueDepth", "uniqueReadySessionCount", "subagentReadySessionCount",
@@ -215,7 +215,7 @@ def test_the_health_snapshot(apis):
     apis.report_worker(name="w3", slots=4, busy=1, state=WorkerState.STOPPING)
     apis.start(shells[2])
     client.submit(shells[2], "behind the active one")
-    # What is counted in SQL may be older by twenty times what counting takes.
+    # SQL counts can be cached for 20 times the query duration.
     found = eventually(lambda: now if (now := client.queue())["staleReadySessionCount"] == 1 else None)
     assert found["uniqueReadySessionCount"] == 4, "the broker was not told of the start"
     assert found["readySessionCount"] == 3, "nobody serves exec"
@@ -251,7 +251,7 @@ def test_own_workers_are_local(sqlite_url, tmp_path):
     broker.close()
 
 
-def test_the_controllers_view(apis):
+def test_controller_status_shows_leader_and_epoch(apis):
     client = apis.client()
     assert client.controller()["leader"] is None
     assert apis.broker.acquire_leadership("controller-1", lease=timedelta(seconds=30))
@@ -261,10 +261,10 @@ def test_the_controllers_view(apis):
     assert found["epoch"]["state"] == "open"
 
 
-# --- hearing ---------------------------------------------------------------------------------------------------------
+# Enqueueing
 
 
-def test_an_answer_does_not_wait_for_a_slow_broker(api):
+def test_submit_does_not_wait_for_slow_broker(api):
     client = api.client()
     session = client.create_session("shell")["id"]
     go, entered = [], []
@@ -310,7 +310,7 @@ def test_before_the_first_epoch_runs_are_accepted(sqlite_url, tmp_path):
     broker.close()
 
 
-def test_a_raw_client_that_talks_nonsense(api):
+def test_malformed_http_returns_4xx(api):
     for nonsense in (b"\x00\x01\r\n\r\n", b"GET / HTTP/9.9\r\n\r\n", b"POST / HTTP/1.1\r\nContent-Length: x\r\n\r\n"):
         with socket.create_connection(("127.0.0.1", api.server.port), timeout=10) as raw:
             raw.sendall(nonsense)
@@ -318,8 +318,8 @@ def test_a_raw_client_that_talks_nonsense(api):
     assert httpx.get(f"{api.url}/healthz").status_code == 200
 
 
-def test_the_owner_of_a_parked_session_is_called(apis):
-    """A warm agent waits at its worker: a submit pushes `look` on that worker's control list."""
+def test_submit_wakes_owner_of_warm_session(apis):
+    """A submit pushes `look` onto the control list of the worker with the warm agent."""
     client = apis.client()
     session = client.create_session("shell")["id"]
     client.submit(session, "1")

@@ -1,4 +1,4 @@
-"""Requeue, jobs, audit and recovery's figures over HTTP and from the command line, jobs performed by a thread."""
+"""Test requeue, jobs, audit and recovery statistics over HTTP and the CLI."""
 
 import json
 from collections.abc import Iterator
@@ -25,7 +25,7 @@ from tests.support.waiting import eventually
 LONG = timedelta(minutes=1)
 
 
-def performer(api: Deployment, queue: InlineJobQueue) -> Loop:
+def job_loop(api: Deployment, queue: InlineJobQueue) -> Loop:
     work = requeue.RequeueJobHandler(api.store, api.broker, api.store.recovery.current_epoch)
     handlers = {TASK: RunJob(api.store.jobs, {requeue.KIND: work}, SystemClock(), SystemIds(), "here", LONG)}
     loop = Loop("jobs", lambda: queue.perform(handlers, lambda: True), interval=LONG, clock=SystemClock())
@@ -35,14 +35,14 @@ def performer(api: Deployment, queue: InlineJobQueue) -> Loop:
 
 @pytest.fixture(params=["sqlite+memory", "postgresql+valkey"])
 def system(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Deployment]:
-    """An API whose jobs a thread performs."""
+    """Provide an API whose jobs run in a background thread."""
     embedded = request.param == "sqlite+memory"
     server = FakeServer() if embedded else request.getfixturevalue("valkey_server")
     server.reset()
     broker, queue = server.broker(), InlineJobQueue(SystemClock())
     url = request.getfixturevalue("sqlite_url" if embedded else "postgres_url")
     with deploy(url, broker, tmp_path, jobs=queue) as made:
-        loop = performer(made, queue)
+        loop = job_loop(made, queue)
         loop.start()
         yield made
         loop.stop(timedelta(0))
@@ -52,7 +52,7 @@ def system(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Deploymen
 
 @pytest.fixture
 def call(system: Deployment, monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
-    """The command line against it."""
+    """Provide a function that invokes the CLI against the API."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OAH_API_URL", system.url)
     monkeypatch.setenv("OAH_API_KEY", system.secrets["admin"])
@@ -65,8 +65,8 @@ def call(system: Deployment, monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
     return invoke
 
 
-def failed(api: Deployment, count: int, session: str | None = None) -> list[str]:
-    """So many failed runs of one session."""
+def create_failed_runs(api: Deployment, count: int, session: str | None = None) -> list[str]:
+    """Create `count` failed runs in one session."""
     client = api.client()
     session = session or client.create_session("shell")["id"]
     sent = client.submit_many([{"session_id": session, "input": f"{number}"} for number in range(count)])
@@ -75,9 +75,9 @@ def failed(api: Deployment, count: int, session: str | None = None) -> list[str]
     return [each["id"] for each in sent]
 
 
-def test_some_by_id_are_answered_one_by_one(system: Deployment) -> None:
+def test_requeue_by_id_returns_outcome_per_run(system: Deployment) -> None:
     client = system.client()
-    first, second, third = failed(system, 3)
+    first, second, third = create_failed_runs(system, 3)
     planned = client.requeue_many([second, "run_nothing", first], dry_run=True)
     assert [item["outcome"] for item in planned["items"]] == ["requeued", "not_found", "requeued"]
     assert (planned["total"], client.run(first)["status"]) == (2, "failed")
@@ -99,7 +99,7 @@ def test_some_by_id_are_answered_one_by_one(system: Deployment) -> None:
 
 def test_another_workspaces_runs_are_not_touched(system: Deployment) -> None:
     client, foreign = system.client(), system.client("foreigner")
-    [run] = failed(system, 1)
+    [run] = create_failed_runs(system, 1)
     assert foreign.requeue_many([run])["items"][0]["outcome"] == "not_found"
     assert foreign.requeue_many(filter={"status": "failed"}, dry_run=True)["total"] == 0
     job = foreign.requeue_many(filter={"status": "failed"})["job"]
@@ -117,9 +117,9 @@ def test_another_workspaces_runs_are_not_touched(system: Deployment) -> None:
     assert foreign.audit(subject=run) == []
 
 
-def test_a_filter_is_a_job_with_an_answer_for_each(system: Deployment) -> None:
+def test_requeue_by_filter_creates_job_with_outcomes(system: Deployment) -> None:
     client = system.client()
-    runs = failed(system, 12)
+    runs = create_failed_runs(system, 12)
     hour = timedelta(hours=1)
     which = {"status": ["failed"], "error_code": "it_broke", "agent": "shell", "since": datetime.now(UTC) - hour}
     planned = client.requeue_many(filter=which, dry_run=True)
@@ -141,9 +141,9 @@ def test_a_filter_is_a_job_with_an_answer_for_each(system: Deployment) -> None:
     assert client.jobs(kind="requeue", state="completed")[0]["id"] == job["id"]
 
 
-def test_many_by_id_are_a_job(system: Deployment) -> None:
+def test_large_requeue_by_id_creates_job(system: Deployment) -> None:
     client = system.client()
-    runs = failed(system, 3)
+    runs = create_failed_runs(system, 3)
     job = client.requeue_many([*runs, *(f"run_{number}" for number in range(200))])["job"]
     ended = client.wait_job(job["id"], timeout=20)
     assert ended["outcomes"] == {"requeued": 3, "not_found": 200}
@@ -167,7 +167,7 @@ def test_many_by_id_are_a_job(system: Deployment) -> None:
         {"run_ids": ["a\0b"]},
     ],
 )
-def test_senseless_wishes_are_refused(api: Deployment, body: dict) -> None:
+def test_invalid_requeue_request_is_rejected(api: Deployment, body: dict) -> None:
     with api.http() as http:
         answer = http.post("/v1/runs/requeue", json=body)
     assert answer.status_code in (400, 422) or answer.json()["items"][0]["outcome"] == "not_found", answer.text
@@ -197,14 +197,14 @@ def test_the_recovery_overview_counts_all(system: Deployment) -> None:
     assert client.audit(subject=first["id"], action="run.noted")[0]["data"]["note"] == "the disk was full"
 
 
-def test_a_job_that_the_queue_lost_is_told_again(api: Deployment) -> None:
+def test_lost_job_is_reenqueued(api: Deployment) -> None:
     client = api.client()
-    runs = failed(api, 2)
-    job = client.requeue_many(filter={"status": "failed"})["job"]  # this API tells nobody
+    runs = create_failed_runs(api, 2)
+    job = client.requeue_many(filter={"status": "failed"})["job"]  # This API does not enqueue jobs.
     queue = InlineJobQueue(SystemClock())
     tell = ReenqueueStalled(queue, {TASK: lambda: api.store.jobs.list_stale_jobs(stale_for=timedelta(0), limit=10)})
     assert tell() == 1
-    loop = performer(api, queue)
+    loop = job_loop(api, queue)
     loop.start()
     try:
         assert client.wait_job(job["id"], timeout=20)["done"] == len(runs)
@@ -216,7 +216,7 @@ def test_a_job_that_the_queue_lost_is_told_again(api: Deployment) -> None:
 
 def test_a_cancelled_job_stops(api: Deployment) -> None:
     client = api.client()
-    failed(api, 2)
+    create_failed_runs(api, 2)
     job = client.requeue_many(filter={"status": "failed"})["job"]
     assert client.cancel_job(job["id"])["state"] == "cancelled"
     assert client.wait_job(job["id"])["done"] == 0
@@ -224,11 +224,11 @@ def test_a_cancelled_job_stops(api: Deployment) -> None:
         client.requeue_many()
 
 
-# --- the command line -----------------------------------------------------------------------------------------------
+# CLI
 
 
 def test_requeue_from_the_command_line(system: Deployment, call) -> None:
-    first, second, third = failed(system, 3)
+    first, second, third = create_failed_runs(system, 3)
     dry = call("requeue", first, second, "run_nope", "--dry-run")
     assert dry.exit_code == 1 and [line.split()[1] for line in dry.stdout.splitlines()] == [
         "requeued", "requeued", "not_found"
@@ -242,7 +242,7 @@ def test_requeue_from_the_command_line(system: Deployment, call) -> None:
 
 
 def test_requeue_by_filter_from_the_command_line(system: Deployment, call) -> None:
-    runs = failed(system, 3)
+    runs = create_failed_runs(system, 3)
     dry = call("requeue", "--status", "failed", "--since", "1h", "--dry-run")
     assert dry.exit_code == 0 and "3 would be requeued" in dry.stdout
     asked = call("requeue", "--status", "failed", stdin="n\n")
@@ -262,7 +262,7 @@ def test_requeue_by_filter_from_the_command_line(system: Deployment, call) -> No
     assert {row["data"]["reason"] for row in trail} == {"fixed"}
     assert "run.requeued" in call("audit", "list").stdout
     assert call("requeue", "--status", "failed", "--yes").stdout == "there is nothing to requeue\n"
-    failed(system, 1)
+    create_failed_runs(system, 1)
     second = call("requeue", "--status", "failed", "--yes", "--json")
     name = json.loads(second.stdout)["id"]
     eventually(lambda: json.loads(call("job", "show", name, "--json").stdout)["state"] == "completed")

@@ -1,4 +1,4 @@
-"""Retries over HTTP: what may be asked for, and what a run shows while it waits for one."""
+"""Test retry options and pending retry status over HTTP."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -23,7 +23,7 @@ def fail(api, session, *, delay=timedelta(minutes=5)):
 
 
 @pytest.mark.parametrize("order", ["strict", "skip_failed"])
-def test_a_run_that_waits_for_its_retry_says_so(apis, order):
+def test_run_shows_pending_retry(apis, order):
     wish = {"initial_seconds": 300, "on": ["exit_nonzero"]}
     with apis.http() as http:
         session = new_session(http)
@@ -47,7 +47,7 @@ def test_a_run_that_waits_for_its_retry_says_so(apis, order):
         assert http.get(f"/v1/sessions/{session}").json()["holds"] == []
 
 
-def test_what_is_left_out_is_the_profiles(api):
+def test_omitted_retry_options_stay_unset(api):
     with api.http() as http:
         run_id = submit(http, new_session(http)).json()["id"]
         run = http.get(f"/v1/runs/{run_id}").json()
@@ -67,14 +67,14 @@ def test_what_is_left_out_is_the_profiles(api):
         ({"order": "any"}, 422, "order"),
     ],
 )
-def test_a_wish_that_makes_no_sense_is_refused(shared_api, fields, status, said):
+def test_invalid_retry_options_are_rejected(shared_api, fields, status, said):
     with shared_api.http() as http:
         answer = submit(http, new_session(http), **fields)
         assert (answer.status_code, answer.json()["code"]) == (status, "invalid_request"), answer.text
         assert said in answer.text
 
 
-def test_the_client_sends_the_wish(api):
+def test_client_sends_retry_options(api):
     with api.http() as http, api.client() as client:
         session = new_session(http)
         run = client.submit(session, "x", max_retries=2, retry={"factor": 3}, order="skip_failed")

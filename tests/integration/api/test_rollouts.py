@@ -1,4 +1,4 @@
-"""Rolling restarts over HTTP, driven by leaders that follow each other, with workers that do as they are told."""
+"""Test rollouts over HTTP with changing leaders and simulated workers."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from oah.ports.telemetry import NullTelemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.fleet.rollouts import RolloutRunner
 from tests.support.api import Deployment
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 
 
-class Crew:
-    """Workers of a pool: what is drained ends, and its supervisor starts the next one at once."""
+class FakeWorkers:
+    """Simulated workers that restart immediately after draining."""
 
     def __init__(self, api: Deployment, *names: str) -> None:
         self.api = api
@@ -36,7 +36,7 @@ class Crew:
         return self.api.report_worker(name=name, id=worker_id, version=f"{life}.0", started_at=begun, **more)
 
     def obeys(self, *, ends: bool = True) -> None:
-        """All take their commands."""
+        """Process each worker's pending commands."""
         for name, report in list(self.alive.items()):
             for command in self.api.store.commands.take_commands(report.id):
                 self.heard.append((report.id.partition(".")[0], command.kind, parse_drain_options(command.data)))
@@ -50,11 +50,11 @@ class Crew:
 
 
 def leader(api: Deployment) -> RolloutRunner:
-    return RolloutRunner(api.store, api.broker, NullTelemetry(), DecisionLog(StillClock()))
+    return RolloutRunner(api.store, api.broker, NullTelemetry(), DecisionLog(ManualClock()))
 
 
-def test_leaders_that_follow_each_other_drain_each_worker_once(api: Deployment) -> None:
-    client, crew = api.client(), Crew(api, "a", "b", "c")
+def test_each_worker_drains_once_across_leader_changes(api: Deployment) -> None:
+    client, crew = api.client(), FakeWorkers(api, "a", "b", "c")
     made = client.restart_pool(
         "default", batch=2, deadline_seconds=9.5, then="wait", settle_seconds=0, version="2.0", reason="new image"
     )
@@ -78,8 +78,8 @@ def test_leaders_that_follow_each_other_drain_each_worker_once(api: Deployment) 
     assert actions["rollout.completed"] == f"rollout:{made['id']}" and actions["rollout.started"].startswith("key:")
 
 
-def test_an_abort_lets_who_drains_serve_again(api: Deployment) -> None:
-    client, crew = api.client(), Crew(api, "a", "b")
+def test_abort_uncordons_draining_workers(api: Deployment) -> None:
+    client, crew = api.client(), FakeWorkers(api, "a", "b")
     made = client.restart_pool("default")
     drive = leader(api)
     drive()
@@ -94,7 +94,7 @@ def test_an_abort_lets_who_drains_serve_again(api: Deployment) -> None:
     assert caught.value.code == "rollout_ended"
 
 
-def test_what_cannot_be_restarted_is_said_at_once(api: Deployment) -> None:
+def test_invalid_rollout_is_rejected(api: Deployment) -> None:
     client = api.client()
     with pytest.raises(NotFound):
         client.restart_pool("default")

@@ -1,4 +1,4 @@
-"""Sessions and runs over HTTP, on real stores."""
+"""Test sessions and runs over HTTP against real stores."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor
@@ -40,7 +40,7 @@ def problem(answer, status, code):
     return document
 
 
-def test_a_runs_life(apis):
+def test_run_lifecycle(apis):
     with apis.http() as http:
         session = new_session(http, title="t", labels={"a": "b"}, metadata={"n": [1, None]}, env={"A": "secret"})
         assert session["agent"] == "shell"
@@ -155,7 +155,7 @@ def test_a_cancel_of_a_delayed_run(api):
         assert place(api, session["id"]) is Placement.IDLE
 
 
-def test_a_run_at_a_moment(api):
+def test_run_at_sets_due_time(api):
     when = datetime.now(UTC) + timedelta(hours=1)
     with api.http() as http:
         session = new_session(http)
@@ -184,7 +184,7 @@ def test_pause_and_resume(apis):
 
 
 def test_a_run_submitted_after_an_idle_session_was_paused_and_resumed(apis):
-    """Nothing waited when it was resumed: in the broker it must not stay held, where a submit changes nothing."""
+    """Resuming an idle session must clear its broker hold, or later submits would not make it ready."""
     with apis.http() as http:
         session = new_session(http)
         http.post(f"/v1/sessions/{session['id']}/pause")
@@ -258,10 +258,10 @@ def test_listing_runs_by_filter(api):
         assert len(http.get(f"/v1/runs/{queued}").json()["input"]) == 5000
 
 
-# --- idempotency, on_busy, limits, batches ---------------------------------------------------------------------------
+# Idempotency, busy policies, limits and batches
 
 
-def test_the_same_key_finds_the_same_run(apis):
+def test_idempotency_key_returns_same_run(apis):
     with apis.http() as http:
         session = new_session(http)["id"]
         first = submit(http, session, headers={"Idempotency-Key": "k"})
@@ -274,7 +274,7 @@ def test_the_same_key_finds_the_same_run(apis):
         assert len(http.get("/v1/runs").json()["items"]) == 1
 
 
-def test_two_submits_of_one_key_at_once_are_one_run(apis):
+def test_concurrent_submits_with_same_key_create_one_run(apis):
     with apis.http() as http, ThreadPoolExecutor(8) as pool:
         session = new_session(http)["id"]
         answers = list(pool.map(lambda _: submit(http, session, headers={"Idempotency-Key": "k"}), range(8)))
@@ -323,7 +323,7 @@ def test_a_batch_answers_each_item(apis):
         assert len(http.get("/v1/runs").json()["items"]) == 3
 
 
-def test_a_batch_of_a_thousand_and_no_more(api):
+def test_batch_is_limited_to_1000_items(api):
     with api.http() as http:
         session = new_session(http)["id"]
         items = [{"session_id": session, "input": str(index)} for index in range(1000)]
@@ -337,10 +337,10 @@ def test_a_batch_of_a_thousand_and_no_more(api):
         problem(http.post("/v1/runs:batch", json={"items": items + items[:1]}), 413, "batch_too_large")
 
 
-# --- a store is away -------------------------------------------------------------------------------------------------
+# Store and broker outages
 
 
-def test_a_broker_that_is_away_does_not_refuse_submits(apis):
+def test_submit_succeeds_during_broker_outage(apis):
     with apis.http() as http:
         session = new_session(http)["id"]
         apis.broker.off()
@@ -362,7 +362,7 @@ def test_a_broker_that_is_away_does_not_refuse_submits(apis):
         assert http.get("/readyz").status_code == 200
 
 
-def test_what_was_heard_is_marked_in_a_later_group(apis):
+def test_enqueued_runs_are_marked_in_batches(apis):
     with apis.http() as http:
         for _ in range(3):
             submit(http, new_session(http)["id"])
@@ -380,7 +380,7 @@ def test_a_new_epoch_is_learned_from_sql(api):
         eventually(lambda: api.broker.get_leases("epoch-2", [session])[0].place is Placement.READY)
 
 
-def test_a_store_that_is_away_is_said_with_retry_after(api):
+def test_store_outage_returns_503_with_retry_after(api):
     with api.http() as http:
         session = new_session(http)["id"]
         run_id = submit(http, session).json()["id"]
@@ -404,13 +404,13 @@ def test_a_store_that_is_away_is_said_with_retry_after(api):
         assert submit(http, session).status_code == 202
 
 
-def test_a_key_that_was_never_seen_needs_the_store(api):
+def test_uncached_key_returns_503_during_store_outage(api):
     api.store.off()
     with api.http("reader") as http:
         problem(http.get("/v1/runs"), 503, "unavailable")
 
 
-def test_a_fleet_without_its_broker(api):
+def test_fleet_routes_return_503_during_broker_outage(api):
     with api.http() as http:
         api.broker.off(Unavailable("no Redis"))
         for path in ("/v1/workers", "/v1/queue", "/v1/controller"):
@@ -419,7 +419,7 @@ def test_a_fleet_without_its_broker(api):
         assert http.get("/v1/recovery").status_code == 200
 
 
-# --- bad input -------------------------------------------------------------------------------------------------------
+# Invalid input
 
 
 @pytest.mark.parametrize(
@@ -466,7 +466,7 @@ def test_bad_submits(shared_api, fields, status, code):
         assert http.get("/v1/runs", params={"session": session}).json()["items"] == []
 
 
-def test_a_run_says_that_its_text_is_a_command(shared_api):
+def test_command_flag_is_stored_and_returned(shared_api):
     with shared_api.http() as http:
         session = new_session(http)["id"]
         shown = []
@@ -501,14 +501,14 @@ def test_bad_idempotency_keys(shared_api, key):
         (b'{"input": ' + b"9" * 10_000 + b"}", 400),
     ],
 )
-def test_bodies_that_are_no_json(shared_api, body, status):
+def test_malformed_json_body_is_rejected(shared_api, body, status):
     with shared_api.http() as http:
         session = new_session(http)["id"]
         answer = http.post(f"/v1/sessions/{session}/runs", content=body, headers={"content-type": "application/json"})
         problem(answer, status, "invalid_request")
 
 
-def test_twenty_megabytes_are_refused_and_the_server_goes_on(shared_api):
+def test_oversized_body_returns_413(shared_api):
     with shared_api.http() as http:
         session = new_session(http)["id"]
         body = json.dumps({"input": "x" * 20_000_000}).encode()
@@ -583,7 +583,7 @@ def test_bad_paths_and_queries(shared_api, method, path, status, code):
         problem(http.request(method, path), status, code)
 
 
-def test_input_to_a_run_that_does_not_wait(shared_api):
+def test_input_is_rejected_unless_run_is_waiting(shared_api):
     with shared_api.http() as http:
         session = new_session(http)["id"]
         run_id = submit(http, session).json()["id"]

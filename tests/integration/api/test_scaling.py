@@ -1,4 +1,4 @@
-"""Decisions of scaling as operators read them."""
+"""Test listing scaling decisions over HTTP."""
 
 from datetime import UTC, datetime
 

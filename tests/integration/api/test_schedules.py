@@ -1,4 +1,4 @@
-"""Schedules over HTTP and on the command line: what is answered, what is refused."""
+"""Test schedules over HTTP and the CLI."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.api import Deployment
 RUN = {"input": "tick"}
 
 
-def test_a_life(api: Deployment) -> None:
+def test_schedule_lifecycle(api: Deployment) -> None:
     with api.http("runner") as http:
         session = http.post("/v1/sessions", json={"agent": "shell"}).json()["id"]
         body = {"name": "nightly", "cron": "30 2 * * *", "timezone": "Europe/Berlin", "session_id": session, "run": RUN}
@@ -61,7 +61,7 @@ def test_a_life(api: Deployment) -> None:
         ({"every": "day"}, 422, "invalid_request"),
     ],
 )
-def test_what_is_refused(api: Deployment, change: dict, status: int, code: str) -> None:
+def test_invalid_schedule_is_rejected(api: Deployment, change: dict, status: int, code: str) -> None:
     body = {"name": "n", "cron": "* * * * *", "session": {"agent": "shell"}, "run": RUN, **change}
     with api.http("runner") as http:
         answer = http.post("/v1/schedules", json=body)
@@ -69,7 +69,7 @@ def test_what_is_refused(api: Deployment, change: dict, status: int, code: str) 
         assert http.get("/v1/schedules").json()["items"] == []
 
 
-def test_a_session_that_takes_no_runs_is_refused_at_once(api: Deployment) -> None:
+def test_schedule_for_closed_session_is_rejected(api: Deployment) -> None:
     with api.http("runner") as http:
         session = http.post("/v1/sessions", json={"agent": "shell"}).json()["id"]
         http.delete(f"/v1/sessions/{session}")
@@ -77,7 +77,7 @@ def test_a_session_that_takes_no_runs_is_refused_at_once(api: Deployment) -> Non
         assert (answer.status_code, answer.json()["code"]) == (409, "session_closed")
 
 
-def test_the_command_line(api: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cli_manages_schedules(api: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OAH_API_URL", api.url)
     monkeypatch.setenv("OAH_API_KEY", api.secrets["runner"])
 

@@ -1,4 +1,4 @@
-"""What the agent of a run tells over HTTP with the key of its run, what that key opens, and when it is dead."""
+"""Test steps, progress, input and questions over HTTP, and the scope and lifetime of run keys."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.api import WORKER, Deployment
 
 
 class Agent:
-    """The agent of an attempt, as the API sees it."""
+    """HTTP client authenticated with an attempt's run key."""
 
     def __init__(self, api: Deployment, started: StartedRun) -> None:
         self.run, self.fence = started.run, api.fence(started)
@@ -46,7 +46,7 @@ def agent(api: Deployment) -> Iterator[Agent]:
     made.http.close()
 
 
-def test_an_agent_tells_its_steps(api: Deployment, agent: Agent) -> None:
+def test_agent_reports_steps(api: Deployment, agent: Agent) -> None:
     begun = agent.say("steps", name="bash", kind="tool", data={"command": "make"})
     assert begun.status_code == 201, begun.text
     assert (begun.json()["number"], begun.json()["state"], begun.json()["ended_at"]) == (1, "started", None)
@@ -88,7 +88,7 @@ def test_an_agent_tells_its_steps(api: Deployment, agent: Agent) -> None:
         ("wait", {"reason": "x", "typo": 1}),
     ],
 )
-def test_what_makes_no_sense_is_refused(agent: Agent, word: str, body: dict[str, object]) -> None:
+def test_invalid_agent_report_is_rejected(agent: Agent, word: str, body: dict[str, object]) -> None:
     if body.get("percent") == float("inf"):
         answer = agent.http.post(
             f"/v1/runs/{agent.run.id}/{word}",
@@ -118,14 +118,14 @@ def test_progress_and_waiting(api: Deployment, agent: Agent) -> None:
     assert (events[-2].data["reason"], events[-1].data["by"]) == ("may I?", "agent")
 
 
-def test_ordinary_keys_that_may_run_may_speak_for_a_run_too(api: Deployment, agent: Agent) -> None:
+def test_api_key_with_run_scope_can_report_steps(api: Deployment, agent: Agent) -> None:
     with api.http("runner") as runner, api.http("reader") as reader:
         path = f"/v1/runs/{agent.run.id}/steps"
         assert runner.post(path, json={"name": "x"}).status_code == 201
         assert reader.post(path, json={"name": "x"}).status_code == 403
 
 
-def test_the_key_of_a_run_opens_nothing_else(api: Deployment, agent: Agent) -> None:
+def test_run_key_is_rejected_on_other_routes(api: Deployment, agent: Agent) -> None:
     with api.http() as http:
         document = http.get("/openapi.json").json()
         other = http.post(f"/v1/sessions/{agent.run.session_id}/runs", json={"input": "y"}).json()["id"]
@@ -146,7 +146,7 @@ def test_the_key_of_a_run_opens_nothing_else(api: Deployment, agent: Agent) -> N
 
 
 @pytest.mark.parametrize("end", ["settle", "release", "cancelled"])
-def test_the_key_dies_with_its_attempt(api: Deployment, agent: Agent, end: str) -> None:
+def test_run_key_expires_with_attempt(api: Deployment, agent: Agent, end: str) -> None:
     assert agent.say("progress").status_code == 202
     if end == "settle":
         api.store.attempts.settle([settlement(agent.fence)])
@@ -172,7 +172,7 @@ def settlement(fence: RunFence):
     return Settlement(fence, Outcome(RunStatus.COMPLETED))
 
 
-def test_a_key_cannot_be_made_up(api: Deployment, agent: Agent) -> None:
+def test_forged_run_key_is_rejected(api: Deployment, agent: Agent) -> None:
     good = run_key(agent.fence)
     run, attempt, mac = agent.run.id, agent.fence.attempt, good.rpartition(".")[2]
     for bad in (
@@ -192,11 +192,11 @@ def test_a_key_cannot_be_made_up(api: Deployment, agent: Agent) -> None:
         assert answer.status_code == 401, bad
 
 
-# --- input -----------------------------------------------------------------------------------------------------------
+# Input
 
 
 class Owner:
-    """What the run's worker does with the commands for it, in a thread."""
+    """Thread that handles input commands as the run's worker would."""
 
     def __init__(self, api: Deployment, agent: Agent, delivery: InputDelivery) -> None:
         self.taken: list[tuple[CommandKind, str]] = []
@@ -218,16 +218,16 @@ class Owner:
             api.store.steps.complete_input_command(inside, command.id, delivery, resumed=True)
 
 
-def give(api: Deployment, agent: Agent, text: str = "yes") -> httpx.Response:
+def send_input(api: Deployment, agent: Agent, text: str = "yes") -> httpx.Response:
     with api.http("runner") as http:
         return http.post(f"/v1/runs/{agent.run.id}/input", json={"input": text})
 
 
 @pytest.mark.parametrize("delivery", [InputDelivery.DELIVERED, InputDelivery.UNVERIFIED])
-def test_input_is_delivered_and_the_run_goes_on(api: Deployment, agent: Agent, delivery: InputDelivery) -> None:
+def test_delivered_input_resumes_run(api: Deployment, agent: Agent, delivery: InputDelivery) -> None:
     agent.say("wait", reason="may I?")
     with Owner(api, agent, delivery) as owner:
-        answer = give(api, agent)
+        answer = send_input(api, agent)
     assert answer.status_code == 202, answer.text
     assert (answer.json()["delivery"], answer.json()["status"]) == (delivery, "running")
     assert owner.taken == [(CommandKind.INPUT, "yes")]
@@ -243,50 +243,50 @@ def test_input_that_was_not_typed_leaves_the_run_waiting(
 ) -> None:
     agent.say("wait", reason="may I?")
     with Owner(api, agent, delivery):
-        answer = give(api, agent)
+        answer = send_input(api, agent)
     assert (answer.status_code, answer.json()["code"]) == (409, code)
     assert api.store.runs.get_run(agent.run.id, None).status is RunStatus.WAITING_TOOL
     [step] = api.store.runs.list_steps(agent.run.id)
     assert (step.name, step.ended_at) == ("may I?", None)
 
 
-def test_inputs_that_wait_leave_room_for_everybody_else(api: Deployment, agent: Agent) -> None:
+def test_concurrent_inputs_are_limited(api: Deployment, agent: Agent) -> None:
     agent.say("wait", reason="may I?")
     with ExitStack() as others:
         for _ in range(state.MAX_CONCURRENT_STEERS):
             others.enter_context(api.state.reserve_steer())
-        answer = give(api, agent)
+        answer = send_input(api, agent)
     assert (answer.status_code, answer.headers["retry-after"]) == (503, "2")
     assert api.store.commands.take_commands(WorkerId(WORKER)) == [], "nothing was said"
 
 
 def test_input_for_a_run_that_does_not_wait_is_a_conflict(api: Deployment, agent: Agent) -> None:
     for _ in range(2):
-        answer = give(api, agent)
+        answer = send_input(api, agent)
         assert (answer.status_code, answer.json()["code"]) == (409, "run_not_waiting")
         api.store.attempts.release([agent.fence])
     assert api.store.commands.take_commands(WorkerId(WORKER)) == []
 
 
 @pytest.mark.parametrize("text", ["a\x03b", "\x1b[A", " ", "x" * 5_000])
-def test_only_text_is_typed(api: Deployment, agent: Agent, text: str) -> None:
+def test_invalid_input_text_is_rejected(api: Deployment, agent: Agent, text: str) -> None:
     agent.say("wait", reason="may I?")
-    assert give(api, agent, text).status_code in (400, 413, 422)
+    assert send_input(api, agent, text).status_code in (400, 413, 422)
     assert api.store.commands.take_commands(WorkerId(WORKER)) == []
 
 
-def test_an_owner_that_does_not_answer_is_an_unavailable_one(
+def test_input_to_unresponsive_worker_returns_503(
     api: Deployment, agent: Agent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("oah.services.runs.steer.DELIVERY_TIMEOUT", timedelta(seconds=0.3))
     agent.say("wait", reason="may I?")
-    answer = give(api, agent)
+    answer = send_input(api, agent)
     assert (answer.status_code, answer.json()["code"]) == (503, "worker_silent")
     assert api.store.commands.take_commands(WorkerId(WORKER)) == [], "and will not be said later"
     assert api.store.runs.get_run(agent.run.id, None).status is RunStatus.WAITING_TOOL
 
 
-# --- what its program asks -------------------------------------------------------------------------------------------
+# Agent questions
 
 
 QUESTION = Question(
@@ -299,7 +299,7 @@ QUESTION = Question(
 
 @pytest.fixture
 def asked(api: Deployment, agent: Agent) -> Agent:
-    """Its program asks, and no slot is used."""
+    """Provide an agent that waits on a question without using a slot."""
     [reply] = api.store.questions.record_questions(
         [NewQuestion(agent.fence, "k", "permission: rm", QUESTION.to_dict(), timedelta(hours=1))]
     )
@@ -307,7 +307,7 @@ def asked(api: Deployment, agent: Agent) -> Agent:
     return agent
 
 
-def test_a_run_shows_what_its_program_asks(api: Deployment, asked: Agent) -> None:
+def test_run_shows_pending_question(api: Deployment, asked: Agent) -> None:
     with api.http("runner") as http:
         run = http.get(f"/v1/runs/{asked.run.id}").json()
         question = run["question"]
@@ -315,7 +315,7 @@ def test_a_run_shows_what_its_program_asks(api: Deployment, asked: Agent) -> Non
         assert question["choices"] == [{"key": "1", "words": "Yes"}, {"key": "2", "words": "No"}]
         assert question["text"] == QUESTION.text and question["deadline"] is not None
         assert run["wait_reason"]["asked"] == "permission: rm"
-        give(api, asked, "Yes")
+        send_input(api, asked, "Yes")
         run = http.get(f"/v1/runs/{asked.run.id}").json()
         assert run["question"]["answered"] and run["question"]["deadline"] is None
         assert "answered" in run["wait_reason"]["message"]
@@ -323,8 +323,8 @@ def test_a_run_shows_what_its_program_asks(api: Deployment, asked: Agent) -> Non
         assert http.get(f"/v1/runs/{asked.run.id}").json()["question"] is None
 
 
-def test_an_answer_is_taken_once_and_its_owner_is_told_to_look(api: Deployment, asked: Agent) -> None:
-    answer = give(api, asked, "no")
+def test_answer_is_accepted_only_once(api: Deployment, asked: Agent) -> None:
+    answer = send_input(api, asked, "no")
     assert answer.status_code == 202, answer.text
     assert (answer.json()["delivery"], answer.json()["question"], answer.json()["status"]) == (
         "accepted",
@@ -334,13 +334,13 @@ def test_an_answer_is_taken_once_and_its_owner_is_told_to_look(api: Deployment, 
     assert api.store.steps.get_open_waits([asked.run.id])[asked.run.id].data["answer"]["text"] == "2", (
         "a choice, by its key"
     )
-    again = give(api, asked, "yes")
+    again = send_input(api, asked, "yes")
     assert (again.status_code, again.json()["code"]) == (409, "already_answered")
     assert api.store.commands.take_commands(WorkerId(WORKER)) == [], "it is no command: it waits for a slot"
 
 
-def test_what_is_no_answer_is_refused_with_what_would_be(api: Deployment, asked: Agent) -> None:
-    answer = give(api, asked, "perhaps")
+def test_invalid_answer_is_rejected_with_choices(api: Deployment, asked: Agent) -> None:
+    answer = send_input(api, asked, "perhaps")
     assert (answer.status_code, answer.json()["code"]) == (400, "answer_unfit")
     assert answer.json()["hint"] == "1 (Yes); 2 (No)"
     assert api.store.runs.get_run(asked.run.id, None).status is RunStatus.WAITING_TOOL
@@ -352,7 +352,7 @@ def test_what_is_no_answer_is_refused_with_what_would_be(api: Deployment, asked:
         assert (refused.status_code, refused.json()["code"]) == (409, "question_open")
 
 
-def test_a_question_that_nobody_asks_is_over(api: Deployment, agent: Agent) -> None:
+def test_answer_without_open_question_is_a_conflict(api: Deployment, agent: Agent) -> None:
     agent.say("wait", reason="may I?")
     with api.http("runner") as http:
         answer = http.post(f"/v1/runs/{agent.run.id}/input", json={"input": "yes", "question": 1})
@@ -364,7 +364,7 @@ def test_the_agent_cannot_answer_its_own_question(api: Deployment, asked: Agent)
     assert answer.status_code == 403
 
 
-def test_rules_of_a_workspace_are_read_before_they_are_kept(api: Deployment) -> None:
+def test_workspace_answer_rules_can_be_set_and_cleared(api: Deployment) -> None:
     rule = {"action": "allow", "kinds": ["permission"], "matches": "^ls "}
     with api.http("admin") as http:
         kept = http.patch("/v1/workspaces/default", json={"answers": [rule]})

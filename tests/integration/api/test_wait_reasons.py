@@ -1,11 +1,11 @@
-"""Over HTTP: what a workspace says about recovery, why runs wait on lists, and what does not move."""
+"""Test workspace recovery settings, wait reasons and diagnosis over HTTP."""
 
 from oah.core.model.ids import SessionId
 from oah.core.model.session import HoldReason
 from tests.integration.api.test_runs import new_session, problem, submit
 
 
-def test_a_workspace_says_what_becomes_of_lost_runs_and_takes_it_back(api):
+def test_workspace_recovery_settings_can_be_set_and_cleared(api):
     with api.http() as http:
         made = http.post("/v1/workspaces", json={"name": "w", "recovery_strategy": "fail", "recovery_max_attempts": 0})
         assert made.status_code == 201, made.text
@@ -20,7 +20,7 @@ def test_a_workspace_says_what_becomes_of_lost_runs_and_takes_it_back(api):
             assert http.patch("/v1/workspaces/w", json=wrong).status_code in (400, 422), wrong
 
 
-def test_a_page_of_runs_says_why_each_waits_and_asks_the_broker_once(api):
+def test_run_list_fetches_wait_reasons_in_one_batch(api):
     with api.http() as http:
         session = new_session(http)["id"]
         first, second = (submit(http, session).json()["id"] for _ in range(2))
@@ -40,7 +40,7 @@ def test_a_page_of_runs_says_why_each_waits_and_asks_the_broker_once(api):
         assert {one["wait_reason"]["code"] for one in listed} == {"behind_run", "broker_away"}
 
 
-def test_the_diagnosis_is_of_the_callers_workspace(api):
+def test_diagnosis_is_scoped_to_workspace(api):
     with api.http() as http:
         session = new_session(http)["id"]
         run_id = submit(http, session).json()["id"]
@@ -56,7 +56,7 @@ def test_the_diagnosis_is_of_the_callers_workspace(api):
         assert (found["waiting"], found["unserved_lanes"], found["unplaced"]) == ([], [], [])
 
 
-def test_a_hold_for_what_could_not_be_killed_ends_when_an_operator_says_so(api):
+def test_operator_can_clear_unkillable_hold(api):
     with api.http("operator") as http, api.http("runner") as runner:
         session = new_session(http)["id"]
         api.store.sessions.hold_session(SessionId(session), None, HoldReason.UNKILLABLE, until_in=None)

@@ -1,4 +1,4 @@
-"""Webhooks over HTTP: what is answered, what is never answered again, and what is refused."""
+"""Test webhook management, secret handling and validation over HTTP."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_a_secret_is_shown_once(api: Deployment) -> None:
         ({"url": URL, "workspace": "nowhere"}, 404, "not_found"),
     ],
 )
-def test_what_cannot_be_is_refused(api: Deployment, body: dict, status: int, code: str) -> None:
+def test_invalid_webhook_is_rejected(api: Deployment, body: dict, status: int, code: str) -> None:
     with api.http("operator") as http:
         answer = http.post("/v1/webhooks", json=body)
         assert (answer.status_code, answer.json()["code"]) == (status, code), answer.text

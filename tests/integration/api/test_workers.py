@@ -1,4 +1,4 @@
-"""Workers as people see them: elastic slots, weights, pressure; and whether those inside an API are alive."""
+"""Test reporting of worker slots, weights and pressure, and liveness of embedded workers."""
 
 from datetime import timedelta
 from pathlib import Path
@@ -13,7 +13,7 @@ from tests.support.servers_redis import FakeServer
 
 @pytest.fixture
 def shown(api: Deployment, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Deployment:
-    """Three workers: one elastic, one with heavy agents, one under pressure."""
+    """Register an elastic worker, one with weighted agents and one under resource pressure."""
     api.report_worker(name="elastic", slots=3, slots_max=8, busy=2, weight=2)
     api.report_worker(name="heavy", slots=8, slots_max=8, busy=2, weight=7, weights={"python": 3}, memory_ratio=0.6)
     api.report_worker(name="pressed", pressure=("memory", "disk"), memory_ratio=0.95, disk_ratio=0.97)
@@ -23,7 +23,7 @@ def shown(api: Deployment, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> D
     return api
 
 
-def test_what_the_fleet_counts_is_the_maximum(shown: Deployment) -> None:
+def test_fleet_capacity_uses_maximum_slots(shown: Deployment) -> None:
     by_name = {worker["name"]: worker for worker in shown.client().workers()}
     told = {name: [w[key] for key in ("slots", "slots_max", "busy", "weight")] for name, w in by_name.items()}
     assert told == {"elastic": [3, 8, 2, 2], "heavy": [8, 8, 2, 7], "pressed": [8, 8, 2, 2]}
@@ -33,7 +33,7 @@ def test_what_the_fleet_counts_is_the_maximum(shown: Deployment) -> None:
     assert queue["availableIdleCapacity"] == 6 + 1 + 0, "nobody gives anything to a machine under pressure"
 
 
-def test_the_tables_show_it(shown: Deployment) -> None:
+def test_cli_tables_show_slots_and_pressure(shown: Deployment) -> None:
     rows = CliRunner().invoke(oah, ["worker", "list"]).stdout.splitlines()
     assert [next(word for word in rows if word.startswith(name)) for name in ("elastic", "heavy", "pressed")]
     text = "\n".join(rows)
@@ -42,7 +42,7 @@ def test_the_tables_show_it(shown: Deployment) -> None:
     assert "2/3 of 8" in top and "memory" in top
 
 
-def test_a_run_says_that_its_workers_are_under_pressure_or_too_full_for_it(shown: Deployment) -> None:
+def test_wait_reason_reports_pressure_or_full_workers(shown: Deployment) -> None:
     client = shown.client()
     assert shown.broker.acquire_leadership("controller", lease=timedelta(minutes=5))
     python = client.create_session("python")["id"]
@@ -57,7 +57,7 @@ def test_a_run_says_that_its_workers_are_under_pressure_or_too_full_for_it(shown
     assert (reason["code"], reason["resources"]) == ("pressure", ["disk", "load", "memory"])
 
 
-def test_an_api_is_not_alive_while_a_worker_inside_it_is_stuck(sqlite_url: str, tmp_path: Path) -> None:
+def test_liveness_fails_when_embedded_worker_is_stuck(sqlite_url: str, tmp_path: Path) -> None:
     stuck: list[str] = []
     broker = FakeServer().broker()
     with deploy(sqlite_url, broker, tmp_path, stuck=lambda: stuck) as api, api.http(None) as http:

@@ -1,4 +1,4 @@
-"""The commands against a real `oah-api` with its worker inside: one process, `memory://`, SQLite."""
+"""Test the CLI against a real `oah-api` with an embedded worker, `memory://` and SQLite."""
 
 import json
 import os
@@ -62,12 +62,12 @@ def session() -> str:
         ("/r/a@b@HEAD", {"repo": "/r/a@b", "ref": "HEAD"}),
     ],
 )
-def test_a_session_asks_for_a_worktree(words: str, wish: dict[str, str]) -> None:
+def test_session_create_accepts_worktree(words: str, wish: dict[str, str]) -> None:
     made = document("session", "create", "--agent", "shell", "--worktree", words)
     assert document("session", "show", made["id"])["worktree"] == wish
 
 
-def test_a_workspace_gives_worktrees_to_sessions_that_name_no_directory() -> None:
+def test_workspace_worktree_is_default_without_cwd() -> None:
     wish = {"repo": "/r/one", "ref": "main"}
     assert document("workspace", "update", "default", "--worktree", "/r/one@main")["worktree"] == wish
     made = [document("session", "create", "--agent", "shell", *more) for more in ([], ["--cwd", "/"])]
@@ -123,7 +123,7 @@ def test_follow_streams_and_a_failure_is_exit_1(session: str) -> None:
     assert failed.stderr.count("\n") == 1
 
 
-def test_the_same_key_is_the_same_run(session: str) -> None:
+def test_idempotency_key_returns_same_run(session: str) -> None:
     first = call("run", "submit", session, "echo x", "--idempotency-key", f"k-{session}")
     again = call("run", "submit", session, "echo x", "--idempotency-key", f"k-{session}")
     other = call("run", "submit", session, "echo y", "--idempotency-key", f"k-{session}")
@@ -157,7 +157,7 @@ def test_cancel_of_a_running_run_and_logs_so_far(session: str) -> None:
     assert document("run", "show", run)["status"] == "cancelled"
 
 
-def test_a_busy_session_is_spoken_to_interrupted_and_cancelled_by_force(session: str) -> None:
+def test_busy_session_supports_steer_interrupt_and_force_cancel(session: str) -> None:
     reads = "echo ready; read -r line; echo heard $line; trap '' INT TERM; while :; do sleep 1; done"
     live = call("run", "submit", session, reads).stdout.strip()
     eventually(lambda: "ready" in call("run", "logs", live).stdout, within=30)
@@ -178,7 +178,7 @@ def test_a_busy_session_is_spoken_to_interrupted_and_cancelled_by_force(session:
     assert [item["result"] for item in items] == ["too_late", "too_late"]
 
 
-def test_an_agent_that_takes_no_text() -> None:
+def test_steer_is_rejected_while_exec_agent_runs() -> None:
     session = call("session", "create", "--agent", "exec").stdout.strip()
     run = call("run", "submit", session, "echo begun; sleep 60").stdout.strip()
     eventually(lambda: "begun" in call("run", "logs", run).stdout, within=30)
@@ -218,7 +218,7 @@ def test_fleet_and_operations() -> None:
     assert all(name in shown.split() for name in ("running", "waiting", "slots", "desired", "p95")), "80 columns do"
 
 
-def test_what_workers_measured_reaches_whoever_asks(session: str) -> None:
+def test_statistics_include_worker_reported_waits(session: str) -> None:
     assert call("run", "submit", session, "echo hi", "--wait").exit_code == 0
     eventually(
         lambda: document("queue", "stats")["queueWait"]["interactive"]["startedCount"] > 0,
@@ -262,12 +262,12 @@ def test_bad_input(session: str) -> None:
 
 
 def test_the_console_script_in_a_pipe(system: Fleet, session: str) -> None:
-    """A reader that leaves early is no error, and a document is one document."""
+    """A closed pipe is not an error, and `--json` prints exactly one document."""
     script = [sys.executable, "-c", "from oah.cli.main import main; main()"]
     listed = subprocess.run([*script, "run", "list", "--json"], capture_output=True, timeout=60, check=True)
     assert isinstance(json.loads(listed.stdout)["items"], list)
     command = f"{sys.executable} -c 'from oah.cli.main import main; main()' config show; echo $? >&2"
-    # Without the variables of the tests, which mean nothing to it: said only if the reader stays long enough.
+    # Drop test variables, which could trigger a warning about unknown settings.
     env = {name: value for name, value in os.environ.items() if not name.startswith("OAH_TEST_")}
     piped = subprocess.run(
         ["sh", "-c", f"( {command} ) | head -1"], capture_output=True, text=True, timeout=60, check=True, env=env
@@ -276,8 +276,8 @@ def test_the_console_script_in_a_pipe(system: Fleet, session: str) -> None:
     assert piped.stderr.strip() == "0"
 
 
-def test_no_answer_waits_for_a_delayed_acknowledgement(system: Fleet) -> None:
-    """40 ms on every request of a kept connection is what a server without TCP_NODELAY costs on Linux."""
+def test_responses_avoid_tcp_delayed_ack(system: Fleet) -> None:
+    """Without TCP_NODELAY, each request on a persistent connection takes 40 ms on Linux."""
     system.client.health()
     took = []
     for _ in range(20):
@@ -287,7 +287,7 @@ def test_no_answer_waits_for_a_delayed_acknowledgement(system: Fleet) -> None:
     assert min(took) < 0.035
 
 
-def test_a_failed_attempt_is_followed_by_another(session: str) -> None:
+def test_failed_attempt_is_retried(session: str) -> None:
     text = 'if [ "$OAH_ATTEMPT" = 1 ]; then (exit 3); else echo second; fi'
     options = ("--max-retries", "2", "--retry-initial", "100ms", "--order", "strict", "--retry-on", "exit_nonzero")
     waited = call("run", "submit", session, text, *options, "--wait")

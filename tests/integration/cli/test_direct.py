@@ -1,4 +1,4 @@
-"""`--direct`: keys, schema, doctor and repair on real stores, without an API."""
+"""Test `--direct` commands against real stores without an API."""
 
 import json
 from pathlib import Path
@@ -40,7 +40,7 @@ def test_the_first_key_needs_no_api() -> None:
     assert call("key", "revoke", "key_nope", "--direct").exit_code == 3
 
 
-def test_a_key_of_a_workspace() -> None:
+def test_key_create_uses_default_workspace() -> None:
     made = json.loads(call("key", "create", "--name", "x", "--direct", "--json").stdout)
     assert (made["scopes"], made["workspace_id"]) == (["read", "run"], "default")
     assert call("key", "create", "--name", "x", "--workspace", "nope", "--direct").exit_code == 3
@@ -59,7 +59,7 @@ def test_doctor_finds_a_database_without_a_schema() -> None:
     assert {f["check"] for f in json.loads(result.stdout)["findings"] if f["level"] == "error"} == {"database"}
 
 
-def test_doctor_cannot_look_into_another_process() -> None:
+def test_doctor_warns_about_in_memory_broker() -> None:
     call("db", "upgrade")
     result = call("doctor", "--direct", "--json")
     findings = {f["check"]: f for f in json.loads(result.stdout)["findings"]}

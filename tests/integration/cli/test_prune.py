@@ -1,4 +1,4 @@
-"""`oah db prune`: on the stores themselves, with the rules of the settings."""
+"""Test `oah db prune` with the configured retention rules."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from click.testing import CliRunner
 
 from oah.cli.main import oah
 from tests.contract.store.maintenance.test_retention import DAY, age_all, done
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 
 @pytest.fixture
-def run(clerk: Clerk, monkeypatch: pytest.MonkeyPatch, short_tmp: Path) -> Any:
+def run(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch, short_tmp: Path) -> Any:
     monkeypatch.chdir(short_tmp)
     monkeypatch.setenv("OAH_DATA_DIR", str(short_tmp / "d"))
     monkeypatch.setenv("OAH_DATABASE_URL", clerk.url)
@@ -28,7 +28,7 @@ def run(clerk: Clerk, monkeypatch: pytest.MonkeyPatch, short_tmp: Path) -> Any:
     return call
 
 
-def test_it_counts_then_deletes_then_finds_nothing(clerk: Clerk, run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_prune_deletes_rows_counted_by_dry_run(clerk: StoreDriver, run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     for number in range(3):
         done(clerk, f"r{number}")
     age_all(clerk, 20 * DAY)

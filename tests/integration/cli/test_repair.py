@@ -1,4 +1,4 @@
-"""`oah doctor --direct` and `oah queue repair --direct`: SQL against Redis, on real stores that were damaged."""
+"""Test `oah doctor --direct` and `oah queue repair --direct` when SQL and Redis disagree."""
 
 import json
 from collections.abc import Callable
@@ -26,7 +26,7 @@ def findings(result: Result) -> dict[str, dict]:
 
 @pytest.fixture
 def fleet(start_fleet: Callable[..., Fleet], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Fleet:
-    """No workers, and a leader that was there once: what waits, waits, and nobody repairs it."""
+    """Start a fleet without workers, so that runs stay queued."""
     port = free_port()
     running = start_fleet(workers=0, env={"OAH_CONTROLLER__PORT": str(port)})
     monkeypatch.setenv("OAH_CONTROLLER__PORT", str(port))

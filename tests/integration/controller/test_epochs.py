@@ -1,4 +1,4 @@
-"""Everything in Redis can vanish or go back in time (I9): flush, old snapshot, stalled and dying leaders."""
+"""Test recovery from Redis flushes and stale snapshots, including stalled and crashed leaders."""
 
 from collections.abc import Iterator
 from contextlib import closing
@@ -16,10 +16,10 @@ from oah.core.policy.epochs import EpochMismatch, Suspect, Trusted
 from oah.errors import Rebuilding
 from oah.ports.telemetry import NullTelemetry
 from oah.services.dispatch.epoch import EpochTracker
-from tests.model.stores import PostgresBehind, RedisBehind, SqliteBehind
+from tests.model.stores import RawPostgres, RawRedis, RawSqlite
 from tests.model.world import LEASE, SECOND, World
 from tests.support.servers_redis import REDIS_7, FakeServer, RealServer
-from tests.support.worlds import MakeWorld, begun
+from tests.support.worlds import MakeWorld, warm_up
 
 L = LEASE / SECOND
 
@@ -33,7 +33,7 @@ def _place(world: World, number: int) -> Placement:
 
 
 def _in_all_states(world: World) -> dict[str, str]:
-    """Running, parked, queued, delayed, held; name → run."""
+    """Create running, parked, queued, delayed and held runs. Return their IDs by name."""
     world.submit(world.sessions[0])
     running = world.submit(world.sessions[1])
     parked = world.submit(world.sessions[2])
@@ -61,7 +61,7 @@ def test_a_process_without_an_epoch_waits(make_world: MakeWorld) -> None:
 
 
 def test_flush_with_runs_in_all_states(make_world: MakeWorld) -> None:
-    """HB4: none interrupted, none doubled, none lost; HB3: what was queued is queued again."""
+    """No run is interrupted, duplicated or lost, and queued runs are re-enqueued."""
     world = make_world(sessions=4)
     runs = _in_all_states(world)
     before = world.leaders[0].epochs.current()
@@ -81,8 +81,8 @@ def test_flush_with_runs_in_all_states(make_world: MakeWorld) -> None:
     world.check()
 
 
-def test_a_flush_hurts_nobody_even_when_the_workers_are_slow(make_world: MakeWorld) -> None:
-    """Every second a leader looks; the workers confirm to nobody for almost a lease after the flush."""
+def test_flush_preserves_runs_of_slow_workers(make_world: MakeWorld) -> None:
+    """The leader polls every second, while workers do not renew for almost a lease period."""
     world = make_world()
     run = world.submit(world.sessions[0]).run
     world.workers["w1"].claim()
@@ -99,7 +99,7 @@ def test_a_flush_hurts_nobody_even_when_the_workers_are_slow(make_world: MakeWor
     assert world.workers["w1"].living() == [run.session_id]
 
 
-def test_the_dead_are_recovered_after_a_flush(make_world: MakeWorld) -> None:
+def test_dead_worker_runs_are_recovered_after_flush(make_world: MakeWorld) -> None:
     world = make_world()
     run = world.submit(world.sessions[0]).run
     world.workers["w1"].claim()
@@ -115,8 +115,8 @@ def test_the_dead_are_recovered_after_a_flush(make_world: MakeWorld) -> None:
     assert _status(world, run.id) is RunStatus.QUEUED
 
 
-def test_claims_wait_for_the_leases(make_world: MakeWorld) -> None:
-    """HN17: while the shard is rebuilt nobody takes a session whose owner is not back yet."""
+def test_claims_are_blocked_until_leases_are_restored(make_world: MakeWorld) -> None:
+    """A session must not be claimed during a rebuild before its owner's lease is restored."""
     world = make_world()
     world.submit(world.sessions[0])
     world.workers["w1"].claim()
@@ -137,7 +137,7 @@ def test_claims_wait_for_the_leases(make_world: MakeWorld) -> None:
     assert _place(world, 0) is Placement.LEASED
 
 
-def test_the_oldest_come_first(make_world: MakeWorld) -> None:
+def test_rebuild_preserves_queue_order(make_world: MakeWorld) -> None:
     world = make_world(sessions=6)
     order = [4, 1, 5, 0, 3, 2]
     for number in order:
@@ -155,7 +155,7 @@ def test_the_oldest_come_first(make_world: MakeWorld) -> None:
 
 @pytest.mark.parametrize("call", ["restore", "hold", "open", "ensure"])
 @pytest.mark.parametrize("executed", [True, False])
-def test_who_rebuilds_dies_midway_and_the_next_continues(make_world: MakeWorld, call: str, executed: bool) -> None:
+def test_next_leader_finishes_interrupted_rebuild(make_world: MakeWorld, call: str, executed: bool) -> None:
     world = make_world(sessions=4)
     runs = _in_all_states(world)
     world.flush()
@@ -170,8 +170,8 @@ def test_who_rebuilds_dies_midway_and_the_next_continues(make_world: MakeWorld, 
     assert _status(world, runs["running"]) is RunStatus.RUNNING
 
 
-def test_a_leader_that_dies_between_the_stores(make_world: MakeWorld) -> None:
-    """SQL has the new epoch, Redis the old one: the next leader mints again, nobody stays locked out."""
+def test_next_leader_replaces_partially_created_epoch(make_world: MakeWorld) -> None:
+    """The new epoch reached SQL but not Redis, so the next leader creates another."""
     world = make_world()
     world.submit(world.sessions[0])
     world.flush()
@@ -197,8 +197,8 @@ def test_a_stalled_leader_does_not_overwrite_a_newer_epoch(make_world: MakeWorld
     assert world.broker.read_epoch().id == world.leaders[1].epochs.current() == world.store.recovery.current_epoch()
 
 
-def test_the_epoch_moves_on_while_a_leader_compares(make_world: MakeWorld) -> None:
-    """Read the old id in SQL, the new one in Redis: that is no reason to mint a third."""
+def test_epoch_change_during_check_is_trusted(make_world: MakeWorld) -> None:
+    """Reading the old ID from SQL and the new one from Redis must not create a third epoch."""
     world = make_world()
     new = EpochId("epoch_by_another")
 
@@ -221,7 +221,7 @@ def test_data_of_another_deployment_is_unknown(make_world: MakeWorld) -> None:
     assert isinstance(world.leaders[0].epochs.check().decision, Trusted)
 
 
-def test_an_older_epoch_is_left_behind(make_world: MakeWorld) -> None:
+def test_older_epoch_is_suspect(make_world: MakeWorld) -> None:
     world = make_world()
     world.remember()
     world.flush()
@@ -231,7 +231,7 @@ def test_an_older_epoch_is_left_behind(make_world: MakeWorld) -> None:
 
 
 def test_an_old_snapshot_under_the_same_epoch_is_healed_by_reconcile(make_world: MakeWorld) -> None:
-    """HB3, where the server hides that it restarted: yesterday's queues, today's work."""
+    """Redis reverts to stale queues without a detectable restart."""
     world = make_world()
     early = world.submit(world.sessions[0]).run
     world.remember()
@@ -255,7 +255,7 @@ def test_an_old_snapshot_under_the_same_epoch_is_healed_by_reconcile(make_world:
     world.check()
 
 
-def test_a_renewal_may_use_the_id_in_redis_while_sql_is_away(make_world: MakeWorld) -> None:
+def test_renewal_uses_redis_epoch_during_sql_outage(make_world: MakeWorld) -> None:
     world = make_world()
     leader = world.leaders[0]
     keeper = EpochTracker(leader.store.recovery, leader.broker, world.ids, NullTelemetry())  # type: ignore[arg-type]
@@ -268,13 +268,13 @@ def test_a_renewal_may_use_the_id_in_redis_while_sql_is_away(make_world: MakeWor
         keeper.refresh_for_renewal(leader.broker)
 
 
-def test_every_embedded_start_is_the_disaster_path(sqlite_template: Path, tmp_path: Path) -> None:
-    """The process died with its in-process server; the next one finds SQL alone."""
+def test_embedded_restart_rebuilds_from_sql(sqlite_template: Path, tmp_path: Path) -> None:
+    """The in-process broker dies with its process, so only SQL data remains."""
     path = tmp_path / "oah.db"
     path.write_bytes(sqlite_template.read_bytes())
     with closing(open_store(f"sqlite:///{path}")) as store:
         before = FakeServer()
-        world = begun(World(store, before.broker(), SqliteBehind(path), RedisBehind(before.client())))
+        world = warm_up(World(store, before.broker(), RawSqlite(path), RawRedis(before.client())))
         running = world.submit(world.sessions[0]).run
         world.workers["w1"].claim()
         world.workers["w1"].start()
@@ -282,7 +282,7 @@ def test_every_embedded_start_is_the_disaster_path(sqlite_template: Path, tmp_pa
         dead = world.workers["w1"].id
 
         after = FakeServer()
-        again = World(store, after.broker(), SqliteBehind(path), RedisBehind(after.client()), sessions=0)
+        again = World(store, after.broker(), RawSqlite(path), RawRedis(after.client()), sessions=0)
         again.lead(0)
         found = again.broker.get_leases(again.leaders[0].epochs.current(), world.sessions[:2])
         assert [each.place for each in found] == [Placement.LEASED, Placement.READY]
@@ -296,9 +296,9 @@ def test_every_embedded_start_is_the_disaster_path(sqlite_template: Path, tmp_pa
 def test_a_server_that_restarted_from_its_snapshot_is_suspect(
     postgres_url: str, tmp_path: Path, redis7: RealServer
 ) -> None:
-    """HB3, measured: Debian's Redis comes back with the right epoch and yesterday's queues. Its run id tells."""
+    """Redis restarts with the right epoch but stale queues. Its changed run ID reveals the restart."""
     with closing(open_store(postgres_url)) as store, psycopg.connect(postgres_url, autocommit=True) as behind:
-        world = begun(World(store, redis7.broker(), PostgresBehind(behind), RedisBehind(redis7.client())))
+        world = warm_up(World(store, redis7.broker(), RawPostgres(behind), RawRedis(redis7.client())))
         epoch = world.store.recovery.current_epoch()
         early = world.submit(world.sessions[0]).run
         redis7.client().save()
@@ -324,7 +324,7 @@ def test_a_server_that_restarted_from_its_snapshot_is_suspect(
 
 @pytest.fixture
 def redis7() -> Iterator[RealServer]:
-    """One of our own: it is restarted."""
+    """Provide a dedicated Redis server that the test can restart."""
     server = RealServer("redis7-restarted", REDIS_7)
     server.start()
     yield server

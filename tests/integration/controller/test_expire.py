@@ -1,4 +1,4 @@
-"""What a limit ends that no worker watches, as the broker sees it: sessions that have nothing left, and others."""
+"""Test broker state after the controller expires runs and steps."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -30,7 +30,7 @@ def test_a_session_whose_last_run_expired_is_idle_and_takes_the_next(make_world:
     world.check()
 
 
-def test_the_next_run_goes_on(make_world: MakeWorld) -> None:
+def test_next_run_starts_after_expired_run(make_world: MakeWorld) -> None:
     world = make_world()
     session = world.sessions[0]
     world.submit(session, deadline_at=GONE)
@@ -43,7 +43,7 @@ def test_the_next_run_goes_on(make_world: MakeWorld) -> None:
     world.check()
 
 
-def test_a_delayed_run_that_expired_is_due_no_more(make_world: MakeWorld) -> None:
+def test_expired_delayed_run_is_not_promoted(make_world: MakeWorld) -> None:
     world = make_world()
     session = world.sessions[0]
     run = world.submit(session, delay=3600, deadline_at=GONE).run
@@ -56,7 +56,7 @@ def test_a_delayed_run_that_expired_is_due_no_more(make_world: MakeWorld) -> Non
     world.check()
 
 
-def test_a_leased_session_keeps_its_lease_when_what_waits_behind_expires(make_world: MakeWorld) -> None:
+def test_session_keeps_lease_when_queued_run_expires(make_world: MakeWorld) -> None:
     world = make_world()
     session = world.sessions[0]
     world.submit(session)
@@ -68,7 +68,7 @@ def test_a_leased_session_keeps_its_lease_when_what_waits_behind_expires(make_wo
     world.check()
 
 
-def test_without_redis_sql_decides_and_reconcile_tells(make_world: MakeWorld) -> None:
+def test_run_expires_in_sql_after_redis_flush(make_world: MakeWorld) -> None:
     world = make_world()
     session = world.sessions[0]
     run = world.submit(session, deadline_at=GONE).run
@@ -82,7 +82,7 @@ def test_without_redis_sql_decides_and_reconcile_tells(make_world: MakeWorld) ->
     world.check()
 
 
-def test_an_overdue_step_marks_its_run_and_the_mark_brings_it(make_world: MakeWorld) -> None:
+def test_overdue_step_sets_stop_reason(make_world: MakeWorld) -> None:
     world = make_world()
     session = world.sessions[0]
     run = world.submit(session).run

@@ -1,4 +1,4 @@
-"""Pauses and caps of SQL reach the broker: at once by the API, else by the leader, and before a rebuilt shard opens."""
+"""Test that pauses and caps in SQL reach the broker, including after outages and rebuilds."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from oah.core.model.session import Placement
 from oah.errors import Unavailable
 from oah.ports.telemetry import NullTelemetry
 from oah.services.dispatch.caps import LimitSync, RecomputeCaps
-from tests.support.api import Switched
+from tests.support.api import SwitchablePort
 from tests.support.worlds import MakeWorld
 
 
-def test_the_leader_tells_what_a_broker_that_was_away_has_missed(make_world: MakeWorld) -> None:
+def test_leader_syncs_pauses_after_broker_outage(make_world: MakeWorld) -> None:
     world = make_world()
     epoch = world.leaders[0].epochs.refresh()
-    broker = Switched(world.broker)
+    broker = SwitchablePort(world.broker)
     governed = LimitSync(world.store.pauses, world.store.access, broker)
     assert governed(epoch) and not governed(epoch)
     world.submit(world.sessions[0])
@@ -35,7 +35,7 @@ def test_the_leader_tells_what_a_broker_that_was_away_has_missed(make_world: Mak
     assert len(world.workers["w1"].entries) == 1
 
 
-def test_a_flush_lifts_no_pause_and_no_cap(make_world: MakeWorld) -> None:
+def test_pauses_and_caps_survive_flush(make_world: MakeWorld) -> None:
     world = make_world()
     lane = world.store.sessions.get_session(world.sessions[0], None).lane
     world.store.pauses.set_cap(group_for_profile(lane.profile), 1, by="key:1")
@@ -52,8 +52,8 @@ def test_a_flush_lifts_no_pause_and_no_cap(make_world: MakeWorld) -> None:
     assert not world.workers["w2"].entries
 
 
-def test_a_claim_of_what_is_paused_tells_the_broker_and_goes_back(make_world: MakeWorld) -> None:
-    """Nobody has told it: the start has, and the session keeps its place."""
+def test_start_of_paused_session_syncs_pause_and_releases_claim(make_world: MakeWorld) -> None:
+    """The start detects a pause that the broker missed. The session stays ready."""
     world = make_world()
     epoch = world.leaders[0].epochs.refresh()
     world.submit(world.sessions[0])

@@ -1,4 +1,4 @@
-"""The controller as a process part: real loops, real clocks, real leader leases."""
+"""Test the controller with real loops, clocks and leader leases."""
 
 import json
 import urllib.error
@@ -36,7 +36,7 @@ from tests.support import eventually
 from tests.support.worlds import MakeWorld
 
 SECOND = timedelta(seconds=1)
-"""Time is the real one here, so a second of the world is one."""
+"""These tests use real time, without scaling."""
 LEASE = 6 * SECOND
 LEADER_LEASE = timedelta(seconds=3)
 RULES = ControllerConfig(
@@ -54,7 +54,7 @@ RULES = ControllerConfig(
 
 @dataclass
 class Running:
-    """A controller that runs in this process."""
+    """An in-process controller."""
 
     group: ComponentGroup
     components: list[Component]
@@ -113,7 +113,9 @@ def _place(world: World, number: int = 0) -> Placement:
     return world.broker.get_leases(world.keeper().refresh(), [world.sessions[number]])[0].place
 
 
-def test_it_mints_relays_promotes_and_shows(make_world: MakeWorld, start_controller: StartController) -> None:
+def test_controller_rebuilds_dispatches_and_serves_status(
+    make_world: MakeWorld, start_controller: StartController
+) -> None:
     world = make_world(second=SECOND)
     world.flush()
     world.submit(world.sessions[0], heard=False)
@@ -135,8 +137,8 @@ def test_it_mints_relays_promotes_and_shows(make_world: MakeWorld, start_control
     }
 
 
-class Elsewhere:
-    """An election that is not the broker's."""
+class ExternalElection:
+    """Leader election that is independent of the broker."""
 
     def __init__(self) -> None:
         self.holder: str | None = None
@@ -156,8 +158,8 @@ class Elsewhere:
 
 
 @pytest.mark.parametrize("make_world", ["memory"], indirect=True)
-def test_an_election_elsewhere_decides_and_is_shown(make_world: MakeWorld, start_controller: StartController) -> None:
-    world, election = make_world(second=SECOND), Elsewhere()
+def test_external_election_determines_leader(make_world: MakeWorld, start_controller: StartController) -> None:
+    world, election = make_world(second=SECOND), ExternalElection()
     election.holder = "another"
     controller = start_controller(world, "controller-a", election)
     assert json.loads(controller.page("/controller")[1])["leader"] == "another"
@@ -174,8 +176,8 @@ def test_an_election_elsewhere_decides_and_is_shown(make_world: MakeWorld, start
 
 
 @pytest.mark.parametrize("make_world", ["servers"], indirect=True)
-def test_another_takes_over_and_recovers(make_world: MakeWorld, start_controller: StartController) -> None:
-    """The leader goes, another leads at once; the dead worker's run comes back after a lease."""
+def test_standby_takes_over_and_recovers_runs(make_world: MakeWorld, start_controller: StartController) -> None:
+    """After failover, a dead worker's run is requeued once its lease expires."""
     world = make_world(second=SECOND)
     run = world.submit(world.sessions[0]).run
     worker = world.workers["w1"]
@@ -205,7 +207,7 @@ def test_another_takes_over_and_recovers(make_world: MakeWorld, start_controller
 
     eventually(queued, within=25, every=0.05, what="the run is queued again")
     took = clock.monotonic() - gone
-    # A stall of this machine looks like a clock that has stepped, which puts recovery on hold for one more lease.
+    # A machine stall looks like a clock jump, which delays recovery by another lease period.
     assert LEASE.total_seconds() - 0.2 < took < 2 * LEASE.total_seconds() + 4
     eventually(lambda: _place(world) is Placement.READY, within=5, what="and its session ready")
     assert any(each.kind == "recovery" and each.outcome == "requeued" for each in second.decisions.recent())
@@ -221,7 +223,7 @@ def test_the_rules_come_from_the_settings() -> None:
     assert rules.leader_lease == timedelta(seconds=15)
 
 
-def test_profiles_say_what_they_say_and_a_bad_catalogue_says_nothing(tmp_path: Path) -> None:
+def test_profile_policies_load_unless_catalog_is_invalid(tmp_path: Path) -> None:
     assert load_recovery_overrides(tmp_path) == {}, "none of the built-in ones says anything"
     head = 'name = "x"\nkind = "command"\nargv = ["x"]\n'
     (tmp_path / "x.toml").write_text(head + '[recovery]\nstrategy = "fail"\n')

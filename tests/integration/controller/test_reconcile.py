@@ -1,4 +1,4 @@
-"""Reconcile, relay, promotion, caps: what was forgotten comes back, what was only a race is not called a repair."""
+"""Test that reconciliation, relay, promotion and caps restore lost state without counting races as repairs."""
 
 import pytest
 
@@ -17,8 +17,8 @@ from tests.support.worlds import MakeWorld
 L = LEASE / SECOND
 
 
-class Counted:
-    """Remembers what was counted."""
+class RecordingTelemetry:
+    """Telemetry that records counters."""
 
     def __init__(self) -> None:
         self.counts: dict[tuple[str, str], float] = {}
@@ -42,8 +42,8 @@ def _status(world: World, run_id: RunId) -> RunStatus:
     return world.store.runs.get_run(run_id, None).status
 
 
-def _lap(world: World) -> int:
-    """A first look at everything and the second one; how many repairs."""
+def _reconcile(world: World) -> int:
+    """Run both reconciliation passes and return the repair count."""
     leader = world.leaders[0]
     epoch = leader.epochs.refresh()
     leader.services.reconcile.scan(epoch, lambda: True)
@@ -52,7 +52,7 @@ def _lap(world: World) -> int:
 
 
 def _lose(world: World, number: int = 0) -> None:
-    """A session's place is gone from Redis, the run's mark says that Redis heard of it."""
+    """Remove a session from Redis while SQL still marks its runs as enqueued."""
     epoch = world.leaders[0].epochs.refresh()
     world.store.submissions.mark_enqueued(
         [run for run, session in world.accepted.items() if session == world.sessions[number]], epoch
@@ -63,12 +63,12 @@ def _lose(world: World, number: int = 0) -> None:
     assert snapshot
 
 
-def test_a_run_that_redis_forgot_comes_back(make_world: MakeWorld) -> None:
-    """Fault W4 of queues: a queued run in no list, for ever."""
+def test_reconcile_restores_lost_run(make_world: MakeWorld) -> None:
+    """A queued run that is missing from Redis must not wait forever."""
     world = make_world()
     run = world.submit(world.sessions[0]).run
     _lose(world)
-    assert _lap(world) == 1
+    assert _reconcile(world) == 1
     assert _place(world) is Placement.READY
     assert world.leaders[0].services.reconcile.recheck(world.leaders[0].epochs.current()) == 0
     world.workers["w1"].claim()
@@ -76,8 +76,8 @@ def test_a_run_that_redis_forgot_comes_back(make_world: MakeWorld) -> None:
     assert _status(world, run.id) is RunStatus.RUNNING
 
 
-def test_what_found_its_place_meanwhile_is_no_repair(make_world: MakeWorld) -> None:
-    """HN19: an enqueue in flight, or a claim, looks misplaced for a moment."""
+def test_transient_mismatch_is_not_repaired(make_world: MakeWorld) -> None:
+    """An in-flight enqueue or claim makes a session appear misplaced briefly."""
     world = make_world()
     accepted = world.submit(world.sessions[0])
     _lose(world)
@@ -91,7 +91,7 @@ def test_what_found_its_place_meanwhile_is_no_repair(make_world: MakeWorld) -> N
     assert _status(world, accepted.run.id) is RunStatus.QUEUED
 
 
-def test_another_run_starts_the_doubt_anew(make_world: MakeWorld) -> None:
+def test_new_head_run_restarts_mismatch_check(make_world: MakeWorld) -> None:
     world = make_world()
     first = world.submit(world.sessions[0]).run
     world.submit(world.sessions[0])
@@ -106,12 +106,12 @@ def test_another_run_starts_the_doubt_anew(make_world: MakeWorld) -> None:
     assert leader.services.reconcile.recheck(epoch) == 1
 
 
-def test_holds_that_redis_forgot_come_back_and_end(make_world: MakeWorld) -> None:
+def test_lost_hold_is_restored_and_expires(make_world: MakeWorld) -> None:
     world = make_world()
     world.submit(world.sessions[0])
     world.store.sessions.hold_session(world.sessions[0], None, HoldReason.BACKOFF, until_in=5 * SECOND)
     _lose(world)
-    assert _lap(world) == 1
+    assert _reconcile(world) == 1
     assert _place(world) is Placement.HELD
     world.advance(5.0)
     world.lead(0, "promote")
@@ -123,14 +123,14 @@ def test_a_hold_that_sql_ended_does_not_stay_in_redis(make_world: MakeWorld) -> 
     run = world.submit(world.sessions[0]).run
     world.store.submissions.mark_enqueued([run.id], world.leaders[0].epochs.refresh())
     world.store.sessions.hold_session(world.sessions[0], None, HoldReason.PAUSED, until_in=None)
-    _lap(world)
+    _reconcile(world)
     assert _place(world) is Placement.HELD
     world.store.sessions.unhold_session(world.sessions[0], None, HoldReason.PAUSED)
-    assert _lap(world) == 1
+    assert _reconcile(world) == 1
     assert _place(world) is Placement.READY
 
 
-def test_an_owner_that_redis_forgot_gets_its_lease_back(make_world: MakeWorld) -> None:
+def test_reconcile_restores_lost_lease(make_world: MakeWorld) -> None:
     world = make_world()
     world.submit(world.sessions[0])
     world.workers["w1"].claim()
@@ -149,7 +149,7 @@ def test_an_owner_that_redis_forgot_gets_its_lease_back(make_world: MakeWorld) -
     assert world.broker.get_leases(epoch, [world.sessions[0]])[0].token == token
 
 
-def test_a_delayed_run_that_redis_forgot_is_due_all_the_same(make_world: MakeWorld) -> None:
+def test_reconcile_restores_lost_delayed_run(make_world: MakeWorld) -> None:
     world = make_world()
     run = world.submit(world.sessions[0], delay=4, heard=False).run
     world.lead(0, "reconcile")
@@ -162,7 +162,7 @@ def test_a_delayed_run_that_redis_forgot_is_due_all_the_same(make_world: MakeWor
 
 
 def test_promotion_may_be_repeated_and_interrupted(make_world: MakeWorld) -> None:
-    """HN3: the entry stays listed until SQL has cleared it and the session has its place."""
+    """The due entry stays until SQL clears the deferral and the session is placed."""
     for call in ("promote", "ensure", "undue"):
         world = make_world()
         run = world.submit(world.sessions[0], delay=1).run
@@ -199,7 +199,7 @@ def test_a_cancelled_delayed_run_leaves_no_entry(make_world: MakeWorld) -> None:
     assert _status(world, run.id) is RunStatus.CANCELLED
 
 
-def test_the_relay_takes_what_its_submit_never_told(make_world: MakeWorld) -> None:
+def test_relay_enqueues_run_missed_by_submit(make_world: MakeWorld) -> None:
     world = make_world()
     run = world.submit(world.sessions[0], heard=False).run
     world.lead(0, "relay")
@@ -212,7 +212,7 @@ def test_the_relay_takes_what_its_submit_never_told(make_world: MakeWorld) -> No
     assert _status(world, run.id) is RunStatus.QUEUED
 
 
-def test_the_relay_repeats_what_was_refused(make_world: MakeWorld) -> None:
+def test_relay_retries_after_backpressure(make_world: MakeWorld) -> None:
     world = make_world()
     world.submit(world.sessions[0], heard=False)
     world.advance(2.1)
@@ -228,13 +228,13 @@ def test_the_relay_repeats_what_was_refused(make_world: MakeWorld) -> None:
     assert _place(world) is Placement.READY
 
 
-def test_caps_count_what_runs_and_what_is_about_to(make_world: MakeWorld) -> None:
-    """HN18: a session that is claimed and not yet started keeps its place in the count."""
+def test_caps_count_claimed_sessions(make_world: MakeWorld) -> None:
+    """A claimed session counts towards the cap before its run starts."""
     world = make_world()
     for session in world.sessions:
         world.submit(session)
     world.workers["w1"].claim(want=2)
-    counted = Counted()
+    counted = RecordingTelemetry()
     caps = RecomputeCaps(world.store, world.broker, counted)
     epoch = world.leaders[0].epochs.refresh()
     workspace = world.store.runs.get_run(next(iter(world.accepted)), None).workspace_id
@@ -243,12 +243,12 @@ def test_caps_count_what_runs_and_what_is_about_to(make_world: MakeWorld) -> Non
     assert len(world.broker.list_active_sessions([group_for_workspace(workspace)])[0]) == 2
 
 
-def test_caps_forget_what_runs_nowhere_only_when_it_is_missing_twice(make_world: MakeWorld) -> None:
+def test_stale_cap_entry_is_removed_on_second_pass(make_world: MakeWorld) -> None:
     world = make_world()
     world.submit(world.sessions[0])
     workspace = world.store.runs.get_run(next(iter(world.accepted)), None).workspace_id
     world.redis.client.sadd(f"oah:{{0}}:active:ws:{workspace}", "ses_gone")
-    counted = Counted()
+    counted = RecordingTelemetry()
     caps = RecomputeCaps(world.store, world.broker, counted)
     epoch = world.leaders[0].epochs.refresh()
     assert caps(epoch) == 0
@@ -262,7 +262,7 @@ def test_caps_of_sql_reach_the_broker(make_world: MakeWorld) -> None:
     workspace = world.store.access.list_workspaces()[0]
     world.store.access.update_workspace(workspace.id, {"max_active_runs": 1})
     epoch = world.leaders[0].epochs.refresh()
-    RecomputeCaps(world.store, world.broker, Counted())(epoch)
+    RecomputeCaps(world.store, world.broker, RecordingTelemetry())(epoch)
     for session in world.sessions:
         world.submit(session)
     world.workers["w1"].claim(want=3)
@@ -270,15 +270,14 @@ def test_caps_of_sql_reach_the_broker(make_world: MakeWorld) -> None:
     world.broker.set_workspace_limits(epoch, [WorkspaceLimit(workspace.id, 1, None)])
 
 
-def test_departed_workers_are_forgotten_only_after_their_sessions_were_recovered(make_world: MakeWorld) -> None:
-    """The record that recovery needs is never pruned before it was used."""
+def test_departed_worker_is_pruned_only_after_recovery(make_world: MakeWorld) -> None:
     world = make_world()
     world.submit(world.sessions[0])
     world.workers["w1"].claim()
     world.workers["w1"].start()
     gone = world.workers["w1"].id
     world.redis.client.zadd("oah:{g}:workers", {gone: 1})
-    forget = WorkerCleanup(world.store.owners, world.broker, Counted())
+    forget = WorkerCleanup(world.store.owners, world.broker, RecordingTelemetry())
     assert world.broker.list_expired_workers() == [gone]
     assert forget() == 0
     world.kill("w1", known_dead=True)

@@ -1,4 +1,4 @@
-"""Recovery, step by step: who is judged gone, what becomes of the run, and what a stalled or dying leader changes."""
+"""Test lost-worker detection and recovery policies, including stalled and crashed leaders."""
 
 from datetime import timedelta
 
@@ -26,7 +26,7 @@ def _place(world: World, session: SessionId) -> Placement:
 
 
 def _running(world: World, name: str = "w1") -> Run:
-    """A run that a worker has started; recovery may judge from now on."""
+    """Submit a run and start it on the named worker."""
     accepted = world.submit(world.sessions[0])
     world.workers[name].claim()
     world.workers[name].start()
@@ -38,7 +38,7 @@ def _running(world: World, name: str = "w1") -> Run:
 def test_a_lost_worker_is_noticed_within_a_lease_and_two_seconds(make_world: MakeWorld) -> None:
     world = make_world()
     run = _running(world)
-    world.workers["w1"].entries.clear()  # its process is gone, nothing is renewed or marked
+    world.workers["w1"].entries.clear()  # Simulate a dead worker.
     for _ in range(int(L)):
         world.lead(0)
         assert _run(world, run.id).status is RunStatus.RUNNING
@@ -87,7 +87,7 @@ def test_policies(make_world: MakeWorld, strategy: Strategy, status: RunStatus, 
     assert _run(world, later.id).status is RunStatus.QUEUED
 
 
-def test_the_spent_run_is_quarantined_with_a_reason(make_world: MakeWorld) -> None:
+def test_run_is_quarantined_after_max_recoveries(make_world: MakeWorld) -> None:
     world = make_world(max_attempts=2)
     run = _running(world)
     for _ in range(2):
@@ -102,14 +102,14 @@ def test_the_spent_run_is_quarantined_with_a_reason(make_world: MakeWorld) -> No
     assert after.recovery["reason"] == "max_attempts_exhausted"
 
 
-def test_no_attempts_means_never_queued_again(make_world: MakeWorld) -> None:
+def test_zero_max_attempts_disables_requeue(make_world: MakeWorld) -> None:
     world = make_world(max_attempts=0)
     run = _running(world)
     world.kill("w1", known_dead=True)
     assert _run(world, run.id).status is RunStatus.FAILED
 
 
-def test_a_cancel_that_was_asked_for_wins(make_world: MakeWorld) -> None:
+def test_pending_cancel_overrides_recovery(make_world: MakeWorld) -> None:
     world = make_world()
     run = _running(world)
     cancel(world.store, world.broker, world.store.recovery.current_epoch(), run.id, None, by="test")
@@ -141,8 +141,8 @@ def test_a_run_for_a_parked_session_whose_owner_died_is_not_lost(make_world: Mak
     assert _run(world, waiting.id).status is RunStatus.RUNNING
 
 
-def test_one_witness_keeps_the_session(make_world: MakeWorld) -> None:
-    """Redis away for its renewals, or SQL away for its marks: as long as one is fresh nothing moves (HB5)."""
+def test_confirmation_by_either_store_keeps_lease(make_world: MakeWorld) -> None:
+    """A fresh Redis renewal or SQL mark is enough to prevent recovery."""
     for witness in ("renew", "mark"):
         world = make_world()
         run = _running(world)
@@ -154,8 +154,8 @@ def test_one_witness_keeps_the_session(make_world: MakeWorld) -> None:
         assert world.workers["w1"].living() == [run.session_id], witness
 
 
-def test_an_expired_lease_with_a_fresh_mark_comes_back_only_until_the_mark_is_stale(make_world: MakeWorld) -> None:
-    """HN9: killed between a mark and the next renewal; never a whole lease more."""
+def test_restored_lease_expires_with_sql_mark(make_world: MakeWorld) -> None:
+    """A worker killed between a mark and a renewal must not gain a full lease period."""
     world = make_world()
     run = _running(world)
     world.advance(L - 1.5)
@@ -173,7 +173,7 @@ def test_an_expired_lease_with_a_fresh_mark_comes_back_only_until_the_mark_is_st
 
 
 def _renewing_only(world: World, run: Run) -> None:
-    """SQL was away for the worker's marks for more than a lease; its renewals have just become rare."""
+    """Renew only in Redis for over a lease period, then let the lease nearly expire."""
     for _ in range(8):
         world.advance(0.9)
         world.workers["w1"].renew()
@@ -181,8 +181,8 @@ def _renewing_only(world: World, run: Run) -> None:
     assert world.workers["w1"].living() == [run.session_id]
 
 
-def test_a_mark_between_the_look_and_the_decision_saves_the_owner(make_world: MakeWorld) -> None:
-    """HN6: the leader read a stale mark, stalls, and then reads a lease that has just passed."""
+def test_concurrent_mark_prevents_recovery(make_world: MakeWorld) -> None:
+    """The leader reads a stale mark, stalls, then reads a lease that has just expired."""
     world = make_world()
     run = _running(world)
     _renewing_only(world, run)
@@ -200,8 +200,8 @@ def test_a_mark_between_the_look_and_the_decision_saves_the_owner(make_world: Ma
     world.check()
 
 
-def test_a_late_renewal_does_not_revive_a_lease_that_was_judged(make_world: MakeWorld) -> None:
-    """HN6: between the leases and the decision; a renewal of an expired lease confirms nothing."""
+def test_late_renewal_does_not_revive_expired_lease(make_world: MakeWorld) -> None:
+    """The renewal arrives after the leader reads the lease but before it applies recovery."""
     world = make_world()
     run = _running(world)
     world.advance(L - 1.1)
@@ -221,8 +221,8 @@ def _claimed(world: World, run: Run) -> ClaimedSession:
     return ClaimedSession(run.session_id, row.token, parked=False, ready_class=ReadyClass.INTERACTIVE)
 
 
-def test_the_judge_sees_two_trees_when_the_deadman_is_off(make_world: MakeWorld) -> None:
-    """The deliberate violation: without the host's deadline the same steps break I5."""
+def test_checker_detects_overlap_without_deadman(make_world: MakeWorld) -> None:
+    """Negative control: without the deadman, one session has two live process trees."""
     world = make_world()
     run = _running(world)
     world.workers["w1"].deadman = lambda: None  # type: ignore[method-assign]
@@ -235,7 +235,7 @@ def test_the_judge_sees_two_trees_when_the_deadman_is_off(make_world: MakeWorld)
         world.check()
 
 
-def test_two_recoverers_one_decision(make_world: MakeWorld) -> None:
+def test_concurrent_leaders_recover_run_once(make_world: MakeWorld) -> None:
     world = make_world()
     run = _running(world)
     world.workers["w1"].entries.clear()
@@ -247,7 +247,7 @@ def test_two_recoverers_one_decision(make_world: MakeWorld) -> None:
 
 
 @pytest.mark.parametrize("call", ["recover", "queued_sessions_of"])
-def test_recovered_in_sql_and_redis_not_told_is_finished_by_the_next_pass(make_world: MakeWorld, call: str) -> None:
+def test_next_sweep_finishes_partial_recovery(make_world: MakeWorld, call: str) -> None:
     world = make_world()
     run = _running(world)
     world.workers["w1"].entries.clear()
@@ -261,7 +261,7 @@ def test_recovered_in_sql_and_redis_not_told_is_finished_by_the_next_pass(make_w
     assert _place(world, run.session_id) is Placement.READY
 
 
-def test_without_an_answer_of_both_stores_nothing_is_decided(make_world: MakeWorld) -> None:
+def test_recovery_requires_both_stores(make_world: MakeWorld) -> None:
     world = make_world()
     run = _running(world)
     world.workers["w1"].entries.clear()
@@ -272,7 +272,7 @@ def test_without_an_answer_of_both_stores_nothing_is_decided(make_world: MakeWor
         assert _run(world, run.id).status is RunStatus.RUNNING, call
 
 
-def test_a_claim_that_never_started_goes_back_at_the_old_score_and_counts_nothing(make_world: MakeWorld) -> None:
+def test_unstarted_claim_keeps_position_and_attempt_count(make_world: MakeWorld) -> None:
     world = make_world()
     run = world.submit(world.sessions[0]).run
     other = world.submit(world.sessions[1]).run
@@ -287,7 +287,7 @@ def test_a_claim_that_never_started_goes_back_at_the_old_score_and_counts_nothin
     assert _run(world, other.id).status is RunStatus.QUEUED
 
 
-def test_a_lost_free_ends_with_the_lease(make_world: MakeWorld) -> None:
+def test_session_is_ready_after_lost_free_and_lease_expiry(make_world: MakeWorld) -> None:
     world = make_world()
     run = _running(world)
     waiting = world.submit(run.session_id).run
@@ -300,19 +300,19 @@ def test_a_lost_free_ends_with_the_lease(make_world: MakeWorld) -> None:
 
 
 def test_a_stepped_clock_holds_recovery_for_one_lease(make_world: MakeWorld) -> None:
-    """HB4: the Redis host jumps a minute ahead and every lease passes at once."""
+    """The Redis clock jumps forward a minute, expiring all leases."""
     world = make_world()
     run = _running(world)
     world.lead(0)
     world.redis.age(60_000)
-    world.sql.age(60_000)  # as if the marks were stale too: only the hold protects
+    world.sql.age(60_000)  # Age the marks too, to test the hold alone.
     world.leaders[0].services.clocks.begin()
     world.lead(0, "sweep", "audit")
     assert _run(world, run.id).status is RunStatus.RUNNING
     assert world.leaders[0].services.clocks.on_hold()
 
 
-def test_a_step_is_seen_by_the_leader_itself(make_world: MakeWorld) -> None:
+def test_leader_detects_clock_jump(make_world: MakeWorld) -> None:
     world = make_world()
     leader = world.leaders[0]
     assert not leader.services.clocks.check()
@@ -324,8 +324,8 @@ def test_a_step_is_seen_by_the_leader_itself(make_world: MakeWorld) -> None:
     assert not leader.services.clocks.check()
 
 
-def test_an_absence_of_redis_is_not_one_of_the_database(make_world: MakeWorld) -> None:
-    """Redis was away for long: who has lost both witnesses meanwhile is recovered as soon as the shard allows it."""
+def test_redis_outage_does_not_trigger_clock_hold(make_world: MakeWorld) -> None:
+    """Owners unconfirmed by both stores can be recovered as soon as the shard allows."""
     world = make_world()
     leader = world.leaders[0]
     leader.rota()
@@ -340,8 +340,8 @@ def test_an_absence_of_redis_is_not_one_of_the_database(make_world: MakeWorld) -
     assert not leader.services.clocks.on_hold()
 
 
-def test_one_bad_member_stops_nobody(make_world: MakeWorld) -> None:
-    """A row that changed under the leader is refused; the others are recovered in the same pass."""
+def test_conflicting_row_does_not_block_recovery_batch(make_world: MakeWorld) -> None:
+    """A concurrently changed row is skipped, and the others are recovered in the same pass."""
     world = make_world()
     runs = [world.submit(session).run for session in world.sessions]
     world.workers["w1"].claim(want=3)

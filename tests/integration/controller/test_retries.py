@@ -1,4 +1,4 @@
-"""Backoffs with workers, leaders and losses: order, warm agents, and that nothing waits longer than it should."""
+"""Test retry backoff with run ordering, warm agents and worker or Redis loss."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from tests.model.world import LEASE, SECOND, World
 from tests.support.worlds import MakeWorld
 
 BACKOFF = timedelta(hours=1)
-"""Longer than any test: it ends when a test says so, however busy the machine is."""
+"""Longer than any test, so that backoff ends only when a test advances time."""
 STRICT, SKIP = OrderMode.STRICT, OrderMode.SKIP_FAILED
 
 
 def submitted(world: World, session: SessionId, *, order: OrderMode = STRICT) -> list[RunId]:
-    """A, B, C; A in the order given."""
+    """Submit runs A, B and C, with the given order mode for A."""
     first = world.submit(session, order=order)
     return [first.run.id, *(world.submit(session).run.id for _ in range(2))]
 
 
 def fail(world: World, session: SessionId, *, park: bool = False, free_lost: bool = False) -> None:
-    """The first run of the session fails at w1."""
+    """Fail the session's first run on w1."""
     worker = world.workers["w1"]
     worker.claim()
     worker.start()
@@ -35,7 +35,7 @@ def fail(world: World, session: SessionId, *, park: bool = False, free_lost: boo
 
 
 def period(world: World, seconds: float = 1.0) -> None:
-    """Everybody confirms, time passes, the leader looks."""
+    """Confirm all leases, advance time and run a leader pass."""
     for worker in world.workers.values():
         worker.renew()
         worker.mark()
@@ -45,13 +45,13 @@ def period(world: World, seconds: float = 1.0) -> None:
 
 
 def pass_backoff(world: World) -> None:
-    """The pause is over."""
+    """Advance past the backoff."""
     world.pass_waits(BACKOFF / SECOND + 0.1)
     period(world, 0.1)
 
 
 def work(world: World, session: SessionId, name: str = "w1") -> list[tuple[RunId, int]]:
-    """What one worker can run of the session now, in order."""
+    """Execute the session's eligible runs and return (run ID, attempt) pairs in order."""
     worker, done = world.workers[name], []
     while True:
         worker.claim()
@@ -64,7 +64,7 @@ def work(world: World, session: SessionId, name: str = "w1") -> list[tuple[RunId
         world.check()
 
 
-def test_b22_strict_runs_a_then_a_again_then_b_and_c(make_world: MakeWorld) -> None:
+def test_strict_order_retries_before_later_runs(make_world: MakeWorld) -> None:
     world = make_world()
     session = world.sessions[0]
     a, b, c = submitted(world, session)
@@ -76,7 +76,7 @@ def test_b22_strict_runs_a_then_a_again_then_b_and_c(make_world: MakeWorld) -> N
     assert work(world, session) == [(a, 2), (b, 1), (c, 1)]
 
 
-def test_b22_skip_failed_runs_b_and_c_and_then_a_again(make_world: MakeWorld) -> None:
+def test_skip_failed_retries_after_later_runs(make_world: MakeWorld) -> None:
     world = make_world()
     session = world.sessions[0]
     a, b, c = submitted(world, session, order=SKIP)
@@ -86,7 +86,7 @@ def test_b22_skip_failed_runs_b_and_c_and_then_a_again(make_world: MakeWorld) ->
     assert work(world, session) == [(a, 2)]
 
 
-def test_b22_skip_failed_gets_its_new_place_when_it_is_due(make_world: MakeWorld) -> None:
+def test_skip_failed_assigns_position_when_due(make_world: MakeWorld) -> None:
     world = make_world()
     session = world.sessions[0]
     a, b, c = submitted(world, session, order=SKIP)
@@ -96,7 +96,7 @@ def test_b22_skip_failed_gets_its_new_place_when_it_is_due(make_world: MakeWorld
     assert [run for run, _ in work(world, session)] == [b, c, a, d]
 
 
-def test_a_warm_agent_waits_with_its_session(make_world: MakeWorld) -> None:
+def test_warm_agent_is_kept_during_backoff(make_world: MakeWorld) -> None:
     world = make_world()
     session = world.sessions[0]
     a, b, _ = submitted(world, session)
@@ -116,8 +116,8 @@ def test_a_warm_agent_waits_with_its_session(make_world: MakeWorld) -> None:
     assert work(world, session)[0][0] == b
 
 
-def test_a_called_session_that_is_held_after_all_stays_parked(make_world: MakeWorld) -> None:
-    """What was heard during the attempt, or a hint that came too early, ends in SQL's "held"."""
+def test_held_session_stays_parked_after_early_wake(make_world: MakeWorld) -> None:
+    """The SQL hold overrides an enqueue during the attempt or a premature notification."""
     world = make_world()
     session = world.sessions[0]
     a, _, _ = submitted(world, session)
@@ -135,7 +135,7 @@ def test_a_called_session_that_is_held_after_all_stays_parked(make_world: MakeWo
     assert work(world, session)[0] == (a, 2)
 
 
-def test_everything_in_redis_is_lost_during_a_backoff(make_world: MakeWorld) -> None:
+def test_backoff_survives_redis_flush(make_world: MakeWorld) -> None:
     for order, park in ((STRICT, False), (STRICT, True), (SKIP, False), (SKIP, True)):
         world = make_world()
         session = world.sessions[0]
@@ -151,7 +151,7 @@ def test_everything_in_redis_is_lost_during_a_backoff(make_world: MakeWorld) -> 
         assert work(world, session) == ([(a, 2), (b, 1), (c, 1)] if order is STRICT else [(a, 2)])
 
 
-def test_a_lost_entry_of_a_hold_comes_back_with_the_next_lap(make_world: MakeWorld) -> None:
+def test_reconcile_restores_lost_hold_entry(make_world: MakeWorld) -> None:
     for park in (False, True):
         world = make_world()
         session = world.sessions[0]
@@ -195,7 +195,7 @@ def test_a_worker_dies_with_its_warm_agent_during_the_backoff(make_world: MakeWo
     assert (recoveries, failures) == (0, 1), "an owner that is lost between two attempts costs the run nothing"
 
 
-def test_cancelling_the_waiting_run_lets_the_others_go_on_at_once(make_world: MakeWorld) -> None:
+def test_cancelling_retry_unblocks_later_runs(make_world: MakeWorld) -> None:
     for park in (False, True):
         world = make_world()
         session = world.sessions[0]
@@ -206,7 +206,7 @@ def test_cancelling_the_waiting_run_lets_the_others_go_on_at_once(make_world: Ma
         assert work(world, session) == [(b, 1), (c, 1)]
 
 
-def test_cancelling_the_only_run_leaves_a_session_that_hears(make_world: MakeWorld) -> None:
+def test_session_accepts_runs_after_only_retry_is_cancelled(make_world: MakeWorld) -> None:
     for park in (False, True):
         world = make_world()
         session = world.sessions[0]
@@ -241,7 +241,7 @@ def test_a_cancel_between_the_settle_and_the_free_is_seen(make_world: MakeWorld)
         assert work(world, session) == [(b, 1), (c, 1)]
 
 
-def test_cancelling_a_deferred_retry_takes_it_out(make_world: MakeWorld) -> None:
+def test_cancelling_deferred_retry_removes_due_entry(make_world: MakeWorld) -> None:
     world = make_world()
     session = world.sessions[0]
     a, b, c = submitted(world, session, order=SKIP)
@@ -264,7 +264,7 @@ def test_closing_with_cancel_during_a_backoff_closes(make_world: MakeWorld) -> N
     world.check()
 
 
-def test_a_requeue_by_hand_ends_the_wait(make_world: MakeWorld) -> None:
+def test_manual_requeue_ends_backoff(make_world: MakeWorld) -> None:
     for park in (False, True):
         world = make_world()
         session = world.sessions[0]
@@ -277,7 +277,7 @@ def test_a_requeue_by_hand_ends_the_wait(make_world: MakeWorld) -> None:
         assert work(world, session) == [(a, 2), (b, 1), (c, 1), (old, 1)]
 
 
-def test_attempts_are_spent(make_world: MakeWorld) -> None:
+def test_run_fails_after_max_attempts(make_world: MakeWorld) -> None:
     world = make_world()
     session = world.sessions[0]
     a, b, _ = submitted(world, session)

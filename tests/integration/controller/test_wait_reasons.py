@@ -1,4 +1,4 @@
-"""What has not moved for too long, as the services, the API's document and the leader's figures tell it."""
+"""Test diagnosis of stalled work in services, API documents and metrics."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.worlds import MakeWorld
 SERVED = Lane("default", "shell")
 
 
-def _told(world: World, **more: Any) -> dict[str, Any]:
+def _diagnosis(world: World, **more: Any) -> dict[str, Any]:
     return serialize_diagnosis(
         diagnose(world.store.wait_reasons, world.store.recovery, world.broker, None, lease=LEASE, **more)
     )
@@ -34,38 +34,38 @@ def world(make_world: MakeWorld) -> World:
     return made
 
 
-def test_a_quiet_deployment_has_nothing_to_tell(world: World) -> None:
-    document = _told(world)
+def test_idle_deployment_has_no_findings(world: World) -> None:
+    document = _diagnosis(world)
     lists = ("silent", "unheeded", "unkillable", "undelivered", "waiting", "unplaced", "unserved_lanes", "truncated")
     assert {name: document[name] for name in lists} == {name: [] for name in lists}
     assert (document["leader"], document["broker_away"], document["waiting_reasons"]) == (True, False, {})
 
 
-def test_runs_that_wait_for_long_say_why(world: World) -> None:
+def test_long_waiting_runs_have_reasons(world: World) -> None:
     lone, behind = (world.submit(world.sessions[0]).run for _ in range(2))
     paused = world.submit(world.sessions[1]).run
     world.store.sessions.hold_session(world.sessions[1], None, HoldReason.PAUSED, until_in=None)
     world.advance(100)
-    document = _told(world)
+    document = _diagnosis(world)
     codes = {each["run_id"]: each["wait_reason"]["code"] for each in document["waiting"]}
     assert codes == {lone.id: "no_worker", behind.id: "behind_run", paused.id: "session_held"}
     assert document["waiting_reasons"] == {"no_worker": 1, "behind_run": 1, "session_held": 1}
     assert document["oldest_waiting_seconds"] >= 99
     assert document["unserved_lanes"] == [{"lane": str(SERVED), "sessions": 2, "withdrawn": {}}]
     assert document["unplaced"] == []
-    assert _told(world, waiting_for=timedelta(hours=1))["waiting"] == []
-    assert _told(world, limit=1)["truncated"] == ["waiting"]
+    assert _diagnosis(world, waiting_for=timedelta(hours=1))["waiting"] == []
+    assert _diagnosis(world, limit=1)["truncated"] == ["waiting"]
 
 
-def test_sessions_that_the_broker_forgot(world: World) -> None:
+def test_sessions_missing_from_broker_are_reported(world: World) -> None:
     run = world.submit(world.sessions[0], heard=False).run
     world.advance(100)
-    assert _told(world)["unplaced"] == [run.session_id]
+    assert _diagnosis(world)["unplaced"] == [run.session_id]
     world.lead(0, "relay")
-    assert _told(world)["unplaced"] == []
+    assert _diagnosis(world)["unplaced"] == []
 
 
-def test_a_dead_owner_and_an_unheeded_cancel(world: World) -> None:
+def test_dead_owner_and_ignored_cancel_are_reported(world: World) -> None:
     run = world.submit(world.sessions[0]).run
     world.workers["w1"].claim()
     world.workers["w1"].start()
@@ -74,11 +74,11 @@ def test_a_dead_owner_and_an_unheeded_cancel(world: World) -> None:
     world.workers["w1"].entries.clear()
     world.sql.execute(_long_ago(world))
     world.advance(LEASE / SECOND + 1)
-    document = _told(world)
+    document = _diagnosis(world)
     for name in ("silent", "unheeded"):
         assert [(each["run_id"], each["worker_id"]) for each in document[name]] == [(run.id, worker_id)], name
     world.lead(0, "sweep")
-    document = _told(world)
+    document = _diagnosis(world)
     assert (document["silent"], document["unheeded"]) == ([], [])
     assert world.store.runs.get_run(run.id, None).status is RunStatus.CANCELLED
 
@@ -89,7 +89,7 @@ def _long_ago(world: World) -> str:
     return f"UPDATE runs SET cancel_requested_at = cancel_requested_at - {hour}"
 
 
-def test_without_the_broker_sql_alone_is_asked(world: World) -> None:
+def test_diagnosis_uses_sql_during_broker_outage(world: World) -> None:
     run = world.submit(world.sessions[0]).run
     world.advance(100)
     leader = world.leaders[0]
@@ -103,7 +103,7 @@ def test_without_the_broker_sql_alone_is_asked(world: World) -> None:
     assert reasons[run.id].code == "broker_away"
 
 
-def test_while_the_queues_are_rebuilt(world: World) -> None:
+def test_wait_reason_is_rebuilding_after_flush(world: World) -> None:
     run = world.submit(world.sessions[0]).run
     world.flush()
     assert (
@@ -140,7 +140,7 @@ def test_a_workspace_at_its_cap(world: World) -> None:
     assert [(cap.active, cap.most) for cap in facts.caps] == [(1, 1)]
 
 
-def test_the_leader_shows_it_as_figures(world: World) -> None:
+def test_leader_exports_diagnosis_metrics(world: World) -> None:
     telemetry = PrometheusTelemetry(process="test", version="0")
     measure = QueueGauges(world.store, world.broker, telemetry, LEASE, world.clock)
     for session in world.sessions:

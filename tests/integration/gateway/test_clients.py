@@ -1,4 +1,4 @@
-"""Clients of the NATS protocol that others wrote, against a gateway: nats-py, and nats.js where there is a node."""
+"""Test the gateway with nats-py, and with nats.js when Node is available."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -31,7 +31,7 @@ def _check(seen: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("client", ["nats-py", pytest.param("nats.js", marks=pytest.mark.system)])
-def test_a_client_that_others_wrote(gateway: Gateway, client: str) -> None:
+def test_third_party_client_works(gateway: Gateway, client: str) -> None:
     _check(nats_clients.run(client, gateway.url))
 
 
@@ -66,7 +66,7 @@ def test_a_large_box_is_read_whole_and_in_order(gateway: Gateway) -> None:
     run(work())
 
 
-def test_drain_handles_what_had_come(gateway: Gateway) -> None:
+def test_drain_processes_received_messages(gateway: Gateway) -> None:
     box = gateway.box()
 
     async def work() -> None:
@@ -89,7 +89,7 @@ def test_drain_handles_what_had_come(gateway: Gateway) -> None:
     run(work())
 
 
-def test_a_client_comes_back_to_another_gateway_and_reads_all_again(make_gateway: MakeGateway) -> None:
+def test_client_fails_over_and_replays_mailbox(make_gateway: MakeGateway) -> None:
     first, second = make_gateway(), make_gateway()
     box = first.box()
 
@@ -126,7 +126,7 @@ def test_a_client_comes_back_to_another_gateway_and_reads_all_again(make_gateway
     run(work())
 
 
-def test_a_group_of_three_shares_and_what_one_held_comes_back(gateway: Gateway) -> None:
+def test_group_redelivers_messages_of_lost_member(gateway: Gateway) -> None:
     box = gateway.box()
 
     async def work() -> None:

@@ -1,4 +1,4 @@
-"""Noise on the wire of a living gateway: it goes on, others notice nothing, and its memory is bounded."""
+"""Test that random input leaves the gateway available and its memory bounded."""
 
 import random
 import socket
@@ -8,7 +8,7 @@ import psutil
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.support.gateway import Gateway, Line, subject
+from tests.support.gateway import Gateway, RawNatsClient, subject
 from tests.support.waiting import eventually
 
 VERBS = [b"PUB", b"HPUB", b"SUB", b"UNSUB", b"PING", b"PONG", b"CONNECT", b"INFO", b"+OK", b"-ERR", b"MSG"]
@@ -50,23 +50,23 @@ def _command() -> st.SearchStrategy[bytes]:
 
 @settings(max_examples=80, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(_command(), max_size=12), st.booleans(), st.booleans())
-def test_whatever_a_client_says_others_are_served(
+def test_random_input_does_not_affect_other_clients(
     gateway: Gateway, commands: list[bytes], polite: bool, abrupt: bool
 ) -> None:
-    noisy = Line(gateway.address)
+    noisy = RawNatsClient(gateway.address)
     noisy.socket.settimeout(0.5)
     try:
         noisy.say(*([b"CONNECT {}\r\nPING\r\n"] if polite else []), b"".join(commands))
         noisy.reset() if abrupt else noisy.close()
     except OSError:
         noisy.close()
-    line = Line(gateway.address)
+    line = RawNatsClient(gateway.address)
     line.connect()
     line.close()
 
 
 def _serves(gateway: Gateway) -> None:
-    line = Line(gateway.address)
+    line = RawNatsClient(gateway.address)
     try:
         line.connect(headers=True)
         box = gateway.box()
@@ -77,7 +77,7 @@ def _serves(gateway: Gateway) -> None:
         line.close()
 
 
-def test_many_noisy_clients_at_once_cost_no_memory(gateway: Gateway) -> None:
+def test_concurrent_random_input_uses_bounded_memory(gateway: Gateway) -> None:
     process, chance = psutil.Process(), random.Random(7)
     steady, box = gateway.line(headers=True), gateway.box()
     steady.say(b"SUB %b 1\r\n" % subject(box).encode())
@@ -108,7 +108,7 @@ def test_many_noisy_clients_at_once_cost_no_memory(gateway: Gateway) -> None:
     _serves(gateway)
 
 
-def test_half_a_payload_of_many_clients_is_bounded(gateway: Gateway) -> None:
+def test_partial_payloads_do_not_block_gateway(gateway: Gateway) -> None:
     lines = [gateway.line() for _ in range(20)]
     for line in lines:
         line.say(b"PUB half.of 1048576\r\n" + b"x" * 1_000)
@@ -118,8 +118,8 @@ def test_half_a_payload_of_many_clients_is_bounded(gateway: Gateway) -> None:
     _serves(gateway)
 
 
-def test_a_client_that_asks_and_never_reads_is_held_back(gateway: Gateway) -> None:
-    """It is listened to no further while its answers wait: it costs its buffers, and nobody else anything."""
+def test_non_reading_client_gets_backpressure(gateway: Gateway) -> None:
+    """The gateway stops reading from a client while its replies are backed up."""
     greedy = gateway.dial(receive_buffer=4_096)
     greedy.info()
     greedy.say(b"CONNECT {}\r\nSUB _INBOX.g 1\r\n")

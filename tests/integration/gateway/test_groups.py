@@ -1,16 +1,16 @@
-"""Queue groups over NATS: each message to one member, and back to the group when that member goes."""
+"""Test NATS queue group delivery and redelivery after a member disconnects."""
 
 from datetime import timedelta
 
 from oah.services.messaging.mailboxes import MailRules
-from tests.support.gateway import Gateway, Line, MakeGateway, Message, subject
+from tests.support.gateway import Gateway, MakeGateway, Message, RawNatsClient, subject
 from tests.support.waiting import eventually
 
 LIST = "$mq9.AI.MAILBOX.LIST."
 DELETE = "$mq9.AI.MAILBOX.DELETE."
 
 
-def join(line: Line, box: str, group: str = "workers", sid: int = 1, suffix: str = ".*") -> None:
+def join(line: RawNatsClient, box: str, group: str = "workers", sid: int = 1, suffix: str = ".*") -> None:
     line.say(b"SUB %b %b %d\r\n" % (subject(box, suffix).encode(), group.encode(), sid))
 
 
@@ -21,14 +21,14 @@ def fill(gateway: Gateway, box: str, count: int, suffix: str = "") -> None:
     line.settle()
 
 
-def member(gateway: Gateway, box: str, **options: str) -> Line:
+def member(gateway: Gateway, box: str, **options: str) -> RawNatsClient:
     line = gateway.line(headers=True)
     join(line, box, **options)
     return line
 
 
-def collect(lines: list[Line], count: int) -> list[list[Message]]:
-    """Until all members together have so many."""
+def collect(lines: list[RawNatsClient], count: int) -> list[list[Message]]:
+    """Read until the members have received `count` messages in total."""
     got: list[list[Message]] = [[] for _ in lines]
 
     def enough() -> bool:
@@ -40,7 +40,7 @@ def collect(lines: list[Line], count: int) -> list[list[Message]]:
     return got
 
 
-def waiting(line: Line) -> list[Message]:
+def waiting(line: RawNatsClient) -> list[Message]:
     line.say(b"PING\r\n")
     got = []
     while (words := line.line().split(b" "))[0] != b"PONG":
@@ -49,7 +49,7 @@ def waiting(line: Line) -> list[Message]:
     return got
 
 
-def _rest(line: Line, words: list[bytes]) -> Message:
+def _rest(line: RawNatsClient, words: list[bytes]) -> Message:
     assert words[0] == b"HMSG", words
     head, total = int(words[-2]), int(words[-1])
     body = line.bytes(total)
@@ -57,7 +57,7 @@ def _rest(line: Line, words: list[bytes]) -> Message:
     return Message(words[1].decode(), words[2].decode(), None, body[:head], body[head:])
 
 
-def test_stored_and_coming_messages_are_shared_and_each_comes_once(gateways: MakeGateway) -> None:
+def test_group_receives_each_message_once(gateways: MakeGateway) -> None:
     gateway = gateways()
     box = gateway.box()
     members = [member(gateway, box) for _ in range(3)]
@@ -70,7 +70,7 @@ def test_stored_and_coming_messages_are_shared_and_each_comes_once(gateways: Mak
     assert all(len(own) >= 5 for own in got), [len(own) for own in got]
 
 
-def test_what_is_stored_before_the_first_member_is_shared_too(gateways: MakeGateway) -> None:
+def test_first_member_receives_backlog(gateways: MakeGateway) -> None:
     gateway = gateways()
     box = gateway.box()
     fill(gateway, box, 7)
@@ -80,7 +80,7 @@ def test_what_is_stored_before_the_first_member_is_shared_too(gateways: MakeGate
     assert [each.number for each in got] == [8, 9, 1, 2, 3, 4, 5, 6, 7]
 
 
-def test_what_a_member_held_goes_to_another_when_it_is_gone_but_not_what_it_deleted(gateways: MakeGateway) -> None:
+def test_undeleted_messages_are_redelivered_on_disconnect(gateways: MakeGateway) -> None:
     gateway = gateways()
     box = gateway.box()
     fill(gateway, box, 10)
@@ -103,7 +103,7 @@ def test_what_a_member_held_goes_to_another_when_it_is_gone_but_not_what_it_dele
     third.settle()
 
 
-def test_the_last_member_leaves_and_the_group_comes_back(gateways: MakeGateway) -> None:
+def test_group_persists_after_last_member_leaves(gateways: MakeGateway) -> None:
     gateway = gateways()
     box = gateway.box()
     fill(gateway, box, 3)
@@ -126,7 +126,7 @@ def test_groups_are_independent_and_a_plain_reader_gets_all(gateways: MakeGatewa
     assert len(plain.messages(5)) == 5
 
 
-def test_a_lease_of_a_member_that_answers_is_extended(gateways: MakeGateway) -> None:
+def test_responsive_member_keeps_lease(gateways: MakeGateway) -> None:
     gateway = gateways(lease=timedelta(seconds=3))
     box = gateway.box()
     fill(gateway, box, 1)
@@ -134,14 +134,14 @@ def test_a_lease_of_a_member_that_answers_is_extended(gateways: MakeGateway) -> 
     join(holder, box)
     assert holder.message().number == 1
     other = member(gateway, box)
-    for _ in range(4):  # each answer to a PING keeps what it has; they come every third of a lease
+    for _ in range(4):  # Each PONG extends the lease. PINGs arrive every third of a lease period.
         assert holder.line() == b"PING"
         holder.say(b"PONG\r\n")
-    assert _odd(other) == []
+    assert _non_ping_lines(other) == []
 
 
-def _odd(line: Line) -> list[bytes]:
-    """What is no PING."""
+def _non_ping_lines(line: RawNatsClient) -> list[bytes]:
+    """Return pending lines other than PING."""
     line.say(b"PING\r\n")
     found = []
     while (answer := line.line()) != b"PONG":
@@ -151,14 +151,14 @@ def _odd(line: Line) -> list[bytes]:
     return found
 
 
-def test_a_member_that_is_half_gone_keeps_nothing(gateways: MakeGateway) -> None:
+def test_unresponsive_member_loses_leases(gateways: MakeGateway) -> None:
     gateway = gateways(lease=timedelta(seconds=1))
     box = gateway.box()
     fill(gateway, box, 2)
     dead = gateway.line(headers=True)
     join(dead, box)
     assert [each.number for each in dead.messages(2)] == [1, 2]
-    living = gateway.line(headers=True)  # the dead one answers no PING from here on
+    living = gateway.line(headers=True)  # The first member now ignores PINGs.
     join(living, box)
     got = living.messages(2)
     assert all(int(each.headers["mq9-attempt"]) > 1 for each in got)
@@ -178,7 +178,7 @@ def test_a_message_that_nobody_settles_becomes_a_dead_letter(gateways: MakeGatew
     assert [each.number for each in got] == [2]
 
 
-def test_a_member_that_drains_still_deletes_what_it_has(gateways: MakeGateway) -> None:
+def test_unsubscribed_member_can_delete_leased_messages(gateways: MakeGateway) -> None:
     gateway = gateways()
     box = gateway.box()
     fill(gateway, box, 3)
@@ -195,7 +195,7 @@ def test_a_member_that_drains_still_deletes_what_it_has(gateways: MakeGateway) -
     assert [each.number for each in collect([other], 1)[0]] == [4]
 
 
-def test_a_member_with_an_end_is_never_given_more(gateways: MakeGateway) -> None:
+def test_auto_unsubscribe_limits_member_deliveries(gateways: MakeGateway) -> None:
     gateway = gateways()
     box = gateway.box()
     fill(gateway, box, 10)

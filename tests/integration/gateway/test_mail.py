@@ -1,4 +1,4 @@
-"""Mailboxes over NATS: order, the seam between what is stored and what comes, time, and the later verbs."""
+"""Test NATS mailbox ordering, backlog replay, expiry and the newer mq9 verbs."""
 
 import base64
 import json
@@ -11,7 +11,7 @@ import pytest
 from oah.core.model.message import Priority
 from oah.ports.store.mailboxes import OutgoingMessage
 from oah.services.messaging.mailboxes import MailRules
-from tests.support.gateway import Gateway, Line, MakeGateway, subject
+from tests.support.gateway import Gateway, MakeGateway, RawNatsClient, subject
 from tests.support.waiting import eventually
 
 LIST = "$mq9.AI.MAILBOX.LIST."
@@ -19,15 +19,15 @@ DELETE = "$mq9.AI.MAILBOX.DELETE."
 CREATE = "$mq9.AI.MAILBOX.CREATE"
 
 
-def read(line: Line, name: str, sid: int = 1, queue: str = "") -> None:
+def read(line: RawNatsClient, name: str, sid: int = 1, queue: str = "") -> None:
     line.say(b"SUB %b %b %d\r\n" % (name.encode(), queue.encode(), sid))
 
 
-def numbers(gateway: Gateway, line: Line, box: str) -> list[int]:
+def numbers(gateway: Gateway, line: RawNatsClient, box: str) -> list[int]:
     return [int(each["msg_id"]) for each in line.ask(LIST + box)["messages"]]
 
 
-def test_create_private_and_public_and_again(gateways: MakeGateway) -> None:
+def test_create_private_public_and_existing_mailboxes(gateways: MakeGateway) -> None:
     line = gateways().line()
     first, second = line.ask(CREATE, {"ttl": 60}), line.ask(CREATE, b"")
     assert first["mail_id"] != second["mail_id"]
@@ -41,7 +41,7 @@ def test_create_private_and_public_and_again(gateways: MakeGateway) -> None:
     assert line.ask(CREATE, b"[]")["error"]
 
 
-def test_all_that_is_there_by_priority_then_what_comes(gateways: MakeGateway) -> None:
+def test_backlog_arrives_by_priority_before_live_messages(gateways: MakeGateway) -> None:
     gateway = gateways()
     line, sender, box = gateway.line(headers=True), gateway.line(), gateway.box()
     for suffix in ("", ".urgent", ".critical", "", ".urgent", ".normal"):
@@ -68,7 +68,7 @@ def test_all_that_is_there_by_priority_then_what_comes(gateways: MakeGateway) ->
     line.settle()
 
 
-def test_no_gap_and_no_doubling_where_the_stored_ends_and_the_live_begins(gateways: MakeGateway) -> None:
+def test_backlog_to_live_transition_has_no_gaps_or_duplicates(gateways: MakeGateway) -> None:
     gateway = gateways()
     box, sender, readers = gateway.box(), gateway.line(), [gateway.line(headers=True) for _ in range(3)]
     words = [b"", b".urgent", b".critical"]
@@ -101,7 +101,7 @@ def test_a_critical_message_overtakes_what_has_not_been_sent(make_gateway: MakeG
     assert [each.number for each in got if each.payload != b"now"] == list(range(2, 401))
 
 
-def test_lists_are_metadata_in_pages_and_disturb_nobody(gateways: MakeGateway) -> None:
+def test_list_returns_paginated_metadata(gateways: MakeGateway) -> None:
     gateway = gateways()
     line, box = gateway.line(), gateway.box()
     gateway.post.send([OutgoingMessage(workspace_id=gateway.rules.workspace, address=box, payload=b"x")] * 2_500)
@@ -150,7 +150,7 @@ def test_receipts_and_refusals(gateways: MakeGateway) -> None:
     line.settle()
 
 
-def test_headers_of_the_sender_arrive_and_steer(gateways: MakeGateway) -> None:
+def test_sender_headers_are_forwarded_and_applied(gateways: MakeGateway) -> None:
     gateway = gateways()
     line, box = gateway.line(headers=True), gateway.box()
     line.publish(subject(box), b"1", X_Own="kept", mq9_msg_id="99", mq9_priority="critical", Nats_Msg_Id="once")
@@ -172,7 +172,7 @@ def test_headers_of_the_sender_arrive_and_steer(gateways: MakeGateway) -> None:
     eventually(lambda: len(line.ask(LIST + box)["messages"]) == 2)
 
 
-def test_at_the_end_of_a_messages_life_all_agree(gateways: MakeGateway) -> None:
+def test_message_expiry_is_consistent(gateways: MakeGateway) -> None:
     gateway = gateways()
     line, box = gateway.line(headers=True), gateway.box()
     sent_at = time.monotonic()
@@ -194,7 +194,7 @@ def test_at_the_end_of_a_messages_life_all_agree(gateways: MakeGateway) -> None:
     assert line.ask(DELETE + box + ".1") == {"deleted": False}
 
 
-def test_at_the_end_of_a_mailboxs_life_all_agree_and_readers_are_told(gateways: MakeGateway) -> None:
+def test_mailbox_expiry_notifies_readers(gateways: MakeGateway) -> None:
     gateway = gateways()
     line, reader, member = gateway.line(), gateway.line(headers=True), gateway.line()
     assert line.ask(CREATE, {"ttl": 1, "name": "short.lived"})["is_new"]
@@ -217,7 +217,7 @@ def test_at_the_end_of_a_mailboxs_life_all_agree_and_readers_are_told(gateways: 
     assert (got.payload, got.number) == (b"of the second", 1)
 
 
-def test_a_payload_that_looks_like_an_answer_is_a_payload(gateway: Gateway) -> None:
+def test_reply_shaped_payload_is_unchanged(gateway: Gateway) -> None:
     line, box = gateway.line(headers=True), gateway.box()
     payload = json.dumps({"msg_id": 99, "error": "x", "payload": "eA=="}).encode()
     line.publish(subject(box), payload)
@@ -225,7 +225,7 @@ def test_a_payload_that_looks_like_an_answer_is_a_payload(gateway: Gateway) -> N
     assert line.message().payload == payload
 
 
-def test_an_end_after_so_many_counts_what_was_stored(gateway: Gateway) -> None:
+def test_auto_unsubscribe_counts_backlog(gateway: Gateway) -> None:
     line, box = gateway.line(headers=True), gateway.box()
     for _ in range(5):
         line.publish(subject(box), b"x")
@@ -252,10 +252,10 @@ def test_a_full_mailbox_refuses_the_newest(gateways: MakeGateway) -> None:
     assert numbers(gateway, line, box) == [1, 2, 3]
 
 
-# The later generation
+# Newer mq9 verbs
 
 
-def fetch(line: Line, box: str, wait: int = 0, **body: object) -> list[dict[str, object]]:
+def fetch(line: RawNatsClient, box: str, wait: int = 0, **body: object) -> list[dict[str, object]]:
     config = {"num_msgs": body.pop("num_msgs", 100), "max_wait_ms": wait}
     answer = line.ask(f"$mq9.AI.MSG.FETCH.{box}", {"config": config, **body})
     assert answer["error"] == "", answer
@@ -278,7 +278,7 @@ def test_fetch_and_ack_of_each_message(gateways: MakeGateway) -> None:
     assert line.ask(ack, {"group_name": "g", "msg_id": 2}) == {"error": ""}
     assert line.ask(ack, {"group_name": "g", "msg_id": 2})["code"] == 404
     other.close()
-    # Acknowledging 2 says nothing of 1 and 3: 3 comes again when its lease is over, 1 is kept by who fetched it.
+    # Acknowledging 2 affects neither 1 nor 3. Message 3 returns after lease expiry, while 1 stays leased.
     again = eventually(lambda: fetch(line, box, group_name="g"), within=20)
     assert [(each["msg_id"], each["attempt"]) for each in again] == [(3, 2)]
     assert [each["msg_id"] for each in fetch(line, box, group_name="another")] == [1, 3]
@@ -296,8 +296,8 @@ def test_fetch_waits_for_something_to_come(gateway: Gateway) -> None:
     assert json.loads(waiting.message().payload)["messages"][0]["msg_id"] == 1
 
 
-def test_a_client_goes_on_while_it_waits_for_a_fetch(gateway: Gateway) -> None:
-    """It may be the one that sends what it waits for, and its PINGs are answered."""
+def test_pending_fetch_does_not_block_connection(gateway: Gateway) -> None:
+    """The client can still ping and send the message that it waits for."""
     line, box = gateway.line(), gateway.box()
     body = json.dumps({"group_name": "g", "config": {"max_wait_ms": 60_000}}).encode()
     line.say(b"SUB _INBOX.x 1\r\nPUB $mq9.AI.MSG.FETCH.%b _INBOX.x %d\r\n%b\r\n" % (box.encode(), len(body), body))
@@ -308,13 +308,13 @@ def test_a_client_goes_on_while_it_waits_for_a_fetch(gateway: Gateway) -> None:
     assert time.monotonic() - begun < 20
     line.say((b"PUB $mq9.AI.MSG.FETCH.%b _INBOX.x %d\r\n%b\r\n" % (box.encode(), len(body), body)) * 100)
     line.say(b"PING\r\n")
-    line.close()  # more than may wait at once: it is read no further, and the others are undisturbed
+    line.close()  # Too many pending fetches block only this client.
     gateway.line().settle()
 
 
 @pytest.mark.parametrize("group", ["g", ""])
-def test_a_message_is_fetched_however_large_it_is_in_base64(gateway: Gateway, group: str) -> None:
-    """Alone, if need be: it does not become a dead letter that nobody ever saw, nor the end of what can be read."""
+def test_fetch_returns_maximum_size_message(gateway: Gateway, group: str) -> None:
+    """A large message is returned alone if necessary, so it is neither dead-lettered nor blocks later ones."""
     line, box = gateway.line(headers=True), gateway.box()
     whole = b"x" * gateway.rules.max_payload
     line.publish(subject(box), whole)
@@ -324,8 +324,8 @@ def test_a_message_is_fetched_however_large_it_is_in_base64(gateway: Gateway, gr
     assert base64.b64decode(str(found["payload"])) == whole
 
 
-def test_what_did_not_fit_into_an_answer_was_no_attempt(gateway: Gateway) -> None:
-    """Headers weigh more in an answer than in the store: what does not fit goes back, and is never spent by that."""
+def test_message_omitted_from_full_reply_uses_no_attempt(gateway: Gateway) -> None:
+    """Headers take more space in a reply than in the store, so some leased messages must be released."""
     line, box = gateway.line(headers=True), gateway.box()
     for _ in range(12):
         line.publish(subject(box), b"", X="9" * 60_000)
@@ -339,7 +339,7 @@ def test_what_did_not_fit_into_an_answer_was_no_attempt(gateway: Gateway) -> Non
     assert seen == [(number, 1) for number in range(1, 13)]
 
 
-def test_fetch_without_a_group_is_a_look(gateway: Gateway) -> None:
+def test_fetch_without_group_does_not_consume(gateway: Gateway) -> None:
     line, box = gateway.line(), gateway.box()
     for number in range(3):
         line.publish(subject(box), b"%d" % number)
@@ -365,7 +365,7 @@ def test_query_by_key_tag_and_time(gateway: Gateway) -> None:
     assert line.ask(query, {"since": int(time.time()) + 60})["messages"] == []
 
 
-def test_agents_make_themselves_known(make_gateway: MakeGateway) -> None:
+def test_agents_can_register_and_be_discovered(make_gateway: MakeGateway) -> None:
     line = make_gateway().line()
     agent = "$mq9.AI.AGENT."
     for name, text in (("translator", "EN ZH"), ("reviewer", "reads code")):
@@ -401,7 +401,7 @@ def test_two_gateways_share_the_mailboxes(gateways: MakeGateway) -> None:
 
 
 @pytest.mark.parametrize("cut", [True, False])
-def test_a_reader_that_comes_back_reads_all_again(gateway: Gateway, cut: bool) -> None:
+def test_reconnected_reader_replays_mailbox(gateway: Gateway, cut: bool) -> None:
     box, sender = gateway.box(), gateway.line()
     sender.publish(subject(box), b"x")
     sender.settle()

@@ -1,4 +1,4 @@
-"""Agents inside runs over NATS: what the key of a run opens, what it does not, and that it ends with the attempt."""
+"""Test the permissions and lifetime of run keys over NATS."""
 
 from __future__ import annotations
 
@@ -19,30 +19,30 @@ from oah.services.access.run_keys import run_key
 from tests.support import eventually
 from tests.support.gateway import Gateway, MakeGateway, subject
 from tests.support.store_doubles import intercept
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 REVOKED = b"-ERR 'User Authentication Revoked'"
 
 
 @pytest.fixture
 def gateway(make_gateway: MakeGateway, monkeypatch: pytest.MonkeyPatch) -> Gateway:
-    """One that lets nobody in without a key, and asks for keys again all the time."""
+    """Provide a gateway that requires keys and revalidates them frequently."""
     monkeypatch.setattr("oah.gateway.keepalive.KEY_RECHECK_SECONDS", 0.1)
     monkeypatch.setattr("oah.gateway.keepalive.AUTH_TIMEOUT_SECONDS", 60.0)
     return make_gateway(strangers=False, token="t")
 
 
 @pytest.fixture
-def clerk(gateway: Gateway) -> Clerk:
-    clerk = Clerk(gateway.store, "")
+def clerk(gateway: Gateway) -> StoreDriver:
+    clerk = StoreDriver(gateway.store, "")
     for name in ("ses_1", "ses_2"):
         clerk.session(name)
         clerk.submit(name, f"run_{name[-1]}")
     return clerk
 
 
-def begun(clerk: Clerk, name: str = "ses_1", token: str | None = None) -> str:
-    """The key of an attempt that begins."""
+def start_attempt(clerk: StoreDriver, name: str = "ses_1", token: str | None = None) -> str:
+    """Start an attempt and return its run key."""
     return run_key(fence_of(clerk.start(name, token)))
 
 
@@ -50,13 +50,13 @@ def refused_sub(wanted: str) -> bytes:
     return b"-ERR 'Permissions Violation for Subscription to \"%b\"'" % wanted.encode()
 
 
-def test_an_agent_makes_mailboxes_sends_reads_shares_and_deletes(gateway: Gateway, clerk: Clerk) -> None:
-    agent = gateway.line(auth_token=begun(clerk), headers=True)
+def test_an_agent_makes_mailboxes_sends_reads_shares_and_deletes(gateway: Gateway, clerk: StoreDriver) -> None:
+    agent = gateway.line(auth_token=start_attempt(clerk), headers=True)
     box = agent.ask("$mq9.AI.MAILBOX.CREATE", {"ttl": 60})["mail_id"]
     assert agent.ask(subject(box), b"one") == {"msg_id": "1"}
     agent.say(b"SUB %b 1\r\n" % subject(box).encode())
     assert agent.message().payload == b"one"
-    member = gateway.line(**{"user": "agent", "pass": begun(clerk, "ses_2")}, headers=True)
+    member = gateway.line(**{"user": "agent", "pass": start_attempt(clerk, "ses_2")}, headers=True)
     member.say(b"SUB %b g 1\r\n" % subject(box).encode())
     assert member.message().number == 1
     assert member.ask(f"$mq9.AI.MAILBOX.DELETE.{box}.1") == {"deleted": True}
@@ -65,8 +65,8 @@ def test_an_agent_makes_mailboxes_sends_reads_shares_and_deletes(gateway: Gatewa
     assert agent.ask("$mq9.AI.MAILBOX.LIST." + box)["messages"] == []
 
 
-def test_to_another_session_it_sends_under_its_name_and_sees_nothing_there(gateway: Gateway, clerk: Clerk) -> None:
-    agent = gateway.line(auth_token=begun(clerk))
+def test_run_key_can_send_to_but_not_read_other_session(gateway: Gateway, clerk: StoreDriver) -> None:
+    agent = gateway.line(auth_token=start_attempt(clerk))
     assert agent.ask(subject("ses_2"), b"hello") == {"msg_id": "1"}
     [sent] = gateway.store.agent_messages.list_agent_messages(MessageFilter(session_id=SessionId("ses_2"))).items
     assert (sent.sender.by, sent.sender.session_id, sent.sender.run_id) == ("run:run_1", "ses_1", "run_1")
@@ -79,8 +79,8 @@ def test_to_another_session_it_sends_under_its_name_and_sees_nothing_there(gatew
     assert [each["msg_id"] for each in agent.ask("$mq9.AI.MAILBOX.LIST.ses_1")["messages"]] == ["1"], "its own"
 
 
-def test_what_it_has_answered_into_another_session_goes_under_its_name(gateway: Gateway, clerk: Clerk) -> None:
-    agent = gateway.line(auth_token=begun(clerk))
+def test_reply_to_other_session_is_attributed_to_run(gateway: Gateway, clerk: StoreDriver) -> None:
+    agent = gateway.line(auth_token=start_attempt(clerk))
     agent.say(b"PUB $mq9.AI.MAILBOX.CREATE %b 2\r\n{}\r\n" % subject("ses_2").encode())
     agent.settle()
     sent = eventually(
@@ -91,8 +91,8 @@ def test_what_it_has_answered_into_another_session_goes_under_its_name(gateway: 
     ]
 
 
-def test_one_that_was_let_go_while_its_key_was_looked_at_is_not_kept(gateway: Gateway, clerk: Clerk) -> None:
-    """Its connection may take its time to close; whatever is noted of it then would be noted for ever."""
+def test_client_dropped_during_auth_is_not_retained(gateway: Gateway, clerk: StoreDriver) -> None:
+    """State recorded while the connection is slowly closing would leak."""
     hub = gateway.hub
     assert hub is not None
     asked, goes_on = threading.Event(), threading.Event()
@@ -106,7 +106,7 @@ def test_one_that_was_let_go_while_its_key_was_looked_at_is_not_kept(gateway: Ga
     hub.auth.authenticate_key = slowly  # type: ignore[method-assign]
     line = gateway.dial()
     line.info()
-    line.say(b'CONNECT {"auth_token": "%b"}\r\nPING\r\n' % begun(clerk).encode())
+    line.say(b'CONNECT {"auth_token": "%b"}\r\nPING\r\n' % start_attempt(clerk).encode())
     assert asked.wait(20)
     [client] = hub.connections
     assert client.authenticating
@@ -124,7 +124,7 @@ def test_one_that_was_let_go_while_its_key_was_looked_at_is_not_kept(gateway: Ga
 
 
 class Held:
-    """A transport that closes late: something is still on its way."""
+    """Transport that closes late because data is pending."""
 
     def __init__(self, held: Any) -> None:
         self.held = held
@@ -136,8 +136,8 @@ class Held:
         return getattr(self.held, name)
 
 
-def test_it_hears_whom_it_names_and_not_everybody(gateway: Gateway, clerk: Clerk) -> None:
-    agent, other = gateway.line(auth_token=begun(clerk)), gateway.line(auth_token="t")
+def test_run_key_cannot_subscribe_to_broad_wildcards(gateway: Gateway, clerk: StoreDriver) -> None:
+    agent, other = gateway.line(auth_token=start_attempt(clerk)), gateway.line(auth_token="t")
     for wanted in (">", "*", "_INBOX.>", "_INBOX.*", "*.secrets"):
         agent.say(b"SUB %b 7\r\n" % wanted.encode())
         assert agent.line() == refused_sub(wanted)
@@ -150,11 +150,11 @@ def test_it_hears_whom_it_names_and_not_everybody(gateway: Gateway, clerk: Clerk
     agent.settle()
 
 
-def test_its_connections_end_with_the_attempt_and_no_others(gateway: Gateway, clerk: Clerk) -> None:
+def test_attempt_end_closes_only_its_connections(gateway: Gateway, clerk: StoreDriver) -> None:
     started = clerk.start("ses_1", "first")
     first = run_key(fence_of(started))
     agent, second = gateway.line(auth_token=first), gateway.line(auth_token=first)
-    stays, plain = gateway.line(auth_token=begun(clerk, "ses_2")), gateway.line(auth_token="t")
+    stays, plain = gateway.line(auth_token=start_attempt(clerk, "ses_2")), gateway.line(auth_token="t")
     clerk.store.attempts.release([fence_of(started)])
     for line in (agent, second):
         assert line.line() == REVOKED
@@ -172,8 +172,8 @@ def test_its_connections_end_with_the_attempt_and_no_others(gateway: Gateway, cl
 
 
 @pytest.mark.parametrize("wrong", ["mac", "attempt", "run", "short", "long", "letters"])
-def test_a_key_that_is_none_opens_nothing(gateway: Gateway, clerk: Clerk, wrong: str) -> None:
-    good = begun(clerk)
+def test_invalid_run_key_is_rejected(gateway: Gateway, clerk: StoreDriver, wrong: str) -> None:
+    good = start_attempt(clerk)
     bad = {
         "mac": good[:-1] + ("0" if good[-1] != "0" else "1"),
         "attempt": good.replace(".1.", ".2."),
@@ -189,9 +189,9 @@ def test_a_key_that_is_none_opens_nothing(gateway: Gateway, clerk: Clerk, wrong:
     assert line.at_end()
 
 
-def test_a_run_has_so_many_connections(gateway: Gateway, clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connections_per_run_are_limited(gateway: Gateway, clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "MAX_CONNECTIONS_PER_RUN", 2)
-    key, other = begun(clerk), begun(clerk, "ses_2")
+    key, other = start_attempt(clerk), start_attempt(clerk, "ses_2")
     lines = [gateway.line(auth_token=key) for _ in range(2)]
     more = gateway.dial()
     more.info()
@@ -202,15 +202,15 @@ def test_a_run_has_so_many_connections(gateway: Gateway, clerk: Clerk, monkeypat
         line.settle()
 
 
-def test_keys_are_looked_at_together(gateway: Gateway, clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """However many clients have shown how many keys: two statements."""
+def test_keys_are_revalidated_in_batches(gateway: Gateway, clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Revalidation takes two statements for any number of keys."""
     secrets = [
         keys.create(
             gateway.store.access, gateway.ids, name=f"k{n}", workspace_id=DEFAULT_WORKSPACE, scopes={Scope.RUN}
         ).secret  # type: ignore[arg-type]
         for n in range(3)
     ]
-    runs = [begun(clerk), begun(clerk, "ses_2")]
+    runs = [start_attempt(clerk), start_attempt(clerk, "ses_2")]
     asked: list[Any] = []
 
     class Counted:

@@ -1,4 +1,4 @@
-"""The NATS protocol in bytes: what a client says, however it says it, and what it is told."""
+"""Test the gateway's NATS wire protocol."""
 
 import json
 import os
@@ -11,7 +11,7 @@ import pytest
 from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
 from oah.services.access import api_keys as keys
 from oah.services.access import workspaces
-from tests.support.gateway import Gateway, Line, MakeGateway, subject
+from tests.support.gateway import Gateway, MakeGateway, RawNatsClient, subject
 from tests.support.waiting import eventually
 
 
@@ -44,7 +44,7 @@ def test_commands_in_pieces_of_one_byte(gateway: Gateway) -> None:
     assert line.line() == b"PONG"
 
 
-def test_a_verbose_client_hears_of_each_command(gateway: Gateway) -> None:
+def test_verbose_mode_acknowledges_each_command(gateway: Gateway) -> None:
     line, box = gateway.dial(), gateway.box()
     line.info()
     line.say(b'CONNECT {"verbose":true}\r\nPING\r\nSUB v.1 1\r\nPUB v.1 1\r\nx\r\nUNSUB 1\r\n')
@@ -73,7 +73,7 @@ def test_a_verbose_client_hears_of_each_command(gateway: Gateway) -> None:
         (b"\xff\xfe\xfd\r\n", b"-ERR 'Unknown Protocol Operation'"),
     ],
 )
-def test_who_breaks_the_protocol_is_told_and_let_go_and_nobody_else(gateway: Gateway, said: bytes, told: bytes) -> None:
+def test_protocol_error_disconnects_only_offender(gateway: Gateway, said: bytes, told: bytes) -> None:
     other = gateway.line()
     line = gateway.dial()
     line.info()
@@ -83,7 +83,7 @@ def test_who_breaks_the_protocol_is_told_and_let_go_and_nobody_else(gateway: Gat
     other.settle()
 
 
-def test_an_unfinished_command_is_no_command(gateway: Gateway) -> None:
+def test_incomplete_command_is_ignored(gateway: Gateway) -> None:
     listener, line = gateway.line(), gateway.line()
     listener.say(b"SUB half.open 1\r\n")
     listener.settle()
@@ -110,7 +110,7 @@ def test_publish_and_subscribe(gateway: Gateway) -> None:
     one.settle()
 
 
-def test_headers_reach_only_who_knows_them(gateway: Gateway) -> None:
+def test_headers_reach_only_clients_that_support_them(gateway: Gateway) -> None:
     new, old = gateway.line(headers=True), gateway.line()
     for line in (new, old):
         line.say(b"SUB h.x 1\r\n")
@@ -122,14 +122,14 @@ def test_headers_reach_only_who_knows_them(gateway: Gateway) -> None:
     assert (found.block, found.payload) == (b"", b"body")
 
 
-def test_an_end_after_so_many(gateway: Gateway) -> None:
+def test_auto_unsubscribe_stops_at_limit(gateway: Gateway) -> None:
     line = gateway.line()
     line.say(b"SUB m.x 1\r\nUNSUB 1 2\r\n" + b"PUB m.x 1\r\nx\r\n" * 4)
     line.messages(2)
     line.settle()
     line.say(b"SUB m.x 1\r\n" + b"PUB m.x 1\r\ny\r\n" * 2 + b"UNSUB 1 2\r\nPUB m.x 1\r\nz\r\n")
     assert [each.payload for each in line.messages(2)] == [b"y", b"y"]
-    line.settle()  # it had had so many already
+    line.settle()  # The limit was already reached.
 
 
 def test_a_queue_group_gets_each_message_once(gateway: Gateway) -> None:
@@ -148,7 +148,7 @@ def test_a_queue_group_gets_each_message_once(gateway: Gateway) -> None:
     assert all(got)
 
 
-def test_no_echo_and_nobody_there(gateway: Gateway) -> None:
+def test_no_echo_and_no_responders_options(gateway: Gateway) -> None:
     line = gateway.line(echo=False, headers=True, no_responders=True)
     line.say(b"SUB e.x 1\r\nSUB _INBOX.e.* 2\r\nPUB e.x 1\r\nx\r\n")
     line.settle()
@@ -157,10 +157,10 @@ def test_no_echo_and_nobody_there(gateway: Gateway) -> None:
     assert (found.subject, found.sid, found.payload) == ("_INBOX.e.7", "2", b"")
     assert found.block.startswith(b"NATS/1.0 503")
     found_json = line.ask("$mq9.AI.MAILBOX.LIST.nobody")
-    assert found_json["code"] == 404  # of mailboxes we are the responder
+    assert found_json["code"] == 404  # The gateway responds for mailboxes.
 
 
-def test_an_answer_goes_to_whoever_listens_for_it(gateway: Gateway) -> None:
+def test_reply_reaches_inbox_subscriber(gateway: Gateway) -> None:
     asker, listener, nosy = gateway.line(), gateway.line(), gateway.line()
     listener.say(b"SUB _INBOX.elsewhere.* 5\r\n")
     nosy.say(b"SUB > 1\r\nSUB *.> 2\r\nSUB *.*.* 3\r\n")
@@ -168,10 +168,10 @@ def test_an_answer_goes_to_whoever_listens_for_it(gateway: Gateway) -> None:
         line.settle()
     asker.say(b"PUB $mq9.AI.MAILBOX.CREATE _INBOX.elsewhere.1 2\r\n{}\r\n")
     assert json.loads(listener.message().payload)["mail_id"].startswith("m-")
-    nosy.settle()  # who listens to everything learns of no address
+    nosy.settle()  # Wildcard subscribers must not see the address.
 
 
-def test_drain_leaves_what_was_sent_before_it(gateway: Gateway) -> None:
+def test_unsubscribe_delivers_earlier_messages(gateway: Gateway) -> None:
     line = gateway.line()
     line.say(b"SUB d.x 1\r\n" + b"PUB d.x 1\r\nx\r\n" * 5 + b"UNSUB 1\r\nPING\r\nPUB d.x 1\r\ny\r\n")
     assert [each.payload for each in line.messages(5)] == [b"x"] * 5
@@ -179,7 +179,7 @@ def test_drain_leaves_what_was_sent_before_it(gateway: Gateway) -> None:
     line.settle()
 
 
-def test_a_subject_that_is_none_is_refused_and_the_rest_goes_on(gateway: Gateway) -> None:
+def test_invalid_subject_error_is_not_fatal(gateway: Gateway) -> None:
     line = gateway.line()
     for wrong in ("a..b", ".a", "a.", ">.a", "a.>.b", "x" * 1025):
         line.say(b"SUB %b 1\r\n" % wrong.encode())
@@ -193,7 +193,7 @@ def test_a_subject_that_is_none_is_refused_and_the_rest_goes_on(gateway: Gateway
 
 
 @pytest.mark.parametrize("rest", ["*", ">", "*.*", "*.critical", "#", "*.>", "nobody", "nobody.*", "nobody.urgent"])
-def test_a_mailbox_that_cannot_be_read_is_refused_in_the_form_that_clients_survive(gateway: Gateway, rest: str) -> None:
+def test_unreadable_mailbox_gives_permissions_violation(gateway: Gateway, rest: str) -> None:
     line = gateway.line()
     line.say(b"SUB %b 1\r\n" % subject(rest).encode())
     assert line.line() == refusal(subject(rest))
@@ -202,7 +202,7 @@ def test_a_mailbox_that_cannot_be_read_is_refused_in_the_form_that_clients_survi
     line.settle()
 
 
-def test_no_pattern_sees_a_mailboxs_traffic(gateway: Gateway) -> None:
+def test_wildcards_do_not_match_mailbox_traffic(gateway: Gateway) -> None:
     nosy, line, box = gateway.line(), gateway.line(), gateway.box()
     nosy.say(b"SUB > 1\r\nSUB *.> 2\r\nSUB *.AI.MAILBOX.MSG.* 3\r\n")
     nosy.settle()
@@ -262,7 +262,7 @@ def test_too_many_connections_and_subscriptions(make_gateway: MakeGateway) -> No
     line.settle()
 
 
-def test_a_client_that_reads_nothing_is_let_go_and_no_other(make_gateway: MakeGateway) -> None:
+def test_only_slow_consumer_is_disconnected(make_gateway: MakeGateway) -> None:
     gateway = make_gateway(max_pending=262_144)
     slow, quick, sender = gateway.dial(receive_buffer=4096).connect(), gateway.line(), gateway.line()
     for line in (slow, quick):
@@ -277,7 +277,7 @@ def test_a_client_that_reads_nothing_is_let_go_and_no_other(make_gateway: MakeGa
     assert gateway.telemetry.value("oah_gateway_connections") == 2
 
 
-def test_a_client_whose_buffer_does_not_move_is_let_go(make_gateway: MakeGateway) -> None:
+def test_client_is_disconnected_at_write_deadline(make_gateway: MakeGateway) -> None:
     gateway = make_gateway(write_deadline=timedelta(seconds=0.6))
     box, slow, line = gateway.box(), gateway.dial(receive_buffer=4096).connect(), gateway.line()
     for _ in range(40):
@@ -288,8 +288,7 @@ def test_a_client_whose_buffer_does_not_move_is_let_go(make_gateway: MakeGateway
     line.settle()
 
 
-def test_who_is_let_go_and_does_not_read_why_holds_no_socket(make_gateway: MakeGateway) -> None:
-    """What it is still to be told is little, and waits for it: but not for ever."""
+def test_socket_closes_even_if_final_error_is_unread(make_gateway: MakeGateway) -> None:
     gateway = make_gateway(write_deadline=timedelta(seconds=1))
     line = gateway.dial(receive_buffer=4096).connect()
     assert gateway.hub is not None
@@ -306,7 +305,7 @@ def test_who_is_let_go_and_does_not_read_why_holds_no_socket(make_gateway: MakeG
     eventually(lambda: raw.fileno() == -1, within=10)
 
 
-def test_a_silent_client_is_asked_and_let_go(make_gateway: MakeGateway) -> None:
+def test_unanswered_pings_disconnect_client(make_gateway: MakeGateway) -> None:
     gateway = make_gateway(ping_every=timedelta(seconds=0.2))
     silent = gateway.line()
     assert silent.line() == b"PING"
@@ -316,10 +315,10 @@ def test_a_silent_client_is_asked_and_let_go(make_gateway: MakeGateway) -> None:
     assert silent.at_end()
 
 
-# Who may come in
+# Authentication
 
 
-def test_a_token_a_user_and_an_api_key(make_gateway: MakeGateway) -> None:
+def test_token_password_and_api_key_authenticate(make_gateway: MakeGateway) -> None:
     gateway = make_gateway(strangers=False, token="t0ken", user="u", password="p")
     other = workspaces.create(gateway.store.access, gateway.ids, "other")
     secrets = {
@@ -373,7 +372,7 @@ def test_a_key_that_is_revoked_ends_its_connections_and_no_others(
         line.settle()
 
 
-def test_who_has_not_said_who_it_is_can_do_nothing(make_gateway: MakeGateway) -> None:
+def test_unauthenticated_client_is_rejected(make_gateway: MakeGateway) -> None:
     gateway = make_gateway(strangers=False, token="t")
     line = gateway.dial()
     line.info()
@@ -381,10 +380,10 @@ def test_who_has_not_said_who_it_is_can_do_nothing(make_gateway: MakeGateway) ->
     assert line.line() == b"-ERR 'Authorization Violation'"
     late = gateway.dial()
     late.info()
-    assert late.line() == b"-ERR 'Authorization Violation'"  # after a few seconds of silence
+    assert late.line() == b"-ERR 'Authorization Violation'"  # Authentication timed out.
 
 
-def test_a_stranger_reaches_no_session(gateway: Gateway) -> None:
+def test_anonymous_client_cannot_access_sessions(gateway: Gateway) -> None:
     line = gateway.line()
     assert line.ask(subject("ses_01hzy"), b"do this")["code"] == 403
     line.say(b"SUB %b 1\r\n" % subject("ses_01hzy").encode())
@@ -408,7 +407,7 @@ def test_tls_begins_after_info(make_gateway: MakeGateway, certificate: tuple[Pat
         line.publish(subject(box), b"x" * 1_000_000)
     line.say(b"SUB %b 1\r\n" % subject(box).encode())
     assert [len(each.payload) for each in line.messages(3)] == [1_000_000] * 3
-    plain = Line(gateway.address)
+    plain = RawNatsClient(gateway.address)
     plain.info()
     plain.say(b"CONNECT {}\r\nPING\r\n")
     assert not plain.line().startswith(b"PONG")

@@ -1,4 +1,4 @@
-"""The settings to the adapters, and `oah doctor --direct` in a cluster."""
+"""Test Kubernetes adapter configuration and `oah doctor --direct`."""
 
 import json
 import sys
@@ -19,14 +19,14 @@ from oah.cli.main import oah
 from oah.errors import InvalidRequest, Unavailable
 from oah.runtime.election import MirroredElection
 from oah.settings import ControllerSettings, KubernetesSettings, Settings
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.kube_api import KubeApi
 from tests.support.source import ROOT, name, python
 
 
 @pytest.fixture
 def kube(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[KubeApi]:
-    """And an environment that points to it."""
+    """Start a fake API server and point the environment at it."""
     (tmp_path / "token").write_text("controller")
     with KubeApi().serving() as api:
         for variable, value in {
@@ -57,15 +57,15 @@ def of(findings: list[dict[str, Any]], *checks: str) -> list[tuple[str, str, str
     return [(each["check"], each["level"], each["message"]) for each in findings if each["check"] in checks]
 
 
-def test_the_rights_that_doctor_asks_for_are_those_that_are_needed(kube: KubeApi) -> None:
-    """With them and no others everything works; what is taken away is named."""
+def test_doctor_checks_exactly_required_permissions(kube: KubeApi) -> None:
+    """The checked permissions are sufficient, and missing ones are reported."""
     wanted = WorkloadSelector("Deployment", "oah-worker", {})
     kube.rights = {"controller": needed("oah-controller", wanted)}
     spec = {"template": {"spec": {"terminationGracePeriodSeconds": 90, "automountServiceAccountToken": False}}}
     kube.workload("Deployment", "oah-worker", size=3, labels={}, **spec)
     settings = Settings()
-    clock = StillClock()
-    election = open_election(settings, clock, broker=Board(), hasty=Board())
+    clock = ManualClock()
+    election = open_election(settings, clock, broker=StubElection(), hasty=StubElection())
     assert isinstance(election, MirroredElection)
     assert election.acquire_leadership("c.1", lease=timedelta(seconds=15))
     assert election.acquire_leadership("c.1", lease=timedelta(seconds=15))
@@ -99,7 +99,7 @@ def test_a_workload_without_a_kind_needs_the_rights_of_both() -> None:
     assert one | {"patch pods", "list deployments.apps", "list statefulsets.apps"} < both
 
 
-def test_our_role_gives_what_is_needed_and_nothing_else() -> None:
+def test_shipped_role_grants_only_required_permissions() -> None:
     rights = ROOT / "deploy" / "kubernetes" / "components" / "scaling" / "rights.yaml"
     [role] = [each for each in yaml.safe_load_all(rights.read_text()) if each["kind"] == "Role"]
     given = {
@@ -117,33 +117,33 @@ def test_our_role_gives_what_is_needed_and_nothing_else() -> None:
     }
 
 
-def test_a_server_that_is_away_is_a_finding(kube: KubeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_unreachable_server(kube: KubeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OAH_KUBERNETES__API_URL", "http://127.0.0.1:1")
     [(_, level, message)] = of(doctor(), "kubernetes")
     assert (level, "127.0.0.1" in message or "refused" in message) == ("error", True)
 
 
-def test_without_a_cluster_doctor_asks_none(kube: KubeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_skips_kubernetes_when_not_configured(kube: KubeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     for variable in ("OAH_CONTROLLER__ELECTION", "OAH_SCALE__TARGET"):
         monkeypatch.delenv(variable)
     assert of(doctor(), "kubernetes", "rbac", "lease") == []
     assert kube.requests == []
 
 
-class Board:
+class StubElection:
     def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         return True
 
     def resign(self, holder: str) -> None:
-        """Nothing."""
+        """Do nothing."""
 
     def leader(self) -> str | None:
         return None
 
 
-def test_redis_elects_unless_it_is_told_otherwise(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    board, clock = Board(), StillClock()
-    assert open_election(Settings(), clock, broker=board, hasty=Board()) is board
+def test_election_defaults_to_redis(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    board, clock = StubElection(), ManualClock()
+    assert open_election(Settings(), clock, broker=board, hasty=StubElection()) is board
     monkeypatch.setenv("KUBECONFIG", str(tmp_path / "none"))
     monkeypatch.setenv("HOME", str(tmp_path))
     told = Settings(controller=ControllerSettings(election="kubernetes"))
@@ -151,7 +151,7 @@ def test_redis_elects_unless_it_is_told_otherwise(monkeypatch: pytest.MonkeyPatc
         open_election(told, clock, broker=board, hasty=board)
 
 
-def test_a_short_lease_is_not_lost_for_being_polite_either(kube: KubeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retry_after_is_capped_for_short_lease(kube: KubeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OAH_CONTROLLER__LEADER_LEASE_SECONDS", "6")
     cluster = open_cluster(Settings())
     kube.refuse("leases", 429, headers={"Retry-After": "3600"})
@@ -161,7 +161,7 @@ def test_a_short_lease_is_not_lost_for_being_polite_either(kube: KubeApi, monkey
     cluster.close()
 
 
-def test_a_token_of_another_cluster_is_told_of_as_one(kube: KubeApi) -> None:
+def test_doctor_reports_rejected_token(kube: KubeApi) -> None:
     kube.rights = {"somebody": set()}
     [(_, level, message)] = of(doctor(), "kubernetes")
     assert level == "error" and "401" in message
@@ -170,7 +170,7 @@ def test_a_token_of_another_cluster_is_told_of_as_one(kube: KubeApi) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{{: -", "clusters: []", "who: knows"])
-def test_a_file_that_is_no_kubeconfig_is_said(tmp_path: Path, text: str) -> None:
+def test_invalid_kubeconfig_is_rejected(tmp_path: Path, text: str) -> None:
     path = tmp_path / "config"
     path.write_text(text)
     with pytest.raises(InvalidRequest, match="no way to reach") as caught:
@@ -180,7 +180,7 @@ def test_a_file_that_is_no_kubeconfig_is_said(tmp_path: Path, text: str) -> None
         KubernetesClient(ClusterOptions(api_url="https://127.0.0.1:1", ca_file=tmp_path / "none"))
 
 
-def test_a_workload_is_named_or_described_and_not_both(kube: KubeApi) -> None:
+def test_exactly_one_of_workload_and_selector_is_required(kube: KubeApi) -> None:
     for said in ({"workload": None}, {"selector": "app=oah"}):
         section = Settings().kubernetes.model_copy(update=said)
         with pytest.raises(InvalidRequest, match="not both"):
@@ -216,7 +216,7 @@ def test_without_the_extra_a_cluster_is_refused_in_one_line(kube: KubeApi, monke
     assert caught.value.hint == "pip install 'oah[kubernetes]'"
 
 
-def test_nothing_imports_the_adapters_before_a_setting_asks() -> None:
-    """Imports in functions, and those for types alone, are indented."""
+def test_kubernetes_adapters_are_imported_lazily() -> None:
+    """Function-level and type-only imports are indented, so they do not match."""
     outside = [path for path in python() if not name(path).startswith("oah/adapters/kubernetes/")]
     assert not [name(path) for path in outside if "\nfrom oah.adapters.kubernetes" in path.read_text()]

@@ -1,4 +1,4 @@
-"""That the fake API server is strict: what a test of ours gets past it has been read by somebody who minds."""
+"""Test that the fake Kubernetes API server validates requests strictly."""
 
 import json
 from collections.abc import Iterator
@@ -66,7 +66,7 @@ def test_formats_of_a_lease(call: Caller, spec: dict[str, Any], code: int) -> No
     assert call("POST", LEASES, lease(**spec))[0] == code
 
 
-def test_versions(call: Caller) -> None:
+def test_resource_versions_are_enforced(call: Caller) -> None:
     status, made = call("POST", LEASES, lease())
     version = made["metadata"]["resourceVersion"]
     assert call("POST", LEASES, lease())[0] == 409
@@ -98,7 +98,7 @@ def test_sizes_are_written_to_scale_as_a_merge_patch(kube: KubeApi, call: Caller
 
 
 @pytest.mark.parametrize(("cost", "code"), [("-5", 200), (None, 200), (-5, 400), ("x", 422), ("9999999999", 422)])
-def test_costs_are_small_numbers_in_text(kube: KubeApi, call: Caller, cost: object, code: int) -> None:
+def test_pod_deletion_cost_is_validated(kube: KubeApi, call: Caller, cost: object, code: int) -> None:
     kube.workload("Deployment", "w", size=1, labels={})
     [pod] = kube.pods_of("w")
     body = {"metadata": {"annotations": {COST: cost}}}
@@ -120,7 +120,7 @@ def test_selectors(kube: KubeApi, call: Caller) -> None:
     assert call("GET", f"{APPS}/deployments?labelSelector=a%3E1")[0] == 400
 
 
-def test_rights(kube: KubeApi, call: Caller) -> None:
+def test_rbac_is_enforced(kube: KubeApi, call: Caller) -> None:
     kube.workload("Deployment", "w", size=1, labels={})
     kube.rights = {"reader": {"get deployments.apps"}}
     assert call("GET", f"{APPS}/deployments/w", token="nobody")[0] == 401

@@ -1,4 +1,4 @@
-"""Election by a Lease, against an API server that is strict; clocks are the test's."""
+"""Test Kubernetes Lease election with a strict fake API server and controlled clocks."""
 
 import contextlib
 from collections.abc import Callable, Iterator
@@ -13,8 +13,8 @@ from oah.errors import Broken, OahError, Unavailable
 from oah.runtime.election import MirroredElection
 from oah.runtime.leadership import Leadership
 from tests.support import eventually
-from tests.support.clock import StillClock
-from tests.support.kube_api import Drip, KubeApi
+from tests.support.clock import ManualClock
+from tests.support.kube_api import KubeApi, SlowResponse
 
 LEASE = timedelta(seconds=15)
 ELECTION = {"get leases.coordination.k8s.io", "create leases.coordination.k8s.io", "update leases.coordination.k8s.io"}
@@ -27,7 +27,7 @@ def kube() -> Iterator[KubeApi]:
 
 
 class Machine:
-    """A process with clocks of its own: `skew` seconds beside everybody else's wall clock."""
+    """A candidate whose wall clock is offset by `skew` seconds."""
 
     def __init__(self, kube: KubeApi, *, skew: float = 0, timeout: float = 5, token_file: Path | None = None) -> None:
         self.clock = Skewed(skew)
@@ -41,11 +41,11 @@ class Machine:
         return self.election.acquire_leadership(holder, lease=LEASE)
 
     def waits_in_vain(self) -> None:
-        """As long as a request may take."""
+        """Advance the clock by the request timeout."""
         self.clock.seconds += 5
 
 
-class Skewed(StillClock):
+class Skewed(ManualClock):
     def __init__(self, skew: float) -> None:
         super().__init__()
         self.skew = skew
@@ -73,12 +73,12 @@ def machine(kube: KubeApi) -> Iterator[Make]:
 @pytest.mark.parametrize(
     ("microsecond", "shown"), [(0, "12:00:00.000000Z"), (7, "12:00:00.000007Z"), (120_000, "12:00:00.120000Z")]
 )
-def test_a_micro_time_has_six_digits_whatever_they_are(microsecond: int, shown: str) -> None:
+def test_micro_time_has_six_fractional_digits(microsecond: int, shown: str) -> None:
     moment = datetime(2026, 5, 1, 14, microsecond=microsecond, tzinfo=timezone(timedelta(hours=2)))
     assert format_micro_time(moment) == f"2026-05-01T{shown}"
 
 
-def test_the_record_is_the_one_of_kubernetes(kube: KubeApi, machine: Make) -> None:
+def test_lease_uses_kubernetes_format(kube: KubeApi, machine: Make) -> None:
     first = machine()
     assert first.lead("a")
     spec = kube.get("leases", "oah-controller")["spec"]
@@ -97,19 +97,17 @@ def test_the_record_is_the_one_of_kubernetes(kube: KubeApi, machine: Make) -> No
 
 
 @pytest.mark.parametrize("where", ["head", "body"])
-def test_a_server_that_answers_byte_by_byte_holds_nobody_for_longer_than_the_time_out(
-    kube: KubeApi, machine: Make, where: str
-) -> None:
-    """A second for each byte, by the leader's clock: each wait is short, and the answer would be whole in the end."""
+def test_timeout_bounds_trickled_response(kube: KubeApi, machine: Make, where: str) -> None:
+    """One byte arrives per second, so no individual read times out."""
     slow = machine(timeout=5)
 
     def second() -> None:
         slow.clock.seconds += 1
 
-    kube.on("GET .*/leases/", times=2)(lambda: Drip(where, 4, second))
+    kube.on("GET .*/leases/", times=2)(lambda: SlowResponse(where, 4, second))
     assert slow.cluster.get_lease("x")["metadata"]["name"] == ("" if where == "head" else "xxxx"), "slow, and in time"
     kube.tricks.clear()
-    kube.on("GET .*/leases/")(lambda: Drip(where, 400, second))
+    kube.on("GET .*/leases/")(lambda: SlowResponse(where, 400, second))
     with pytest.raises(Unavailable) as caught:
         slow.lead("a")
     assert caught.value.code == "kubernetes_timeout"
@@ -117,9 +115,7 @@ def test_a_server_that_answers_byte_by_byte_holds_nobody_for_longer_than_the_tim
 
 
 @pytest.mark.parametrize("skew", [-7200, 0, 7200])
-def test_a_standby_takes_over_when_the_record_rests_for_its_duration_by_its_own_clock(
-    machine: Make, skew: float
-) -> None:
+def test_standby_measures_lease_expiry_on_own_clock(machine: Make, skew: float) -> None:
     first, second = machine(), machine(skew=skew)
     assert first.lead("a")
     assert not second.lead("b")
@@ -145,7 +141,7 @@ def test_a_takeover_is_counted(kube: KubeApi, machine: Make) -> None:
     assert spec["acquireTime"] == spec["renewTime"] == "1970-01-01T00:17:55.000000Z"
 
 
-def test_who_resigns_is_followed_at_once(kube: KubeApi, machine: Make) -> None:
+def test_resignation_allows_immediate_takeover(kube: KubeApi, machine: Make) -> None:
     first, second = machine(), machine()
     first.lead("a")
     assert not second.lead("b")
@@ -157,7 +153,7 @@ def test_who_resigns_is_followed_at_once(kube: KubeApi, machine: Make) -> None:
     assert second.lead("b")
 
 
-def test_of_two_that_take_over_at_once_one_gets_it(kube: KubeApi, machine: Make) -> None:
+def test_concurrent_takeover_has_one_winner(kube: KubeApi, machine: Make) -> None:
     first, second, third = machine(), machine(), machine()
     first.lead("a")
     for each, name in ((second, "b"), (third, "c")):
@@ -168,14 +164,14 @@ def test_of_two_that_take_over_at_once_one_gets_it(kube: KubeApi, machine: Make)
     assert kube.get("leases", "oah-controller")["spec"]["holderIdentity"] == "c"
 
 
-def test_of_two_that_create_it_at_once_one_gets_it(kube: KubeApi, machine: Make) -> None:
+def test_concurrent_creation_has_one_winner(kube: KubeApi, machine: Make) -> None:
     first, second = machine(), machine()
     kube.on("POST .*leases")(lambda: second.lead("b") and None)
     assert not first.lead("a")
     assert second.lead("b")
 
 
-def test_a_record_that_somebody_labels_meanwhile_is_renewed_nevertheless(kube: KubeApi, machine: Make) -> None:
+def test_renewal_survives_concurrent_label_change(kube: KubeApi, machine: Make) -> None:
     first = machine()
     first.lead("a")
 
@@ -193,7 +189,7 @@ def test_a_record_that_somebody_labels_meanwhile_is_renewed_nevertheless(kube: K
         first.lead("a")
 
 
-def test_a_record_that_somebody_deletes_meanwhile_is_made_again(kube: KubeApi, machine: Make) -> None:
+def test_deleted_lease_is_recreated(kube: KubeApi, machine: Make) -> None:
     first = machine()
     first.lead("a")
     kube.on("PUT .*leases")(lambda: kube.objects.pop(("leases", "oah-controller")) and None)
@@ -203,7 +199,7 @@ def test_a_record_that_somebody_deletes_meanwhile_is_made_again(kube: KubeApi, m
     first.election.resign("a")
 
 
-def test_a_namespace_that_is_not_there_is_an_absence(kube: KubeApi, machine: Make) -> None:
+def test_missing_namespace_raises_unavailable(kube: KubeApi, machine: Make) -> None:
     first = machine()
     kube.refuse("POST .*leases", 404)
     with pytest.raises(Unavailable) as caught:
@@ -216,7 +212,7 @@ def test_a_namespace_that_is_not_there_is_an_absence(kube: KubeApi, machine: Mak
     ("code", "headers", "retry_after"),
     [(429, {"Retry-After": "3"}, 3), (429, {}, 1), (500, {}, 1), (503, {"Retry-After": "86400"}, 4)],
 )
-def test_a_busy_server_is_an_absence(
+def test_busy_server_raises_unavailable(
     kube: KubeApi, machine: Make, code: int, headers: dict[str, str], retry_after: int
 ) -> None:
     first = machine()
@@ -234,7 +230,7 @@ def test_a_busy_server_is_an_absence(
     assert first.lead("a")
 
 
-def test_an_error_page_of_something_between_is_an_absence(kube: KubeApi, machine: Make) -> None:
+def test_proxy_error_page_raises_unavailable(kube: KubeApi, machine: Make) -> None:
     first = machine()
     pages = [
         (502, {"Content-Type": "text/html"}, b"<html>bad gateway</html>"),
@@ -250,9 +246,7 @@ def test_an_error_page_of_something_between_is_an_absence(kube: KubeApi, machine
     assert first.lead("a")
 
 
-def test_a_server_that_hangs_costs_a_timeout_and_no_leadership_before_the_lease_ends(
-    kube: KubeApi, machine: Make
-) -> None:
+def test_leader_survives_timeout_until_lease_expires(kube: KubeApi, machine: Make) -> None:
     first = machine(timeout=5)
     leadership = Leadership(first.election, "a", clock=first.clock, lease=LEASE)
     leadership.campaign()
@@ -268,15 +262,15 @@ def test_a_server_that_hangs_costs_a_timeout_and_no_leadership_before_the_lease_
     assert not leadership.is_leader()
 
 
-def test_a_renewal_whose_answer_was_lost_is_one(kube: KubeApi, machine: Make) -> None:
+def test_renewal_survives_lost_response(kube: KubeApi, machine: Make) -> None:
     first = machine(timeout=5)
     first.lead("a")
 
-    def written_but_not_answered() -> Drip:
+    def written_but_not_answered() -> SlowResponse:
         first.clock.seconds += 1
         other = LeaseElection(first.cluster, name="oah-controller", clock=first.clock)
         assert other.acquire_leadership("a", lease=LEASE)
-        return Drip("head", 1, first.waits_in_vain, ends=False)
+        return SlowResponse("head", 1, first.waits_in_vain, ends=False)
 
     kube.on("PUT .*leases")(written_but_not_answered)
     with pytest.raises(Unavailable):
@@ -285,7 +279,7 @@ def test_a_renewal_whose_answer_was_lost_is_one(kube: KubeApi, machine: Make) ->
     assert kube.get("leases", "oah-controller")["spec"]["leaseTransitions"] == 0
 
 
-def test_a_role_that_was_forgotten_is_said_and_asked_for_again(kube: KubeApi, machine: Make, tmp_path: Path) -> None:
+def test_missing_permission_is_reported_and_retried(kube: KubeApi, machine: Make, tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("controller")
     kube.rights = {"controller": {"get leases.coordination.k8s.io"}}
@@ -315,7 +309,7 @@ def test_a_token_that_was_rotated_is_read_again(kube: KubeApi, machine: Make, tm
 
 
 def test_two_leaderships_hand_over(kube: KubeApi, machine: Make) -> None:
-    """Loops and all: who stops gives it up, and the standby has it at its next look."""
+    """A stopping leader resigns, and the standby takes over on its next poll."""
     first, second = machine(), machine()
     leader = Leadership(first.election, "a", clock=first.clock, lease=LEASE)
     leader.start()
@@ -329,7 +323,7 @@ def test_two_leaderships_hand_over(kube: KubeApi, machine: Make) -> None:
     assert standby.is_leader()
 
 
-def test_a_leader_that_is_asked_to_wait_for_long_keeps_its_lease(kube: KubeApi, machine: Make) -> None:
+def test_long_retry_after_does_not_lose_lease(kube: KubeApi, machine: Make) -> None:
     first = machine()
     leadership = Leadership(first.election, "a", clock=first.clock, lease=LEASE)
     leadership.campaign()
@@ -344,13 +338,13 @@ def test_a_leader_that_is_asked_to_wait_for_long_keeps_its_lease(kube: KubeApi, 
     assert leadership.is_leader(), "it was renewed meanwhile"
 
 
-def test_who_won_without_hearing_of_it_gives_it_up_when_it_stops(kube: KubeApi, machine: Make) -> None:
+def test_unconfirmed_winner_resigns_on_stop(kube: KubeApi, machine: Make) -> None:
     first, second = machine(timeout=5), machine()
     leader = Leadership(first.election, "a", clock=first.clock, lease=LEASE)
 
-    def written_but_not_answered() -> Drip:
+    def written_but_not_answered() -> SlowResponse:
         second.lead("a")
-        return Drip("head", 1, first.waits_in_vain, ends=False)
+        return SlowResponse("head", 1, first.waits_in_vain, ends=False)
 
     kube.on("POST .*leases")(written_but_not_answered)
     leader.start()
@@ -360,8 +354,8 @@ def test_who_won_without_hearing_of_it_gives_it_up_when_it_stops(kube: KubeApi, 
     assert kube.get("leases", "oah-controller")["spec"]["holderIdentity"] == ""
 
 
-class Board:
-    """Where the leader's name is read by others."""
+class LeaderRegistry:
+    """Registry that publishes the leader's name."""
 
     def __init__(self) -> None:
         self.holder: str | None = None
@@ -382,9 +376,9 @@ class Board:
         return self.holder
 
 
-def test_the_winner_is_announced_and_the_board_decides_nothing(machine: Make) -> None:
+def test_leader_announcement_does_not_affect_election(machine: Make) -> None:
     first, second = machine(), machine()
-    board = Board()
+    board = LeaderRegistry()
     a, b = MirroredElection(first.election, board), MirroredElection(second.election, board)
     assert a.acquire_leadership("a", lease=LEASE)
     assert not b.acquire_leadership("b", lease=LEASE)

@@ -1,4 +1,4 @@
-"""As a pod finds its API server: a service account's token, namespace and authority, over TLS."""
+"""Test in-cluster configuration with a service account token, namespace and CA."""
 
 import ssl
 from collections.abc import Iterator
@@ -12,10 +12,10 @@ from lightkube.config.kubeconfig import DEFAULT_KUBECONFIG, KubeConfig
 from oah.bootstrap.kubernetes import open_cluster, open_election
 from oah.errors import InvalidRequest, Unavailable
 from oah.settings import ControllerSettings, KubernetesSettings, Settings
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.kube_api import KubeApi
 
-# For 127.0.0.1, signed by itself; made for this test, guards nothing.
+# Self-signed certificate for 127.0.0.1, used only by this test.
 CERTIFICATE = """\
 -----BEGIN CERTIFICATE-----
 MIIBbDCCARKgAwIBAgIBATAKBggqhkjOPQQDAjAUMRIwEAYDVQQDDAlrdWJlLnRl
@@ -39,7 +39,7 @@ YtYxFCAZE72rUHAv6TAe+HQtmX/gqCEFxZkklE28fIj6IqnPQwXklLRO
 
 @pytest.fixture
 def account(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """What a kubelet mounts."""
+    """Create the service account files that a kubelet mounts."""
     files = {"token": "of-the-pod", "namespace": "fleet", "ca.crt": CERTIFICATE}
     for name, text in files.items():
         (tmp_path / name).write_text(text)
@@ -67,12 +67,12 @@ def test_a_pod_is_elected_with_its_service_account(kube: KubeApi, account: Path)
     cluster = open_cluster(settings)
     assert (cluster.namespace, cluster.server) == ("fleet", kube.url.replace("http:", "https:"))
     cluster.close()
-    election = open_election(settings, StillClock(), broker=Nobody(), hasty=Nobody())
+    election = open_election(settings, ManualClock(), broker=NullElection(), hasty=NullElection())
     assert election.acquire_leadership("pod-1", lease=timedelta(seconds=15))
     assert kube.get("leases", "oah-controller")["spec"]["holderIdentity"] == "pod-1"
 
 
-def test_a_server_that_another_has_signed_is_told_nothing(kube: KubeApi, account: Path) -> None:
+def test_untrusted_server_receives_no_token(kube: KubeApi, account: Path) -> None:
     section = KubernetesSettings(
         api_url=kube.url.replace("http:", "https:"), token_file=account / "token", namespace="fleet"
     )
@@ -87,18 +87,18 @@ def test_a_server_that_another_has_signed_is_told_nothing(kube: KubeApi, account
     trusting.close()
 
 
-def test_an_authority_that_is_not_there_is_refused_at_the_start(account: Path) -> None:
+def test_missing_ca_file_is_rejected(account: Path) -> None:
     section = KubernetesSettings(api_url="https://127.0.0.1:1", ca_file=account / "none", namespace="fleet")
     with pytest.raises(InvalidRequest, match="no way to reach"):
         open_cluster(Settings(kubernetes=section))
 
 
-class Nobody:
+class NullElection:
     def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         return False
 
     def resign(self, holder: str) -> None:
-        """Nothing."""
+        """Do nothing."""
 
     def leader(self) -> str | None:
         return None

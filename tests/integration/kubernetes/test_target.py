@@ -1,4 +1,4 @@
-"""A workload of a cluster as the target of scaling, against an API server that keeps state and is strict."""
+"""Test scaling Kubernetes workloads against a strict, stateful fake API server."""
 
 import shutil
 from collections.abc import Callable, Iterator
@@ -12,7 +12,7 @@ from oah.adapters.kubernetes.target import COST_PROPAGATION_DELAY, KubernetesTar
 from oah.adapters.kubernetes.workload import WorkloadSelector, parse_label_selector
 from oah.errors import Broken, InvalidRequest, Unavailable
 from oah.ports.store.scaling import ScaleOutcome
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.kube_api import COST, KubeApi
 from tests.support.kube_world import KubeWorld, cluster_of
 from tests.support.scale_world import QUICK, bounds
@@ -61,11 +61,11 @@ def target_of(
     return KubernetesTarget(cluster, wanted, pause=lambda _: None)
 
 
-# --- through the service that scales ---
+# Autoscaler integration
 
 
-def test_of_six_busy_and_four_idle_pods_the_idle_go_then_two_drain(kube: KubeApi, world_of: Worlds) -> None:
-    """A Deployment, whose controller takes a busy one wherever it has the choice."""
+def test_scale_down_removes_idle_pods_then_drains_busy(kube: KubeApi, world_of: Worlds) -> None:
+    """The fake Deployment controller removes a busy pod whenever it has a choice."""
     world = world_of("Deployment")
     world.have(busy=6, idle=4)
     pods = kube.pods_of("oah-worker")
@@ -88,9 +88,7 @@ def test_of_six_busy_and_four_idle_pods_the_idle_go_then_two_drain(kube: KubeApi
     assert (only.target, only.current, only.desired, only.outcome) == ("kubernetes", 10, 4, ScaleOutcome.SCALED)
 
 
-def test_of_a_stateful_set_the_highest_ordinals_go_and_the_busy_ones_among_them_are_waited_for(
-    kube: KubeApi, world_of: Worlds
-) -> None:
+def test_statefulset_drains_highest_ordinals(kube: KubeApi, world_of: Worlds) -> None:
     world = world_of("StatefulSet")
     world.have(busy=6, idle=4)
     leader = world.leader(bounds(0, 4))
@@ -107,8 +105,8 @@ def test_of_a_stateful_set_the_highest_ordinals_go_and_the_busy_ones_among_them_
     assert not any(request.startswith("PATCH") and "/pods/" in request for request in kube.requests)
 
 
-def test_without_the_pause_the_controllers_have_not_heard_of_the_costs(kube: KubeApi, world_of: Worlds) -> None:
-    """That the fake punishes haste: what the test above shows is due to the pause."""
+def test_skipping_cost_propagation_delay_interrupts_runs(kube: KubeApi, world_of: Worlds) -> None:
+    """Negative control: safe scale-down depends on the delay."""
     world = world_of("Deployment", heard=False)
     world.have(busy=6, idle=4)
     leader = world.leader(bounds(0, 4))
@@ -117,9 +115,7 @@ def test_without_the_pause_the_controllers_have_not_heard_of_the_costs(kube: Kub
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_pods_that_are_being_made_are_counted_and_nobody_shrinks_for_them(
-    kube: KubeApi, world_of: Worlds, kind: str
-) -> None:
+def test_pending_pods_count_towards_size(kube: KubeApi, world_of: Worlds, kind: str) -> None:
     world = world_of(kind)
     world.have(busy=2)
     world.ready = 3
@@ -136,7 +132,7 @@ def test_pods_that_are_being_made_are_counted_and_nobody_shrinks_for_them(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_another_leader_goes_on_where_the_first_died(kube: KubeApi, world_of: Worlds, kind: str) -> None:
+def test_next_leader_resumes_scale_down(kube: KubeApi, world_of: Worlds, kind: str) -> None:
     world = world_of(kind)
     world.have(busy=2, idle=2)
     kube.refuse("PATCH .*/scale", 503)
@@ -148,8 +144,8 @@ def test_another_leader_goes_on_where_the_first_died(kube: KubeApi, world_of: Wo
     assert (world.size, world.interrupted) == (2, [])
 
 
-def test_a_pod_that_is_not_ready_and_works_is_drained_before_any_other_goes(kube: KubeApi, world_of: Worlds) -> None:
-    """Kubernetes would end it first, whatever its cost."""
+def test_busy_unready_pod_is_drained_first(kube: KubeApi, world_of: Worlds) -> None:
+    """Kubernetes removes unready pods first, regardless of deletion cost."""
     world = world_of("Deployment")
     world.have(busy=2, idle=2)
     sick = kube.pods_of("oah-worker")[0]
@@ -170,11 +166,11 @@ def test_a_pod_that_is_not_ready_and_works_is_drained_before_any_other_goes(kube
     assert (world.size, kube.deleted, world.interrupted) == (3, [sick], [])
 
 
-# --- what is found, and its size ---
+# Workload discovery and size
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_size_is_that_of_the_specification(kube: KubeApi, cluster: KubernetesClient, kind: str) -> None:
+def test_size_comes_from_spec(kube: KubeApi, cluster: KubernetesClient, kind: str) -> None:
     kube.workload(kind, "w", size=3, labels=LABELS)
     target = target_of(cluster)
     state = target.read()
@@ -209,12 +205,12 @@ def test_labels_must_match_exactly_one(kube: KubeApi, cluster: KubernetesClient)
 
 
 @pytest.mark.parametrize("text", ["", " , ", "=x", "a!=b", "a in (b)", "!a"])
-def test_what_is_no_label_is_refused(text: str) -> None:
+def test_invalid_label_is_rejected(text: str) -> None:
     with pytest.raises(InvalidRequest):
         parse_label_selector(text)
 
 
-def test_a_name_must_be_somebodys(kube: KubeApi, cluster: KubernetesClient) -> None:
+def test_name_must_match_one_workload(kube: KubeApi, cluster: KubernetesClient) -> None:
     with pytest.raises(Broken, match="there is none"):
         target_of(cluster, "w").read()
     kube.workload("Deployment", "w", size=1, labels=LABELS)
@@ -224,7 +220,7 @@ def test_a_name_must_be_somebodys(kube: KubeApi, cluster: KubernetesClient) -> N
     assert target_of(cluster, "w", kind="StatefulSet").read().detail["kind"] == "StatefulSet"
 
 
-def test_pods_of_others_and_pods_that_end_are_no_members(kube: KubeApi, cluster: KubernetesClient) -> None:
+def test_foreign_and_terminating_pods_are_excluded(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=4, labels=LABELS)
     one, two, three, four = kube.pods_of("w")
     ending = kube.get("pods", one)
@@ -240,12 +236,10 @@ def test_pods_of_others_and_pods_that_end_are_no_members(kube: KubeApi, cluster:
     assert target_of(cluster).select_for_removal(state, [four], 2) == [], "a smaller size would take none of them"
 
 
-# --- who goes ---
+# Choosing pods to remove
 
 
-def test_a_stateful_set_takes_from_the_top_as_far_as_there_is_somebody(
-    kube: KubeApi, cluster: KubernetesClient
-) -> None:
+def test_statefulset_selection_stops_at_missing_ordinal(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("StatefulSet", "w", size=12, labels=LABELS, ordinals={"start": 5})
     target = target_of(cluster)
     state = target.read()
@@ -261,9 +255,7 @@ def test_a_stateful_set_takes_from_the_top_as_far_as_there_is_somebody(
     assert not left.settled
 
 
-def test_those_that_go_anyhow_are_chosen_first_then_the_idle_in_their_order(
-    kube: KubeApi, cluster: KubernetesClient
-) -> None:
+def test_selection_follows_kubernetes_order_then_idle_order(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=6, labels=LABELS)
     a, b, c, d, e, f = kube.pods_of("w")
     kube.pod_is(c, ready=False)
@@ -283,7 +275,7 @@ def test_those_that_go_anyhow_are_chosen_first_then_the_idle_in_their_order(
     )
 
 
-def test_nothing_is_written_when_another_would_go(kube: KubeApi, cluster: KubernetesClient) -> None:
+def test_uncertain_victims_prevent_writes(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=4, labels=LABELS)
     a, b, c, _ = kube.pods_of("w")
     target = target_of(cluster)
@@ -299,9 +291,7 @@ def test_nothing_is_written_when_another_would_go(kube: KubeApi, cluster: Kubern
     assert kube.get("deployments", "w")["spec"]["replicas"] == 2
 
 
-def test_who_becomes_unready_while_costs_are_heard_is_not_taken_instead(
-    kube: KubeApi, cluster: KubernetesClient
-) -> None:
+def test_pod_becoming_unready_aborts_scale_down(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=3, labels=LABELS)
     a, busy, _ = kube.pods_of("w")
     target = KubernetesTarget(cluster, WorkloadSelector(None, "w", {}), pause=lambda _: kube.pod_is(busy, ready=False))
@@ -311,7 +301,7 @@ def test_who_becomes_unready_while_costs_are_heard_is_not_taken_instead(
     assert kube.get("deployments", "w")["spec"]["replicas"] == 3
 
 
-def test_more_victims_than_go_are_no_matter(kube: KubeApi, cluster: KubernetesClient) -> None:
+def test_surplus_victims_are_unmarked(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=4, labels=LABELS)
     a, b, c, _ = kube.pods_of("w")
     target = target_of(cluster)
@@ -324,10 +314,8 @@ def test_more_victims_than_go_are_no_matter(kube: KubeApi, cluster: KubernetesCl
     assert not any(kube.cost(pod) for pod in kube.pods_of("w")), "those that stay are no longer first"
 
 
-def test_marks_of_a_decision_that_came_to_nothing_keep_nobody_from_going(
-    kube: KubeApi, cluster: KubernetesClient
-) -> None:
-    """Two were marked, then the leader died, and they work again; now a third is empty."""
+def test_stale_deletion_costs_do_not_block_scale_down(kube: KubeApi, cluster: KubernetesClient) -> None:
+    """A dead leader marked two pods that are busy again, while a third is now idle."""
     kube.workload("Deployment", "w", size=4, labels=LABELS)
     a, b, c, _ = kube.pods_of("w")
     target = target_of(cluster)
@@ -342,7 +330,7 @@ def test_marks_of_a_decision_that_came_to_nothing_keep_nobody_from_going(
     assert kube.deleted == [c]
 
 
-def test_costs_of_others_are_left_alone(kube: KubeApi, cluster: KubernetesClient) -> None:
+def test_foreign_deletion_costs_are_preserved(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=3, labels=LABELS)
     a, b, _ = kube.pods_of("w")
     for pod, cost in ((a, "-7"), (b, "100")):
@@ -380,12 +368,10 @@ def test_a_deployment_that_is_rolled_out_grows_but_does_not_shrink(
     assert kube.get("deployments", "w")["spec"]["replicas"] == 4
 
 
-# --- what a server may answer ---
+# API server failures
 
 
-def test_a_status_that_changes_meanwhile_is_no_conflict_and_a_size_that_does_is(
-    kube: KubeApi, cluster: KubernetesClient
-) -> None:
+def test_concurrent_size_change_conflicts_but_status_does_not(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("StatefulSet", "w", size=2, labels=LABELS)
     target = target_of(cluster)
     state = target.read()
@@ -402,7 +388,7 @@ def test_a_status_that_changes_meanwhile_is_no_conflict_and_a_size_that_does_is(
     assert kube.get("statefulsets", "w")["spec"]["replicas"] == 5
 
 
-def test_a_pod_that_changes_faster_than_it_is_marked_is_asked_again(kube: KubeApi, cluster: KubernetesClient) -> None:
+def test_repeated_pod_conflict_raises_unavailable(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=2, labels=LABELS)
     a, _ = kube.pods_of("w")
     target = target_of(cluster)
@@ -413,7 +399,7 @@ def test_a_pod_that_changes_faster_than_it_is_marked_is_asked_again(kube: KubeAp
     target.resize(target.read(), 1, victims=[a])
 
 
-def test_a_size_that_somebody_writes_between_is_not_overwritten(kube: KubeApi, cluster: KubernetesClient) -> None:
+def test_concurrent_resize_is_not_overwritten(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("StatefulSet", "w", size=2, labels=LABELS)
     other = target_of(cluster)
     target = target_of(cluster)
@@ -425,7 +411,7 @@ def test_a_size_that_somebody_writes_between_is_not_overwritten(kube: KubeApi, c
 
 
 @pytest.mark.parametrize("code", [429, 500, 504])
-def test_a_busy_server_is_an_absence(kube: KubeApi, cluster: KubernetesClient, code: int) -> None:
+def test_busy_server_raises_unavailable(kube: KubeApi, cluster: KubernetesClient, code: int) -> None:
     kube.workload("Deployment", "w", size=2, labels=LABELS)
     target = target_of(cluster, kind="Deployment")
     state = target.read()
@@ -437,9 +423,9 @@ def test_a_busy_server_is_an_absence(kube: KubeApi, cluster: KubernetesClient, c
     assert target.read().size == 5
 
 
-def test_a_server_that_hangs_costs_no_more_than_the_timeout(kube: KubeApi) -> None:
+def test_hanging_server_times_out(kube: KubeApi) -> None:
     kube.workload("Deployment", "w", size=2, labels=LABELS)
-    clock = StillClock()
+    clock = ManualClock()
     cluster = cluster_of(kube, timeout=5, monotonic=clock.monotonic)
     target = target_of(cluster, kind="Deployment")
     state = target.read()
@@ -458,7 +444,7 @@ def test_a_server_that_hangs_costs_no_more_than_the_timeout(kube: KubeApi) -> No
     cluster.close()
 
 
-def test_a_server_that_says_nothing_at_all_costs_no_more_than_the_timeout(kube: KubeApi) -> None:
+def test_silent_server_times_out(kube: KubeApi) -> None:
     kube.workload("Deployment", "w", size=2, labels=LABELS)
     cluster = cluster_of(kube, timeout=0.15)
     kube.hang("GET .*deployments/w")
@@ -467,7 +453,7 @@ def test_a_server_that_says_nothing_at_all_costs_no_more_than_the_timeout(kube: 
     cluster.close()
 
 
-def test_rights_that_are_missing_are_named(kube: KubeApi, tmp_path: Path) -> None:
+def test_missing_permissions_are_reported(kube: KubeApi, tmp_path: Path) -> None:
     kube.workload("Deployment", "w", size=3, labels=LABELS)
     token = tmp_path / "token"
     token.write_text("me")
@@ -490,7 +476,7 @@ def test_rights_that_are_missing_are_named(kube: KubeApi, tmp_path: Path) -> Non
     cluster.close()
 
 
-def test_a_workload_that_disappears_is_looked_for_again(kube: KubeApi, cluster: KubernetesClient) -> None:
+def test_deleted_workload_triggers_rediscovery(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=2, labels=LABELS)
     target = target_of(cluster)
     state = target.read()
@@ -503,7 +489,7 @@ def test_a_workload_that_disappears_is_looked_for_again(kube: KubeApi, cluster: 
     target.resize(target.read(), 3)
 
 
-def test_a_pod_that_is_gone_before_it_is_marked_is_no_matter(kube: KubeApi, cluster: KubernetesClient) -> None:
+def test_pod_deleted_before_marking_is_ignored(kube: KubeApi, cluster: KubernetesClient) -> None:
     kube.workload("Deployment", "w", size=3, labels=LABELS)
     a, b, _ = kube.pods_of("w")
     target = target_of(cluster)

@@ -1,4 +1,4 @@
-"""Dead letters as an operator meets them: over HTTP, from the client, from the command line, and as a job."""
+"""Test dead-letter operations through HTTP, the SDK, the CLI and jobs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.api import EPOCH, Deployment
 
 
 def quarantine(api: Deployment, session: str, text: str = "echo poison") -> str:
-    """A run that lost its worker once too often; its letter's id."""
+    """Quarantine a new run and return its dead-letter ID."""
     api.client().submit(session, text)
     started = api.start(session)
     write = RecoveryWrite(
@@ -88,7 +88,7 @@ def test_a_letter_is_listed_shown_redriven_once_and_purged(apis: Deployment) -> 
     assert (last.type, last.data["dead_letter_id"]) == ("dead_letter.purged", name)
 
 
-def test_a_requeue_by_hand_is_a_redrive(api: Deployment) -> None:
+def test_manual_requeue_marks_letter_redriven(api: Deployment) -> None:
     client = api.client()
     session = client.create_session("shell")["id"]
     name = quarantine(api, session)
@@ -120,7 +120,7 @@ def test_filters_over_http(api: Deployment) -> None:
     assert client.purge(everything=True)["done"] == 4
 
 
-def test_senseless_requests_are_refused(api: Deployment) -> None:
+def test_invalid_requests_are_rejected(api: Deployment) -> None:
     with api.http() as http:
         for body in ({}, {"ids": ["a"], "filter": {}}, {"ids": 5}, {"filter": {"kind": "ghost"}}, {"filter": {"x": 1}}):
             assert http.post("/v1/dead-letters/redrive", json=body).status_code in (400, 422), body
@@ -131,7 +131,7 @@ def test_senseless_requests_are_refused(api: Deployment) -> None:
         assert http.post("/v1/dead-letters/redrive", json={"ids": []}).json()["items"] == []
 
 
-def test_poison_is_shown_as_it_was_and_only_to_those_who_see_all(api: Deployment) -> None:
+def test_poison_bytes_are_visible_only_to_admins(api: Deployment) -> None:
     value = b"\x00garbage \xff"
     name = add(
         api, 1, kind=DeadLetterKind.POISON, workspace_id=WorkspaceId(""), payload_bytes=value, payload={"key": "k"}
@@ -146,7 +146,7 @@ def test_poison_is_shown_as_it_was_and_only_to_those_who_see_all(api: Deployment
         api.client("operator").dead_letter(name)
 
 
-def test_many_become_a_job_that_survives_its_worker(apis: Deployment) -> None:
+def test_bulk_redrive_job_survives_worker_loss(apis: Deployment) -> None:
     client = apis.client()
     sessions = [client.create_session("shell")["id"] for _ in range(3)]
     runs = [quarantine(apis, sessions[0])]
@@ -159,7 +159,7 @@ def test_many_become_a_job_that_survives_its_worker(apis: Deployment) -> None:
     assert answer["job"]["total"] == redrive.MAX_INLINE_DEAD_LETTERS + 3
     work = redrive.build_job_handler(apis.store, apis.broker, redrive.DeadLetterAction.REDRIVE, epoch=lambda: EPOCH)
     dead = RunJob(apis.store.jobs, {"redrive": work}, SystemClock(), apis.ids, "first", timedelta(0), _once())
-    dead(job_id)  # stops after its first chunk, as a worker that is told to
+    dead(job_id)  # Stops after the first chunk.
     half = apis.store.jobs.get_job(job_id, None)
     assert (half.state, half.done + half.failed) == (JobState.RUNNING, redrive.CHUNK_SIZE)
     other = RunJob(apis.store.jobs, {"redrive": work}, SystemClock(), apis.ids, "second", timedelta(0))
@@ -181,7 +181,7 @@ def _once() -> Any:
 
 @pytest.fixture
 def call(api: Deployment, monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> Any:
-    """The command line against this API."""
+    """Provide a function that invokes the CLI against the API."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OAH_API_URL", api.url)
     monkeypatch.setenv("OAH_API_KEY", api.secrets["admin"])
@@ -192,7 +192,7 @@ def call(api: Deployment, monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> Any
     return run
 
 
-def test_the_command_line_at_night(api: Deployment, call: Any) -> None:
+def test_cli_manages_quarantine_and_dead_letters(api: Deployment, call: Any) -> None:
     client = api.client()
     session = client.create_session("shell")["id"]
     name = quarantine(api, session)

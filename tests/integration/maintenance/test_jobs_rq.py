@@ -1,4 +1,4 @@
-"""Maintenance tasks over rq, on real servers."""
+"""Test rq maintenance tasks against real servers."""
 
 import signal
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ def tasks(real_server: RealServer) -> RqJobQueue:
 
 @pytest.fixture(autouse=True)
 def signals() -> Iterator[None]:
-    """rq's worker takes them and does not give them back."""
+    """Restore the signal handlers that rq's worker replaces."""
     kept = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGALRM)}
     yield
     for number, handler in kept.items():
@@ -32,11 +32,11 @@ def signals() -> Iterator[None]:
 
 
 def perform(tasks: RqJobQueue, handlers: TaskHandlers) -> None:
-    """Everything that waits now."""
+    """Run all queued tasks."""
     TaskWorker(tasks, handlers, name="w").work(burst=True, logging_level=None)
 
 
-def test_repeats_that_wait_are_one_and_what_is_over_may_be_told_again(tasks: RqJobQueue) -> None:
+def test_only_pending_tasks_are_deduplicated(tasks: RqJobQueue) -> None:
     seen: list[str] = []
 
     def handler(subject: str) -> None:
@@ -54,7 +54,7 @@ def test_repeats_that_wait_are_one_and_what_is_over_may_be_told_again(tasks: RqJ
     assert tasks.queue.connection.keys("rq:job:*") == [], "what is done leaves nothing"
 
 
-def test_a_failed_task_is_retried_then_kept_among_the_failed_and_may_be_told_again(tasks: RqJobQueue) -> None:
+def test_failed_task_is_retried_and_can_be_reenqueued(tasks: RqJobQueue) -> None:
     def broken(subject: str) -> None:
         raise ValueError(subject)
 
@@ -80,7 +80,7 @@ def due(tasks: RqJobQueue) -> None:
     scheduler._scheduler.stop()
 
 
-def test_a_handler_says_when_it_wants_to_be_called_again(tasks: RqJobQueue) -> None:
+def test_handler_can_reschedule_task(tasks: RqJobQueue) -> None:
     pauses = [timedelta(0), timedelta(hours=1), None]
     seen: list[str] = []
 
@@ -110,7 +110,7 @@ def test_a_delayed_task_comes_when_it_is_due(tasks: RqJobQueue) -> None:
         scheduler.stop()
 
 
-def test_what_a_dead_worker_had_begun_can_be_told_again(tasks: RqJobQueue) -> None:
+def test_dead_worker_task_can_be_reenqueued(tasks: RqJobQueue) -> None:
     tasks.enqueue("job", "job_1")
     worker = TaskWorker(tasks, {}, name="dead")
     worker.register_birth()
@@ -123,7 +123,7 @@ def test_what_a_dead_worker_had_begun_can_be_told_again(tasks: RqJobQueue) -> No
     assert seen == ["job_1"]
 
 
-def test_a_worker_is_known_again_after_a_flush(tasks: RqJobQueue) -> None:
+def test_worker_reregisters_after_flush(tasks: RqJobQueue) -> None:
     client = tasks.queue.connection
     worker = TaskWorker(tasks, {}, name="known")
     worker.register_birth()
@@ -134,24 +134,24 @@ def test_a_worker_is_known_again_after_a_flush(tasks: RqJobQueue) -> None:
     assert [each.name for each in Worker.all(connection=client)] == ["known"]
 
 
-def test_a_function_that_somebody_else_put_there_is_not_called(tasks: RqJobQueue, capfd) -> None:
+def test_foreign_function_is_not_called(tasks: RqJobQueue, capfd) -> None:
     seen: list[str] = []
     tasks.queue.enqueue("os.system", "echo called", "job_1", job_id="x", result_ttl=0)
     perform(tasks, {"echo called": lambda subject: seen.append(subject)})
     assert seen == ["job_1"] and "called" not in capfd.readouterr().out
 
 
-def test_a_queue_that_is_away_is_unavailable() -> None:
+def test_unreachable_queue_raises_unavailable() -> None:
     gone = RqJobQueue(open_client("unix:///nowhere/at/all", options=BrokerOptions()))
     with pytest.raises(Unavailable):
         gone.enqueue("job", "job_1")
 
 
 def test_the_lock_of_a_scheduler_that_was_killed_ends_soon(tasks: RqJobQueue) -> None:
-    """rq's own would outlive it by a minute."""
+    """By default, rq's lock outlives the scheduler by a minute."""
     killed = Scheduler(tasks)
     killed._enqueue_due()
-    killed._enqueue_due()  # a heartbeat: rq makes the lock long again
+    killed._enqueue_due()  # rq extends the lock on each heartbeat.
     key = killed._scheduler.get_locking_key(QUEUE)
     assert 0 < tasks.queue.connection.pttl(key) <= LOCK_SECONDS * 1_000
     other = Scheduler(tasks)

@@ -1,4 +1,4 @@
-"""Values in Redis that nobody could read become dead letters: bytes and all, once, and Redis is clean again."""
+"""Test that unreadable Redis values move to dead letters exactly once."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ from oah.errors import Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.dead_letters import DeadLetter, DeadLetterFilter, DeadLetterKind
 from oah.services.maintenance.dead_letter_sweep import PoisonSweep
-from tests.support.broker_driver import Desk
-from tests.support.store_driver import Clerk
+from tests.support.broker_driver import BrokerDriver
+from tests.support.store_driver import StoreDriver
 
 SESSION = "oah:{0}:session:s"
 
 
 @pytest.fixture
-def clerk(sqlite_url: str) -> Iterator[Clerk]:
-    """What the letters' tables do on PostgreSQL their own contract says."""
+def clerk(sqlite_url: str) -> Iterator[StoreDriver]:
+    """Use SQLite only. Contract tests cover dead letters on PostgreSQL."""
     with closing(open_store(sqlite_url)) as store:
-        yield Clerk(store, sqlite_url)
+        yield StoreDriver(store, sqlite_url)
 
 
 @pytest.fixture
-def bury(desk: Desk, clerk: Clerk) -> PoisonSweep:
+def bury(desk: BrokerDriver, clerk: StoreDriver) -> PoisonSweep:
     return PoisonSweep(clerk.store.dead_letters, desk.broker)
 
 
-def letters(clerk: Clerk) -> list[DeadLetter]:
+def letters(clerk: StoreDriver) -> list[DeadLetter]:
     listed = clerk.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.POISON)).items
     return [clerk.store.dead_letters.get_dead_letter(each.id, None) for each in listed]
 
@@ -41,8 +41,8 @@ def places(redis_server: Any) -> list[bytes]:
     return sorted(key for key in redis_server.client().keys("oah:*") if b"poison" in key)
 
 
-def test_a_value_is_carried_with_its_bytes_and_leaves_redis_clean(
-    redis_server: Any, desk: Desk, clerk: Clerk, bury: PoisonSweep
+def test_poison_value_moves_to_dead_letter(
+    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
 ) -> None:
     value = b"\x00\xff garbage"
     redis_server.client().set(SESSION, value)
@@ -58,7 +58,9 @@ def test_a_value_is_carried_with_its_bytes_and_leaves_redis_clean(
     assert bury() == 0
 
 
-def test_what_is_no_string_is_carried_as_a_dump(redis_server: Any, desk: Desk, clerk: Clerk, bury: PoisonSweep) -> None:
+def test_non_string_value_is_stored_as_dump(
+    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
+) -> None:
     redis_server.client().rpush("oah:{g}:workers", "x", "y")
     assert desk.broker.list_workers() == []
     assert bury() == 1
@@ -69,8 +71,8 @@ def test_what_is_no_string_is_carried_as_a_dump(redis_server: Any, desk: Desk, c
     assert places(redis_server) == []
 
 
-class Torn:
-    """A broker that dies between the letter and the removal."""
+class CrashingBroker:
+    """Broker that fails after the dead letter is written but before the value is removed."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -82,19 +84,19 @@ class Torn:
         raise Unavailable("gone")
 
 
-def test_a_death_in_between_writes_no_second_letter(
-    redis_server: Any, desk: Desk, clerk: Clerk, bury: PoisonSweep
+def test_interrupted_sweep_creates_no_duplicate(
+    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
 ) -> None:
     desk.broker._connection.save_poison("k", b"v")  # type: ignore[attr-defined]
     with pytest.raises(Unavailable):
-        PoisonSweep(clerk.store.dead_letters, Torn(desk.broker))()  # type: ignore[arg-type]
+        PoisonSweep(clerk.store.dead_letters, CrashingBroker(desk.broker))()  # type: ignore[arg-type]
     assert bury() == 1
     [letter] = letters(clerk)
     assert (letter.payload_bytes, letter.attempts) == (b"v", 2)
 
 
-def test_a_place_that_was_taken_again_keeps_its_new_value(
-    redis_server: Any, desk: Desk, clerk: Clerk, bury: PoisonSweep
+def test_reused_poison_slot_keeps_new_value(
+    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
 ) -> None:
     link = desk.broker._connection  # type: ignore[attr-defined]
     link.save_poison("first", b"1")
@@ -107,8 +109,8 @@ def test_a_place_that_was_taken_again_keeps_its_new_value(
     assert places(redis_server) == []
 
 
-def test_a_huge_value_is_carried_in_part_and_the_rest_stays_for_a_week(
-    redis_server: Any, desk: Desk, clerk: Clerk, bury: PoisonSweep
+def test_huge_value_is_truncated_and_retained_for_a_week(
+    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
 ) -> None:
     desk.broker._connection.save_poison("k", b"x" * (MAX_EXPORT_BYTES + 10))  # type: ignore[attr-defined]
     assert bury() == 1
@@ -121,8 +123,8 @@ def test_a_huge_value_is_carried_in_part_and_the_rest_stays_for_a_week(
     assert bury() == 0
 
 
-def test_a_name_whose_value_has_expired_is_forgotten(
-    redis_server: Any, desk: Desk, clerk: Clerk, bury: PoisonSweep
+def test_expired_value_is_unlisted(
+    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
 ) -> None:
     desk.broker._connection.save_poison("k", b"v")  # type: ignore[attr-defined]
     redis_server.client().delete("oah:{0}:poison:1")
@@ -131,7 +133,9 @@ def test_a_name_whose_value_has_expired_is_forgotten(
     assert places(redis_server) == []
 
 
-def test_garbage_where_garbage_is_listed(redis_server: Any, desk: Desk, clerk: Clerk, bury: PoisonSweep) -> None:
+def test_corrupt_poison_index_is_dead_lettered(
+    redis_server: Any, desk: BrokerDriver, clerk: StoreDriver, bury: PoisonSweep
+) -> None:
     redis_server.client().set("oah:{0}:poison", b"garbage")
     bury()
     bury()

@@ -1,7 +1,7 @@
-"""Retention and dead letters read by index: a window costs what it holds, whatever the history (PostgreSQL).
+"""Test that PostgreSQL retention and dead-letter query cost is independent of history size.
 
-The statements are those that the store really sends: they are caught on their way, then explained with the same
-settings on the same data. What is compared is rows and pages touched, never time.
+The store's statements are captured and explained with the same settings and data. Cost is measured in rows and pages
+touched.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from tests.integration.sql.test_postgres_plans import nodes, pages
 
 DAY = timedelta(days=1)
 YOUNG, OLD = 20_000, 200
-"""Rows of each table that are kept, and that have aged."""
+"""Retained and expired rows per table."""
 PAGES, ROWS = 1_500, 1_000
-"""A window of ten looks at so many pages and rows at most; evictions walk the bound of 500, twice."""
+"""Limits for a batch of ten. Eviction scans the 500-row bound twice."""
 
 FILL = """
 INSERT INTO sessions (id, workspace_id, pool, agent, created_at, next_position, event_seq, state, closed_at)
@@ -64,7 +64,7 @@ FROM generate_series(1, {all}) n;
 
 
 def touched(plan: dict[str, Any]) -> int:
-    """The most rows that one scan read, those that it threw away included."""
+    """Return the most rows read by one scan, including filtered rows."""
     return max(
         int((node["Actual Rows"] + node.get("Rows Removed by Filter", 0)) * node["Actual Loops"])
         for node in nodes(plan)
@@ -93,7 +93,7 @@ WORK = {
 
 @pytest.fixture(scope="module", params=["analysed", "never analysed"])
 def history(request: pytest.FixtureRequest, postgres_server: Any) -> Iterator[tuple[Store, Any]]:
-    """A store with a history, and a connection beside it."""
+    """Provide a store with history and a separate connection."""
     name = postgres_server.create()
     with postgres_server.connect(name) as connection:
         connection.execute(FILL.format(old=OLD, all=YOUNG + OLD))

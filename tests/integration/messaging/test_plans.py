@@ -1,7 +1,7 @@
-"""A send, a read and a lease cost what they return, however long the mailbox is, on both databases.
+"""Test that mailbox query cost is independent of mailbox size.
 
-The statements are those that the store really sends: they are caught on their way, then explained with the same
-settings on the same data. On PostgreSQL rows and pages touched are compared, on SQLite the scans that its plan names.
+The store's statements are captured and explained with the same settings and data. PostgreSQL tests check rows and pages
+touched. SQLite tests check plans for scans.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from oah.errors import LimitReached
 from oah.ports.store.mailboxes import Watermarks
 from tests.integration.maintenance.test_retention_plans import touched
 from tests.integration.sql.test_postgres_plans import nodes, pages
-from tests.support.mail_driver import MINUTE, MailClerk
+from tests.support.mail_driver import MINUTE, MailDriver
 
 LONG = 100_000
-"""Messages in one mailbox; another thousand mailboxes have a few each."""
+"""Size of the large mailbox. Another thousand mailboxes hold a few messages each."""
 MOST_ROWS, MOST_PAGES = 120, 400
-"""That a statement looks at for ten messages."""
+"""Limits for a statement that handles ten messages."""
 BOX = MailboxId("mbx_long")
 
-# The same rows on both: numbers from a recursive query, moments by each dialect's clock.
+# Generate the same rows on both databases, using each dialect's clock.
 FILL = """
 INSERT INTO mailboxes (id, workspace_id, address, public, description, max_messages, last_seq, messages, created_at,
   expires_at, counted)
@@ -69,8 +69,8 @@ SELECT 'mbx_long', 'd' || n, 'l' || n, n, {later} FROM n
 """
 
 
-def refused(mail: MailClerk, *, most: int) -> None:
-    """There is no room."""
+def refused(mail: MailDriver, *, most: int) -> None:
+    """Assert that creating a mailbox exceeds the quota."""
     with pytest.raises(LimitReached):
         mail.store.mailboxes.create_mailbox(mail.new_box("one too many"), most=most)
 
@@ -109,8 +109,8 @@ WORK = {
 }
 
 
-class Caught:
-    """Statements on their way to the database."""
+class StatementCapture:
+    """Capture statements sent to the database."""
 
     def __enter__(self) -> list[tuple[str, Any]]:
         self.sent: list[tuple[str, Any]] = []
@@ -126,8 +126,8 @@ class Caught:
 
 
 @pytest.fixture(scope="module", params=["analysed", "never analysed"])
-def on_postgres(request: pytest.FixtureRequest, postgres_server: Any) -> Iterator[tuple[MailClerk, Any]]:
-    """A store with a long mailbox, and a connection beside it."""
+def on_postgres(request: pytest.FixtureRequest, postgres_server: Any) -> Iterator[tuple[MailDriver, Any]]:
+    """Provide a store with a large mailbox and a separate connection."""
     name = postgres_server.create()
     words = {"now": "clock_timestamp()", "later": "clock_timestamp() + interval '1 hour'", "bytes": "'x'::bytea"}
     with postgres_server.connect(name) as connection:
@@ -135,14 +135,14 @@ def on_postgres(request: pytest.FixtureRequest, postgres_server: Any) -> Iterato
         if request.param == "analysed":
             connection.execute("ANALYZE")
         store = open_store(postgres_server.url(name))
-        yield MailClerk(store, postgres_server.url(name)), connection
+        yield MailDriver(store, postgres_server.url(name)), connection
         store.close()
     postgres_server.drop(name)
 
 
 @pytest.fixture(scope="module")
-def on_sqlite(sqlite_template: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[MailClerk]:
-    """The same in a file."""
+def on_sqlite(sqlite_template: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[MailDriver]:
+    """Provide a SQLite store with a large mailbox."""
     path = tmp_path_factory.mktemp("mail-plans") / "oah.db"
     shutil.copy(sqlite_template, path)
     us = now_us()
@@ -150,21 +150,21 @@ def on_sqlite(sqlite_template: Path, tmp_path_factory: pytest.TempPathFactory) -
     with closing(sqlite3.connect(path)) as connection:
         connection.executescript(FILL.format(long=LONG, **words))
     store = open_store(f"sqlite:///{path}")
-    yield MailClerk(store, f"sqlite:///{path}")
+    yield MailDriver(store, f"sqlite:///{path}")
     store.close()
 
 
 @pytest.mark.parametrize("work", WORK)
-def test_postgresql_touches_what_it_returns(on_postgres: tuple[MailClerk, Any], work: str) -> None:
+def test_postgresql_touches_bounded_rows_and_pages(on_postgres: tuple[MailDriver, Any], work: str) -> None:
     mail, connection = on_postgres
-    with Caught() as sent:
+    with StatementCapture() as sent:
         WORK[work](mail)
     assert sent
     for statement, parameters in sent:
         with connection.transaction(force_rollback=True), ClientCursor(connection) as cursor:
             cursor.execute("SET LOCAL enable_seqscan = off; SET LOCAL enable_sort = off; SET LOCAL jit = off")
             if statement.startswith("INSERT"):
-                continue  # it is one row, and there already
+                continue  # This single row already exists.
             found = cursor.execute(f"EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {statement}", parameters).fetchone()
         plan = found[0][0]["Plan"]
         scans = [node["Relation Name"] for node in nodes(plan) if node["Node Type"] == "Seq Scan"]
@@ -174,8 +174,8 @@ def test_postgresql_touches_what_it_returns(on_postgres: tuple[MailClerk, Any], 
 
 
 @pytest.mark.parametrize("work", WORK)
-def test_sqlite_reads_by_index(on_sqlite: MailClerk, work: str) -> None:
-    with Caught() as sent:
+def test_sqlite_reads_by_index(on_sqlite: MailDriver, work: str) -> None:
+    with StatementCapture() as sent:
         WORK[work](on_sqlite)
     assert sent
     with closing(sqlite3.connect(on_sqlite.url.removeprefix("sqlite:///"))) as connection:
@@ -192,12 +192,12 @@ def test_sqlite_reads_by_index(on_sqlite: MailClerk, work: str) -> None:
 
 
 def _few(statement: str) -> bool:
-    """It sorts what it was given by name: as many rows as the caller has."""
+    """Return whether the statement sorts only rows listed by the caller."""
     return "json_each" in statement or " IN (" in statement
 
 
-def test_it_stays_so_when_the_statements_are_run(on_sqlite: MailClerk) -> None:
-    """The work itself, as SQLite's virtual machine counts its steps: a read of ten out of a hundred thousand."""
+def test_sqlite_execution_steps_are_bounded(on_sqlite: MailDriver) -> None:
+    """Count virtual machine steps when reading 10 of 100,000 messages."""
     steps = [0]
 
     def step() -> int:
@@ -207,7 +207,7 @@ def test_it_stays_so_when_the_statements_are_run(on_sqlite: MailClerk) -> None:
     with closing(sqlite3.connect(on_sqlite.url.removeprefix("sqlite:///"))) as connection:
         connection.create_function("now_us", 0, now_us)
         connection.set_progress_handler(step, 100)
-        with Caught() as sent:
+        with StatementCapture() as sent:
             on_sqlite.ready(BOX, Watermarks(dict.fromkeys(Priority, 70000)), limit=10)
             on_sqlite.lease(BOX, "steps", limit=10)
         for statement, parameters in sent:

@@ -1,4 +1,4 @@
-"""The leader's pass over messages for agents: what it tells the broker and people, and what it leaves alone."""
+"""Test the leader's sweep of agent messages."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from oah.ports.telemetry import NullTelemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.messaging.wake import AgentMessageSweep, AgentNotifier, wake
 from tests.support.agent_mail import AgentMail
-from tests.support.clock import StillClock
-from tests.support.store_driver import EPOCH, Clerk
+from tests.support.clock import ManualClock
+from tests.support.store_driver import EPOCH, StoreDriver
 from tests.support.worker_doubles import Scripted
 
 
 @pytest.fixture
-def mail(clerk: Clerk) -> AgentMail:
+def mail(clerk: StoreDriver) -> AgentMail:
     return AgentMail(clerk, clerk.session("ses_1"))
 
 
@@ -29,13 +29,13 @@ def broker() -> Scripted:
 
 
 def tend(mail: AgentMail, redis: Scripted) -> tuple[AgentMessageSweep, DecisionLog]:
-    decisions = DecisionLog(StillClock())
+    decisions = DecisionLog(ManualClock())
     rules = Rules(pause=timedelta(0), failures=1)
     made = AgentMessageSweep(mail.store, redis, NullTelemetry(), decisions, rules, timedelta(minutes=1))  # type: ignore[arg-type]
     return made, decisions
 
 
-def test_the_broker_hears_of_the_wakes_of_a_send(mail: AgentMail) -> None:
+def test_send_enqueues_wake_runs(mail: AgentMail) -> None:
     redis = broker()
     sent = mail.eager().send("one", "two")
     AgentNotifier(mail.store, redis, lambda: EPOCH)(sent)  # type: ignore[arg-type]
@@ -44,7 +44,7 @@ def test_the_broker_hears_of_the_wakes_of_a_send(mail: AgentMail) -> None:
     assert dict(hints)[mail.session] == max(each.event_number for each in sent)
 
 
-def test_a_pass_repairs_stops_and_tells(mail: AgentMail) -> None:
+def test_sweep_repairs_and_stops_wakes_and_notifies(mail: AgentMail) -> None:
     redis = broker()
     tending, decisions = tend(mail, redis)
     assert tending(EPOCH).wakes == ()
@@ -67,7 +67,7 @@ def test_a_pass_repairs_stops_and_tells(mail: AgentMail) -> None:
     assert kinds == [("wake", "made"), ("wake", "stopped"), ("message", "overdue")]
 
 
-def test_what_a_rolled_back_run_had_sent_is_void(mail: AgentMail) -> None:
+def test_rollback_voids_sent_messages(mail: AgentMail) -> None:
     mail.clerk.session("ses_2")
     run = mail.clerk.submit("ses_2")
     sender = Sender(by="run", session_id=SessionId("ses_2"), run_id=RunId(run.id))

@@ -1,4 +1,4 @@
-"""Readers are told at once through the broker, and within the look's interval when every hint is lost."""
+"""Test mailbox notifications through the broker, with polling as a fallback."""
 
 from __future__ import annotations
 
@@ -17,55 +17,55 @@ from oah.runtime.group_commit import GroupCommit
 from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.messaging.expiry import MailboxExpiry
 from oah.services.messaging.mailboxes import MailboxService, MailRules
-from tests.support.broker_driver import Desk
-from tests.support.clock import StillClock
-from tests.support.mail_driver import SECOND, MailClerk
+from tests.support.broker_driver import BrokerDriver
+from tests.support.clock import ManualClock
+from tests.support.mail_driver import SECOND, MailDriver
 from tests.support.waiting import eventually
 
 AT_ONCE = timedelta(milliseconds=1)
 
 
 @dataclass
-class Told:
-    """What a reader was told, and the watch that tells it."""
+class RecordingReader:
+    """A mailbox watcher and the notifications it produced."""
 
     watch: MailboxWatcher
-    clock: StillClock
+    clock: ManualClock
     heads: list[MailboxHead] = field(default_factory=list)
 
     def __call__(self, mailbox_id: MailboxId, head: MailboxHead) -> None:
         self.heads.append(head)
 
     def look(self) -> list[MailboxHead]:
-        """Two seconds later, whatever hints there were."""
+        """Advance two seconds to force a poll."""
         self.clock.seconds += 2
         return self.hear()
 
     def hear(self) -> list[MailboxHead]:
-        """One step; what is new."""
+        """Run one step and return new notifications."""
         before = len(self.heads)
         self.watch.step(AT_ONCE)
         return self.heads[before:]
 
 
-class Deaf:
-    """A broker that is away."""
+class UnavailableBroker:
+    """A broker that delivers no notifications."""
 
     def receive_mailbox_hints(self, *, timeout: timedelta) -> list[tuple[MailboxId, int]]:
         raise Unavailable("away")
 
     def publish_mailbox_hints(self, hints: object) -> None:
-        """Best effort."""
+        """Drop the notification."""
 
 
 @pytest.fixture
-def alone(mail: MailClerk) -> Told:
-    """A watch that no hint reaches."""
-    clock = StillClock()
-    return Told(MailboxWatcher(mail.store.mailboxes, Deaf(), clock), clock)  # type: ignore[arg-type]
+def alone(mail: MailDriver) -> RecordingReader:
+    """Provide a watcher that receives no broker notifications."""
+    clock = ManualClock()
+    return RecordingReader(MailboxWatcher(mail.store.mailboxes, UnavailableBroker(), clock), clock)  # type: ignore[arg-type]
 
 
-def quietly(told: Told) -> list[MailboxHead]:
+def quietly(told: RecordingReader) -> list[MailboxHead]:
     before = len(told.heads)
     told.clock.seconds += 2
     with pytest.raises(Unavailable):
@@ -73,7 +73,7 @@ def quietly(told: Told) -> list[MailboxHead]:
     return told.heads[before:]
 
 
-def test_a_lost_hint_costs_two_seconds(mail: MailClerk, alone: Told) -> None:
+def test_polling_detects_message_within_two_seconds(mail: MailDriver, alone: RecordingReader) -> None:
     box = mail.box()
     unwatch = alone.watch.watch(box, alone)
     assert [head.last_seq for head in quietly(alone)] == [0], "the first look tells everybody"
@@ -93,7 +93,7 @@ def test_a_lost_hint_costs_two_seconds(mail: MailClerk, alone: Told) -> None:
     assert quietly(alone) == []
 
 
-def test_a_mailbox_that_is_about_to_end_is_looked_at_then(mail: MailClerk, alone: Told) -> None:
+def test_mailbox_is_polled_at_expiry(mail: MailDriver, alone: RecordingReader) -> None:
     box = mail.box(ttl=SECOND)
     alone.watch.watch(box, alone)
     quietly(alone)
@@ -104,12 +104,12 @@ def test_a_mailbox_that_is_about_to_end_is_looked_at_then(mail: MailClerk, alone
     assert alone.heads[-1].gone
 
 
-def test_hints_of_another_process_come_at_once(mail: MailClerk, desk: Desk) -> None:
-    clock = StillClock()
-    told = Told(MailboxWatcher(mail.store.mailboxes, desk.broker, clock), clock)
+def test_hints_of_another_process_come_at_once(mail: MailDriver, desk: BrokerDriver) -> None:
+    clock = ManualClock()
+    told = RecordingReader(MailboxWatcher(mail.store.mailboxes, desk.broker, clock), clock)
     box, other = mail.box(), mail.box("other")
     told.watch.watch(box, told)
-    told.look()  # it has subscribed, and looked
+    told.look()  # Subscribe and poll once.
     post = MailboxService(mail.store, desk.broker, SystemIds(), MailRules(), NullTelemetry(), together=GroupCommit)
     letters = [
         OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address=to, payload=b"x") for to in ("team.reviews", "other")
@@ -127,9 +127,9 @@ def test_hints_of_another_process_come_at_once(mail: MailClerk, desk: Desk) -> N
     assert other
 
 
-def test_what_this_process_sends_its_own_readers_hear_directly(mail: MailClerk, alone: Told) -> None:
+def test_local_send_notifies_readers_directly(mail: MailDriver, alone: RecordingReader) -> None:
     box = mail.box()
-    deaf = Deaf()
+    deaf = UnavailableBroker()
     post = MailboxService(mail.store, deaf, SystemIds(), MailRules(), NullTelemetry(), watch=alone.watch)  # type: ignore[arg-type]
     alone.watch.watch(box, alone)
     post.send([OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address="team.reviews", payload=b"x")])
@@ -141,10 +141,10 @@ def test_what_this_process_sends_its_own_readers_hear_directly(mail: MailClerk, 
     assert [head.last_seq for head in quietly(alone)] == [2]
 
 
-def test_what_may_be_sent_is_judged_one_by_one(mail: MailClerk) -> None:
+def test_batch_messages_are_validated_individually(mail: MailDriver) -> None:
     mail.box()
     rules = MailRules(max_payload_bytes=10)
-    post = MailboxService(mail.store, Deaf(), SystemIds(), rules, NullTelemetry())  # type: ignore[arg-type]
+    post = MailboxService(mail.store, UnavailableBroker(), SystemIds(), rules, NullTelemetry())  # type: ignore[arg-type]
 
     def letter(payload: bytes = b"x", **more: object) -> OutgoingMessage:
         return OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address="team.reviews", payload=payload, **more)  # type: ignore[arg-type]
@@ -169,8 +169,8 @@ def test_what_may_be_sent_is_judged_one_by_one(mail: MailClerk) -> None:
     ]  # fmt: skip
 
 
-def test_mailboxes_are_private_by_chance_or_public_by_name(mail: MailClerk) -> None:
-    post = MailboxService(mail.store, Deaf(), SystemIds(), MailRules(), NullTelemetry())  # type: ignore[arg-type]
+def test_private_addresses_are_random_and_public_are_named(mail: MailDriver) -> None:
+    post = MailboxService(mail.store, UnavailableBroker(), SystemIds(), MailRules(), NullTelemetry())  # type: ignore[arg-type]
     private = {post.create(DEFAULT_WORKSPACE).mailbox.address for _ in range(20)}
     assert len(private) == 20
     assert all(each.startswith("m-") and len(each) == 2 + 32 for each in private), "128 bits"

@@ -1,5 +1,8 @@
-"""The recovery matrix: strategy × where the run was × attempts left × cancel, with Redis and with the embedded default,
-told at once and lost while recovery spoke to it. What must come of each is written out by hand."""
+"""Test recovery across strategies, run states, remaining attempts and cancellation.
+
+The matrix covers Redis and the embedded broker, with and without a lost broker update. Expected results are listed
+explicitly.
+"""
 
 from __future__ import annotations
 
@@ -22,10 +25,10 @@ from tests.model.world import LEASE, SECOND, World
 from tests.support.worlds import MakeWorld
 
 MOST = 3
-"""Of each run; "spent" ones have that many recoveries behind them."""
+"""Recovery limit per run. A "spent" run has reached it."""
 
-# was: what the run was doing when its worker died. claimed: its session was claimed, nothing was started. none: it had
-# ended, its agent was kept warm. "-" under attempts: either way the same.
+# "was" is the run's state when its worker died: "claimed" means not yet started, and "none" means finished with a warm
+# agent. "-" under attempts matches both cases.
 MATRIX = """
 strategy        | was          | attempts | cancel | ends      | error       | state       | reason                              | events                  | place
 fail            | running      | -        | no     | failed    | worker_lost | failed      | worker_lost                         | failed                  | interactive
@@ -63,7 +66,7 @@ requeue_all     | none         | -        | yes    | completed | -           | -
 
 @dataclass(frozen=True)
 class Cell:
-    """A run of the matrix, and the one behind it."""
+    """One matrix case: a run and the run queued behind it."""
 
     strategy: Strategy
     was: str
@@ -91,7 +94,7 @@ CELLS = [
 
 
 def expected() -> dict[Cell, Seen]:
-    """The table, a row for each cell."""
+    """Parse the matrix into an expected result per cell."""
     head, *lines = [[part.strip() for part in line.split("|")] for line in MATRIX.strip().splitlines()]
     found: dict[Cell, Seen] = {}
     for line in lines:
@@ -104,12 +107,12 @@ def expected() -> dict[Cell, Seen]:
     return found
 
 
-def test_the_table_is_whole() -> None:
+def test_matrix_covers_all_cells() -> None:
     assert set(expected()) == set(CELLS)
 
 
 def _open(world: World, cells: list[Cell]) -> None:
-    """Sessions with a run each; of the spent ones recovery has done what it may."""
+    """Create a session and run per cell, exhausting recoveries for spent cells."""
     for cell in cells:
         world.open_session(cell.session)
         _submit(world, cell, cell.run)
@@ -128,7 +131,7 @@ def _submit(world: World, cell: Cell, run: RunId) -> None:
 
 
 def _lose(world: World) -> dict[Cell, int]:
-    """All is as the table says, and the worker dies. The last event of each session."""
+    """Set up each cell and kill the worker. Return each session's last event number."""
     worker = world.workers["w1"]
     started = [cell for cell in CELLS if cell.was != "claimed"]
     _open(world, started)
@@ -157,7 +160,7 @@ def _seen(world: World, cell: Cell, since: int) -> Seen:
     events = [e for e in store.events.list_events(cell.session, after=since, limit=100) if e.type.startswith("run.")]
     lease = world.broker.get_leases(world.leaders[0].epochs.refresh(), [cell.session])[0]
     if run.recovery_state is not None and run.recovery is not None:
-        # (the strategy that was applied is the run's own, not the deployment's)
+        # The run's strategy overrides the deployment's.
         assert run.recovery["strategy"] == cell.strategy
         assert run.recovery["policy_from"] == {"strategy": "run", "max_attempts": "run"}
         assert run.recovery["attempts"] == run.recovery_attempts == (MOST + 1 if cell.spent else 1)
@@ -173,7 +176,7 @@ def _seen(world: World, cell: Cell, since: int) -> Seen:
 
 
 def _check_rows(world: World, cell: Cell) -> None:
-    """What belongs to each end, besides the columns of the table."""
+    """Check outcome fields that the matrix does not list."""
     store = world.store
     run, queued = store.runs.get_run(cell.run, None), store.sessions.get_session(cell.session, None).queued_count
     assert queued == (2 if run.status is RunStatus.QUEUED else 1), cell
@@ -191,7 +194,7 @@ def _check_rows(world: World, cell: Cell) -> None:
 
 
 def _work_off(world: World) -> None:
-    """Another worker takes what is left, in order."""
+    """Execute the remaining runs in order on another worker."""
     worker = world.workers["w2"]
     while True:
         worker.claim(want=1_000)
@@ -203,7 +206,7 @@ def _work_off(world: World) -> None:
 
 
 @pytest.mark.parametrize("redis_lost", [False, True], ids=["told", "redis lost meanwhile"])
-def test_the_matrix(make_world: MakeWorld, *, redis_lost: bool) -> None:
+def test_recovery_matches_matrix(make_world: MakeWorld, *, redis_lost: bool) -> None:
     world = make_world(strategy=Strategy.FAIL, max_attempts=0, sessions=0)
     since = _lose(world)
     world.advance(LEASE / SECOND + 0.1)
@@ -233,7 +236,7 @@ def test_the_matrix(make_world: MakeWorld, *, redis_lost: bool) -> None:
             assert ended.ended_at <= behind.started_at, "it kept its place"
 
 
-def test_what_was_recovered_is_told_as_events_with_the_facts(make_world: MakeWorld) -> None:
+def test_recovery_emits_detailed_events(make_world: MakeWorld) -> None:
     world = make_world(strategy=Strategy.REQUEUE_RUNNING, max_attempts=2)
     run = world.submit(world.sessions[0]).run
     world.workers["w1"].claim()
@@ -251,8 +254,8 @@ def test_what_was_recovered_is_told_as_events_with_the_facts(make_world: MakeWor
     assert dict(event.data) == {"reason": "worker_restarted", **facts}
 
 
-def test_a_profile_speaks_where_it_is_known_and_leaves_its_runs_to_their_lane_where_not(make_world: MakeWorld) -> None:
-    """B18: pools with different profiles; whoever judges knows only some of them."""
+def test_profile_policy_applies_only_when_known(make_world: MakeWorld) -> None:
+    """The recovering process may know only some of the pools' profiles."""
     world = make_world(strategy=Strategy.REQUEUE_RUNNING, max_attempts=3, sessions=0)
     known, unknown = SessionId("known"), SessionId("unknown")
     world.open_session(known, Lane("pool-a", "shell"))
@@ -277,8 +280,8 @@ def test_a_profile_speaks_where_it_is_known_and_leaves_its_runs_to_their_lane_wh
     assert world.store.runs.get_run(runs[unknown].id, None).status is RunStatus.RUNNING
 
 
-def test_so_often_and_no_oftener(make_world: MakeWorld) -> None:
-    """B18's policy matrix: each strategy with one, two and three attempts; the class it waits in meanwhile."""
+def test_recovery_stops_at_max_attempts(make_world: MakeWorld) -> None:
+    """Check each strategy with limits of one to three, and the ready class between attempts."""
     world = make_world(sessions=0)
     runs: dict[RunId, tuple[Strategy, int]] = {}
     for strategy, most in product(Strategy, (1, 2, 3)):
@@ -298,7 +301,7 @@ def test_so_often_and_no_oftener(make_world: MakeWorld) -> None:
             ],
         )
     while not all(world.store.runs.get_run(run, None).status.terminal for run in runs):
-        world.workers["w1"].claim(want=100)  # of suspects one, however many slots are free
+        world.workers["w1"].claim(want=100)  # A worker claims at most one suspect.
         world.workers["w1"].start()
         world.kill("w1", known_dead=True)
         for lease in world.broker.get_leases(world.leaders[0].epochs.refresh(), [SessionId(r[4:]) for r in runs]):

@@ -1,4 +1,4 @@
-"""What others met with recovery, as scenarios: records pruned too early, recoverers in each other's way, eagerness."""
+"""Test recovery with pruned worker records, concurrent recovery and worker churn."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def _run(world: World, run_id: RunId) -> Run:
 
 
 def _running(world: World, count: int) -> list[RunId]:
-    """So many sessions, each with a run on w1."""
+    """Start a run on w1 in each of `count` sessions."""
     sessions = [SessionId(f"{number:04d}") for number in range(count)]
     for session in sessions:
         world.open_session(session)
@@ -29,8 +29,8 @@ def _running(world: World, count: int) -> list[RunId]:
     return runs
 
 
-def test_b05_the_record_of_the_worker_is_pruned_before_its_run_is_recovered(make_world: MakeWorld) -> None:
-    """An orphan is an owner row that nobody witnesses, not a join with a table of workers."""
+def test_run_is_recovered_after_worker_record_is_pruned(make_world: MakeWorld) -> None:
+    """Orphan detection uses unconfirmed owner rows and needs no worker record."""
     world = make_world(sessions=0)
     [run] = _running(world, 1)
     lost = world.workers["w1"].id
@@ -44,8 +44,8 @@ def test_b05_the_record_of_the_worker_is_pruned_before_its_run_is_recovered(make
     assert (after.status, after.recovery_state) == (RunStatus.QUEUED, RecoveryState.REQUEUED)
 
 
-def test_b07_a_draining_worker_and_its_successor_recover_nothing_twice(make_world: MakeWorld) -> None:
-    """Twenty times: SIGTERM gives the runs back while a recoverer that had read them before acts on what it saw."""
+def test_drain_and_recovery_do_not_requeue_twice(make_world: MakeWorld) -> None:
+    """A drain releases the run after recovery has read it but before recovery writes."""
     world = make_world(sessions=0)
     [run] = _running(world, 1)
     session = _run(world, run).session_id
@@ -63,8 +63,8 @@ def test_b07_a_draining_worker_and_its_successor_recover_nothing_twice(make_worl
     world.check()
 
 
-def test_b07_the_database_goes_away_in_the_middle_of_many_recoveries(make_world: MakeWorld) -> None:
-    """A hundred runs; the commit's answer is lost once, the statement once: each is recovered exactly once."""
+def test_bulk_recovery_survives_database_outage(make_world: MakeWorld) -> None:
+    """Each of 100 runs is recovered once despite a lost commit reply and a lost statement."""
     world = make_world(sessions=0)
     runs = _running(world, 100)
     world.workers["w1"].entries.clear()
@@ -83,8 +83,8 @@ def test_b07_the_database_goes_away_in_the_middle_of_many_recoveries(make_world:
     world.check_places()
 
 
-def test_b17_workers_that_come_and_go_are_never_taken_for_dead(make_world: MakeWorld) -> None:
-    """An autoscale storm: thirty workers start, claim, finish or drain, and a leader looks at every step."""
+def test_worker_churn_causes_no_recovery(make_world: MakeWorld) -> None:
+    """Thirty workers start, claim and finish or drain, with a leader pass at every step."""
     world = make_world(sessions=12)
     chance = random.Random(17)
     for session in world.sessions:

@@ -1,4 +1,4 @@
-"""What only real servers show: over maxmemory, lost scripts, restarts, demotion, silence, the cost of a claim."""
+"""Test maxmemory, script loss, restarts, demotion, timeouts and claim cost on real Redis servers."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from oah.ports.broker.protocol import (
     TargetPlacement,
     WakeKind,
 )
-from tests.support.broker_driver import INTERACTIVE, LANE, LEASE, ORDER, W1, W2, WS, Desk, S
+from tests.support.broker_driver import INTERACTIVE, LANE, LEASE, ORDER, W1, W2, WS, BrokerDriver, S
 from tests.support.servers_redis import REDIS_7, RealServer, open_epoch, valkey_binary
 from tests.support.waiting import eventually
 
@@ -43,9 +43,9 @@ SHORT = BrokerOptions(
 
 
 @pytest.fixture
-def real_desk(real_server: RealServer) -> Iterator[Desk]:
+def real_desk(real_server: RealServer) -> Iterator[BrokerDriver]:
     broker = real_server.broker()
-    desk = Desk(broker, open_epoch(broker), real_server.client())
+    desk = BrokerDriver(broker, open_epoch(broker), real_server.client())
     yield desk
     desk.client.config_set("maxmemory", 0)
     desk.audit()
@@ -54,17 +54,17 @@ def real_desk(real_server: RealServer) -> Iterator[Desk]:
 
 @pytest.fixture(params=["valkey", pytest.param("redis7", marks=pytest.mark.system)])
 def own_server(request: pytest.FixtureRequest) -> Iterator[RealServer]:
-    """One that a test may stop and start."""
+    """Provide a dedicated server that the test can restart."""
     server = RealServer(f"own-{request.param}", valkey_binary() if request.param == "valkey" else REDIS_7)
     server.start()
     yield server
     server.remove()
 
 
-# over maxmemory
+# Exceeding maxmemory
 
 
-def test_over_maxmemory_what_ends_work_goes_on(real_desk: Desk) -> None:
+def test_work_can_finish_over_maxmemory(real_desk: BrokerDriver) -> None:
     desk = real_desk
     tokens = {name: desk.take(name) for name in ("a", "b", "c", "d", "e", "f", "parked")}
     desk.free("parked", tokens["parked"], TargetPlacement.PARKED)
@@ -87,11 +87,11 @@ def test_over_maxmemory_what_ends_work_goes_on(real_desk: Desk) -> None:
     )
     assert [freed.place for freed in turn.freed] == [Placement.READY]
     assert isinstance(turn.refused, Backpressure)
-    # All that is flagged:
+    # Scripts flagged to run over maxmemory still succeed.
     assert desk.renew(W1, ("b", tokens["b"])).states == (RenewalStatus.EXTENDED,)
-    assert desk.place("c") is Placement.READY  # unlisted
+    assert desk.place("c") is Placement.READY  # Omitted from the renewal.
     assert desk.restore("c", W1, "c" * 32)
-    assert desk.free("c", "c" * 32, TargetPlacement.IDLE).place is Placement.READY  # it had been waiting
+    assert desk.free("c", "c" * 32, TargetPlacement.IDLE).place is Placement.READY  # It had queued work.
     assert desk.ensure("new").place is Placement.READY
     assert desk.hold("new", HoldReason.PAUSED) is Placement.HELD
     assert desk.ensure("new").place is Placement.READY
@@ -117,10 +117,10 @@ def test_over_maxmemory_what_ends_work_goes_on(real_desk: Desk) -> None:
     assert desk.claim(want=9).sessions
 
 
-# scripts
+# Scripts
 
 
-def test_lost_scripts_are_loaded_again_and_only_what_failed_is_repeated(real_desk: Desk) -> None:
+def test_script_reload_retries_only_failed_calls(real_desk: BrokerDriver) -> None:
     desk = real_desk
     for n in range(6):
         desk.hear(f"s{n}")
@@ -129,7 +129,7 @@ def test_lost_scripts_are_loaded_again_and_only_what_failed_is_repeated(real_des
         desk.epoch, W1, [HeldLease(c.session_id, c.token) for c in first.sessions], lease=LEASE, counter=1
     )
     desk.client.script_flush()
-    # In one pipeline: free is unknown, claim is known again. The claim must not be executed twice.
+    # The pipeline has an uncached free script and a cached claim script. The claim must run only once.
     desk.claim(W2, want=1)
     desk.client.config_resetstat()
     frees = [FreeRequest(c.session_id, c.token, TargetPlacement.IDLE) for c in first.sessions]
@@ -139,11 +139,11 @@ def test_lost_scripts_are_loaded_again_and_only_what_failed_is_repeated(real_des
     assert len(turn.claim.sessions) == 1
     stats = desk.client.info("commandstats")
     assert stats["cmdstat_zpopmin"]["calls"] == 1
-    assert (stats["cmdstat_evalsha"]["calls"], stats["cmdstat_eval"]["calls"]) == (2, 1)  # free refused, claim; free
+    assert (stats["cmdstat_evalsha"]["calls"], stats["cmdstat_eval"]["calls"]) == (2, 1)  # Only free is retried.
     assert desk.broker.queue_stats().leased == 2
 
 
-def test_many_calls_survive_a_flush_of_scripts_in_the_middle(real_desk: Desk) -> None:
+def test_many_calls_survive_a_flush_of_scripts_in_the_middle(real_desk: BrokerDriver) -> None:
     desk = real_desk
     stop = threading.Event()
 
@@ -162,7 +162,7 @@ def test_many_calls_survive_a_flush_of_scripts_in_the_middle(real_desk: Desk) ->
     assert desk.broker.queue_stats().leased == 200
 
 
-# cost
+# Cost
 
 FILL = """
 for n = 1, ARGV[1] do
@@ -176,12 +176,12 @@ end
 """
 
 
-def test_a_claim_costs_the_same_at_200_and_at_200_000_ready_sessions(real_desk: Desk) -> None:
-    """Counted in commands and in elements they touch, not in time."""
+def test_a_claim_costs_the_same_at_200_and_at_200_000_ready_sessions(real_desk: BrokerDriver) -> None:
+    """Cost is measured in commands and elements touched."""
     desk = real_desk
 
     def fill(count: int) -> None:
-        """As ensure would write them, but inside the server, in a second."""
+        """Create ready sessions server-side for speed, in the format that `ensure` writes."""
         desk.ensure("first")
         for _ in range(-(-count // 2_000)):
             desk.client.eval(FILL, 1, "oah:{0}:", min(count, 2_000))
@@ -198,7 +198,7 @@ def test_a_claim_costs_the_same_at_200_and_at_200_000_ready_sessions(real_desk: 
         return counted
 
     fill(200)
-    cost()  # scripts are loaded, connections made
+    cost()  # Warm up scripts and connections.
     small = cost()
     fill(200_000 - 200)
     assert sum(depth.sessions for depth in desk.broker.queue_stats().ready) > 199_000
@@ -206,11 +206,11 @@ def test_a_claim_costs_the_same_at_200_and_at_200_000_ready_sessions(real_desk: 
     assert large == small
     per_session = sum(calls for name, calls in large.items() if name != "cmdstat_info") / 16
     assert per_session < 16
-    desk.client.flushall()  # the audit of 200,000 sessions shows nothing more
+    desk.client.flushall()  # Skip the audit of 200,000 sessions.
     open_epoch(desk.broker)
 
 
-def test_idle_waiting_costs_less_than_one_command_a_second(real_desk: Desk) -> None:
+def test_idle_waiting_costs_less_than_one_command_a_second(real_desk: BrokerDriver) -> None:
     desk = real_desk
     desk.broker.wait(W1, [LANE], timeout=timedelta(milliseconds=10))
     desk.client.config_resetstat()
@@ -221,23 +221,23 @@ def test_idle_waiting_costs_less_than_one_command_a_second(real_desk: Desk) -> N
     } == {"cmdstat_blpop": 1}
 
 
-# the server goes and comes
+# Outages and restarts
 
 
-def test_a_server_that_is_not_there(tmp_path: Path) -> None:
+def test_unreachable_server_raises_unavailable(tmp_path: Path) -> None:
     broker = open_broker(f"unix://{tmp_path}/nobody", options=SHORT)
     for call in (broker.read_epoch, broker.now, broker.list_workers, lambda: broker.wait(W1, [], timeout=LEASE)):
         with pytest.raises(Unavailable) as caught:
             call()
         assert caught.value.code == "redis_unreachable"
-    broker.publish_event_hints([(S, 1)])  # best effort
+    broker.publish_event_hints([(S, 1)])  # Publishing is best effort.
     broker.close()
 
 
-def test_back_after_a_restart_with_nothing(own_server: RealServer) -> None:
+def test_broker_reconnects_after_empty_restart(own_server: RealServer) -> None:
     broker = own_server.broker(SHORT)
     epoch = open_epoch(broker)
-    desk = Desk(broker, epoch, own_server.client())
+    desk = BrokerDriver(broker, epoch, own_server.client())
     token = desk.take()
     assert broker.wait(W1, [LANE], timeout=LEASE) is WakeKind.WORK
     waiting: list[Any] = []
@@ -263,10 +263,10 @@ def test_back_after_a_restart_with_nothing(own_server: RealServer) -> None:
 
 
 def test_an_old_snapshot_under_the_same_epoch_id_is_noticed(own_server: RealServer) -> None:
-    """The data came back with its epoch id, but the server's run_id is another: nothing is claimed from it."""
+    """A changed server `run_id` blocks claims even when the epoch ID matches."""
     broker, other = own_server.broker(SHORT), own_server.broker(SHORT)
     epoch = open_epoch(broker)
-    desk = Desk(broker, epoch, own_server.client())
+    desk = BrokerDriver(broker, epoch, own_server.client())
     desk.hear("a")
     own_server.client().save()
     token = desk.claim().sessions[0].token
@@ -281,7 +281,7 @@ def test_an_old_snapshot_under_the_same_epoch_id_is_noticed(own_server: RealServ
     view = broker.read_epoch()
     assert view.id == epoch
     assert view.run_id != view.server_run_id
-    # Renewals alone go on: with SQL away nobody could mint.
+    # Renewals continue, because no new epoch can be created during a SQL outage.
     assert broker.renew(epoch, W1, [], lease=LEASE, counter=9).states == ()
     assert broker.mint(EpochId("e2"), seen=epoch)
     desk.epoch = EpochId("e2")
@@ -292,9 +292,9 @@ def test_an_old_snapshot_under_the_same_epoch_id_is_noticed(own_server: RealServ
         each.close()
 
 
-def test_a_demoted_server_refuses_and_is_left(own_server: RealServer) -> None:
+def test_broker_reconnects_after_demotion(own_server: RealServer) -> None:
     broker = own_server.broker(SHORT)
-    desk = Desk(broker, open_epoch(broker), own_server.client())
+    desk = BrokerDriver(broker, open_epoch(broker), own_server.client())
     token = desk.take()
     before = own_server.client().info("clients")["connected_clients"]
     own_server.client().replicaof("127.0.0.1", "1")
@@ -306,10 +306,10 @@ def test_a_demoted_server_refuses_and_is_left(own_server: RealServer) -> None:
     broker.close()
 
 
-def test_a_stopped_server_is_not_waited_for_longer_than_said(own_server: RealServer) -> None:
+def test_stopped_server_times_out(own_server: RealServer) -> None:
     broker = own_server.broker(SHORT)
     asking = own_server.broker(BrokerOptions(answer_timeout=timedelta(minutes=1), submit_timeout=SHORT.submit_timeout))
-    desk = Desk(broker, open_epoch(broker), own_server.client())
+    desk = BrokerDriver(broker, open_epoch(broker), own_server.client())
     token = desk.take()
     desk.hear("x")
     asking.enqueue(desk.epoch, [], quick=True)
@@ -331,11 +331,11 @@ def test_a_stopped_server_is_not_waited_for_longer_than_said(own_server: RealSer
     asking.close()
 
 
-# lost replies
+# Lost replies
 
 
 class DroppingProxy:
-    """Forwards to a server, and cuts the connection instead of passing on a share of the answers."""
+    """Proxy that closes the connection in place of a fraction of replies."""
 
     def __init__(self, target: Path, path: Path, *, share: float) -> None:
         self.url = f"unix://{path}"
@@ -376,8 +376,8 @@ class DroppingProxy:
                 pass
 
 
-def test_with_replies_lost_every_session_is_worked_once_and_none_is_stuck(real_desk: Desk, tmp_path: Path) -> None:
-    """A worker that repeats its request until it is answered, over a connection that loses every 7th answer."""
+def test_lost_replies_cause_no_duplicate_or_stuck_sessions(real_desk: BrokerDriver, tmp_path: Path) -> None:
+    """The worker retries over a connection that loses 15% of replies."""
     desk = real_desk
     proxy = DroppingProxy(Path(desk.client.connection_pool.connection_kwargs["path"]), tmp_path / "p", share=0.15)
     broker = open_broker(proxy.url, options=SHORT)

@@ -1,4 +1,4 @@
-"""Shrinking by knowledge: the idle first, then who becomes empty; nobody's work is interrupted, whoever leads."""
+"""Test that scale-down removes only idle or drained workers, across leader changes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def world(tmp_path: Path, sqlite_template: Path) -> Iterator[ScaleWorld]:
     world.close()
 
 
-def test_of_six_busy_and_four_idle_the_idle_go_then_two_drain(world: ScaleWorld) -> None:
+def test_scale_down_removes_idle_then_drains_busy(world: ScaleWorld) -> None:
     world.have(busy=6, idle=4)
     leader = world.leader(bounds(0, 4))
     world.passes(leader, 2)
@@ -55,7 +55,7 @@ def test_of_six_busy_and_four_idle_the_idle_go_then_two_drain(world: ScaleWorld)
     assert (only.inputs["oldest_wait_seconds"], only.inputs["wait_p95_seconds"]) == (0, None)
 
 
-def test_load_that_returns_keeps_those_that_have_not_gone_yet(world: ScaleWorld) -> None:
+def test_returning_load_cancels_drains(world: ScaleWorld) -> None:
     world.have(busy=6, idle=0)
     shrinking, growing = bounds(0, 2), bounds(5, 100)
     world.passes(world.leader(shrinking), 2)
@@ -72,7 +72,7 @@ def test_load_that_returns_keeps_those_that_have_not_gone_yet(world: ScaleWorld)
     assert world.target.writes == [(9, ())]
 
 
-def test_some_stay_and_the_rest_still_goes(world: ScaleWorld) -> None:
+def test_partial_reversal_still_removes_idle_worker(world: ScaleWorld) -> None:
     world.have(busy=6)
     world.passes(world.leader(bounds(0, 2)), 2)
     world.units[sorted(world.going())[0]].busy = 0
@@ -85,7 +85,7 @@ def test_some_stay_and_the_rest_still_goes(world: ScaleWorld) -> None:
     assert (world.target.size, world.ended) == (5, [empty])
 
 
-def test_another_leader_goes_on_in_the_middle_of_a_drain(world: ScaleWorld) -> None:
+def test_next_leader_resumes_drain(world: ScaleWorld) -> None:
     world.have(busy=3, idle=1)
     one = world.leader(bounds(0, 1))
     world.passes(one, 1)
@@ -102,10 +102,10 @@ def test_another_leader_goes_on_in_the_middle_of_a_drain(world: ScaleWorld) -> N
 
 
 @pytest.mark.parametrize("at", ["add_decision", "change_decision", "resize"])
-def test_a_leader_that_dies_anywhere_leaves_what_another_finishes(
+def test_scale_down_survives_leader_crash_at_any_call(
     world: ScaleWorld, at: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The n-th call of every kind is the last thing it does, n from 1 until it gets through."""
+    """Crash at the nth call of each kind, increasing n until the pass completes."""
 
     class Died(BaseException):
         pass
@@ -139,9 +139,7 @@ def test_a_leader_that_dies_anywhere_leaves_what_another_finishes(
         assert world.decisions()[-1].outcome is ScaleOutcome.SCALED
 
 
-def test_a_leader_that_dies_while_it_takes_back_leaves_nobody_cordoned(
-    world: ScaleWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_crash_during_reversal_leaves_no_cordon(world: ScaleWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     world.have(busy=4)
     world.passes(world.leader(bounds(0, 2)), 1)
     with monkeypatch.context() as patch:
@@ -165,8 +163,8 @@ def test_two_leaders_at_once_do_no_harm(world: ScaleWorld) -> None:
     assert (world.target.size, sorted(world.ended)) == (2, ["w3", "w4", "w5", "w6"])
 
 
-def test_one_that_was_beaten_to_it_reads_again(world: ScaleWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Both have read that nothing is open; the other has written first."""
+def test_leader_rereads_after_decision_conflict(world: ScaleWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Both leaders see no open decision, and the second writes first."""
     world.have(busy=0, idle=3)
     one, two = world.leader(bounds(0, 1), "one"), world.leader(bounds(0, 1), "two")
     read = world.store.scaling.get_open_decision
@@ -186,7 +184,7 @@ def test_one_that_was_beaten_to_it_reads_again(world: ScaleWorld, monkeypatch: p
     assert world.target.size == 1
 
 
-def test_a_blip_of_the_registry_shrinks_nothing(world: ScaleWorld) -> None:
+def test_registry_loss_does_not_shrink_pool(world: ScaleWorld) -> None:
     world.have(busy=3, idle=3)
     leader = world.leader(QUICK)
     world.passes(leader, 1)
@@ -195,7 +193,7 @@ def test_a_blip_of_the_registry_shrinks_nothing(world: ScaleWorld) -> None:
     world.sure = False
     world.passes(leader, 40)
     assert (world.target.writes, world.decisions()) == ([], [])
-    world.sure = True  # even where what is seen is believed: of nobody is known that he is empty
+    world.sure = True  # Even with trusted data, no worker is known to be idle.
     world.passes(leader, 8)
     assert world.target.writes == []
     for unit in world.units.values():
@@ -204,7 +202,7 @@ def test_a_blip_of_the_registry_shrinks_nothing(world: ScaleWorld) -> None:
     assert world.target.size == 3
 
 
-def test_while_a_rolling_restart_goes_on_nothing_shrinks(world: ScaleWorld) -> None:
+def test_rollout_blocks_scale_down(world: ScaleWorld) -> None:
     world.have(busy=1, idle=2)
     member = Member(name="w1", worker_id=WorkerId("w1.1"), host="h", version="1", profiles=())
     world.store.rollouts.create_rollout("ro_1", POOL, [member], RolloutRules(), by="me", reason=None)
@@ -217,8 +215,8 @@ def test_while_a_rolling_restart_goes_on_nothing_shrinks(world: ScaleWorld) -> N
     assert world.decisions()[0].inputs["doubts"] == ["a rolling restart is under way"]
 
 
-def test_a_report_that_is_old_empties_nobody(world: ScaleWorld) -> None:
-    """The store knows of a run that the report does not tell of."""
+def test_stale_idle_report_does_not_remove_worker(world: ScaleWorld) -> None:
+    """SQL has a run that the worker's report omits."""
     world.have(busy=3)
     leader = world.leader(bounds(0, 1))
     world.passes(leader, 1)
@@ -228,7 +226,7 @@ def test_a_report_that_is_old_empties_nobody(world: ScaleWorld) -> None:
     assert world.target.writes == []
 
 
-def test_who_is_silent_and_works_is_not_gone(world: ScaleWorld) -> None:
+def test_silent_busy_worker_is_kept(world: ScaleWorld) -> None:
     world.have(busy=3)
     leader = world.leader(bounds(0, 1))
     world.passes(leader, 1)
@@ -242,8 +240,8 @@ def test_who_is_silent_and_works_is_not_gone(world: ScaleWorld) -> None:
     assert world.target.size == 1
 
 
-def test_who_was_silent_before_his_leader_began_is_not_gone_while_he_works(world: ScaleWorld) -> None:
-    """No report tells the new leader of his incarnation, and whoever was restarted has another."""
+def test_new_leader_keeps_already_silent_busy_worker(world: ScaleWorld) -> None:
+    """The new leader has no report with the worker's ID, which changes on restart."""
     world.have(busy=2, idle=1)
     world.units["w1"].silent = True
     leader = world.leader(bounds(0, 1), "new")
@@ -254,8 +252,8 @@ def test_who_was_silent_before_his_leader_began_is_not_gone_while_he_works(world
     assert (world.target.size, world.ended) == (1, ["w3", "w1"])
 
 
-def test_who_is_silent_may_come_back_to_work(world: ScaleWorld) -> None:
-    """It owns nothing now, and has not been silent for long: what it was told may not have reached it."""
+def test_recently_silent_worker_is_kept(world: ScaleWorld) -> None:
+    """The worker owns nothing, but may have missed the drain command."""
     world.have(busy=0, idle=2)
     leader = world.leader(bounds(1, 1))
     world.units["w1"].cordoned = True
@@ -268,7 +266,7 @@ def test_who_is_silent_may_come_back_to_work(world: ScaleWorld) -> None:
     assert world.ended == ["w1"]
 
 
-def test_a_new_incarnation_that_was_told_is_taken_back_by_its_own_name(world: ScaleWorld) -> None:
+def test_restarted_worker_is_uncordoned_by_new_id(world: ScaleWorld) -> None:
     world.have(busy=2)
     leader = world.leader(bounds(0, 1))
     world.passes(leader, 2)
@@ -281,9 +279,7 @@ def test_a_new_incarnation_that_was_told_is_taken_back_by_its_own_name(world: Sc
     assert not world.units[name].cordoned and world.going() == set()
 
 
-def test_a_leader_whose_look_is_old_removes_nobody_who_was_taken_back(
-    world: ScaleWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_stale_leader_keeps_reinstated_workers(world: ScaleWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     world.have(busy=0, idle=3)
     old, new = world.leader(bounds(1, 1), "old"), world.leader(bounds(3, 3), "new")
     world.passes(old, 2)
@@ -307,7 +303,7 @@ def test_a_leader_whose_look_is_old_removes_nobody_who_was_taken_back(
     assert not any(unit.cordoned for unit in world.units.values())
 
 
-def test_those_that_are_empty_wait_while_nobody_knows(world: ScaleWorld) -> None:
+def test_removal_waits_while_load_is_uncertain(world: ScaleWorld) -> None:
     world.have(busy=1, idle=2)
     leader = world.leader(bounds(0, 1))
     world.passes(leader, 1)
@@ -319,8 +315,8 @@ def test_those_that_are_empty_wait_while_nobody_knows(world: ScaleWorld) -> None
     assert world.target.size == 1
 
 
-def test_one_that_never_becomes_empty_keeps_nobody_else(world: ScaleWorld) -> None:
-    """Sick: silent, deaf, or at work for ever."""
+def test_stuck_worker_does_not_block_other_removals(world: ScaleWorld) -> None:
+    """A stuck worker stops reporting, ignores commands or never finishes."""
     world.have(busy=3, idle=3)
     world.units["w4"].deaf = True
     world.units["w5"].silent = True
@@ -332,7 +328,7 @@ def test_one_that_never_becomes_empty_keeps_nobody_else(world: ScaleWorld) -> No
     assert "w4" in world.going()
 
 
-def test_another_goes_instead_of_one_that_works_on_and_on(world: ScaleWorld) -> None:
+def test_idle_worker_replaces_long_draining_victim(world: ScaleWorld) -> None:
     world.have(busy=3)
     leader = world.leader(bounds(0, 2))
     world.passes(leader, 2)
@@ -347,8 +343,8 @@ def test_another_goes_instead_of_one_that_works_on_and_on(world: ScaleWorld) -> 
     assert world.units[long].heard == ["drain", "uncordon"]
 
 
-def test_who_looked_idle_and_was_not_is_replaced_by_a_second_decision(world: ScaleWorld) -> None:
-    """Reports are late when the machine is busy: the choice is mended after a while, and interrupts nobody."""
+def test_victim_chosen_from_stale_report_is_replaced(world: ScaleWorld) -> None:
+    """A second decision corrects a choice based on late reports without interrupting runs."""
     world.have(busy=6, idle=4)
     late = [name for name, unit in world.units.items() if unit.busy][:3]
     for name in late:
@@ -364,7 +360,7 @@ def test_who_looked_idle_and_was_not_is_replaced_by_a_second_decision(world: Sca
     assert all(world.units[name].busy for name in world.going()) and len(world.going()) == 2
 
 
-def test_a_new_incarnation_of_one_that_goes_is_told_again(world: ScaleWorld) -> None:
+def test_restarted_victim_is_drained_again(world: ScaleWorld) -> None:
     world.have(busy=2)
     leader = world.leader(bounds(0, 1))
     world.passes(leader, 2)
@@ -378,7 +374,7 @@ def test_a_new_incarnation_of_one_that_goes_is_told_again(world: ScaleWorld) -> 
     assert world.ended == [name]
 
 
-def test_what_an_operator_cordoned_goes_first_and_is_never_uncordoned(world: ScaleWorld) -> None:
+def test_operator_cordon_is_preferred_and_preserved(world: ScaleWorld) -> None:
     world.have(busy=2, idle=1)
     world.units["w1"].cordoned = True
     leader = world.leader(bounds(0, 2))
@@ -388,7 +384,7 @@ def test_what_an_operator_cordoned_goes_first_and_is_never_uncordoned(world: Sca
     assert (world.going(), world.units["w1"].heard) == (set(), [])
 
 
-def test_a_target_that_always_takes_the_highest_takes_only_empty_ones(world: ScaleWorld) -> None:
+def test_ordinal_target_removes_only_idle_workers(world: ScaleWorld) -> None:
     world.have(busy=6, idle=2)
     world.target.highest = True
     for name, busy in (("w1", 0), ("w2", 0), ("w7", 1), ("w8", 0)):
@@ -405,7 +401,7 @@ def test_a_target_that_always_takes_the_highest_takes_only_empty_ones(world: Sca
     assert (world.target.size, set(world.ended)) == (4, {"w5", "w6", "w7", "w8"})
 
 
-def test_units_that_never_came_go_first(world: ScaleWorld) -> None:
+def test_unstarted_units_are_removed_first(world: ScaleWorld) -> None:
     world.have(busy=2, idle=2)
     world.target.size, world.target.quota = 6, 4
     world.passes(world.leader(bounds(5, 5)), 2)
@@ -416,14 +412,14 @@ def test_units_that_never_came_go_first(world: ScaleWorld) -> None:
     assert [size for size, _ in world.target.writes] == [5, 4, 3]
 
 
-def test_who_is_going_stays_when_a_unit_turns_out_never_to_come(world: ScaleWorld) -> None:
-    """The pool has its size without him."""
+def test_missing_unit_cancels_drain(world: ScaleWorld) -> None:
+    """Dropping the missing unit already gives the desired size."""
     world.have(busy=4)
     leader = world.leader(bounds(3, 3))
     world.passes(leader, 2)
     [name] = world.going()
     other = next(each for each in world.units if each != name)
-    world.units.pop(other)  # its machine is gone, and there is no other
+    world.units.pop(other)  # Its machine is lost with no replacement.
     world.passes(leader, 10)
     assert (world.going(), world.target.size) == ({name}, 4), "it may come back"
     world.passes(leader, 6)
@@ -431,15 +427,15 @@ def test_who_is_going_stays_when_a_unit_turns_out_never_to_come(world: ScaleWorl
     assert not world.units[name].cordoned
 
 
-def test_what_others_carry_needs_no_unit(world: ScaleWorld) -> None:
+def test_unmanaged_worker_load_causes_no_scale_up(world: ScaleWorld) -> None:
     world.have(busy=1)
     world.others = [replace(world.units["w1"].report(slots=1), id=WorkerId("x.1"), name="x", busy=1)]
     world.passes(world.leader(QUICK), 6)
     assert (world.target.writes, world.decisions()) == ([], [])
 
 
-def test_an_incarnation_that_crashed_is_none_of_the_others(world: ScaleWorld) -> None:
-    """Until it is recovered SQL counts its run, and the registry lists it."""
+def test_crashed_worker_is_not_counted_as_unmanaged(world: ScaleWorld) -> None:
+    """SQL counts its run and the registry lists it until recovery."""
     world.have(busy=2)
     world.units["w2"].busy = 0
     world.others = [replace(world.units["w2"].report(slots=1), busy=1)]
@@ -448,7 +444,7 @@ def test_an_incarnation_that_crashed_is_none_of_the_others(world: ScaleWorld) ->
     assert (world.target.writes, world.decisions()) == ([], [])
 
 
-def test_growth_counts_what_is_on_its_way(world: ScaleWorld) -> None:
+def test_scale_up_counts_starting_units(world: ScaleWorld) -> None:
     world.have(busy=1)
     world.ready = 4
     leader = world.leader(QUICK)
@@ -458,7 +454,7 @@ def test_growth_counts_what_is_on_its_way(world: ScaleWorld) -> None:
     assert world.decisions()[0].inputs["pressures"]["saturation"] == 5
 
 
-def test_a_pool_of_nobody_grows_for_whoever_waits_and_shrinks_to_nobody(world: ScaleWorld) -> None:
+def test_pool_scales_from_and_to_zero(world: ScaleWorld) -> None:
     leader = world.leader(QUICK)
     world.passes(leader, 3)
     assert world.target.writes == []
@@ -477,7 +473,7 @@ def test_a_pool_of_nobody_grows_for_whoever_waits_and_shrinks_to_nobody(world: S
     assert world.target.size == 0
 
 
-def test_a_target_that_does_not_answer_is_told_of_once(world: ScaleWorld) -> None:
+def test_target_failure_is_recorded_once(world: ScaleWorld) -> None:
     world.have(busy=1)
     world.ready = 1
     leader = world.leader(QUICK)
@@ -499,7 +495,7 @@ def test_a_target_that_does_not_answer_is_told_of_once(world: ScaleWorld) -> Non
     assert world.decisions()[-1].outcome is ScaleOutcome.SCALED
 
 
-def test_a_size_that_is_refused_is_told_of_once_and_tried_again(world: ScaleWorld) -> None:
+def test_rejected_resize_is_recorded_once_and_retried(world: ScaleWorld) -> None:
     world.have(busy=1)
     world.ready = 1
     leader = world.leader(QUICK)
@@ -519,7 +515,7 @@ def test_a_size_that_is_refused_is_told_of_once_and_tried_again(world: ScaleWorl
     assert world.target.size == 2
 
 
-def test_without_a_target_what_would_be_wanted_is_written_when_it_changes(world: ScaleWorld) -> None:
+def test_desired_size_is_recorded_without_target(world: ScaleWorld) -> None:
     world.have(busy=2)
     leader = world.leader(QUICK, target=None)
     world.passes(leader, 3)
@@ -530,7 +526,7 @@ def test_without_a_target_what_would_be_wanted_is_written_when_it_changes(world:
     assert world.target.writes == []
 
 
-def test_a_size_that_somebody_else_has_set_is_told_of_once(world: ScaleWorld) -> None:
+def test_external_resize_is_recorded_once(world: ScaleWorld) -> None:
     world.have(busy=2)
     world.ready = 1
     leader = world.leader(bounds(2, 9))
@@ -548,8 +544,8 @@ def test_a_size_that_somebody_else_has_set_is_told_of_once(world: ScaleWorld) ->
     assert world.decisions()[-1].outcome is ScaleOutcome.SCALED
 
 
-def test_another_target_leaves_nobody_behind_who_was_to_go_with_the_last(world: ScaleWorld) -> None:
-    """Somebody has changed the settings in the middle of a drain."""
+def test_target_change_uncordons_previous_victims(world: ScaleWorld) -> None:
+    """The target setting changes during a drain."""
     world.have(busy=3)
     world.units["w3"].cordoned = True
     world.passes(world.leader(bounds(0, 1)), 2)
@@ -568,7 +564,7 @@ def test_another_target_leaves_nobody_behind_who_was_to_go_with_the_last(world: 
     ]
 
 
-def test_those_that_go_are_told_how_long_they_have(world: ScaleWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_drain_command_includes_deadline(world: ScaleWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     world.have(busy=2)
     drain = DrainOptions(timedelta(seconds=90), AtDeadline.REQUEUE)
     world.passes(world.leader(bounds(0, 1), drain=drain), 1)
@@ -579,7 +575,7 @@ def test_those_that_go_are_told_how_long_they_have(world: ScaleWorld, monkeypatc
     assert row.actor == "controller:one"
 
 
-def test_one_that_never_comes_is_no_promise_for_ever(world: ScaleWorld) -> None:
+def test_unit_that_never_starts_is_removed(world: ScaleWorld) -> None:
     world.have(busy=1)
     world.start("w2", timedelta(days=1))
     world.target.size = 2
@@ -613,8 +609,8 @@ def other(name: str, busy: int) -> WorkerReport:
     return replace(report, host="elsewhere")
 
 
-def test_what_other_workers_of_the_pool_carry_needs_nobody_here(world: ScaleWorld) -> None:
-    """Two workloads of one pool, one of which is scaled."""
+def test_load_of_other_workload_is_excluded(world: ScaleWorld) -> None:
+    """The pool has two workloads, and only one is scaled."""
     world.have(busy=1, idle=1)
     world.others = [other("x1", 8), other("x2", 7)]
     leader = world.leader(QUICK)
@@ -625,7 +621,7 @@ def test_what_other_workers_of_the_pool_carry_needs_nobody_here(world: ScaleWorl
     assert world.target.size == 3
 
 
-def test_members_that_are_known_by_other_names_are_never_taken_for_gone(world: ScaleWorld) -> None:
+def test_mismatched_worker_names_block_removal(world: ScaleWorld) -> None:
     world.have(busy=2, idle=1)
     world.others = [other(f"node-{number}", unit.busy) for number, unit in enumerate(world.units.values())]
     for unit in world.units.values():
@@ -638,9 +634,7 @@ def test_members_that_are_known_by_other_names_are_never_taken_for_gone(world: S
     assert world.decisions()[-1].inputs["doubts"] == [NAME_MISMATCH]
 
 
-def test_where_units_start_on_the_host_that_sessions_are_bound_to_they_are_counted(
-    world: ScaleWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_host_bound_sessions_count_for_matching_target(world: ScaleWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     world.have(busy=1)
     world.bound = {"h": 3, "elsewhere": 9}
     leader = world.leader(QUICK)

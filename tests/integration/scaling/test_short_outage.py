@@ -1,4 +1,4 @@
-"""Scaling by real figures of both stores: a Redis that loses everything makes no pool smaller."""
+"""Test that losing Redis data does not scale a pool down."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from tests.support.worlds import MakeWorld
 NAMES = ("w1", "w2", "w3", "w4")
 
 
-class Four:
-    """A target of four that nobody may change."""
+class FixedTarget:
+    """A target of size four that must not be resized."""
 
     name = "fake"
 
@@ -34,7 +34,7 @@ class Four:
         raise AssertionError(f"{size} without {victims}")
 
     def close(self) -> None:
-        """Nothing."""
+        """Do nothing."""
 
 
 def report(world: World) -> None:
@@ -49,14 +49,14 @@ def report(world: World) -> None:
         )  # fmt: skip
 
 
-def test_a_redis_that_lost_everything_makes_no_pool_smaller(make_world: MakeWorld) -> None:
+def test_redis_flush_does_not_shrink_pool(make_world: MakeWorld) -> None:
     world = make_world()
     report(world)
     leader = Autoscaler(
         store=world.store,
         broker=world.broker,
         signals=PoolLoadReader(world.store.recovery, world.store.stats, world.broker, world.clock, trust=LEASE),
-        target=Four(),
+        target=FixedTarget(),
         rules=ScaleRules(scaling=scaling.Rules(maximum=9, down_window=2, down_cooldown=timedelta(0))),
         clock=world.clock,
         ids=SystemIds(),

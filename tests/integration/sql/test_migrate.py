@@ -1,4 +1,4 @@
-"""The schema: made once whoever starts first, equal to the tables in the code, refused when it is newer."""
+"""Test concurrent migration, schema consistency and rejection of newer schemas."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from oah.errors import Broken, Unavailable
 from oah.ports.store.commands import CommandKind
 from oah.ports.store.protocol import RunFence
 from tests.support.servers_sql import PostgresServer
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])
@@ -38,12 +38,12 @@ def empty_url(request: pytest.FixtureRequest, tmp_path: Path):  # type: ignore[n
     server.drop(name)
 
 
-def test_a_database_without_schema_says_so(empty_url: str) -> None:
+def test_missing_schema_raises_not_migrated(empty_url: str) -> None:
     store = open_store(empty_url)
     for call in (
         store.check,
         store.access.list_workspaces,
-        lambda: Clerk(store, empty_url).send(Clerk(store, empty_url).new()),
+        lambda: StoreDriver(store, empty_url).send(StoreDriver(store, empty_url).new()),
     ):
         with pytest.raises(Unavailable) as error:
             call()
@@ -52,7 +52,7 @@ def test_a_database_without_schema_says_so(empty_url: str) -> None:
     store.close()
 
 
-def test_migrating_twice_and_at_once_makes_one_schema(empty_url: str) -> None:
+def test_migration_is_idempotent_and_concurrency_safe(empty_url: str) -> None:
     stores = [open_store(empty_url) for _ in range(3)]
     with ThreadPoolExecutor(3) as pool:
         list(pool.map(lambda store: store.migrate(), stores))
@@ -63,7 +63,7 @@ def test_migrating_twice_and_at_once_makes_one_schema(empty_url: str) -> None:
         store.close()
 
 
-def test_the_migrations_make_what_the_code_expects(store_url: str) -> None:
+def test_migrations_match_table_metadata(store_url: str) -> None:
     store = open_store(store_url)
     with store._database.read() as connection, warnings.catch_warnings():  # type: ignore[attr-defined]
         warnings.simplefilter("error")
@@ -73,7 +73,7 @@ def test_the_migrations_make_what_the_code_expects(store_url: str) -> None:
 
 
 def test_a_newer_schema_is_refused(store_url: str) -> None:
-    clerk = Clerk(open_store(store_url), store_url)
+    clerk = StoreDriver(open_store(store_url), store_url)
     clerk.behind.query("UPDATE alembic_version SET version_num = '9999'")
     try:
         with pytest.raises(Broken) as error:
@@ -84,9 +84,9 @@ def test_a_newer_schema_is_refused(store_url: str) -> None:
         clerk.store.close()
 
 
-def test_partial_indexes_are_what_the_invariants_need(store_url: str) -> None:
-    """I2 is the database's own: it refuses a second active run whoever writes it."""
-    clerk = Clerk(open_store(store_url), store_url)
+def test_unique_index_rejects_second_active_run(store_url: str) -> None:
+    """The database itself enforces one active run per session."""
+    clerk = StoreDriver(open_store(store_url), store_url)
     clerk.session()
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
@@ -117,10 +117,10 @@ INSERT INTO worker_commands (worker_id, kind, given_by, at) VALUES ('w.1', 'cord
 INSERT INTO workspace_counters (workspace_id, part, queued) VALUES ('default', 0, 1);
 INSERT INTO audit (at, actor, action, subject) VALUES ({now}, 'me', 'run.requeued', 'over')
 """
-"""What a database of the first schema may hold: a run that is asked to stop, one that waits, one that is over."""
+"""Rows in the first schema: a stopping run, a queued run and a finished run."""
 
 
-def test_work_of_the_schema_before_goes_on(empty_url: str) -> None:
+def test_migration_preserves_existing_runs(empty_url: str) -> None:
     store = open_store(empty_url)
     database = store._database  # type: ignore[attr-defined]
     with database.migration_transaction() as connection:
@@ -132,7 +132,7 @@ def test_work_of_the_schema_before_goes_on(empty_url: str) -> None:
         for statement in BEFORE.split(";"):
             connection.execute(text(statement.format(now=clock)))
     store.migrate()
-    clerk = Clerk(store, empty_url)
+    clerk = StoreDriver(store, empty_url)
     clerk.audit()
     fence = RunFence(SessionId("s1"), RunId("asked"), 1, ClaimToken("token"))
     (stop,) = store.attempts.mark(WorkerId("w.1"), [(fence.session_id, fence.token)], timeout=timedelta(5)).stops
@@ -153,13 +153,13 @@ def test_work_of_the_schema_before_goes_on(empty_url: str) -> None:
     store.close()
 
 
-def test_the_files_of_versions_are_named_as_alembic_knows_them() -> None:
-    """Processes look at the schema without loading Alembic, and go by the files' names."""
+def test_migration_filenames_match_revisions() -> None:
+    """Schema checks read filenames to avoid loading Alembic."""
     walked = ScriptDirectory.from_config(alembic_configuration()).walk_revisions()
     assert list_revisions() == tuple(script.revision for script in reversed(list(walked)))
 
 
-def test_mailboxes_of_the_schema_before_are_counted(empty_url: str) -> None:
+def test_migration_backfills_mailbox_counters(empty_url: str) -> None:
     store = open_store(empty_url)
     database = store._database  # type: ignore[attr-defined]
     with database.migration_transaction() as connection:
@@ -174,7 +174,7 @@ def test_mailboxes_of_the_schema_before_are_counted(empty_url: str) -> None:
             values = f"('{name}', 'default', '{name}', true, '', 1, {clock}, {ends})"
             connection.execute(text(f"{boxes} expires_at) VALUES {values}"))
     store.migrate()
-    behind = Clerk(store, empty_url).behind
+    behind = StoreDriver(store, empty_url).behind
     assert behind.query("SELECT id FROM mailboxes WHERE counted") == [("lives",)]
     assert behind.query("SELECT workspace_id, mailboxes FROM mailbox_counters") == [("default", 1)]
     store.close()

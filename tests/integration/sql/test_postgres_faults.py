@@ -1,4 +1,4 @@
-"""PostgreSQL that goes away: at COMMIT, in the middle, or without a word."""
+"""Test PostgreSQL disconnects, uncertain commits and hangs."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from oah.errors import InDoubt, InvalidRequest, Unavailable
 from oah.ports.store.protocol import NothingEligible, Settlement, StartedRun, Store
 from tests.support import eventually
 from tests.support.proxy_sql import AtCommit, CommitProxy, commit_proxy
-from tests.support.store_driver import EPOCH, Clerk, accepted, fence_of
+from tests.support.store_driver import EPOCH, StoreDriver, accepted, fence_of
 
 S1, W1 = SessionId("s1"), WorkerId("w.1")
 
 
 @pytest.fixture
-def clerk(postgres_url: str) -> Iterator[Clerk]:
-    """PostgreSQL alone."""
+def clerk(postgres_url: str) -> Iterator[StoreDriver]:
+    """Use PostgreSQL only."""
     store = open_store(postgres_url)
-    made = Clerk(store, postgres_url)
+    made = StoreDriver(store, postgres_url)
     made.session()
     yield made
     store.close()
@@ -38,22 +38,20 @@ def clerk(postgres_url: str) -> Iterator[Clerk]:
 
 @pytest.fixture
 def proxy(postgres_url: str) -> Iterator[CommitProxy]:
-    """A proxy before the same database."""
+    """Provide a fault-injecting proxy for the database."""
     with commit_proxy(postgres_url) as made:
         yield made
 
 
 @pytest.fixture
 def shaky(proxy: CommitProxy) -> Iterator[Store]:
-    """A store that speaks through the proxy."""
+    """Provide a store that connects through the proxy."""
     store = open_store(proxy.url)
     yield store
     store.close()
 
 
-def test_hb10_a_start_cut_after_its_commit_is_found_by_the_locked_read(
-    clerk: Clerk, shaky: Store, proxy: CommitProxy
-) -> None:
+def test_locked_read_finds_start_after_lost_commit_reply(clerk: StoreDriver, shaky: Store, proxy: CommitProxy) -> None:
     clerk.submit(run_id="a")
     claims = [clerk.claim()]
     proxy.at_commit = AtCommit.CUT_AFTER
@@ -64,7 +62,7 @@ def test_hb10_a_start_cut_after_its_commit_is_found_by_the_locked_read(
     clerk.audit()
 
 
-def test_hb10_a_start_cut_before_its_commit_did_not_happen(clerk: Clerk, shaky: Store, proxy: CommitProxy) -> None:
+def test_start_rolls_back_on_disconnect_before_commit(clerk: StoreDriver, shaky: Store, proxy: CommitProxy) -> None:
     clerk.submit(run_id="a")
     claims = [clerk.claim()]
     proxy.at_commit = AtCommit.CUT_BEFORE
@@ -74,9 +72,7 @@ def test_hb10_a_start_cut_before_its_commit_did_not_happen(clerk: Clerk, shaky: 
     clerk.audit()
 
 
-def test_hn15_the_locked_read_waits_for_a_commit_that_is_in_flight(
-    clerk: Clerk, shaky: Store, proxy: CommitProxy
-) -> None:
+def test_locked_read_waits_for_in_flight_commit(clerk: StoreDriver, shaky: Store, proxy: CommitProxy) -> None:
     clerk.submit(run_id="a")
     claims = [clerk.claim()]
     proxy.at_commit = AtCommit.STALL
@@ -94,7 +90,7 @@ def test_hn15_the_locked_read_waits_for_a_commit_that_is_in_flight(
 
 @pytest.mark.parametrize("how", [AtCommit.CUT_AFTER, AtCommit.CUT_BEFORE])
 def test_a_settle_in_doubt_is_decided_by_the_locked_read(
-    clerk: Clerk, shaky: Store, proxy: CommitProxy, how: AtCommit
+    clerk: StoreDriver, shaky: Store, proxy: CommitProxy, how: AtCommit
 ) -> None:
     clerk.submit(run_id="a")
     asked = Settlement(fence_of(clerk.start()), Outcome(RunStatus.COMPLETED, "x"))
@@ -109,8 +105,8 @@ def test_a_settle_in_doubt_is_decided_by_the_locked_read(
     clerk.audit()
 
 
-def test_a_submit_in_doubt_is_repeated_with_its_key(clerk: Clerk, shaky: Store, proxy: CommitProxy) -> None:
-    through = Clerk(shaky, clerk.url)
+def test_a_submit_in_doubt_is_repeated_with_its_key(clerk: StoreDriver, shaky: Store, proxy: CommitProxy) -> None:
+    through = StoreDriver(shaky, clerk.url)
     proxy.at_commit = AtCommit.CUT_AFTER
     with pytest.raises(InDoubt):
         through.send(clerk.new(run_id="a", idempotency_key="k", request_hash="h"))
@@ -118,7 +114,7 @@ def test_a_submit_in_doubt_is_repeated_with_its_key(clerk: Clerk, shaky: Store, 
     assert again.replayed and again.run.id == "a"
 
 
-def test_ordinary_writes_know_doubt_too(clerk: Clerk, shaky: Store, proxy: CommitProxy) -> None:
+def test_ordinary_write_raises_in_doubt_on_lost_reply(clerk: StoreDriver, shaky: Store, proxy: CommitProxy) -> None:
     clerk.submit(run_id="a")
     proxy.at_commit = AtCommit.CUT_AFTER
     with pytest.raises(InDoubt):
@@ -126,7 +122,7 @@ def test_ordinary_writes_know_doubt_too(clerk: Clerk, shaky: Store, proxy: Commi
     assert shaky.runs.get_run(RunId("a"), None).status is RunStatus.CANCELLED
 
 
-def test_a_connection_lost_before_the_commit_is_no_doubt(clerk: Clerk) -> None:
+def test_disconnect_before_commit_is_not_in_doubt(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     with psycopg.connect(clerk.url) as holder, ThreadPoolExecutor(1) as pool:
         holder.execute("SELECT 1 FROM sessions WHERE id = 's1' FOR UPDATE")
@@ -143,8 +139,8 @@ def test_a_connection_lost_before_the_commit_is_no_doubt(clerk: Clerk) -> None:
     assert clerk.start().run.id == "a"
 
 
-def test_hn2_what_was_cancelled_while_the_start_waited_is_not_started(clerk: Clerk) -> None:
-    """Exactly as measured: the lock is held by a transaction that cancels the first run."""
+def test_start_skips_run_cancelled_during_lock_wait(clerk: StoreDriver) -> None:
+    """The transaction holding the lock cancels the first run."""
     clerk.session("s2")
     for session in ("s1", "s2"):
         clerk.submit(session, f"{session}-a")
@@ -159,7 +155,7 @@ def test_hn2_what_was_cancelled_while_the_start_waited_is_not_started(clerk: Cle
     assert [reply.run.id for reply in replies if isinstance(reply, StartedRun)] == ["s1-b", "s2-a"]
 
 
-def test_hn2_a_concurrent_activation_costs_its_session_only(clerk: Clerk) -> None:
+def test_concurrent_activation_affects_only_its_session(clerk: StoreDriver) -> None:
     clerk.session("s2")
     clerk.submit("s1", "s1-a")
     clerk.submit("s2", "s2-a")
@@ -176,7 +172,7 @@ def test_hn2_a_concurrent_activation_costs_its_session_only(clerk: Clerk) -> Non
     assert isinstance(two, StartedRun) and two.run.id == "s2-a"
 
 
-def test_the_mark_waits_for_no_lock_longer_than_its_time(clerk: Clerk) -> None:
+def test_mark_lock_wait_is_bounded(clerk: StoreDriver) -> None:
     table = []
     for name in ("a", "b", "c"):
         clerk.session(name)
@@ -193,7 +189,7 @@ def test_the_mark_waits_for_no_lock_longer_than_its_time(clerk: Clerk) -> None:
     assert clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"a", "b", "c"}
 
 
-def test_hn7_the_mark_comes_back_from_a_server_that_says_nothing(clerk: Clerk) -> None:
+def test_mark_times_out_on_silent_server(clerk: StoreDriver) -> None:
     clerk.submit()
     table = [(S1, fence_of(clerk.start()).token)]
     clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=5))
@@ -214,15 +210,15 @@ def test_hn7_the_mark_comes_back_from_a_server_that_says_nothing(clerk: Clerk) -
         os.kill(pid, signal.SIGCONT)
 
 
-def test_the_mark_does_not_wait_for_the_stores_other_work(clerk: Clerk) -> None:
-    """Every pooled connection hangs behind a lock; the mark has its own."""
+def test_the_mark_does_not_wait_for_the_stores_other_work(clerk: StoreDriver) -> None:
+    """Marks use a dedicated connection, so they succeed while all pooled connections are blocked."""
     clerk.submit()
     table = [(S1, fence_of(clerk.start()).token)]
     clerk.session("s2")
     store = open_store(clerk.url, pool=2)
     with psycopg.connect(clerk.url) as holder, ThreadPoolExecutor(4) as pool:
         holder.execute("SELECT 1 FROM sessions WHERE id = 's2' FOR UPDATE")
-        stuck = [pool.submit(Clerk(store, clerk.url).send, clerk.new("s2")) for _ in range(4)]
+        stuck = [pool.submit(StoreDriver(store, clerk.url).send, clerk.new("s2")) for _ in range(4)]
         eventually(lambda: _waiting_for_a_lock(clerk, 2), what="the pool is full")
         assert store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}
         holder.rollback()
@@ -231,8 +227,8 @@ def test_the_mark_does_not_wait_for_the_stores_other_work(clerk: Clerk) -> None:
     store.close()
 
 
-def test_a_stopped_holder_of_a_lock_is_ended_by_the_server(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A process that is frozen between lock and COMMIT must not keep its sessions from recovery."""
+def test_a_stopped_holder_of_a_lock_is_ended_by_the_server(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A process frozen before COMMIT must not block recovery of its sessions."""
     monkeypatch.setitem(connections.SERVER_SETTINGS, "idle_in_transaction_session_timeout", "300ms")
     frozen = open_store(clerk.url)
     clerk.submit(run_id="a")
@@ -268,7 +264,7 @@ def test_an_unreachable_server_is_unavailable() -> None:
     nowhere.close()
 
 
-def test_a_server_that_ended_all_connections_is_used_again(clerk: Clerk) -> None:
+def test_store_reconnects_after_connections_are_terminated(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.behind.query(
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
@@ -279,13 +275,13 @@ def test_a_server_that_ended_all_connections_is_used_again(clerk: Clerk) -> None
     assert clerk.start().run.id == "a", "one failure told the pool about all its connections"
 
 
-def test_an_address_it_cannot_use_is_refused() -> None:
+def test_invalid_database_url_is_rejected() -> None:
     for url in ("mysql://x/y", "postgresql://%zz", "sqlite://", "sqlite:///:memory:", "nonsense"):
         with pytest.raises(InvalidRequest):
             open_store(url)
 
 
-def _waiting_for_a_lock(clerk: Clerk, at_least: int = 1) -> bool:
+def _waiting_for_a_lock(clerk: StoreDriver, at_least: int = 1) -> bool:
     (found,) = clerk.behind.query(
         "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
     )[0]

@@ -1,4 +1,4 @@
-"""Rows that many transactions change are taken in one order: whoever waits for one keeps none that the other wants."""
+"""Test that contended rows are locked in a consistent order to avoid deadlocks."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from oah.errors import Conflict
 from oah.ports.store.children import ParentAttempt
 from oah.ports.store.protocol import AcceptedRun, RecoveryAction, RecoveryWrite, RetryPlan, Settlement
 from tests.support import eventually
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 WAITS = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
 TAKE = "UPDATE workspace_counters SET queued = queued WHERE workspace_id = %s"
 PLACES = ((SessionId("s1"), WorkspaceId("zz")), (SessionId("s2"), WorkspaceId("aa")))
-"""In the order of the sessions, which is not that of their workspaces."""
+"""Session order deliberately differs from workspace order."""
 
 
 @pytest.fixture
-def clerk(postgres_url: str) -> Iterator[Clerk]:
-    """PostgreSQL alone; a session in each of two workspaces."""
+def clerk(postgres_url: str) -> Iterator[StoreDriver]:
+    """Use PostgreSQL with one session in each of two workspaces."""
     store = open_store(postgres_url)
-    made = Clerk(store, postgres_url)
+    made = StoreDriver(store, postgres_url)
     for session, workspace in PLACES:
         store.access.create_workspace(workspace, workspace, weight=1, max_active_runs=None, max_queued_runs=None)
         made.session(session, workspace=workspace)
@@ -40,12 +40,12 @@ def clerk(postgres_url: str) -> Iterator[Clerk]:
     store.close()
 
 
-def submit(clerk: Clerk, **more: object) -> None:
+def submit(clerk: StoreDriver, **more: object) -> None:
     for session, workspace in PLACES:
         clerk.submit(session, f"of-{session}", workspace_id=workspace, **more)
 
 
-def retry(clerk: Clerk) -> Callable[[], Any]:
+def retry(clerk: StoreDriver) -> Callable[[], Any]:
     submit(clerk)
     failed = Outcome(RunStatus.FAILED, error=RunError("exit_nonzero", "exit status 3"))
     plan = RetryPlan(timedelta(minutes=1), max_retries=3)
@@ -53,12 +53,12 @@ def retry(clerk: Clerk) -> Callable[[], Any]:
     return lambda: clerk.store.attempts.settle(batch)
 
 
-def expire(clerk: Clerk) -> Callable[[], Any]:
+def expire(clerk: StoreDriver) -> Callable[[], Any]:
     submit(clerk, deadline_at=datetime.now(UTC) - timedelta(minutes=1))
     return lambda: clerk.store.timeouts.expire_queued(limit=10)
 
 
-def recover(clerk: Clerk) -> Callable[[], Any]:
+def recover(clerk: StoreDriver) -> Callable[[], Any]:
     submit(clerk)
     owners = [clerk.owner(clerk.start(session).session.id) for session, _ in PLACES]
     words = {"strategy": "requeue_running", "max_attempts": 3, "reason": "worker_lost", "by": "controller"}
@@ -67,7 +67,7 @@ def recover(clerk: Clerk) -> Callable[[], Any]:
     )
 
 
-def redrive(clerk: Clerk) -> Callable[[], Any]:
+def redrive(clerk: StoreDriver) -> Callable[[], Any]:
     submit(clerk)
     for session, _ in PLACES:
         clerk.start(session)
@@ -77,8 +77,8 @@ def redrive(clerk: Clerk) -> Callable[[], Any]:
 
 
 @pytest.mark.parametrize("prepare", [retry, expire, recover, redrive])
-def test_counters_of_workspaces_are_taken_in_their_order(
-    clerk: Clerk, prepare: Callable[[Clerk], Callable[[], Any]]
+def test_workspace_counters_are_locked_in_order(
+    clerk: StoreDriver, prepare: Callable[[StoreDriver], Callable[[], Any]]
 ) -> None:
     act = prepare(clerk)
     with psycopg.connect(clerk.url) as other, ThreadPoolExecutor(1) as threads:
@@ -94,8 +94,8 @@ def test_counters_of_workspaces_are_taken_in_their_order(
     clerk.audit()
 
 
-def test_what_a_savepoint_undoes_is_not_counted(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A member of a batch that fails after it has counted leaves the counts as they were."""
+def test_savepoint_rollback_discards_counter_changes(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A batch item that fails after updating counters leaves them unchanged."""
     act, append = recover(clerk), Transaction.append_step
 
     def fails(transaction: Transaction, run_id: RunId, *words: Any) -> None:
@@ -108,8 +108,8 @@ def test_what_a_savepoint_undoes_is_not_counted(clerk: Clerk, monkeypatch: pytes
     clerk.audit()
 
 
-def test_children_are_counted_under_the_locks_of_sessions_alone(clerk: Clerk) -> None:
-    """A submit that locks its parents besides is a deadlock with whoever ends or starts them in another order."""
+def test_children_are_counted_under_the_locks_of_sessions_alone(clerk: StoreDriver) -> None:
+    """Also locking parent runs would deadlock with starts and settles that use another order."""
     clerk.submit("s1", "parent", workspace_id=PLACES[0][1])
     fence = fence_of(clerk.start("s1"))
     by = ParentAttempt(fence.session_id, fence.run_id, fence.attempt, fence.token, ChildBounds())

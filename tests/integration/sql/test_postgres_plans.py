@@ -1,7 +1,7 @@
-"""The hot statements read what they need by index, whatever the backlog, also by plans made on empty tables (I8).
+"""Test that hot statements use indexes regardless of backlog, even with stale plans.
 
-Statements are prepared while the tables are empty and analysed as empty; then a burst comes, nobody analyses again, and
-the same plan is executed. What is compared is pages touched, never time.
+Statements are prepared on empty, analysed tables and executed after a burst without another ANALYZE. Cost is measured
+in pages touched.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from oah.adapters.sql.runs import timeouts as limits
 from oah.adapters.sql.store import open_store
 from oah.core.model.run import RunClass
 from tests.support import eventually
-from tests.support.store_driver import EPOCH, Clerk
+from tests.support.store_driver import EPOCH, StoreDriver
 
 SESSIONS = 40
 BURST = 250
-"""Runs per session after the burst: ten thousand in all."""
+"""Runs per session after the burst, for 10,000 in total."""
 
 OBVIOUS_START = execution.START.replace(
     "WHERE r.id = ANY(ARRAY(SELECT id FROM p)) AND r.id = p.id AND r.status = p.status AND r.deferred = p.deferred",
@@ -38,7 +38,7 @@ OBVIOUS_START = execution.START.replace(
 
 
 def hot(sessions: list[str], runs: list[str]) -> dict[str, tuple[str, dict[str, Any]]]:
-    """Every hot statement with arguments for these sessions and a run of each."""
+    """Return each hot statement with arguments for these sessions and runs."""
     n = len(sessions)
     claims = {"sessions": sessions, "tokens": ["t"] * n, "suspects": [True] * n, "helds": [False] * n}
     start = {**claims, "worker": "w", "epoch": EPOCH, "part": 0}
@@ -72,7 +72,7 @@ def hot(sessions: list[str], runs: list[str]) -> dict[str, tuple[str, dict[str, 
 
 
 class Planned:
-    """A connection with everything prepared on empty tables."""
+    """A connection whose statements were prepared on empty tables."""
 
     def __init__(self, connection: BoundedConnection) -> None:
         self.connection = connection
@@ -88,12 +88,12 @@ class Planned:
             connection.execute(f"PREPARE {name} AS " + re.sub(r"%\((\w+)\)s", numbered, statement), prepare=False)
             self.names[name] = order
         for name in self.names:
-            self.explain(name, ["-"], ["-"], options="FORMAT JSON")  # makes the generic plan, on what is empty
+            self.explain(name, ["-"], ["-"], options="FORMAT JSON")  # Cache the generic plan.
 
     def explain(
         self, name: str, sessions: list[str], runs: list[str], *, options: str = "ANALYZE, BUFFERS, FORMAT JSON"
     ) -> dict[str, Any]:
-        """Execute it for these sessions, undo it, and return the plan with what was touched."""
+        """Execute the statement, roll back and return its plan with statistics."""
         _, arguments = hot(sessions, runs)[name]
         values = [arguments[argument] for argument in self.names[name]]
         holes = ", ".join(["%s"] * len(values))
@@ -107,25 +107,25 @@ class Planned:
 
 
 def pages(plan: dict[str, Any]) -> int:
-    """Pages touched, children included."""
+    """Return the pages touched, including child nodes."""
     return int(plan["Shared Hit Blocks"]) + int(plan["Shared Read Blocks"])
 
 
 def nodes(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """The plan's nodes."""
+    """Yield all nodes of the plan."""
     yield plan
     for child in plan.get("Plans", []):
         yield from nodes(child)
 
 
 def walked(plan: dict[str, Any]) -> int:
-    """The most rows that a scan of a table threw away."""
+    """Return the most rows filtered out by one scan."""
     return max(int(node.get("Rows Removed by Filter", 0) * node["Actual Loops"]) for node in nodes(plan))
 
 
 @pytest.fixture(scope="module")
 def figures(postgres_server: Any) -> Iterator[dict[str, tuple[dict[str, Any], dict[str, Any]]]]:
-    """Per statement its plan's execution with a few runs queued, and after the burst."""
+    """Return each statement's executed plan before and after the burst."""
     name = postgres_server.create()
     url = postgres_server.url(name)
     with postgres_server.connect(name) as connection:
@@ -133,7 +133,7 @@ def figures(postgres_server: Any) -> Iterator[dict[str, tuple[dict[str, Any], di
     connection = Connector(url).open_hot()
     connection.autocommit = True
     planned = Planned(connection)
-    clerk = Clerk(open_store(url), url)
+    clerk = StoreDriver(open_store(url), url)
     sessions = [f"s{n:02}" for n in range(SESSIONS)]
     for session in sessions:
         clerk.session(session)
@@ -149,25 +149,25 @@ def figures(postgres_server: Any) -> Iterator[dict[str, tuple[dict[str, Any], di
 
 
 @pytest.mark.parametrize("name", [name for name in hot([], []) if name != "obvious"])
-def test_i8_a_burst_on_empty_analysed_tables_touches_no_more_pages(
+def test_stale_plans_touch_bounded_pages_after_burst(
     figures: dict[str, tuple[dict[str, Any], dict[str, Any]]], name: str
 ) -> None:
     few, many = figures[name]
     assert not [node for node in nodes(many) if node["Node Type"] == "Seq Scan"]
     assert walked(many) <= 8, "nothing is walked and thrown away"
-    # An index over ten thousand runs is a level or two deeper than one over forty.
+    # An index of 10,000 runs is one or two levels deeper than an index of 40.
     assert pages(many) <= 2 * pages(few) + 60, (pages(few), pages(many))
 
 
-def test_the_obvious_start_would_be_caught(figures: dict[str, tuple[dict[str, Any], dict[str, Any]]]) -> None:
-    """Its plan walks all queued runs: the test above measures what it says."""
+def test_naive_start_query_exceeds_page_limit(figures: dict[str, tuple[dict[str, Any], dict[str, Any]]]) -> None:
+    """Negative control: this plan scans all queued runs."""
     few, many = figures["obvious"]
     assert pages(many) > 3 * pages(few) + 60, (pages(few), pages(many))
 
 
 def test_the_walk_over_sessions_probes_once_per_session(postgres_fresh_url: str) -> None:
-    """Reconcile's page costs what the page is long, not what waits behind it."""
-    clerk = Clerk(open_store(postgres_fresh_url), postgres_fresh_url)
+    """Reconciliation cost depends on page size and is independent of backlog."""
+    clerk = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
     for n in range(100):
         clerk.session(f"s{n:03}")
     for _ in range(20):
@@ -184,9 +184,9 @@ def test_the_walk_over_sessions_probes_once_per_session(postgres_fresh_url: str)
     assert pages(plan) <= 10 * 8
 
 
-def test_a_diagnosis_looks_at_what_is_old_not_at_what_waits(postgres_fresh_url: str) -> None:
-    """Two thousand runs wait; three of them for long: the others are not touched."""
-    clerk = Clerk(open_store(postgres_fresh_url), postgres_fresh_url)
+def test_diagnosis_reads_only_old_runs(postgres_fresh_url: str) -> None:
+    """Only three of 2,000 queued runs are old enough to be read."""
+    clerk = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
     for n in range(100):
         clerk.session(f"s{n:03}")
     for _ in range(20):
@@ -209,9 +209,9 @@ def test_a_diagnosis_looks_at_what_is_old_not_at_what_waits(postgres_fresh_url: 
     assert pages(plan) <= 40, pages(plan)
 
 
-def test_the_load_is_counted_by_what_is_active_not_by_what_waits(postgres_fresh_url: str) -> None:
-    """Two thousand runs wait in two hundred sessions, three run."""
-    clerk = Clerk(open_store(postgres_fresh_url), postgres_fresh_url)
+def test_load_query_reads_only_active_runs(postgres_fresh_url: str) -> None:
+    """There are 2,000 runs in 200 sessions, and only three are running."""
+    clerk = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
     for n in range(200):
         clerk.session(f"s{n:03}")
     for _ in range(10):
@@ -232,9 +232,9 @@ def test_the_load_is_counted_by_what_is_active_not_by_what_waits(postgres_fresh_
 
 
 @pytest.mark.parametrize("what", ["expired", "overdue"])
-def test_limits_look_at_what_has_passed_not_at_what_is_to_come(postgres_fresh_url: str, what: str) -> None:
-    """A thousand limits lie ahead, three have passed: the leader's look each second touches those."""
-    clerk = Clerk(open_store(postgres_fresh_url), postgres_fresh_url)
+def test_timeout_query_reads_only_expired_rows(postgres_fresh_url: str, what: str) -> None:
+    """Three deadlines have passed, and 1,000 are in the future."""
+    clerk = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
     for n in range(20):
         clerk.session(f"s{n:03}")
     ahead = {"start_timeout": timedelta(hours=1), "deadline_at": datetime.now(UTC) + timedelta(hours=1)}
@@ -264,8 +264,8 @@ def test_limits_look_at_what_has_passed_not_at_what_is_to_come(postgres_fresh_ur
 
 
 def test_sessions_are_updated_in_place(postgres_fresh_url: str) -> None:
-    """No column that the hot path changes stands in an index of sessions or owners."""
-    clerk = Clerk(open_store(postgres_fresh_url), postgres_fresh_url)
+    """Session and owner columns that change on the hot path are not indexed."""
+    clerk = StoreDriver(open_store(postgres_fresh_url), postgres_fresh_url)
     clerk.session()
     for _ in range(20):
         clerk.submit()

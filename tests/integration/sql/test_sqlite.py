@@ -1,4 +1,4 @@
-"""SQLite as several processes and threads share it, and what it refuses."""
+"""Test SQLite concurrency, query plans and error handling."""
 
 from __future__ import annotations
 
@@ -26,22 +26,22 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.run import RunStatus
 from oah.errors import Broken, InDoubt, InvalidRequest, Unavailable
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 S1, W1 = SessionId("s1"), WorkerId("w.1")
 
 
 @pytest.fixture
-def clerk(sqlite_url: str) -> Iterator[Clerk]:
-    """SQLite alone."""
+def clerk(sqlite_url: str) -> Iterator[StoreDriver]:
+    """Use SQLite only."""
     store = open_store(sqlite_url)
-    made = Clerk(store, sqlite_url)
+    made = StoreDriver(store, sqlite_url)
     made.session()
     yield made
     store.close()
 
 
-def path_of(clerk: Clerk) -> Path:
+def path_of(clerk: StoreDriver) -> Path:
     return Path(clerk.url.removeprefix("sqlite:///"))
 
 
@@ -65,7 +65,7 @@ print(json.dumps(settled))
 """
 
 
-def test_hm16_four_processes_share_a_file(clerk: Clerk) -> None:
+def test_four_processes_share_database_file(clerk: StoreDriver) -> None:
     for n in range(6):
         clerk.session(f"t{n}")
     rounds = 10
@@ -88,8 +88,8 @@ def test_hm16_four_processes_share_a_file(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_hm16_a_transaction_that_reads_first_is_not_refused(clerk: Clerk) -> None:
-    """A deferred transaction could not upgrade once another process wrote; every writer begins at once."""
+def test_read_then_write_transaction_succeeds(clerk: StoreDriver) -> None:
+    """Writers lock immediately, since a deferred transaction cannot upgrade after another process writes."""
     other = open_store(clerk.url)
     clerk.submit(run_id="a")
     barrier = threading.Barrier(2)
@@ -108,7 +108,7 @@ def test_hm16_a_transaction_that_reads_first_is_not_refused(clerk: Clerk) -> Non
     clerk.audit()
 
 
-def test_writers_are_told_when_others_keep_the_file(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_locked_database_raises_unavailable(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     clerk.submit()
     table = [(S1, fence_of(clerk.start()).token)]
     monkeypatch.setattr(connections.begin_immediate, "__defaults__", (0.2,))
@@ -128,14 +128,13 @@ def test_writers_are_told_when_others_keep_the_file(clerk: Clerk, monkeypatch: p
     assert clerk.store.attempts.mark(W1, table, timeout=timedelta(seconds=5)).confirmed == {"s1"}
 
 
-def test_the_mark_does_not_wait_for_this_processs_writers(clerk: Clerk) -> None:
-    """Ten callers queue for the writer; the mark asks the file itself."""
+def test_mark_bypasses_writer_pool(clerk: StoreDriver) -> None:
     clerk.submit()
     table = [(S1, fence_of(clerk.start()).token)]
     entered, leave = threading.Event(), threading.Event()
 
     def occupy() -> None:
-        # The pool's only writer is taken, but without the file's lock.
+        # Take the pool's only writer without locking the file.
         database = clerk.store._database._database  # type: ignore[attr-defined]
         taken = database._writer.raw_connection()
         entered.set()
@@ -150,8 +149,8 @@ def test_the_mark_does_not_wait_for_this_processs_writers(clerk: Clerk) -> None:
         occupying.result(60)
 
 
-def test_a_commit_that_broke_off_is_in_doubt(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An error of the disk at COMMIT after which the library has no transaction any more."""
+def test_interrupted_commit_is_in_doubt(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A disk error at COMMIT leaves no open transaction."""
     clerk.submit(run_id="a")
     real = sqlite_database.commit_or_raise
 
@@ -173,7 +172,7 @@ def test_a_commit_that_broke_off_is_in_doubt(clerk: Clerk, monkeypatch: pytest.M
     assert clerk.run("a").note == "x"
 
 
-def test_a_commit_that_was_refused_is_undone(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejected_commit_is_rolled_back(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     clerk.submit(run_id="a")
     real = sqlite_database.commit_or_raise
 
@@ -194,7 +193,7 @@ def test_a_commit_that_was_refused_is_undone(clerk: Clerk, monkeypatch: pytest.M
     clerk.audit()
 
 
-def test_every_commit_is_on_the_disk_and_the_journal_is_a_wal(clerk: Clerk) -> None:
+def test_database_uses_wal_and_full_sync(clerk: StoreDriver) -> None:
     facts = clerk.store.server_info()
     assert (facts["journal_mode"], facts["synchronous"]) == ("wal", "FULL")
     with clerk.store._database.write() as connection:  # type: ignore[attr-defined]
@@ -202,8 +201,8 @@ def test_every_commit_is_on_the_disk_and_the_journal_is_a_wal(clerk: Clerk) -> N
         assert connection.exec_driver_sql("PRAGMA foreign_keys").scalar() == 1
 
 
-def test_no_hot_statement_walks_a_table(clerk: Clerk) -> None:
-    """SQLite has no statistics here: the plans are those of every installation."""
+def test_hot_statements_avoid_table_scans(clerk: StoreDriver) -> None:
+    """Without statistics, SQLite uses the same plans in every installation."""
     texts = {
         f"{module.__name__.rpartition('.')[2]}.{name}": value
         for module in (execution, submit, sqlite_database)
@@ -215,7 +214,7 @@ def test_no_hot_statement_walks_a_table(clerk: Clerk) -> None:
         for name, statement in texts.items():
             holes = ["x"] * statement.count("?")
             plan = [row[3] for row in connection.execute(f"EXPLAIN QUERY PLAN {statement}", holes)]
-            # The few rows above a run are a table of the statement's own (`a`), begun with one (`CONSTANT ROW`).
+            # Allow scans of the small ancestor CTE (`a`) and its seed (`CONSTANT ROW`).
             assert not [step for step in plan if re.match(r"SCAN (?!CONSTANT ROW|a$)|USE TEMP", step)], (name, plan)
         for statement, index in (
             (execution.FIRST_ELIGIBLE, "ix_runs_eligible"),
@@ -226,7 +225,7 @@ def test_no_hot_statement_walks_a_table(clerk: Clerk) -> None:
             assert index in plan[0][3], plan
 
 
-def test_what_reconcile_reads_walks_no_table(clerk: Clerk) -> None:
+def test_reconcile_queries_avoid_table_scans(clerk: StoreDriver) -> None:
     statements = [
         (queues.SESSION_SKIP_SCAN, {"after": "", "limit": 9}),
         (queues.WRONG_EPOCH, {"epoch": "e", "limit": 9}),
@@ -242,8 +241,8 @@ def test_what_reconcile_reads_walks_no_table(clerk: Clerk) -> None:
             assert not [step for step in plan if re.match(r"SCAN (runs|sessions|r)\b|USE TEMP", step)], (words, plan)
 
 
-def test_what_explains_and_diagnoses_walks_no_table(clerk: Clerk) -> None:
-    """But for the owner rows, which are as many as there are agents."""
+def test_diagnostic_queries_avoid_table_scans(clerk: StoreDriver) -> None:
+    """The owner table is exempt, since it has only one row per agent."""
     hour = timedelta(hours=1)
     statements = {
         "facts": waits._select_wait_state([RunId("x"), RunId("y")]),
@@ -264,7 +263,7 @@ def test_what_explains_and_diagnoses_walks_no_table(clerk: Clerk) -> None:
     assert "ix_sessions_held" in _plan(clerk, statements["unkillable"])
 
 
-def _plan(clerk: Clerk, statement: Any) -> str:
+def _plan(clerk: StoreDriver, statement: Any) -> str:
     with clerk.store._database.read() as connection:  # type: ignore[attr-defined]
         words = str(statement.compile(connection, compile_kwargs={"literal_binds": True}))
         return "\n".join(row[3] for row in connection.exec_driver_sql(f"EXPLAIN QUERY PLAN {words}"))
@@ -288,7 +287,7 @@ def test_an_old_library_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         connections.check_library()
 
 
-def test_a_file_that_is_no_database(tmp_path: Path) -> None:
+def test_invalid_database_file_raises_broken(tmp_path: Path) -> None:
     (tmp_path / "x.db").write_bytes(b"this is no database" * 100)
     store = open_store(f"sqlite:///{tmp_path / 'x.db'}")
     with pytest.raises(Broken):
@@ -296,7 +295,7 @@ def test_a_file_that_is_no_database(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_place_it_cannot_make(tmp_path: Path) -> None:
+def test_uncreatable_directory_raises_unavailable(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(Unavailable):
         open_store(f"sqlite:///{tmp_path / 'file' / 'oah.db'}")

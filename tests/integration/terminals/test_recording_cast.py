@@ -1,4 +1,4 @@
-"""Recordings: asciicast v2 that plays, bounded, uploaded while the attempt runs; and the blobs they lie in."""
+"""Test asciicast v2 recordings, their size limits and uploads, and blob storage."""
 
 import json
 import sys
@@ -74,7 +74,7 @@ def test_each_attempt_of_a_warm_agent_has_its_own_recording(desk: Bench) -> None
     assert "one" not in output(lines(desk.blobs, second.recording))
 
 
-def test_a_character_cut_in_two_is_whole_in_the_recording(blobs: DirectoryBlobs) -> None:
+def test_split_utf8_character_is_reassembled(blobs: DirectoryBlobs) -> None:
     recording = made(blobs)
     for byte in "é☃𝄞".encode():
         recording.feed(bytes([byte]))
@@ -100,7 +100,7 @@ def test_head_and_tail_are_kept_and_the_cut_is_marked(blobs: DirectoryBlobs) -> 
     assert mark == f"cut: {5000 - len(text)} bytes left out"
 
 
-def test_it_is_uploaded_while_the_attempt_runs(blobs: DirectoryBlobs) -> None:
+def test_recording_is_uploaded_during_attempt(blobs: DirectoryBlobs) -> None:
     writer = RecordingWriter(seconds=0.2)
     writer.start()
     recording = made(blobs)
@@ -127,7 +127,7 @@ def test_a_store_that_fails_ends_the_recording_not_the_run() -> None:
     assert recording.finish() is None
 
 
-def test_blobs_do_what_the_port_says(blobs: DirectoryBlobs) -> None:
+def test_directory_blobs_satisfy_contract(blobs: DirectoryBlobs) -> None:
     assert (blobs.get("a/b"), blobs.size("a/b"), blobs.delete("a/b")) == (None, None, False)
     blobs.put("a/b", b"one")
     blobs.put("a/b", b"two!")

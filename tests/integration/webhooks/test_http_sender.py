@@ -1,4 +1,4 @@
-"""Calls outside: to the address that was judged, within one deadline, with an answer for everything."""
+"""Test address validation, deadlines and error reporting for outbound HTTP."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def answered(answer: HttpResponse | HttpFailure) -> HttpResponse:
 
 
 def resolve(monkeypatch: pytest.MonkeyPatch, *answers: list[str]) -> list[str]:
-    """Let every name lead to these addresses: one list a look-up, the last one for ever. The names that were asked."""
+    """Stub DNS with one address list per lookup, repeating the last. Return the list of queried names."""
     asked: list[str] = []
     left = list(answers)
 
@@ -43,7 +43,7 @@ def resolve(monkeypatch: pytest.MonkeyPatch, *answers: list[str]) -> list[str]:
     return asked
 
 
-def test_a_call_and_its_answer(receiver: Receiver) -> None:
+def test_send_returns_status_and_excerpt(receiver: Receiver) -> None:
     receiver.answers = [status(202, "körper" * 1_000, retry_after="7")]
     answer = answered(OPEN.send(HttpRequest(f"{receiver.url}?a=1", b"{}", {"x-one": "1"}, excerpt=100)))
     assert (answer.status, answer.retry_after) == (202, timedelta(seconds=7))
@@ -54,7 +54,7 @@ def test_a_call_and_its_answer(receiver: Receiver) -> None:
     assert got.headers["host"] == f"127.0.0.1:{receiver.port}"
 
 
-def test_a_redirect_is_an_answer(receiver: Receiver) -> None:
+def test_redirect_is_not_followed(receiver: Receiver) -> None:
     receiver.answers = [status(307, location=receiver.url)]
     assert answered(OPEN.send(HttpRequest(receiver.url, b""))).status == 307
     assert len(receiver.got) == 1
@@ -75,7 +75,7 @@ def test_a_large_body_and_a_huge_answer_are_bounded(receiver: Receiver) -> None:
     assert len(receiver.got[0].body) == 1_000_000
 
 
-def test_what_is_no_answer_says_why(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transport_failures_are_classified(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     receiver.answers = [receiver.hang_up]
     assert failed(OPEN.send(HttpRequest(receiver.url, b""))) is HttpFault.PROTOCOL
     with socket.socket() as nobody:
@@ -91,7 +91,7 @@ def test_what_is_no_answer_says_why(receiver: Receiver, monkeypatch: pytest.Monk
     assert failed(OPEN.send(HttpRequest("http://nowhere.example/", b""))) is HttpFault.NAME
 
 
-def test_an_inner_address_is_never_connected_to(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_private_address_is_refused(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     for url in (receiver.url, f"http://[::ffff:127.0.0.1]:{receiver.port}/"):
         assert failed(STRICT.send(HttpRequest(url, b""))) is HttpFault.REFUSED
     resolve(monkeypatch, ["127.0.0.1"])
@@ -101,10 +101,8 @@ def test_an_inner_address_is_never_connected_to(receiver: Receiver, monkeypatch:
     assert receiver.got == []
 
 
-def test_a_name_that_leads_elsewhere_a_moment_later_gains_nothing(
-    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Rebinding: judged as a public address, then, had it been asked again, loopback."""
+def test_dns_rebinding_is_prevented(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The name resolves to a public address first and to loopback afterwards."""
     asked = resolve(monkeypatch, ["203.0.114.1"], ["127.0.0.1"])
     tried: list[str] = []
 
@@ -125,10 +123,8 @@ def test_of_several_addresses_only_the_allowed_ones_are_tried(
     assert answered(OPEN.send(HttpRequest(f"http://{NAME}:{receiver.port}/", b""))).status == 204
 
 
-def test_an_address_at_which_nobody_answers_leaves_time_for_the_next(
-    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A receiver's machine that is gone without a word, and is still a record of the name."""
+def test_unresponsive_address_leaves_time_for_next(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+    """DNS still lists a host that no longer responds."""
     resolve(monkeypatch, ["203.0.114.1", "127.0.0.1"])
     connect, given = socket.create_connection, list[float]()
 
@@ -144,7 +140,7 @@ def test_an_address_at_which_nobody_answers_leaves_time_for_the_next(
     assert len(given) == 1 and given[0] <= 30, "half of the time is the other's"
 
 
-def test_tls_speaks_of_the_name_and_is_verified(
+def test_tls_sends_sni_and_verifies_certificate(
     tls_receiver: tuple[Receiver, ssl.SSLContext], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     receiver, trusting = tls_receiver
@@ -158,7 +154,7 @@ def test_tls_speaks_of_the_name_and_is_verified(
     assert len(receiver.got) == 1
 
 
-def test_many_at_once_take_as_long_as_the_slowest(receiver: Receiver) -> None:
+def test_send_all_runs_concurrently(receiver: Receiver) -> None:
     receiver.answers = [receiver.silence, status(204)]
     calls = [HttpRequest(receiver.url, b"%d" % n, timeout=timedelta(seconds=1)) for n in range(16)]
     answers = OPEN.send_all(calls)
@@ -167,7 +163,7 @@ def test_many_at_once_take_as_long_as_the_slowest(receiver: Receiver) -> None:
     assert OPEN.send_all([]) == []
 
 
-def test_proxies_of_the_environment_are_not_asked(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_proxy_environment_is_ignored(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     with receiving() as proxy:
         for name in ("HTTP_PROXY", "http_proxy", "ALL_PROXY"):
             monkeypatch.setenv(name, f"http://127.0.0.1:{proxy.port}")

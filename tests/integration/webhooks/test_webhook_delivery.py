@@ -1,4 +1,4 @@
-"""From the end of a run to a receiver: signed, repeated until it is taken, logged, and given up where that is right."""
+"""Test webhook signing, retries, logging and final failure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from oah.ports.store.webhooks import DeliveryState, WebhookDelivery
 from oah.services.webhooks import endpoints as webhooks
 from oah.services.webhooks.deliver import DeliverWebhook
 from tests.support.receiver import Receiver, status
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 INSIDE = addresses.Rules(allow_private=True)
 QUICK = Rules(
@@ -28,10 +28,10 @@ QUICK = Rules(
 )
 
 
-class Desk:
-    """A webhook on a store, and who delivers it."""
+class WebhookHarness:
+    """A stored webhook and its delivery handler."""
 
-    def __init__(self, clerk: Clerk, url: str, *, rules: Rules = QUICK, where: addresses.Rules = INSIDE) -> None:
+    def __init__(self, clerk: StoreDriver, url: str, *, rules: Rules = QUICK, where: addresses.Rules = INSIDE) -> None:
         self.clerk = clerk
         self.ids = SystemIds()
         self.telemetry = PrometheusTelemetry(process="test", version="1")
@@ -57,7 +57,7 @@ class Desk:
         self.clerk.settle(self.clerk.start(), status)
 
     def until_done(self) -> None:
-        """As a queue would: again when it says so, at once where that is soon."""
+        """Call the handler until it requests no further retry."""
         for _ in range(100):
             wait = self.deliver(self.id)
             if wait is None:
@@ -75,8 +75,8 @@ class Desk:
         return sum(float(line.removeprefix(name)) for line in text.decode().splitlines() if line.startswith(name))
 
 
-def test_a_run_that_ended_is_told_signed(clerk: Clerk, receiver: Receiver) -> None:
-    desk = Desk(clerk, receiver.url)
+def test_finished_run_sends_signed_webhook(clerk: StoreDriver, receiver: Receiver) -> None:
+    desk = WebhookHarness(clerk, receiver.url)
     desk.end_run("a")
     desk.end_run("b", RunStatus.FAILED)
     desk.until_done()
@@ -93,9 +93,9 @@ def test_a_run_that_ended_is_told_signed(clerk: Clerk, receiver: Receiver) -> No
     assert desk.counted("delivered") == 2
 
 
-def test_failures_are_repeated_until_one_is_taken(clerk: Clerk, receiver: Receiver) -> None:
+def test_delivery_is_retried_until_accepted(clerk: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [status(500, "busy"), status(302, location="/"), receiver.hang_up, status(200, "thanks")]
-    desk = Desk(clerk, receiver.url)
+    desk = WebhookHarness(clerk, receiver.url)
     desk.end_run("a")
     desk.until_done()
     assert len({(got.id, got.body) for got in receiver.got}) == 1, "one message, four times"
@@ -109,9 +109,9 @@ def test_failures_are_repeated_until_one_is_taken(clerk: Clerk, receiver: Receiv
     assert (desk.counted("retried"), desk.counted("delivered")) == (3, 1)
 
 
-def test_a_receiver_that_takes_too_long_is_a_failure(clerk: Clerk, receiver: Receiver) -> None:
+def test_a_receiver_that_takes_too_long_is_a_failure(clerk: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [receiver.silence, status(204)]
-    desk = Desk(clerk, receiver.url)
+    desk = WebhookHarness(clerk, receiver.url)
     desk.end_run("a")
     desk.until_done()
     [delivery] = desk.deliveries
@@ -120,9 +120,9 @@ def test_a_receiver_that_takes_too_long_is_a_failure(clerk: Clerk, receiver: Rec
     assert 250 <= delivery.log[0]["duration_ms"] < 5_000
 
 
-def test_what_is_not_taken_at_last_is_a_dead_letter(clerk: Clerk, receiver: Receiver) -> None:
+def test_exhausted_delivery_is_dead_lettered(clerk: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [status(500)]
-    desk = Desk(clerk, receiver.url)
+    desk = WebhookHarness(clerk, receiver.url)
     desk.end_run("a")
     desk.until_done()
     [delivery] = desk.deliveries
@@ -139,9 +139,9 @@ def test_what_is_not_taken_at_last_is_a_dead_letter(clerk: Clerk, receiver: Rece
     clerk.audit()
 
 
-def test_gone_switches_the_webhook_off(clerk: Clerk, receiver: Receiver) -> None:
+def test_status_410_disables_webhook(clerk: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [status(410)]
-    desk = Desk(clerk, receiver.url)
+    desk = WebhookHarness(clerk, receiver.url)
     for name in "abc":
         desk.end_run(name)
     desk.until_done()
@@ -152,9 +152,11 @@ def test_gone_switches_the_webhook_off(clerk: Clerk, receiver: Receiver) -> None
     assert len(desk.deliveries) == 3
 
 
-def test_failing_for_long_switches_the_webhook_off(clerk: Clerk, receiver: Receiver) -> None:
+def test_persistent_failure_disables_webhook(clerk: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [status(500)]
-    desk = Desk(clerk, receiver.url, rules=Rules(tries=50, first=timedelta(0), longest_pause=timedelta(0), rounds=10))
+    desk = WebhookHarness(
+        clerk, receiver.url, rules=Rules(tries=50, first=timedelta(0), longest_pause=timedelta(0), rounds=10)
+    )
     for name in "ab":
         desk.end_run(name)
     desk.until_done()
@@ -168,8 +170,8 @@ def test_failing_for_long_switches_the_webhook_off(clerk: Clerk, receiver: Recei
     assert {each.state for each in desk.deliveries} == {DeliveryState.DELIVERED}
 
 
-def test_a_private_address_is_refused_at_delivery_whatever_was_allowed_before(clerk: Clerk, receiver: Receiver) -> None:
-    desk = Desk(clerk, receiver.url, where=addresses.Rules())
+def test_private_address_is_rejected_at_delivery(clerk: StoreDriver, receiver: Receiver) -> None:
+    desk = WebhookHarness(clerk, receiver.url, where=addresses.Rules())
     desk.end_run("a")
     desk.until_done()
     [delivery] = desk.deliveries
@@ -178,12 +180,10 @@ def test_a_private_address_is_refused_at_delivery_whatever_was_allowed_before(cl
     assert receiver.got == []
 
 
-def test_a_try_that_its_process_did_not_live_to_record_is_made_again_and_logged(
-    clerk: Clerk, receiver: Receiver
-) -> None:
-    desk = Desk(clerk, receiver.url)
+def test_interrupted_delivery_is_logged_and_retried(clerk: StoreDriver, receiver: Receiver) -> None:
+    desk = WebhookHarness(clerk, receiver.url)
     desk.end_run("a")
-    taken = clerk.store.deliveries.claim_deliveries(desk.id, limit=16, hold=timedelta(0))  # and then the power went
+    taken = clerk.store.deliveries.claim_deliveries(desk.id, limit=16, hold=timedelta(0))  # Simulate a crash here.
     clerk.behind.query("UPDATE webhook_deliveries SET next_at = created_at")
     desk.until_done()
     [delivery] = desk.deliveries
@@ -191,9 +191,9 @@ def test_a_try_that_its_process_did_not_live_to_record_is_made_again_and_logged(
     assert receiver.got[0].id == taken.sendings[0].id
 
 
-def test_a_test_delivery_is_tried_once(clerk: Clerk, receiver: Receiver) -> None:
+def test_a_test_delivery_is_tried_once(clerk: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [status(500), status(204)]
-    desk = Desk(clerk, receiver.url)
+    desk = WebhookHarness(clerk, receiver.url)
     for state in (DeliveryState.FAILED, DeliveryState.DELIVERED):
         made = clerk.store.deliveries.add_test_delivery(desk.id, None, by="someone")
         desk.until_done()
@@ -204,8 +204,8 @@ def test_a_test_delivery_is_tried_once(clerk: Clerk, receiver: Receiver) -> None
     assert clerk.store.webhooks.get_webhook(desk.id, None).failures == 0
 
 
-def test_many_are_delivered_in_rounds(clerk: Clerk, receiver: Receiver) -> None:
-    desk = Desk(clerk, receiver.url)
+def test_backlog_is_delivered_in_batches(clerk: StoreDriver, receiver: Receiver) -> None:
+    desk = WebhookHarness(clerk, receiver.url)
     webhooks.update(clerk.store.webhooks, webhooks.Limits(INSIDE), desk.id, None, {"timeout_seconds": 20}, by="someone")
     for number in range(50):
         desk.end_run(f"r{number}")
@@ -226,8 +226,8 @@ def test_many_are_delivered_in_rounds(clerk: Clerk, receiver: Receiver) -> None:
         ({"description": "\0"}, "invalid_text"),
     ],
 )
-def test_what_cannot_be_is_refused_at_once(clerk: Clerk, receiver: Receiver, change: dict, code: str) -> None:
-    desk = Desk(clerk, receiver.url)
+def test_invalid_webhook_change_is_rejected(clerk: StoreDriver, receiver: Receiver, change: dict, code: str) -> None:
+    desk = WebhookHarness(clerk, receiver.url)
     with pytest.raises(InvalidRequest) as refused:
         webhooks.update(clerk.store.webhooks, webhooks.Limits(INSIDE), desk.id, None, change, by="someone")
     assert refused.value.code == code

@@ -1,4 +1,4 @@
-"""`oah agent check NAME`: a program is tried as a worker would use it, and an update that broke it is named."""
+"""Test that `oah agent check NAME` runs the agent and reports profile mismatches."""
 
 import json
 from pathlib import Path
@@ -48,7 +48,7 @@ def _check(
     return result, json.loads(result.stdout)["items"][0]
 
 
-def test_a_program_that_fits_its_profile_is_well(tmp_path: Path) -> None:
+def test_matching_program_passes_check(tmp_path: Path) -> None:
     result, report = _check(tmp_path, "--converse")
     assert result.exit_code == 0, result.output
     assert (report["fault"], report["warning"], report["version"]) == (None, None, "1.0.0")
@@ -57,7 +57,7 @@ def test_a_program_that_fits_its_profile_is_well(tmp_path: Path) -> None:
     assert ["said: " in turn["reply"] for turn in turns] == [True, True]
 
 
-def test_a_program_that_draws_otherwise_is_a_mismatch_with_its_screen(tmp_path: Path) -> None:
+def test_changed_prompt_reports_mismatch_with_screen(tmp_path: Path) -> None:
     result, report = _check(tmp_path, "--timeout", "3", prompt="me: ")
     assert result.exit_code == 1
     assert report["fault"] == "adapter_mismatch"

@@ -1,5 +1,4 @@
-"""What a program finds around it, whichever driver started it: variables, bounds, a session of its own; and where what
-it was told in secret does not turn up."""
+"""Test agent environment, limits, process sessions and secret handling for every driver."""
 
 from __future__ import annotations
 
@@ -79,7 +78,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
 
 
 @pytest.mark.parametrize("driver", ["screen", "screen-headless", "command"])
-def test_every_driver_surrounds_its_program_alike(shared: Bench, driver: str) -> None:
+def test_all_drivers_provide_same_environment(shared: Bench, driver: str) -> None:
     desk, out = shared.fresh(), shared.directory / f"{driver}.json"
     work = desk.directory / f"work-{driver}"
     agent = desk.open(driver, env={"TOKEN": SECRET}, cwd=str(work), own_cwd=True, session_id="ses_7", worker_id="w.9")
@@ -106,7 +105,7 @@ def test_every_driver_surrounds_its_program_alike(shared: Bench, driver: str) ->
     assert SECRET.encode() not in recording and RUN["OAH_RUN_KEY"].encode() not in recording
 
 
-def test_scratch_directories_with_keys_of_runs_do_not_stay(shared: Bench) -> None:
+def test_scratch_directories_with_run_keys_are_removed(shared: Bench) -> None:
     desk = shared.fresh()
     agent = desk.open("screen")
     desk.turn(agent, "true", env=RUN)

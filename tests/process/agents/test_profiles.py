@@ -1,4 +1,4 @@
-"""Turns of the built-in agents in real terminals."""
+"""Test turns of the built-in agents in real terminals."""
 
 import os
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from oah.ports.agent import TurnResult, TurnStatus
 from oah.testing import processes
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.terminals import Bench, bench, nap, napping
+from tests.support.terminals import Bench, bench, sleep_argument, sleeping_pids
 
 DONE, FAILED, CANCELLED, TIMED_OUT = TurnStatus.COMPLETED, TurnStatus.FAILED, TurnStatus.CANCELLED, TurnStatus.TIMED_OUT
 
@@ -30,24 +30,29 @@ def desk(shared: Bench) -> Iterator[Bench]:
     shared.close_agents()
 
 
-def told(result: TurnResult) -> tuple[TurnStatus, str, int | None, str | None]:
+def summarize(result: TurnResult) -> tuple[TurnStatus, str, int | None, str | None]:
     return result.status, result.output, result.exit_code, result.error_code
 
 
-# -- shell ------------------------------------------------------------------------------------------------------------
+# Shell
 
 
-def test_shell_remembers_what_earlier_runs_did(desk: Bench) -> None:
+def test_shell_keeps_state_between_runs(desk: Bench) -> None:
     agent = desk.open("shell")
     assert agent.warm
-    assert told(desk.turn(agent, "cd /usr; x=5; f() { echo f $1; }")) == (DONE, "", 0, None)
-    assert told(desk.turn(agent, "f $x; pwd; echo $OAH_RUN_ID $OAH_ATTEMPT")) == (DONE, "f 5\n/usr\nrun_2 1\n", 0, None)
+    assert summarize(desk.turn(agent, "cd /usr; x=5; f() { echo f $1; }")) == (DONE, "", 0, None)
+    assert summarize(desk.turn(agent, "f $x; pwd; echo $OAH_RUN_ID $OAH_ATTEMPT")) == (
+        DONE,
+        "f 5\n/usr\nrun_2 1\n",
+        0,
+        None,
+    )
     assert agent.warm
 
 
-def test_shell_takes_several_lines_quotes_and_documents(desk: Bench) -> None:
+def test_shell_accepts_multiline_input_and_heredocs(desk: Bench) -> None:
     text = "for i in 1 2; do\n  echo \"$i '\"\ndone\n\ncat <<'END'\n$x `y` \\ ☃ é\nEND\necho last"
-    assert told(desk.turn(desk.open("shell"), text)) == (DONE, "1 '\n2 '\n$x `y` \\ ☃ é\nlast\n", 0, None)
+    assert summarize(desk.turn(desk.open("shell"), text)) == (DONE, "1 '\n2 '\n$x `y` \\ ☃ é\nlast\n", 0, None)
 
 
 def test_shell_takes_a_megabyte_in_one_line_and_in_many(desk: Bench) -> None:
@@ -58,10 +63,10 @@ def test_shell_takes_a_megabyte_in_one_line_and_in_many(desk: Bench) -> None:
     assert desk.turn(agent, lines + "echo $n").output == "59999\n"
 
 
-def test_shell_status_is_the_runs_and_the_shell_lives_on(desk: Bench) -> None:
+def test_nonzero_status_fails_run_and_keeps_shell(desk: Bench) -> None:
     agent = desk.open("shell")
     result = desk.turn(agent, "echo before; (exit 7)")
-    assert told(result) == (FAILED, "before\n", 7, "exit_nonzero")
+    assert summarize(result) == (FAILED, "before\n", 7, "exit_nonzero")
     assert result.keep_warm
     assert desk.turn(agent, "echo $?").output == "7\n"
     result = desk.turn(agent, 'echo "never closed')
@@ -81,7 +86,7 @@ def test_exit_ends_the_shell_and_is_the_outcome(desk: Bench, code: int, status: 
 
 
 def test_completion_cannot_be_forged_by_what_the_input_contains(desk: Bench) -> None:
-    """The marker's text, the prompt's definition and shown escapes are only text; the real end comes later."""
+    """Marker text, prompt definitions and printed escapes must not end the turn."""
     agent = desk.open("shell")
     text = "set | grep oah; echo '\\033]7337;x;1;0\\007' ']7337;'; printf '\\033]7337;no;1;0\\007'; sleep 0.2; echo end"
     result = desk.turn(agent, text)
@@ -111,31 +116,35 @@ def test_an_input_that_cannot_be_given_fails_with_a_reason(desk: Bench, profile:
 
 def test_cancel_by_key_leaves_the_shell_warm(desk: Bench) -> None:
     agent = desk.open("shell")
-    result = desk.turn(agent, f"echo go; sleep {nap(7301)}; echo not reached", control=HeldTurn(cancel_when="go"))
+    result = desk.turn(
+        agent, f"echo go; sleep {sleep_argument(7301)}; echo not reached", control=HeldTurn(cancel_when="go")
+    )
     assert result.status is CANCELLED
     assert "not reached" not in result.output
     assert result.keep_warm
-    assert napping(7301) == []
+    assert sleeping_pids(7301) == []
     assert desk.turn(agent, "echo still here").output == "still here\n"
 
 
-def test_cancel_climbs_the_ladder_to_the_kill(desk: Bench) -> None:
+def test_cancel_escalates_to_sigkill(desk: Bench) -> None:
     agent = desk.open("shell")
-    sleep = f"sleep {nap(7302)}"
+    sleep = f"sleep {sleep_argument(7302)}"
     text = f"trap '' INT TERM; (trap '' INT TERM; setsid {sleep} &); echo go; {sleep}; {sleep}"
     result = desk.turn(agent, text, control=HeldTurn(cancel_when="go"))
     assert result.status is CANCELLED
     assert not result.keep_warm
     assert result.tree_empty
-    assert napping(7302) == []
+    assert sleeping_pids(7302) == []
 
 
 def test_a_timeout_kills_at_once(desk: Bench) -> None:
     agent = desk.open("shell")
-    result = desk.turn(agent, f"trap '' INT; (setsid sleep {nap(7303)} &); sleep {nap(7303)}", timeout=0.5)
+    result = desk.turn(
+        agent, f"trap '' INT; (setsid sleep {sleep_argument(7303)} &); sleep {sleep_argument(7303)}", timeout=0.5
+    )
     assert (result.status, result.error_code) == (TIMED_OUT, "run_timeout")
     assert result.tree_empty
-    assert napping(7303) == []
+    assert sleeping_pids(7303) == []
 
 
 def test_progress_is_shown_while_it_works(desk: Bench) -> None:
@@ -149,7 +158,7 @@ def test_progress_is_shown_while_it_works(desk: Bench) -> None:
     assert len(control.shown) >= 2
 
 
-def test_a_long_answer_is_cut_in_the_middle_and_lies_whole_in_a_blob(desk: Bench) -> None:
+def test_long_output_is_truncated_and_stored_in_blob(desk: Bench) -> None:
     result = desk.turn(
         desk.open("shell"), "for n in 0 1 2 3 4; do seq $((n * 50000 + 1)) $((n * 50000 + 50000)); sleep 0.1; done"
     )
@@ -164,24 +173,24 @@ def test_a_long_answer_is_cut_in_the_middle_and_lies_whole_in_a_blob(desk: Bench
     assert whole.split() == [str(number).encode() for number in range(1, 250_001)]
 
 
-def test_close_asks_politely_and_leaves_nothing(desk: Bench) -> None:
+def test_close_is_graceful_and_leaves_no_processes(desk: Bench) -> None:
     agent = desk.open("shell")
-    desk.turn(agent, f"trap 'echo bye > left' EXIT; (setsid sleep {nap(7304)} &)")
+    desk.turn(agent, f"trap 'echo bye > left' EXIT; (setsid sleep {sleep_argument(7304)} &)")
     assert agent.close(timedelta(seconds=5))
     assert (desk.directory / "left").read_text() == "bye\n"
-    assert napping(7304) == []
+    assert sleeping_pids(7304) == []
     assert not agent.scratch.exists()
     assert agent.close(timedelta(0)), "again"
 
 
-# -- python -----------------------------------------------------------------------------------------------------------
+# Python
 
 
-def test_python_answers_like_a_prompt_and_remembers(desk: Bench) -> None:
+def test_python_evaluates_input_and_keeps_state(desk: Bench) -> None:
     agent = desk.open("python")
-    assert told(desk.turn(agent, "1 + 1")) == (DONE, "2\n", 0, None)
+    assert summarize(desk.turn(agent, "1 + 1")) == (DONE, "2\n", 0, None)
     source = "import os\ndef f(x):\n    return x * 2\n\nfor i in range(2):\n    print(f(i))\n'é☃'"
-    assert told(desk.turn(agent, source)) == (DONE, "0\n2\n'é☃'\n", 0, None)
+    assert summarize(desk.turn(agent, source)) == (DONE, "0\n2\n'é☃'\n", 0, None)
     assert (
         desk.turn(agent, "f(21), _, os.environ['OAH_RUN_ID'], __name__").output == "(42, 'é☃', 'run_3', '__main__')\n"
     )
@@ -212,29 +221,29 @@ def test_python_exit_and_interrupt(desk: Bench) -> None:
     assert (result.status, result.exit_code, result.keep_warm) == (FAILED, 4, False)
 
 
-# -- exec -------------------------------------------------------------------------------------------------------------
+# Exec
 
 
 def test_exec_is_one_command_whose_exit_is_the_outcome(desk: Bench) -> None:
-    assert told(desk.once("echo $((6 * 7)); echo err >&2")) == (DONE, "42\nerr\n", 0, None)
-    assert told(desk.once("echo no; exit 9")) == (FAILED, "no\n", 9, "exit_nonzero")
-    assert told(desk.once("kill -TERM $$")) == (FAILED, "", -15, "agent_killed")
-    assert told(desk.once('["printf", "%s|", "a b", "$HOME"]')) == (DONE, "a b|$HOME|", 0, None)
-    assert told(desk.once('["no-such-program"]'))[3] == "program_not_found"
-    assert told(desk.once("[ -n x ] && echo test")) == (DONE, "test\n", 0, None)
-    assert told(desk.once("#" + "x" * 500_000 + "\necho big")) == (DONE, "big\n", 0, None)
-    assert told(desk.once("")) == (DONE, "", 0, None)
+    assert summarize(desk.once("echo $((6 * 7)); echo err >&2")) == (DONE, "42\nerr\n", 0, None)
+    assert summarize(desk.once("echo no; exit 9")) == (FAILED, "no\n", 9, "exit_nonzero")
+    assert summarize(desk.once("kill -TERM $$")) == (FAILED, "", -15, "agent_killed")
+    assert summarize(desk.once('["printf", "%s|", "a b", "$HOME"]')) == (DONE, "a b|$HOME|", 0, None)
+    assert summarize(desk.once('["no-such-program"]'))[3] == "program_not_found"
+    assert summarize(desk.once("[ -n x ] && echo test")) == (DONE, "test\n", 0, None)
+    assert summarize(desk.once("#" + "x" * 500_000 + "\necho big")) == (DONE, "big\n", 0, None)
+    assert summarize(desk.once("")) == (DONE, "", 0, None)
 
 
-def test_exec_ends_with_its_command_whatever_that_left_running(desk: Bench) -> None:
-    result = desk.once(f"(setsid sleep {nap(7305)} &); sleep {nap(7305)} & echo bye")
-    assert told(result) == (DONE, "bye\n", 0, None)
+def test_exec_kills_background_processes_on_exit(desk: Bench) -> None:
+    result = desk.once(f"(setsid sleep {sleep_argument(7305)} &); sleep {sleep_argument(7305)} & echo bye")
+    assert summarize(result) == (DONE, "bye\n", 0, None)
     assert result.tree_empty
-    assert napping(7305) == []
+    assert sleeping_pids(7305) == []
 
 
-def test_runs_leave_no_descriptor_and_no_directory_behind_without_a_close(desk: Bench) -> None:
-    """A result that says the tree is empty asks for no close."""
+def test_finished_runs_leak_nothing_without_close(desk: Bench) -> None:
+    """A result with `tree_empty` needs no `close` call."""
     desk.once("true")
     before = processes.descriptors(os.getpid())
     for _ in range(10):
@@ -244,7 +253,7 @@ def test_runs_leave_no_descriptor_and_no_directory_behind_without_a_close(desk: 
         agent = desk.open("shell")
         assert desk.turn(agent, "exit 3").tree_empty
         assert not agent.scratch.exists()
-    # Fewer is fine: what earlier tests left may be collected meanwhile.
+    # Descriptors left by earlier tests may be collected meanwhile.
     assert processes.descriptors(os.getpid()) <= before
 
 
@@ -254,10 +263,10 @@ def test_exec_cancel_and_timeout(desk: Bench) -> None:
     assert desk.once("sleep 60", timeout=0.3).status is TIMED_OUT
 
 
-# -- opening, losing --------------------------------------------------------------------------------------------------
+# Startup failures and lost agents
 
 
-def test_what_cannot_be_opened_is_a_typed_error_and_leaves_nothing(desk: Bench) -> None:
+def test_open_failure_raises_typed_error_without_leaks(desk: Bench) -> None:
     with pytest.raises(NotFound) as unknown:
         desk.open("nonesuch")
     assert unknown.value.code == "unknown_agent"
@@ -271,7 +280,7 @@ def test_what_cannot_be_opened_is_a_typed_error_and_leaves_nothing(desk: Bench) 
     assert list((desk.directory / "scratch").iterdir()) == []
 
 
-def test_a_program_that_is_never_ready_says_what_it_said(tmp_path: Path) -> None:
+def test_readiness_timeout_includes_output(tmp_path: Path) -> None:
     (tmp_path / "agents.d").mkdir()
     text = 'kind = "marker"\ninject = "{turn}"\nready_seconds = 0.5\n'
     (tmp_path / "agents.d" / "a.toml").write_text(
@@ -286,7 +295,7 @@ def test_a_program_that_is_never_ready_says_what_it_said(tmp_path: Path) -> None
             assert desk.host.live_agent_ids() == ()
 
 
-def test_a_run_cancelled_before_it_begins_is_not_given(desk: Bench) -> None:
+def test_cancel_before_start_sends_no_input(desk: Bench) -> None:
     control = HeldTurn()
     control.cancel()
     agent = desk.open("shell")
@@ -296,7 +305,7 @@ def test_a_run_cancelled_before_it_begins_is_not_given(desk: Bench) -> None:
 
 
 def test_an_agent_killed_by_the_deadman_writes_nothing(desk: Bench) -> None:
-    """The session may already be somebody else's."""
+    """Another worker may already own the session."""
     agent = desk.open("shell", deadline_boottime=_soon(1.0))
     with pytest.raises(LeaseError) as caught:
         desk.turn(agent, "sleep 60")
@@ -310,16 +319,16 @@ def _soon(seconds: float) -> float:
     return boottime() + seconds
 
 
-def test_an_agent_whose_host_is_lost_is_no_fault_of_the_run(desk: Bench) -> None:
+def test_host_loss_is_reported_as_host_lost(desk: Bench) -> None:
     agent = desk.open("shell")
 
     class Killer(HeldTurn):
         def on_output(self, text: str) -> None:
             os.kill(desk.host.host_pid, 9)
 
-    result = desk.turn(agent, f"(setsid sleep {nap(7306)} &); echo go; sleep 60", control=Killer())
+    result = desk.turn(agent, f"(setsid sleep {sleep_argument(7306)} &); echo go; sleep 60", control=Killer())
     assert (result.status, result.error_code, result.tree_empty) == (FAILED, "host_lost", True)
-    assert napping(7306) == []
+    assert sleeping_pids(7306) == []
     eventually(lambda: desk.host.host_pid, what="a new host")
     assert desk.turn(desk.open("shell"), "echo again").output == "again\n"
 

@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from oah.testing.fleet import Fleet
-from tests.support.mock_llm import Asked, MockModel, mock_model
-from tests.support.real_agents import PROGRAMS, chosen, environment, path, told
+from tests.support.mock_llm import MockModel, ModelRequest, mock_model
+from tests.support.real_agents import PROGRAMS, chosen, environment, path, summary_line
 from tests.support.waiting import eventually
 from tests.support.warm import warm
 
@@ -26,11 +26,11 @@ pytestmark = pytest.mark.system
 
 NAMES = chosen()
 ONE_LINE = {"llm"}
-"""Their chat takes one line at a time; without a screen they take any text."""
+"""Agents that accept multiline input only in headless mode."""
 NAMELESS = {"llm"}
-"""Its screen does not say how a conversation is called: it is gone on with by name without a screen."""
+"""Agents whose screen shows no conversation ID. They resume by ID only in headless mode."""
 RECORDED = {"claude-code", "codex", "copilot", "pi"}
-"""Their own record says a reply that their screen has not kept; codex and copilot draw on the other screen."""
+"""Agents whose transcript holds replies that left the screen. codex and copilot use the alternate screen."""
 SECONDS = 120
 
 real = pytest.mark.parametrize("name", NAMES)
@@ -44,7 +44,7 @@ def model() -> Iterator[MockModel]:
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
-    """One worker that knows where the programs are."""
+    """Start one worker that can find the agent programs."""
     with ExitStack() as stack:
         directory = Path("/tmp") / f"oah-r-{secrets.token_hex(4)}"
         directory.mkdir(mode=0o700)
@@ -59,7 +59,7 @@ def _remove(directory: Path) -> None:
     shutil.rmtree(directory, ignore_errors=True)
 
 
-class Talk:
+class AgentSession:
     """A session with one program."""
 
     def __init__(self, fleet: Fleet, model: MockModel, directory: Path, agent: str) -> None:
@@ -70,7 +70,7 @@ class Talk:
 
     @property
     def over(self) -> bool:
-        """Whether it is free for another text."""
+        """Whether the session can take another prompt."""
         return not self.last or self.fleet.client.run(self.last)["status"] in ("completed", "cancelled")
 
     def submit(self, text: str) -> str:
@@ -78,7 +78,7 @@ class Talk:
         return self.last
 
     def done(self, run: str) -> str:
-        """What a run has answered."""
+        """Wait for the run and return its output."""
         row = self.fleet.client.wait(run, timeout=SECONDS)
         assert row["status"] == "completed", row
         return _plain(self.fleet.client.output(run))
@@ -86,25 +86,25 @@ class Talk:
     def say(self, text: str) -> str:
         return self.done(self.submit(text))
 
-    def asked(self, word: str) -> list[Asked]:
-        """The questions whose newest texts contain this."""
+    def asked(self, word: str) -> list[ModelRequest]:
+        """Return the model requests that contain `word`."""
         return [each for each in list(self.model.asked) if any(word in text for text in each.texts)]
 
-    def question(self, word: str) -> Asked:
-        """That with the whole conversation: some programs ask for a title with its last text alone."""
+    def question(self, word: str) -> ModelRequest:
+        """Return the request with the full conversation, ignoring title requests that contain only the last prompt."""
         return max((each for each in self.asked(word) if word in each.last), key=lambda each: len(each.texts))
 
 
 @pytest.fixture(scope="module")
-def talks() -> dict[str, Talk]:
+def talks() -> dict[str, AgentSession]:
     return {}
 
 
 @pytest.fixture
-def talk(fleet: Fleet, model: MockModel, tmp_path: Path, name: str, talks: dict[str, Talk]) -> Talk:
-    """The conversation that the tests before have left, unless they have left it in the middle."""
+def talk(fleet: Fleet, model: MockModel, tmp_path: Path, name: str, talks: dict[str, AgentSession]) -> AgentSession:
+    """Reuse the previous test's conversation unless its last run did not end cleanly."""
     if name not in talks or not talks[name].over:
-        talks[name] = Talk(fleet, model, tmp_path, name)
+        talks[name] = AgentSession(fleet, model, tmp_path, name)
     return talks[name]
 
 
@@ -113,7 +113,7 @@ def _plain(text: str) -> str:
 
 
 @real
-def test_three_turns_are_one_conversation(talk: Talk) -> None:
+def test_three_turns_are_one_conversation(talk: AgentSession) -> None:
     words = [secrets.token_hex(6) for _ in range(3)]
     for number, word in enumerate(words):
         assert f"heard=remember {word}" in talk.say(f"remember {word}")
@@ -123,10 +123,10 @@ def test_three_turns_are_one_conversation(talk: Talk) -> None:
 
 @real
 def test_a_long_text_of_many_lines_is_given_once_and_whole(
-    fleet: Fleet, model: MockModel, tmp_path: Path, talk: Talk, name: str
+    fleet: Fleet, model: MockModel, tmp_path: Path, talk: AgentSession, name: str
 ) -> None:
     if name in ONE_LINE:
-        talk = Talk(fleet, model, tmp_path, f"{name}-headless")
+        talk = AgentSession(fleet, model, tmp_path, f"{name}-headless")
     mark = secrets.token_hex(6)
     text = "\n".join([f"begin {mark}", *(f"{row:03d} {'lorem ipsum ' * 4}{mark}" for row in range(270)), "end."])
     assert len(text) > 17_000
@@ -141,7 +141,7 @@ def test_a_long_text_of_many_lines_is_given_once_and_whole(
 
 
 @pytest.mark.parametrize("name", [name for name in NAMES if name in RECORDED])
-def test_a_reply_that_is_longer_than_the_screen_is_whole(talk: Talk, fleet: Fleet, name: str) -> None:
+def test_a_reply_that_is_longer_than_the_screen_is_whole(talk: AgentSession, fleet: Fleet, name: str) -> None:
     run = talk.submit(f"[[long:3000]]say {secrets.token_hex(6)}")
     said = talk.done(run)
     assert all(f"row {row} of a long answer" in said for row in range(120)) and "scrolled off" not in said
@@ -150,7 +150,7 @@ def test_a_reply_that_is_longer_than_the_screen_is_whole(talk: Talk, fleet: Flee
 
 
 @pytest.mark.parametrize("name", [name for name in NAMES if PROGRAMS[name].tool])
-def test_what_it_may_not_do_by_itself_is_allowed_over_http(talk: Talk, fleet: Fleet, name: str) -> None:
+def test_permission_prompt_is_answered_over_http(talk: AgentSession, fleet: Fleet, name: str) -> None:
     client, mark = fleet.client, secrets.token_hex(6)
     run = talk.submit(f"{PROGRAMS[name].tool}make a file {mark}")
     row = eventually(lambda: _found(client.run(run)), within=SECONDS, what="it asks, or ends")
@@ -177,7 +177,7 @@ def _made(fleet: Fleet) -> list[Path]:
 
 
 @real
-def test_a_turn_that_works_is_cancelled_and_the_session_goes_on(talk: Talk, name: str) -> None:
+def test_session_continues_after_cancel(talk: AgentSession, name: str) -> None:
     mark, after = secrets.token_hex(6), secrets.token_hex(6)
     run = talk.submit(f"[[wait:60]]take your time {mark}")
     eventually(lambda: talk.asked(mark), within=SECONDS, what="the model was asked")
@@ -187,10 +187,8 @@ def test_a_turn_that_works_is_cancelled_and_the_session_goes_on(talk: Talk, name
 
 
 @real
-def test_without_its_screen_it_goes_on_with_its_conversation(
-    fleet: Fleet, model: MockModel, tmp_path: Path, name: str
-) -> None:
-    talk = Talk(fleet, model, tmp_path, f"{name}-headless")
+def test_headless_agent_resumes_conversation(fleet: Fleet, model: MockModel, tmp_path: Path, name: str) -> None:
+    talk = AgentSession(fleet, model, tmp_path, f"{name}-headless")
     first, second = secrets.token_hex(6), secrets.token_hex(6)
     assert f"hold {first}" in talk.say(f"hold {first}")
     assert f"hold {second}" in talk.say(f"hold {second}")
@@ -198,13 +196,11 @@ def test_without_its_screen_it_goes_on_with_its_conversation(
 
 
 @real
-def test_a_message_to_a_dead_session_is_answered_by_its_resumed_conversation(
-    fleet: Fleet, model: MockModel, tmp_path: Path, name: str
-) -> None:
-    talk = Talk(fleet, model, tmp_path, f"{name}-headless" if name in NAMELESS else name)
+def test_message_resumes_conversation_of_dead_agent(fleet: Fleet, model: MockModel, tmp_path: Path, name: str) -> None:
+    talk = AgentSession(fleet, model, tmp_path, f"{name}-headless" if name in NAMELESS else name)
     client, first, second, third = fleet.client, *(secrets.token_hex(6) for _ in range(3))
     assert f"remember {first}" in talk.say(f"remember {first}")
-    # Politely: a program that is killed at once may not have written its conversation down.
+    # Stop gracefully, so that the agent can save its conversation.
     fleet.kill("worker-1", signal.SIGTERM, reap=60)
     fleet.restart("worker-1")
     fleet.wait_workers(within=SECONDS)
@@ -241,8 +237,8 @@ def _here(name: str) -> bool:
     return any((Path(part) / PROGRAMS[name].binary).exists() for part in ["/usr/local/bin", "/usr/bin", "/bin"])
 
 
-def test_the_run_says_which_programs_it_tries() -> None:
-    first, _, rest = told().partition(";")
+def test_report_lists_selected_agents() -> None:
+    first, _, rest = summary_line().partition(";")
     assert all(name in first for name in NAMES)
     assert all(name in rest for name in PROGRAMS if name not in NAMES)
     assert NAMES

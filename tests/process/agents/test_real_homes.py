@@ -1,8 +1,7 @@
-"""Real agent programs whose worker is killed in the middle of a turn: another one, with other directories, goes on with
-the conversation as far as its home reaches, or says why it does not.
+"""Test resuming real agents on another worker after a mid-turn kill, for each home mode.
 
-`make test` does so with one program, `make test-agents` with all. All homes of one program in one go; a mock model
-holds the turns until the worker is dead.
+`make test` covers one program, and `make test-agents` covers all. A mock model blocks the turns until the worker is
+dead.
 """
 
 from __future__ import annotations
@@ -15,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from oah.bootstrap.resources import PROFILES_DIR
-from tests.support.arena import Arena, Own, open_arena
-from tests.support.mock_llm import Asked, MockModel, mock_model
-from tests.support.real_agents import few, housed, path
+from tests.support.arena import FleetHarness, Own, open_fleet_harness
+from tests.support.mock_llm import MockModel, ModelRequest, mock_model
+from tests.support.real_agents import few, home_environment, path
 from tests.support.servers_redis import RealServer
 from tests.support.servers_sql import PostgresServer
 
@@ -30,7 +29,7 @@ PROFILES = Path(__file__).parents[3] / "oah" / "core" / "dialogue" / "profiles"
 
 
 def _profile(name: str, mode: str, files: dict[str, str]) -> str:
-    """The profile that ships, with the program's settings and another mode of its homes."""
+    """Return the shipped profile with test settings and the given home mode."""
     text = (PROFILES / f"{name}.toml").read_text().replace(f'name = "{name}"', f'name = "{name}-{mode}"', 1)
     parts = [text, f'[home]\nmode = "{mode}"']
     parts += [f"[[files]]\npath = {json.dumps(where)}\ntext = {json.dumps(what)}" for where, what in files.items()]
@@ -44,8 +43,8 @@ def model() -> Iterator[MockModel]:
 
 
 @pytest.fixture(scope="module")
-def opened(postgres_server: PostgresServer, model: MockModel) -> Iterator[Arena]:
-    """Two workers with data directories of their own; blobs, shared homes and working directories are everybody's."""
+def opened(postgres_server: PostgresServer, model: MockModel) -> Iterator[FleetHarness]:
+    """Start two workers with separate data directories and common blobs, shared homes and working directories."""
 
     def own(directory: Path, url: str, redis: RealServer) -> Own:
         for name in ("w", "s"):
@@ -54,7 +53,7 @@ def opened(postgres_server: PostgresServer, model: MockModel) -> Iterator[Arena]
             (directory / data / PROFILES_DIR).mkdir(parents=True, exist_ok=True)
             for name in NAMES:
                 for mode in MODES:
-                    text = _profile(name, mode, housed(name, model.url)[1])
+                    text = _profile(name, mode, home_environment(name, model.url)[1])
                     (directory / data / PROFILES_DIR / f"{name}-{mode}.toml").write_text(text)
         everybody = {
             "OAH_BLOBS_DIR": f"{directory}/b",
@@ -65,12 +64,12 @@ def opened(postgres_server: PostgresServer, model: MockModel) -> Iterator[Arena]
         return {"api": everybody, "controller": everybody, FIRST: everybody, SECOND: {**everybody, **second}}
 
     env = {"OAH_WORKER__PATH": path(*NAMES), "OAH_WORKER__CHECK_PROFILES": "program", "OAH_HOME_WAIT_SECONDS": "3"}
-    with open_arena(postgres_server, workers=2, slots=3, env=env, own=own) as arena:
+    with open_fleet_harness(postgres_server, workers=2, slots=3, env=env, own=own) as arena:
         yield arena
 
 
 @pytest.fixture
-def arena(opened: Arena) -> Arena:
+def arena(opened: FleetHarness) -> FleetHarness:
     for name in (FIRST, SECOND):
         if name not in opened.fleet.pids:
             opened.fleet.restart(name)
@@ -79,13 +78,13 @@ def arena(opened: Arena) -> Arena:
     return opened
 
 
-def _asked(model: MockModel, mark: str) -> list[Asked]:
+def _asked(model: MockModel, mark: str) -> list[ModelRequest]:
     return [each for each in list(model.asked) if mark in each.last]
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_killed_in_the_middle_it_goes_on_elsewhere_or_says_why_not(arena: Arena, model: MockModel, name: str) -> None:
-    env, _ = housed(name, model.url)
+def test_killed_agent_resumes_elsewhere_or_reports_reason(arena: FleetHarness, model: MockModel, name: str) -> None:
+    env, _ = home_environment(name, model.url)
     sessions = {mode: arena.session(f"{name}-{mode}", env=env) for mode in MODES}
     words, marks = ({mode: secrets.token_hex(6) for mode in MODES} for _ in range(2))
     begun = [arena.submit(session, f"remember {words[mode]}") for mode, session in sessions.items()]

@@ -1,4 +1,4 @@
-"""P27: an agent that is killed in the middle of a tool loop leaves a conversation that the next one can go on with."""
+"""Test that conversations can be resumed after an agent is killed during a tool loop."""
 
 from __future__ import annotations
 
@@ -58,11 +58,11 @@ def say(process: subprocess.Popen[bytes], text: str) -> None:
     process.stdin.flush()
 
 
-def test_p27_killed_at_a_hundred_points_of_a_tool_loop_it_goes_on_a_hundred_times(tmp_path: Path) -> None:
+def test_conversation_resumes_after_random_kills(tmp_path: Path) -> None:
     chance, kinds, turns = random.Random(27), [], 0
     ref = None
     for point in range(100):
-        if point % 10 == 0:  # ten conversations, each killed and gone on with ten times
+        if point % 10 == 0:  # Kill and resume ten conversations ten times each.
             home, ref, turns = tmp_path / str(point), None, 0
             home.mkdir()
         conversation = Conversation(spec(home, ref), TABLES, source="diary")
@@ -77,15 +77,15 @@ def test_p27_killed_at_a_hundred_points_of_a_tool_loop_it_goes_on_a_hundred_time
         ref = conversation.update_ref()
         say(process, "[[tools 100000 0]]")
         with contextlib.suppress(subprocess.TimeoutExpired):
-            process.wait(chance.uniform(0.0005, 0.02))  # the point
+            process.wait(chance.uniform(0.0005, 0.02))  # Choose a random kill point.
         process.kill()
         process.communicate()
     assert kinds.count(AgentKind.FRESH) == 10
     assert kinds.count(AgentKind.REPAIRED) >= 45, "the points were not in the middle of anything"
 
 
-def test_without_its_name_a_conversation_is_found_by_its_record(tmp_path: Path) -> None:
-    """The attempt that began it was lost before anybody knew its name."""
+def test_conversation_without_id_is_found_by_transcript(tmp_path: Path) -> None:
+    """The first attempt was lost before its conversation ID was recorded."""
     first = Conversation(spec(tmp_path), TABLES, source="diary")
     process = started(tmp_path, first.begin())
     assert line(process) == "ready"
@@ -99,7 +99,7 @@ def test_without_its_name_a_conversation_is_found_by_its_record(tmp_path: Path) 
     assert arguments == ("--resume", first.opening.session_ref)
 
 
-def test_what_was_cut_off_lies_beside_the_record(tmp_path: Path) -> None:
+def test_truncated_transcript_tail_is_saved(tmp_path: Path) -> None:
     ref = "0a1b2c3d-0000-4000-8000-00000000000a"
     record = tmp_path / ".diary" / "-w" / f"{ref}.jsonl"
     record.parent.mkdir(parents=True)
@@ -111,7 +111,7 @@ def test_what_was_cut_off_lies_beside_the_record(tmp_path: Path) -> None:
     assert record.with_name(record.name + ".oah-kept-1").read_text() == '{"type": "call", "id": "1"}\n{"ty'
 
 
-def test_a_record_that_leads_out_of_the_home_is_not_touched(tmp_path: Path) -> None:
+def test_transcript_outside_home_is_untouched(tmp_path: Path) -> None:
     ref = "0a1b2c3d-0000-4000-8000-00000000000a"
     home, outside = tmp_path / "home", tmp_path / "outside"
     (home / ".diary").mkdir(parents=True)
@@ -129,7 +129,7 @@ def test_a_record_that_leads_out_of_the_home_is_not_touched(tmp_path: Path) -> N
     assert victim.read_text() == '{"a": 1}\n{"half'
 
 
-def test_reasons_to_begin_anew(tmp_path: Path) -> None:
+def test_fresh_conversation_reports_reason(tmp_path: Path) -> None:
     ref = "0a1b2c3d-0000-4000-8000-00000000000a"
     missing = Conversation(spec(tmp_path, ref), TABLES, source="diary")
     arguments = missing.begin()
@@ -144,8 +144,8 @@ def test_reasons_to_begin_anew(tmp_path: Path) -> None:
     assert broken.update_ref() == broken.opening.session_ref, "an old record is not taken for the new conversation's"
 
 
-def test_without_words_of_its_own_an_end_before_it_is_ready_is_a_refusal(tmp_path: Path) -> None:
-    """The run begins anew, which is said; it does not fail for ever."""
+def test_early_exit_counts_as_resume_refusal_by_default(tmp_path: Path) -> None:
+    """The run reports a fresh start, so it does not fail repeatedly."""
     tables = {"resume": {"argv": ["--continue", "{ref}"]}}
     conversation = Conversation(spec(tmp_path, "a-name"), tables, source="any")
     conversation.begin()

@@ -1,4 +1,4 @@
-"""Agents that misbehave, on order."""
+"""Test agents with scripted faults."""
 
 import itertools
 import resource
@@ -12,7 +12,7 @@ from oah.ports.agent import TurnRequest, TurnStatus
 from oah.testing.ledger import LedgerRun, judge, read_ledger
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.terminals import Bench, bench, nap, napping
+from tests.support.terminals import Bench, bench, sleep_argument, sleeping_pids
 
 DONE, FAILED, CANCELLED, TIMED_OUT = TurnStatus.COMPLETED, TurnStatus.FAILED, TurnStatus.CANCELLED, TurnStatus.TIMED_OUT
 
@@ -29,7 +29,7 @@ def desk(shared: Bench) -> Iterator[Bench]:
     shared.close_agents()
 
 
-def test_it_says_what_it_is_told_and_ends_as_it_is_told(desk: Bench) -> None:
+def test_script_controls_output_and_exit(desk: Bench) -> None:
     agent = desk.open("scripted")
     assert desk.turn(agent, "hello\n[[say there]]").output == "said: hello\nthere\n"
     result = desk.turn(agent, "[[status 6]]")
@@ -52,7 +52,7 @@ def test_broken_and_split_characters_do_not_break_the_answer(desk: Bench) -> Non
     assert result.output == "☃A\ufffdé\ufffdB\n"
 
 
-def test_a_spinner_leaves_its_last_word(desk: Bench) -> None:
+def test_spinner_output_keeps_final_frame(desk: Bench) -> None:
     assert desk.turn(desk.open("scripted"), "[[spinner 0.3]]").output == "done\n"
 
 
@@ -62,12 +62,12 @@ def test_a_program_that_never_ends_its_turn_runs_into_the_timeout(desk: Bench) -
         assert desk.turn(agent, text, timeout=0.5).status is TIMED_OUT
 
 
-def test_a_program_that_ignores_every_polite_signal_is_killed_with_its_grandchild(desk: Bench) -> None:
+def test_signal_ignoring_process_tree_is_killed(desk: Bench) -> None:
     agent = desk.open("scripted")
-    text = f"[[ignore INT,TERM,HUP,QUIT]]\n[[grandchild {nap(7401)}]]\n[[say go]]\n[[hang]]"
+    text = f"[[ignore INT,TERM,HUP,QUIT]]\n[[grandchild {sleep_argument(7401)}]]\n[[say go]]\n[[hang]]"
     result = desk.turn(agent, text, control=HeldTurn(cancel_when="go"))
     assert (result.status, result.tree_empty) == (CANCELLED, True)
-    assert napping(7401) == []
+    assert sleeping_pids(7401) == []
 
 
 def test_a_stopped_program_is_killed_too(desk: Bench) -> None:
@@ -82,14 +82,14 @@ def test_a_program_that_gives_its_terminal_up_is_ended(desk: Bench) -> None:
 
 
 def test_a_flood_keeps_head_and_tail_in_constant_memory(desk: Bench) -> None:
-    """40 MB through a terminal: what nobody took in time is counted, memory stays."""
+    """Memory stays bounded over 40 MB of output, and dropped bytes are counted."""
     agent = desk.open("scripted")
     desk.turn(agent, "[[flood 4000000]]")
     before = _resident_kib()
     result = desk.turn(agent, "[[say first]]\n[[flood 40000000]]\n[[say last]]", timeout=120)
     grown = _resident_kib() - before
     assert result.status is DONE
-    assert result.output.startswith("first\n")  # what comes next may have gone by before anybody took it
+    assert result.output.startswith("first\n")  # Later output may have been dropped.
     assert "\n0123456789abcde\n" in result.output[:200]
     assert result.output.endswith("\nlast\n")
     assert len(result.output.encode()) <= 1024 * 1024
@@ -101,7 +101,7 @@ def _resident_kib() -> int:
         return int(file.read().split()[1]) * resource.getpagesize() // 1024
 
 
-def test_the_ledger_agent_writes_who_lived_when(desk: Bench, tmp_path: Path) -> None:
+def test_ledger_agent_records_process_lifetimes(desk: Bench, tmp_path: Path) -> None:
     ledger = tmp_path / "ledger"
     env = {"OAH_LEDGER": str(ledger)}
     for name in ("run_a", "run_b"):
@@ -122,8 +122,8 @@ def test_the_ledger_agent_writes_who_lived_when(desk: Bench, tmp_path: Path) -> 
     assert sorted(gaps)[len(gaps) // 2] < 100_000_000
 
 
-def test_the_judge_catches_an_agent_that_was_left_alive(desk: Bench, tmp_path: Path) -> None:
-    """The deliberate violation in small: the first attempt is still there when the second begins."""
+def test_checker_detects_overlapping_attempts(desk: Bench, tmp_path: Path) -> None:
+    """Negative control: the first attempt is still alive when the second starts."""
     ledger = tmp_path / "ledger"
     agent = Path(__file__).parents[3] / "oah" / "testing" / "ledger_agent.py"
     text = f"""

@@ -1,4 +1,4 @@
-"""What is said to a working agent: typed once, proved by its terminal, and never left lying for the next run."""
+"""Test that steering text is typed once, verified and never leaks into the next run."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ def pool() -> Iterator[ThreadPoolExecutor]:
         yield made
 
 
-def begun(desk: Bench, pool: ThreadPoolExecutor, agent: PtyAgent, text: str) -> Future[TurnResult]:
-    """A turn that has said ``go``."""
+def start_turn(desk: Bench, pool: ThreadPoolExecutor, agent: PtyAgent, text: str) -> Future[TurnResult]:
+    """Start a turn and wait for it to print `go`."""
     control = HeldTurn()
     turn = pool.submit(desk.turn, agent, text, control=control)
     eventually(lambda: "go" in control.text or turn.done(), what="the turn says go")
@@ -55,11 +55,11 @@ def begun(desk: Bench, pool: ThreadPoolExecutor, agent: PtyAgent, text: str) -> 
         ("python", "print('go')\nprint('heard', input())", "heard yes of course"),
     ],
 )
-def test_a_text_is_typed_once_and_proved(
+def test_steer_is_typed_once_and_verified(
     desk: Bench, pool: ThreadPoolExecutor, profile: str, text: str, answer: str
 ) -> None:
     agent = desk.open(profile)
-    turn = begun(desk, pool, agent, text)
+    turn = start_turn(desk, pool, agent, text)
     assert agent.steer("yes of course", PATIENCE) is InputDelivery.DELIVERED
     result = turn.result(20)
     assert (result.status, result.keep_warm) == (TurnStatus.COMPLETED, True)
@@ -69,7 +69,7 @@ def test_a_text_is_typed_once_and_proved(
 
 def test_several_texts_come_in_their_order(desk: Bench, pool: ThreadPoolExecutor) -> None:
     agent = desk.open("shell")
-    turn = begun(desk, pool, agent, "echo go; for n in 1 2 3; do read -r line; echo got:$line; done")
+    turn = start_turn(desk, pool, agent, "echo go; for n in 1 2 3; do read -r line; echo got:$line; done")
     for word in ("one", "two", "three"):
         assert agent.steer(word, PATIENCE) is InputDelivery.DELIVERED
     assert turn.result(20).output.split() == ["go", "got:one", "got:two", "got:three"]
@@ -78,13 +78,13 @@ def test_several_texts_come_in_their_order(desk: Bench, pool: ThreadPoolExecutor
 def test_a_program_in_raw_mode_gets_the_return_key(desk: Bench, pool: ThreadPoolExecutor) -> None:
     agent = desk.open("shell")
     reads = "import os, tty; tty.setraw(0); print('go', flush=True); print(ascii(os.read(0, 99)), end='')"
-    turn = begun(desk, pool, agent, f'python3 -c "{reads}"; stty sane')
+    turn = start_turn(desk, pool, agent, f'python3 -c "{reads}"; stty sane')
     agent.steer("key", BRIEF)
     assert r"b'key\r'" in turn.result(20).output
 
 
 @pytest.mark.parametrize("profile", ["shell", "python", "scripted"])
-def test_what_the_program_did_not_read_is_not_given_to_the_next_run(
+def test_unread_input_does_not_reach_next_run(
     desk: Bench, pool: ThreadPoolExecutor, profile: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(speech, "UNREAD_INPUT_SECONDS", 0.3)
@@ -95,7 +95,7 @@ def test_what_the_program_did_not_read_is_not_given_to_the_next_run(
         "scripted": "[[say go]]\n[[sleep 1.2]]\n[[say over]]",
     }[profile]
     agent = desk.open(profile)
-    turn = begun(desk, pool, agent, text)
+    turn = start_turn(desk, pool, agent, text)
     assert agent.steer(f"echo leaked > {trap}", BRIEF) is InputDelivery.UNVERIFIED
     result = turn.result(20)
     assert (result.status, result.keep_warm) == (TurnStatus.COMPLETED, True)
@@ -104,14 +104,14 @@ def test_what_the_program_did_not_read_is_not_given_to_the_next_run(
     assert not trap.exists()
 
 
-def test_an_agent_that_may_not_have_read_the_last_word_is_not_kept(desk: Bench, pool: ThreadPoolExecutor) -> None:
+def test_agent_is_discarded_after_unverified_final_steer(desk: Bench, pool: ThreadPoolExecutor) -> None:
     agent = desk.open("shell")
-    turn = begun(desk, pool, agent, "echo go; sleep 1")
+    turn = start_turn(desk, pool, agent, "echo go; sleep 1")
     assert agent.steer("unheard", PATIENCE) is InputDelivery.UNVERIFIED
     assert not turn.result(20).keep_warm
 
 
-def test_it_is_missed_where_no_turn_listens_and_refused_where_the_profile_says_so(desk: Bench) -> None:
+def test_steer_reports_missed_or_unsupported(desk: Bench) -> None:
     agent = desk.open("shell")
     assert agent.steer("hello", BRIEF) is InputDelivery.MISSED
     assert "hello" not in desk.turn(agent, "echo quiet").output

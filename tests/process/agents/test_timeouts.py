@@ -1,4 +1,4 @@
-"""Turns that take too long, each by another limit: who is killed, who lives on, and what the outcome says."""
+"""Test each turn timeout and its reported outcome."""
 
 from collections.abc import Iterator
 from datetime import timedelta
@@ -8,7 +8,7 @@ import pytest
 from oah.core.model.timeout import TimeoutReason
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.testing.turns import HeldTurn
-from tests.support.terminals import Bench, bench, nap, napping
+from tests.support.terminals import Bench, bench, sleep_argument, sleeping_pids
 
 SPINNER = r"""
 i=0
@@ -38,49 +38,52 @@ def ended(result: TurnResult, reason: TimeoutReason | None) -> None:
 
 
 @pytest.mark.parametrize("profile", ["shell", "exec"])
-def test_b25_an_agent_that_only_waits_is_ended_by_the_idle_time_out(desk: Bench, profile: str) -> None:
-    ended(desk.turn(desk.open(profile), f"echo go; sleep {nap(7501)}", idle=after(0.8)), TimeoutReason.IDLE)
-    assert napping(7501) == []
+def test_silent_agent_hits_idle_timeout(desk: Bench, profile: str) -> None:
+    ended(desk.turn(desk.open(profile), f"echo go; sleep {sleep_argument(7501)}", idle=after(0.8)), TimeoutReason.IDLE)
+    assert sleeping_pids(7501) == []
 
 
 @pytest.mark.parametrize("profile", ["shell", "exec", "busy"])
-def test_p19_a_spinner_over_something_dead_is_idle(desk: Bench, profile: str) -> None:
+def test_spinner_does_not_reset_idle_timeout(desk: Bench, profile: str) -> None:
     ended(desk.turn(desk.open(profile), SPINNER, idle=after(1.5)), TimeoutReason.IDLE)
 
 
-def test_p19_an_agent_that_says_something_now_and_then_lives(desk: Bench) -> None:
+def test_periodic_output_resets_idle_timeout(desk: Bench) -> None:
     result = desk.turn(desk.open("exec"), "for i in 1 2 3 4 5 6 7 8; do echo step; sleep 0.5; done", idle=after(3))
     assert result.status is TurnStatus.COMPLETED
 
 
-def test_p19_who_works_in_silence_lives_where_processor_time_is_progress(desk: Bench) -> None:
+def test_cpu_progress_resets_idle_timeout(desk: Bench) -> None:
     work = "timeout 5 sh -c 'while :; do :; done'; echo done"
     result = desk.turn(desk.open("busy"), work)
     assert (result.status, result.output) == (TurnStatus.COMPLETED, "done\n")
     ended(desk.turn(desk.open("exec"), work, idle=after(1.5)), TimeoutReason.IDLE)
 
 
-def test_p19_who_neither_works_nor_speaks_is_idle_there_too(desk: Bench) -> None:
+def test_no_cpu_or_output_hits_idle_timeout(desk: Bench) -> None:
     ended(desk.turn(desk.open("busy"), "sleep 60"), TimeoutReason.IDLE)
 
 
-def test_a_deadline_and_a_time_out_say_which_was_first(desk: Bench) -> None:
+def test_earliest_limit_sets_timeout_reason(desk: Bench) -> None:
     ended(desk.turn(desk.open("exec"), "sleep 60", timeout=20, deadline_in=after(0.3)), TimeoutReason.DEADLINE)
     ended(desk.turn(desk.open("exec"), "sleep 60", timeout=0.3, deadline_in=after(20)), TimeoutReason.RUN)
     ended(desk.turn(desk.open("shell"), "sleep 60", timeout=20, deadline_in=after(0)), TimeoutReason.DEADLINE)
 
 
 @pytest.mark.parametrize("reason", [TimeoutReason.STEP, TimeoutReason.MODEL])
-def test_a_limit_that_others_watch_ends_the_turn_at_once(desk: Bench, reason: TimeoutReason) -> None:
+def test_external_timeout_ends_turn_immediately(desk: Bench, reason: TimeoutReason) -> None:
     class Told(HeldTurn):
         def on_output(self, text: str) -> None:
             self.over = reason
 
-    ended(desk.turn(desk.open("shell"), f"trap '' INT TERM; echo go; sleep {nap(7502)}", control=Told()), reason)
-    assert napping(7502) == []
+    ended(
+        desk.turn(desk.open("shell"), f"trap '' INT TERM; echo go; sleep {sleep_argument(7502)}", control=Told()),
+        reason,
+    )
+    assert sleeping_pids(7502) == []
 
 
-def test_what_was_heard_otherwise_counts_and_what_is_not_known_yet_is_waited_for(desk: Bench) -> None:
+def test_idle_timeout_waits_for_external_progress_check(desk: Bench) -> None:
     asked: list[timedelta] = []
 
     class Heard(HeldTurn):

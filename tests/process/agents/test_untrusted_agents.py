@@ -1,4 +1,4 @@
-"""Agents of another user reach what is theirs and nothing of the worker's."""
+"""Test that agents running as another user are isolated from the worker."""
 
 import os
 from collections.abc import Callable
@@ -12,7 +12,7 @@ from oah.testing.fleet import Fleet
 pytestmark = pytest.mark.process
 
 ROOT = os.getuid() == 0
-# Only root can give agents another user; everybody else takes the same path with his own.
+# Only root can switch users. Other users exercise the same code with their own UID.
 UID, GID = (65534, 65534) if ROOT else (os.getuid(), os.getgid())
 
 
@@ -20,7 +20,7 @@ UID, GID = (65534, 65534) if ROOT else (os.getuid(), os.getgid())
 def fleet(short_tmp: Path, start_fleet: Callable[..., Fleet]) -> Fleet:
     short_tmp.chmod(0o711)
     env = {"OAH_WORKER__AGENT_UID": str(UID), "OAH_WORKER__AGENT_GID": str(GID)}
-    # What /proc shows of a worker is what its own start was given.
+    # Use exec, since /proc shows the environment that a process started with.
     return start_fleet(workers=1, env=env, starter=spawn_child)
 
 
@@ -50,7 +50,7 @@ def test_an_agent_cannot_read_or_signal_the_worker(fleet: Fleet) -> None:
     run = client.submit(client.create_session("shell")["id"], script)["id"]
     assert client.wait(run, timeout=60)["status"] == "completed"
     output = client.result(run)["output"]
-    # Its own user's files and processes are an agent's where it shares the worker's user; /proc is closed even there.
+    # An agent with the worker's UID can reach its files and processes, but still not its /proc environment.
     closed = set(tries) if ROOT else {"environ"}
     assert {name for name in tries if f"{name}=closed" in output} >= closed
     assert fleet.data_dir.stat().st_mode & 0o777 == 0o711

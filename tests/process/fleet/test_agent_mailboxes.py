@@ -1,7 +1,4 @@
-"""Mailboxes as people and agents use them: the commands, and the lines of the how-to inside a shell agent.
-
-One `oah-api` with its worker inside: real processes, `memory://`, SQLite.
-"""
+"""Test mailbox commands and guide examples against `oah-api` with an embedded worker, `memory://` and SQLite."""
 
 import json
 import re
@@ -110,7 +107,7 @@ def test_options_of_a_message_and_a_list(box: str) -> None:
     assert call("message", "trace", "msg_nothing").exit_code == 3
 
 
-def test_take_give_back_acknowledge(box: str) -> None:
+def test_receive_nack_and_ack(box: str) -> None:
     nothing = call("mailbox", "receive", box)
     assert (nothing.exit_code, nothing.stdout) == (1, "") and "there is no message" in nothing.stderr
     good("mailbox", "send", box, "work")
@@ -127,7 +124,7 @@ def test_take_give_back_acknowledge(box: str) -> None:
     assert document("mailbox", "read", box)["items"] == []
 
 
-def test_watch_shows_what_is_there_and_what_comes(box: str) -> None:
+def test_watch_shows_stored_and_live_messages(box: str) -> None:
     good("mailbox", "send", box, "first\x1b[31m\nline")
     watch = [sys.executable, "-c", "from oah.cli.main import main; main()", "mailbox", "watch", box, "--json"]
     watching = subprocess.Popen(watch, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
@@ -146,7 +143,7 @@ def test_watch_shows_what_is_there_and_what_comes(box: str) -> None:
     ]
 
 
-def test_delete_asks_before_it_takes_a_whole_mailbox(box: str) -> None:
+def test_mailbox_delete_requires_confirmation(box: str) -> None:
     for text in "abc":
         good("mailbox", "send", box, text)
     assert call("mailbox", "delete", box, stdin="n\n").exit_code == 130
@@ -169,11 +166,11 @@ def test_refusals_have_exit_codes_and_one_line(box: str) -> None:
         assert (found.exit_code, found.stderr.count("\n")) == (code, 1), (args[:2], found.stderr)
 
 
-# --- inside a run ----------------------------------------------------------------------------------------------------
+# Inside a run
 
 
 def run_inside(system: Fleet, script: str, where: Path) -> str:
-    """What a script prints that a shell agent runs."""
+    """Run a script in a shell agent and return its output."""
     path = where / "script.sh"
     path.write_text(f"set -eu\n{script}\n")
     client = system.client
@@ -184,7 +181,7 @@ def run_inside(system: Fleet, script: str, where: Path) -> str:
     return output
 
 
-def test_the_lines_of_the_how_to_work_in_an_agent(system: Fleet, tmp_path: Path) -> None:
+def test_guide_example_works_in_agent(system: Fleet, tmp_path: Path) -> None:
     page = (ROOT / "docs" / "how-to" / "mailboxes.md").read_text()
     [lines] = re.findall(r"```sh\n(.*?)```", page, flags=re.S)
     output = run_inside(system, lines, tmp_path)
@@ -199,8 +196,8 @@ def test_the_lines_of_the_how_to_work_in_an_agent(system: Fleet, tmp_path: Path)
     client.delete_mailbox("team.reviews")
 
 
-def test_two_agents_that_are_never_there_together(system: Fleet, tmp_path: Path) -> None:
-    """One asks and ends; the other answers later, with the command and with Python."""
+def test_agents_exchange_messages_asynchronously(system: Fleet, tmp_path: Path) -> None:
+    """One agent asks and exits, and another replies later, using the CLI and Python."""
     client = system.client
     client.create_mailbox("questions")
     reply = client.create_mailbox()["address"]
@@ -220,7 +217,7 @@ with OwnRun() as run:
     assert client.messages("questions") == []
 
 
-def test_what_an_agent_may_not_is_refused_in_one_line(system: Fleet, tmp_path: Path) -> None:
+def test_forbidden_agent_command_prints_one_line_error(system: Fleet, tmp_path: Path) -> None:
     client = system.client
     box = client.create_mailbox()["address"]
     output = run_inside(system, f"{OAH} mailbox purge {box} --yes || echo exit $?", tmp_path)
@@ -228,7 +225,7 @@ def test_what_an_agent_may_not_is_refused_in_one_line(system: Fleet, tmp_path: P
 
 
 def test_messages_outlive_the_process() -> None:
-    """kill -9 of the API: what was accepted is there afterwards, and the reader goes on where it was."""
+    """After the API is killed, accepted messages remain and the reader resumes from its position."""
     directory = Path(tempfile.mkdtemp(prefix="oah-m-", dir="/tmp"))
     env = {"OAH_MAIL__LEASE_SECONDS": "600"}
     with Fleet(directory / "d", api_with_workers=True, redis_url="memory://", env=env, starter=warm()) as fleet:

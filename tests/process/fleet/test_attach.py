@@ -1,5 +1,4 @@
-"""Live terminals over HTTP: real workers, an API process between, viewers that are quick, slow, many, or of another
-workspace; and people who type."""
+"""Test viewing and typing into live terminals through real API and worker processes."""
 
 from __future__ import annotations
 
@@ -51,7 +50,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
 
 @contextmanager
 def short_fleet(**more: Any) -> Iterator[Fleet]:
-    """A fleet with the testing agents, below a short path."""
+    """Start a fleet with the test agents under a short path."""
     root = Path(tempfile.mkdtemp(prefix="oah-a-", dir="/tmp"))
     try:
         profiles.install_testing_agents(root / "d")
@@ -73,8 +72,8 @@ def begin(client: Client, text: str, agent: str = "shell") -> tuple[str, str]:
     return session, str(client.submit(session, text)["id"])
 
 
-def figure(url: str, name: str) -> float:
-    """One figure of a process's exposition; 0 when it is not there."""
+def read_metric(url: str, name: str) -> float:
+    """Return a process's metric value, or 0 if it is absent."""
     with urllib.request.urlopen(f"{url}/metrics", timeout=5) as answer:
         found = re.search(rf"^{re.escape(name)} ([0-9.e+]+)$", answer.read().decode(), flags=re.M)
     return float(found.group(1)) if found else 0.0
@@ -83,7 +82,7 @@ def figure(url: str, name: str) -> float:
 WORKER = f"http://127.0.0.1:{PORT}"
 
 
-# --- viewing --------------------------------------------------------------------------------------------------------
+# Viewing
 
 
 @pytest.mark.parametrize("agent", ["shell", "inky"])
@@ -104,7 +103,7 @@ def test_a_viewer_that_joins_in_the_middle_sees_the_screen_and_the_end(client: C
         assert viewer.ends() == (1000, "the run is completed")
     note = viewer.note("end")
     assert note is not None and note.data["status"] == "completed"
-    # The terminal goes on with the session, so its screen can be compared once more.
+    # The terminal outlives the run, so its screen can still be compared.
     with client.attach(session_id=session) as terminal:
         viewer = Watcher(terminal)
         eventually(lambda: lines(viewer) == lines_of(client, session), within=10, every=0.1)
@@ -128,7 +127,7 @@ def lines_of(client: Client, session: str) -> list[str]:
     return list(client.screen(session_id=session)["lines"])
 
 
-def test_many_viewers_are_one_connection_to_the_worker(fleet: Fleet, client: Client) -> None:
+def test_viewers_share_one_worker_connection(fleet: Fleet, client: Client) -> None:
     session, run = begin(client, "echo begun; read x; seq 1 200; echo over $x")
     eventually(lambda: "begun" in shown(client, run), within=20)
     terminals = [client.attach(run_id=run) for _ in range(VIEWERS)]
@@ -136,8 +135,8 @@ def test_many_viewers_are_one_connection_to_the_worker(fleet: Fleet, client: Cli
         viewers = [Watcher(terminal) for terminal in terminals]
         with ThreadPoolExecutor(8) as pool:
             list(pool.map(lambda viewer: viewer.shows("begun"), viewers))
-            assert figure(WORKER, 'oah_viewers{kind="read"}') == 1
-            assert figure(fleet.url, 'oah_viewers{kind="read"}') == VIEWERS
+            assert read_metric(WORKER, 'oah_viewers{kind="read"}') == 1
+            assert read_metric(fleet.url, 'oah_viewers{kind="read"}') == VIEWERS
             with client.attach(run_id=run, write=True) as writer:
                 Watcher(writer).hears("granted")
                 writer.type(b"now\r")
@@ -146,12 +145,12 @@ def test_many_viewers_are_one_connection_to_the_worker(fleet: Fleet, client: Cli
     finally:
         for terminal in terminals:
             terminal.close()
-    eventually(lambda: figure(fleet.url, 'oah_viewers{kind="read"}') == 0)
-    eventually(lambda: figure(WORKER, 'oah_viewers{kind="read"}') == 0)
+    eventually(lambda: read_metric(fleet.url, 'oah_viewers{kind="read"}') == 0)
+    eventually(lambda: read_metric(WORKER, 'oah_viewers{kind="read"}') == 0)
 
 
-def passes(terminal: Terminal, word: bytes, *, within: float) -> None:
-    """It comes by, on a terminal that nobody paints."""
+def wait_for_bytes(terminal: Terminal, word: bytes, *, within: float) -> None:
+    """Read raw terminal output until `word` appears."""
     end, last = time.monotonic() + within, b""
     while word not in last:
         assert time.monotonic() < end, f"{word!r} does not come"
@@ -160,9 +159,9 @@ def passes(terminal: Terminal, word: bytes, *, within: float) -> None:
             last = last[-len(word) :] + (frame.data if isinstance(frame, Output) else frame.paint)
 
 
-def test_a_viewer_that_stands_still_is_dropped_to_a_snapshot(fleet: Fleet, client: Client) -> None:
-    """It is a process that is stopped while the program floods; nobody waits for it."""
-    # In two parts, so that the line itself, which the terminal shows, does not say it.
+def test_stalled_viewer_resyncs_from_snapshot(fleet: Fleet, client: Client) -> None:
+    """A stopped viewer must not block an agent that floods its terminal."""
+    # Split the marker so that the echoed command does not match it.
     flood = f"read x; yes {'0123456789' * 4} | head -c 8000000; echo; echo o''ver; read y; echo $y; read z"
     _, run = begin(client, flood)
     eventually(lambda: client.run(run)["status"] == "running", within=20)
@@ -189,9 +188,9 @@ def test_a_viewer_that_stands_still_is_dropped_to_a_snapshot(fleet: Fleet, clien
                 hand.hears("granted")
                 begun = time.monotonic()
                 writer.type(b"go\r")
-                passes(writer, b"over", within=60)
+                wait_for_bytes(writer, b"over", within=60)
                 writer.type(b"flooded\r")
-                passes(writer, b"flooded", within=60)
+                wait_for_bytes(writer, b"flooded", within=60)
                 assert time.monotonic() - begun < 40
                 viewer.send_signal(signal.SIGCONT)
                 skipped, snapshots = map(int, viewer.stdout.readline().split())
@@ -203,7 +202,7 @@ def test_a_viewer_that_stands_still_is_dropped_to_a_snapshot(fleet: Fleet, clien
             viewer.kill()
 
 
-# --- typing ---------------------------------------------------------------------------------------------------------
+# Typing
 
 
 def test_one_writer_at_a_time_and_a_takeover_that_both_see(client: Client) -> None:
@@ -237,7 +236,7 @@ def test_one_writer_at_a_time_and_a_takeover_that_both_see(client: Client) -> No
     assert noted == ["terminal.attached", "terminal.detached", "terminal.taken_over"]
 
 
-# --- who may --------------------------------------------------------------------------------------------------------
+# Authorization
 
 
 def test_keys_scopes_and_workspaces(fleet: Fleet, client: Client) -> None:
@@ -258,7 +257,7 @@ def test_keys_scopes_and_workspaces(fleet: Fleet, client: Client) -> None:
             Watcher(terminal).hears("bound")
     with Client(fleet.url, "oah_nobody") as nobody, pytest.raises(Unauthorized):
         nobody.attach(run_id=run)
-    # A browser: the key among the subprotocols, and never in what was chosen.
+    # Browsers send the key as a subprotocol, which the server must never select.
     offered = [Subprotocol(SUBPROTOCOL), Subprotocol(BEARER + reader)]
     with connect(f"{fleet.url.replace('http', 'ws')}/v1/runs/{run}/terminal", subprotocols=offered) as socket:
         assert socket.subprotocol == SUBPROTOCOL
@@ -270,7 +269,7 @@ def test_keys_scopes_and_workspaces(fleet: Fleet, client: Client) -> None:
     assert "transcript" in str(ended.value.hint)
 
 
-def test_a_revoked_key_sees_and_types_no_more(fleet: Fleet, client: Client) -> None:
+def test_revoked_key_loses_terminal_access(fleet: Fleet, client: Client) -> None:
     _, run = begin(client, "read x; echo got $x")
     eventually(lambda: client.run(run)["status"] == "running", within=20)
     made, other = (client.create_key(name, workspace="default", scopes=["read", "run"]) for name in ("gone", "stays"))
@@ -283,13 +282,13 @@ def test_a_revoked_key_sees_and_types_no_more(fleet: Fleet, client: Client) -> N
         assert watched.ends(within=8) == (4401, "the key was revoked")
         with pytest.raises(Unavailable):
             writer.type(b"too late\r")
-        after = stack.enter_context(two.attach(run_id=run, write=True))  # nobody's lease stands in the way
+        after = stack.enter_context(two.attach(run_id=run, write=True))  # The writer lease is free.
         Watcher(after).hears("granted")
         after.type(b"the other\r")
         stays.shows("got the other")
 
 
-def test_the_endpoint_of_a_worker_wants_its_token_and_nobody_shows_it(fleet: Fleet, client: Client) -> None:
+def test_worker_endpoint_requires_secret_token(fleet: Fleet, client: Client) -> None:
     session, run = begin(client, "read x")
     assert "token" not in str(client.workers())
     for path in ("terminal", "keyboard", "screen"):
@@ -297,15 +296,15 @@ def test_the_endpoint_of_a_worker_wants_its_token_and_nobody_shows_it(fleet: Fle
             with pytest.raises(InvalidStatus) as refused:
                 connect(f"ws://127.0.0.1:{PORT}/sessions/{session}/{path}", additional_headers=headers)
             assert refused.value.response.status_code == 401
-    assert figure(WORKER, 'oah_viewers{kind="write"}') == 0
+    assert read_metric(WORKER, 'oah_viewers{kind="write"}') == 0
     client.cancel(run)
 
 
-# --- the command ----------------------------------------------------------------------------------------------------
+# CLI
 
 
 def has_size(client: Client, run: str, child: pexpect.spawn[bytes], rows: int) -> bool:
-    """Whether the terminal has as many rows. Says what the command shows when it never has."""
+    """Check the terminal's row count, reporting CLI output on failure."""
     found = client.screen(run_id=run)["rows"]
     if found != rows:
         child.expect([pexpect.TIMEOUT, pexpect.EOF], timeout=0)
@@ -313,7 +312,7 @@ def has_size(client: Client, run: str, child: pexpect.spawn[bytes], rows: int) -
     return True
 
 
-def test_the_command_shows_types_and_gives_the_terminal_back(fleet: Fleet, client: Client) -> None:
+def test_cli_attaches_types_and_restores_terminal(fleet: Fleet, client: Client) -> None:
     session, run = begin(client, "echo begun; read x; echo over $x; read y")
     eventually(lambda: "begun" in shown(client, run), within=20)
     env = {**os.environ, "OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key, "TERM": "xterm-256color"}
@@ -322,12 +321,12 @@ def test_the_command_shows_types_and_gives_the_terminal_back(fleet: Fleet, clien
     )
     assert (plain.returncode, "begun" in plain.stdout) == (0, True), plain.stderr
     assert "\x1b" not in plain.stdout
-    stale = {**env, "LINES": "20", "COLUMNS": "70"}  # as a shell leaves them
+    stale = {**env, "LINES": "20", "COLUMNS": "70"}  # Stale values from a shell.
     child = pexpect.spawn(
         sys.executable, ["-c", OAH, "run", "attach", run, "--write"], env=stale, dimensions=(30, 90), timeout=20
     )
     child.expect_exact("begun")
-    # Its size comes when it may write: from then on keys are typed.
+    # The resize shows that write access was granted and keys will be forwarded.
     eventually(lambda: has_size(client, run, child, 30), within=10, what="its size is the window's")
     child.setwinsize(32, 100)
     eventually(lambda: has_size(client, run, child, 32), within=10, what="its size is the window's when that changes")
@@ -351,10 +350,10 @@ def test_the_command_shows_types_and_gives_the_terminal_back(fleet: Fleet, clien
     assert gone.returncode == 3
 
 
-# --- what fails -----------------------------------------------------------------------------------------------------
+# Failures
 
 
-def test_a_viewer_follows_its_run_to_another_worker_and_comes_back_after_a_restart() -> None:
+def test_viewer_reconnects_after_failover_and_restart() -> None:
     with short_fleet(workers=2, recovery="requeue_running") as fleet:
         client = fleet.client
         session, run = begin(client, "echo attempt $OAH_ATTEMPT; read x; echo over $x")

@@ -1,8 +1,8 @@
-"""Redis returns to its baseline, what has aged out goes, letters are bounded: nothing grows with what a fleet has done.
+"""Test that Redis keys, history and dead letters do not grow with completed work.
 
-What may remain is bounded by configuration: `epoch`, `seq`, `rings` (a field per lane and class), `ws:…` (per
-workspace), `lanes` and `wake:…` (per lane, hints), `workers`, `worker:…`, `claim:…` and `control:…` (per incarnation
-that lives), `leader`, and the queue of maintenance jobs (`rq:…`).
+The remaining keys are bounded by configuration: `epoch`, `seq`, `rings` (per lane and class), `ws:…` (per workspace),
+`lanes` and `wake:…` (per lane), `workers`, `worker:…`, `claim:…` and `control:…` (per live worker), `leader` and
+`rq:…`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.arena import Arena, open_arena
+from tests.support.arena import FleetHarness, open_fleet_harness
 from tests.support.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
@@ -21,10 +21,10 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
 SESSIONS, RUNS = 45, 225
 MOMENT = 3 / 86_400
-"""Days after which events and recordings go: no test waits for two weeks."""
+"""Shortened retention for events and recordings, in days."""
 INCARNATION = re.compile(r"(worker-\d)\.[0-9a-z]+")
 HINTS = re.compile(r":(wake|control|lanes|leader|claim)\b|^rq:")
-"""Come and go with the moment, as hints do; each bounded as said above."""
+"""Transient keys, bounded as described in the module docstring."""
 BOUNDED = re.compile(
     r"^(oah:\{0\}:(epoch|seq|rings|ws:[\w-]+|lanes|wake:.+|claim:worker-\d)"
     r"|oah:\{g\}:(workers|worker:worker-\d|control:worker-\d|leader|served)|rq:.+)$"
@@ -32,33 +32,33 @@ BOUNDED = re.compile(
 
 
 @pytest.fixture(scope="module")
-def arena(postgres_server: PostgresServer) -> Iterator[Arena]:
+def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_CONTROLLER__AUDIT_SECONDS": "1"}
     env |= {"OAH_RETENTION__EVERY_SECONDS": "1", "OAH_RETENTION__BATCH_ROWS": "50"}
     env |= {"OAH_RETENTION__EVENTS_DAYS": f"{MOMENT:f}", "OAH_RETENTION__RECORDINGS_DAYS": f"{MOMENT:f}"}
     env |= {"OAH_LIMITS__DEAD_LETTERS": "2"}
-    with open_arena(postgres_server, workers=2, slots=8, env=env) as opened:
+    with open_fleet_harness(postgres_server, workers=2, slots=8, env=env) as opened:
         yield opened
 
 
-def keys(arena: Arena) -> set[str]:
-    """All keys, incarnations by the names of their workers."""
+def keys(arena: FleetHarness) -> set[str]:
+    """Return all keys, with worker IDs reduced to worker names."""
     found = {key.decode() for key in arena.redis.client().keys("*")}
     assert len({name for name in found if ":worker:" in name}) <= 2 * len(arena.fleet.pids)
     return {INCARNATION.sub(r"\1", name) for name in found}
 
 
-def lasting(arena: Arena) -> set[str]:
+def lasting(arena: FleetHarness) -> set[str]:
     return {key for key in keys(arena) if not HINTS.search(key)}
 
 
-def back_at(arena: Arena, before: set[str]) -> bool:
+def back_at(arena: FleetHarness, before: set[str]) -> bool:
     assert lasting(arena) == before
     return True
 
 
-def work(arena: Arena, sessions: int, runs: int) -> None:
-    """Runs of several kinds, some delayed, some cancelled, some failing; every session is closed afterwards."""
+def work(arena: FleetHarness, sessions: int, runs: int) -> None:
+    """Execute a mix of normal, delayed, cancelled and failing runs, then close their sessions."""
     agents = ("noop", "exec", "shell")
     names = [arena.session(agents[n % len(agents)]) for n in range(sessions)]
     ids = arena.submit_all([(names[n % sessions], "true" if n % 7 else "false") for n in range(runs)])
@@ -70,7 +70,7 @@ def work(arena: Arena, sessions: int, runs: int) -> None:
         arena.fleet.client.close_session(name)
 
 
-def test_redis_returns_to_its_baseline(arena: Arena) -> None:
+def test_redis_returns_to_its_baseline(arena: FleetHarness) -> None:
     work(arena, 3, 6)
     eventually(lambda: not arena.owners(), within=30, every=0.2, what="no agent is kept")
     before = lasting(arena)
@@ -98,8 +98,8 @@ def test_redis_returns_to_its_baseline(arena: Arena) -> None:
     eventually(lambda: back_at(arena, before), within=30, every=0.2)
 
 
-def test_what_has_aged_out_is_gone_while_the_fleet_works(arena: Arena) -> None:
-    """After the other test's runs, or its own; never what belongs to a run that goes on."""
+def test_expired_history_is_pruned_under_load(arena: FleetHarness) -> None:
+    """Data of active runs is never pruned."""
     client = arena.fleet.client
     session = arena.session("shell")
     arena.wait_done(arena.submit(session, "echo old"), within=30)
@@ -123,8 +123,8 @@ def test_what_has_aged_out_is_gone_while_the_fleet_works(arena: Arena) -> None:
     assert "new" in client.result(long)["output"]
 
 
-def test_the_leader_keeps_the_bound_of_dead_letters_and_says_so(arena: Arena) -> None:
-    """What a crash between a burial and its eviction leaves, too: these rows nobody has buried through the store."""
+def test_leader_evicts_and_reports_excess_dead_letters(arena: FleetHarness) -> None:
+    """Direct inserts simulate a crash between writing a dead letter and evicting older ones."""
     session = arena.session("noop")
     for number in range(4):
         arena.sql(

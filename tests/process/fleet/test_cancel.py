@@ -1,4 +1,4 @@
-"""Cancels and busy sessions on a whole fleet: what the answer said is what the agents' own notes say."""
+"""Test fleet cancellation and busy-session policies against the agents' own logs."""
 
 import random
 import threading
@@ -15,10 +15,10 @@ from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.ports.store.protocol import AcceptedRun, NewRun, SubmitLimits
 from oah.services.runs.cancel import cancel
 from oah.services.runs.submit import commit, enqueue_accepted
-from tests.support.arena import Arena, open_arena
+from tests.support.arena import FleetHarness, open_fleet_harness
 from tests.support.ordering import FULL
 from tests.support.servers_sql import PostgresServer
-from tests.support.terminals import nap, napping
+from tests.support.terminals import sleep_argument, sleeping_pids
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
@@ -28,21 +28,21 @@ SEED = 20260101
 
 
 @pytest.fixture(scope="module")
-def opened(postgres_server: PostgresServer) -> Iterator[Arena]:
+def opened(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1"}
-    with open_arena(postgres_server, workers=2, slots=8, env=env) as arena:
+    with open_fleet_harness(postgres_server, workers=2, slots=8, env=env) as arena:
         yield arena
 
 
 @pytest.fixture
-def arena(opened: Arena) -> Iterator[Arena]:
-    """Afterwards the judge has no objection."""
+def arena(opened: FleetHarness) -> Iterator[FleetHarness]:
+    """Provide the fleet and check its invariants afterwards."""
     yield opened
     assert not opened.unexplained()
 
 
 def notes(path: Path) -> dict[str, list[str]]:
-    """What the agents wrote of each run: ``start``, ``end``."""
+    """Return the `start` and `end` entries logged for each run."""
     found: dict[str, list[str]] = {}
     for line in path.read_text().splitlines() if path.exists() else ():
         run, word = line.split()
@@ -50,9 +50,11 @@ def notes(path: Path) -> dict[str, list[str]]:
     return found
 
 
-def test_a_cancelled_run_was_never_executed_in_full(arena: Arena) -> None:
-    """1,000 × {enqueue; cancel after 0 to 20 ms} against workers that take them as fast as they can; some find their
-    session busy, so that however slow the cancels are, there is something to remove."""
+def test_a_cancelled_run_was_never_executed_in_full(arena: FleetHarness) -> None:
+    """Race workers by cancelling each run 0 to 20 ms after submit.
+
+    Busy sessions ensure that some runs are still queued.
+    """
     diary = arena.ledger.with_name("diary")
     text = f"echo $OAH_RUN_ID start >> {diary}; sleep {{}}; echo $OAH_RUN_ID end >> {diary}"
     sessions = [arena.session() for _ in range(SESSIONS)]
@@ -66,7 +68,7 @@ def test_a_cancelled_run_was_never_executed_in_full(arena: Arena) -> None:
     assert epoch is not None
 
     def user(number: int) -> None:
-        """As an API process does both, so that the workers and not our requests are what is hurried."""
+        """Submit and cancel through the services, so that HTTP latency does not hide the race."""
         chance = random.Random(SEED + number)
         for n in range(number, RUNS, USERS):
             run_id = RunId(f"run_race_{n:04d}")
@@ -105,7 +107,7 @@ def test_a_cancelled_run_was_never_executed_in_full(arena: Arena) -> None:
                 assert status == "completed", story
         assert status != "completed" or words == ["start", "end"], story
         if status == "cancelled" and "end" in words:
-            # Interrupted in its very last step, before it could say that it was done.
+            # The agent was interrupted just before it reported completion.
             assert rows[run]["exit_code"] == 130, story
             seen["signalled", "at the end"] = seen.get(("signalled", "at the end"), 0) + 1
     ends = arena.sql(
@@ -119,27 +121,27 @@ def test_a_cancelled_run_was_never_executed_in_full(arena: Arena) -> None:
     print(f"{RUNS} cancels in {took:.1f} s: {seen}")
 
 
-def test_an_agent_that_traps_everything_is_killed_within_the_graces_with_its_grandchildren(arena: Arena) -> None:
-    session, sleep = arena.session(), f"sleep {nap(7801)}"
+def test_cancel_kills_signal_trapping_tree_after_grace(arena: FleetHarness) -> None:
+    session, sleep = arena.session(), f"sleep {sleep_argument(7801)}"
     fork_twice = f"(trap '' INT TERM HUP; setsid sh -c \"trap '' INT TERM HUP; {sleep} & {sleep}\" & )"
     run = arena.submit(session, f"trap '' INT TERM HUP; {fork_twice}; echo go; while :; do {sleep}; done")
-    eventually(lambda: len(napping(7801)) >= 3, within=30, what="the grandchildren live")
+    eventually(lambda: len(sleeping_pids(7801)) >= 3, within=30, what="the grandchildren live")
     begun = time.monotonic()
     client = arena.fleet.client
     assert client.cancel(run, grace=2.0)["result"] == client.cancel(run)["result"] == "signalled"
     [row] = arena.wait_done(run, within=60)
     took = time.monotonic() - begun
     assert row["status"] == "cancelled" and 1.5 <= took < 30, took
-    assert napping(7801) == []
+    assert sleeping_pids(7801) == []
     assert [event["type"] for event in arena.events(run)].count("run.cancelled") == 1
     assert client.cancel(run)["result"] == "too_late"
     [event] = arena.events(run, "run.cancelled")
     assert event["data"]["reason"] == "cancel" and event["data"]["by"]
 
 
-def test_an_interrupt_ends_the_active_run_and_is_next(arena: Arena) -> None:
+def test_an_interrupt_ends_the_active_run_and_is_next(arena: FleetHarness) -> None:
     session, client = arena.session(), arena.fleet.client
-    # A run is `running` before its text is typed: what the agent must keep is told in a run before.
+    # A run is `running` before its input is typed, so set the state in an earlier run.
     known, live = arena.submit(session, "x=kept"), arena.submit(session, "sleep 60")
     arena.wait_done(known, within=30)
     eventually(lambda: arena.run(live)["status"] == "running", within=30, what="it runs")
@@ -151,7 +153,7 @@ def test_an_interrupt_ends_the_active_run_and_is_next(arena: Arena) -> None:
     assert ended[1]["result"].strip() == "first kept", "the agent was interrupted, not ended"
 
 
-def test_a_rollback_leaves_nothing_of_what_it_stopped(arena: Arena) -> None:
+def test_rollback_discards_output_children_and_agent(arena: FleetHarness) -> None:
     session, other, client = arena.session(), arena.session(), arena.fleet.client
     live = arena.submit(session, "x=void; echo half; sleep 60")
     eventually(lambda: arena.run(live)["status"] == "running", within=30, what="it runs")
@@ -166,8 +168,8 @@ def test_a_rollback_leaves_nothing_of_what_it_stopped(arena: Arena) -> None:
     assert len(arena.events(live, "run.voided")) == 1
 
 
-def test_children_go_when_recovery_ends_their_parent(arena: Arena) -> None:
-    """Parent and child run on different workers; the parent's dies while the cancel is under way."""
+def test_children_are_cancelled_when_recovery_ends_parent(arena: FleetHarness) -> None:
+    """Parent and child use different workers. The parent's worker dies during cancellation."""
     client = arena.fleet.client
     arena.only("worker-1")
     parent = arena.submit(arena.session(), "trap '' INT TERM; echo go; while :; do sleep 1; done")
@@ -175,7 +177,7 @@ def test_children_go_when_recovery_ends_their_parent(arena: Arena) -> None:
     arena.only("worker-2")
     child = arena.submit(arena.session(), "echo go; sleep 60", parent_run_id=parent)
     eventually(lambda: arena.run(child)["status"] == "running", within=30, what="the child runs")
-    # As if the API had died between the two: only the parent is marked.
+    # Simulate an API crash after marking only the parent.
     arena.sql(
         "UPDATE runs SET cancel_requested_at = now(), cancel_requested_by = 'me', stop_reason = 'cancel'"
         " WHERE id = %s RETURNING id",
@@ -195,22 +197,22 @@ def test_children_go_when_recovery_ends_their_parent(arena: Arena) -> None:
     assert client.run(child)["error"] is None
 
 
-def test_a_closed_session_lets_its_warm_agent_go(arena: Arena) -> None:
+def test_closing_session_stops_warm_agent(arena: FleetHarness) -> None:
     session, client = arena.session(), arena.fleet.client
-    run = arena.submit(session, f"sleep {nap(7802)} & echo done")
+    run = arena.submit(session, f"sleep {sleep_argument(7802)} & echo done")
     arena.wait_done(run, within=30)
     eventually(
         lambda: any(o["session_id"] == session and o["parked"] for o in arena.owners()), within=10, what="parked"
     )
-    assert napping(7802)
+    assert sleeping_pids(7802)
     client.close_session(session)
     eventually(lambda: not any(o["session_id"] == session for o in arena.owners()), within=10, what="freed")
-    assert napping(7802) == []
-    # One that works is closed with its run, and its agent ends after it.
+    assert sleeping_pids(7802) == []
+    # A busy session closes when its run ends, and its agent then stops.
     session = arena.session()
-    run = arena.submit(session, f"sleep {nap(7803)} & echo go; sleep 60")
-    eventually(lambda: napping(7803), within=30, what="it works")
+    run = arena.submit(session, f"sleep {sleep_argument(7803)} & echo go; sleep 60")
+    eventually(lambda: sleeping_pids(7803), within=30, what="it works")
     assert client.close_session(session, cancel=True)["state"] == "closing"
     arena.wait_done(run, within=30)
     eventually(lambda: not any(o["session_id"] == session for o in arena.owners()), within=10, what="freed")
-    assert napping(7803) == [] and client.session(session)["state"] == "closed"
+    assert sleeping_pids(7803) == [] and client.session(session)["state"] == "closed"

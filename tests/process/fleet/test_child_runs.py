@@ -1,4 +1,4 @@
-"""The lines of the how-to in a shell agent: a child by curl, awaited and read, on a worker with one slot."""
+"""Run the child-run guide's curl example in a shell agent on a one-slot worker."""
 
 from __future__ import annotations
 

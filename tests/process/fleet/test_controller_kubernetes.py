@@ -1,4 +1,4 @@
-"""Controllers in a cluster: a Lease elects one of two, and whoever leads keeps the size of a workload."""
+"""Test controller failover and scaling with Kubernetes Lease election."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]
 LEASE = 3.0
 
 
-def test_another_leads_within_the_lease_and_goes_on_scaling(start_fleet: Callable[..., Fleet], tmp_path: Path) -> None:
+def test_standby_takes_over_and_resumes_scaling(start_fleet: Callable[..., Fleet], tmp_path: Path) -> None:
     names = (CONTROLLER, f"{CONTROLLER}-2")
     for name in names:
         (tmp_path / name).write_text(name)
@@ -48,7 +48,7 @@ def test_another_leads_within_the_lease_and_goes_on_scaling(start_fleet: Callabl
             return "" if lease is None else str(lease["spec"]["holderIdentity"])
 
         def leader() -> str | None:
-            """The living process that the Lease names."""
+            """Return the live process that holds the Lease."""
             return next((name for name in names if f".{fleet.pids.get(name)}." in holder()), None)
 
         def size() -> int:
@@ -61,7 +61,7 @@ def test_another_leads_within_the_lease_and_goes_on_scaling(start_fleet: Callabl
 
         fleet.kill(first)
         began = time.monotonic()
-        kube.objects["statefulsets", "oah-worker"]["spec"]["replicas"] = 1  # somebody's mistake
+        kube.objects["statefulsets", "oah-worker"]["spec"]["replicas"] = 1  # An external resize.
         eventually(lambda: leader() == second, within=20, what="the other leads")
         assert time.monotonic() - began < LEASE + 1 + 2, "its lease, a look, and what a busy machine needs"
         eventually(lambda: size() == 2, within=20, what="it goes on scaling")

@@ -1,6 +1,6 @@
-"""The crash points of a worker: at each line of a run's life the process dies, or an answer is lost.
+"""Test worker crashes and lost replies at each stage of a run.
 
-Worker 1 reaches both stores through proxies that can lose one chosen answer; worker 2 is its successor.
+Worker 1 reaches both stores through proxies that can drop a chosen reply. Worker 2 takes over.
 """
 
 import os
@@ -13,7 +13,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from oah.testing import processes
-from tests.support.arena import Arena, Own, first_long, open_arena
+from tests.support.arena import FleetHarness, Own, first_long, open_fleet_harness
 from tests.support.proxy import Commits, Loss, Proxy, RedisReplies, Replies
 from tests.support.servers_redis import RealServer
 from tests.support.servers_sql import PostgresServer
@@ -25,7 +25,7 @@ VICTIM, OTHER = "worker-1", "worker-2"
 
 
 class Once:
-    """Of the replies that count, the first one that names something is lost."""
+    """Select the first reply containing a given word to be dropped."""
 
     def __init__(self, kind: type[RedisReplies] | type[Commits]) -> None:
         self._kind = kind
@@ -51,20 +51,20 @@ class _Choosing:
 
 
 class Wire:
-    """The victim's way to one store."""
+    """The victim's proxied connection to one store."""
 
     def __init__(self, listen: Path, target: Path, kind: type[RedisReplies] | type[Commits]) -> None:
         self.once = Once(kind)
         self.proxy = Proxy(listen, target, replies=self.once).start()
 
     def lose(self, word: str, how: Loss = Loss.CUT) -> None:
-        """The next reply with this word."""
+        """Drop the next reply that contains `word`."""
         self.proxy.lose(every=1, how=(how,))
         self.once.word = word.encode()
 
     @property
     def lost(self) -> bool:
-        """Whether it was lost."""
+        """Whether the reply was dropped."""
         return self.once.word is None
 
 
@@ -73,7 +73,7 @@ class Wires:
     sql: Wire
 
     def __call__(self, directory: Path, url: str, redis: RealServer) -> Own:
-        """Lay them; what the victim is told."""
+        """Start the proxies and return the victim's settings."""
         self.redis = Wire(directory / "r", redis.socket, RedisReplies)
         parts = conninfo_to_dict(url)
         (directory / "p").mkdir()
@@ -87,10 +87,10 @@ wires = Wires()
 
 
 @pytest.fixture(scope="module")
-def opened(postgres_server: PostgresServer) -> Iterator[Arena]:
+def opened(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_WORKER__DRAIN_GRACE_SECONDS": "1"}
     try:
-        with open_arena(postgres_server, workers=2, slots=4, env=env, own=wires) as arena:
+        with open_fleet_harness(postgres_server, workers=2, slots=4, env=env, own=wires) as arena:
             yield arena
     finally:
         for wire in (wires.redis, wires.sql):
@@ -98,8 +98,8 @@ def opened(postgres_server: PostgresServer) -> Iterator[Arena]:
 
 
 @pytest.fixture
-def arena(opened: Arena) -> Iterator[Arena]:
-    """Both workers run and the victim alone takes runs; afterwards everything is as it ought to be."""
+def arena(opened: FleetHarness) -> Iterator[FleetHarness]:
+    """Run both workers with only the victim claiming, then check invariants."""
     for name in (VICTIM, OTHER):
         if name not in opened.fleet.pids:
             opened.fleet.restart(name)
@@ -110,7 +110,7 @@ def arena(opened: Arena) -> Iterator[Arena]:
     assert opened.violations() == []
 
 
-def test_a_claim_whose_answer_was_lost_is_asked_for_again(arena: Arena) -> None:
+def test_claim_is_retried_after_lost_reply(arena: FleetHarness) -> None:
     session = arena.session("ledger")
     wires.redis.lose(session)
     run = arena.submit(session, "0.1")
@@ -120,7 +120,7 @@ def test_a_claim_whose_answer_was_lost_is_asked_for_again(arena: Arena) -> None:
     assert (row["started_at"] - row["queued_at"]).total_seconds() < 4, arena.story(run)
 
 
-def test_claimed_and_dead_before_the_start_is_ready_again_at_its_old_place(arena: Arena) -> None:
+def test_crash_before_start_preserves_queue_position(arena: FleetHarness) -> None:
     session, later = arena.session("ledger"), arena.session("ledger")
     wires.redis.lose(session, Loss.MUTE)
     run = arena.submit(session, "0.1")
@@ -136,7 +136,7 @@ def test_claimed_and_dead_before_the_start_is_ready_again_at_its_old_place(arena
         assert (row["status"], row["attempt"], row["recovery_attempts"]) == ("completed", 1, 0), arena.story(run)
 
 
-def test_a_start_in_doubt_is_looked_up(arena: Arena) -> None:
+def test_a_start_in_doubt_is_looked_up(arena: FleetHarness) -> None:
     session = arena.session("ledger")
     wires.sql.lose("COMMIT")
     run = arena.submit(session, "0.1")
@@ -145,7 +145,7 @@ def test_a_start_in_doubt_is_looked_up(arena: Arena) -> None:
     assert (row["status"], row["attempt"], row["recovery_attempts"]) == ("completed", 1, 0), arena.story(run)
 
 
-def test_an_outcome_in_doubt_is_looked_up(arena: Arena) -> None:
+def test_an_outcome_in_doubt_is_looked_up(arena: FleetHarness) -> None:
     session = arena.session("ledger")
     run = arena.submit(session, "1")
     arena.wait_lives(run)
@@ -155,7 +155,7 @@ def test_an_outcome_in_doubt_is_looked_up(arena: Arena) -> None:
     assert (row["status"], row["attempt"], row["result"] != "") == ("completed", 1, True), arena.story(run)
 
 
-def test_settled_and_the_free_lost_is_freed_again(arena: Arena) -> None:
+def test_lost_free_is_retried(arena: FleetHarness) -> None:
     session = arena.session("ledger")
     run, behind = arena.submit(session, "1"), arena.submit(session, "0.1")
     arena.wait_lives(run)
@@ -167,7 +167,7 @@ def test_settled_and_the_free_lost_is_freed_again(arena: Arena) -> None:
     assert (row["status"], row["attempt"]) == ("completed", 1), arena.story(behind)
 
 
-def test_started_and_dead_before_the_spawn(arena: Arena) -> None:
+def test_crash_before_spawn_is_recovered(arena: FleetHarness) -> None:
     host = arena.fleet.host_pid(VICTIM)
     session = arena.session("ledger")
     with processes.stopped(host):
@@ -176,7 +176,7 @@ def test_started_and_dead_before_the_spawn(arena: Arena) -> None:
         arena.fleet.kill(VICTIM)
         os.kill(host, signal.SIGKILL)
     assert arena.lines(run) == []
-    with processes.stopped(arena.fleet.pids["controller"]):  # or it may be faster than a restart on a busy machine
+    with processes.stopped(arena.fleet.pids["controller"]):  # Keep it from recovering first.
         arena.fleet.restart(VICTIM)
         arena.wait(lambda: bool(arena.events(run, "run.recovered")), run, within=30, what="its own worker recovers it")
     arena.wait_done(run, within=30)
@@ -185,8 +185,8 @@ def test_started_and_dead_before_the_spawn(arena: Arena) -> None:
     assert {line.attempt for line in arena.lines(run)} == {2}
 
 
-def test_an_outcome_that_cannot_be_settled_is_delivered_by_the_next_incarnation(arena: Arena) -> None:
-    """From the disk, before it recovers what its predecessor left and before it claims: the work is not done again."""
+def test_restarted_worker_settles_spooled_outcome(arena: FleetHarness) -> None:
+    """Spooled outcomes are settled before recovery and claims, so work is not repeated."""
     session, other = arena.session("ledger"), arena.session("ledger")
     run, behind = arena.submit(session, "1.5"), arena.submit(session, "0.1")
     arena.wait_lives(run)
@@ -194,7 +194,7 @@ def test_an_outcome_that_cannot_be_settled_is_delivered_by_the_next_incarnation(
     history = arena.fleet.data_dir / "workers" / VICTIM / "history.db"
     eventually(lambda: _kept(history) == [run], within=20, what="the outcome is on the disk")
     unstarted = arena.submit(other, "0.1")
-    # A restart that takes longer than a lease is the leader's to recover, rightly: it looks away meanwhile.
+    # Pause the leader, which would recover the run if the restart outlasted the lease.
     with processes.stopped(arena.fleet.pids["controller"]):
         arena.fleet.kill(VICTIM)
         wires.sql.proxy.heal()
@@ -212,8 +212,8 @@ def _kept(history: Path) -> list[str]:
         return [row[0] for row in db.execute("SELECT run_id FROM outcomes")]
 
 
-def test_a_lost_host_with_a_spawn_on_its_way_costs_two_periods(arena: Arena) -> None:
-    """Stopped while it has nothing to do: the worker notices as soon as it wants something."""
+def test_stopped_host_is_replaced_during_spawn(arena: FleetHarness) -> None:
+    """The worker detects a stopped idle host on its next request."""
     host = arena.fleet.host_pid(VICTIM)
     with processes.stopped(host):
         run = arena.submit(arena.session(), first_long(0.1))

@@ -1,4 +1,4 @@
-"""The gateway as a process: it is killed in the middle and nothing is lost; it ends in order; its port is taken."""
+"""Test gateway crashes, graceful shutdown and port conflicts."""
 
 import itertools
 import os
@@ -13,7 +13,7 @@ import pytest
 
 from oah.core.model.message import Priority
 from oah.testing.fleet import GATEWAY, Fleet
-from tests.support.gateway import Line, Message, subject
+from tests.support.gateway import Message, RawNatsClient, subject
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.process
@@ -22,14 +22,14 @@ TOTAL = 1_000
 SUFFIXES = (b"", b".urgent", b".critical")
 
 
-def dial(fleet: Fleet) -> Line:
-    """A client, once the gateway answers."""
+def dial(fleet: Fleet) -> RawNatsClient:
+    """Connect once the gateway is listening."""
     assert fleet.plan.gateway_port is not None
     address = ("127.0.0.1", fleet.plan.gateway_port)
 
-    def connected() -> Line | None:
+    def connected() -> RawNatsClient | None:
         try:
-            return Line(address).connect(headers=True)
+            return RawNatsClient(address).connect(headers=True)
         except (ConnectionError, AssertionError):
             return None
 
@@ -38,7 +38,7 @@ def dial(fleet: Fleet) -> Line:
     return found
 
 
-def test_killed_with_a_thousand_messages_and_a_group_at_work(start_fleet: Callable[..., Fleet]) -> None:
+def test_gateway_kill_loses_no_messages(start_fleet: Callable[..., Fleet]) -> None:
     fleet = start_fleet(workers=0, gateway=True, env={"OAH_MAIL__LEASE_SECONDS": "3"})
     line = dial(fleet)
     box = line.ask("$mq9.AI.MAILBOX.CREATE", {"ttl": 600})["mail_id"]
@@ -75,7 +75,7 @@ def test_killed_with_a_thousand_messages_and_a_group_at_work(start_fleet: Callab
         member.say(b"SUB %b workers 1\r\nSUB _done 2\r\n" % subject(box).encode())
     got = [message for member in members for message in _until_quiet(member)]
     missing = left - {each.number for each in got}
-    # What the killed gateway's members held comes when their leases are over.
+    # Messages leased through the killed gateway are redelivered after lease expiry.
     eventually(lambda: got.extend(m for member in members for m in _until_quiet(member)) or _all(got, left), within=30)
     assert not deleted & {each.number for each in got}
     assert sorted(each.number for each in got) == sorted(left), "a living member's message came twice"
@@ -86,8 +86,8 @@ def _all(got: list[Message], left: set[int]) -> bool:
     return {each.number for each in got} >= left
 
 
-def _until_quiet(member: Line) -> list[Message]:
-    """What has come by now."""
+def _until_quiet(member: RawNatsClient) -> list[Message]:
+    """Return the messages received so far."""
     got = []
     member.say(b"PUB _done 0\r\n\r\n")
     while (message := member.message()).sid == "1":
@@ -100,7 +100,7 @@ def _in_order(seen: list[Message]) -> None:
     assert all(before < after for before, after in itertools.pairwise(keys))
 
 
-def test_it_ends_in_order_with_what_was_sent_stored(start_fleet: Callable[..., Fleet]) -> None:
+def test_graceful_shutdown_stores_sent_messages(start_fleet: Callable[..., Fleet]) -> None:
     fleet = start_fleet(workers=0, gateway=True)
     line = dial(fleet)
     box = line.ask("$mq9.AI.MAILBOX.CREATE", {"ttl": 600})["mail_id"]
@@ -116,7 +116,7 @@ def test_it_ends_in_order_with_what_was_sent_stored(start_fleet: Callable[..., F
     line.close()
 
 
-def test_a_port_that_is_taken_is_said_in_one_line(short_tmp: Path) -> None:
+def test_port_conflict_prints_one_line_error(short_tmp: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()

@@ -1,5 +1,4 @@
-"""Conversations that outlive their worker: it is killed in the middle of a turn, another one with another data
-directory goes on, as far as the session's home reaches; on a fleet, on PostgreSQL and Valkey."""
+"""Test resuming conversations on another worker for each home mode, using PostgreSQL and Valkey."""
 
 from __future__ import annotations
 
@@ -11,7 +10,7 @@ import pytest
 
 from oah.bootstrap.resources import PROFILES_DIR
 from oah.testing import profiles
-from tests.support.arena import Arena, Own, Row, open_arena
+from tests.support.arena import FleetHarness, Own, Row, open_fleet_harness
 from tests.support.servers_redis import RealServer
 from tests.support.servers_sql import PostgresServer
 from tests.unit.adapters.test_homes_worktree import commit, git
@@ -22,7 +21,7 @@ SECRET = "hush hush"
 
 
 def own(directory: Path, url: str, redis: RealServer) -> Own:
-    """The second worker has a data directory of its own; blobs, shared homes and working directories are all's."""
+    """Give the second worker its own data directory. Share blobs, shared homes and working directories."""
     for name in ("w", "s"):
         (directory / name).mkdir()
     profiles.install_testing_agents(directory / "d2")
@@ -46,7 +45,7 @@ def own(directory: Path, url: str, redis: RealServer) -> Own:
 
 
 @pytest.fixture(scope="module")
-def opened(postgres_server: PostgresServer) -> Iterator[Arena]:
+def opened(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {
         "OAH_WORKER__DRAIN_GRACE_SECONDS": "1",
         "OAH_WORKER__HEARTBEAT_SECONDS": "1",
@@ -54,12 +53,12 @@ def opened(postgres_server: PostgresServer) -> Iterator[Arena]:
         "OAH_RETENTION__HOMES_DAYS": "0.00001",
         "OAH_RETENTION__EVERY_SECONDS": "1",
     }
-    with open_arena(postgres_server, workers=2, slots=4, env=env, own=own) as arena:
+    with open_fleet_harness(postgres_server, workers=2, slots=4, env=env, own=own) as arena:
         yield arena
 
 
 @pytest.fixture
-def arena(opened: Arena) -> Arena:
+def arena(opened: FleetHarness) -> FleetHarness:
     for name in (FIRST, SECOND):
         if name not in opened.fleet.pids:
             opened.fleet.restart(name)
@@ -68,20 +67,19 @@ def arena(opened: Arena) -> Arena:
     return opened
 
 
-def told(row: Row) -> tuple[int, str]:
-    """How many texts the conversation has, and the first of them."""
+def conversation_summary(row: Row) -> tuple[int, str]:
+    """Return the conversation's turn count and first prompt."""
     found = re.search(r"turns=(\d+) first='([^']*)'", row["result"] or "")
     assert found is not None, row
     return int(found[1]), found[2]
 
 
-def last(arena: Arena, run: str) -> tuple[str, str | None, str | None]:
+def last(arena: FleetHarness, run: str) -> tuple[str, str | None, str | None]:
     attempt = arena.attempts(run)[-1]
     return attempt["agent"], attempt["agent_reason"], attempt["home"]
 
 
-def in_the_middle(arena: Arena, session: str, run: str) -> None:
-    """Until its program has called a tool."""
+def wait_for_tool_call(arena: FleetHarness, session: str, run: str) -> None:
     roots = (arena.fleet.data_dir, arena.fleet.data_dir.parent / "d2", arena.fleet.data_dir.parent / "s")
 
     def calls() -> bool:
@@ -93,55 +91,55 @@ def in_the_middle(arena: Arena, session: str, run: str) -> None:
     arena.wait(calls, run, within=20, what="a tool is called")
 
 
-def test_a_conversation_goes_on_at_another_worker_as_far_as_its_home_reaches(arena: Arena) -> None:
+def test_resume_on_other_worker_depends_on_home_mode(arena: FleetHarness) -> None:
     sessions = {mode: arena.session(f"diary-{mode}") for mode in MODES}
     begun = {mode: arena.submit(session, f"remember {mode}") for mode, session in sessions.items()}
     for mode, row in zip(MODES, arena.wait_done(*begun.values(), within=30), strict=True):
-        assert told(row) == (1, f"remember {mode}"), arena.story(row["id"])
+        assert conversation_summary(row) == (1, f"remember {mode}"), arena.story(row["id"])
         assert last(arena, row["id"]) == ("fresh", "first", mode)
     killed = {mode: arena.submit(session, "[[first 100000 0.02]]") for mode, session in sessions.items()}
     for mode, run in killed.items():
-        in_the_middle(arena, sessions[mode], run)
+        wait_for_tool_call(arena, sessions[mode], run)
         assert arena.worker_of(run) == FIRST
     arena.fleet.kill(FIRST)
     arena.only(SECOND)
     rows = dict(zip(MODES, arena.wait_done(*killed.values(), within=60), strict=True))
     assert {mode: row["status"] for mode, row in rows.items()} == dict.fromkeys(MODES, "completed")
     assert last(arena, killed["local"]) == ("fresh", "home_lost", "local")
-    assert told(rows["local"]) == (1, "[[first 100000 0.02]]")
+    assert conversation_summary(rows["local"]) == (1, "[[first 100000 0.02]]")
     assert last(arena, killed["archived"]) == ("resumed", None, "archived")
-    assert told(rows["archived"]) == (2, "remember archived")
+    assert conversation_summary(rows["archived"]) == (2, "remember archived")
     kind, reason, _ = last(arena, killed["shared"])
     assert (kind, reason) in (("resumed", None), ("repaired", "record_cut"))
-    assert told(rows["shared"]) == (3, "remember shared")
+    assert conversation_summary(rows["shared"]) == (3, "remember shared")
     event = arena.events(killed["local"], "run.agent")[-1]["data"]
     assert (event["agent"], event["reason"], "before" in event) == ("fresh", "home_lost", True)
 
     warm = {mode: arena.submit(session, "again") for mode, session in sessions.items()}
     for row in arena.wait_done(*warm.values(), within=20):
         assert last(arena, row["id"])[0] == "warm", arena.story(row["id"])
-    # Back: what the first worker still has of them is older, and must not be taken for the conversation.
+    # Move back to the first worker, which must not resume from its stale copies.
     arena.fleet.kill(SECOND)
     arena.fleet.restart(FIRST)
     arena.fleet.wait_workers()
     arena.only(FIRST)
     back = {mode: arena.submit(session, "back") for mode, session in sessions.items()}
     rows = dict(zip(MODES, arena.wait_done(*back.values(), within=60), strict=True))
-    assert (last(arena, back["local"]), told(rows["local"])[0]) == (("fresh", "home_lost", "local"), 1)
-    assert (last(arena, back["archived"]), told(rows["archived"])) == (
+    assert (last(arena, back["local"]), conversation_summary(rows["local"])[0]) == (("fresh", "home_lost", "local"), 1)
+    assert (last(arena, back["archived"]), conversation_summary(rows["archived"])) == (
         ("resumed", None, "archived"),
         (4, "remember archived"),
     )
-    assert (last(arena, back["shared"])[0], told(rows["shared"])) == ("resumed", (5, "remember shared"))
+    assert (last(arena, back["shared"])[0], conversation_summary(rows["shared"])) == ("resumed", (5, "remember shared"))
     archives = list((arena.fleet.data_dir.parent / "b" / "homes" / sessions["archived"]).iterdir())
     assert len(archives) == 2, "the one that is named and the one before"
     assert arena.unexplained() == []
 
 
-def test_killed_in_its_first_run_a_conversation_goes_on_where_it_began(arena: Arena) -> None:
+def test_conversation_resumes_after_kill_in_first_run(arena: FleetHarness) -> None:
     session = arena.session("diary")
     run = arena.submit(session, "begin [[first 100000 0.02]]")
-    in_the_middle(arena, session, run)
+    wait_for_tool_call(arena, session, run)
     arena.fleet.kill(FIRST)
     arena.fleet.restart(FIRST)
     arena.fleet.wait_workers()
@@ -150,27 +148,27 @@ def test_killed_in_its_first_run_a_conversation_goes_on_where_it_began(arena: Ar
     kinds = [(each["agent"], each["agent_reason"]) for each in arena.attempts(run)]
     assert kinds[0] == ("fresh", "first")
     assert kinds[1] in (("resumed", None), ("repaired", "record_cut")), arena.story(run)
-    assert told(row) == (2, "begin [[first 100000 0.02]]")
+    assert conversation_summary(row) == (2, "begin [[first 100000 0.02]]")
 
 
-def test_a_local_home_is_gone_on_with_by_its_host_and_nobody_else(arena: Arena) -> None:
+def test_local_home_resumes_only_on_its_host(arena: FleetHarness) -> None:
     sessions = [arena.session("diary-local") for _ in range(4)]
     arena.wait_done(*[arena.submit(session, "remember") for session in sessions], within=30)
-    restarted(arena)  # no agent is warm
+    restarted(arena)  # Discard warm agents.
     arena.only(SECOND)
     runs = [arena.submit(session, "again") for session in sessions]
-    # The other worker, all idle, has claimed and handed over each of them, once.
+    # The idle second worker has claimed and handed over each session once.
     for session in sessions:
         arena.wait(lambda s=session: "@" in arena.place(s).get("lane", ""), *runs, within=4, what="it waits for it")
     arena.only(FIRST, SECOND)
     for run, row in zip(runs, arena.wait_done(*runs, within=30), strict=True):
         assert last(arena, run) == ("resumed", None, "local"), arena.story(run)
         assert arena.attempts(run)[0]["worker_id"].startswith(FIRST)
-        assert told(row) == (2, "remember")
+        assert conversation_summary(row) == (2, "remember")
     assert arena.sql("SELECT count(*) AS n FROM run_attempts WHERE run_id = ANY(%s)", runs)[0]["n"] == 4
 
 
-def test_a_session_works_in_a_worktree_of_its_own(arena: Arena) -> None:
+def test_a_session_works_in_a_worktree_of_its_own(arena: FleetHarness) -> None:
     repo = arena.fleet.data_dir.parent / "r" / "one"
     repo.mkdir(parents=True)
     git(repo, "init", "-q", "-b", "main")
@@ -195,7 +193,7 @@ def test_a_session_works_in_a_worktree_of_its_own(arena: Arena) -> None:
     assert arena.fleet.client.session(session)["worktree"] == {"repo": str(repo), "ref": "main"}
 
 
-def test_what_closed_sessions_left_is_removed_where_it_lies(arena: Arena) -> None:
+def test_closed_session_files_are_removed(arena: FleetHarness) -> None:
     top = arena.fleet.data_dir.parent
     repo = top / "r" / "two"
     repo.mkdir(parents=True)
@@ -220,15 +218,15 @@ def test_what_closed_sessions_left_is_removed_where_it_lies(arena: Arena) -> Non
     assert git(repo, "branch", "--list", "--format=%(refname:short)", "oah/*") == f"oah/{drafts}"
 
 
-def restarted(arena: Arena) -> None:
-    """The first worker, without the agents that it had."""
+def restarted(arena: FleetHarness) -> None:
+    """Restart the first worker to discard its warm agents."""
     arena.fleet.kill(FIRST)
     arena.fleet.restart(FIRST)
     arena.fleet.wait_workers()
     arena.only(FIRST)
 
 
-def test_a_conversation_that_is_forked_broken_or_refused_is_noticed(arena: Arena) -> None:
+def test_a_conversation_that_is_forked_broken_or_refused_is_noticed(arena: FleetHarness) -> None:
     session = arena.session("diary", cwd=str(arena.fleet.data_dir.parent / "w"))
 
     def asked(text: str) -> tuple[Row, str]:
@@ -247,25 +245,29 @@ def test_a_conversation_that_is_forked_broken_or_refused_is_noticed(arena: Arena
     assert (fork["agent"], fork["outcome"]) == ("warm", "completed")
     restarted(arena)
     row, again = asked("three")
-    assert (told(row), again, last(arena, row["id"])) == ((3, "one"), forked, ("resumed", None, "local"))
+    assert (conversation_summary(row), again, last(arena, row["id"])) == (
+        (3, "one"),
+        forked,
+        ("resumed", None, "local"),
+    )
     row, second = asked("four [[fork]]")
     assert last(arena, row["id"]) == ("warm", "forked", "local")
 
     record(second).write_text('{"half\n{"type": "user", "text": "x"}\n')
     restarted(arena)
     row, third = asked("five")
-    assert (told(row), last(arena, row["id"])) == ((1, "five"), ("fresh", "transcript_broken", "local"))
+    assert (conversation_summary(row), last(arena, row["id"])) == ((1, "five"), ("fresh", "transcript_broken", "local"))
 
-    with record(third).open("a") as file:  # nothing that we could see
+    with record(third).open("a") as file:  # Add corruption that OAH cannot detect.
         file.write('{"type": "call", "id": 5}\n')
     restarted(arena)
     row, fourth = asked("six")
-    assert (told(row), last(arena, row["id"])) == ((1, "six"), ("fresh", "refused", "local"))
+    assert (conversation_summary(row), last(arena, row["id"])) == ((1, "six"), ("fresh", "refused", "local"))
     [event] = arena.events(row["id"], "run.agent")
     assert (event["data"]["before"], event["data"]["session_ref"]) == (third, fourth)
 
 
-def test_an_agent_has_its_secret_its_limits_and_tools_that_wait_for_nobody(arena: Arena) -> None:
+def test_agent_gets_secrets_limits_and_noninteractive_env(arena: FleetHarness) -> None:
     asked = {"TOKEN": {"secret": "TOKEN"}}
     run = arena.submit(
         arena.session("diary", env=asked), "[[env TOKEN]] [[env PAGER]] [[env GIT_TERMINAL_PROMPT]] [[pid]]"

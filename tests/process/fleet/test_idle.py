@@ -1,11 +1,11 @@
-"""What a worker that has nothing to do costs Redis, at the default lease."""
+"""Test the Redis traffic of an idle worker at the default lease period."""
 
 import time
 from pathlib import Path
 
 import pytest
 
-from tests.support.arena import Own, open_arena
+from tests.support.arena import Own, open_fleet_harness
 from tests.support.proxy import Proxy
 from tests.support.servers_redis import RealServer
 from tests.support.servers_sql import PostgresServer
@@ -14,15 +14,14 @@ from tests.support.waiting import eventually
 pytestmark = pytest.mark.process
 
 WINDOW = 13.0
-"""Seconds in which commands are counted. Three kinds come every five seconds, so at most three times each."""
+"""Measurement window in seconds. Three commands repeat every five seconds, so each occurs at most three times."""
 
 WINDOWS = 5
-"""A leader that is kept from its tick for two seconds makes the worker promote in its place, which is no idleness: one
-window in which none was late is looked for."""
+"""Windows to try. A leader that is two seconds late makes the worker promote runs, which invalidates that window."""
 
 
 def test_an_idle_worker_sends_at_most_one_command_a_second(postgres_server: PostgresServer) -> None:
-    """Its answers are counted by a proxy that nobody else uses; the first of each connection are not."""
+    """A dedicated proxy counts replies, excluding connection setup."""
     proxies: list[Proxy] = []
 
     def through_a_proxy(directory: Path, _: str, redis: RealServer) -> Own:
@@ -30,7 +29,7 @@ def test_an_idle_worker_sends_at_most_one_command_a_second(postgres_server: Post
         return {"worker-1": {"OAH_REDIS_URL": f"{proxies[0].url}?client_name=worker-1"}}
 
     try:
-        with open_arena(postgres_server, workers=1, lease_seconds=30, own=through_a_proxy) as arena:
+        with open_fleet_harness(postgres_server, workers=1, lease_seconds=30, own=through_a_proxy) as arena:
 
             def settled() -> bool:
                 rows = [row for row in arena.redis.client().client_list() if row["name"] == "worker-1"]
@@ -52,7 +51,7 @@ def test_an_idle_worker_sends_at_most_one_command_a_second(postgres_server: Post
 
 
 def commands_in_a_window(proxy: Proxy) -> tuple[int, float]:
-    """How many were answered in how many seconds."""
+    """Return the reply count and elapsed seconds for one window."""
     began, before = time.monotonic(), proxy.replies
     eventually(lambda: time.monotonic() - began >= WINDOW, within=60, what="the window is over")
     return proxy.replies - before, time.monotonic() - began

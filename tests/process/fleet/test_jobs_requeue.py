@@ -1,4 +1,4 @@
-"""Thousands of quarantined runs go back while the process that does it is killed: each exactly once."""
+"""Test that bulk requeue handles each run exactly once when its process is killed."""
 
 import os
 import signal
@@ -14,7 +14,7 @@ from oah.testing.processes import alive
 from tests.support.ordering import FULL
 from tests.support.quarantine import each_was_requeued_once, quarantine
 from tests.support.servers_redis import RealServer
-from tests.support.store_driver import Behind
+from tests.support.store_driver import RawDatabase
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.process
@@ -22,8 +22,8 @@ pytestmark = pytest.mark.process
 FILTER = {"recovery_state": "quarantined", "error_code": "worker_lost"}
 
 
-def some_done(behind: Behind, job_id: str, least: int) -> int:
-    """How many are done once so many are."""
+def some_done(behind: RawDatabase, job_id: str, least: int) -> int:
+    """Wait for the job to reach the given progress and return its count."""
 
     def done() -> int:
         [(found,)] = behind.query("SELECT done FROM jobs WHERE id = ?", job_id)
@@ -32,13 +32,13 @@ def some_done(behind: Behind, job_id: str, least: int) -> int:
     return eventually(done, within=60, every=0.005, what="the job is at work")
 
 
-def test_thousands_by_filter_with_the_worker_killed_in_the_middle(
+def test_bulk_requeue_survives_worker_kill(
     start_fleet: Callable[..., Fleet], postgres_url: str, valkey_server: RealServer
 ) -> None:
     valkey_server.reset()
     count = 5_000 if FULL else 2_500
     quarantine(postgres_url, count)
-    behind, redis = Behind(postgres_url), valkey_server.client()
+    behind, redis = RawDatabase(postgres_url), valkey_server.client()
     fleet = start_fleet(workers=0, database_url=postgres_url, redis_url=valkey_server.url)
     client = fleet.client
     first = eventually(lambda: Worker.all(connection=redis), within=60, what="rq knows the worker")
@@ -61,7 +61,7 @@ def test_thousands_by_filter_with_the_worker_killed_in_the_middle(
 
 
 def test_a_flush_in_the_middle_loses_no_job(start_fleet: Callable[..., Fleet], postgres_url: str) -> None:
-    """Asked for while nobody performs and then forgotten by Redis: the leader tells of it again."""
+    """The leader re-enqueues a job that Redis lost before it started."""
     count = 300
     quarantine(postgres_url, count)
     fleet = start_fleet(workers=0, database_url=postgres_url, env={"OAH_JOBS__PROCESSES": "0"})
@@ -72,13 +72,13 @@ def test_a_flush_in_the_middle_loses_no_job(start_fleet: Callable[..., Fleet], p
         eventually(lambda: Queue("oah", connection=server).job_ids == [f"job-{job['id']}"], within=40)
 
 
-def test_inline_on_sqlite_with_the_process_killed_in_the_middle(start_fleet: Callable[..., Fleet]) -> None:
+def test_inline_requeue_survives_process_kill(start_fleet: Callable[..., Fleet]) -> None:
     count = 1_000
     env = {"OAH_EMBEDDED_WORKERS": "0"}
     fleet = start_fleet(api_with_workers=True, redis_url="memory://", env=env)
     url = f"sqlite:///{fleet.data_dir / 'oah.db'}"
     quarantine(url, count)
-    behind = Behind(url)
+    behind = RawDatabase(url)
     job = fleet.client.requeue_many(filter=FILTER)["job"]
     done = some_done(behind, job["id"], 100)
     fleet.kill(API)
@@ -90,7 +90,7 @@ def test_inline_on_sqlite_with_the_process_killed_in_the_middle(start_fleet: Cal
 
 
 def wait(client: Client, job_id: str) -> dict:
-    """The job at its end, having gone forward only."""
+    """Wait for the job to complete, asserting that progress never decreases."""
     looks: list[int] = []
     ended = client.wait_job(job_id, timeout=60, on_progress=lambda job: looks.append(job["done"]))
     assert ended["state"] == "completed", ended

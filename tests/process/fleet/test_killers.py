@@ -1,7 +1,6 @@
-"""A run that kills what executes it, beside fifteen that do no harm (HM1, B21): exactly the killer is set aside.
+"""Test that a run that kills its worker or PTY host is quarantined while 15 harmless runs are not.
 
-The killer takes its worker with it, or its PTY host, at every attempt. What runs beside it is lost with it and becomes
-a suspect; a worker holds one suspect at a time, so from then on none of them shares a worker with the killer.
+Runs lost with it become suspects. A worker holds one suspect at a time, which isolates them from then on.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.arena import Arena, first_long, ledger_line, open_arena
+from tests.support.arena import FleetHarness, first_long, ledger_line, open_fleet_harness
 from tests.support.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
@@ -27,14 +26,14 @@ KILLS = {
 
 
 @pytest.fixture(scope="module")
-def arena(postgres_server: PostgresServer) -> Iterator[Arena]:
+def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_STALE_RUN_RECOVERY_MAX_ATTEMPTS": str(MOST)}
-    with open_arena(postgres_server, workers=WORKERS, slots=SLOTS, env=env) as opened:
+    with open_fleet_harness(postgres_server, workers=WORKERS, slots=SLOTS, env=env) as opened:
         yield opened
 
 
-def _supervised(arena: Arena, *runs: str, within: float) -> tuple[dict[str, dict[str, Any]], int]:
-    """Until all are terminal, starting again what has died, as a supervisor does; the rows, and how many died."""
+def _supervised(arena: FleetHarness, *runs: str, within: float) -> tuple[dict[str, dict[str, Any]], int]:
+    """Restart dead workers until all runs finish. Return the rows and the death count."""
     died = 0
 
     def done() -> bool:
@@ -57,7 +56,7 @@ def _supervised(arena: Arena, *runs: str, within: float) -> tuple[dict[str, dict
 
 
 @pytest.mark.parametrize("victim", KILLS)
-def test_exactly_the_killer_is_set_aside(arena: Arena, victim: str) -> None:
+def test_only_worker_killing_run_is_quarantined(arena: FleetHarness, victim: str) -> None:
     arena.only(*(f"worker-{number + 1}" for number in range(WORKERS)))
     sessions = [arena.session() for _ in range(INNOCENTS)]
     home = arena.session()
@@ -85,8 +84,8 @@ def test_exactly_the_killer_is_set_aside(arena: Arena, victim: str) -> None:
     arena.check(*sessions)
 
 
-def _check_suspects(arena: Arena, *runs: str) -> None:
-    """No two attempts with a recovery behind them at the same time on the same worker."""
+def _check_suspects(arena: FleetHarness, *runs: str) -> None:
+    """Assert that recovered attempts never overlap on one worker."""
     rows = arena.sql(
         "SELECT worker_id, run_id, started_at, ended_at FROM run_attempts WHERE run_id = ANY(%s)"
         " AND reason = 'recovered' ORDER BY worker_id, started_at",

@@ -1,4 +1,4 @@
-"""Two controllers and two workers that have little to do: who leads, who recovers, who wakes up."""
+"""Test leadership, recovery and wake-ups with two controllers and two workers."""
 
 import time
 from collections.abc import Iterator
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from oah.testing import processes
-from tests.support.arena import Arena, Own, first_long, open_arena
+from tests.support.arena import FleetHarness, Own, first_long, open_fleet_harness
 from tests.support.servers_redis import RealServer
 from tests.support.servers_sql import PostgresServer
 from tests.support.waiting import eventually
@@ -21,20 +21,20 @@ LEADER_LEASE = 3.0
 
 
 def named(_: Path, __: str, redis: RealServer) -> Own:
-    """Every process calls its connections by its own name."""
+    """Set each process's Redis client name."""
     return {name: {"OAH_REDIS_URL": f"{redis.url}?client_name={name}"} for name in PROCESSES}
 
 
 @pytest.fixture(scope="module")
-def opened(postgres_server: PostgresServer) -> Iterator[Arena]:
+def opened(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_CONTROLLER__LEADER_LEASE_SECONDS": f"{LEADER_LEASE:g}", "OAH_CONTROLLER__LEADER_RENEW_SECONDS": "1"}
-    with open_arena(postgres_server, workers=2, slots=2, controllers=2, own=named, env=env) as arena:
+    with open_fleet_harness(postgres_server, workers=2, slots=2, controllers=2, own=named, env=env) as arena:
         yield arena
 
 
 @pytest.fixture
-def arena(opened: Arena) -> Iterator[Arena]:
-    """Everybody lives."""
+def arena(opened: FleetHarness) -> Iterator[FleetHarness]:
+    """Restart missing processes and check invariants afterwards."""
     for name in PROCESSES:
         if name not in opened.fleet.pids:
             opened.fleet.restart(name)
@@ -44,14 +44,14 @@ def arena(opened: Arena) -> Iterator[Arena]:
     assert opened.violations() == []
 
 
-def clients(arena: Arena) -> list[dict[str, str]]:
-    """The server's clients by their own names."""
+def clients(arena: FleetHarness) -> list[dict[str, str]]:
+    """Return the Redis client list."""
     rows = arena.redis.client().client_list()
     return [{str(key): str(value) for key, value in row.items()} for row in rows]
 
 
-def leader(arena: Arena) -> str | None:
-    """The name of the process that holds the leader lease."""
+def leader(arena: FleetHarness) -> str | None:
+    """Return the name of the process that holds the leader lease."""
     holder = arena.redis.client().get(LEADER)
     if holder is None:
         return None
@@ -59,8 +59,8 @@ def leader(arena: Arena) -> str | None:
     return next((name for name, each in arena.fleet.pids.items() if each == pid), "a dead one")
 
 
-def test_a_token_that_a_stopped_worker_took_is_not_missed(arena: Arena) -> None:
-    """The first in the line of those who block is stopped: the wake token goes to it, and the run to the other."""
+def test_run_starts_when_stopped_worker_takes_wake_token(arena: FleetHarness) -> None:
+    """The stopped worker consumes the wake token, so the other must find the run itself."""
     for stopped, other in (("worker-1", "worker-2"), ("worker-2", "worker-1")):
         session = arena.session("ledger")
         _block_again(arena, stopped)
@@ -73,21 +73,21 @@ def test_a_token_that_a_stopped_worker_took_is_not_missed(arena: Arena) -> None:
         assert row["started_at"] - row["queued_at"] < timedelta(seconds=2.5), arena.story(run)
 
 
-def _block_again(arena: Arena, worker: str) -> None:
-    """Nudge its ear, so that it comes last in the line."""
+def _block_again(arena: FleetHarness, worker: str) -> None:
+    """Wake the worker's listener so that it blocks last in line."""
     worker_id = next(each["id"] for each in arena.fleet.client.workers() if each["name"] == worker)
     blocked = _blocked(arena, worker)
     arena.redis.client().rpush(f"oah:{{g}}:control:{worker_id}", "look")
     eventually(lambda: _blocked(arena, worker) not in (None, blocked), within=10, what=f"{worker} blocks again")
 
 
-def _blocked(arena: Arena, worker: str) -> str | None:
-    """Which blocking call it waits in now."""
+def _blocked(arena: FleetHarness, worker: str) -> str | None:
+    """Identify the worker's current blocking call."""
     rows = [row for row in clients(arena) if row["name"] == worker and "b" in row["flags"]]
     return rows[0]["id"] + "/" + rows[0]["tot-cmds"] if len(rows) == 1 else None
 
 
-def test_when_the_leader_dies_another_leads(arena: Arena) -> None:
+def test_when_the_leader_dies_another_leads(arena: FleetHarness) -> None:
     dead = eventually(lambda: leader(arena), within=15, what="somebody leads")
     began = time.monotonic()
     arena.fleet.kill(dead)
@@ -99,12 +99,12 @@ def test_when_the_leader_dies_another_leads(arena: Arena) -> None:
     assert arena.wait_done(due, within=20)[0]["status"] == "completed"
 
 
-def test_two_that_both_believe_to_lead_recover_every_run_once(arena: Arena) -> None:
-    """The lease is taken away from each again and again, so that both act: the compare-and-set decides."""
+def test_concurrent_leaders_recover_each_run_once(arena: FleetHarness) -> None:
+    """Repeatedly deleting the leader lease makes both act. Compare-and-set prevents duplicates."""
     seen: set[str | None] = set()
 
     def take_away() -> bool:
-        """Also the wait: each look takes the lease away."""
+        """Delete the leader lease on each poll."""
         seen.add(leader(arena))
         arena.redis.client().delete(LEADER)
         return seen >= {"controller", "controller-2"}
@@ -130,8 +130,8 @@ def test_two_that_both_believe_to_lead_recover_every_run_once(arena: Arena) -> N
     eventually(lambda: leader(arena), within=15, what="one leads again")
 
 
-def test_a_controller_that_stood_still_does_no_harm(arena: Arena) -> None:
-    """Stopped while it leads, it wakes up behind its lease and finds another: nothing is recovered that lives."""
+def test_resumed_stale_leader_recovers_no_live_runs(arena: FleetHarness) -> None:
+    """The leader is stopped until its lease expires and another takes over."""
     first = eventually(lambda: leader(arena), within=15, what="somebody leads")
     run = arena.submit(arena.session("shell"), first_long(9))
     arena.wait_lives(run)

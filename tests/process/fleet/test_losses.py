@@ -1,7 +1,7 @@
-"""Worker, PTY host, or both killed or stopped while an agent and a runaway grandchild of it work.
+"""Test killing or stopping the worker, PTY host or both while an agent and a detached grandchild run.
 
-All at the same time, each with a worker of its own; one more worker takes over. The agents write when they live: none
-may write after the first line of its successor. One of the workers has its deadman off, for the judge's sake.
+Cases run concurrently on separate workers, and a spare takes over. No agent may write to the ledger after its successor
+starts. One worker has its deadman disabled as a negative control.
 """
 
 import os
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import pytest
 
 from oah.testing import processes
-from tests.support.arena import Arena, first_long, ledger_line, open_arena, writers
+from tests.support.arena import FleetHarness, first_long, ledger_line, open_fleet_harness, writers
 from tests.support.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
@@ -25,7 +25,7 @@ SUCCESSOR, UNARMED = "worker-1", "worker-2"
 
 @dataclass
 class Case:
-    """A victim: the run that its worker executed, and a second one queued behind it."""
+    """A fault case with an active run and a queued run."""
 
     harm: str
     session: str
@@ -40,22 +40,24 @@ Cases = dict[str, Case]
 
 
 @pytest.fixture(scope="module")
-def arena(postgres_server: PostgresServer) -> Iterator[Arena]:
+def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     options = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_WORKER__DRAIN_GRACE_SECONDS": "1"}
     own = {SUCCESSOR: {"OAH_WORKER__SLOTS": "8"}, UNARMED: {"OAH_TESTING_DEADMAN_OFF": "1"}}
-    with open_arena(postgres_server, workers=2 + len(HARMS), slots=1, env=options, own=lambda *_: own) as opened:
+    with open_fleet_harness(
+        postgres_server, workers=2 + len(HARMS), slots=1, env=options, own=lambda *_: own
+    ) as opened:
         yield opened
 
 
 @pytest.fixture(scope="module")
-def cases(arena: Arena) -> Iterator[Cases]:
-    """Everything was harmed, and everything but the last has been recovered."""
+def cases(arena: FleetHarness) -> Iterator[Cases]:
+    """Inject all faults and wait for recovery of all but the last case."""
     found = _begin(arena)
     for case in found.values():
-        _harm(case)
+        _inject_fault(case)
     both = found["both killed"]
     arena.fleet.wait_exit(both.worker)
-    with processes.stopped(arena.fleet.pids["controller"]):  # or it may be faster than a restart on a busy machine
+    with processes.stopped(arena.fleet.pids["controller"]):  # Keep it from recovering first.
         arena.fleet.restart(both.worker)
         arena.wait(lambda: arena.events(both.run, "run.recovered"), both.run, within=30, what="its own worker does it")
     arena.wait_done(*[run for case in found.values() for run in (case.run, case.behind)], within=60)
@@ -64,7 +66,7 @@ def cases(arena: Arena) -> Iterator[Cases]:
         _continue(case)
 
 
-def _begin(arena: Arena) -> Cases:
+def _begin(arena: FleetHarness) -> Cases:
     victims = [name for name in arena.fleet.pids if name.startswith("worker") and name != SUCCESSOR]
     arena.only(*victims)
     begun: dict[str, tuple[str, str, str]] = {}
@@ -85,10 +87,10 @@ def _begin(arena: Arena) -> Cases:
     return found
 
 
-def _harm(case: Case) -> None:
+def _inject_fault(case: Case) -> None:
     who, what = case.harm.split(",")[0].split()
     pids = {"worker": [case.worker_pid], "host": [case.host_pid], "both": [case.host_pid, case.worker_pid]}[who]
-    for pid in pids:  # stopped first, so that none of two can still act when the other dies
+    for pid in pids:  # Stop both first, so neither reacts to the other's death.
         os.kill(pid, signal.SIGSTOP if what == "stopped" or who == "both" else signal.SIGKILL)
     if (who, what) == ("both", "killed"):
         for pid in pids:
@@ -101,7 +103,7 @@ def _continue(case: Case) -> None:
             os.kill(pid, signal.SIGCONT)
 
 
-def _pids(arena: Arena, case: Case, attempt: int) -> set[int]:
+def _pids(arena: FleetHarness, case: Case, attempt: int) -> set[int]:
     return {line.pid for line in arena.lines(case.run, attempt)}
 
 
@@ -115,7 +117,7 @@ REASONS = {
 
 
 @pytest.mark.parametrize("harm", REASONS)
-def test_the_tree_is_dead_before_its_successor_begins(arena: Arena, cases: Cases, harm: str) -> None:
+def test_the_tree_is_dead_before_its_successor_begins(arena: FleetHarness, cases: Cases, harm: str) -> None:
     case = cases[harm]
     for run in (case.run, case.behind):
         assert arena.run(run)["status"] == "completed", arena.story(run)
@@ -127,15 +129,15 @@ def test_the_tree_is_dead_before_its_successor_begins(arena: Arena, cases: Cases
     arena.check(case.session)
 
 
-def test_host_lost_costs_no_lease(arena: Arena, cases: Cases) -> None:
-    """A worker that lost its host knows at once that its agents are dead: nobody waits for a witness."""
+def test_host_loss_is_recovered_before_lease_expiry(arena: FleetHarness, cases: Cases) -> None:
+    """The worker knows immediately that its agents are dead."""
     for harm in ("host killed", "host stopped"):
         recovered = arena.events(cases[harm].run, "run.recovered")[0]
         assert recovered["data"]["by"].startswith(cases[harm].worker), arena.story(cases[harm].run)
 
 
-def test_the_judge_sees_an_agent_without_a_deadman(arena: Arena, cases: Cases) -> None:
-    """The deliberate violation: the same loss, and nobody to kill the tree. This judge would have seen the others."""
+def test_checker_detects_overlap_without_deadman(arena: FleetHarness, cases: Cases) -> None:
+    """Negative control: nothing kills the process tree, so the checker must report it."""
     case = cases[VIOLATION]
     assert arena.run(case.run)["status"] == "completed"
     found = arena.violations(case.session)
@@ -147,9 +149,8 @@ def test_the_judge_sees_an_agent_without_a_deadman(arena: Arena, cases: Cases) -
     eventually(lambda: not any(map(processes.alive, old)), within=10, what="the worker is told, and kills them")
 
 
-def test_worker_and_host_both_stopped_is_the_documented_risk(arena: Arena, cases: Cases) -> None:
-    """Nobody acts at the deadline: the agents run on beside their successor, but can write nothing into the store. As
-    soon as either continues they die."""
+def test_agents_overlap_when_worker_and_host_are_stopped(arena: FleetHarness, cases: Cases) -> None:
+    """This is a documented risk. The old agents cannot write to the store, and die when either process resumes."""
     case = cases["both stopped"]
     assert arena.run(case.run)["attempt"] == 2
     old = _pids(arena, case, 1)
@@ -161,7 +162,7 @@ def test_worker_and_host_both_stopped_is_the_documented_risk(arena: Arena, cases
     assert [each["outcome"] for each in arena.attempts(case.run)] == ["worker_lost", "completed"]
 
 
-def test_nothing_is_left_and_everybody_works_again(arena: Arena, cases: Cases) -> None:
+def test_all_workers_resume_without_leftover_agents(arena: FleetHarness, cases: Cases) -> None:
     for case in cases.values():
         _continue(case)
     arena.fleet.restart(cases["worker killed"].worker)
@@ -169,7 +170,7 @@ def test_nothing_is_left_and_everybody_works_again(arena: Arena, cases: Cases) -
     wanted = {cases["worker stopped"].worker, cases["both stopped"].worker}
 
     def everybody_worked() -> bool:
-        """Who is quickest takes most: submit until those that had been stopped had their turn."""
+        """Submit another batch, until the previously stopped workers have claimed runs."""
         runs = [arena.submit(arena.session(), ledger_line(0.5)) for _ in range(14)]
         assert {row["status"] for row in arena.wait_done(*runs, within=40)} == {"completed"}
         done.update(attempt["worker_id"].rpartition(".")[0] for run in runs for attempt in arena.attempts(run))

@@ -1,4 +1,4 @@
-"""Messages for agents that sleep, work and die: through the queue, with real processes."""
+"""Test message delivery to idle, busy and dead agents with real processes."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Agent:
         return self.client.session_message(self.session, message_id)
 
     def in_state(self, message_id: str, *states: str, within: float = 60) -> dict[str, Any]:
-        """Once it is so."""
+        """Wait for the message to reach the given state."""
 
         def there() -> dict[str, Any] | None:
             found = self.message(message_id)
@@ -63,12 +63,12 @@ class Agent:
             raise
 
     def runs(self, kind: str = "wake") -> list[dict[str, Any]]:
-        """Oldest first."""
+        """Return runs of this kind, oldest first."""
         found = [run for run in self.client.runs(session=self.session) if run["kind"] == kind]
         return sorted(found, key=lambda run: run["position"])
 
     def diary(self) -> list[str]:
-        """Every text that the diary agent was given, in order."""
+        """Return the diary agent's inputs in order."""
         texts = []
         for record in self.fleet.data_dir.glob(f"**/{self.session}/.diary/*/*.jsonl"):
             for line in record.read_text().splitlines():
@@ -78,18 +78,18 @@ class Agent:
         return texts
 
     def kill_worker(self) -> None:
-        """With everything in its hands; another one begins."""
+        """Kill and restart the worker."""
         self.fleet.kill("worker-1")
         self.fleet.restart("worker-1")
         self.fleet.wait_workers()
 
 
 def bodies(texts: list[str]) -> list[str]:
-    """Without the line that is ours."""
+    """Strip OAH's header line from each message."""
     return [text.split("\n", 1)[1] if text.startswith("Message ") else text for text in texts]
 
 
-def test_a_message_to_a_dead_session_is_answered_by_its_resumed_conversation(fleet: Fleet) -> None:
+def test_message_resumes_conversation_of_dead_agent(fleet: Fleet) -> None:
     agent = Agent(fleet, "diary")
     first = agent.run("remember blue")
     assert "turns=1 first='remember blue'" in agent.client.output(first["id"])
@@ -108,7 +108,7 @@ def test_a_message_to_a_dead_session_is_answered_by_its_resumed_conversation(fle
     assert text.endswith(", 1 line:\nwhat was the colour")
 
 
-def test_ten_at_once_one_wake_ten_injections_in_order(fleet: Fleet) -> None:
+def test_message_burst_is_delivered_in_order_by_one_wake(fleet: Fleet) -> None:
     submits = fleet.data_dir / "ten.jsonl"
     agent = Agent(fleet, "inky", OAH_SUBMITS=str(submits))
     ids = [agent.send(f"text number {number}") for number in range(10)]
@@ -124,7 +124,7 @@ def test_ten_at_once_one_wake_ten_injections_in_order(fleet: Fleet) -> None:
     assert (cursors["received"], cursors["acked"], cursors["last"]) == (10, 10, 10)
 
 
-def test_killed_in_the_middle_of_a_delivery_the_one_in_flight_comes_again_and_says_so(fleet: Fleet) -> None:
+def test_interrupted_message_is_flagged_as_redelivered(fleet: Fleet) -> None:
     agent = Agent(fleet, "diary")
     one, two, three = agent.send("one"), agent.send("two [[first 60 1]]"), agent.send("three")
     agent.in_state(two, "delivered")
@@ -134,12 +134,12 @@ def test_killed_in_the_middle_of_a_delivery_the_one_in_flight_comes_again_and_sa
         assert (done["attempts"], done["redelivered"]) == (attempts, again), done
     assert [each.split()[0] for each in bodies(agent.diary())] in (
         ["one", "two", "two", "three"],
-        ["one", "two", "three"],  # the record of the turn that was cut off is repaired
+        ["one", "two", "three"],  # The interrupted turn's transcript was repaired.
     )
     assert "it may have reached you before" in agent.diary()[-2]
 
 
-def test_what_waits_while_no_worker_lives_comes_back_in_order(fleet: Fleet) -> None:
+def test_messages_queued_without_worker_arrive_in_order(fleet: Fleet) -> None:
     agent = Agent(fleet, "diary")
     fleet.kill("worker-1")
     ids = [agent.send(f"parked {number}") for number in range(5)]
@@ -177,7 +177,7 @@ def test_steered_into_the_live_turn(fleet: Fleet) -> None:
     assert done["outcome"] in ("confirmed", "unverified")
 
 
-def test_a_shell_takes_no_messages_for_commands(fleet: Fleet) -> None:
+def test_shell_never_executes_messages(fleet: Fleet) -> None:
     agent = Agent(fleet, "shell", wake="eager")
     proof = fleet.data_dir / "executed"
     sent = agent.send(f"touch {proof}")
@@ -192,7 +192,7 @@ def test_a_shell_takes_no_messages_for_commands(fleet: Fleet) -> None:
 
 
 @pytest.mark.system
-def test_a_run_of_one_session_speaks_to_another_and_hears_what_fails(fleet: Fleet) -> None:
+def test_run_messages_other_session_and_sees_failures(fleet: Fleet) -> None:
     other = Agent(fleet, "diary", wake="lazy")
     speaker = Agent(fleet, "exec")
     body = json.dumps({"text": "from a colleague", "ttl_seconds": 1.5})

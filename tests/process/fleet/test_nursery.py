@@ -1,4 +1,4 @@
-"""What a nursery forks is a process like one of a fresh interpreter, and its end is told like that one's."""
+"""Test that processes forked by the nursery behave like fresh interpreters."""
 
 import os
 import signal
@@ -24,8 +24,8 @@ def nursery() -> Iterator[Nursery]:
         yield opened
 
 
-class Life:
-    """A child with the writing end of its lifeline."""
+class ChildHandle:
+    """A child process and the write end of its lifeline pipe."""
 
     def __init__(self, starter: Nursery | None, directory: Path, *words: str, **env: str) -> None:
         watched, self.lifeline = os.pipe()
@@ -37,17 +37,17 @@ class Life:
             os.close(watched)
 
     def end(self) -> tuple[int, str]:
-        """Exit code and output of one that ends by itself."""
+        """Wait for exit and return the exit code and output."""
         assert self.process.stdout is not None
         said = self.process.stdout.read().decode()
         os.close(self.lifeline)
         return self.process.wait(20), said
 
 
-def serving(nursery: Nursery, directory: Path) -> Life:
-    """An API without anything else, up to the moment that it listens."""
+def serving(nursery: Nursery, directory: Path) -> ChildHandle:
+    """Start a standalone API and wait until it listens."""
     env = {"OAH_DATA_DIR": str(directory / "d"), "OAH_DATABASE_URL": f"sqlite:///{directory}/oah.db"}
-    life = Life(nursery, directory, "api", OAH_REDIS_URL="memory://", OAH_API_PORT="0", **env)
+    life = ChildHandle(nursery, directory, "api", OAH_REDIS_URL="memory://", OAH_API_PORT="0", **env)
     assert life.process.stdout is not None
     assert any(b"listening" in line for line in life.process.stdout)
     return life
@@ -58,16 +58,14 @@ def serving(nursery: Nursery, directory: Path) -> Life:
     [("version",), ("run", "--nonsense"), ("config", "show", "--json"), ("worker", "run"), ("session", "list")],
     ids=" ".join,
 )
-def test_commands_say_and_return_what_they_do_in_a_fresh_interpreter(
-    nursery: Nursery, tmp_path: Path, words: tuple[str, ...]
-) -> None:
+def test_forked_command_matches_fresh_interpreter(nursery: Nursery, tmp_path: Path, words: tuple[str, ...]) -> None:
     env = {"OAH_LEASE_SECONDS": "7", "OAH_REDIS_URL": "memory://", "OAH_API_URL": "http://127.0.0.1:1"}
-    forked, fresh = (Life(each, tmp_path, *words, **env).end() for each in (nursery, None))
+    forked, fresh = (ChildHandle(each, tmp_path, *words, **env).end() for each in (nursery, None))
     assert forked == fresh
     assert forked[1]
 
 
-def test_a_process_of_its_own(nursery: Nursery, short_tmp: Path) -> None:
+def test_child_has_own_session_and_descriptors(nursery: Nursery, short_tmp: Path) -> None:
     life = serving(nursery, short_tmp)
     pid = life.process.pid
     try:
@@ -75,7 +73,7 @@ def test_a_process_of_its_own(nursery: Nursery, short_tmp: Path) -> None:
         assert os.readlink(f"/proc/{pid}/cwd") == str(short_tmp)
         assert os.readlink(f"/proc/{pid}/fd/0") == os.devnull
         assert os.readlink(f"/proc/{pid}/fd/1") == os.readlink(f"/proc/{pid}/fd/2")
-        # The nursery keeps nothing of its children.
+        # The nursery retains no child descriptors.
         assert descriptors(nursery.pid) == 4
         assert life.process.poll() is None
         with pytest.raises(subprocess.TimeoutExpired):
@@ -88,32 +86,32 @@ def test_a_process_of_its_own(nursery: Nursery, short_tmp: Path) -> None:
         os.close(life.lifeline)
 
 
-def test_one_that_is_killed_is_told_as_killed_and_reaped_when_seen(nursery: Nursery, short_tmp: Path) -> None:
+def test_killed_child_is_reported_then_reaped(nursery: Nursery, short_tmp: Path) -> None:
     life = serving(nursery, short_tmp)
     pid = life.process.pid
     life.process.send_signal(signal.SIGKILL)
     eventually(lambda: not alive(pid), within=10, what="it is dead")
     assert Path(f"/proc/{pid}").exists(), "its pid is free before anybody was told of its end"
-    # Its other threads may end a moment later: then so does the process.
+    # The process exits only after its other threads do.
     assert life.process.wait(60) == -signal.SIGKILL == life.process.poll()
     assert not Path(f"/proc/{pid}").exists()
     os.close(life.lifeline)
 
 
-def test_it_ends_with_its_supervisor(nursery: Nursery, short_tmp: Path) -> None:
+def test_child_exits_with_supervisor(nursery: Nursery, short_tmp: Path) -> None:
     life = serving(nursery, short_tmp)
     os.close(life.lifeline)
     assert life.process.wait(20) == 0
 
 
 def test_another_environment_gets_a_fresh_interpreter(nursery: Nursery, tmp_path: Path) -> None:
-    same, other = (Life(nursery, tmp_path, "version", **env) for env in ({}, {"TZ": "Asia/Tokyo"}))
+    same, other = (ChildHandle(nursery, tmp_path, "version", **env) for env in ({}, {"TZ": "Asia/Tokyo"}))
     assert not isinstance(same.process, subprocess.Popen)
     assert isinstance(other.process, subprocess.Popen)
     assert same.end() == other.end()
 
 
-def test_a_supervised_child_starts_again_from_it(nursery: Nursery, tmp_path: Path) -> None:
+def test_supervised_child_restarts_from_nursery(nursery: Nursery, tmp_path: Path) -> None:
     spec = ChildSpec("c", ["version"], {**os.environ, "OAH_DATA_DIR": str(tmp_path)})
     child = SupervisedProcess(spec, sink=lambda name, line: None, cwd=tmp_path, starter=nursery)
     pids = set()
@@ -126,22 +124,22 @@ def test_a_supervised_child_starts_again_from_it(nursery: Nursery, tmp_path: Pat
     assert len(pids) == 2
 
 
-def test_the_end_of_a_nursery_is_not_silent(short_tmp: Path) -> None:
-    """What it has started lives on, but nobody can tell how that ends; nor does it start anything more."""
+def test_dead_nursery_raises_unavailable(short_tmp: Path) -> None:
+    """Existing children survive, but their exit status is lost and no more can start."""
     with Nursery() as nursery:
         life = serving(nursery, short_tmp)
         os.kill(nursery.pid, signal.SIGKILL)
         eventually(lambda: not alive(nursery.pid), within=10, what="the nursery is dead")
         assert life.process.poll() is None
         with pytest.raises(Unavailable, match="nursery"):
-            Life(nursery, short_tmp, "version")
+            ChildHandle(nursery, short_tmp, "version")
         life.process.send_signal(signal.SIGTERM)
         with pytest.raises(Unavailable, match="nursery"):
             life.process.wait(20)
         os.close(life.lifeline)
 
 
-def test_it_ends_with_who_has_it() -> None:
+def test_nursery_exits_with_owner() -> None:
     code = (
         "import os, signal\nfrom oah.testing.nursery import Nursery\n"
         "print(Nursery().pid, flush=True)\nos.kill(os.getpid(), signal.SIGKILL)\n"

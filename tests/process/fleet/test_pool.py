@@ -1,4 +1,4 @@
-"""The elastic pool of real workers: slots come and go, agents take as many as they weigh, pressure keeps one out."""
+"""Test elastic slots, agent weights and resource pressure with real workers."""
 
 import json
 import urllib.error
@@ -26,7 +26,7 @@ slot_weight = 3
 
 
 def page(port: int, path: str) -> tuple[int, Any]:
-    """What a worker says of itself to everybody."""
+    """Fetch a worker's public status endpoint."""
     try:
         with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=30) as answer:
             return answer.status, json.load(answer)

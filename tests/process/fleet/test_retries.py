@@ -1,11 +1,10 @@
-"""Retries with real workers and agents that prove when they lived: order, time-outs as long as a lease, losses while a
-session waits."""
+"""Test retry ordering, timeouts and failures during backoff with real workers."""
 
 from collections.abc import Iterator
 
 import pytest
 
-from tests.support.arena import Arena, ledger_line, open_arena
+from tests.support.arena import FleetHarness, ledger_line, open_fleet_harness
 from tests.support.servers_sql import PostgresServer
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
@@ -17,21 +16,21 @@ RETRIES = {"max_retries": 3, "retry": {"initial_seconds": 3, "jitter": 0}}
 
 
 @pytest.fixture(scope="module")
-def arena(postgres_server: PostgresServer) -> Iterator[Arena]:
+def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     options = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_WORKER__DRAIN_GRACE_SECONDS": "1"}
-    with open_arena(postgres_server, workers=2, slots=12, lease_seconds=LEASE, env=options) as opened:
+    with open_fleet_harness(postgres_server, workers=2, slots=12, lease_seconds=LEASE, env=options) as opened:
         yield opened
 
 
-def abc(arena: Arena, agent: str, order: str) -> tuple[str, list[str]]:
-    """A session with A, which fails once, B and C."""
+def abc(arena: FleetHarness, agent: str, order: str) -> tuple[str, list[str]]:
+    """Create a session with runs A, B and C, where A fails once."""
     session = arena.session(agent)
     first = arena.submit(session, FAILS_ONCE, order=order, **RETRIES)
     return session, [first, *(arena.submit(session, SHORT) for _ in range(2))]
 
 
-def starts(arena: Arena, session: str) -> list[tuple[str, int]]:
-    """Who lived in the session, in the order in which they began."""
+def starts(arena: FleetHarness, session: str) -> list[tuple[str, int]]:
+    """Return the session's attempts in start order."""
     rows = arena.sql(
         "SELECT a.run_id, a.attempt FROM run_attempts a JOIN runs r ON r.id = a.run_id WHERE r.session_id = %s"
         " ORDER BY a.started_at",
@@ -40,12 +39,12 @@ def starts(arena: Arena, session: str) -> list[tuple[str, int]]:
     return [(row["run_id"], row["attempt"]) for row in rows]
 
 
-def waits(arena: Arena, run: str) -> None:
-    """Until its first attempt has failed."""
+def waits(arena: FleetHarness, run: str) -> None:
+    """Wait for the first attempt to fail."""
     arena.wait(lambda: arena.events(run, "run.retrying"), run, within=30, what="the first attempt has failed")
 
 
-def check_order(arena: Arena, session: str, runs: list[str], order: str) -> None:
+def check_order(arena: FleetHarness, session: str, runs: list[str], order: str) -> None:
     a, b, c = runs
     expected = [(a, 1), (a, 2), (b, 1), (c, 1)] if order == "strict" else [(a, 1), (b, 1), (c, 1), (a, 2)]
     assert starts(arena, session) == expected, arena.story(*runs)
@@ -56,8 +55,8 @@ def check_order(arena: Arena, session: str, runs: list[str], order: str) -> None
     assert (second["started_at"] - first["ended_at"]).total_seconds() >= 2.9, "the pause was kept"
 
 
-def test_b22_and_b14_order_is_kept_and_a_time_out_of_a_lease_starts_nothing_twice(arena: Arena) -> None:
-    """B14: the time-out of the runs is the lease, so the end of an attempt and the end of its lease come together."""
+def test_retries_keep_order_and_timeouts_cause_no_duplicates(arena: FleetHarness) -> None:
+    """The run timeout equals the lease period, so both expire together."""
     late = []
     for _ in range(12):
         wish = {"timeout": LEASE, "max_retries": 1, "retry": {"initial_seconds": 0.2, "on": ["run_timeout"]}}
@@ -75,7 +74,7 @@ def test_b22_and_b14_order_is_kept_and_a_time_out_of_a_lease_starts_nothing_twic
     arena.check()
 
 
-def test_everything_in_redis_is_lost_while_sessions_wait(arena: Arena) -> None:
+def test_backoff_survives_redis_flush(arena: FleetHarness) -> None:
     cases = [(*abc(arena, agent, order), order) for agent in ("shell", "exec") for order in ("strict", "skip_failed")]
     for _, runs, _ in cases:
         waits(arena, runs[0])
@@ -86,8 +85,8 @@ def test_everything_in_redis_is_lost_while_sessions_wait(arena: Arena) -> None:
     arena.check()
 
 
-def test_a_worker_is_killed_while_its_sessions_wait(arena: Arena) -> None:
-    """One keeps a warm agent, which goes with it; the others are nobody's, and wait for nobody."""
+def test_backoff_survives_worker_kill(arena: FleetHarness) -> None:
+    """One session loses its warm agent. The others have no owner."""
     arena.only("worker-1")
     cases = [(*abc(arena, agent, order), order) for agent, order in (("shell", "strict"), ("exec", "strict"))]
     for _, runs, _ in cases:

@@ -1,11 +1,11 @@
-"""A rolling restart of a pool under load, with real workers and a supervisor that starts what has drained."""
+"""Test a rolling restart under load with real, supervised workers."""
 
 import time
 from collections.abc import Iterator
 
 import pytest
 
-from tests.support.arena import Arena, ledger_line, open_arena, writers
+from tests.support.arena import FleetHarness, ledger_line, open_fleet_harness, writers
 from tests.support.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
@@ -15,21 +15,21 @@ WORKERS, SESSIONS = 6, 8
 
 
 @pytest.fixture
-def arena(postgres_server: PostgresServer) -> Iterator[Arena]:
+def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_CONTROLLER__TICK_SECONDS": "0.2"}
-    env |= {"OAH_WORKER__CHECK_PROFILES": "off"}  # looking for programs is most of a start
-    with open_arena(postgres_server, workers=WORKERS, slots=2, env=env) as opened:
+    env |= {"OAH_WORKER__CHECK_PROFILES": "off"}  # Profile checks dominate startup time.
+    with open_fleet_harness(postgres_server, workers=WORKERS, slots=2, env=env) as opened:
         yield opened
 
 
-def test_six_workers_under_load_are_restarted_without_a_run_lost_counted_or_out_of_order(arena: Arena) -> None:
+def test_rollout_under_load_preserves_runs_and_order(arena: FleetHarness) -> None:
     client = arena.fleet.client
     sessions = [arena.session("ledger" if number % 2 else "shell") for number in range(SESSIONS)]
     before = dict(arena.fleet.pids)
     runs: list[str] = []
 
     def load() -> None:
-        """Another run for each session: shells stay warm, ledgers are programs of one run."""
+        """Submit one run per session. Shells stay warm, while ledger agents exit after each run."""
         items = [(s, "1" if number % 2 else ledger_line(1)) for number, s in enumerate(sessions)]
         runs.extend(arena.submit_all(items))
 

@@ -1,4 +1,4 @@
-"""Real workers of one machine: of six busy and four idle, four are wanted."""
+"""Test scaling six busy and four idle local workers down to four."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.process
 
 
 @pytest.mark.timeout(120)
-def test_of_six_busy_and_four_idle_the_idle_go_then_two_drain(
+def test_scale_down_removes_idle_then_drains_busy(
     start_fleet: Callable[..., Fleet], short_tmp: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fleet = start_fleet(workers=10, slots=1, env={"OAH_WORKER__HEARTBEAT_SECONDS": "1"})
@@ -45,15 +45,14 @@ def test_of_six_busy_and_four_idle_the_idle_go_then_two_drain(
         runs[fleet.client.submit(session, f"cat {gate}")["id"]] = gate
 
     def where() -> dict[str, str]:
-        """Run → the worker that has it."""
+        """Map each running run to its worker."""
         found = {run: fleet.client.run(run) for run in runs}
         return {run: fleet.worker_of(each["worker_id"]) for run, each in found.items() if each["status"] == "running"}
 
     at = eventually(lambda: found if len(found := where()) == 6 else None, within=30, what="six runs run")
 
     def reported() -> bool:
-        """Who is told to go is chosen by what workers report, and that is a heartbeat late, or many on a busy machine:
-        of one that looks idle and is not, another takes the place later, by a second decision."""
+        """Check that worker reports are current. Stale reports would cause a second, corrective scaling decision."""
         return {fleet.worker_of(each["id"]) for each in fleet.client.workers() if each["busy"]} == set(at.values())
 
     eventually(reported, within=30, what="the registry knows who is busy")

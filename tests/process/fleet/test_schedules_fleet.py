@@ -46,7 +46,7 @@ def test_each_fire_time_once_with_three_controllers(start_fleet: Callable[..., F
     assert max(Counter(each["run_id"] for each in runs).values()) == 1
     assert len({each["fire_at"] for each in runs}) == len(runs) == len(client.runs(session=session))
     covered = datetime.fromisoformat(firings[0]["fire_at"])
-    for each in firings:  # nothing in between: a run, or counted among those that nobody met
+    for each in firings:  # Every fire time has a run or is counted as missed.
         assert datetime.fromisoformat(each["fire_at"]) == covered, firings
         covered += EVERY * (1 if each["run_id"] else int(each["detail"].split()[0]))
     for each in runs:

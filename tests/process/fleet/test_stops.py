@@ -1,5 +1,4 @@
-"""Orderly ends, and runs that end their worker: drain, the second signal, restarts under load, poison, the default
-policy of a lone process."""
+"""Test drains, repeated signals, restarts, poison runs and the single-process recovery default."""
 
 import signal
 import time
@@ -9,7 +8,7 @@ import pytest
 
 from oah.errors import Unavailable
 from oah.testing.fleet import API, Fleet
-from tests.support.arena import Arena, first_long, ledger_line, open_arena, writers
+from tests.support.arena import FleetHarness, first_long, ledger_line, open_fleet_harness, writers
 from tests.support.servers_sql import PostgresServer
 from tests.support.waiting import eventually
 
@@ -17,20 +16,20 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
 GRACE = 3.0
 KILL_THE_WORKER = "kill -9 $(cut -d' ' -f4 /proc/$PPID/stat); sleep 30"
-"""The agent's parent is the PTY host, the host's is the worker."""
+"""The agent's parent is the PTY host, whose parent is the worker."""
 
 
 @pytest.fixture(scope="module")
-def opened(postgres_server: PostgresServer) -> Iterator[Arena]:
+def opened(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
     env = {"OAH_WORKER__HEARTBEAT_SECONDS": "1", "OAH_WORKER__DRAIN_GRACE_SECONDS": f"{GRACE:g}"}
     patient = {"worker-2": {"OAH_WORKER__DRAIN_GRACE_SECONDS": "600"}}
-    with open_arena(postgres_server, workers=2, slots=4, env=env, own=lambda *_: patient) as arena:
+    with open_fleet_harness(postgres_server, workers=2, slots=4, env=env, own=lambda *_: patient) as arena:
         yield arena
 
 
 @pytest.fixture
-def arena(opened: Arena) -> Iterator[Arena]:
-    """Both workers run; afterwards the judge has no objection and no agent is left over."""
+def arena(opened: FleetHarness) -> Iterator[FleetHarness]:
+    """Run both workers, then check for invariant violations and leftover agents."""
     for name in ("worker-1", "worker-2"):
         if name not in opened.fleet.pids:
             opened.fleet.restart(name)
@@ -40,15 +39,15 @@ def arena(opened: Arena) -> Iterator[Arena]:
     opened.check()
 
 
-def ends(arena: Arena, worker: str, *runs: str, within: float = GRACE + 10) -> int:
-    """Its exit code, after it was asked to end."""
+def ends(arena: FleetHarness, worker: str, *runs: str, within: float = GRACE + 10) -> int:
+    """Wait for a stopping worker and return its exit code."""
     try:
         return arena.fleet.wait_exit(worker, within=within)
     except Unavailable as error:
         raise AssertionError(arena.story(*runs)) from error
 
 
-def test_sigterm_lets_finish_and_gives_back_without_counting(arena: Arena) -> None:
+def test_sigterm_finishes_short_runs_and_releases_long_ones(arena: FleetHarness) -> None:
     arena.only("worker-1")
     short = arena.submit(arena.session("shell"), ledger_line(1.5))
     long = arena.submit(arena.session("shell"), first_long(60, "grandchild"))
@@ -76,8 +75,8 @@ def test_sigterm_lets_finish_and_gives_back_without_counting(arena: Arena) -> No
     assert owned == []
 
 
-def test_the_second_sigterm_does_not_wait(arena: Arena) -> None:
-    """Ten minutes of grace would be left."""
+def test_the_second_sigterm_does_not_wait(arena: FleetHarness) -> None:
+    """The drain grace period is ten minutes."""
     arena.only("worker-2")
     run = arena.submit(arena.session("shell"), first_long(60, "grandchild"))
     arena.wait_lives(run)
@@ -92,15 +91,15 @@ def test_the_second_sigterm_does_not_wait(arena: Arena) -> None:
     assert (row["status"], row["attempt"], row["recovery_attempts"]) == ("completed", 2, 0), arena.story(run)
 
 
-def test_a_drain_by_command_can_be_taken_back_and_fails_what_it_is_told_to_fail(arena: Arena) -> None:
-    """Each command is heard within a second."""
+def test_drain_can_be_undone_or_fail_runs_at_deadline(arena: FleetHarness) -> None:
+    """Each command takes effect within a second."""
     arena.only("worker-2")
     client = arena.fleet.client
     long = arena.submit(arena.session("shell"), ledger_line(3))
     doomed = arena.submit(arena.session("shell"), first_long(60, "grandchild"))
     for run in (long, doomed):
         arena.wait_lives(run)
-    client.drain("worker-2")  # ten minutes, as its settings have it
+    client.drain("worker-2")  # Uses the configured ten-minute grace.
     eventually(lambda: client.worker("worker-2")["draining"], within=1, what="it drains")
     client.uncordon("worker-2")
     eventually(lambda: not client.worker("worker-2")["draining"], within=1, what="it serves again")
@@ -117,7 +116,7 @@ def test_a_drain_by_command_can_be_taken_back_and_fails_what_it_is_told_to_fail(
     assert not writers(arena.ledger)
 
 
-def test_a_worker_restarted_five_times_under_load_counts_nothing_and_leaves_nothing(arena: Arena) -> None:
+def test_graceful_restarts_use_no_recovery_attempts(arena: FleetHarness) -> None:
     sessions = [arena.session("ledger" if n % 2 else "shell") for n in range(12)]
     runs = arena.submit_all(
         [(s, "0.25" if n % 2 else ledger_line(0.25)) for _ in range(6) for n, s in enumerate(sessions)]
@@ -134,11 +133,11 @@ def test_a_worker_restarted_five_times_under_load_counts_nothing_and_leaves_noth
     assert not counted, arena.story(*counted)
 
 
-def _done(arena: Arena, runs: list[str]) -> int:
+def _done(arena: FleetHarness, runs: list[str]) -> int:
     return int(arena.sql("SELECT count(*) AS n FROM runs WHERE status = 'completed' AND id = ANY(%s)", runs)[0]["n"])
 
 
-def test_a_run_that_kills_its_worker_is_quarantined_and_its_neighbours_are_not(arena: Arena) -> None:
+def test_only_worker_killing_run_is_quarantined(arena: FleetHarness) -> None:
     arena.only("worker-1")
     poisoned = arena.session("shell")
     neighbours = [arena.submit(arena.session("shell"), first_long(60, then=0.1)) for _ in range(2)]
@@ -158,8 +157,8 @@ def test_a_run_that_kills_its_worker_is_quarantined_and_its_neighbours_are_not(a
     assert arena.fleet.client.recovery()["counts"]["quarantined"] == 1
 
 
-def test_a_lone_process_fails_what_it_lost_unless_it_is_told_otherwise(start_fleet: Callable[..., Fleet]) -> None:
-    """``memory://`` and SQLite: the default policy is ``fail``, and the queue goes on."""
+def test_single_process_fails_lost_runs_by_default(start_fleet: Callable[..., Fleet]) -> None:
+    """With `memory://` and SQLite, the default strategy is `fail` and later runs continue."""
     fleet = start_fleet(api_with_workers=True, redis_url="memory://", recovery=None)
     session = fleet.client.create_session("shell")["id"]
     run, behind = (fleet.client.submit(session, text)["id"] for text in ("sleep 60", "echo behind"))

@@ -1,5 +1,4 @@
-"""Real processes, one run per reason (B36): status, error code, event and metric; agents that speak of their own run
-over HTTP; hooks around runs that hang and fail."""
+"""Test timeout reporting, agent progress calls and failing hooks with real processes."""
 
 from __future__ import annotations
 
@@ -46,7 +45,7 @@ when = "after_run"
 url = "http://127.0.0.1:9/"
 """
 
-# An agent that has no SDK at hand: curl would do the same.
+# Call the API from an agent without the SDK.
 CALL = """
 import json, os, sys, urllib.request
 def call(word, **body):
@@ -58,7 +57,7 @@ def call(word, **body):
 
 
 PORTS: dict[str, int] = {}
-"""Where the processes show their figures."""
+"""Metrics port of each process."""
 
 
 @pytest.fixture(scope="module")
@@ -98,7 +97,7 @@ def python(*lines: str) -> str:
 
 
 def metric(fleet: Fleet, name: str, **labels: str) -> float:
-    """Summed over the processes of the fleet."""
+    """Sum a metric across the fleet."""
     texts = [httpx.get(f"http://127.0.0.1:{port}/metrics", timeout=10).text for port in PORTS.values()]
     total = 0.0
     for text in texts:
@@ -112,7 +111,7 @@ SLEEP = "echo begun; sleep 600"
 
 
 def limited(client: Client) -> dict[str, str]:
-    """A run for each reason, all at once."""
+    """Submit one run for each timeout reason."""
     blocked = client.create_session("exec")["id"]
     submit(client, "sleep 5", session=blocked)
     stuck = 'print(call("steps", name="slow", kind="{}", timeout_seconds=1)["number"]); import time; time.sleep(600)'
@@ -151,7 +150,7 @@ REASONS = (
 
 
 @pytest.mark.parametrize("which", REASONS)
-def test_b36_each_limit_has_its_reason(client: Client, runs: dict[str, str], which: str) -> None:
+def test_each_timeout_has_its_error_code(client: Client, runs: dict[str, str], which: str) -> None:
     code = which.rpartition(" ")[2]
     run = client.run(runs[which])
     assert (run["status"], run["error"]["code"]) == ("timed_out", code), run
@@ -162,7 +161,7 @@ def test_b36_each_limit_has_its_reason(client: Client, runs: dict[str, str], whi
     assert [one["outcome"] for one in client.attempts(runs[which])] == ([] if queued else ["timed_out"])
 
 
-def test_b36_the_metric_tells_them_apart(fleet: Fleet, runs: dict[str, str]) -> None:
+def test_timeout_metric_is_labelled_by_reason(fleet: Fleet, runs: dict[str, str]) -> None:
     for code, least in {
         "run_timeout": 1, "deadline_exceeded": 2, "start_timeout": 1, "idle_timeout": 2, "step_timeout": 1,
         "model_timeout": 1,
@@ -170,7 +169,7 @@ def test_b36_the_metric_tells_them_apart(fleet: Fleet, runs: dict[str, str]) -> 
         eventually(lambda code=code, least=least: metric(fleet, "oah_timeouts_total", code=code) >= least, within=20)
 
 
-def test_the_run_after_one_that_expired_goes_on(client: Client) -> None:
+def test_next_run_starts_after_expired_run(client: Client) -> None:
     session = client.create_session("exec")["id"]
     first = submit(client, "sleep 3", session=session)
     late = submit(client, "true", session=session, start_timeout=0.5)
@@ -195,8 +194,8 @@ def test_steps_and_progress_keep_a_silent_run_alive(client: Client) -> None:
 
 
 @pytest.mark.parametrize("agent", ["python", "exec", "shell"])
-def test_a_run_waits_for_a_person_and_goes_on(client: Client, agent: str, directory: Path) -> None:
-    """By the key in its environment, from an agent of each kind; a run that waits is not idle."""
+def test_waiting_run_resumes_on_input(client: Client, agent: str, directory: Path) -> None:
+    """Each agent kind waits using its run key. Waiting does not count as idle time."""
     idle, dwell = (3.0, 4.5) if agent == "python" else (None, 0.0)
     script = python('_ = call("wait", reason="may I?")', 'print("answer:", input())')
     if agent != "python":
@@ -221,7 +220,7 @@ def test_a_run_waits_for_a_person_and_goes_on(client: Client, agent: str, direct
 
 
 def waited(client: Client, run: str) -> float:
-    """Seconds by the database's clock since it began to wait."""
+    """Return the seconds since the wait began, by the database clock."""
     [step] = client.steps(run)
     at = datetime.fromisoformat(step["started_at"])
     return (datetime.now(at.tzinfo) - at).total_seconds()
@@ -237,9 +236,7 @@ def test_a_waiting_run_is_cancelled_like_any_other(client: Client) -> None:
     assert last.type == "run.cancelled" and last.data["by"].startswith("key:") and last.data["reason"] == "cancel"
 
 
-def test_the_sdk_speaks_for_its_run_and_its_key_dies_with_the_attempt(
-    client: Client, fleet: Fleet, directory: Path
-) -> None:
+def test_sdk_reports_steps_until_run_key_expires(client: Client, fleet: Fleet, directory: Path) -> None:
     file = directory / "key"
     tell = f"import json, os, sys\njson.dump(dict(os.environ), open({str(file)!r}, 'w'))\ninput()\n"
     run = submit(client, tell, agent="python")
@@ -261,7 +258,7 @@ def test_the_sdk_speaks_for_its_run_and_its_key_dies_with_the_attempt(
         ("think", "completed", {"tokens": 12}),
         ("fall", "failed", {}),
     ]
-    # A warm agent's next run has a key of its own.
+    # A warm agent gets a new key for each run.
     session = client.run(run)["session_id"]
     file.unlink()
     second = submit(client, tell.replace("input()", ""), session=session)
@@ -271,7 +268,7 @@ def test_the_sdk_speaks_for_its_run_and_its_key_dies_with_the_attempt(
     assert again["OAH_RUN_KEY"] != environment["OAH_RUN_KEY"]
 
 
-# --- hooks -----------------------------------------------------------------------------------------------------------
+# Hooks
 
 
 def written(directory: Path, run: str) -> list[str]:
@@ -304,7 +301,7 @@ def test_hooks_that_hang_or_fail_hold_up_no_run(client: Client, directory: Path)
     assert hung.data["output"] == "begun\n" and 0.4 < hung.data["seconds"] < 30
 
 
-def test_hooks_are_told_of_a_cancel_and_of_every_end(client: Client, directory: Path) -> None:
+def test_hooks_run_on_cancel_and_every_outcome(client: Client, directory: Path) -> None:
     cancelled = submit(client, SLEEP, agent="hooked")
     failed = submit(client, "exit 3", agent="hooked")
     slow = submit(client, SLEEP, agent="hooked", timeout=0.5)

@@ -1,4 +1,4 @@
-"""Real processes and a full-screen program that asks: runs wait without slots, people and rules answer them."""
+"""Test that runs wait without slots until a user or rule answers the agent's question."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from oah.client import Client
 from oah.errors import Conflict, InvalidRequest
 from oah.testing import processes
-from tests.support.arena import Arena, open_arena
+from tests.support.arena import FleetHarness, open_fleet_harness
 from tests.support.servers_sql import PostgresServer
 from tests.support.viewers import Watcher
 from tests.support.waiting import eventually
@@ -49,22 +49,22 @@ def _own(directory: Path, url: str, redis: Any) -> dict[str, dict[str, str]]:
 
 
 @pytest.fixture(scope="module")
-def arena(postgres_server: PostgresServer) -> Iterator[Arena]:
-    with open_arena(postgres_server, own=_own, workers=3) as opened:
+def arena(postgres_server: PostgresServer) -> Iterator[FleetHarness]:
+    with open_fleet_harness(postgres_server, own=_own, workers=3) as opened:
         yield opened
 
 
 @pytest.fixture
-def client(arena: Arena) -> Client:
+def client(arena: FleetHarness) -> Client:
     return arena.fleet.client
 
 
-def ask(arena: Arena, text: str = ASKS, agent: str = "inky", **more: Any) -> str:
+def ask(arena: FleetHarness, text: str = ASKS, agent: str = "inky", **more: Any) -> str:
     limits = {name: more.pop(name) for name in ("recovery", "timeout") if name in more}
     return arena.submit(arena.session(agent, **more), text, **limits)
 
 
-def wait_asked(arena: Arena, *runs: str, within: float = 30) -> None:
+def wait_asked(arena: FleetHarness, *runs: str, within: float = 30) -> None:
     def asked() -> bool:
         found = arena.sql("SELECT status FROM runs WHERE id = ANY(%s)", list(runs))
         return all(row["status"] == "waiting_tool" for row in found)
@@ -93,8 +93,8 @@ print("leaf" if depth == 1 else f"node {depth}")
 """
 
 
-def test_trees_of_depth_three_on_as_many_slots_as_roots(arena: Arena, client: Client, tmp_path: Path) -> None:
-    """Each parent holds a slot only while it works: no deadlock, and never more than two at once."""
+def test_nested_child_runs_do_not_deadlock_on_slots(arena: FleetHarness, client: Client, tmp_path: Path) -> None:
+    """Parents hold slots only while working, and at most two run at once."""
     program = tmp_path / "tree.py"
     program.write_text(TREE)
     capped = client.create_workspace("trees", max_active_runs=2)["id"]
@@ -117,7 +117,7 @@ def test_trees_of_depth_three_on_as_many_slots_as_roots(arena: Arena, client: Cl
     eventually(lambda: slots_busy(client, "worker-2") == 0, within=15, what="every slot is back")
 
 
-def test_fifty_runs_wait_and_the_next_one_runs_at_once(arena: Arena, client: Client) -> None:
+def test_waiting_runs_use_no_slots(arena: FleetHarness, client: Client) -> None:
     runs = [ask(arena) for _ in range(MANY)]
     wait_asked(arena, *runs, within=120)
     eventually(lambda: slots_busy(client) == 0, within=15, what="no slot is used")
@@ -131,7 +131,7 @@ def test_fifty_runs_wait_and_the_next_one_runs_at_once(arena: Arena, client: Cli
         client.send_input(runs[0], "perhaps")
     assert caught.value.code == "answer_unfit" and "No, and say why" in str(caught.value.hint)
 
-    # Whatever Redis has forgotten comes back: nobody is interrupted, and answers given meanwhile count.
+    # A Redis flush interrupts no run and loses no answer.
     arena.redis.client().flushall()
     first = client.send_input(runs[0], "1")
     assert (first["delivery"], first["status"]) == ("accepted", "waiting_tool")
@@ -147,7 +147,7 @@ def test_fifty_runs_wait_and_the_next_one_runs_at_once(arena: Arena, client: Cli
             return error.code
         return "accepted"
 
-    with ThreadPoolExecutor(8) as pool:  # two people answer each
+    with ThreadPoolExecutor(8) as pool:  # Answer each question twice.
         twice = list(pool.map(answer, [run for run in runs[1:] for _ in range(2)]))
     assert twice.count("accepted") == MANY - 1
     assert set(twice) <= {"accepted", "already_answered", "question_over", "run_not_waiting"}
@@ -158,7 +158,7 @@ def test_fifty_runs_wait_and_the_next_one_runs_at_once(arena: Arena, client: Cli
         assert kinds == ["run.queued", "run.started", "run.waiting_tool", "run.resumed", "run.completed"]
 
 
-def test_a_run_that_goes_on_may_exceed_the_cap_of_its_workspace(arena: Arena, client: Client) -> None:
+def test_resumed_run_may_exceed_workspace_cap(arena: FleetHarness, client: Client) -> None:
     capped = client.create_workspace("capped", max_active_runs=1)["id"]
     waits = ask(arena, workspace=capped)
     wait_asked(arena, waits)
@@ -171,7 +171,7 @@ def test_a_run_that_goes_on_may_exceed_the_cap_of_its_workspace(arena: Arena, cl
     client.cancel(long)
 
 
-def test_a_question_that_is_answered_at_the_terminal_is_answered(arena: Arena, client: Client) -> None:
+def test_terminal_answer_resumes_run(arena: FleetHarness, client: Client) -> None:
     run = ask(arena)
     wait_asked(arena, run)
     with client.attach(run_id=run, write=True) as terminal:
@@ -185,7 +185,7 @@ def test_a_question_that_is_answered_at_the_terminal_is_answered(arena: Arena, c
     assert resumed["data"]["by"] == "terminal"
 
 
-def test_a_question_that_counts_down_is_one_and_answers_itself(arena: Arena, client: Client) -> None:
+def test_countdown_is_one_question_that_resolves_itself(arena: FleetHarness, client: Client) -> None:
     counts = "{} 0.4 Continuing in {{seconds}} s…"
     answered = ask(arena, f"[[countdown {counts.format(1000)}]]")
     alone = ask(arena, f"[[countdown {counts.format(12)}]]")
@@ -197,13 +197,13 @@ def test_a_question_that_counts_down_is_one_and_answers_itself(arena: Arena, cli
     assert caught.value.code == "question_over"
     resumed = [event["data"]["by"] for event in arena.events(alone, "run.resumed")]
     assert resumed == ["terminal"]
-    client.send_input(answered, "2", question=1)  # it stood all the time, and counted
+    client.send_input(answered, "2", question=1)  # Still the same question.
     (row,) = arena.wait_done(answered, within=30)
     assert "answered 2" in row["result"]
     assert all(len(arena.events(each, "run.waiting_tool")) == 1 for each in (alone, answered))
 
 
-def test_a_text_is_a_command_only_when_its_run_says_so(arena: Arena, client: Client) -> None:
+def test_slash_command_requires_command_flag(arena: FleetHarness, client: Client) -> None:
     session = arena.session("inky")
     text, command = arena.submit(session, "/status"), arena.submit(session, "/status", command=True)
     first, second = arena.wait_done(text, command, within=30)
@@ -212,7 +212,7 @@ def test_a_text_is_a_command_only_when_its_run_says_so(arena: Arena, client: Cli
     assert second["status"] == "completed"
 
 
-def test_a_question_is_answered_with_words_and_a_second_question_is_another(arena: Arena, client: Client) -> None:
+def test_free_text_answer_and_next_question_are_distinct(arena: FleetHarness, client: Client) -> None:
     run = ask(arena, "[[question]]\n[[permission]]")
     wait_asked(arena, run)
     assert client.run(run)["question"]["free"]
@@ -227,7 +227,7 @@ def test_a_question_is_answered_with_words_and_a_second_question_is_another(aren
     assert "blue" not in str([event["data"] for event in arena.events(run, "run.resumed")])
 
 
-def test_limits_and_people_end_what_waits(arena: Arena, client: Client) -> None:
+def test_waiting_run_can_time_out_or_be_cancelled(arena: FleetHarness, client: Client) -> None:
     late, unwanted, short = ask(arena, agent=SHORT), ask(arena), ask(arena, timeout=4)
     wait_asked(arena, unwanted, short)
     tree = set(processes.children(arena.fleet.host_pid("worker-1")))
@@ -237,7 +237,7 @@ def test_limits_and_people_end_what_waits(arena: Arena, client: Client) -> None:
     (row,) = arena.wait_done(late, within=25)
     assert (row["status"], row["error_code"]) == ("timed_out", "wait_timeout")
     eventually(lambda: len(tree - set(processes.children(arena.fleet.host_pid("worker-1")))) >= 1, within=10)
-    # Its time-out is one of its turn: what it waits does not count.
+    # Waiting does not count towards the run timeout.
     waited = arena.sql(
         "SELECT extract(epoch FROM clock_timestamp() - started_at)::float8 AS s FROM runs WHERE id = %s", short
     )
@@ -247,7 +247,7 @@ def test_limits_and_people_end_what_waits(arena: Arena, client: Client) -> None:
     assert row["status"] == "completed"
 
 
-def test_a_rule_answers_and_says_so(arena: Arena, client: Client) -> None:
+def test_rule_answers_question_and_emits_event(arena: FleetHarness, client: Client) -> None:
     ruled = ask(arena, agent=RULED)
     strict = client.create_workspace("strict")["id"]
     deny = [{"action": "deny", "name": "never", "kinds": ["permission"], "answer": "3"}]
@@ -261,14 +261,14 @@ def test_a_rule_answers_and_says_so(arena: Arena, client: Client) -> None:
         client.update_workspace(strict, answers=[{"action": "deny", "matches": "(("}])
 
 
-def _answered(arena: Arena, run: str) -> tuple[str, str]:
+def _answered(arena: FleetHarness, run: str) -> tuple[str, str]:
     arena.wait_done(run, within=30)
     (event,) = arena.events(run, "run.answered")
     return event["data"]["rule"], event["data"]["how"]
 
 
 @pytest.mark.parametrize("strategy", ["requeue_running", "requeue_all"])
-def test_a_lost_worker_loses_no_run_that_waits(arena: Arena, client: Client, strategy: str) -> None:
+def test_waiting_run_is_recovered_after_worker_loss(arena: FleetHarness, client: Client, strategy: str) -> None:
     if "worker-2" not in arena.fleet.pids:
         arena.fleet.restart("worker-2")
     run = ask(arena, pool="killed", recovery={"strategy": strategy})
@@ -288,7 +288,7 @@ def test_a_lost_worker_loses_no_run_that_waits(arena: Arena, client: Client, str
     assert row["status"] == "completed"
 
 
-def test_a_drain_that_says_requeue_lets_a_run_ask_again_elsewhere(arena: Arena, client: Client) -> None:
+def test_drain_requeues_waiting_run(arena: FleetHarness, client: Client) -> None:
     if "worker-3" not in arena.fleet.pids:
         arena.fleet.restart("worker-3")
         arena.fleet.wait_workers()
@@ -304,7 +304,7 @@ def test_a_drain_that_says_requeue_lets_a_run_ask_again_elsewhere(arena: Arena, 
     assert [each["outcome"] for each in arena.attempts(run)] == ["released", "completed"]
 
 
-def test_a_drain_lets_people_answer_and_then_leaves_it_to_the_policy(arena: Arena, client: Client) -> None:
+def test_drain_accepts_answers_then_applies_recovery_policy(arena: FleetHarness, client: Client) -> None:
     answered, silent = ask(arena, pool="drained"), ask(arena, pool="drained")
     wait_asked(arena, answered, silent)
     arena.fleet.signal("worker-3", signal.SIGTERM)

@@ -1,4 +1,4 @@
-"""Webhooks across processes: whoever is killed in between, a receiver hears of the run, and the log says all."""
+"""Test that webhooks are delivered and logged despite process kills."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SETTINGS = {
 
 
 def performer(fleet: Fleet) -> int:
-    """The child process that performs maintenance jobs."""
+    """Find the child process that runs maintenance jobs."""
 
     def look() -> list[int]:
         found = processes.children(fleet.pids.get(CONTROLLER, 0))
@@ -39,7 +39,7 @@ def performer(fleet: Fleet) -> int:
 
 
 def delivered(fleet: Fleet, webhook: str, count: int, *, within: float = 60) -> list[dict[str, Any]]:
-    """Its deliveries once so many have arrived."""
+    """Wait for the given number of successful deliveries and return them."""
 
     def look() -> list[dict[str, Any]] | None:
         found = fleet.client.webhook_deliveries(webhook, state="delivered")
@@ -48,7 +48,7 @@ def delivered(fleet: Fleet, webhook: str, count: int, *, within: float = 60) -> 
     return eventually(look, within=within)
 
 
-def test_killed_in_between_a_receiver_hears_of_every_run(start_fleet: Callable[..., Fleet], receiver: Receiver) -> None:
+def test_webhook_delivery_survives_process_kills(start_fleet: Callable[..., Fleet], receiver: Receiver) -> None:
     fleet = start_fleet(workers=1, env=SETTINGS)
     made = fleet.client.create_webhook(receiver.url, timeout=1)
     webhook, secret = made["id"], made["secret"]
@@ -83,7 +83,7 @@ def test_killed_in_between_a_receiver_hears_of_every_run(start_fleet: Callable[.
     eventually(lambda: [got.id for got in receiver.got].count(delivery["id"]) == 4, within=30)
 
 
-def test_one_process_delivers_too_and_the_command_line_shows_it(
+def test_single_process_delivers_webhooks_visible_in_cli(
     start_fleet: Callable[..., Fleet], receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fleet = start_fleet(workers=0, controller=False, api_with_workers=True, redis_url="memory://", env=SETTINGS)

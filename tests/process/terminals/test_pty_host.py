@@ -1,4 +1,4 @@
-"""The PTY host with real processes: spawn, exits, deadlines, trees."""
+"""Test PTY host spawning, exits, deadlines and process trees."""
 
 import os
 import re
@@ -19,7 +19,7 @@ from oah.errors import AgentError, Unavailable
 from oah.ports.terminal import ExitCause
 from oah.testing import processes
 from tests.support import eventually
-from tests.support.terminals import LONG, nap, napping, pty_host, read_all, read_until, spec
+from tests.support.terminals import LONG, pty_host, read_all, read_until, sleep_argument, sleeping_pids, spec
 
 RUNAWAYS = "setsid sleep {0} & (setsid sleep {0} &) ; (env -i setsid sleep {0} &) ; sleep {0} & echo up; sleep {0}"
 
@@ -39,15 +39,14 @@ def host(shared: PtyHostClient) -> Iterator[PtyHostClient]:
 
 @pytest.fixture
 def own_host(tmp_path: Path) -> Iterator[PtyHostClient]:
-    """For tests that hurt it."""
+    """Provide a dedicated host for destructive tests."""
     with pty_host(tmp_path) as started:
         yield started
 
 
 def runaways(number: int) -> tuple[str, ...]:
-    """A shell with a background job, a setsid child, a double-forked one and one without our environment: five
-    sleeps."""
-    return ("bash", "-c", RUNAWAYS.format(nap(number)))
+    """Build a command with five sleeps: foreground, background, setsid, double-forked and with an empty environment."""
+    return ("bash", "-c", RUNAWAYS.format(sleep_argument(number)))
 
 
 def test_a_program_gets_a_terminal_of_its_own_and_no_ignored_signals(host: PtyHostClient) -> None:
@@ -59,7 +58,7 @@ def test_a_program_gets_a_terminal_of_its_own_and_no_ignored_signals(host: PtyHo
     notice = process.wait(LONG)
     assert notice is not None
     assert (notice.exit_code, notice.cause, notice.tree_empty) == (5, ExitCause.EXITED, True)
-    # 32 and 33 are the C library's own: whoever was started by posix_spawn (as make does) inherits them ignored.
+    # Signals 32 and 33 belong to libc and are inherited as ignored after posix_spawn, which make uses.
     ignored = int(re.findall(r"SigIgn:\t([0-9a-f]+)", text)[0], 16)
     assert ignored & ~(0b11 << 31) == 0
     assert "SigBlk:\t0000000000000000" in text
@@ -86,7 +85,7 @@ def test_a_program_gets_a_terminal_of_its_own_and_no_ignored_signals(host: PtyHo
         (("true",), {"life": -1.0}, "deadline_passed", "deadline"),
     ],
 )
-def test_what_cannot_be_started_is_a_typed_error_and_leaves_nothing(
+def test_spawn_failure_raises_typed_error_without_leaks(
     host: PtyHostClient, argv: tuple[str, ...], more: dict[str, object], code: str, words: str
 ) -> None:
     with pytest.raises(AgentError, match=words) as caught:
@@ -110,18 +109,21 @@ def test_exit_by_signal_and_late_output_of_a_background_job(host: PtyHostClient)
     assert notice.exit_code == -9
 
 
-def test_an_exit_ends_what_the_program_left_behind(host: PtyHostClient) -> None:
-    script = f"(setsid sleep {nap(7101)} &); (env -i setsid sleep {nap(7101)} &); for i in 1 2 3; do echo line $i; done"
+def test_exit_kills_remaining_descendants(host: PtyHostClient) -> None:
+    script = (
+        f"(setsid sleep {sleep_argument(7101)} &); (env -i setsid sleep {sleep_argument(7101)} "
+        f"&); for i in 1 2 3; do echo line $i; done"
+    )
     process = host.spawn(spec("bash", "-c", script))
     notice = process.wait(LONG)
     assert notice is not None
     assert (notice.exit_code, notice.tree_empty) == (0, True)
-    assert napping(7101) == []
+    assert sleeping_pids(7101) == []
     assert b"line 3" in read_all(process)
 
 
 def test_end_of_file_is_not_exit(host: PtyHostClient) -> None:
-    process = host.spawn(spec("bash", "-c", "exec </dev/null >/dev/null 2>&1; exec sleep " + nap(7102)))
+    process = host.spawn(spec("bash", "-c", "exec </dev/null >/dev/null 2>&1; exec sleep " + sleep_argument(7102)))
     assert read_all(process) == b""
     assert process.poll() is None
     assert processes.alive(process.pid)
@@ -131,9 +133,9 @@ def test_end_of_file_is_not_exit(host: PtyHostClient) -> None:
 
 def test_kill_takes_the_whole_tree_however_it_forked(host: PtyHostClient) -> None:
     process = host.spawn(spec(*runaways(7103)))
-    eventually(lambda: len(napping(7103)) == 5, what="five sleeps")
+    eventually(lambda: len(sleeping_pids(7103)) == 5, what="five sleeps")
     assert host.kill(process.agent_id)
-    assert napping(7103) == []
+    assert sleeping_pids(7103) == []
     notice = process.wait(LONG)
     assert notice is not None
     assert (notice.cause, notice.tree_empty) == (ExitCause.KILLED, True)
@@ -141,29 +143,29 @@ def test_kill_takes_the_whole_tree_however_it_forked(host: PtyHostClient) -> Non
 
 
 def test_a_tree_that_ignores_every_signal_it_can_dies_too(host: PtyHostClient) -> None:
-    inner = f"(trap '' HUP TERM; setsid bash -c 'trap \"\" TERM; sleep {nap(7104)}' &)"
-    script = f"trap '' HUP INT TERM QUIT; {inner}; echo up; sleep {nap(7104)}"
+    inner = f"(trap '' HUP TERM; setsid bash -c 'trap \"\" TERM; sleep {sleep_argument(7104)}' &)"
+    script = f"trap '' HUP INT TERM QUIT; {inner}; echo up; sleep {sleep_argument(7104)}"
     process = host.spawn(spec("bash", "-c", script))
     read_until(process, b"up")
     assert host.kill(process.agent_id)
-    assert napping(7104) == []
+    assert sleeping_pids(7104) == []
 
 
 def test_a_tree_dies_at_its_deadline_and_its_neighbour_lives(host: PtyHostClient) -> None:
     due = boottime() + 1.0
     short = host.spawn(spec(*runaways(7105), deadline_boottime=due))
-    other = host.spawn(spec("sleep", nap(7106)))
+    other = host.spawn(spec("sleep", sleep_argument(7106)))
     notice = short.wait(LONG)
     late = boottime() - due
     assert notice is not None
     assert (notice.cause, notice.tree_empty) == (ExitCause.DEADLINE, True)
     assert -0.01 < late < 20, f"{late} s after the deadline"
-    assert napping(7105) == []
+    assert sleeping_pids(7105) == []
     assert processes.alive(other.pid)
 
 
 def test_extending_keeps_an_agent_alive_and_is_acknowledged(host: PtyHostClient) -> None:
-    process = host.spawn(spec("sleep", nap(7107), life=3.0))
+    process = host.spawn(spec("sleep", sleep_argument(7107), life=3.0))
     asked = boottime()
     host.extend({process.agent_id: asked + 6.0, "stranger": asked})
     eventually(lambda: host.acknowledged_at() >= asked, what="an acknowledgement")
@@ -174,8 +176,8 @@ def test_extending_keeps_an_agent_alive_and_is_acknowledged(host: PtyHostClient)
     assert boottime() - asked >= 6.0
 
 
-def test_a_deadline_that_came_before_its_agent_counts(host: PtyHostClient) -> None:
-    asked = spec("sleep", nap(7108), life=0.5)
+def test_deadline_extension_before_spawn_applies(host: PtyHostClient) -> None:
+    asked = spec("sleep", sleep_argument(7108), life=0.5)
     host.extend({asked.agent_id: boottime() + 30.0})
     process = host.spawn(asked)
     assert process.wait(timedelta(seconds=1.0)) is None
@@ -200,19 +202,19 @@ def test_signals_reach_the_foreground_program(host: PtyHostClient) -> None:
     assert not host.signal(process.agent_id, signal.SIGTERM)
 
 
-def test_the_host_is_deaf_to_what_a_terminal_or_a_supervisor_sends_its_group(own_host: PtyHostClient) -> None:
+def test_host_ignores_process_group_signals(own_host: PtyHostClient) -> None:
     pid = own_host.host_pid
     assert os.getsid(pid) == pid != os.getsid(0)
     for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGTSTP):
         os.kill(pid, signum)
-    process = own_host.spawn(spec("sleep", nap(7109)))
+    process = own_host.spawn(spec("sleep", sleep_argument(7109)))
     assert processes.alive(pid)
     assert processes.alive(process.pid)
 
 
-def test_the_host_keeps_its_secrets_from_agents_of_its_user(host: PtyHostClient) -> None:
+def test_host_exposes_no_environment_or_descriptors(host: PtyHostClient) -> None:
     assert Path(f"/proc/{host.host_pid}/environ").read_bytes() == b""
-    process = host.spawn(spec("sleep", nap(7110)))
+    process = host.spawn(spec("sleep", sleep_argument(7110)))
     eventually(lambda: processes.state(process.pid) == "S", what="its loader has closed what it had opened")
     fds = {os.readlink(f"/proc/{process.pid}/fd/{fd}") for fd in os.listdir(f"/proc/{process.pid}/fd")}
     assert len(fds) == 1, f"an agent has its terminal and nothing else: {fds}"
@@ -229,16 +231,20 @@ def test_a_hundred_agents_leak_no_descriptor_in_worker_or_host(own_host: PtyHost
     before = processes.descriptors(os.getpid()), processes.descriptors(own_host.host_pid)
     for _ in range(100):
         once()
-    # What tests before have left may close its own meanwhile.
+    # Descriptors left by earlier tests may close meanwhile.
     assert processes.descriptors(os.getpid()) <= before[0]
     assert processes.descriptors(own_host.host_pid) == before[1]
     assert own_host.live_agent_ids() == ()
     assert processes.children(own_host.host_pid) == []
 
 
-def test_many_trees_die_in_one_go(own_host: PtyHostClient) -> None:
+def test_stop_kills_all_trees(own_host: PtyHostClient) -> None:
     spawned = [
-        own_host.spawn(spec("bash", "-c", f"sleep {nap(7111)} & sleep {nap(7111)} & echo up; wait", life=60.0))
+        own_host.spawn(
+            spec(
+                "bash", "-c", f"sleep {sleep_argument(7111)} & sleep {sleep_argument(7111)} & echo up; wait", life=60.0
+            )
+        )
         for _ in range(15)
     ]
     for process in spawned:
@@ -246,7 +252,7 @@ def test_many_trees_die_in_one_go(own_host: PtyHostClient) -> None:
     due = boottime()
     assert own_host.stop()
     assert boottime() - due < 30
-    assert napping(7111) == []
+    assert sleeping_pids(7111) == []
 
 
 def test_a_process_that_keeps_changing_its_pid_is_caught(host: PtyHostClient) -> None:
@@ -258,39 +264,41 @@ def test_a_process_that_keeps_changing_its_pid_is_caught(host: PtyHostClient) ->
         "    if os.fork(): os._exit(0)\n"
         "    os.setsid()\n"
     )
-    process = host.spawn(spec("bash", "-c", f'python3 -c "{hopper}" {nap(7112)} & sleep {nap(7112)}'))
+    process = host.spawn(
+        spec("bash", "-c", f'python3 -c "{hopper}" {sleep_argument(7112)} & sleep {sleep_argument(7112)}')
+    )
     read_until(process, b"up")
     assert host.kill(process.agent_id)
-    eventually(lambda: napping(7112) == [], what="the hopper is gone")
+    eventually(lambda: sleeping_pids(7112) == [], what="the hopper is gone")
 
 
-def test_an_agent_of_another_user_has_its_terminal_and_dies_with_its_host(own_host: PtyHostClient) -> None:
-    """As root another user; else our own, which takes the same path."""
+def test_agent_with_other_uid_has_tty_and_dies_with_host(own_host: PtyHostClient) -> None:
+    """Without root, use the current UID, which takes the same code path."""
     uid = 65534 if os.getuid() == 0 else os.getuid()
     script = (
         "id -u; echo by-name > $(tty); grep -E 'NoNewPrivs|Max file locks' /proc/self/status; echo up; sleep "
-        + nap(7114)
+        + sleep_argument(7114)
     )
     process = own_host.spawn(spec("sh", "-c", script, uid=uid, gid=uid if os.getuid() == 0 else os.getgid()))
     seen = read_until(process, b"up")
     assert seen.startswith(str(uid).encode())
     assert b"by-name" in seen
     assert b"NoNewPrivs:\t1" in seen
-    (sleeper,) = eventually(lambda: napping(7114))
+    (sleeper,) = eventually(lambda: sleeping_pids(7114))
     os.kill(own_host.host_pid, signal.SIGKILL)
     assert process.wait(LONG) is not None
     assert not processes.alive(sleeper)
 
 
-def test_a_kill_without_an_answer_says_so(host: PtyHostClient) -> None:
-    process = host.spawn(spec("sleep", nap(7115)))
+def test_unacknowledged_kill_returns_false(host: PtyHostClient) -> None:
+    process = host.spawn(spec("sleep", sleep_argument(7115)))
     with processes.stopped(host.host_pid):
         assert not host.kill(process.agent_id, timeout=timedelta(seconds=0.3))
         assert host.live_agent_ids() == (process.agent_id,)
     assert host.kill(process.agent_id)
 
 
-def test_the_record_of_what_was_started_stays_small(tmp_path: Path) -> None:
+def test_spawn_log_size_is_bounded(tmp_path: Path) -> None:
     incarnation = ProcessJournal(tmp_path, "w.1")
     incarnation.begin()
     incarnation.record("host", os.getpid())
@@ -315,7 +323,7 @@ def test_a_record_of_another_boot_is_only_removed(tmp_path: Path) -> None:
 
 
 def test_many_starts_at_once_do_not_confuse_the_host(tmp_path: Path) -> None:
-    """A child on its way to exec holds copies of its neighbours' pipes; the host must not hear of those again."""
+    """Before exec, a child holds copies of its siblings' pipes. The host must get no further events for them."""
     with pty_host(tmp_path) as host:
         first = host.host_pid
         with ThreadPoolExecutor(24) as pool:
@@ -344,13 +352,13 @@ def test_with_the_deadman_off_an_agent_outlives_its_deadline_loudly(
 ) -> None:
     monkeypatch.setenv("OAH_TESTING_DEADMAN_OFF", "1")
     with pty_host(tmp_path, deadman_enabled=False) as host:
-        process = host.spawn(spec("sleep", nap(7113), life=0.2))
+        process = host.spawn(spec("sleep", sleep_argument(7113), life=0.2))
         assert process.wait(timedelta(seconds=1.0)) is None
         eventually(lambda: "THE DEADMAN IS OFF" in caplog.text, what="a loud log line")
         assert host.kill(process.agent_id), "kill still works"
 
 
-def test_the_host_starts_quickly_and_without_the_worlds_libraries(host: PtyHostClient) -> None:
+def test_host_starts_quickly_without_site_packages(host: PtyHostClient) -> None:
     maps = Path(f"/proc/{host.host_pid}/maps").read_text()
     assert "site-packages" not in maps
     began = time.monotonic()

@@ -1,4 +1,4 @@
-"""Worker or host lost, stopped, late: the agents die, or go on, exactly as the protocol says."""
+"""Test agent termination when the worker or PTY host is killed, stopped or delayed."""
 
 import json
 import os
@@ -18,7 +18,7 @@ from oah.ports.terminal import ExitCause, HostLost
 from oah.testing import processes
 from oah.testing.processes import stopped
 from tests.support import eventually
-from tests.support.terminals import LONG, nap, napping, pass_time, pty_host, read_until, spec
+from tests.support.terminals import LONG, pass_time, pty_host, read_until, sleep_argument, sleeping_pids, spec
 
 TICKING = "(sleep {0}; echo never) & while :; do sleep 0.05; echo tick; done"
 TREE = "trap '' HUP INT TERM; setsid sleep {0} & (env -i setsid sleep {0} &); echo up; sleep {0}"
@@ -42,8 +42,8 @@ class Worker:
         return json.loads(self.process.stdout.readline())
 
     def spawn_tree(self, number: int) -> int:
-        pid = self.ask("spawn", f"agent-{number}", "bash", "-c", TREE.format(nap(number)))
-        eventually(lambda: len(napping(number)) == 3, what="three sleeps")
+        pid = self.ask("spawn", f"agent-{number}", "bash", "-c", TREE.format(sleep_argument(number)))
+        eventually(lambda: len(sleeping_pids(number)) == 3, what="three sleeps")
         return int(pid)
 
     def end(self) -> None:
@@ -69,7 +69,7 @@ def workers(tmp_path: Path) -> Iterator[Any]:
 
 
 def none_left(number: int) -> bool:
-    return napping(number) == []
+    return sleeping_pids(number) == []
 
 
 def test_a_killed_worker_takes_host_and_agents_with_it(workers: Any) -> None:
@@ -85,7 +85,7 @@ def test_a_stopped_worker_loses_its_agents_at_the_deadline(workers: Any) -> None
     worker.spawn_tree(7202)
     at = boottime()
     with stopped(worker.process.pid):
-        assert len(napping(7202)) == 3
+        assert len(sleeping_pids(7202)) == 3
         eventually(lambda: none_left(7202), within=10, what="the agents are dead")
         assert boottime() - at < 2.0 + 4.0, "within a margin of the last deadline"
         assert processes.alive(worker.host)
@@ -109,28 +109,28 @@ def test_a_killed_host_is_replaced_and_its_agents_are_dead_before(workers: Any) 
     worker.spawn_tree(7205)
 
 
-def test_worker_and_host_both_killed_then_the_next_incarnation_sweeps(workers: Any) -> None:
-    """Killed at the same moment nobody is left to kill what ran away: the work of the next incarnation."""
+def test_next_worker_sweeps_after_worker_and_host_are_killed(workers: Any) -> None:
+    """Detached processes survive a simultaneous kill until the worker restarts."""
     worker = workers()
     root = worker.spawn_tree(7206)
     with stopped(worker.host, worker.process.pid):
         os.kill(worker.process.pid, signal.SIGKILL)
         os.kill(worker.host, signal.SIGKILL)
         eventually(lambda: not processes.alive(root), within=5, what="the root died with its host")
-        assert napping(7206), "what had a session of its own lives on"
+        assert sleeping_pids(7206), "what had a session of its own lives on"
     successor = workers()
     assert successor.greeting["clean"]
     assert successor.greeting["killed"] >= 1
     assert none_left(7206)
 
 
-def test_worker_and_host_stopped_together_is_the_stated_residual_risk(workers: Any) -> None:
-    """Nothing dies at the deadline then; both killed, the sweep finishes the work."""
+def test_agents_survive_when_worker_and_host_are_stopped(workers: Any) -> None:
+    """This is a documented risk. Once both are killed, the sweep removes the agents."""
     worker = workers(life=3.0)
     worker.spawn_tree(7207)
     with stopped(worker.process.pid, worker.host):
         pass_time(4)
-        assert len(napping(7207)) == 3
+        assert len(sleeping_pids(7207)) == 3
     eventually(lambda: none_left(7207), within=5, what="the host woke up and killed first")
 
 
@@ -140,20 +140,19 @@ def test_the_sweep_ends_a_host_that_still_stands_stopped(workers: Any) -> None:
     os.kill(worker.host, signal.SIGSTOP)
     os.kill(worker.process.pid, signal.SIGKILL)
     worker.process.wait()
-    assert napping(7208), "the hang-up of the terminal reaches only the root's own group"
+    assert sleeping_pids(7208), "the hang-up of the terminal reaches only the root's own group"
     successor = workers()
     assert successor.greeting["clean"]
     assert none_left(7208)
     eventually(lambda: not processes.alive(worker.host), what="the old host is dead")
 
 
-def test_a_stopped_host_freezes_all_trees_first_and_an_old_mark_does_not_thaw_them(tmp_path: Path) -> None:
-    """Stopped longer than half a margin, deadlines far away: frozen at once, thawed only by a mark begun after the
-    freeze."""
+def test_stalled_host_freezes_trees_until_fresh_mark(tmp_path: Path) -> None:
+    """A stall of over half a margin freezes all trees. Only a mark started after the freeze thaws them."""
     frozen: list[float] = []
     with pty_host(tmp_path, margin=6.0) as host:
         _start_again(host, frozen)
-        process = host.spawn(spec("bash", "-c", TICKING.format(nap(7209))))
+        process = host.spawn(spec("bash", "-c", TICKING.format(sleep_argument(7209))))
         read_until(process, b"tick")
         with stopped(host.host_pid):
             host.confirm_mark(begun_boottime=boottime())
@@ -161,7 +160,7 @@ def test_a_stopped_host_freezes_all_trees_first_and_an_old_mark_does_not_thaw_th
             host.confirm_mark(begun_boottime=boottime())
         eventually(lambda: processes.state(process.pid) == "T", within=2, what="the tree is frozen")
         eventually(lambda: frozen, what="the worker was told")
-        assert all(processes.state(pid) == "T" for pid in napping(7209))
+        assert all(processes.state(pid) == "T" for pid in sleeping_pids(7209))
         host.confirm_mark(begun_boottime=boottime())
         eventually(lambda: processes.state(process.pid) != "T", within=2, what="the tree goes on")
         while process.terminal.read(1 << 20, LONG / 1000):
@@ -171,14 +170,14 @@ def test_a_stopped_host_freezes_all_trees_first_and_an_old_mark_does_not_thaw_th
 
 
 def _start_again(host: Any, frozen: list[float]) -> None:
-    """The observer of a freeze, on a host that runs already."""
+    """Install a freeze callback on a running host."""
     host._on_frozen = lambda: frozen.append(boottime())
 
 
 def test_frozen_trees_die_one_margin_later_when_no_mark_comes(tmp_path: Path) -> None:
     with pty_host(tmp_path, margin=1.0) as host:
-        process = host.spawn(spec("bash", "-c", TREE.format(nap(7210))))
-        eventually(lambda: len(napping(7210)) == 3, what="three sleeps")
+        process = host.spawn(spec("bash", "-c", TREE.format(sleep_argument(7210))))
+        eventually(lambda: len(sleeping_pids(7210)) == 3, what="three sleeps")
         with stopped(host.host_pid):
             host.confirm_mark(begun_boottime=boottime())
             pass_time(1.2)
@@ -189,11 +188,11 @@ def test_frozen_trees_die_one_margin_later_when_no_mark_comes(tmp_path: Path) ->
         assert none_left(7210)
 
 
-def test_what_was_stopped_before_the_freeze_stays_stopped_after_the_thaw(tmp_path: Path) -> None:
+def test_thaw_leaves_previously_stopped_process_stopped(tmp_path: Path) -> None:
     with pty_host(tmp_path, margin=6.0) as host:
-        process = host.spawn(spec("bash", "-c", f"sleep {nap(7211)} & echo up; wait"))
+        process = host.spawn(spec("bash", "-c", f"sleep {sleep_argument(7211)} & echo up; wait"))
         read_until(process, b"up")
-        (sleeper,) = eventually(lambda: napping(7211))
+        (sleeper,) = eventually(lambda: sleeping_pids(7211))
         os.kill(sleeper, signal.SIGSTOP)
         with stopped(host.host_pid):
             pass_time(3.5)
@@ -204,8 +203,7 @@ def test_what_was_stopped_before_the_freeze_stays_stopped_after_the_thaw(tmp_pat
 
 
 def test_an_interactive_shell_does_not_notice_a_freeze(tmp_path: Path) -> None:
-    """Parents are stopped first and continued last: else the shell takes its foreground job for stopped and loses
-    it."""
+    """Parents stop first and resume last. Otherwise the shell would treat its foreground job as suspended."""
     with pty_host(tmp_path, margin=6.0) as host:
         process = host.spawn(spec("bash", "--norc", "-i"))
         process.terminal.write(b"echo st'art'; sleep 5; echo done=$?\n", LONG)
@@ -218,12 +216,12 @@ def test_an_interactive_shell_does_not_notice_a_freeze(tmp_path: Path) -> None:
         assert b"Stopped" not in seen
 
 
-def test_a_host_killed_in_process_tells_whom_it_cost(tmp_path: Path) -> None:
+def test_host_loss_reports_affected_agents(tmp_path: Path) -> None:
     lost: list[HostLost] = []
     with pty_host(tmp_path) as host:
         host._on_lost = lost.append
-        process = host.spawn(spec("bash", "-c", TREE.format(nap(7212))))
-        eventually(lambda: len(napping(7212)) == 3, what="three sleeps")
+        process = host.spawn(spec("bash", "-c", TREE.format(sleep_argument(7212))))
+        eventually(lambda: len(sleeping_pids(7212)) == 3, what="three sleeps")
         os.kill(host.host_pid, signal.SIGKILL)
         notice = process.wait(LONG)
         assert notice is not None
@@ -238,10 +236,10 @@ def test_a_host_killed_in_process_tells_whom_it_cost(tmp_path: Path) -> None:
 
 
 def test_a_host_that_does_not_answer_can_be_abandoned(tmp_path: Path) -> None:
-    """Both witnesses stop when nothing was acknowledged for a period; then the worker kills the trees itself."""
+    """After one period without acknowledgement, lease confirmation stops and the worker kills the trees itself."""
     with pty_host(tmp_path) as host:
-        process = host.spawn(spec("bash", "-c", TREE.format(nap(7213))))
-        eventually(lambda: len(napping(7213)) == 3, what="three sleeps")
+        process = host.spawn(spec("bash", "-c", TREE.format(sleep_argument(7213))))
+        eventually(lambda: len(sleeping_pids(7213)) == 3, what="three sleeps")
         os.kill(host.host_pid, signal.SIGSTOP)
         asked = boottime()
         host.extend({})
@@ -254,10 +252,10 @@ def test_a_host_that_does_not_answer_can_be_abandoned(tmp_path: Path) -> None:
         assert none_left(7213)
 
 
-def test_waiting_for_strays_does_not_steal_the_status_of_other_children(tmp_path: Path) -> None:
+def test_reaping_orphans_preserves_other_exit_statuses(tmp_path: Path) -> None:
     with pty_host(tmp_path) as host:
         child = subprocess.Popen(["sh", "-c", "read x; exit 7"], stdin=subprocess.PIPE)
-        process = host.spawn(spec("bash", "-c", TREE.format(nap(7214))))
+        process = host.spawn(spec("bash", "-c", TREE.format(sleep_argument(7214))))
         assert child.stdin is not None
         child.stdin.close()
         eventually(lambda: processes.state(child.pid) == "Z", what="the other child has exited")
@@ -267,7 +265,7 @@ def test_waiting_for_strays_does_not_steal_the_status_of_other_children(tmp_path
 
 
 def test_a_spawn_without_a_host_waits_for_the_next_one(tmp_path: Path) -> None:
-    """Otherwise each run that is claimed meanwhile would cost a recovery attempt."""
+    """Otherwise each run claimed meanwhile would use a recovery attempt."""
     with pty_host(tmp_path) as host:
         lost = host.host_pid
         os.kill(lost, signal.SIGSTOP)
@@ -278,7 +276,7 @@ def test_a_spawn_without_a_host_waits_for_the_next_one(tmp_path: Path) -> None:
         assert host.host_pid not in (0, lost)
 
 
-def test_a_spawn_that_loses_its_host_ends_when_nothing_of_it_is_left(tmp_path: Path) -> None:
+def test_host_loss_fails_spawn_after_cleanup(tmp_path: Path) -> None:
     with pty_host(tmp_path) as host:
         os.kill(host.host_pid, signal.SIGSTOP)
         with ThreadPoolExecutor(1) as pool:
@@ -291,14 +289,12 @@ def test_a_spawn_that_loses_its_host_ends_when_nothing_of_it_is_left(tmp_path: P
         assert host.live_agent_ids() == ()
 
 
-def test_the_deliberate_violation_agents_outlive_their_deadline_with_the_deadman_off(
-    workers: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_agents_outlive_deadline_without_deadman(workers: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OAH_TESTING_DEADMAN_OFF", "1")
     worker = workers(life=3.0, options=("deadman-off",))
     worker.spawn_tree(7215)
     with stopped(worker.process.pid):
         pass_time(5)
-        assert len(napping(7215)) == 3
+        assert len(sleeping_pids(7215)) == 3
     os.kill(worker.process.pid, signal.SIGKILL)
     eventually(lambda: none_left(7215), within=5, what="without a worker they die all the same")

@@ -1,4 +1,4 @@
-"""Terminals: bounded reading, writing with a deadline, the line discipline, matching."""
+"""Test terminal buffering, write deadlines, line discipline and pattern matching."""
 
 import os
 from collections.abc import Iterator
@@ -61,7 +61,7 @@ def test_large_input_passes_to_a_program_that_reads(host: PtyHostClient) -> None
     assert b"  -" in read_all(process)
 
 
-def test_a_line_the_kernel_would_cut_is_an_error_not_a_loss(host: PtyHostClient) -> None:
+def test_overlong_canonical_line_raises(host: PtyHostClient) -> None:
     process = host.spawn(spec("bash", "-c", "stty -echo; echo up; read -r a; echo ${#a}; read -r b; echo ${#b}"))
     read_until(process, b"up")
     terminal = process.terminal
@@ -126,12 +126,12 @@ def test_unmatched_text_does_not_pile_up(host: PtyHostClient) -> None:
 
 
 def test_a_marker_before_a_flood_is_found(host: PtyHostClient) -> None:
-    """pexpect looks only into the last so many characters of what it read."""
+    """pexpect searches only a trailing window of its input."""
     matcher = matcher_over(host, "echo FIRST; head -c 60000 /dev/zero | tr '\\0' x; sleep 60")
     assert isinstance(found(matcher, "FIRST"), Match)
 
 
-def test_a_pattern_that_backtracks_elsewhere_is_linear_here(host: PtyHostClient) -> None:
+def test_pathological_pattern_matches_in_linear_time(host: PtyHostClient) -> None:
     matcher = matcher_over(host, "printf 'aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaab'; echo END; sleep 60")
     seen = found(matcher, r"(?:a+)+$", "END")
     assert isinstance(seen, Match)

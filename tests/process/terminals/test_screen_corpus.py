@@ -1,4 +1,4 @@
-"""Texts that try to be keys, commands, markers or dialogs: they arrive as text, once, and end nothing early."""
+"""Test that input resembling keys, commands, markers or dialogs arrives once as plain text."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def submits(path: Path) -> list[dict[str, Any]]:
 
 @pytest.mark.parametrize("alternate", [False, True], ids=["main-screen", "other-screen"])
 def test_every_text_arrives_as_text_and_once(desk: Bench, tmp_path: Path, alternate: bool) -> None:
-    """The reply comes only after a while, and the turn is not over before it is there. Shared among some agents."""
+    """Each turn must wait for its delayed reply. The corpus is split across several agents."""
     assert len(CORPUS) >= 50
     texts = CORPUS[:: 4 if alternate else 1]
     agents = 2 if alternate else 5
@@ -97,7 +97,7 @@ def test_every_text_arrives_as_text_and_once(desk: Bench, tmp_path: Path, altern
 
 
 def converse(desk: Bench, texts: list[str], path: Path, *, alternate: bool) -> None:
-    """One agent is given them one after the other."""
+    """Send the texts to one agent in order."""
     agent = desk.open("inky", env={"INKY": json.dumps({"alternate": alternate}), "OAH_SUBMITS": str(path)})
     for number, text in enumerate(texts):
         last = f"[[say this was {number}]]"

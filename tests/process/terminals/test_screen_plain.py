@@ -1,4 +1,4 @@
-"""Programs with a plain prompt, or none, driven by their screens: their echo is seen, and silence is told from it."""
+"""Test the screen driver with programs that have a plain prompt or none."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_an_interpreter_confirms_and_answers(desk: Bench, name: str) -> None:
         assert result.output.strip() == answer
 
 
-def test_silent_work_of_an_interpreter_is_not_over(desk: Bench) -> None:
+def test_silence_does_not_end_interpreter_turn(desk: Bench) -> None:
     begun = time.monotonic()
     result = desk.turn(desk.open("bash"), "sleep 2.5; echo over")
     assert result.output.strip() == "over"
@@ -128,7 +128,7 @@ def test_lines_that_a_cooked_terminal_takes_arrive_whole(desk: Bench, size: int)
     assert result.output.replace("\n", "").count("x") == size
 
 
-def test_lines_that_it_would_cut_are_refused_and_nothing_is_typed(desk: Bench) -> None:
+def test_overlong_line_is_rejected_before_typing(desk: Bench) -> None:
     agent = desk.open("cat")
     for text in ("x" * 4096, "x" * 65536, "漢" * 1400):
         result = desk.turn(agent, text)

@@ -1,4 +1,4 @@
-"""Turns of a full-screen program that misbehaves on order: each text arrives once, each turn ends when it is over."""
+"""Test input delivery and turn completion with a full-screen agent that has scripted faults."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from oah.ports.agent import TurnRequest, TurnResult, TurnStatus
 from oah.ports.store.commands import InputDelivery
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
-from tests.support.terminals import QUICK_LADDER, TESTING_AGENTS, Bench, bench, nap, napping
+from tests.support.terminals import QUICK_LADDER, TESTING_AGENTS, Bench, bench, sleep_argument, sleeping_pids
 
 DONE, FAILED, CANCELLED, WAITING = TurnStatus.COMPLETED, TurnStatus.FAILED, TurnStatus.CANCELLED, TurnStatus.WAITING
 _STARTS = {
@@ -66,7 +66,7 @@ def pool() -> Iterator[ThreadPoolExecutor]:
 
 
 class Inky:
-    """One agent and what was submitted to it."""
+    """An agent and the input submitted to it."""
 
     def __init__(self, desk: Bench, path: Path, **options: object) -> None:
         self.desk, self.path = desk, path
@@ -98,7 +98,7 @@ def digest(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:12]
 
 
-# --- giving ---
+# Input delivery
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_a_conversation(desk: Bench, path: Path, options: dict[str, Any]) -> Non
 
 @pytest.mark.parametrize("size", [10, 63, 64, 65, 255, 256, 1023, 1024, 4095, 4096, 17_000, 65_536])
 def test_texts_of_every_size_are_submitted_exactly_once(desk: Bench, path: Path, size: int) -> None:
-    """Enter right behind a paste is a line end to such programs."""
+    """These programs treat Enter immediately after a paste as a newline."""
     inky = Inky(desk, path)
     lines = "".join(f"row {n} of a long text that fills its line\n" for n in range(size // 20 + 1))
     text = lines[: size - 1] + "."
@@ -142,19 +142,19 @@ def test_a_long_line_without_bracketed_paste_is_submitted_once(desk: Bench, path
     assert inky.turn("goes on").status is DONE
 
 
-def test_a_swallowed_enter_is_pressed_again_and_the_text_is_not(desk: Bench, path: Path) -> None:
+def test_swallowed_enter_is_retried_without_retyping(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path, eat=2)
     assert inky.turn("hello").delivery is InjectionOutcome.CONFIRMED
     assert inky.texts == ["hello"]
 
 
-def test_a_text_that_is_shown_and_never_taken_fails_honestly(desk: Bench, path: Path) -> None:
+def test_unsubmitted_input_fails_delivery(desk: Bench, path: Path) -> None:
     result = Inky(desk, path, stuck=True).turn("hello")
     assert (result.status, result.error_code, result.delivery) == (FAILED, "delivery_failed", InjectionOutcome.FAILED)
     assert (result.keep_warm, result.tree_empty) == (False, True), "or it might be taken later"
 
 
-def test_a_half_typed_line_of_a_person_is_not_fused_with_ours(desk: Bench, path: Path, monkeypatch: Any) -> None:
+def test_user_draft_is_not_merged_with_input(desk: Bench, path: Path, monkeypatch: Any) -> None:
     inky = Inky(desk, path, draft="half a li")
     _shorten(inky, patience=timedelta(seconds=0.5))
     result = inky.turn("hello")
@@ -172,7 +172,7 @@ def _shorten(inky: Inky, **more: Any) -> None:
     inky.agent.screen.rules = dataclasses.replace(rules, injection=dataclasses.replace(rules.injection, **more))
 
 
-def test_a_command_is_refused_and_given_when_it_is_meant(desk: Bench, path: Path) -> None:
+def test_slash_command_requires_command_flag(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     result = inky.turn("/clear it")
     assert (result.error_code, result.keep_warm, inky.submits) == ("command_refused", True, [])
@@ -181,9 +181,7 @@ def test_a_command_is_refused_and_given_when_it_is_meant(desk: Bench, path: Path
     assert inky.submits[1]["command"]
 
 
-def test_a_program_that_reads_no_more_is_given_up_in_time(
-    desk: Bench, path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_write_to_non_reading_agent_times_out(desk: Bench, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     inky = Inky(desk, path)
     inky.turn("[[no-read]]", timeout=0.7)
     inky = Inky(desk, path, hold=60)
@@ -209,10 +207,10 @@ def test_a_program_that_reads_no_more_is_given_up_in_time(
         assert time.monotonic() - begun < 40
 
 
-# --- the end of a turn ---
+# Turn completion
 
 
-def test_silence_is_no_end_and_a_dead_spinner_is_no_progress(desk: Bench, path: Path) -> None:
+def test_silence_does_not_end_turn_and_spinner_is_idle(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     begun = time.monotonic()
     assert inky.turn("[[silent 2.5]]\n[[say done]]").output == "done"
@@ -222,7 +220,7 @@ def test_silence_is_no_end_and_a_dead_spinner_is_no_progress(desk: Bench, path: 
     assert result.error_code == TimeoutReason.IDLE
 
 
-def test_a_reply_that_looks_like_a_prompt_or_a_dialog_ends_nothing_early(desk: Bench, path: Path) -> None:
+def test_prompt_like_reply_does_not_end_turn(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     for said in ("> ", "Do you want to proceed?", "? for help", "─" * 60, "esc to interrupt", "$ "):
         result = inky.turn(f"[[say {said}]]\n[[sleep 0.7]]\n[[say really over]]")
@@ -230,7 +228,7 @@ def test_a_reply_that_looks_like_a_prompt_or_a_dialog_ends_nothing_early(desk: B
     assert len(inky.texts) == 6
 
 
-def test_a_question_that_somebody_answers_at_the_terminal_stands_no_more(desk: Bench, path: Path) -> None:
+def test_terminal_answer_clears_question(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     result = inky.turn("[[permission]]\n[[say done]]")
     assert result.status is WAITING and inky.agent.has_pending_question()
@@ -262,12 +260,12 @@ def test_a_long_reply_is_whole_and_is_shown_as_it_grows(desk: Bench, path: Path)
     assert 3 < len(control.shown) < 20, "a few times a second"
 
 
-def test_on_the_other_screen_the_last_of_a_long_reply_is_kept(desk: Bench, path: Path) -> None:
+def test_alternate_screen_keeps_tail_of_long_reply(desk: Bench, path: Path) -> None:
     result = Inky(desk, path, alternate=True).turn("[[lines 100]]")
     assert (result.status, result.output.splitlines()[-1].strip()) == (DONE, "line 99 of a long answer")
 
 
-def test_a_flood_costs_a_bounded_screen(desk: Bench, path: Path) -> None:
+def test_output_flood_uses_bounded_cpu(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     begun = time.process_time()
     result = inky.turn("[[flood 40000000]]\n[[say over]]", timeout=60)
@@ -275,7 +273,7 @@ def test_a_flood_costs_a_bounded_screen(desk: Bench, path: Path) -> None:
     assert time.process_time() - begun < 15
 
 
-def test_the_exit_of_the_program_is_seen_with_its_last_words(desk: Bench, path: Path) -> None:
+def test_agent_exit_is_reported(desk: Bench, path: Path) -> None:
     result = Inky(desk, path).turn("[[exit 7]]")
     assert (result.status, result.error_code, result.exit_code) == (FAILED, "exit_nonzero", 7)
     assert result.keep_warm is False
@@ -300,17 +298,17 @@ def test_a_cancel_interrupts_and_keeps_the_program(desk: Bench, path: Path, pool
 def test_a_cancel_of_a_program_that_ignores_keys_kills_it(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(desk, path)
     control = HeldTurn()
-    turn = pool.submit(inky.turn, f"[[grandchild {nap(7501)}]]\n[[no-read]]", control=control)
-    eventually(lambda: napping(7501), what="a grandchild")
+    turn = pool.submit(inky.turn, f"[[grandchild {sleep_argument(7501)}]]\n[[no-read]]", control=control)
+    eventually(lambda: sleeping_pids(7501), what="a grandchild")
     begun = time.monotonic()
     control.cancel()
     result = turn.result()
     assert (result.status, result.tree_empty) == (CANCELLED, True)
     assert time.monotonic() - begun < 40
-    assert napping(7501) == []
+    assert sleeping_pids(7501) == []
 
 
-def test_a_reply_that_has_scrolled_off_the_other_screen_says_so(desk: Bench, path: Path) -> None:
+def test_scrolled_off_reply_is_marked_truncated(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path, alternate=True)
     short = inky.turn("[[say all of it]]")
     assert (short.output, short.output_cut) == ("all of it", False)
@@ -325,10 +323,10 @@ def test_a_reply_that_has_scrolled_off_the_other_screen_says_so(desk: Bench, pat
     assert not inky.turn("[[say and on]]").output_cut
 
 
-# --- questions ---
+# Questions
 
 
-def test_a_dialog_waits_for_an_answer_and_the_turn_goes_on(desk: Bench, path: Path) -> None:
+def test_turn_resumes_after_dialog_answer(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     result = inky.turn("[[permission]]")
     assert result.status is WAITING
@@ -361,9 +359,7 @@ def test_a_question_takes_free_text_and_an_unknown_dialog_asks_too(desk: Bench, 
     assert (result.status, result.output.splitlines()) == (DONE, ["answered dark blue", "answered y"])
 
 
-def test_a_person_who_never_stops_typing_does_not_keep_the_answer_waiting(
-    desk: Bench, path: Path, pool: ThreadPoolExecutor
-) -> None:
+def test_continuous_typing_does_not_block_answer(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(desk, path)
     assert inky.turn("[[permission]]").status is WAITING
     live, over = inky.agent.live_view, threading.Event()
@@ -408,7 +404,7 @@ def test_a_dialog_that_answers_itself_is_left_and_no_answer_is_typed(desk: Bench
     assert len(inky.texts) == 1, "nothing was typed besides"
 
 
-def test_a_program_that_counts_in_its_own_way_is_asked_about_a_few_times(desk: Bench, path: Path) -> None:
+def test_unrecognized_countdown_raises_bounded_questions(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     asked = [inky.turn("[[countdown 1000 0.7 patience {}]]")]
     for _ in range(MAX_UNPROMPTED_CHANGES):
@@ -443,7 +439,7 @@ def test_a_trust_dialog_at_the_start_asks_before_the_text_is_given(desk: Bench, 
     assert (result.status, inky.texts) == (DONE, ["1", "hello"])
 
 
-def test_somebody_who_answers_at_the_terminal_is_enough(desk: Bench, path: Path) -> None:
+def test_terminal_answer_takes_precedence(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     inky.turn("[[permission]]")
     inky.agent.started_process.terminal.write(b"2", timedelta(seconds=1))
@@ -471,13 +467,13 @@ def test_a_waiting_turn_can_be_cancelled_timed_out_and_closed(desk: Bench, path:
     assert inky.agent.close(timedelta(seconds=0.2))
 
 
-def test_a_login_is_no_question(desk: Bench, path: Path) -> None:
+def test_login_prompt_fails_as_agent_blocked(desk: Bench, path: Path) -> None:
     result = Inky(desk, path).turn("[[login]]")
     assert (result.status, result.error_code) == (FAILED, "agent_blocked")
     assert "Select login method" in (result.error_message or "")
 
 
-# --- what others say ---
+# Steering
 
 
 def draft(inky: Inky) -> str:
@@ -485,25 +481,23 @@ def draft(inky: Inky) -> str:
     return composer.draft if composer is not None else ""
 
 
-def begun(inky: Inky, pool: ThreadPoolExecutor, text: str) -> Future[TurnResult]:
+def start_turn(inky: Inky, pool: ThreadPoolExecutor, text: str) -> Future[TurnResult]:
     turn = pool.submit(inky.turn, text)
     eventually(lambda: inky.texts or turn.done(), what="it is submitted")
     return turn
 
 
-def test_a_text_for_a_live_turn_goes_the_same_way(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
+def test_steer_is_delivered_to_live_turn(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(desk, path)
-    turn = begun(inky, pool, "[[sleep 3]]\n[[say over]]")
+    turn = start_turn(inky, pool, "[[sleep 3]]\n[[say over]]")
     assert inky.agent.steer("and this\nas well", PATIENCE) is InputDelivery.DELIVERED
     assert turn.result().status is DONE
     assert inky.texts == ["[[sleep 3]]\n[[say over]]", "and this\nas well"]
 
 
-def test_nothing_is_said_into_a_dialog_or_into_somebodys_line(
-    desk: Bench, path: Path, pool: ThreadPoolExecutor
-) -> None:
+def test_steer_is_not_typed_into_dialog_or_draft(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(desk, path)
-    turn = begun(inky, pool, "[[draft half a li]]\n[[sleep 3]]")
+    turn = start_turn(inky, pool, "[[draft half a li]]\n[[sleep 3]]")
     eventually(lambda: "half a li" in draft(inky), what="a person types")
     assert inky.agent.steer("hello", timedelta(seconds=0.7)) is InputDelivery.MISSED
     inky.agent.started_process.terminal.write(b"\x15", timedelta(seconds=1))
@@ -514,19 +508,19 @@ def test_nothing_is_said_into_a_dialog_or_into_somebodys_line(
     assert "hello" not in inky.texts
 
 
-def test_a_command_is_not_said(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
+def test_steer_does_not_send_slash_command(desk: Bench, path: Path, pool: ThreadPoolExecutor) -> None:
     inky = Inky(desk, path)
-    turn = begun(inky, pool, "[[sleep 1.5]]")
+    turn = start_turn(inky, pool, "[[sleep 1.5]]")
     assert inky.agent.steer("/quit", PATIENCE) is InputDelivery.MISSED
     assert turn.result().status is DONE
     assert len(inky.submits) == 1
 
 
-# --- between turns ---
+# Between turns
 
 
-def test_a_parked_program_is_read_and_answered(desk: Bench, path: Path) -> None:
-    """It waits for an answer of its terminal while nobody drives it, and writes more than any buffer takes."""
+def test_warm_agent_terminal_is_serviced(desk: Bench, path: Path) -> None:
+    """Between turns, the agent queries its terminal and writes more than the buffers hold."""
     inky = Inky(desk, path)
     inky.turn("hello")
     terminal = inky.agent.started_process.terminal
@@ -538,7 +532,7 @@ def test_a_parked_program_is_read_and_answered(desk: Bench, path: Path) -> None:
     assert inky.turn("again").status is DONE
 
 
-def test_another_size_reaches_program_and_screen(desk: Bench, path: Path) -> None:
+def test_resize_reaches_agent_and_screen(desk: Bench, path: Path) -> None:
     inky = Inky(desk, path)
     inky.agent.resize(rows=30, columns=72)
     result = inky.turn("x" * 100)
@@ -546,10 +540,10 @@ def test_another_size_reaches_program_and_screen(desk: Bench, path: Path) -> Non
     assert inky.texts == ["x" * 100]
 
 
-# --- starts that fail ---
+# Startup failures
 
 
-def test_a_start_that_asks_for_a_login_or_ends_is_told_from_one_that_is_slow(desk: Bench, path: Path) -> None:
+def test_startup_failures_have_distinct_codes(desk: Bench, path: Path) -> None:
     for profile, code in (
         ("inky-login", "agent_blocked"),
         ("inky-ends", "agent_not_ready"),

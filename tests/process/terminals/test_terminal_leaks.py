@@ -1,4 +1,4 @@
-"""Thousands of runs leave nothing: no descriptor, no process, no zombie, no thread."""
+"""Test that thousands of runs leak no descriptors, processes, zombies or threads."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ def desk(tmp_path: Path) -> Iterator[Bench]:
         yield made
 
 
-def held(*pids: int) -> list[int]:
-    """Threads of this process, descriptors of all."""
+def resource_counts(*pids: int) -> list[int]:
+    """Count this process's threads and each process's descriptors."""
     return [threading.active_count(), *(processes.descriptors(pid) for pid in (os.getpid(), *pids))]
 
 
 def zombies(*parents: int) -> set[int]:
-    """Theirs, and ours."""
+    """Return zombie children of this process and the given parents."""
     return {
         pid for parent in (os.getpid(), *parents) for pid in processes.children(parent) if processes.state(pid) == "Z"
     }
@@ -44,15 +44,15 @@ def zombies(*parents: int) -> set[int]:
 
 @contextmanager
 def nothing_left(desk: Bench) -> Iterator[None]:
-    """Neither in this process nor in the host: descriptors, threads, processes, zombies. (Orphans of the tests before
-    become our children, and are not this test's.)"""
+    """Assert that neither this process nor the host leaks resources. Ignore orphans adopted from earlier tests."""
     pid = desk.host.host_pid
-    before, others = held(pid), zombies(pid)
+    before, others = resource_counts(pid), zombies(pid)
     yield
     assert desk.host.live_agent_ids() == ()
     assert desk.host.host_pid == pid
     eventually(
-        lambda: all(map(le, held(pid), before)), what=f"threads, descriptors as before: {before}, not {held(pid)}"
+        lambda: all(map(le, resource_counts(pid), before)),
+        what=f"threads, descriptors as before: {before}, not {resource_counts(pid)}",
     )
     eventually(lambda: zombies(pid) <= others, what="no zombie")
     assert processes.children(pid) == []
@@ -62,7 +62,7 @@ RUNS = 5_000 if FULL else 1_000
 
 
 def test_thousands_of_runs_leave_nothing(desk: Bench) -> None:
-    """In agents that stay, as runs of a session do; every 250th in a fresh one."""
+    """Reuse warm agents, starting a fresh one every 250 runs."""
 
     def session(number: int) -> int:
         done = 0
@@ -82,8 +82,8 @@ def test_thousands_of_runs_leave_nothing(desk: Bench) -> None:
 SPAWNS = 5_000 if FULL else 500
 
 
-def test_p08_thousands_of_starts_from_a_process_with_busy_threads_leave_nothing(desk: Bench) -> None:
-    """Threads that log and allocate are what a fork in their process would catch with locks held."""
+def test_spawning_with_busy_threads_leaks_nothing(desk: Bench) -> None:
+    """Threads that log and allocate would hold locks during an in-process fork."""
     over, log = threading.Event(), logging.getLogger("tests.busy")
     log.addHandler(logging.StreamHandler(io.StringIO()))
 
@@ -107,7 +107,7 @@ def test_p08_thousands_of_starts_from_a_process_with_busy_threads_leave_nothing(
             points = []
             for part in range(5):
                 list(pool.map(start, range(part * SPAWNS // 5, (part + 1) * SPAWNS // 5)))
-                points.append((*held(desk.host.host_pid)[1:], resident_kib(desk.host.host_pid)))
+                points.append((*resource_counts(desk.host.host_pid)[1:], resident_kib(desk.host.host_pid)))
         finally:
             over.set()
     descriptors = [point[:2] for point in points]

@@ -1,4 +1,4 @@
-"""What goes wrong between a driver and a terminal, as seen in other systems (docs/explanation/failures.md)."""
+"""Test known terminal failure modes from docs/explanation/failures.md."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from oah.ports.agent import KillEscalation, TurnRequest, TurnStatus
 from oah.testing.turns import HeldTurn
 from tests.support import eventually
 from tests.support.ordering import FULL
-from tests.support.terminals import LONG, Bench, bench, nap, napping, read_until, spec, watched_memory
+from tests.support.terminals import LONG, Bench, bench, read_until, sleep_argument, sleeping_pids, spec, watched_memory
 
 DONE, FAILED, CANCELLED = TurnStatus.COMPLETED, TurnStatus.FAILED, TurnStatus.CANCELLED
 FLOOD_BYTES = 200_000_000 if FULL else 50_000_000
@@ -39,13 +39,13 @@ def desk(shared: Bench) -> Iterator[Bench]:
     shared.close_agents()
 
 
-def test_p02_a_program_that_writes_and_never_reads_blocks_nobody(desk: Bench) -> None:
-    """Each of the two buffers is full: ours has a deadline, and the program's is emptied meanwhile."""
+def test_non_reading_writer_does_not_deadlock(desk: Bench) -> None:
+    """Both buffers fill. The write times out while the program's output is still drained."""
     process = desk.host.spawn(
         spec(
             "bash",
             "-c",
-            f"stty raw -echo; echo up; head -c 8000000 /dev/zero | tr '\\0' x; echo END; sleep {nap(7603)}",
+            f"stty raw -echo; echo up; head -c 8000000 /dev/zero | tr '\\0' x; echo END; sleep {sleep_argument(7603)}",
         )
     )
     read_until(process, b"up")
@@ -60,8 +60,8 @@ def test_p02_a_program_that_writes_and_never_reads_blocks_nobody(desk: Bench) ->
 
 
 @pytest.mark.parametrize("profile", ["exec", "shell", "inky"])
-def test_p04_a_flood_is_taken_in_linear_time_and_constant_memory(desk: Bench, profile: str) -> None:
-    """One line without an end, the worst for whoever looks for lines; and many to a screen."""
+def test_flood_uses_linear_time_and_constant_memory(desk: Bench, profile: str) -> None:
+    """Use one very long line, the worst case for line scanning, and many lines for the screen driver."""
     shell = f"head -c {FLOOD_BYTES} /dev/zero | tr '\\0' x; echo; echo over"
     size = FLOOD_BYTES // 5 if profile == "inky" else FLOOD_BYTES
     agent = desk.open(profile)
@@ -78,23 +78,23 @@ def test_p04_a_flood_is_taken_in_linear_time_and_constant_memory(desk: Bench, pr
     assert used < 2 + size / 10_000_000, f"{used:.1f} s of processor time in {seconds:.1f} s"
 
 
-def test_p06_a_program_that_gives_its_terminal_up_first_keeps_its_exit_status(desk: Bench) -> None:
+def test_exit_status_survives_early_terminal_close(desk: Bench) -> None:
     result = desk.once("echo tail; exec </dev/null >/dev/null 2>&1; sleep 0.7; exit 7")
     assert (result.status, result.exit_code, result.output) == (FAILED, 7, "tail\n")
     result = desk.once("echo tail; kill -SEGV $$")
     assert (result.exit_code, result.output) == (-11, "tail\n")
 
 
-def test_p06_what_was_written_just_before_the_end_is_kept(desk: Bench) -> None:
-    """The last reader of a terminal is told EIO, and the kernel may still hold the tail."""
+def test_output_just_before_exit_is_kept(desk: Bench) -> None:
+    """The terminal reader gets EIO while the kernel may still hold output."""
     for number in range(20):
         result = desk.once(f"seq 1 {number * 200}; printf 'the tail %s' {number}; exit {number}")
         assert result.output.splitlines()[-1] == f"the tail {number}"
         assert result.exit_code == number
 
 
-def test_p06_nobody_else_can_take_an_exit_status_away(desk: Bench) -> None:
-    """Whoever waits for any child in this process gets none of the agents."""
+def test_other_waiters_cannot_reap_agents(desk: Bench) -> None:
+    """Waiting for any child in this process must never return an agent."""
     over = threading.Event()
     agent_pids: set[int] = set()
     taken: list[int] = []
@@ -121,20 +121,24 @@ def test_p06_nobody_else_can_take_an_exit_status_away(desk: Bench) -> None:
 
 
 @pytest.mark.parametrize("profile", ["exec", "inky"])
-def test_p09_a_cancel_wakes_whoever_waits_for_a_silent_program(desk: Bench, profile: str) -> None:
-    text = f"sleep {nap(7601)}" if profile == "exec" else f"[[grandchild {nap(7601)}]]\n[[silent 60]]"
+def test_cancel_interrupts_wait_on_silent_agent(desk: Bench, profile: str) -> None:
+    text = (
+        f"sleep {sleep_argument(7601)}"
+        if profile == "exec"
+        else f"[[grandchild {sleep_argument(7601)}]]\n[[silent 60]]"
+    )
     agent, control = desk.open(profile), HeldTurn()
     request = TurnRequest(run_id="run_1", attempt=1, input=text, ladder=KillEscalation())
     with ThreadPoolExecutor(1) as pool:
         turn = pool.submit(agent.turn, request, control)
-        eventually(lambda: napping(7601), what="it sleeps")
+        eventually(lambda: sleeping_pids(7601), what="it sleeps")
         begun = time.monotonic()
         control.cancel()
         assert turn.result().status is CANCELLED
         took = time.monotonic() - begun
     assert took < 20, f"{took:.2f} s, and it is silent for a minute"
     agent.close(KillEscalation().key)
-    assert napping(7601) == []
+    assert sleeping_pids(7601) == []
 
 
 _ASK = r"""
@@ -153,8 +157,8 @@ time.sleep(60)
 """
 
 
-def test_p14_each_question_is_answered_though_it_comes_byte_by_byte(desk: Bench) -> None:
-    """A program that is never answered ends with 9 and so is never ready."""
+def test_fragmented_terminal_queries_are_answered(desk: Bench) -> None:
+    """Without a reply, the program exits with status 9 before it is ready."""
     directory = desk.directory / "asking.d"
     directory.mkdir()
     (desk.directory / "ask.py").write_text(_ASK)
@@ -168,7 +172,7 @@ def test_p14_each_question_is_answered_though_it_comes_byte_by_byte(desk: Bench)
         assert agent.is_alive()
 
 
-def test_p15_a_start_that_shows_nothing_is_not_ready_and_one_that_nobody_knows_is_asked_about(desk: Bench) -> None:
+def test_blank_startup_fails_and_unknown_dialog_waits(desk: Bench) -> None:
     directory = desk.directory / "starts.d"
     directory.mkdir()
     for name, shell in (("blank", "sleep 60"), ("strange", "echo are you sure; sleep 60")):
@@ -187,8 +191,8 @@ def test_p15_a_start_that_shows_nothing_is_not_ready_and_one_that_nobody_knows_i
         assert "are you sure" in result.question.text
 
 
-def test_p14_a_question_is_answered_once_and_right() -> None:
-    """And only by us: what a viewer's terminal is given to draw asks it nothing."""
+def test_terminal_query_is_answered_once() -> None:
+    """Queries are stripped from viewer output, so viewers never answer them."""
     cleaner, said, drawn = EscapeFilter(), b"", ""
     for byte in b"ab\x1b[6n\x1b]11;?\x07\x1b[c\x1b[6":
         for piece in cleaner.feed(bytes([byte])):
@@ -200,9 +204,9 @@ def test_p14_a_question_is_answered_once_and_right() -> None:
     assert drawn == "ab"
 
 
-def test_p10_while_many_are_ended_the_others_deadlines_are_extended_in_time(desk: Bench) -> None:
+def test_mass_kill_does_not_delay_deadline_extensions(desk: Bench) -> None:
     host = desk.host
-    spawned = [host.spawn(spec("sh", "-c", f"sleep {nap(7604)} & wait", life=30)) for _ in range(60)]
+    spawned = [host.spawn(spec("sh", "-c", f"sleep {sleep_argument(7604)} & wait", life=30)) for _ in range(60)]
     ended, kept = spawned[:20], spawned[20:]
     took: list[float] = []
     with ThreadPoolExecutor(20) as pool:
@@ -217,7 +221,7 @@ def test_p10_while_many_are_ended_the_others_deadlines_are_extended_in_time(desk
     assert all(process.wait(timedelta(0)) is None for process in kept)
     for process in kept:
         assert host.kill(process.agent_id)
-    assert napping(7604) == []
+    assert sleeping_pids(7604) == []
 
 
 _LEFT = {
@@ -229,22 +233,22 @@ _LEFT = {
 
 
 @pytest.mark.parametrize("end", ["exit", "cancel"])
-def test_p21_no_grandchild_survives_however_it_went_away(desk: Bench, end: str) -> None:
-    script = "\n".join(each.format(nap(7605)) for each in _LEFT.values())
-    control, wait = HeldTurn(), f"while :; do sleep {nap(7606)}; done"
+def test_detached_grandchildren_are_killed(desk: Bench, end: str) -> None:
+    script = "\n".join(each.format(sleep_argument(7605)) for each in _LEFT.values())
+    control, wait = HeldTurn(), f"while :; do sleep {sleep_argument(7606)}; done"
     with ThreadPoolExecutor(1) as pool:
         text = f"{script}\n" + ("sleep 0.2; exit 0" if end == "exit" else wait)
         turn = pool.submit(desk.once, text, control=control)
-        eventually(lambda: len(napping(7605)) == len(_LEFT), what="all of them")
+        eventually(lambda: len(sleeping_pids(7605)) == len(_LEFT), what="all of them")
         control.cancel() if end == "cancel" else None
         result = turn.result()
     assert result.status is (DONE if end == "exit" else CANCELLED)
     assert result.tree_empty
-    assert napping(7605) + napping(7606) == []
+    assert sleeping_pids(7605) + sleeping_pids(7606) == []
 
 
-def test_p23_a_program_has_a_terminal_and_is_heard_as_it_speaks(desk: Bench) -> None:
-    """Behind a pipe it would keep its words until there are 4,096 bytes of them."""
+def test_agent_has_tty_and_streams_output(desk: Bench) -> None:
+    """With a pipe, the program would buffer 4,096 bytes of output."""
     control = HeldTurn()
     script = "import sys, time; print(sys.stdin.isatty(), sys.stdout.isatty()); time.sleep(60)"
     with ThreadPoolExecutor(1) as pool:
@@ -255,9 +259,9 @@ def test_p23_a_program_has_a_terminal_and_is_heard_as_it_speaks(desk: Bench) -> 
         assert turn.result().status is CANCELLED
 
 
-def test_p21_no_grandchild_survives_an_exit(desk: Bench) -> None:
+def test_exit_kills_grandchildren(desk: Bench) -> None:
     agent = desk.open("inky")
-    result = desk.turn(agent, f"[[grandchild {nap(7602)}]]\n[[exit 0]]")
+    result = desk.turn(agent, f"[[grandchild {sleep_argument(7602)}]]\n[[exit 0]]")
     assert result.exit_code == 0
     desk.close_agents()
-    assert napping(7602) == []
+    assert sleeping_pids(7602) == []

@@ -1,5 +1,4 @@
-"""A worker's terminals as its viewers get them: every byte once or counted as skipped, snapshots that fit, and one
-person's keys that are never inside a text of ours."""
+"""Test terminal streaming, snapshots and separation of user keystrokes from run input."""
 
 from __future__ import annotations
 
@@ -51,7 +50,7 @@ def live_of(desk: Bench) -> LiveView:
 
 
 class Follower:
-    """A viewer with an emulator of its own, from a snapshot on."""
+    """A viewer with its own emulator, initialized from a snapshot."""
 
     def __init__(self, live: LiveView) -> None:
         self.live, self.model = live, ScreenEmulator(rows=40, columns=100)
@@ -60,7 +59,7 @@ class Follower:
         self.at = snapshot.offset
 
     def same(self) -> bool:
-        """Read what there is: does it show what the agent's own screen shows?"""
+        """Read pending output and return whether the screen matches the agent's."""
         while data := self.live.read(self.at, 65536):
             self.model.feed(data)
             self.at += len(data)
@@ -69,7 +68,7 @@ class Follower:
 
 
 @pytest.mark.parametrize("profile", ["shell", "inky"])
-def test_who_joins_in_the_middle_sees_what_the_model_sees(desk: Bench, profile: str) -> None:
+def test_late_viewer_matches_agent_screen(desk: Bench, profile: str) -> None:
     agent = desk.open(profile)
     live = live_of(desk)
     assert desk.turn(agent, "echo first" if profile == "shell" else "first").status is TurnStatus.COMPLETED
@@ -81,8 +80,8 @@ def test_who_joins_in_the_middle_sees_what_the_model_sees(desk: Bench, profile: 
     assert "again 3" in viewer.model.capture().text
 
 
-def test_a_viewer_that_never_reads_costs_the_agent_nothing(desk: Bench) -> None:
-    """What it has missed is known to the byte."""
+def test_stalled_viewer_does_not_slow_agent(desk: Bench) -> None:
+    """Skipped bytes are counted exactly."""
     agent = desk.open("shell")
     live = live_of(desk)
     at = live.end_offset
@@ -102,7 +101,7 @@ def test_a_viewer_that_never_reads_costs_the_agent_nothing(desk: Bench) -> None:
     assert kept is not None and len(kept) == RING_BUFFER_BYTES
 
 
-def test_the_state_says_which_run_the_terminal_is_at(desk: Bench, pool: ThreadPoolExecutor) -> None:
+def test_terminal_state_reports_current_run(desk: Bench, pool: ThreadPoolExecutor) -> None:
     agent = desk.open("shell")
     live = live_of(desk)
     turn = pool.submit(desk.turn, agent, "read line; echo got $line")
@@ -127,8 +126,8 @@ def type_line(live: LiveView, keys: bytes) -> bool:
     return True
 
 
-def test_a_half_typed_line_at_a_prompt_is_never_fused_with_ours(desk: Bench, pool: ThreadPoolExecutor) -> None:
-    """The text waits for the line's end; a line that stays is a refusal, and the agent stays too."""
+def test_user_draft_is_not_merged_with_input(desk: Bench, pool: ThreadPoolExecutor) -> None:
+    """Input waits for the user's line to end. If it does not, the input is rejected and the agent stays warm."""
     agent = desk.open("shell")
     live = live_of(desk)
     live.send_keys(b"echo by han", SOON)
@@ -146,15 +145,13 @@ def test_a_half_typed_line_at_a_prompt_is_never_fused_with_ours(desk: Bench, poo
 
 
 @pytest.mark.parametrize("profile", ["shell", "python"])
-def test_a_text_waits_for_what_a_person_has_begun_at_the_prompt(
-    desk: Bench, pool: ThreadPoolExecutor, profile: str
-) -> None:
-    """A program may throw away what it is sent before it asks for a line."""
+def test_input_waits_for_user_command(desk: Bench, pool: ThreadPoolExecutor, profile: str) -> None:
+    """A program may discard input sent before its prompt."""
     agent = desk.open(profile)
     live = live_of(desk)
     marked = desk.directory / f"hand-{profile}"
     text = "echo by queue" if profile == "shell" else "print('by queue')"
-    for _ in range(3):  # a line of a person that is short, or no line of the program's at all
+    for _ in range(3):  # The user's line finishes quickly or is invalid.
         live.send_keys(b"true\r", SOON)
         result = desk.turn(agent, text)
         assert (result.status, result.output.strip()) == (TurnStatus.COMPLETED, "by queue")
@@ -170,19 +167,17 @@ def test_a_text_waits_for_what_a_person_has_begun_at_the_prompt(
         assert "by hand" in live.screen().text
 
 
-def test_what_a_person_lets_run_at_the_prompt_is_not_disturbed(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unfinished_user_command_is_not_disturbed(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("oah.adapters.pty.drivers.marker._PROMPT_WAIT_SECONDS", 0.3)
     agent = desk.open("shell")
-    live_of(desk).send_keys(b"for i in 1 2 3\r", SOON)  # it waits for the rest
+    live_of(desk).send_keys(b"for i in 1 2 3\r", SOON)  # The shell waits for more input.
     result = desk.turn(agent, "echo by queue")
     assert (result.error_code, result.keep_warm) == ("composer_not_empty", True)
     live_of(desk).send_keys(b"\x03", SOON)
     assert desk.turn(agent, "echo fine").output.strip() == "fine"
 
 
-def test_a_line_that_was_too_long_to_be_typed_keeps_nobody_waiting(
-    desk: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_rejected_long_line_does_not_block_input(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     agent = desk.open("shell")
     with pytest.raises(AgentError) as refused:
         live_of(desk).send_keys(b"x" * 5000 + b"\r", SOON)
@@ -199,9 +194,8 @@ def test_a_line_that_was_too_long_to_be_typed_keeps_nobody_waiting(
         ("python", "", "print('by queue')"),
     ],
 )
-def test_after_a_line_of_a_person_the_same_program_asks_again(desk: Bench, profile: str, line: str, text: str) -> None:
-    """Also after the start file of somebody's shell, which sets such variables, and after no more than the return
-    key."""
+def test_prompt_returns_after_user_command(desk: Bench, profile: str, line: str, text: str) -> None:
+    """This also holds after an empty line or a shell startup file that sets prompt variables."""
     agent = desk.open(profile)
     desk.turn(agent, "kept=1")
     live_of(desk).send_keys(f"{line}\r".encode(), SOON)
@@ -213,8 +207,8 @@ def test_after_a_line_of_a_person_the_same_program_asks_again(desk: Bench, profi
 @pytest.mark.parametrize(
     ("profile", "line", "text"), [("shell", "sleep 0.2", "echo by queue"), ("python", "x", "print('by queue')")]
 )
-def test_of_several_lines_of_a_person_none_costs_a_text(desk: Bench, profile: str, line: str, text: str) -> None:
-    """The program asks after the first while it has not read the second, and is interrupted in the third."""
+def test_multiline_user_input_loses_no_run_input(desk: Bench, profile: str, line: str, text: str) -> None:
+    """The program prompts before reading the second line and is interrupted during the third."""
     agent, live = desk.open(profile), live_of(desk)
     for keys in ("", line, "\x03"):
         live.send_keys(b"\r", SOON)
@@ -223,8 +217,8 @@ def test_of_several_lines_of_a_person_none_costs_a_text(desk: Bench, profile: st
         assert (result.status, result.output.strip()) == (TurnStatus.COMPLETED, "by queue")
 
 
-def test_what_is_typed_ahead_after_a_persons_line_is_read(desk: Bench) -> None:
-    """So it is of no matter when exactly a text of ours comes after several lines; what a run leaves unread is gone."""
+def test_typeahead_after_user_command_is_read(desk: Bench) -> None:
+    """Run input can arrive at any time after user lines. Input left unread by a run is discarded."""
     agent, live, marked = desk.open("shell"), live_of(desk), desk.directory / "first"
     live.send_keys(f"until [ -e {marked} ]; do sleep 0.05; done\r".encode(), SOON)
     live.send_keys(b"echo the $((1 + 1))nd\r", SOON)
@@ -233,7 +227,7 @@ def test_what_is_typed_ahead_after_a_persons_line_is_read(desk: Bench) -> None:
     assert desk.turn(agent, "echo by queue").output.strip() == "by queue"
 
 
-def test_however_much_a_persons_line_says_it_is_at_work_until_it_is_done(desk: Bench, pool: ThreadPoolExecutor) -> None:
+def test_verbose_user_command_blocks_input_until_done(desk: Bench, pool: ThreadPoolExecutor) -> None:
     agent = desk.open("shell")
     live, marked = live_of(desk), desk.directory / "done"
     flood = f"yes 0123456789 | head -c {3 * RING_BUFFER_BYTES}; until [ -e {marked} ]; do sleep 0.05; done"
@@ -248,8 +242,8 @@ def test_however_much_a_persons_line_says_it_is_at_work_until_it_is_done(desk: B
     assert turn.result(timeout=60).output.strip() == "by queue"
 
 
-def test_what_has_asked_is_known_however_much_is_said_afterwards(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A job in the background goes on talking."""
+def test_prompt_is_detected_despite_later_output(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A background job keeps printing."""
     agent = desk.open("shell")
     live, begun = live_of(desk), live_of(desk).end_offset
     live.send_keys(f"(yes 0123456789 | head -c {3 * RING_BUFFER_BYTES}) &\r".encode(), SOON)
@@ -259,11 +253,11 @@ def test_what_has_asked_is_known_however_much_is_said_afterwards(desk: Bench, mo
 
 
 def time_of_silence(live: LiveView) -> None:
-    """Nothing comes for a while."""
+    """Wait briefly for terminal activity."""
     live.wait(live.end_offset, live.state().version, timedelta(seconds=0.4))
 
 
-def test_keys_wait_while_a_text_is_given(desk: Bench) -> None:
+def test_keystrokes_wait_for_input_delivery(desk: Bench) -> None:
     agent = desk.open("inky")
     live = live_of(desk)
     terminal = agent.started_process.terminal

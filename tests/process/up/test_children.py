@@ -1,4 +1,4 @@
-"""Supervision: deaths are told with their last lines, restarts back off, output keeps its child's name."""
+"""Test supervisor exit reports, restart backoff and labelled child output."""
 
 import signal
 import socket
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.process
 
 
 class Clock:
-    """Moved by hand."""
+    """A manually advanced clock."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -33,8 +33,8 @@ class Clock:
         return self.now
 
 
-class Mortal(StackPlan):
-    """One child that ends at once, with something said."""
+class ShortLivedPlan(StackPlan):
+    """A plan with one child that prints a line and exits."""
 
     def specs(self):
         yield ChildSpec("mortal", ["version"], self.environment())
@@ -42,11 +42,11 @@ class Mortal(StackPlan):
 
 def _fleet(tmp_path: Path, clock: Clock) -> tuple[LocalStack, list[tuple[str, str]]]:
     lines: list[tuple[str, str]] = []
-    plan = Mortal(data_dir=tmp_path / "data", clean=True)
+    plan = ShortLivedPlan(data_dir=tmp_path / "data", clean=True)
     return LocalStack(plan, sink=lambda name, line: lines.append((name, line)), clock=clock), lines
 
 
-def test_a_child_that_dies_again_and_again_is_restarted_ever_later(tmp_path: Path) -> None:
+def test_restart_backoff_grows(tmp_path: Path) -> None:
     clock = Clock()
     fleet, lines = _fleet(tmp_path, clock)
     fleet.start()
@@ -68,7 +68,7 @@ def test_a_child_that_dies_again_and_again_is_restarted_ever_later(tmp_path: Pat
     assert fleet.restart_dead() == []
 
 
-def test_the_back_off_has_an_end_and_a_long_life_resets_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backoff_is_capped_and_resets_after_long_uptime(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = Clock()
     fleet, _ = _fleet(tmp_path, clock)
     fleet.start()
@@ -85,7 +85,7 @@ def test_the_back_off_has_an_end_and_a_long_life_resets_it(tmp_path: Path, monke
     fleet.stop(grace=5)
 
 
-def test_what_was_killed_on_purpose_stays_dead(tmp_path: Path) -> None:
+def test_deliberately_killed_child_is_not_restarted(tmp_path: Path) -> None:
     fleet, _ = _fleet(tmp_path, Clock())
     fleet.start()
     pid = fleet.kill("mortal", signal.SIGKILL)
@@ -129,7 +129,7 @@ def test_up_takes_a_private_server_unless_a_redis_is_named(tmp_path: Path) -> No
     assert named.redis_url == "redis://there:1"
 
 
-def test_up_beside_another_one_takes_another_port_for_its_controller(tmp_path: Path) -> None:
+def test_controller_uses_free_port_on_conflict(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -147,7 +147,7 @@ def test_a_port_that_is_taken_is_a_conflict() -> None:
 
 
 @pytest.mark.parametrize(("code", "text"), [(0, "exit 0"), (3, "exit 3"), (-9, "SIGKILL"), (-300, "signal 300")])
-def test_exit_codes_for_people(code: int, text: str) -> None:
+def test_describe_exit_formats_exit_codes(code: int, text: str) -> None:
     assert describe_exit(code) == text
 
 

@@ -1,4 +1,4 @@
-"""`make demo`'s program, as from a pipe: it ends well, and for the right reason."""
+"""Test the `make demo` program without a terminal."""
 
 import json
 import re

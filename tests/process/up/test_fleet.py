@@ -1,4 +1,4 @@
-"""The fleet that other tests use: real processes, killed and started again by name or index."""
+"""Test killing and restarting processes in the test fleet."""
 
 import signal
 from collections.abc import Callable
@@ -33,7 +33,7 @@ def test_a_worker_that_is_killed_and_comes_back_recovers_its_own_run(start_fleet
     assert "worker-1 (pid" in fleet.report()
 
 
-def test_processes_end_as_they_are_told(start_fleet: Callable[..., Fleet]) -> None:
+def test_processes_exit_on_signal(start_fleet: Callable[..., Fleet]) -> None:
     fleet = start_fleet(workers=1)
     fleet.signal(CONTROLLER, signal.SIGTERM)
     assert fleet.wait_exit(CONTROLLER) == 0
@@ -45,7 +45,7 @@ def test_processes_end_as_they_are_told(start_fleet: Callable[..., Fleet]) -> No
     assert fleet.stubborn == []
 
 
-def test_a_fleet_that_does_not_come_up_says_why(start_fleet: Callable[..., Fleet]) -> None:
+def test_fleet_startup_failure_reports_cause(start_fleet: Callable[..., Fleet]) -> None:
     with pytest.raises(Unavailable, match="before the system was ready") as caught:
         start_fleet(workers=0, database_url="mysql://nonsense")
     assert "mysql" in "".join(caught.value.__notes__)

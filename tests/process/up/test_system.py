@@ -1,4 +1,4 @@
-"""`oah up` as a person uses it: one terminal that runs everything, another that gives work, Ctrl-C."""
+"""Test `oah up` end to end, including client commands and Ctrl-C."""
 
 import os
 import signal
@@ -21,7 +21,7 @@ OAH = [sys.executable, "-c", "from oah.cli.main import main; main()"]
 
 
 class Up:
-    """`oah up` in a session of its own, as a terminal would have it, and its lines."""
+    """An `oah up` process in its own process session, with captured output."""
 
     def __init__(self, data_dir: Path, *args: str, env: dict[str, str] | None = None) -> None:
         self.data_dir = data_dir
@@ -62,13 +62,13 @@ class Up:
             raise AssertionError("\n".join(["output:", *self.lines[-60:]])) from error
 
     def oah(self, *args: str, timeout: float = 60) -> subprocess.CompletedProcess[str]:
-        """A command in another terminal on this machine."""
+        """Run a CLI command against this instance."""
         env = {**self.env, "OAH_API_URL": f"http://127.0.0.1:{self.port}", "OAH_DATA_DIR": str(self.data_dir)}
         return subprocess.run([*OAH, *args], capture_output=True, text=True, env=env, timeout=timeout, check=False)
 
     @property
     def client(self) -> Client:
-        """For asking again and again: a process per question is slow."""
+        """Return an SDK client, which is faster than the CLI for polling."""
         return Client(f"http://127.0.0.1:{self.port}", (self.data_dir / "admin.key").read_text().strip())
 
     def wait_workers(self, *names: str) -> None:
@@ -81,14 +81,14 @@ class Up:
         return psutil.Process(self.process.pid).children(recursive=True)
 
     def child(self, *words: str) -> psutil.Process | None:
-        """The direct child whose command line ends with these words."""
+        """Return the direct child whose command line ends with `words`."""
         for process in psutil.Process(self.process.pid).children():
             if tuple(process.cmdline()[-len(words) :]) == words:
                 return process
         return None
 
     def ctrl_c(self) -> None:
-        """What a terminal does: SIGINT to everybody in the foreground group."""
+        """Send SIGINT to the process group, as a terminal does."""
         os.killpg(self.process.pid, signal.SIGINT)
 
 
@@ -120,7 +120,7 @@ def _gone(processes: list[psutil.Process]) -> bool:
 
 
 def _mentioning(data_dir: Path) -> list[str]:
-    """Command lines of processes that have to do with this directory: server, keeper, strays."""
+    """Return process command lines that mention the data directory."""
     lines = [" ".join(p.info["cmdline"] or []) for p in psutil.process_iter(["cmdline"])]
     return [line for line in lines if str(data_dir) in line]
 
@@ -138,10 +138,10 @@ async def main():
 
 asyncio.run(main())
 """
-"""What an agent does that has found the gateway's address and the key of its run in its environment."""
+"""Agent script that uses the gateway address and run key from its environment."""
 
 
-def test_everything_in_one_terminal_and_nothing_left_after_ctrl_c(start: Start, short_tmp: Path) -> None:
+def test_up_serves_runs_and_cleans_up_on_ctrl_c(start: Start, short_tmp: Path) -> None:
     up = start("--workers", "2", "--slots", "2")
     up.wait_for("ready: http://127.0.0.1:")
     session = up.oah("session", "create", "--agent", "shell")
@@ -173,7 +173,7 @@ SCALES = {
 }
 
 
-def test_a_crashed_worker_is_started_again_and_as_many_run_as_are_needed(start: Start, short_tmp: Path) -> None:
+def test_up_restarts_crashed_worker_and_autoscales(start: Start, short_tmp: Path) -> None:
     up = start("--workers", "1..2", "--slots", "1", env=SCALES)
     up.wait_for("ready: ")
     up.wait_workers("worker-1")
@@ -228,7 +228,7 @@ def test_children_end_when_the_parent_is_killed(start: Start) -> None:
     eventually(lambda: _gone(children), within=30, what="api, controller, gateway and worker end by themselves")
 
 
-def test_a_port_that_is_taken_is_said_at_once(short_tmp: Path) -> None:
+def test_api_port_conflict_fails_immediately(short_tmp: Path) -> None:
     import socket
 
     with socket.socket() as taken:
@@ -242,7 +242,7 @@ def test_a_port_that_is_taken_is_said_at_once(short_tmp: Path) -> None:
     assert done.stderr.count("\n") == 1
 
 
-def test_a_gateways_port_that_is_taken_is_said_at_once(short_tmp: Path) -> None:
+def test_gateway_port_conflict_fails_immediately(short_tmp: Path) -> None:
     import socket
 
     with socket.socket() as taken:
@@ -256,7 +256,7 @@ def test_a_gateways_port_that_is_taken_is_said_at_once(short_tmp: Path) -> None:
     assert done.stderr.count("\n") == 1
 
 
-def test_settings_that_are_refused_end_it_at_once(start: Start, short_tmp: Path) -> None:
+def test_invalid_settings_fail_without_restart(start: Start, short_tmp: Path) -> None:
     up = start("--workers", "0", env={"OAH_DATABASE_URL": "mysql://nonsense"})
     assert up.process.wait(60) == 2
     assert up.said("cannot run with these settings") and up.said("'mysql' is no database we know")

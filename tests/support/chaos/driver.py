@@ -1,4 +1,4 @@
-"""One story: a seed makes a plan, the plan is played, everything is healed, and the judge looks at what is left."""
+"""Run a chaos plan, remove all faults and check the resulting state."""
 
 from __future__ import annotations
 
@@ -15,23 +15,23 @@ from typing import TypeVar
 from oah.errors import Unavailable
 from oah.testing.ledger import Violation
 from oah.testing.verdict import find_violations
-from tests.support.chaos.facts import Witness, still_life
-from tests.support.chaos.plan import Harm, Plan, make_plan
-from tests.support.chaos.stage import Stage, open_stage
-from tests.support.chaos.users import Told, Users
+from tests.support.chaos.facts import StateInspector, sample_steady_state
+from tests.support.chaos.plan import FaultKind, Plan, make_plan
+from tests.support.chaos.stage import ChaosEnvironment, open_chaos_environment
+from tests.support.chaos.users import ClientResults, Users
 from tests.support.waiting import eventually
 
 T = TypeVar("T")
 
 QUIET_WITHIN = 150.0
-"""Seconds from healing to quiet: a few leases, on a machine that has other things to do."""
+"""Seconds allowed for the fleet to become idle after faults end: several leases on a loaded machine."""
 ANSWERED_WITHIN = 90.0
 NOT_REFUSED = {"session_busy"}
 
 
 @dataclass
-class Story:
-    """How it went. Clean when ``violations`` is empty."""
+class ChaosResult:
+    """Result of a chaos run, which passed if `violations` is empty."""
 
     plan: Plan
     violations: list[Violation] = field(default_factory=list)
@@ -40,25 +40,25 @@ class Story:
     kept: Path | None = None
 
     def __str__(self) -> str:
-        """For the message of a failure: what is wrong, the plan, what was done, and how to repeat it."""
+        """Format the violations, the plan and the command to reproduce them."""
         wrong = [f"{v.kind} {v.session} {v.detail}" for v in self.violations]
         again = f"again: make chaos SEED={self.plan.seed} SECONDS={self.plan.seconds:g}"
         kept = [f"kept in {self.kept}"] if self.kept else []
         return "\n".join([f"{len(wrong)} violations", *wrong[:40], *self.details, str(self.plan), *kept, again])
 
 
-def play_story(seed: int, seconds: float, *, keep: Path | None = None) -> Story:
-    """The story of a seed."""
-    return play(make_plan(seed, seconds), keep=keep)
+def run_seed(seed: int, seconds: float, *, keep: Path | None = None) -> ChaosResult:
+    """Generate and run the plan for a seed."""
+    return run_plan(make_plan(seed, seconds), keep=keep)
 
 
-def play(plan: Plan, *, keep: Path | None = None, **settings: str) -> Story:
-    """Play it; of a story with violations the logs are kept below ``keep``. ``settings``: for every process."""
-    story = Story(plan)
+def run_plan(plan: Plan, *, keep: Path | None = None, **settings: str) -> ChaosResult:
+    """Run a plan with `settings` applied to every process. On violations, save logs under `keep`."""
+    story = ChaosResult(plan)
     began = time.monotonic()
-    with open_stage(**settings) as stage:
+    with open_chaos_environment(**settings) as stage:
         try:
-            _tell(stage, plan, story)
+            _run_and_check(stage, plan, story)
         except BaseException:
             story.violations.append(Violation("driver", "", f"the driver failed: {sys.exc_info()[1]!r}"))
             if not isinstance(sys.exc_info()[1], Exception):
@@ -72,30 +72,32 @@ def play(plan: Plan, *, keep: Path | None = None, **settings: str) -> Story:
     return story
 
 
-def _tell(stage: Stage, plan: Plan, story: Story) -> None:
+def _run_and_check(stage: ChaosEnvironment, plan: Plan, story: ChaosResult) -> None:
     users = Users(plan, stage.fleet.url, stage.fleet.key, str(stage.ledger), stage.log)
-    witness = Witness(stage)
-    _harm(stage, plan, users)
+    witness = StateInspector(stage)
+    _inject_faults(stage, plan, users)
     stage.heal()
     healed = time.monotonic()
     users.finish(within=ANSWERED_WITHIN)
-    _patiently(lambda: stage.fleet.wait_workers(within=60) or True)
+    _retry_unavailable(lambda: stage.fleet.wait_workers(within=60) or True)
     for session in users.told.sessions:
-        _patiently(lambda session=session: stage.fleet.client.resume_session(session))
+        _retry_unavailable(lambda session=session: stage.fleet.client.resume_session(session))
     _end_skewed(stage, plan, witness)
     quiet = _becomes_quiet(witness, story)
     took = time.monotonic() - healed
-    if quiet and _put_back(stage, witness):
+    if quiet and _requeue_failed(stage, witness):
         quiet = _becomes_quiet(witness, story)
-    figures, silent = _patiently(lambda: still_life(witness, stage.fleet.client, stage.log)) if quiet else ({}, [])
+    figures, silent = (
+        _retry_unavailable(lambda: sample_steady_state(witness, stage.fleet.client, stage.log)) if quiet else ({}, [])
+    )
     if quiet:
         _becomes_quiet(witness, story)
     users.told.cancels += [(run, {"result": "removed"}) for run in stage.skewed]
     facts = witness.facts(plan, users.told, figures, witness.residue() if quiet else [])
     mine = {row["id"] for row in facts.sessions} & set(users.told.sessions)
     story.violations += [v for v in find_violations(facts) if v.kind != "doubled" or v.session in mine]
-    story.violations += _complaints(stage, users.told, silent)
-    story.violations += _unheard(witness, users.told)
+    story.violations += _client_and_process_violations(stage, users.told, silent)
+    story.violations += _check_streams(witness, users.told)
     statuses = Counter(row["status"] for row in facts.runs if row["session_id"] in mine)
     starts = Counter(row["reason"] for row in facts.attempts)
     story.summary = (
@@ -107,8 +109,8 @@ def _tell(stage: Stage, plan: Plan, story: Story) -> None:
         story.details.append(witness.story(session))
 
 
-def _harm(stage: Stage, plan: Plan, users: Users) -> None:
-    """Play the actions at their times, and wait for the last of them."""
+def _inject_faults(stage: ChaosEnvironment, plan: Plan, users: Users) -> None:
+    """Inject faults on schedule and wait for all to finish."""
     healing = threading.Event()
     stage.begin()
     users.start()
@@ -129,34 +131,33 @@ def _harm(stage: Stage, plan: Plan, users: Users) -> None:
             stage.faults.append(f"never over: {thread.name}")
 
 
-def _end_skewed(stage: Stage, plan: Plan, witness: Witness) -> None:
-    """What was delayed by seconds under a database's clock that was an hour ahead is due in an hour, by that clock, and
-    says so: explained. It is cancelled, so that quiet can come."""
-    if not any(action.harm is Harm.SQL_CLOCK for action in plan.actions):
+def _end_skewed(stage: ChaosEnvironment, plan: Plan, witness: StateInspector) -> None:
+    """Cancel runs delayed while the database clock was ahead, so that the fleet can become idle."""
+    if not any(action.harm is FaultKind.SQL_CLOCK for action in plan.actions):
         return
     for row in witness.sql(
         "SELECT id FROM runs WHERE status = 'queued' AND due_at > clock_timestamp() + interval '8 seconds'"
     ):
-        reason = str(_patiently(lambda row=row: stage.fleet.client.run(row["id"])).get("wait_reason"))
+        reason = str(_retry_unavailable(lambda row=row: stage.fleet.client.run(row["id"])).get("wait_reason"))
         if "delayed" in reason:
             stage.log(f"cancelled {row['id']}: {reason}")
-            _patiently(lambda row=row: stage.fleet.client.cancel(row["id"]))
+            _retry_unavailable(lambda row=row: stage.fleet.client.cancel(row["id"]))
             stage.skewed.add(str(row["id"]))
 
 
-def _put_back(stage: Stage, witness: Witness) -> int:
-    """An operator queues some of what failed again; how many."""
+def _requeue_failed(stage: ChaosEnvironment, witness: StateInspector) -> int:
+    """Requeue up to six failed runs and return the count."""
     failed = witness.sql(
         "SELECT id FROM runs WHERE status = 'failed' ORDER BY error_code = 'worker_lost' DESC, id LIMIT 6"
     )
     for row in failed:
-        _patiently(lambda row=row: stage.fleet.client.requeue(row["id"]))
+        _retry_unavailable(lambda row=row: stage.fleet.client.requeue(row["id"]))
     stage.log(f"queued again by hand: {len(failed)}")
     return len(failed)
 
 
-def _patiently(call: Callable[[], T]) -> T:
-    """An answer that a connection from before a restart costs is asked for again, as an operator would."""
+def _retry_unavailable(call: Callable[[], T]) -> T:
+    """Retry a call on `Unavailable`, which stale connections cause after a restart."""
     answers: list[T] = []
 
     def answered() -> bool:
@@ -170,8 +171,8 @@ def _patiently(call: Callable[[], T]) -> T:
     return answers[0]
 
 
-def _unheard(witness: Witness, told: Told) -> list[Violation]:
-    """Streams bring every event once, in order, over whatever happened."""
+def _check_streams(witness: StateInspector, told: ClientResults) -> list[Violation]:
+    """Check that each stream delivered every event once and in order."""
     found = []
     for session, heard in told.heard.items():
         [row] = witness.sql("SELECT event_seq FROM sessions WHERE id = %s", session)
@@ -186,7 +187,7 @@ def _unheard(witness: Witness, told: Told) -> list[Violation]:
     return found
 
 
-def _becomes_quiet(witness: Witness, story: Story) -> bool:
+def _becomes_quiet(witness: StateInspector, story: ChaosResult) -> bool:
     try:
         witness.wait_quiet(within=QUIET_WITHIN)
     except AssertionError:
@@ -198,8 +199,8 @@ def _becomes_quiet(witness: Witness, story: Story) -> bool:
     return True
 
 
-def _complaints(stage: Stage, told: Told, silent: list[str]) -> list[Violation]:
-    """What is wrong besides the facts."""
+def _client_and_process_violations(stage: ChaosEnvironment, told: ClientResults, silent: list[str]) -> list[Violation]:
+    """Collect violations from process exits and API responses."""
     found = [Violation("process", "", fault) for fault in stage.faults]
     found += [Violation("answer", "", error) for error in told.errors]
     found += [Violation("silent", "", f"{run} waits and does not say why") for run in silent]
@@ -208,7 +209,7 @@ def _complaints(stage: Stage, told: Told, silent: list[str]) -> list[Violation]:
     return found + [Violation("refused", "", f"wish {number} was refused: {code}") for number, code in refused.items()]
 
 
-def _keep(stage: Stage, story: Story, keep: Path | None) -> None:
+def _keep(stage: ChaosEnvironment, story: ChaosResult, keep: Path | None) -> None:
     with suppress(Exception):
         if keep is not None:
             story.kept = keep / f"seed-{story.plan.seed}"
@@ -218,11 +219,11 @@ def _keep(stage: Stage, story: Story, keep: Path | None) -> None:
 
 
 def main(words: list[str]) -> int:
-    """``FIRST_SEED SEEDS SECONDS KEEP``: that many seeds, one after the other; 1 when any was not clean."""
+    """Run consecutive seeds from the arguments `FIRST_SEED SEEDS SECONDS KEEP`. Return 1 if any fails."""
     first, count, seconds, keep = int(words[0]), int(words[1]), float(words[2]), Path(words[3])
     bad = []
     for seed in range(first, first + count):
-        story = play_story(seed, seconds, keep=keep)
+        story = run_seed(seed, seconds, keep=keep)
         print(f"{'FAILED' if story.violations else 'clean '} {story.summary}", flush=True)
         if story.violations:
             print(story, flush=True)

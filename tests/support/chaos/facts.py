@@ -1,4 +1,4 @@
-"""What is true afterwards: from SQL, the ledger, Redis and /proc directly, and from every display besides."""
+"""Collect state after a chaos run from SQL, the ledger, Redis, /proc, the API, the CLI and metrics."""
 
 from __future__ import annotations
 
@@ -21,23 +21,23 @@ from oah.testing import processes
 from oah.testing.ledger import read_ledger
 from oah.testing.verdict import Facts, Promise, disagreements
 from tests.support.chaos.plan import CONTROLLERS, Plan
-from tests.support.chaos.stage import Stage
-from tests.support.chaos.users import Told
+from tests.support.chaos.stage import ChaosEnvironment
+from tests.support.chaos.users import ClientResults
 from tests.support.waiting import eventually
 
 Figures = dict[str, dict[str, float]]
 _WRONG_HERE = {"durability"}
-"""Findings of the doctor that are true of servers under test."""
+"""Doctor findings that are expected on test servers."""
 OPEN = "('queued', 'running', 'waiting_tool')"
 TABLES = ("runs", "run_attempts", "run_events", "sessions", "session_owners")
 _KEPT = ("epoch", "seq", "lanes", "rings", "ws:", "poison", "wake:")
-"""Keys of a shard that may stand when nothing waits: they are counters, settings and hints."""
+"""Prefixes of counter, setting and hint keys that may remain in an idle shard."""
 
 
-class Witness:
-    """Asks the stores past every proxy."""
+class StateInspector:
+    """Reads the stores directly, bypassing the proxies."""
 
-    def __init__(self, stage: Stage) -> None:
+    def __init__(self, stage: ChaosEnvironment) -> None:
         self.stage = stage
 
     def sql(self, statement: str, *arguments: object) -> list[dict[str, Any]]:
@@ -47,11 +47,11 @@ class Witness:
             return connection.execute(statement, arguments or None).fetchall()  # type: ignore[arg-type]
 
     def open_runs(self) -> list[dict[str, Any]]:
-        """What is not over."""
+        """Return all unfinished runs."""
         return self.sql(f"SELECT * FROM runs WHERE status IN {OPEN} ORDER BY session_id, position")
 
     def wait_quiet(self, *, within: float) -> None:
-        """Until every run is terminal and no session is owned. Raises AssertionError."""
+        """Wait until every run is terminal and no session is owned, or raise AssertionError."""
 
         def quiet() -> bool:
             self.stage.supervise()
@@ -59,10 +59,10 @@ class Witness:
 
         eventually(quiet, within=within, every=0.3, what="all runs are over, and nobody owns a session")
 
-    # --- displays ---
+    # Reported statistics
 
     def oah(self, *words: str) -> subprocess.CompletedProcess[str]:
-        """A command of the product, with the settings of the fleet."""
+        """Run an `oah` command with the fleet's settings."""
         env = {name: value for name, value in os.environ.items() if not name.startswith("OAH_")}
         plan = self.stage.fleet.plan
         env |= {**plan.environment(), "OAH_API_KEY": self.stage.fleet.key}
@@ -70,7 +70,7 @@ class Witness:
         return subprocess.run(command, env=env, capture_output=True, text=True, timeout=60, check=False)
 
     def leader_metrics(self) -> dict[str, float]:
-        """Series of the controller that leads, labels in their name."""
+        """Return the leader's metrics, keyed by name and labels."""
         for name in CONTROLLERS:
             port = self.stage.fleet.plan.own[name]["OAH_CONTROLLER__PORT"]
             with contextlib.suppress(httpx.TransportError):
@@ -80,7 +80,7 @@ class Witness:
         return {}
 
     def figures(self) -> Figures:
-        """The same numbers as SQL, HTTP, the command line and the metrics of the leader have them."""
+        """Collect the same statistics from SQL, HTTP, the CLI and the leader's metrics."""
         status = {row["status"]: row["n"] for row in self.sql("SELECT status, count(*) AS n FROM runs GROUP BY status")}
         [more] = self.sql(_COUNTS)
         http = self.stage.fleet.client.queue()
@@ -116,7 +116,7 @@ class Witness:
         return figures
 
     def agreed_figures(self, *, within: float) -> Figures:
-        """The figures once they agree (gauges are measured every few seconds), else the last ones that did not."""
+        """Poll until all sources agree, since gauges lag. On timeout, return the last values."""
         found: Figures = {}
 
         def agree() -> bool:
@@ -130,7 +130,7 @@ class Witness:
     # --- residue ---
 
     def residue(self) -> list[str]:
-        """What is left where nothing should be."""
+        """List leaked processes, leftover Redis keys and doctor errors."""
         found = [f"process {pid} lives: {processes.command(pid)[:120]}" for pid in self.agents()]
         with contextlib.suppress(AssertionError):
             eventually(lambda: not self.keys_left(), within=60, every=0.5)
@@ -151,7 +151,7 @@ class Witness:
         return str(client.execute_command(command, key, *more))[:300]
 
     def agents(self) -> list[int]:
-        """Living processes that were started for a session of this stage."""
+        """Return the PIDs of this environment's live agents."""
         mark = f"OAH_LEDGER={self.stage.ledger}".encode()
         found = []
         for entry in Path("/proc").iterdir():
@@ -162,7 +162,7 @@ class Witness:
         return found
 
     def keys_left(self) -> list[str]:
-        """Keys of the shard that should be gone when nothing waits, runs or is owned."""
+        """Return keys that should not exist in an idle shard."""
         prefix = "oah:{0}:"
         keys = self.stage.redis.client().scan_iter(match="oah:?0?:*")
         names = sorted(key.decode() for key in keys)
@@ -171,8 +171,8 @@ class Witness:
 
     # --- the story ---
 
-    def facts(self, plan: Plan, told: Told, figures: Figures, residue: list[str]) -> Facts:
-        """Everything for the judge."""
+    def facts(self, plan: Plan, told: ClientResults, figures: Figures, residue: list[str]) -> Facts:
+        """Collect the input for the invariant checks."""
         wishes = {wish.number: wish for wish in plan.wishes}
         rows = {table: self.sql(f"SELECT * FROM {table}") for table in TABLES}
         promises = [
@@ -199,7 +199,7 @@ class Witness:
         )
 
     def story(self, session: str) -> str:
-        """All that is known of a session, to read."""
+        """Format diagnostics for a session."""
         parts = [f"=== {session}"]
         for row in self.sql("SELECT * FROM sessions WHERE id = %s", session):
             parts.append(f"{ {k: row[k] for k in ('agent', 'pool', 'state', 'holds', 'held', 'queued_count')} }")
@@ -252,10 +252,13 @@ def _series(text: str) -> dict[str, float]:
     return {name: float(value) for name, value in found}
 
 
-def still_life(witness: Witness, client: Client, tell: Callable[[str], None]) -> tuple[Figures, list[str]]:
-    """A moment in which nothing moves and every kind of waiting is there, so that figures can be compared that are not
-    all zero: held, delayed, without a worker, running. What displays say of it, and runs that do not say why they
-    wait. Everything is cancelled afterwards."""
+def sample_steady_state(
+    witness: StateInspector, client: Client, tell: Callable[[str], None]
+) -> tuple[Figures, list[str]]:
+    """Create held, delayed, unserved and running runs to get stable nonzero statistics, then cancel them.
+
+    Return the statistics and the queued runs that lack a wait reason.
+    """
     env = {"OAH_LEDGER": str(witness.stage.ledger)}
     held, delayed, running = (client.create_session("ledger", env=env)["id"] for _ in range(3))
     nobody = [client.create_session("ledger", pool="nobody", env=env)["id"] for _ in range(2)]

@@ -1,8 +1,7 @@
-"""What will happen, made of a seed: harms with their times, and what users ask for meanwhile.
+"""Generate a deterministic schedule of faults and submits from a seed and a duration.
 
-Pure: the same seed and length give the same plan, on any machine. What is harmed is kept apart by its resource, so that
-nothing happens to it again before it had time to recover from the last: a worker and its PTY host are one resource,
-because both at once is a stated residual risk of the product and no fault of it.
+Each resource gets time to recover between faults. A worker and its PTY host count as one resource, because losing both
+at once is a documented limitation.
 """
 
 from __future__ import annotations
@@ -17,57 +16,57 @@ WORKERS = ("worker-1", "worker-2", "worker-3", "worker-4")
 CONTROLLERS = ("controller", "controller-2")
 POOLS = {"worker-1": "default", "worker-2": "default", "worker-3": "other", "worker-4": "other"}
 NEAR = "near"
-"""The way of ``worker-1`` to the stores."""
+"""Network path from `worker-1` to the stores."""
 FAR = "far"
-"""The way of everybody else."""
+"""Network path of all other processes."""
 LONGEST_HARM = 2 * LEASE
 
 
-class Harm(StrEnum):
-    """What can be done to a system."""
+class FaultKind(StrEnum):
+    """Kinds of injected fault."""
 
     KILL = "kill"
     """SIGKILL; started again ``seconds`` later."""
     END = "end"
     """SIGTERM (a worker drains); started again ``seconds`` after it is gone."""
     STOP = "stop"
-    """SIGSTOP for so long."""
+    """SIGSTOP for `seconds`."""
     KILL_HOST = "kill_host"
     STOP_HOST = "stop_host"
     REDIS_KEEPS = "redis_keeps"
-    """Killed right after a snapshot, back after ``seconds`` with everything."""
+    """Kill Redis after a snapshot and restart it with its data after `seconds`."""
     REDIS_EMPTY = "redis_empty"
-    """Killed, back with nothing."""
+    """Kill Redis and restart it empty."""
     REDIS_OLD = "redis_old"
-    """A snapshot; ``seconds`` later killed, back at once with what it had then."""
+    """Take a snapshot, then restart Redis from it `seconds` later."""
     REDIS_STOP = "redis_stop"
     REDIS_CLIENTS = "redis_clients"
     """CLIENT KILL TYPE normal, three times in a row."""
     REDIS_FLUSH = "redis_flush"
     REDIS_CLOCK = "redis_clock"
-    """Its wall clock jumps by ``amount`` seconds and stays there."""
+    """Offset the Redis clock by `amount` seconds."""
     SQL_FAST = "sql_fast"
-    """PostgreSQL is asked to end at once (SIGINT), back after ``seconds``."""
+    """Stop PostgreSQL with SIGINT and restart it after `seconds`."""
     SQL_CRASH = "sql_crash"
-    """SIGQUIT: no last words, recovery from the log."""
+    """Stop PostgreSQL with SIGQUIT, forcing WAL recovery."""
     SQL_CLIENTS = "sql_clients"
-    """Every session of it is terminated."""
+    """Terminate all PostgreSQL connections."""
     SQL_CLOCK = "sql_clock"
     DELAY = "delay"
-    """What goes this way (``near.redis``, …) arrives ``amount`` seconds later."""
+    """Delay traffic on a path, such as `near.redis`, by `amount` seconds."""
     LOSE = "lose"
-    """Every ``amount``-th answer on this way is lost."""
+    """Drop every `amount`-th reply on a path."""
     HOLE = "hole"
-    """Nothing passes, no connection breaks."""
+    """Block traffic but keep connections open."""
     CUT = "cut"
 
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """One harm: begins at ``at``, undone ``seconds`` later. Times are seconds from the beginning."""
+    """A fault that starts `at` seconds into the plan and lasts `seconds`."""
 
     at: float
-    harm: Harm
+    harm: FaultKind
     target: str
     seconds: float = 0.0
     amount: float = 0.0
@@ -78,9 +77,12 @@ class Action:
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
-    """One submit. ``number``: its identity in the plan. ``parent``: an earlier wish. ``fields``: what the body says
-    besides. ``may``: how else than ``completed`` it may rightly end."""
+class PlannedSubmit:
+    """A planned submit.
+
+    `parent` is the `number` of an earlier one, `fields` extends the request body, and `may` lists acceptable statuses
+    other than `completed`.
+    """
 
     number: int
     at: float
@@ -94,13 +96,13 @@ class Wish:
 
     @property
     def on_busy(self) -> str:
-        """As the body says it."""
+        """The request's `on_busy` policy."""
         return str(self.fields.get("on_busy", "enqueue"))
 
 
 @dataclass(frozen=True, slots=True)
-class Conversation:
-    """A session to be made. ``pauses``: (from, to) moments."""
+class PlannedSession:
+    """A session to create. `pauses` holds (start, end) times."""
 
     agent: str
     pool: str
@@ -109,13 +111,13 @@ class Conversation:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The whole story."""
+    """The faults, sessions and submits of one chaos run."""
 
     seed: int
     seconds: float
     actions: tuple[Action, ...]
-    conversations: tuple[Conversation, ...]
-    wishes: tuple[Wish, ...]
+    conversations: tuple[PlannedSession, ...]
+    wishes: tuple[PlannedSubmit, ...]
 
     def __str__(self) -> str:
         head = f"seed {self.seed}, {self.seconds:g} s, {len(self.conversations)} sessions, {len(self.wishes)} runs"
@@ -123,46 +125,50 @@ class Plan:
 
 
 def make_plan(seed: int, seconds: float) -> Plan:
-    """The plan of a seed."""
+    """Generate the plan for a seed."""
     chance = random.Random(f"{seed}/{seconds:g}")
     conversations = tuple(_conversations(chance, seconds))
     return Plan(
-        seed, seconds, tuple(_actions(chance, seconds)), conversations, tuple(_wishes(chance, seconds, conversations))
+        seed,
+        seconds,
+        tuple(_actions(chance, seconds)),
+        conversations,
+        tuple(_plan_submits(chance, seconds, conversations)),
     )
 
 
-# --- harms ---------------------------------------------------------------------------------------------------------
+# Fault generation
 
 _PROCESSES = (*WORKERS, *CONTROLLERS, "api")
 _WAYS = (f"{NEAR}.redis", f"{NEAR}.sql", f"{FAR}.redis", f"{FAR}.sql")
 _WEIGHTS = {
-    Harm.KILL: 8,
-    Harm.END: 4,
-    Harm.STOP: 7,
-    Harm.KILL_HOST: 4,
-    Harm.STOP_HOST: 2,
-    Harm.REDIS_KEEPS: 1,
-    Harm.REDIS_EMPTY: 2,
-    Harm.REDIS_OLD: 2,
-    Harm.REDIS_STOP: 2,
-    Harm.REDIS_CLIENTS: 2,
-    Harm.REDIS_FLUSH: 2,
-    Harm.REDIS_CLOCK: 1,
-    Harm.SQL_FAST: 1,
-    Harm.SQL_CRASH: 2,
-    Harm.SQL_CLIENTS: 2,
-    Harm.SQL_CLOCK: 1,
-    Harm.DELAY: 3,
-    Harm.LOSE: 4,
-    Harm.HOLE: 6,
-    Harm.CUT: 2,
+    FaultKind.KILL: 8,
+    FaultKind.END: 4,
+    FaultKind.STOP: 7,
+    FaultKind.KILL_HOST: 4,
+    FaultKind.STOP_HOST: 2,
+    FaultKind.REDIS_KEEPS: 1,
+    FaultKind.REDIS_EMPTY: 2,
+    FaultKind.REDIS_OLD: 2,
+    FaultKind.REDIS_STOP: 2,
+    FaultKind.REDIS_CLIENTS: 2,
+    FaultKind.REDIS_FLUSH: 2,
+    FaultKind.REDIS_CLOCK: 1,
+    FaultKind.SQL_FAST: 1,
+    FaultKind.SQL_CRASH: 2,
+    FaultKind.SQL_CLIENTS: 2,
+    FaultKind.SQL_CLOCK: 1,
+    FaultKind.DELAY: 3,
+    FaultKind.LOSE: 4,
+    FaultKind.HOLE: 6,
+    FaultKind.CUT: 2,
 }
 _REST = {"redis": 2.0, "postgres": 2.0, "api": 3.0, "controller": 3.0, "worker": 5.0}
-"""Seconds of peace after a harm, by the beginning of the resource's name; else 1."""
+"""Recovery time in seconds after a fault, by resource name prefix. The default is 1."""
 
 
 def _actions(chance: random.Random, seconds: float) -> list[Action]:
-    """Harms on top of each other, each resource one at a time."""
+    """Generate overlapping faults, with at most one per resource at a time."""
     free: dict[str, float] = {}
     found = []
     at = chance.uniform(1.0, 2.0)
@@ -178,7 +184,7 @@ def _actions(chance: random.Random, seconds: float) -> list[Action]:
 
 
 def _length(chance: random.Random, left: float) -> float:
-    """Mostly shorter than a lease, sometimes longer."""
+    """Pick a fault duration, usually shorter than a lease."""
     long = chance.random() < 0.35
     return min(chance.uniform(1.1, 2.0) * LEASE if long else chance.uniform(0.05, 0.8) * LEASE, max(left, 0.5))
 
@@ -193,60 +199,62 @@ def _action(chance: random.Random, at: float, length: float) -> Action:
     harm = chance.choices(list(_WEIGHTS), weights=list(_WEIGHTS.values()))[0]
     short = min(length, chance.uniform(0.2, 4.0))
     match harm:
-        case Harm.KILL | Harm.END | Harm.STOP:
+        case FaultKind.KILL | FaultKind.END | FaultKind.STOP:
             target = chance.choices(_PROCESSES, weights=[3] * len(WORKERS) + [2, 2, 3])[0]
-            return Action(at, harm, target, short if target == "api" or harm is not Harm.STOP else length)
-        case Harm.KILL_HOST | Harm.STOP_HOST:
-            return Action(at, harm, chance.choice(WORKERS), length if harm is Harm.STOP_HOST else 0.0)
-        case Harm.REDIS_CLOCK | Harm.SQL_CLOCK:
+            return Action(at, harm, target, short if target == "api" or harm is not FaultKind.STOP else length)
+        case FaultKind.KILL_HOST | FaultKind.STOP_HOST:
+            return Action(at, harm, chance.choice(WORKERS), length if harm is FaultKind.STOP_HOST else 0.0)
+        case FaultKind.REDIS_CLOCK | FaultKind.SQL_CLOCK:
             amount = chance.choice((-1, 1)) * chance.choice((2, 10, 60, 3600))
             return Action(at, harm, "clock", 0.0, amount)
-        case Harm.DELAY:
+        case FaultKind.DELAY:
             return Action(at, harm, chance.choice(_WAYS), length, round(chance.uniform(0.01, 0.08), 3))
-        case Harm.LOSE:
+        case FaultKind.LOSE:
             return Action(at, harm, chance.choice(_WAYS), length, chance.choice((5, 10, 20)))
-        case Harm.HOLE | Harm.CUT:
+        case FaultKind.HOLE | FaultKind.CUT:
             return Action(at, harm, chance.choice((*_WAYS, NEAR, NEAR, FAR)), length)
-        case Harm.REDIS_OLD | Harm.REDIS_STOP:
-            return Action(at, harm, "redis", length if harm is Harm.REDIS_STOP else short)
-        case Harm.REDIS_CLIENTS | Harm.REDIS_FLUSH | Harm.SQL_CLIENTS:
+        case FaultKind.REDIS_OLD | FaultKind.REDIS_STOP:
+            return Action(at, harm, "redis", length if harm is FaultKind.REDIS_STOP else short)
+        case FaultKind.REDIS_CLIENTS | FaultKind.REDIS_FLUSH | FaultKind.SQL_CLIENTS:
             return Action(at, harm, "clients", 0.0)
         case _:
             return Action(at, harm, "server", short)
 
 
-# --- what users ask for --------------------------------------------------------------------------------------------
+# Workload generation
 
 SESSIONS_PER_POOL = (("ledger", 5), ("shell", 3))
 RUNS_PER_SECOND = 3.5
 
 
-def _conversations(chance: random.Random, seconds: float) -> list[Conversation]:
+def _conversations(chance: random.Random, seconds: float) -> list[PlannedSession]:
     found = []
     for pool in ("default", "other"):
         for agent, count in SESSIONS_PER_POOL:
             for _ in range(count):
                 begin = chance.uniform(0, seconds)
                 pauses = ((begin, begin + chance.uniform(1, 6)),) if chance.random() < 0.15 else ()
-                found.append(Conversation(agent, pool, pauses))
+                found.append(PlannedSession(agent, pool, pauses))
     return found
 
 
-def _wishes(chance: random.Random, seconds: float, conversations: tuple[Conversation, ...]) -> list[Wish]:
-    at, found = 0.0, list[Wish]()
+def _plan_submits(
+    chance: random.Random, seconds: float, conversations: tuple[PlannedSession, ...]
+) -> list[PlannedSubmit]:
+    at, found = 0.0, list[PlannedSubmit]()
     while at < seconds:
         session = chance.randrange(len(conversations))
-        found.append(_wish(chance, len(found), at, session, conversations[session].agent == "shell"))
+        found.append(_plan_submit(chance, len(found), at, session, conversations[session].agent == "shell"))
         at += chance.expovariate(RUNS_PER_SECOND)
     return found
 
 
-def _wish(chance: random.Random, number: int, at: float, session: int, shell: bool) -> Wish:
-    """Mostly plain; each speciality for some."""
+def _plan_submit(chance: random.Random, number: int, at: float, session: int, shell: bool) -> PlannedSubmit:
+    """Generate a submit, enabling each optional feature with a small probability."""
     text = f"{chance.choice((0.05, 0.2, 0.4, 0.8, 0.8, 2, 4, 8, 10)) * chance.uniform(0.8, 1.2):.3f}"
     fields: dict[str, Any] = {"class": chance.choice(("interactive", "interactive", "subagent", "background"))}
     may, ordered, parent, cancel_after = set[str](), True, None, None
-    if not shell and chance.random() < 0.25:  # a warm shell rightly keeps what it has started
+    if not shell and chance.random() < 0.25:  # A warm shell legitimately keeps its child processes.
         text += " grandchild"
     if chance.random() < 0.1:
         fields["delay_seconds"] = round(chance.uniform(0.3, 4), 2)
@@ -271,6 +279,6 @@ def _wish(chance: random.Random, number: int, at: float, session: int, shell: bo
         may.add("timed_out")
     if chance.random() < 0.07:
         fields["on_busy"] = chance.choice(("interrupt", "interrupt", "reject"))
-        fields.pop("delay_seconds", None)  # who wants it now cannot want it later
+        fields.pop("delay_seconds", None)  # These policies cannot be combined with a delay.
         ordered = ordered and fields["on_busy"] != "interrupt"
-    return Wish(number, round(at, 3), session, text, fields, parent, cancel_after, frozenset(may), ordered)
+    return PlannedSubmit(number, round(at, 3), session, text, fields, parent, cancel_after, frozenset(may), ordered)

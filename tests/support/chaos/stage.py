@@ -1,4 +1,4 @@
-"""Where chaos plays: stores with clocks of their own, two ways to them, a fleet, and somebody who starts the dead."""
+"""Chaos environment: stores with adjustable clocks, two proxied network paths and a supervised fleet."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from oah.errors import OahError
 from oah.testing import processes
 from oah.testing.fleet import Fleet
 from oah.testing.profiles import install_testing_agents
-from tests.support.chaos.plan import CONTROLLERS, LEASE, NEAR, POOLS, Action, Harm
+from tests.support.chaos.plan import CONTROLLERS, LEASE, NEAR, POOLS, Action, FaultKind
 from tests.support.proxy import Loss, Proxy
-from tests.support.scenes import Ends, ends_in
-from tests.support.shifted_clock import FalseClock, FalsePostgres, false_postgres
+from tests.support.scenes import StoreProxies, create_store_proxies
+from tests.support.shifted_clock import ShiftedPostgres, ShiftedRedis, shifted_postgres
 from tests.support.warm import warm
 
 SETTINGS = {
@@ -34,20 +34,20 @@ SETTINGS = {
     "OAH_CONTROLLER__RECONCILE_SECONDS": "3",
 }
 PATIENCE = 45.0
-"""How long a process may take to end when it was asked to."""
+"""Seconds a process may take to exit after a signal."""
 
 
-class Stage:
-    """The system and what can be done to it. ``log`` may be called from any thread."""
+class ChaosEnvironment:
+    """The system under test and its fault injection. `log` is thread-safe."""
 
     def __init__(
         self,
         directory: Path,
         fleet: Fleet,
-        redis: FalseClock,
-        postgres: FalsePostgres,
+        redis: ShiftedRedis,
+        postgres: ShiftedPostgres,
         database: str,
-        ways: dict[str, Ends],
+        ways: dict[str, StoreProxies],
     ) -> None:
         self.directory = directory
         self.fleet = fleet
@@ -57,21 +57,21 @@ class Stage:
         self.ways = ways
         self.ledger = directory / "ledger"
         self.faults: list[str] = []
-        """What no harm explains: a process that ended by itself, or would not end."""
+        """Unexpected failures, such as a process that exited by itself or would not exit."""
         self.actions: list[str] = []
         self.skewed: set[str] = set()
-        """Runs that wait for a moment by a clock that was wrong when they were accepted."""
+        """Runs whose due time was set by a skewed clock."""
         self._began = time.monotonic()
         self._meant: set[str] = set()
-        """Names of processes that somebody has ended on purpose and will start again."""
+        """Processes that were stopped on purpose and will be restarted."""
         self._lock = threading.Lock()
 
     def log(self, text: str) -> None:
-        """Add to the story."""
+        """Append a timestamped line to the action log."""
         self.actions.append(f"{time.monotonic() - self._began:7.2f} {text}")
 
     def begin(self) -> None:
-        """The times of the plan count from now on."""
+        """Start the plan's clock."""
         self._began = time.monotonic()
 
     @property
@@ -79,10 +79,10 @@ class Stage:
         """Seconds since ``begin``."""
         return time.monotonic() - self._began
 
-    # --- one harm ---
+    # Fault injection
 
     def harm(self, action: Action, healing: threading.Event) -> None:
-        """Do it, wait, undo it; for a thread of its own. ``healing`` ends the waiting early."""
+        """Inject a fault, wait and undo it. Run this in its own thread. Setting `healing` ends the wait early."""
         self.log(f"{action.harm} {action.target} {action.amount or ''} for {action.seconds:.2f}")
         try:
             with self._doing(action):
@@ -96,7 +96,7 @@ class Stage:
             return self._redis(action)
         if action.harm.startswith("sql"):
             return self._sql(action)
-        if action.harm in (Harm.DELAY, Harm.LOSE, Harm.HOLE, Harm.CUT):
+        if action.harm in (FaultKind.DELAY, FaultKind.LOSE, FaultKind.HOLE, FaultKind.CUT):
             return self._way(action)
         return self._process(action)
 
@@ -104,19 +104,21 @@ class Stage:
     def _process(self, action: Action) -> Iterator[None]:
         name = action.target
         match action.harm:
-            case Harm.KILL | Harm.END:
+            case FaultKind.KILL | FaultKind.END:
                 with self._lock:
                     self._meant.add(name)
-                self.fleet.kill(name, signal.SIGKILL if action.harm is Harm.KILL else signal.SIGTERM, reap=PATIENCE)
+                self.fleet.kill(
+                    name, signal.SIGKILL if action.harm is FaultKind.KILL else signal.SIGTERM, reap=PATIENCE
+                )
                 yield
                 self.fleet.restart(name)
                 with self._lock:
                     self._meant.discard(name)
-            case Harm.STOP:
+            case FaultKind.STOP:
                 with processes.stopped(self.fleet.pids[name]):
                     yield
-            case Harm.KILL_HOST:
-                with suppress(OahError, ProcessLookupError):  # between two hosts there is none
+            case FaultKind.KILL_HOST:
+                with suppress(OahError, ProcessLookupError):  # The PTY host may be restarting.
                     os.kill(self.fleet.host_pid(name), signal.SIGKILL)
                 yield
             case _:
@@ -129,27 +131,27 @@ class Stage:
     def _redis(self, action: Action) -> Iterator[None]:
         server, dump = self.redis, self.redis.directory / "dump.rdb"
         match action.harm:
-            case Harm.REDIS_KEEPS | Harm.REDIS_EMPTY:
+            case FaultKind.REDIS_KEEPS | FaultKind.REDIS_EMPTY:
                 server.client().save()
                 server.stop()
-                if action.harm is Harm.REDIS_EMPTY:
+                if action.harm is FaultKind.REDIS_EMPTY:
                     dump.unlink(missing_ok=True)
                 yield
                 server.start()
-            case Harm.REDIS_OLD:
+            case FaultKind.REDIS_OLD:
                 server.client().save()
                 yield
                 server.stop()
                 server.start()
-            case Harm.REDIS_STOP:
+            case FaultKind.REDIS_STOP:
                 server.signal(signal.SIGSTOP)
                 yield
                 server.signal(signal.SIGCONT)
-            case Harm.REDIS_CLIENTS:
+            case FaultKind.REDIS_CLIENTS:
                 for _ in range(3):
                     server.client().execute_command("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
                 yield
-            case Harm.REDIS_FLUSH:
+            case FaultKind.REDIS_FLUSH:
                 server.client().flushall()
                 yield
             case _:
@@ -159,11 +161,11 @@ class Stage:
     @contextmanager
     def _sql(self, action: Action) -> Iterator[None]:
         match action.harm:
-            case Harm.SQL_FAST | Harm.SQL_CRASH:
-                self.postgres.end(signal.SIGINT if action.harm is Harm.SQL_FAST else signal.SIGQUIT)
+            case FaultKind.SQL_FAST | FaultKind.SQL_CRASH:
+                self.postgres.end(signal.SIGINT if action.harm is FaultKind.SQL_FAST else signal.SIGQUIT)
                 yield
                 self.postgres.start()
-            case Harm.SQL_CLIENTS:
+            case FaultKind.SQL_CLIENTS:
                 self.postgres.end_sessions()
                 yield
             case _:
@@ -175,11 +177,11 @@ class Stage:
         proxies = self._proxies(action.target)
         for proxy in proxies:
             match action.harm:
-                case Harm.DELAY:
+                case FaultKind.DELAY:
                     proxy.delay(action.amount)
-                case Harm.LOSE:
+                case FaultKind.LOSE:
                     proxy.lose(every=int(action.amount), how=(Loss.CUT, Loss.MUTE))
-                case Harm.HOLE:
+                case FaultKind.HOLE:
                     proxy.stall()
                 case _:
                     proxy.cut()
@@ -195,7 +197,7 @@ class Stage:
     # --- supervision ---
 
     def supervise(self) -> None:
-        """One look: who has ended without being asked is a fault, and started again."""
+        """Record and restart processes that exited unexpectedly."""
         for spec in self.fleet.plan.specs():
             with self._lock:
                 if spec.name in self._meant or spec.name in self.fleet.pids:
@@ -206,7 +208,7 @@ class Stage:
                 self.fleet.restart(spec.name)
 
     def heal(self) -> None:
-        """Everything is as it ought to be: for when all harms are over."""
+        """Reset all proxies and clocks."""
         for ends in self.ways.values():
             ends.heal()
         self.redis.shift(0)
@@ -214,7 +216,7 @@ class Stage:
         self.log("healed")
 
     def keep(self, where: Path) -> None:
-        """Copy what an investigation needs."""
+        """Save the logs and the ledger for debugging."""
         where.mkdir(parents=True, exist_ok=True)
         for spec in self.fleet.plan.specs():
             (where / f"{spec.name}.log").write_text("\n".join(self.fleet.lines(spec.name)) + "\n")
@@ -224,18 +226,18 @@ class Stage:
 
 
 @contextmanager
-def open_stage(**settings: str) -> Iterator[Stage]:
-    """A stage for as long as the block lasts; ``settings`` are given to every process."""
+def open_chaos_environment(**settings: str) -> Iterator[ChaosEnvironment]:
+    """Start a chaos environment with `settings` applied to every process."""
     with ExitStack() as stack:
         directory = Path(tempfile.mkdtemp(prefix="oah-c-", dir="/tmp"))
         stack.callback(shutil.rmtree, directory, ignore_errors=True)
-        postgres = stack.enter_context(false_postgres())
+        postgres = stack.enter_context(shifted_postgres())
         database = postgres.create()
-        redis = FalseClock()
+        redis = ShiftedRedis()
         stack.callback(redis.remove)
         redis.start()
         names = ("near", "far")
-        ways = {name: ends_in(directory / name, redis, postgres.url(database), stack) for name in names}
+        ways = {name: create_store_proxies(directory / name, redis, postgres.url(database), stack) for name in names}
         for ends in ways.values():
             ends.heal()
         install_testing_agents(directory / "d")
@@ -256,4 +258,4 @@ def open_stage(**settings: str) -> Iterator[Stage]:
             starter=warm(),
         )
         with fleet:
-            yield Stage(directory, fleet, redis, postgres, database, ways)
+            yield ChaosEnvironment(directory, fleet, redis, postgres, database, ways)

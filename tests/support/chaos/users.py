@@ -1,5 +1,4 @@
-"""People who use the system while it fails: they repeat what was not answered, with the same key, and remember what
-they were told."""
+"""Simulated clients that retry with idempotency keys during faults and record the responses."""
 
 from __future__ import annotations
 
@@ -14,35 +13,35 @@ from oah.client import Client
 from oah.client.transport import Transport
 from oah.errors import RequestError, Unavailable
 from tests.support.arena import ledger_line
-from tests.support.chaos.plan import Plan, Wish
+from tests.support.chaos.plan import Plan, PlannedSubmit
 
 USERS = 3
 LISTENED = 3
-"""Sessions whose events somebody follows over everything."""
+"""Number of sessions whose events are streamed throughout."""
 
 
 @dataclass
-class Told:
-    """What users know in the end. Run ids by the number of the wish."""
+class ClientResults:
+    """Responses seen by the clients. `runs` maps submit numbers to run IDs."""
 
     sessions: list[str] = field(default_factory=list)
     runs: dict[int, str] = field(default_factory=dict)
     refused: dict[int, str] = field(default_factory=dict)
-    """Wish → code of the problem."""
+    """Error codes by submit number."""
     unanswered: list[int] = field(default_factory=list)
     cancels: list[tuple[str, dict[str, Any]]] = field(default_factory=list)
     """(run, answer), in order."""
     errors: list[str] = field(default_factory=list)
-    """Answers that no user should ever see."""
+    """Unexpected error responses."""
     heard: dict[str, list[int]] = field(default_factory=dict)
-    """Session → numbers of the events that a stream has brought, in their order."""
+    """Streamed event numbers by session, in arrival order."""
 
 
 class Users:
-    """A few threads, each with its sessions. ``start`` makes the sessions; ``finish`` waits until nobody waits."""
+    """Client threads, each driving its share of the plan's sessions."""
 
     def __init__(self, plan: Plan, url: str, key: str, ledger: str, log: Callable[[str], None]) -> None:
-        self.told = Told()
+        self.told = ClientResults()
         self._plan = plan
         self._reach = (url, key)
         self._log = log
@@ -57,7 +56,7 @@ class Users:
             self.told.heard[session] = []
 
     def start(self) -> None:
-        """The times of the plan count from now on."""
+        """Start the plan's clock and the client threads."""
         self._began = time.monotonic()
         for thread in self._threads:
             thread.start()
@@ -65,7 +64,7 @@ class Users:
             threading.Thread(target=self._listen, args=(session,), daemon=True).start()
 
     def finish(self, *, within: float) -> None:
-        """Until everybody has said what they wanted to say and was answered."""
+        """Wait for all requests to finish, giving up after `within` seconds."""
         deadline = time.monotonic() + within
         for thread in self._threads:
             thread.join(max(0.0, deadline - time.monotonic()))
@@ -74,7 +73,7 @@ class Users:
             thread.join(20)
 
     def _listen(self, session: str) -> None:
-        """Follow a session for ever; the client reconnects and goes on where it was."""
+        """Stream a session's events indefinitely, resuming after disconnects."""
         heard = self.told.heard[session]
         while True:
             try:
@@ -117,7 +116,7 @@ class _User:
         self._count += 1
         heapq.heappush(self._agenda, (due, self._count, act))
 
-    def submit(self, wish: Wish) -> None:
+    def submit(self, wish: PlannedSubmit) -> None:
         told, users = self._users.told, self._users
         body = {"input": self._text(wish), **wish.fields}
         if wish.parent is not None and wish.parent in told.runs:
@@ -135,8 +134,8 @@ class _User:
         if wish.cancel_after is not None:
             self.at(time.monotonic() - users._began + wish.cancel_after, lambda: self.cancel(str(answer["id"])))
 
-    def _text(self, wish: Wish) -> str:
-        """A shell is told what to type."""
+    def _text(self, wish: PlannedSubmit) -> str:
+        """Return the run input, as a command line for shell sessions."""
         if self._users._plan.conversations[wish.session].agent != "shell":
             return wish.text
         seconds, *more = wish.text.split()
@@ -148,7 +147,7 @@ class _User:
             self._users.told.cancels.append((run, answer))
 
     def post(self, path: str, body: Any = None, headers: dict[str, str] | None = None) -> dict[str, Any] | None:
-        """An answer, however often it must be asked for; None when the story is over before. Raises RequestError."""
+        """POST until a response arrives, or return None once the test gives up. `RequestError` propagates."""
         while not self._users._give_up.is_set():
             try:
                 answer: dict[str, Any] = self._api.json("POST", path, body=body, headers=headers)

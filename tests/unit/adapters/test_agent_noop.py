@@ -1,4 +1,4 @@
-"""The agent in process, and the factory over factories."""
+"""Tests for the in-process noop agent and agent factory selection."""
 
 from datetime import timedelta
 
@@ -29,7 +29,7 @@ def request(text: str) -> TurnRequest:
     return TurnRequest(run_id="r", attempt=1, input=text)
 
 
-def test_noop_says_what_it_was_told_and_stays_warm_until_closed() -> None:
+def test_noop_echoes_input_and_stays_warm_until_closed() -> None:
     agent = NoopAgentFactory().open(spec())
     agent.bind(run_id="r", attempt=2)
     result = agent.run_turn(request("hello"), HeldTurn())
@@ -45,7 +45,7 @@ def test_noop_says_what_it_was_told_and_stays_warm_until_closed() -> None:
     assert not agent.is_alive()
 
 
-def test_noop_refuses_and_cancels_like_the_others() -> None:
+def test_noop_rejects_invalid_input_and_honours_cancel() -> None:
     agent = NoopAgentFactory().open(spec())
     assert agent.run_turn(request("a\0"), HeldTurn()).error_code == "input_rejected"
     control = HeldTurn()
@@ -53,7 +53,7 @@ def test_noop_refuses_and_cancels_like_the_others() -> None:
     assert agent.run_turn(request("x"), control).status is TurnStatus.CANCELLED
 
 
-def test_the_first_factory_that_knows_a_profile_opens_it() -> None:
+def test_factory_is_selected_by_profile() -> None:
     agents = AgentsByProfile(NoopAgentFactory(), NoopAgentFactory())
     assert agents.profiles() == ("noop",)
     assert agents.open(spec()).agent_id == "a"

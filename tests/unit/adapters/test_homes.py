@@ -1,4 +1,4 @@
-"""Homes as directories: which copy is the conversation, what is packed, and what is never followed."""
+"""Tests for placing, archiving and safely restoring session homes."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def session(home: SessionHome | None = None, cwd: str | None = "/w") -> Session:
 
 
 class Hosts:
-    """Workers with disks of their own, and one store of blobs."""
+    """Simulated hosts with separate disks and a shared blob store."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -86,14 +86,14 @@ def test_a_host_that_lost_its_disk_has_lost_its_homes(hosts: Hosts) -> None:
     assert hosts.host("a").prepare(session(state), LOCAL).lost == "home_lost"
 
 
-def test_workers_that_start_together_agree_on_the_mark(hosts: Hosts) -> None:
+def test_concurrent_workers_agree_on_disk_id(hosts: Hosts) -> None:
     with ThreadPoolExecutor(8) as pool:
         marks = set(pool.map(lambda _: hosts.host("a").mark(), range(32)))
     assert len(marks) == 1 and "" not in marks
     assert [path.name for path in (hosts.root / "a" / "homes").iterdir()] == [".mark"]
 
 
-def test_a_shared_home_is_found_by_all_who_mount_it(hosts: Hosts) -> None:
+def test_shared_home_is_available_wherever_mounted(hosts: Hosts) -> None:
     first = hosts.host("a").prepare(session(), SHARED)
     write(first.home, "x")
     other = hosts.host("b").prepare(session(first.state), SHARED)
@@ -103,7 +103,7 @@ def test_a_shared_home_is_found_by_all_who_mount_it(hosts: Hosts) -> None:
     assert error.value.code == "home_unavailable" and "OAH_HOMES_DIR" in (error.value.hint or "")
 
 
-def test_an_archived_home_follows_the_session_and_the_newer_one_wins(hosts: Hosts) -> None:
+def test_latest_archive_is_restored_on_any_host(hosts: Hosts) -> None:
     a, b = hosts.host("a"), hosts.host("b")
     place = a.prepare(session(), ARCHIVED)
     write(place.home, "one")
@@ -118,8 +118,8 @@ def test_an_archived_home_follows_the_session_and_the_newer_one_wins(hosts: Host
     assert (back.lost, read(back.home)) == (None, "two"), "its own copy is older"
 
 
-def test_its_own_copy_of_the_last_archive_is_not_unpacked_over(hosts: Hosts) -> None:
-    """What an attempt did that was lost in the middle is part of the conversation."""
+def test_current_local_copy_is_not_overwritten_by_archive(hosts: Hosts) -> None:
+    """Changes made by an interrupted attempt remain part of the conversation."""
     a = hosts.host("a")
     place = a.prepare(session(), ARCHIVED)
     write(place.home, "one")
@@ -128,7 +128,7 @@ def test_its_own_copy_of_the_last_archive_is_not_unpacked_over(hosts: Hosts) -> 
     assert read(hosts.host("a").prepare(session(state), ARCHIVED).home) == "one and a half"
 
 
-def test_a_crash_between_upload_and_settle_leaves_the_older_archive(hosts: Hosts) -> None:
+def test_crash_before_settle_restores_previous_archive(hosts: Hosts) -> None:
     a = hosts.host("a")
     place = a.prepare(session(), ARCHIVED)
     write(place.home, "one")
@@ -139,7 +139,7 @@ def test_a_crash_between_upload_and_settle_leaves_the_older_archive(hosts: Hosts
     assert read(hosts.host("a").prepare(session(named), ARCHIVED).home) == "one", "here as well: it is what SQL names"
 
 
-def test_archives_before_the_named_one_go(hosts: Hosts) -> None:
+def test_superseded_archives_are_deleted(hosts: Hosts) -> None:
     a, state = hosts.host("a"), None
     for number in range(5):
         place = a.prepare(session(state), ARCHIVED)
@@ -148,7 +148,7 @@ def test_archives_before_the_named_one_go(hosts: Hosts) -> None:
     assert len(list(hosts.blobs.keys("homes/ses_1/"))) == 2
 
 
-def test_whoever_packs_late_takes_no_archive_of_its_successor(hosts: Hosts) -> None:
+def test_stale_owner_does_not_delete_successor_archive(hosts: Hosts) -> None:
     a, b = hosts.host("a"), hosts.host("b")
     place = a.prepare(session(), ARCHIVED)
     write(place.home, "one")
@@ -157,11 +157,11 @@ def test_whoever_packs_late_takes_no_archive_of_its_successor(hosts: Hosts) -> N
     there = b.prepare(session(first), ARCHIVED)
     write(there.home, "two")
     second = b.save(there, session(first), ARCHIVED)
-    a.save(late, session(first), ARCHIVED)  # it has lost the session meanwhile, and nobody could tell it
+    a.save(late, session(first), ARCHIVED)  # host a does not know that it lost the session
     assert read(hosts.host("c").prepare(session(second), ARCHIVED).home) == "two"
 
 
-def test_a_home_that_nests_without_end_ends_no_worker(hosts: Hosts) -> None:
+def test_deeply_nested_home_does_not_crash_worker(hosts: Hosts) -> None:
     a = hosts.host("a")
     place = a.prepare(session(), ARCHIVED)
     write(place.home, "x")
@@ -182,7 +182,7 @@ def test_a_home_that_nests_without_end_ends_no_worker(hosts: Hosts) -> None:
         assert read(a.prepare(session(newer), ARCHIVED).home) == "another", "put in its place all the same"
     finally:
         leftovers = DirectoryCleanup(hosts.root / "a" / "homes", hosts.root / "a" / "work")
-        for _ in range(50):  # each pass takes so many levels
+        for _ in range(50):  # each pass removes a limited number of levels
             leftovers.empty_trash()
     assert [path.name for path in (hosts.root / "a" / "homes" / "ws_1").glob("[!.]*")] == ["ses_1"]
     assert list((hosts.root / "a" / "homes" / "ws_1").glob(".gone-*")) == []
@@ -201,7 +201,7 @@ def test_a_home_that_is_too_large_is_bound_to_its_host(hosts: Hosts) -> None:
     assert smaller.archive is not None and smaller.generation == 2
 
 
-def test_an_archive_that_is_gone_is_a_lost_home_and_one_out_of_reach_is_no_answer(hosts: Hosts) -> None:
+def test_missing_archive_is_distinguished_from_blob_outage(hosts: Hosts) -> None:
     a = hosts.host("a")
     place = a.prepare(session(), ARCHIVED)
     write(place.home, "one")
@@ -220,7 +220,7 @@ def test_an_archive_that_is_gone_is_a_lost_home_and_one_out_of_reach_is_no_answe
     assert error.value.code == "home_unavailable"
 
 
-def test_a_conversation_is_bound_to_its_directory_unless_the_program_does_not_mind(hosts: Hosts) -> None:
+def test_cwd_change_loses_conversation_unless_allowed(hosts: Hosts) -> None:
     a = hosts.host("a")
     place = a.prepare(session(), LOCAL)
     write(place.home, "x")
@@ -232,7 +232,7 @@ def test_a_conversation_is_bound_to_its_directory_unless_the_program_does_not_mi
     assert a.prepare(session(None, cwd=None), SHARED).cwd.startswith(str(hosts.root / "shared"))
 
 
-def test_what_is_stored_of_a_home_is_read_again() -> None:
+def test_home_state_round_trips() -> None:
     state = SessionHome(mode=HomeMode.ARCHIVED, host="h", place="p", cwd="/w", archive="k", generation=3)
     assert session_home_from_dict(state.to_dict()) == state
     for document in (None, {}, {"mode": "other"}, {"mode": "local"}):
@@ -242,7 +242,7 @@ def test_what_is_stored_of_a_home_is_read_again() -> None:
 # --- packing ---
 
 
-def test_files_directories_and_links_of_a_home_are_packed_and_nothing_that_can_be_done_without(tmp_path: Path) -> None:
+def test_archive_round_trips_and_omits_excluded_files(tmp_path: Path) -> None:
     home = tmp_path / "home"
     for name in (".cache/x", "node_modules/y", "sub/deep/z", "skip.me", "tmp/passing", ".agent/tmp/talk"):
         (home / name).parent.mkdir(parents=True, exist_ok=True)
@@ -263,7 +263,7 @@ def test_files_directories_and_links_of_a_home_are_packed_and_nothing_that_can_b
     assert not [path for path in tmp_path.iterdir() if path.name.startswith(".target")]
 
 
-def test_a_link_is_packed_as_a_link_and_unpacked_only_where_it_stays_inside(tmp_path: Path) -> None:
+def test_symlinks_outside_home_are_not_followed_or_restored(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text("of the worker")
     home = tmp_path / "home"
@@ -276,14 +276,14 @@ def test_a_link_is_packed_as_a_link_and_unpacked_only_where_it_stays_inside(tmp_
     assert list((tmp_path / "target").iterdir()) == []
 
 
-def test_what_belongs_to_somebody_else_is_not_packed(tmp_path: Path) -> None:
+def test_files_of_other_users_are_not_archived(tmp_path: Path) -> None:
     home = tmp_path / "home"
     write(str(home), "mine")
     assert b"mine" in pack_home(home, limit=1 << 20, exclude=(), uid=os.getuid())
     assert b"mine" not in pack_home(home, limit=1 << 20, exclude=(), uid=os.getuid() + 1)
 
 
-def test_an_archive_that_leads_out_changes_nothing_outside(tmp_path: Path) -> None:
+def test_unpack_prevents_path_traversal(tmp_path: Path) -> None:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name in ("../evil", "/tmp/oah-evil", "good"):
@@ -296,7 +296,7 @@ def test_an_archive_that_leads_out_changes_nothing_outside(tmp_path: Path) -> No
 
 
 def test_nothing_is_unpacked_through_a_link(tmp_path: Path) -> None:
-    """Also where the links are judged to stay inside: on some versions of Python that judgement can be misled."""
+    """Internal links count too, because some Python versions can be tricked into treating a link as internal."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name, target in (("dir", None), ("link", "dir"), ("link/file", None), ("link/more", "x")):
@@ -311,7 +311,7 @@ def test_nothing_is_unpacked_through_a_link(tmp_path: Path) -> None:
     assert (tmp_path / "home" / "link").is_dir() and not (tmp_path / "home" / "link").is_symlink()
 
 
-def test_a_moment_that_no_clock_has_is_packed_as_one_that_can_be_unpacked(tmp_path: Path) -> None:
+def test_far_future_mtime_can_be_archived_and_restored(tmp_path: Path) -> None:
     home = tmp_path / "home"
     write(str(home), "x")
     os.utime(home / "record", (2**33 - 1, 2**33 - 1))
@@ -319,7 +319,7 @@ def test_a_moment_that_no_clock_has_is_packed_as_one_that_can_be_unpacked(tmp_pa
     assert read(str(tmp_path / "target")) == "x"
 
 
-def test_a_home_beyond_the_limit_is_not_read_whole(tmp_path: Path) -> None:
+def test_oversized_home_is_rejected_without_full_read(tmp_path: Path) -> None:
     home = tmp_path / "home"
     home.mkdir()
     with (home / "sparse").open("wb") as file:

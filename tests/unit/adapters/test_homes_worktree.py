@@ -1,4 +1,4 @@
-"""Worktrees: made once, on a branch of their own, never half, and never removed with work in them; with a real git."""
+"""Tests for creating and safely removing session worktrees, using real git."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from oah.errors import AgentError
 from tests.unit.adapters.test_homes import session
 
 BRANCH = "oah/ses_1"
-# Only root can give agents another user; everybody else takes the same path with his own.
+# Only root can run agents as another user. Other users exercise the same code with their own ids.
 UID, GID = (65534, 65534) if os.getuid() == 0 else (os.getuid(), os.getgid())
 
 
@@ -65,7 +65,7 @@ def code(trees: GitWorktrees, at: Path, worktree: Worktree) -> str:
     return error.value.code
 
 
-def test_a_worktree_is_made_on_its_own_branch_and_used_again(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
+def test_worktree_gets_own_branch_and_is_reused(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
     at = tmp_path / "work" / "ses_1"
     git(repo, "branch", "other")
     second = commit(repo, "second")
@@ -87,7 +87,7 @@ def test_hooks_of_the_repository_are_not_run(trees: GitWorktrees, repo: Path, tm
     assert not (tmp_path / "ran").exists()
 
 
-def test_what_cannot_be_made_is_refused_by_name(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
+def test_invalid_worktree_request_returns_error_code(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
     at = tmp_path / "work" / "ses_1"
     (repo.parent / "plain").mkdir()
     (repo.parent / "out").symlink_to(tmp_path)
@@ -108,12 +108,12 @@ def test_what_cannot_be_made_is_refused_by_name(trees: GitWorktrees, repo: Path,
     assert git(repo, "branch", "--list", "oah/*") == ""
 
 
-def test_a_directory_below_a_repository_is_no_repository(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
+def test_repository_subdirectory_is_rejected(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
     (repo / "below").mkdir()
     assert code(trees, tmp_path / "ses_1", Worktree(repo=str(repo / "below"))) == "not_a_repository"
 
 
-def test_a_git_that_fails_or_hangs_leaves_nothing(repo: Path, tmp_path: Path) -> None:
+def test_git_timeout_leaves_no_partial_worktree(repo: Path, tmp_path: Path) -> None:
     fake = tmp_path / "bin"
     fake.mkdir()
     script = fake / "git"
@@ -126,8 +126,8 @@ def test_a_git_that_fails_or_hangs_leaves_nothing(repo: Path, tmp_path: Path) ->
     assert git(repo, "branch", "--list", "oah/*") == ""
 
 
-def test_a_half_made_one_is_made_anew(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
-    """The worker was killed while git wrote the files."""
+def test_incomplete_worktree_is_recreated(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
+    """Simulate a worker killed during checkout."""
     at = tmp_path / "ses_1"
     trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
     note = tmp_path / ".ses_1.worktree"
@@ -137,7 +137,7 @@ def test_a_half_made_one_is_made_anew(trees: GitWorktrees, repo: Path, tmp_path:
     assert (at / "first").exists() and git(at, "status", "--porcelain") == ""
 
 
-def test_work_is_never_removed(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
+def test_removal_preserves_uncommitted_and_unmerged_work(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
     at = tmp_path / "ses_1"
     trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
     (at / "draft").write_text("x")
@@ -161,16 +161,16 @@ def test_work_is_never_removed(trees: GitWorktrees, repo: Path, tmp_path: Path) 
 
 @pytest.fixture
 def passable() -> Iterator[Path]:
-    """A directory that every user may pass through."""
+    """Yield a directory that every user can traverse."""
     at = Path(tempfile.mkdtemp(dir="/tmp"))
     at.chmod(0o711)
     yield at
     shutil.rmtree(at)
 
 
-def test_git_works_as_the_user_of_agents(passable: Path) -> None:
+def test_git_runs_as_agent_user(passable: Path) -> None:
     repo, work = passable / "repos" / "one", passable / "work"
-    for made in (repo.parent, repo, work):  # whatever umask the process has by now
+    for made in (repo.parent, repo, work):  # set modes regardless of umask
         made.mkdir()
         made.chmod(0o755)
     git(repo, "init", "-q", "-b", "main")
@@ -181,7 +181,7 @@ def test_git_works_as_the_user_of_agents(passable: Path) -> None:
     trees.ensure(work / "ses_1", "ses_1", Worktree(repo=str(repo)))
     assert (work / "ses_1" / "first").stat().st_uid == UID
     left = DirectoryCleanup(passable / "homes", work, trees)
-    assert lap(left) == {"ses_1"} and left.remove(SessionId("ses_1"))
+    assert scan_session_ids(left) == {"ses_1"} and left.remove(SessionId("ses_1"))
     left.empty_trash()
     assert os.listdir(work) == []
     assert not list((repo / ".git" / "worktrees").glob("*")) and not list((repo / ".git").rglob("oah/*"))
@@ -192,7 +192,7 @@ def test_git_works_as_the_user_of_agents(passable: Path) -> None:
         assert os.listdir(work) == []
 
 
-def test_submodules_are_work(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
+def test_worktree_with_submodules_is_kept(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
     at = tmp_path / "ses_1"
     trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
     git(at, "-c", "protocol.file.allow=always", "submodule", "--quiet", "add", str(repo), "inner")
@@ -201,7 +201,7 @@ def test_submodules_are_work(trees: GitWorktrees, repo: Path, tmp_path: Path) ->
     assert (at / "inner" / "first").exists()
 
 
-def test_a_home_gives_a_worktree_as_working_directory(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
+def test_worktree_becomes_session_cwd(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
     directories = HomeDirectories(own=tmp_path / "homes", work=tmp_path / "work", worktrees=trees)
     homes = DirectoryHomes(directories, DirectoryBlobs(tmp_path / "b"), host="a")
     by_profile = HomeRules(worktree=Worktree(repo=str(repo)))
@@ -213,7 +213,7 @@ def test_a_home_gives_a_worktree_as_working_directory(trees: GitWorktrees, repo:
     assert homes.prepare(session(cwd=None), moved).cwd == place.cwd, "it stays what it was"
 
 
-def test_refs_are_names() -> None:
+def test_only_plain_ref_names_are_valid() -> None:
     assert all(map(is_valid_git_ref, ("main", "origin/main", "v1.0", "a" * 40)))
     assert not any(map(is_valid_git_ref, ("", "-b", "a..b", "HEAD@{1}", "a b", "a:b", "HEAD^", "x\n", "--all")))
 
@@ -221,11 +221,11 @@ def test_refs_are_names() -> None:
 # -- leftovers --------------------------------------------------------------------------------------------------------
 
 
-def lap(at: DirectoryCleanup) -> set[str]:
+def scan_session_ids(at: DirectoryCleanup) -> set[str]:
     return {each.session_id for each in at.next_batch(100)}
 
 
-def test_leftovers_are_removed_and_nothing_else(tmp_path: Path) -> None:
+def test_cleanup_removes_only_session_directories(tmp_path: Path) -> None:
     homes, work, elsewhere = tmp_path / "homes", tmp_path / "work", tmp_path / "elsewhere"
     for path in (homes / "ws" / "ses_1" / "deep", homes / "ws" / "ses_2", work / "ses_1", elsewhere / "ses_3"):
         path.mkdir(parents=True)
@@ -240,7 +240,7 @@ def test_leftovers_are_removed_and_nothing_else(tmp_path: Path) -> None:
     cache.chmod(0o500)
     (homes / "ws" / "ses_1" / "closed").mkdir(mode=0o000)
     at = DirectoryCleanup(homes, work)
-    assert lap(at) == {"ses_1", "ses_2"}
+    assert scan_session_ids(at) == {"ses_1", "ses_2"}
     assert at.remove(SessionId("ses_1"))
     assert not at.remove(SessionId("ses_3")) and not at.remove(SessionId("../elsewhere"))
     at.empty_trash()
@@ -249,7 +249,7 @@ def test_leftovers_are_removed_and_nothing_else(tmp_path: Path) -> None:
     assert (elsewhere / "ses_3" / "file").exists()
 
 
-def test_a_deep_and_a_large_tree_go_in_bounded_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_tree_is_removed_in_bounded_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("oah.adapters.homes.cleanup.MAX_REMOVALS_PER_PASS", 100)
     home = tmp_path / "homes" / "ws" / "ses_1"
     home.mkdir(parents=True)
@@ -264,7 +264,7 @@ def test_a_deep_and_a_large_tree_go_in_bounded_passes(tmp_path: Path, monkeypatc
     for number in range(300):
         (home / str(number)).write_text("")
     at = DirectoryCleanup(tmp_path / "homes", tmp_path / "work")
-    lap(at)
+    scan_session_ids(at)
     assert at.remove(SessionId("ses_1"))
     at.empty_trash()
     assert os.listdir(tmp_path / "homes" / "ws"), "bounded"
@@ -273,12 +273,12 @@ def test_a_deep_and_a_large_tree_go_in_bounded_passes(tmp_path: Path, monkeypatc
     assert os.listdir(tmp_path / "homes" / "ws") == []
 
 
-def test_a_worktree_with_work_stays_and_its_home_too(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
+def test_cleanup_keeps_dirty_worktree(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
     work = tmp_path / "work"
     trees.ensure(work / "ses_1", "ses_1", Worktree(repo=str(repo)))
     (work / "ses_1" / "draft").write_text("x")
     at = DirectoryCleanup(tmp_path / "homes", work, trees)
-    assert lap(at) == {"ses_1"}
+    assert scan_session_ids(at) == {"ses_1"}
     assert not at.remove(SessionId("ses_1"))
     assert (work / "ses_1" / "draft").exists() and read_worktree_metadata(work / "ses_1") is not None
     (work / "ses_1" / "draft").unlink()
@@ -287,7 +287,7 @@ def test_a_worktree_with_work_stays_and_its_home_too(trees: GitWorktrees, repo: 
     assert os.listdir(work) == []
 
 
-def test_the_age_of_leftovers_is_that_of_the_younger(tmp_path: Path) -> None:
+def test_leftover_age_uses_newest_directory(tmp_path: Path) -> None:
     for path in (tmp_path / "homes" / "ws" / "ses_1", tmp_path / "work" / "ses_1"):
         path.mkdir(parents=True)
     os.utime(tmp_path / "work" / "ses_1", (0, time.time() - 5_000))

@@ -1,4 +1,4 @@
-"""Hooks: how they are written, what a call of one may do, and when a worker makes it."""
+"""Tests for parsing and executing command and HTTP hooks."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from oah.ports.hooks import EXCERPT_BYTES, HookResult
 from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
 from oah.testing import processes
 from tests.support import eventually
-from tests.support.terminals import nap, napping
+from tests.support.terminals import sleep_argument, sleeping_pids
 
 SECOND = timedelta(seconds=1)
 
@@ -66,14 +66,14 @@ def test_hooks_of_a_profile() -> None:
         ({"name": "a", "when": "before_run", "command": ["x"], "shell": True}, "shell"),
     ],
 )
-def test_a_hook_that_makes_no_sense_says_where(table: dict[str, Any], word: str) -> None:
+def test_invalid_hook_error_names_source(table: dict[str, Any], word: str) -> None:
     with pytest.raises(InvalidRequest, match=word) as caught:
         parse_hooks([table], source="oah.toml")
     assert caught.value.code == "invalid_hook"
     assert "oah.toml: hook 1" in caught.value.message
 
 
-def test_every_terminal_status_has_its_moment() -> None:
+def test_every_terminal_status_has_hook_trigger() -> None:
     ends = {status: HookTrigger.for_status(status) for status in RunStatus}
     assert {status for status, when in ends.items() if when} == {status for status in RunStatus if status.terminal}
 
@@ -82,7 +82,7 @@ def test_every_terminal_status_has_its_moment() -> None:
 
 
 class Sender:
-    """Answers as it was told."""
+    """Fake HTTP sender with a fixed response."""
 
     def __init__(self, answer: HttpResponse | HttpFailure) -> None:
         self.answer = answer
@@ -105,7 +105,7 @@ def call(one: Hook, facts: Mapping[str, str] | None = None, stop: Callable[[], b
     return HookExecutor(Sender(HttpResponse(204, "", SECOND))).call(one, facts or {}, stop=stop)
 
 
-def test_a_command_gets_the_facts_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_does_not_inherit_worker_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OAH_DATABASE_URL", "postgresql://secret")
     answer = call(hook("env"), {"run_id": "run_1", "status": "failed"})
     assert answer.reason is None
@@ -114,38 +114,38 @@ def test_a_command_gets_the_facts_and_nothing_else(monkeypatch: pytest.MonkeyPat
     assert set(found) == {"PATH", "LANG", "OAH_RUN_ID", "OAH_STATUS"}
 
 
-def test_what_goes_wrong_is_an_answer() -> None:
+def test_command_failure_is_returned_as_result() -> None:
     failed = call(hook("sh", "-c", "echo out; echo err >&2; exit 3"))
     assert (failed.reason, failed.output) == ("exit_status", "out\nerr\n")
     assert call(hook("/nonesuch")).reason == "not_started"
     assert call(hook("kill\0")).reason == "not_started"
 
 
-def test_a_hook_that_hangs_is_killed_with_what_it_started() -> None:
+def test_timed_out_hook_is_killed_with_children() -> None:
     begun = time.monotonic()
-    sleep = f"sleep {nap(7601)}"
+    sleep = f"sleep {sleep_argument(7601)}"
     answer = call(hook("sh", "-c", f"trap '' TERM; {sleep} & echo hung; {sleep}", seconds=0.5))
     assert (answer.reason, answer.output) == ("timeout", "hung\n")
     assert time.monotonic() - begun < 20
-    eventually(lambda: napping(7601) == [], what="what it started is gone")
+    eventually(lambda: sleeping_pids(7601) == [], what="what it started is gone")
 
 
-def test_a_hook_is_left_when_nobody_needs_it() -> None:
+def test_hook_is_interrupted_on_stop() -> None:
     gone = threading.Event()
     gone.set()
-    assert call(hook("sleep", nap(7602)), stop=gone.is_set).reason == "interrupted"
-    eventually(lambda: napping(7602) == [], what="what it started is gone")
+    assert call(hook("sleep", sleep_argument(7602)), stop=gone.is_set).reason == "interrupted"
+    eventually(lambda: sleeping_pids(7602) == [], what="what it started is gone")
 
 
-def test_what_a_hook_says_is_bounded_and_never_waits_for_us() -> None:
+def test_large_output_is_truncated_without_blocking() -> None:
     answer = call(hook("sh", "-c", "yes word | head -c 5000000; echo end >&2"))
     assert (answer.reason, len(answer.output)) == (None, EXCERPT_BYTES)
 
 
-def test_a_child_that_keeps_the_output_open_keeps_nobody() -> None:
-    answer = call(hook("sh", "-c", f"sleep {nap(7603)} & echo done", seconds=20))
+def test_child_holding_stdout_does_not_block_hook() -> None:
+    answer = call(hook("sh", "-c", f"sleep {sleep_argument(7603)} & echo done", seconds=20))
     assert (answer.reason, answer.output) == (None, "done\n")
-    eventually(lambda: napping(7603) == [])
+    eventually(lambda: sleeping_pids(7603) == [])
 
 
 def test_a_program_that_closes_its_output_is_waited_for() -> None:
@@ -153,7 +153,7 @@ def test_a_program_that_closes_its_output_is_waited_for() -> None:
     assert answer.reason == "exit_status"
 
 
-def test_no_descriptor_is_left() -> None:
+def test_hooks_leak_no_file_descriptors() -> None:
     import os
 
     call(hook("true"))
@@ -175,7 +175,7 @@ def test_no_descriptor_is_left() -> None:
         (HttpFailure(HttpFault.REFUSED, "10.0.0.1 is a private address", SECOND), "refused"),
     ],
 )
-def test_an_http_hook(answer: HttpResponse | HttpFailure, reason: str | None) -> None:
+def test_http_hook_posts_json_and_reports_failures(answer: HttpResponse | HttpFailure, reason: str | None) -> None:
     sender = Sender(answer)
     found = HookExecutor(sender).call(hook(url="https://example.org/h", seconds=3), {"run_id": "r", "status": "ümlaut"})
     assert found.reason == reason
@@ -184,7 +184,7 @@ def test_an_http_hook(answer: HttpResponse | HttpFailure, reason: str | None) ->
     assert "ümlaut" in sent.body.decode()
 
 
-def test_the_profiles_of_the_package_have_no_hooks_of_their_own() -> None:
+def test_builtin_profiles_define_no_hooks() -> None:
     from oah.adapters.pty.profiles import load_profiles
 
     assert all(profile.hooks == () for profile in load_profiles(Path("/nonesuch")).values())

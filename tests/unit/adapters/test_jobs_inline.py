@@ -1,4 +1,4 @@
-"""Maintenance jobs without a server: the queue in memory, the handler of jobs, figures for the leader."""
+"""Tests for the in-memory maintenance queue, the job runner and job metrics."""
 
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -10,7 +10,7 @@ from oah.adapters.inprocess.jobs import InlineJobQueue
 from oah.errors import Broken, InvalidRequest, LeaseError, Unavailable
 from oah.ports.store.jobs import Job, JobFence, JobState, JobStats
 from oah.services.maintenance.jobs import NO_DELAY, JobMetrics, RunJob
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 
 LONG = timedelta(minutes=1)
 
@@ -21,7 +21,7 @@ class Ids:
 
 
 class OneJob:
-    """A store with one job."""
+    """Fake store that holds one job."""
 
     def __init__(self, **more: Any) -> None:
         fields = {"id": "j", "workspace_id": None, "kind": "k", "state": JobState.QUEUED, "created_by": "me"}
@@ -48,18 +48,18 @@ class OneJob:
 
 
 def run(store: OneJob, work: Callable[[Job, JobFence], bool], **more: Any) -> timedelta | None:
-    clock = more.pop("clock", StillClock())
+    clock = more.pop("clock", ManualClock())
     return RunJob(store, {"k": work}, clock, Ids(), "me", LONG, **more)("j")  # type: ignore[arg-type]
 
 
-def test_chunks_until_nothing_is_left() -> None:
+def test_job_runs_in_chunks_until_complete() -> None:
     store, left = OneJob(), [False, False, True]
     assert run(store, lambda job, fence: left.pop(0)) is None
     assert store.ended == [(JobState.COMPLETED, None)]
 
 
-def test_a_turn_is_given_back_after_a_while_and_when_the_process_stops() -> None:
-    store, clock = OneJob(), StillClock()
+def test_job_is_released_after_time_slice_or_on_shutdown() -> None:
+    store, clock = OneJob(), ManualClock()
 
     def slow(job: Job, fence: JobFence) -> bool:
         clock.seconds += 3
@@ -79,7 +79,7 @@ def test_a_turn_is_given_back_after_a_while_and_when_the_process_stops() -> None
         (LeaseError("lost", code="job_lost"), []),
     ],
 )
-def test_an_error_ends_it_unless_the_job_was_lost(error: Exception, ended: list) -> None:
+def test_error_fails_job_unless_lease_was_lost(error: Exception, ended: list) -> None:
     store = OneJob()
 
     def work(job: Job, fence: JobFence) -> bool:
@@ -89,7 +89,7 @@ def test_an_error_ends_it_unless_the_job_was_lost(error: Exception, ended: list)
     assert (store.ended, store.released) == (ended, 0)
 
 
-def test_an_absence_is_retried_by_who_called() -> None:
+def test_outage_releases_job_and_propagates() -> None:
     store = OneJob()
 
     def work(job: Job, fence: JobFence) -> bool:
@@ -100,15 +100,15 @@ def test_an_absence_is_retried_by_who_called() -> None:
     assert (store.ended, store.released) == ([], 1)
 
 
-def test_a_cancel_is_heeded_between_chunks_and_an_unknown_kind_fails() -> None:
+def test_cancelled_job_stops_and_unknown_kind_fails() -> None:
     store = OneJob(cancel_requested_at=datetime.now(UTC))
     assert run(store, lambda job, fence: False) is None and store.ended == [(JobState.CANCELLED, None)]
     other = OneJob(kind="of a later release")
     assert run(other, lambda job, fence: True) is None and other.ended[0][0] is JobState.FAILED
 
 
-def test_repeats_are_one_and_the_earliest_time_counts() -> None:
-    clock = StillClock()
+def test_duplicate_enqueues_merge_at_earliest_time() -> None:
+    clock = ManualClock()
     queue = InlineJobQueue(clock)
     seen: list[str] = []
     wakes: list[int] = []
@@ -130,8 +130,8 @@ def test_repeats_are_one_and_the_earliest_time_counts() -> None:
     assert seen == ["again", "late", "again"]
 
 
-def test_a_handler_that_fails_is_called_again_and_harms_no_other() -> None:
-    clock = StillClock()
+def test_failing_handler_is_retried_without_blocking_others() -> None:
+    clock = ManualClock()
     queue = InlineJobQueue(clock)
     seen: list[str] = []
 
@@ -148,7 +148,7 @@ def test_a_handler_that_fails_is_called_again_and_harms_no_other() -> None:
     assert seen == ["away", "bug", "good", "away", "bug"]
 
 
-def test_the_leader_counts_what_ended_while_it_leads() -> None:
+def test_metrics_count_jobs_ended_during_leadership() -> None:
     class Figures:
         def __init__(self) -> None:
             self.since: list[datetime | None] = []

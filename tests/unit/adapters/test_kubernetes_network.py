@@ -1,4 +1,4 @@
-"""One deadline for a request, however many addresses its server has."""
+"""Tests for sharing one request deadline across a server's addresses."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ import httpcore2
 import pytest
 
 from oah.adapters.kubernetes.network import Deadline, DeadlineBackend
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 
 NAME = "api.example"
 
 
-class Wires:
-    """The network below: addresses that nobody answers at, and who takes how long."""
+class FakeNetwork:
+    """Fake network with a connection delay per address. None means no response."""
 
-    def __init__(self, clock: StillClock, answers: dict[str, float | None]) -> None:
+    def __init__(self, clock: ManualClock, answers: dict[str, float | None]) -> None:
         self.clock = clock
         self.answers = answers
         self.tried: list[str] = []
@@ -34,10 +34,12 @@ class Wires:
 
 
 @pytest.fixture
-def connecting(monkeypatch: pytest.MonkeyPatch) -> Callable[[dict[str, float | None]], tuple[Wires, Callable[[], Any]]]:
-    def make(answers: dict[str, float | None]) -> tuple[Wires, Callable[[], Any]]:
-        clock = StillClock()
-        wires, deadline = Wires(clock, answers), Deadline(3, clock.monotonic)
+def connecting(
+    monkeypatch: pytest.MonkeyPatch,
+) -> Callable[[dict[str, float | None]], tuple[FakeNetwork, Callable[[], Any]]]:
+    def make(answers: dict[str, float | None]) -> tuple[FakeNetwork, Callable[[], Any]]:
+        clock = ManualClock()
+        wires, deadline = FakeNetwork(clock, answers), Deadline(3, clock.monotonic)
         network = DeadlineBackend(deadline)
         monkeypatch.setattr(network, "_inner", wires)
         monkeypatch.setattr("oah.adapters.kubernetes.network.resolve_host", lambda *_: list(answers))
@@ -51,15 +53,15 @@ def connecting(monkeypatch: pytest.MonkeyPatch) -> Callable[[dict[str, float | N
     return make
 
 
-def test_an_address_at_which_nobody_answers_leaves_time_for_the_next(connecting: Any) -> None:
-    """A machine of the control plane that is gone without a word, and is still a record of the name."""
+def test_unresponsive_address_leaves_time_for_next(connecting: Any) -> None:
+    """A dead control-plane node can still be listed in DNS."""
     wires, connect = connecting({"10.0.0.1": None, "10.0.0.2": 0.5})
     begun = wires.clock.seconds
     connect()
     assert wires.tried == ["10.0.0.1", "10.0.0.2"] and wires.clock.seconds - begun <= 3
 
 
-def test_all_addresses_together_take_no_longer_than_the_request_may(connecting: Any) -> None:
+def test_all_addresses_share_one_deadline(connecting: Any) -> None:
     wires, connect = connecting({f"10.0.0.{n}": None for n in range(1, 5)})
     begun = wires.clock.seconds
     with pytest.raises(httpcore2.ConnectTimeout):
@@ -67,7 +69,7 @@ def test_all_addresses_together_take_no_longer_than_the_request_may(connecting: 
     assert wires.clock.seconds - begun == pytest.approx(3) and len(wires.tried) == 4
 
 
-def test_the_last_address_has_all_that_is_left(connecting: Any) -> None:
+def test_last_address_gets_remaining_time(connecting: Any) -> None:
     wires, connect = connecting({"10.0.0.1": 2.5})
     connect()
     assert wires.tried == ["10.0.0.1"]

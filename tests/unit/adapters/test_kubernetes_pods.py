@@ -1,4 +1,4 @@
-"""Foretelling who goes: against the order of a ReplicaSet's controller, with chance where it has the choice."""
+"""Check pod deletion predictions against a model of the ReplicaSet controller."""
 
 from typing import Any
 
@@ -31,8 +31,8 @@ def documents(draw: st.DrawFn) -> list[dict[str, Any]]:
     ]
 
 
-def by_the_controller(found: list[dict[str, Any]], keep: int, chance: list[int]) -> set[str]:
-    """Whom it ends: kubernetes/pkg/controller, ActivePodsWithRanks, up to the deletion cost."""
+def pods_deleted_by_controller(found: list[dict[str, Any]], keep: int, chance: list[int]) -> set[str]:
+    """Return the pods that Kubernetes' ActivePodsWithRanks deletes. Ties after deletion cost are random."""
 
     def order(pair: tuple[dict[str, Any], int]) -> tuple[Any, ...]:
         pod, luck = pair
@@ -46,7 +46,7 @@ def by_the_controller(found: list[dict[str, Any]], keep: int, chance: list[int])
 
 
 @given(st.data())
-def test_nobody_goes_who_was_not_foretold(data: st.DataObject) -> None:
+def test_prediction_covers_every_deleted_pod(data: st.DataObject) -> None:
     found = data.draw(documents())
     names = [each["metadata"]["name"] for each in found]
     victims = frozenset(data.draw(st.sets(st.sampled_from(names))))
@@ -58,14 +58,14 @@ def test_nobody_goes_who_was_not_foretold(data: st.DataObject) -> None:
             each["metadata"]["annotations"] = {COST: MIN_DELETION_COST}
         elif each["metadata"]["annotations"] == {COST: MIN_DELETION_COST}:
             each["metadata"]["annotations"] = {}
-    gone = by_the_controller(found, keep, data.draw(st.permutations(range(len(found)))))
+    gone = pods_deleted_by_controller(found, keep, data.draw(st.permutations(range(len(found)))))
     assert gone <= victims | in_danger
     if len(victims) == len(found) or keep >= len(found):
         assert not in_danger
 
 
 @given(documents())
-def test_victims_that_are_ready_among_ready_ones_endanger_nobody(found: list[dict[str, Any]]) -> None:
+def test_only_selected_pods_are_at_risk_when_all_ready(found: list[dict[str, Any]]) -> None:
     for each in found:
         each["spec"] = {"nodeName": "n"}
         each["status"] = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}

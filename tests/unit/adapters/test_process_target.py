@@ -1,5 +1,4 @@
-"""Workers of this machine as a target: the roster is the size, one supervisor follows it, names are free when they
-are."""
+"""Tests for scaling local worker processes through a roster file."""
 
 from __future__ import annotations
 
@@ -14,17 +13,17 @@ from oah.errors import Conflict, Unavailable
 
 @pytest.fixture
 def ours(tmp_path: Path) -> PoolStateFile:
-    """The supervisor's side."""
+    """Return the supervisor's roster."""
     return PoolStateFile(tmp_path, "default")
 
 
 @pytest.fixture
 def target(tmp_path: Path) -> ProcessTarget:
-    """The controller's side, in another process as far as the roster can tell."""
+    """Return the controller's target, with its own roster handle as if in another process."""
     return ProcessTarget(PoolStateFile(tmp_path, "default"))
 
 
-def test_where_nobody_supervises_there_is_no_size(ours: PoolStateFile, target: ProcessTarget) -> None:
+def test_target_is_unavailable_without_supervisor(ours: PoolStateFile, target: ProcessTarget) -> None:
     with pytest.raises(Unavailable, match="no workers of pool 'default' are supervised"):
         target.read()
     ours.supervise(2, prefix="w", host="here")
@@ -37,7 +36,7 @@ def test_where_nobody_supervises_there_is_no_size(ours: PoolStateFile, target: P
         ProcessTarget(PoolStateFile(ours.data_dir, "other")).read()
 
 
-def test_there_is_one_supervisor(ours: PoolStateFile, tmp_path: Path) -> None:
+def test_pool_allows_one_supervisor(ours: PoolStateFile, tmp_path: Path) -> None:
     ours.supervise(1, prefix="w", host="here")
     with pytest.raises(Conflict, match="supervised already"):
         PoolStateFile(tmp_path, "default").supervise(1, prefix="w", host="here")
@@ -45,7 +44,7 @@ def test_there_is_one_supervisor(ours: PoolStateFile, tmp_path: Path) -> None:
     assert ours.has_supervisor()
 
 
-def test_it_grows_by_free_numbers_and_shrinks_by_name(ours: PoolStateFile, target: ProcessTarget) -> None:
+def test_resize_adds_free_names_and_removes_named_workers(ours: PoolStateFile, target: ProcessTarget) -> None:
     ours.supervise(3, prefix="w", host="here")
     ours.write_running({"w-1": 11, "w-2": 12, "w-3": 13})
     state = target.read()
@@ -59,14 +58,14 @@ def test_it_grows_by_free_numbers_and_shrinks_by_name(ours: PoolStateFile, targe
     assert ours.read().members == ("w-1", "w-3", "w-4", "w-5", "w-2")
 
 
-def test_nobody_goes_who_is_not_named(ours: PoolStateFile, target: ProcessTarget) -> None:
+def test_shrink_requires_naming_every_removed_worker(ours: PoolStateFile, target: ProcessTarget) -> None:
     ours.supervise(3, prefix="w", host="here")
     with pytest.raises(Unavailable, match="not known to be empty"):
         target.resize(target.read(), 1, victims=["w-2"])
     assert len(ours.read().members) == 3
 
 
-def test_what_was_judged_by_an_older_state_is_refused(ours: PoolStateFile, target: ProcessTarget) -> None:
+def test_resize_from_stale_state_is_rejected(ours: PoolStateFile, target: ProcessTarget) -> None:
     ours.supervise(2, prefix="w", host="here")
     old = target.read()
     target.resize(old, 3)
@@ -75,7 +74,7 @@ def test_what_was_judged_by_an_older_state_is_refused(ours: PoolStateFile, targe
     assert len(ours.read().members) == 3
 
 
-def test_a_supervisor_that_begins_again_begins_as_it_is_told(ours: PoolStateFile, target: ProcessTarget) -> None:
+def test_restarted_supervisor_resets_size(ours: PoolStateFile, target: ProcessTarget) -> None:
     ours.supervise(5, prefix="w", host="here")
     old = target.read()
     ours.close()
@@ -85,7 +84,7 @@ def test_a_supervisor_that_begins_again_begins_as_it_is_told(ours: PoolStateFile
         target.resize(old, 6)
 
 
-def test_a_file_that_is_no_roster_is_said_so(ours: PoolStateFile, target: ProcessTarget) -> None:
+def test_corrupt_roster_is_reported(ours: PoolStateFile, target: ProcessTarget) -> None:
     ours.supervise(1, prefix="w", host="here")
     (ours.directory / "roster.json").write_text("[]")
     with pytest.raises(Unavailable, match="is no roster"):
@@ -94,7 +93,7 @@ def test_a_file_that_is_no_roster_is_said_so(ours: PoolStateFile, target: Proces
     assert ours.running() == {}
 
 
-def test_it_prefers_as_it_is_asked_to_then_the_latest(ours: PoolStateFile, target: ProcessTarget) -> None:
+def test_choose_takes_preferred_then_newest_workers(ours: PoolStateFile, target: ProcessTarget) -> None:
     ours.supervise(4, prefix="w", host="here")
     state = target.read()
     assert target.select_for_removal(state, ["w-2", "gone"], 3) == ["w-2", "w-4", "w-3"]

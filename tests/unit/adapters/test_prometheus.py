@@ -1,4 +1,4 @@
-"""The telemetry adapter keeps to its table, and the table to its rules."""
+"""Tests for the Prometheus adapter and metric definitions."""
 
 import re
 import threading
@@ -16,7 +16,7 @@ def telemetry() -> PrometheusTelemetry:
     return PrometheusTelemetry(process="test", version="0.0.0")
 
 
-def test_both_satisfy_the_port(telemetry: PrometheusTelemetry) -> None:
+def test_prometheus_and_null_implement_telemetry(telemetry: PrometheusTelemetry) -> None:
     ports: list[Telemetry] = [telemetry, NullTelemetry()]
     for port in ports:
         port.count("oah_claims_total", answer="ok")
@@ -67,7 +67,7 @@ def test_one_series_of_a_gauge_can_be_forgotten(telemetry: PrometheusTelemetry) 
         ("observe", "oah_run_wait_seconds", {}),
     ],
 )
-def test_what_the_table_does_not_know_is_broken(
+def test_undeclared_metric_or_label_raises(
     telemetry: PrometheusTelemetry, call: str, name: str, labels: dict[str, str]
 ) -> None:
     before = telemetry.exposition()[0].count(b"\n")
@@ -90,7 +90,7 @@ def test_an_open_label_is_bounded(telemetry: PrometheusTelemetry) -> None:
     assert telemetry.value("oah_loop_passes_total", loop=f"made.up.{MAX_OPEN_LABEL_VALUES}") is None
 
 
-def test_exposition_has_help_type_and_process_figures(telemetry: PrometheusTelemetry) -> None:
+def test_exposition_has_help_type_and_process_metrics(telemetry: PrometheusTelemetry) -> None:
     body, content_type = telemetry.exposition()
     assert content_type.startswith("text/plain")
     assert b"# HELP oah_claims_total " in body
@@ -99,13 +99,13 @@ def test_exposition_has_help_type_and_process_figures(telemetry: PrometheusTelem
     assert b"process_resident_memory_bytes" in body
 
 
-def test_registries_do_not_share(telemetry: PrometheusTelemetry) -> None:
+def test_registries_are_independent(telemetry: PrometheusTelemetry) -> None:
     other = PrometheusTelemetry(process="test", version="0.0.0")
     telemetry.count("oah_relay_enqueued_total")
     assert other.value("oah_relay_enqueued_total") == 0
 
 
-def test_threads_lose_nothing(telemetry: PrometheusTelemetry) -> None:
+def test_concurrent_increments_are_not_lost(telemetry: PrometheusTelemetry) -> None:
     def work() -> None:
         for _ in range(500):
             telemetry.count("oah_claims_total", answer="ok")
@@ -119,13 +119,13 @@ def test_threads_lose_nothing(telemetry: PrometheusTelemetry) -> None:
     assert telemetry.value("oah_claims_total", answer="ok") == 2000
 
 
-def test_a_name_stands_once() -> None:
+def test_duplicate_metric_name_raises() -> None:
     row = Metric("oah_twice_total", Kind.COUNTER, "x")
     with pytest.raises(Broken):
         PrometheusTelemetry(process="test", version="0", metrics=[row, row])
 
 
-def test_every_row_keeps_the_conventions() -> None:
+def test_metrics_follow_naming_conventions() -> None:
     assert len(TABLE) == len(METRICS)
     for metric in METRICS:
         assert re.fullmatch(r"oah_[a-z0-9_]+", metric.name)
@@ -138,7 +138,7 @@ def test_every_row_keeps_the_conventions() -> None:
             assert metric.name.endswith(("_bytes", "_size")), metric.name
 
 
-def test_exposed_names_are_what_is_exposed(telemetry: PrometheusTelemetry) -> None:
+def test_exposed_names_cover_exposition(telemetry: PrometheusTelemetry) -> None:
     telemetry.observe("oah_script_seconds", 0.1, script="claim")
     telemetry.gauge("oah_leader", 1)
     names = {
@@ -150,14 +150,14 @@ def test_exposed_names_are_what_is_exposed(telemetry: PrometheusTelemetry) -> No
     assert {"oah_script_seconds_bucket", "oah_leader", "oah_claims_total"} <= names
 
 
-def test_every_gauge_can_be_shown_beside_every_counter(telemetry: PrometheusTelemetry) -> None:
-    """A counter claims its name without ``_total``, too: a gauge of that name would end the process that sets it."""
+def test_all_gauges_register_without_collision(telemetry: PrometheusTelemetry) -> None:
+    """A counter also reserves its name without `_total`. Setting a gauge of that name would crash the process."""
     for metric in METRICS:
         if metric.kind is Kind.GAUGE:
             telemetry.gauge(metric.name, 1, **{label: min(values or {"x"}) for label, values in metric.labels.items()})
     assert telemetry.value("oah_leader") == 1
 
 
-def test_no_gauge_is_a_counter_without_its_total() -> None:
-    """The client library takes them for one series and refuses the second when it is first set."""
+def test_no_gauge_shares_counter_base_name() -> None:
+    """The client library treats them as one series and rejects the second on first use."""
     assert not [metric.name for metric in METRICS if metric.kind is Kind.GAUGE and f"{metric.name}_total" in TABLE]

@@ -1,4 +1,4 @@
-"""Addresses, and what the client library raises in our words."""
+"""Tests for Redis URL validation and error translation."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.servers_redis import FakeServer
         "redis://localhost/0?socket_timeout=abc",
     ],
 )
-def test_addresses_that_are_refused(url: str) -> None:
+def test_invalid_urls_are_rejected(url: str) -> None:
     with pytest.raises(InvalidRequest) as caught:
         open_broker(url)
     assert "secret" not in str(caught.value)
@@ -40,7 +40,7 @@ def test_addresses_that_are_refused(url: str) -> None:
         "redis://localhost/0?socket_timeout=9&max_connections=3",
     ],
 )
-def test_addresses_that_are_taken_connect_later(url: str) -> None:
+def test_valid_urls_connect_lazily(url: str) -> None:
     open_broker(url).close()
 
 
@@ -75,12 +75,12 @@ def test_errors(error: Exception, expected: type[Exception], kind: str) -> None:
     assert failures.classify_error(error) == kind
 
 
-def test_our_own_errors_pass() -> None:
+def test_oah_errors_pass_through() -> None:
     ours = Rebuilding("x")
     assert failures.translate(ours, address="x") is ours
 
 
-def test_ids_without_an_encoding_are_refused(fake_server: FakeServer) -> None:
+def test_unencodable_ids_are_rejected(fake_server: FakeServer) -> None:
     broker = fake_server.broker()
     with pytest.raises(InvalidRequest):
         broker.notify_workers(["\ud800"])  # type: ignore[list-item]

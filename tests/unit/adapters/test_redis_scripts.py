@@ -1,4 +1,4 @@
-"""The typed loader: headers, names instead of positions, libraries, two kinds of server."""
+"""Tests for the Lua loader: headers, named arguments, libraries and server variants."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_arguments_on_the_wire() -> None:
         ("e", ["w", 1, 1], {"pending": [("a", "b")], "held": [], "agentless": []}),
     ],
 )
-def test_arguments_that_do_not_fit_are_a_bug(epoch, args, groups) -> None:
+def test_mismatched_arguments_raise(epoch, args, groups) -> None:
     with pytest.raises((Broken, ValueError)):
         load("renew").argv(epoch, args, groups)
 
@@ -94,18 +94,18 @@ def test_a_bad_file_is_refused(monkeypatch: pytest.MonkeyPatch, text: str) -> No
         load.__wrapped__("planted")
 
 
-def test_a_good_file_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_valid_script_loads_with_libraries(monkeypatch: pytest.MonkeyPatch) -> None:
     read = scripts._read
     text = GOOD + "-- args: ws until_ms:int?\n-- each one: sid\n-- uses: places\n\nreturn key_session(ws)\n"
     monkeypatch.setattr(scripts, "_read", lambda path: text if path == "planted.lua" else read(path))
     script = load.__wrapped__("planted")
     assert script.argv("e", ["w", None], {"one": [("a",)]}) == ["e", "w", "", "1", "a"]
-    # Libraries come before what uses them.
+    # Libraries are emitted in dependency order.
     order = [script.plain.index(f"local function {name}") for name in ("load_session", "enter_ring", "to_ready")]
     assert order == sorted(order)
 
 
-def test_libraries_in_a_circle(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_circular_library_dependency_raises(monkeypatch: pytest.MonkeyPatch) -> None:
     read = scripts._read
     planted = {
         "planted.lua": GOOD + "-- uses: one\n",

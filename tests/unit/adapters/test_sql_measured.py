@@ -1,4 +1,4 @@
-"""Transactions are timed and the database's failures counted; a caller's errors are not its failures."""
+"""Tests for SQL transaction timing and error metrics."""
 
 from pathlib import Path
 

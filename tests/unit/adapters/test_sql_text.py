@@ -1,4 +1,4 @@
-"""Text, moments, cursors and foreign errors at the rim of the database."""
+"""Tests for converting text, timestamps and driver errors at the database boundary."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ from oah.adapters.sql.db.text import encode_json, is_storable, require_storable,
 from oah.errors import Broken, Conflict, InvalidRequest, Unavailable
 
 any_text = st.text(alphabet=st.characters(codec=None))
-"""Surrogates included."""
+"""Arbitrary text, including surrogates."""
 
 
 @given(any_text)
-def test_cleaned_text_is_sound_and_sound_text_stays(text: str) -> None:
+def test_cleaning_yields_valid_text_and_preserves_valid_input(text: str) -> None:
     assert is_storable(sanitize_text(text))
     if is_storable(text):
         assert sanitize_text(text) == text
 
 
-def test_cleaning_replaces_only_what_cannot_be_kept() -> None:
+def test_cleaning_replaces_only_unstorable_characters() -> None:
     assert sanitize_text("a\0b") == "a\ufffdb"
     assert sanitize_text("x\ud83d\ude00y") == "x\U0001f600y", "a pair of surrogates is one character"
     assert "\ufffd" in sanitize_text("\udcff")
 
 
-def test_what_people_send_is_refused_by_name() -> None:
+def test_unstorable_input_error_names_field() -> None:
     with pytest.raises(InvalidRequest, match="title"):
         require_storable(input="fine", title="\0")
     with pytest.raises(InvalidRequest, match="metadata"):
@@ -46,12 +46,12 @@ def test_what_people_send_is_refused_by_name() -> None:
 
 
 @given(st.datetimes(datetime(1900, 1, 1), datetime(9000, 1, 1), timezones=st.just(UTC)))
-def test_moments_keep_their_microseconds(moment: datetime) -> None:
+def test_timestamps_round_trip_with_microseconds(moment: datetime) -> None:
     assert from_us(to_us(moment)) == moment
     assert to_us(moment.astimezone(timezone(timedelta(hours=5)))) == to_us(moment)
 
 
-def test_holds_end_with_the_last_of_them() -> None:
+def test_remaining_hold_time_uses_latest_expiry() -> None:
     assert remaining_hold_time({}, 0) is None
     assert remaining_hold_time({"paused": None, "backoff": 5}, 0) is None
     assert remaining_hold_time({"backoff": 3, "paused": 5}, 1) == timedelta(microseconds=4)
@@ -83,11 +83,11 @@ def test_holds_end_with_the_last_of_them() -> None:
         (exc.OperationalError("x", None, sqlite3.OperationalError("database is locked")), Unavailable),
     ],
 )
-def test_foreign_errors_become_ours(foreign: Exception, ours: type[Exception]) -> None:
+def test_driver_errors_are_translated(foreign: Exception, ours: type[Exception]) -> None:
     assert type(translate_sql_error(foreign)) is ours
 
 
-def test_what_is_not_the_databases_stays() -> None:
+def test_non_database_errors_pass_through() -> None:
     error = ValueError("x")
     assert translate_sql_error(error) is error
     ours = Conflict("x")

@@ -1,4 +1,4 @@
-"""Clocks, ids and figures of this machine."""
+"""Tests for system clocks, id generation and process metrics."""
 
 import itertools
 import os
@@ -62,7 +62,7 @@ def test_ids_of_threads_are_distinct() -> None:
     assert len(set(made)) == 2000
 
 
-def test_nonces_and_chance() -> None:
+def test_nonces_are_unique_and_random_values_in_range() -> None:
     ids = SystemIds()
     nonces = {ids.nonce() for _ in range(100)}
     assert len(nonces) == 100
@@ -71,7 +71,7 @@ def test_nonces_and_chance() -> None:
     assert all(0 <= throw < 1 for throw in throws) and max(throws) - min(throws) > 0.5
 
 
-def test_figures_of_this_process_and_its_children() -> None:
+def test_process_metrics_include_children() -> None:
     gauge = ProcessStatsSampler()
     before = gauge.read()
     assert before.rss_bytes > 1_000_000 and before.tree_rss_bytes >= before.rss_bytes
@@ -85,7 +85,7 @@ def test_figures_of_this_process_and_its_children() -> None:
     assert gauge.read().tree_processes == before.tree_processes
 
 
-def test_cpu_is_the_difference_between_two_looks() -> None:
+def test_cpu_usage_is_measured_between_samples() -> None:
     gauge, began = ProcessStatsSampler(os.getpid()), time.monotonic()
     spent, total = os.times().user, 0
     while os.times().user - spent < 0.2:

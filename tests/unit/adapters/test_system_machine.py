@@ -1,4 +1,4 @@
-"""What a machine uses: its memory or that of the control group, its load, its disk."""
+"""Tests for measuring host and cgroup memory, load and disk usage."""
 
 from pathlib import Path
 
@@ -23,14 +23,14 @@ def gauge(tmp_path: Path, line: str) -> HostStatsSampler:
     return HostStatsSampler(tmp_path, groups=tmp_path / "groups", membership=tmp_path / "own")
 
 
-def test_the_machine_itself(tmp_path: Path) -> None:
+def test_host_usage_is_in_range(tmp_path: Path) -> None:
     usage = gauge(tmp_path, "").read()
     assert usage.memory is not None and 0 < usage.memory < 1
     assert usage.disk is not None and 0 <= usage.disk <= 1
     assert usage.load is not None and usage.load >= 0
 
 
-def test_a_directory_that_does_not_exist_yet_is_measured_where_it_will_be(tmp_path: Path) -> None:
+def test_missing_directory_uses_ancestor_filesystem(tmp_path: Path) -> None:
     there = HostStatsSampler(tmp_path).read()
     assert HostStatsSampler(tmp_path / "later" / "data").read().disk == pytest.approx(there.disk, abs=0.01)
 
@@ -38,31 +38,31 @@ def test_a_directory_that_does_not_exist_yet_is_measured_where_it_will_be(tmp_pa
 @pytest.mark.parametrize(
     ("version", "top", "line"), [(2, "groups", "0::/a/b\n"), (1, "groups/memory", "3:cpu:/\n4:memory:/a/b\n0::/\n")]
 )
-def test_a_full_group_counts_without_the_files_it_has_read(tmp_path: Path, version: int, top: str, line: str) -> None:
+def test_cgroup_usage_excludes_inactive_file_cache(tmp_path: Path, version: int, top: str, line: str) -> None:
     own = tmp_path / top / "a" / "b"
     group(own, limit=str(4 * GIB), used=int(4.4 * GIB), cached=int(0.4 * GIB), version=version)
     assert gauge(tmp_path, line).read().memory == pytest.approx(1.0, abs=0.01)
 
 
-def test_a_group_around_the_own_one_may_be_the_fuller(tmp_path: Path) -> None:
+def test_parent_cgroup_limit_applies(tmp_path: Path) -> None:
     group(tmp_path / "groups" / "a" / "b", limit="max", used=GIB, cached=0, version=2)
     group(tmp_path / "groups" / "a", limit=str(GIB), used=GIB * 99 // 100, cached=0, version=2)
     assert gauge(tmp_path, "0::/a/b\n").read().memory == pytest.approx(0.99, abs=0.01)
 
 
-def test_in_a_container_the_own_group_is_the_top(tmp_path: Path) -> None:
+def test_container_uses_root_cgroup(tmp_path: Path) -> None:
     group(tmp_path / "groups", limit=str(GIB), used=GIB * 98 // 100, cached=0, version=2)
     assert gauge(tmp_path, "0::/elsewhere/on/the/host\n").read().memory == pytest.approx(0.98, abs=0.01)
 
 
-def test_a_group_that_is_slowed_down_is_full_before_its_limit(tmp_path: Path) -> None:
+def test_memory_high_counts_as_limit(tmp_path: Path) -> None:
     own = tmp_path / "groups" / "a"
     group(own, limit=str(GIB), used=GIB * 3 // 4, cached=0, version=2)
     (own / "memory.high").write_text(f"{GIB * 8 // 10}\n")
     assert gauge(tmp_path, "0::/a\n").read().memory == pytest.approx(0.9375, abs=0.001)
 
 
-def test_what_cannot_be_read_is_no_figure(tmp_path: Path) -> None:
+def test_unreadable_cgroup_falls_back_to_host_memory(tmp_path: Path) -> None:
     own = tmp_path / "groups" / "a"
     group(own, limit=str(GIB), used=GIB // 2, cached=0, version=2)
     measured = gauge(tmp_path, "0::/a\n")

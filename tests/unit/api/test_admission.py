@@ -1,4 +1,4 @@
-"""What is let in."""
+"""Tests for request validation."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -13,7 +13,7 @@ NOW = datetime(2030, 1, 1, tzinfo=UTC)
 
 
 @pytest.mark.parametrize("text", ["ls", "a" * 100, "naïve ☃ 𝄞", "tab\tand\nnewline", "\x1b[31m"])
-def test_text_that_can_be_carried(text):
+def test_valid_text_is_accepted(text):
     assert admission.validate_run_input(text, RULES) == text
 
 
@@ -27,7 +27,7 @@ def test_text_that_can_be_carried(text):
         ("\udcff", "invalid_text"),
     ],
 )
-def test_text_that_cannot(text, code):
+def test_empty_or_invalid_text_is_rejected(text, code):
     with pytest.raises(InvalidRequest) as caught:
         admission.validate_run_input(text, RULES)
     assert caught.value.code == code
@@ -50,25 +50,25 @@ def nested(depth):
     "value",
     [{"a": "b\0"}, {"\ud800": 1}, {"a": [float("nan")]}, {"a": float("inf")}, {"a": 2**63}, {"a": {1, 2}}, nested(18)],
 )
-def test_documents_that_no_store_could_keep(value):
+def test_unstorable_documents_are_rejected(value):
     with pytest.raises(InvalidRequest):
         admission.validate_document(value, what="metadata", rules=RULES)
 
 
-def test_a_document_has_a_bound():
+def test_document_size_is_limited():
     assert admission.validate_document({"a": ["b", 1, None, True, 1.5, {"c": "d"}]}, what="metadata", rules=RULES)
     with pytest.raises(PayloadTooLarge):
         admission.validate_document({"a": ["x" * 50] * 5}, what="metadata", rules=RULES)
 
 
 @pytest.mark.parametrize("name", ["", "1A", "A B", "A=B", "Ä", "A" * 200])
-def test_names_of_environment_variables(name):
+def test_invalid_environment_names_are_rejected(name):
     with pytest.raises(InvalidRequest):
         admission.validate_environment({name: "x"}, RULES)
 
 
 @pytest.mark.parametrize("key", ["", "a b", "ä", "a\n", "x" * 256])
-def test_idempotency_keys(key):
+def test_invalid_idempotency_keys_are_rejected(key):
     assert admission.validate_idempotency_key(None) is None
     assert admission.validate_idempotency_key("k-1") == "k-1"
     with pytest.raises(InvalidRequest):
@@ -76,12 +76,12 @@ def test_idempotency_keys(key):
 
 
 @pytest.mark.parametrize("seconds", [-1, 0, float("nan"), float("inf"), 1e300])
-def test_durations(seconds):
+def test_invalid_durations_are_rejected(seconds):
     with pytest.raises(InvalidRequest):
         admission.validate_duration(seconds, what="timeout", rules=RULES)
 
 
-def test_no_delay_is_a_delay_of_zero():
+def test_delay_may_be_zero_or_omitted():
     assert admission.validate_duration(0, what="delay", rules=RULES, zero=True) == timedelta(0)
     assert admission.validate_duration(1.5, what="delay", rules=RULES) == timedelta(seconds=1.5)
     assert admission.validate_duration(None, what="delay", rules=RULES) is None
@@ -96,7 +96,7 @@ def test_no_delay_is_a_delay_of_zero():
         datetime.min.replace(tzinfo=UTC),
     ],
 )
-def test_moments(value):
+def test_naive_or_distant_timestamps_are_rejected(value):
     assert admission.validate_timestamp(NOW, what="run_at", now=NOW, rules=RULES) == NOW
     with pytest.raises(InvalidRequest):
         admission.validate_timestamp(value, what="run_at", now=NOW, rules=RULES)

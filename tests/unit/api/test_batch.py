@@ -1,4 +1,4 @@
-"""Group commit of submits: leader and followers, no timers."""
+"""Tests for leader/follower group commit of submits."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -40,7 +40,7 @@ def accept(run: NewRun) -> AcceptedRun:
 
 
 class Gate:
-    """A commit that waits at a gate and notes what each transaction held."""
+    """Fake commit that blocks until released and records each transaction."""
 
     def __init__(self) -> None:
         self.open = threading.Event()
@@ -73,7 +73,7 @@ def test_a_lone_caller_commits_at_once():
     assert gate.transactions == [["a"]]
 
 
-def test_who_comes_during_a_commit_shares_the_next_one():
+def test_callers_during_commit_share_next_transaction():
     gate, heard = Gate(), []
     these = batches(gate, heard)
     with ThreadPoolExecutor(8) as pool:
@@ -89,7 +89,7 @@ def test_who_comes_during_a_commit_shares_the_next_one():
     assert len(heard) == 7
 
 
-def test_the_lead_is_handed_on_so_that_nobody_serves_the_others_for_ever():
+def test_leadership_is_handed_over_between_batches():
     gate = Gate()
     these = batches(gate, most=2)
     with ThreadPoolExecutor(8) as pool:
@@ -105,7 +105,7 @@ def test_the_lead_is_handed_on_so_that_nobody_serves_the_others_for_ever():
     assert not these.busy
 
 
-def test_one_members_fault_is_its_own():
+def test_invalid_run_does_not_fail_its_batch():
     gate, heard = Gate(), []
     gate.open.set()
     answers = batches(gate, heard).submit([new("a"), new("bad"), new("c")])
@@ -113,7 +113,7 @@ def test_one_members_fault_is_its_own():
     assert [one.run.id for one in heard] == ["a", "c"]
 
 
-def test_a_store_that_is_away_fails_every_member_and_the_next_caller_tries_again():
+def test_store_outage_fails_batch_and_next_submit_retries():
     calls = []
 
     def away(runs):
@@ -127,7 +127,7 @@ def test_a_store_that_is_away_fails_every_member_and_the_next_caller_tries_again
     assert calls == [1, 1]
 
 
-def test_members_are_sorted_by_session_and_answers_come_in_the_order_asked():
+def test_commit_sorts_by_session_and_preserves_result_order():
     seen = []
 
     class Store:

@@ -1,4 +1,4 @@
-"""Bodies are bounded while they are read."""
+"""Tests for the streaming request body size limit."""
 
 import asyncio
 import json
@@ -6,8 +6,8 @@ import json
 from oah.api.middleware.body_limit import BodyLimit
 
 
-class Wire:
-    """A client that sends pieces and keeps the answer."""
+class FakeAsgiClient:
+    """ASGI client that sends chunks and records the response."""
 
     def __init__(self, pieces, headers=()):
         self.pieces = list(pieces)
@@ -41,25 +41,25 @@ def run(wire, limit=10):
 
 
 def test_a_body_within_the_limit_arrives_whole():
-    wire = run(Wire([b"01234", b"56789"]))
+    wire = run(FakeAsgiClient([b"01234", b"56789"]))
     assert wire.status == 200
     assert wire.sent[1]["body"] == b"0123456789"
 
 
-def test_a_declared_size_is_refused_before_a_byte_is_read():
-    wire = run(Wire([b"x" * 11], headers=[(b"content-length", b"11")]))
+def test_oversized_content_length_is_rejected_before_reading():
+    wire = run(FakeAsgiClient([b"x" * 11], headers=[(b"content-length", b"11")]))
     assert wire.status == 413
     assert wire.read == 0
     assert json.loads(wire.sent[1]["body"])["code"] == "payload_too_large"
 
 
-def test_an_undeclared_size_is_refused_as_soon_as_it_is_passed():
-    wire = run(Wire([b"x" * 6] * 1000))
+def test_chunked_body_is_rejected_once_over_limit():
+    wire = run(FakeAsgiClient([b"x" * 6] * 1000))
     assert wire.status == 413
     assert wire.read == 12
 
 
-def test_a_wrong_declaration_does_not_help():
-    wire = run(Wire([b"x" * 6] * 1000, headers=[(b"content-length", b"3")]))
+def test_understated_content_length_does_not_bypass_limit():
+    wire = run(FakeAsgiClient([b"x" * 6] * 1000, headers=[(b"content-length", b"3")]))
     assert wire.status == 413
     assert wire.read == 12

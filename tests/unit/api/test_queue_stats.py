@@ -1,4 +1,4 @@
-"""Why runs wait, while the broker says nothing: one thread waits for it, all others answer."""
+"""Tests for dispatch status queries during a broker outage."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def broker(*views: Any) -> Any:
     return Scripted(read_epoch=list(views), list_workers=[[]], leader=["somebody"])
 
 
-def test_while_the_broker_is_away_one_thread_waits_for_it() -> None:
+def test_only_one_thread_probes_unavailable_broker() -> None:
     entered, back = threading.Semaphore(0), threading.Event()
 
     def silent() -> Any:
@@ -45,7 +45,7 @@ def test_while_the_broker_is_away_one_thread_waits_for_it() -> None:
     assert not look().away and redis.called("read_epoch") == 3
 
 
-def test_a_broker_that_answers_is_asked_by_all_at_once() -> None:
+def test_healthy_broker_is_queried_concurrently() -> None:
     gate = threading.Barrier(4)
 
     def together() -> Any:
@@ -57,7 +57,7 @@ def test_a_broker_that_answers_is_asked_by_all_at_once() -> None:
         assert not any(found.away for found in threads.map(lambda _: look(), range(4)))
 
 
-def test_an_error_of_another_kind_is_raised_and_the_next_one_tries_again() -> None:
+def test_unexpected_error_propagates_and_next_query_retries() -> None:
     look = DispatchStateReader(broker(Broken("garbage"), OPEN))
     with pytest.raises(Broken):
         look()

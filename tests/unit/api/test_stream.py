@@ -1,4 +1,4 @@
-"""The seam of a stream between SQL and the tailer, moment by moment."""
+"""Tests for an event stream's handover from SQL replay to the tailer."""
 
 import asyncio
 from datetime import UTC, datetime, timedelta
@@ -24,7 +24,7 @@ def event(number, kind="run.output", run=RUN):
 
 
 class Sql:
-    """The committed events; `seen` is what a look at the session says."""
+    """Fake store of committed events. `seen` is the session's latest event number."""
 
     def __init__(self, count):
         self.rows = [event(number) for number in range(1, count + 1)]
@@ -44,8 +44,8 @@ class Sql:
         return [row for row in self.rows if row.number > after and run_id in (None, row.run_id)][:limit]
 
 
-class Scene:
-    """One stream whose subscription the test plays."""
+class StreamHarness:
+    """Event stream whose subscription the test controls."""
 
     def __init__(self, sql, *, of_run=False, after=None):
         self.sql = sql
@@ -65,7 +65,7 @@ class Scene:
         self.feed = None
 
     async def numbers(self, count):
-        """The next `count` numbers; keep-alives are not events."""
+        """Return the next `count` event numbers, skipping keep-alives."""
         got = []
         while len(got) < count:
             frame = await asyncio.wait_for(anext(self.frames), 10)
@@ -75,30 +75,30 @@ class Scene:
         return got
 
 
-def play(scenario):
+def run_scenario(scenario):
     asyncio.run(asyncio.wait_for(scenario(), 20))
 
 
-def test_what_came_between_the_reading_and_the_subscription_is_read_again():
+def test_events_between_replay_and_subscribe_are_delivered():
     async def scenario():
         sql = Sql(3)
-        scene = Scene(sql)
+        scene = StreamHarness(sql)
 
         def others_were_ahead(position):
-            # Another stream of the session exists: the tailer has read and delivered 4 and 5 before we came.
+            # The tailer delivered events 4 and 5 to another stream before this one subscribed.
             sql.rows += [event(4), event(5)]
             return 5
 
         scene.at_subscribe = others_were_ahead
         assert await scene.numbers(5) == [1, 2, 3, 4, 5], "without any further event"
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_what_the_tailer_brings_twice_is_told_once():
+def test_duplicate_events_are_delivered_once():
     async def scenario():
         sql = Sql(2)
-        scene = Scene(sql)
+        scene = StreamHarness(sql)
         assert await scene.numbers(2) == [1, 2]
         following = asyncio.ensure_future(scene.numbers(2))
         while scene.feed is None:
@@ -107,13 +107,13 @@ def test_what_the_tailer_brings_twice_is_told_once():
             scene.feed.push(event(number))
         assert await following == [3, 4]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_a_hole_sends_the_stream_back_to_sql():
+def test_sequence_gap_is_filled_from_sql():
     async def scenario():
         sql = Sql(2)
-        scene = Scene(sql)
+        scene = StreamHarness(sql)
         assert await scene.numbers(2) == [1, 2]
         following = asyncio.ensure_future(scene.numbers(3))
         while scene.feed is None:
@@ -125,14 +125,14 @@ def test_a_hole_sends_the_stream_back_to_sql():
         scene.feed.push(event(6))
         assert await scene.numbers(1) == [6]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_a_reader_that_is_too_slow_is_sent_back_to_sql(monkeypatch, size):
+def test_slow_reader_falls_back_to_sql(monkeypatch, size):
     async def scenario():
         sql = Sql(1)
-        scene = Scene(sql)
+        scene = StreamHarness(sql)
         assert await scene.numbers(1) == [1]
         monkeypatch.setattr(streams, "MAX_BUFFERED_EVENTS", size)
         following = asyncio.ensure_future(scene.numbers(9))
@@ -143,14 +143,14 @@ def test_a_reader_that_is_too_slow_is_sent_back_to_sql(monkeypatch, size):
             scene.feed.push(sql.rows[-1])
         assert await following == list(range(2, 11))
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_a_run_stream_counts_the_sessions_numbers_and_tells_its_own():
+def test_run_stream_tracks_session_position_and_filters_by_run():
     async def scenario():
         sql = Sql(0)
         sql.rows = [event(1, "run.queued"), event(2, "run.queued", RunId("run_2")), event(3, "run.started")]
-        scene = Scene(sql, of_run=True)
+        scene = StreamHarness(sql, of_run=True)
         asked = []
         scene.at_subscribe = lambda position: asked.append(position) or position
         assert await scene.numbers(2) == [1, 3]
@@ -165,24 +165,24 @@ def test_a_run_stream_counts_the_sessions_numbers_and_tells_its_own():
             await asyncio.wait_for(anext(scene.frames), 10)
         assert scene.feed is None, "the stream has left"
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_a_run_that_ended_while_the_stream_was_opened_ends_it():
+def test_stream_closes_if_run_ends_while_opening():
     async def scenario():
         sql = Sql(0)
         sql.rows = [event(1, "run.queued"), event(2, "run.started")]
-        scene = Scene(sql, of_run=True)
+        scene = StreamHarness(sql, of_run=True)
         sql.rows += [event(3, "run.failed"), event(4, "run.quarantined")]
         sql.status = RunStatus.FAILED
         assert await scene.numbers(4) == [1, 2, 3, 4]
         with pytest.raises(StopAsyncIteration):
             await asyncio.wait_for(anext(scene.frames), 10)
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_deliveries_after_the_loop_has_ended_are_nobodys():
+def test_delivery_without_event_loop_is_ignored():
     context = SimpleNamespace(
         store=SimpleNamespace(events=None),
         broker=None,

@@ -1,4 +1,4 @@
-"""Readers of mailboxes, moment by moment: who looks when, what is sent of what was read, who looks for whom."""
+"""Tests for mailbox subscriptions: shared queries, wakeups and delivery order."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ def message(seq: int, priority: Priority = Priority.NORMAL) -> Message:
     )
 
 
-class World:
-    """One mailbox, its readers, and a clock that the test moves."""
+class MailboxHarness:
+    """One mailbox, its subscribers and a manual clock."""
 
     def __init__(self) -> None:
         self.rows: list[Message] = []
@@ -87,7 +87,7 @@ class World:
 
 
 class Subscriber:
-    def __init__(self, world: World, **more: Any) -> None:
+    def __init__(self, world: MailboxHarness, **more: Any) -> None:
         self.frames = world.all.open(world.reading(**more)).__aiter__()
 
     async def seqs(self, count: int) -> list[int]:
@@ -99,20 +99,20 @@ class Subscriber:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Let the loop run until it is so; `play` ends what never is."""
+    """Yield until the condition holds. The scenario's timeout bounds the wait."""
     while not condition():
         await asyncio.sleep(0)
 
 
-def play(scenario: Callable[[World], Awaitable[None]]) -> None:
+def run_scenario(scenario: Callable[[MailboxHarness], Awaitable[None]]) -> None:
     async def run() -> None:
-        await asyncio.wait_for(scenario(World()), 20)
+        await asyncio.wait_for(scenario(MailboxHarness()), 20)
 
     asyncio.run(run())
 
 
-def test_readers_at_the_same_place_share_one_look() -> None:
-    async def scenario(world: World) -> None:
+def test_readers_at_same_position_share_one_query() -> None:
+    async def scenario(world: MailboxHarness) -> None:
         world.put(1, ring=False)
         readers = [Subscriber(world) for _ in range(20)]
         assert await asyncio.gather(*(reader.seqs(1) for reader in readers)) == [[1]] * 20
@@ -130,13 +130,13 @@ def test_readers_at_the_same_place_share_one_look() -> None:
             await reader.frames.aclose()  # type: ignore[attr-defined]
         assert world.watched == [] and world.bells._readers == {}
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_what_comes_while_somebody_looks_is_not_missed() -> None:
-    """The look has not seen it, its ring came before the look's answer."""
+def test_message_arriving_during_query_is_delivered() -> None:
+    """The query misses the message, and the notification arrives before the query returns."""
 
-    async def scenario(world: World) -> None:
+    async def scenario(world: MailboxHarness) -> None:
         loop = asyncio.get_running_loop()
         reader = Subscriber(world)
 
@@ -147,11 +147,11 @@ def test_what_comes_while_somebody_looks_is_not_missed() -> None:
         world.on_look = just_after
         assert await reader.seqs(1) == [1]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_what_is_more_urgent_overtakes_what_was_read_a_while_ago() -> None:
-    async def scenario(world: World) -> None:
+def test_urgent_message_overtakes_buffered_messages() -> None:
+    async def scenario(world: MailboxHarness) -> None:
         for seq in (1, 2, 3):
             world.put(seq, ring=False)
         reader = Subscriber(world)
@@ -160,24 +160,24 @@ def test_what_is_more_urgent_overtakes_what_was_read_a_while_ago() -> None:
         world.time += subscriptions.STALE_AFTER_CHANGE_SECONDS * 2
         assert await reader.seqs(3) == [4, 2, 3]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_what_went_while_a_reader_was_slow_is_not_sent() -> None:
-    async def scenario(world: World) -> None:
+def test_expired_buffered_message_is_not_sent() -> None:
+    async def scenario(world: MailboxHarness) -> None:
         for seq in (1, 2, 3):
             world.put(seq, ring=False)
         reader = Subscriber(world)
         assert await reader.seqs(1) == [1]
-        del world.rows[1]  # it has expired; nobody rings for that
+        del world.rows[1]  # expiry sends no notification
         world.time += subscriptions.STALE_SECONDS * 2
         assert await reader.seqs(1) == [3]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_a_bell_that_rings_all_the_time_starves_nobody() -> None:
-    async def scenario(world: World) -> None:
+def test_constant_notifications_do_not_starve_reader() -> None:
+    async def scenario(world: MailboxHarness) -> None:
         for seq in range(1, 10):
             world.put(seq, ring=False)
         reader = Subscriber(world)
@@ -186,11 +186,11 @@ def test_a_bell_that_rings_all_the_time_starves_nobody() -> None:
             assert await reader.seqs(1) == [seq]
         assert world.looks == 1
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_a_lost_ring_is_made_good() -> None:
-    async def scenario(world: World) -> None:
+def test_polling_recovers_from_lost_notification() -> None:
+    async def scenario(world: MailboxHarness) -> None:
         reader = Subscriber(world, keep_alive=timedelta(milliseconds=10))
         assert b"connected" in await anext(reader.frames)
         assert b"keep-alive" in await anext(reader.frames), "it has looked, and breathes"
@@ -199,12 +199,12 @@ def test_a_lost_ring_is_made_good() -> None:
         world.time += subscriptions.SUBSCRIPTION_POLL_SECONDS
         assert await reader.seqs(1) == [1]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("how", ["gone", "not allowed", "away"])
-def test_how_streams_end(how: str) -> None:
-    async def scenario(world: World) -> None:
+def test_stream_ends_on_deletion_revocation_or_outage(how: str) -> None:
+    async def scenario(world: MailboxHarness) -> None:
         allowed = allow_while_active(lambda: how != "not allowed")
         reader = Subscriber(world, allowed=allowed)
         assert b"connected" in await anext(reader.frames)
@@ -223,11 +223,11 @@ def test_how_streams_end(how: str) -> None:
         assert (last is not None and b"event: gone" in last) == (how == "gone")
         assert await anext(reader.frames, None) is None
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_of_many_that_wait_for_a_group_few_look() -> None:
-    async def scenario(world: World) -> None:
+def test_group_receivers_avoid_thundering_herd() -> None:
+    async def scenario(world: MailboxHarness) -> None:
         store: list[str] = []
         takes = 0
 
@@ -255,11 +255,11 @@ def test_of_many_that_wait_for_a_group_few_look() -> None:
         assert takes <= 90, "not thirty for each message"
         assert world.bells._readers == {}
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_readers_are_counted_by_who_they_are() -> None:
-    async def scenario(world: World) -> None:
+def test_reader_limit_is_per_caller() -> None:
+    async def scenario(world: MailboxHarness) -> None:
         with world.bells.register_reader(BOX, "me", most=1):
             with pytest.raises(LimitReached):
                 world.bells.check_capacity("me", most=1)
@@ -269,10 +269,10 @@ def test_readers_are_counted_by_who_they_are() -> None:
         with pytest.raises(Unavailable):
             world.bells.check_capacity("me", most=1)
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_positions() -> None:
+def test_position_round_trips_and_rejects_invalid_text() -> None:
     had = Watermarks({Priority.NORMAL: 3, Priority.CRITICAL: 9})
     text = encode_position(BOX, had)
     found = parse_position(text, BOX)

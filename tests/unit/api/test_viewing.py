@@ -1,4 +1,4 @@
-"""A viewer that writes: whom it may take over from, and whose terminal its keys reach."""
+"""Tests for keyboard takeover and key routing in writable terminal views."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ GRANTED = Note("granted", {"by": "ann", "before": "bob"})
 
 
 class Socket:
-    """A browser's end."""
+    """Fake browser WebSocket."""
 
     client_state = application_state = WebSocketState.CONNECTED
 
@@ -53,8 +53,8 @@ class Socket:
         return [note.data["code"] for note in self.said if note.type == "refused"]
 
 
-class Line:
-    """To a worker: what it says, and the keys that it was given."""
+class FakeWorkerConnection:
+    """Worker connection that yields queued frames and records keystrokes."""
 
     def __init__(self) -> None:
         self.frames: asyncio.Queue[Frame | None] = asyncio.Queue()
@@ -68,11 +68,11 @@ class Line:
         self.keyed.append(data)
 
 
-class Desk:
-    """One view of run_1 and the worlds around it."""
+class ViewHarness:
+    """A view of run_1 with fake dependencies."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *, takeover: bool = False) -> None:
-        self.socket, self.line = Socket(), Line()
+        self.socket, self.line = Socket(), FakeWorkerConnection()
         self.asked: list[bool] = []
         self.taken = False
         monkeypatch.setattr(viewing, "locate_terminal", lambda *_: object())
@@ -101,7 +101,7 @@ class Desk:
         self.room.notes["bound"] = Note("bound", {"run_id": run_id, "attempt": 1, "offset": offset})
 
     @asynccontextmanager
-    async def _keyboard(self, place: object, *, by: str, takeover: bool) -> AsyncIterator[Line]:
+    async def _keyboard(self, place: object, *, by: str, takeover: bool) -> AsyncIterator[FakeWorkerConnection]:
         self.asked.append(takeover)
         if self.taken and not takeover:
             raise Conflict("bob is typing", code="writer_present")
@@ -115,13 +115,13 @@ def run(play: Coroutine[Any, Any, None]) -> None:
     asyncio.run(play)
 
 
-def test_who_comes_back_after_its_line_broke_takes_over_from_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reconnecting_writer_does_not_repeat_takeover(monkeypatch: pytest.MonkeyPatch) -> None:
     async def play() -> None:
-        desk = Desk(monkeypatch, takeover=True)
+        desk = ViewHarness(monkeypatch, takeover=True)
         task = asyncio.create_task(desk.view.run())
         await desk.until(lambda: any(note.type == "granted" for note in desk.socket.said))
         desk.taken = True
-        desk.line.frames.put_nowait(None)  # it broke, and somebody else types by now
+        desk.line.frames.put_nowait(None)  # disconnect; another writer now has the keyboard
         async with asyncio.timeout(20):
             await task
         assert desk.asked == [True, False]
@@ -131,16 +131,16 @@ def test_who_comes_back_after_its_line_broke_takes_over_from_nobody(monkeypatch:
     run(play())
 
 
-def test_keys_of_a_writer_that_lags_behind_reach_no_other_run(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lagging_writer_cannot_type_into_next_run(monkeypatch: pytest.MonkeyPatch) -> None:
     async def play() -> None:
-        desk = Desk(monkeypatch)
+        desk = ViewHarness(monkeypatch)
         desk.view._generation, desk.view._offset = desk.room.generation, 0
         desk.room.buffer.append(b"x")
         task = asyncio.create_task(desk.view.run())
         await desk.until(lambda: desk.view._write_connection is not None and desk.view._offset == 1)
         desk.socket.typed.put_nowait(b"for this run")
         await desk.until(lambda: desk.line.keyed)
-        desk.socket.reads.clear()  # a slow reader: the terminal goes on to another run before it has seen all
+        desk.socket.reads.clear()  # the reader lags while the terminal moves to the next run
         desk.room.buffer.append(b"y" * 200_000)
         desk.bind("run_2", 200_001)
         before = desk.socket.pieces

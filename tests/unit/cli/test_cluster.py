@@ -1,4 +1,4 @@
-"""What doctor says of a cluster, from values alone; and of our own manifests."""
+"""Tests for the Kubernetes checks of `oah doctor` and the bundled manifests."""
 
 from pathlib import Path
 from typing import Any
@@ -25,7 +25,7 @@ def drain(seconds: str) -> dict[str, Any]:
     return {"name": "OAH_WORKER__DRAIN_GRACE_SECONDS", "value": seconds}
 
 
-def said(spec: dict[str, Any], *, then: str = "requeue") -> dict[str, tuple[str, str]]:
+def pod_findings(spec: dict[str, Any], *, then: str = "requeue") -> dict[str, tuple[str, str]]:
     found = check_pod_template(spec, drain=DRAIN, then=then)
     return {each.check: (str(each.level), each.message) for each in found}
 
@@ -47,23 +47,23 @@ def said(spec: dict[str, Any], *, then: str = "requeue") -> dict[str, tuple[str,
         (template(90, env=({"name": "OAH_WORKER__DRAIN_THEN", "value": "wait"},)), "warning", "kills them after 90 s"),
     ],
 )
-def test_the_grace_of_pods_and_the_drain_of_workers_agree(spec: dict[str, Any], level: str, words: str) -> None:
-    found = said(spec)["stop_grace"]
+def test_pod_grace_period_must_cover_worker_drain(spec: dict[str, Any], level: str, words: str) -> None:
+    found = pod_findings(spec)["stop_grace"]
     assert found[0] == level
     assert words in found[1]
 
 
-def test_the_grace_that_is_advised_is_enough() -> None:
+def test_suggested_grace_period_is_minimal_and_sufficient() -> None:
     [found] = [
         each for each in check_pod_template(template(5, env=(drain("10.5"),)), drain=DRAIN, then="requeue") if each.hint
     ]
     advised = int(str(found.hint).rpartition(" ")[2])
-    assert said(template(advised, env=(drain("10.5"),)))["stop_grace"][0] == "ok"
-    assert said(template(advised - 1, env=(drain("10.5"),)))["stop_grace"][0] == "error"
+    assert pod_findings(template(advised, env=(drain("10.5"),)))["stop_grace"][0] == "ok"
+    assert pod_findings(template(advised - 1, env=(drain("10.5"),)))["stop_grace"][0] == "error"
 
 
-def test_workers_that_let_runs_take_as_long_as_they_need_are_killed_by_kubernetes() -> None:
-    assert said(template(90), then="wait")["stop_grace"][0] == "warning"
+def test_unbounded_drain_produces_warning() -> None:
+    assert pod_findings(template(90), then="wait")["stop_grace"][0] == "warning"
 
 
 @pytest.mark.parametrize(
@@ -74,16 +74,16 @@ def test_workers_that_let_runs_take_as_long_as_they_need_are_killed_by_kubernete
         ({"value": "worker"}, False),
     ],
 )
-def test_a_worker_is_called_as_its_pod(told: dict[str, Any], fine: bool) -> None:
-    assert ("worker_name" not in said(template(env=({"name": "OAH_WORKER__NAME", **told},)))) == fine
+def test_worker_name_must_match_pod_name(told: dict[str, Any], fine: bool) -> None:
+    assert ("worker_name" not in pod_findings(template(env=({"name": "OAH_WORKER__NAME", **told},)))) == fine
 
 
-def test_agents_that_could_read_a_token_are_told_of() -> None:
+def test_mounted_service_account_token_produces_warning() -> None:
     spec = template()
-    assert "agents_token" not in said(spec)
+    assert "agents_token" not in pod_findings(spec)
     del spec["automountServiceAccountToken"]
-    assert said(spec)["agents_token"][0] == "warning"
-    assert said({})["stop_grace"][0] == "error"
+    assert pod_findings(spec)["agents_token"][0] == "warning"
+    assert pod_findings({})["stop_grace"][0] == "error"
 
 
 def _documents() -> list[tuple[Path, dict[str, Any]]]:
@@ -95,7 +95,7 @@ def _documents() -> list[tuple[Path, dict[str, Any]]]:
     ]
 
 
-def test_our_own_workers_have_the_time_that_they_need_and_their_pods_names() -> None:
+def test_bundled_worker_manifests_pass_pod_checks() -> None:
     workers = [each for each in _documents() if each[1]["metadata"].get("labels", {}).get("process") == "worker"]
     assert workers
     for path, each in workers:
@@ -104,7 +104,7 @@ def test_our_own_workers_have_the_time_that_they_need_and_their_pods_names() -> 
         assert found[0].level is Level.OK, name(path)
 
 
-def test_what_a_stop_takes_behind_the_drain_is_counted() -> None:
+def test_post_drain_allowance_covers_shutdown_timeouts() -> None:
     from oah.worker.control import shutdown as stopping
 
     parts = (
@@ -116,7 +116,7 @@ def test_what_a_stop_takes_behind_the_drain_is_counted() -> None:
     assert parts < AFTER_DRAIN_SECONDS
 
 
-def test_rights_the_lease_and_workloads_are_judged() -> None:
+def test_cluster_checks_cover_rbac_lease_and_workloads() -> None:
     facts = ClusterDiagnostics(
         "https://10.0.0.1:443",
         "fleet",
@@ -143,7 +143,7 @@ def test_rights_the_lease_and_workloads_are_judged() -> None:
 
 
 @pytest.mark.parametrize(("timeout", "warns"), [(3, False), (5, False), (5.1, True)])
-def test_requests_that_hang_leave_the_leader_its_lease(timeout: float, warns: bool) -> None:
+def test_request_timeout_too_long_for_lease_warns(timeout: float, warns: bool) -> None:
     settings = Settings(
         controller=ControllerSettings(election="kubernetes"), kubernetes=KubernetesSettings(timeout_seconds=timeout)
     )

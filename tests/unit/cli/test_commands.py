@@ -1,4 +1,4 @@
-"""Commands against a scripted API: what is asked over HTTP, what is printed, and the exit code."""
+"""Tests for CLI requests, output and exit codes against a scripted API."""
 
 import json
 from collections.abc import Callable
@@ -30,7 +30,7 @@ Route = Any  # a document, a (status, document) pair, or a function of the reque
 
 
 class Api:
-    """Answers what it was told, remembers what it was asked."""
+    """Fake API that returns configured responses and records requests."""
 
     def __init__(self, routes: dict[str, Route]) -> None:
         self.routes = routes
@@ -46,7 +46,7 @@ class Api:
             assert isinstance(answer, httpx.Response)
             return answer
         status, document = route if isinstance(route, tuple) else (200, route)
-        # Escaped, so that a document may hold a lone surrogate, as JSON can.
+        # Escape non-ASCII characters so that a document can contain a lone surrogate.
         return httpx.Response(status, content=json.dumps(document), headers={"content-type": "application/json"})
 
     def body(self, index: int = -1) -> Any:
@@ -58,7 +58,7 @@ Oah = Callable[..., tuple[Result, Api]]
 
 @pytest.fixture
 def call(monkeypatch: pytest.MonkeyPatch, tmp_path) -> Oah:
-    """Runs `oah ARGS` against routes; nothing of the caller's settings is seen."""
+    """Return a function that runs `oah ARGS` against fake routes with isolated settings."""
     monkeypatch.chdir(tmp_path)
     for name in ("OAH_API_URL", "OAH_API_KEY", "OAH_DATA_DIR", "OAH_CONFIG"):
         monkeypatch.delenv(name, raising=False)
@@ -113,7 +113,7 @@ def test_session_create_prints_the_id_alone(call: Oah) -> None:
     assert api.body() == {"agent": "shell", "labels": {"team": "a"}, "env": {"X": "1=2"}, "title": "t"}
 
 
-def test_session_create_of_an_unknown_agent_is_bad_input(call: Oah) -> None:
+def test_session_create_with_unknown_agent_exits_2(call: Oah) -> None:
     problem = (422, {"code": "unknown_agent", "detail": "no agent 'x'", "hint": "oah agent list"})
     result, _ = call("session", "create", "--agent", "x", routes={"POST /v1/sessions": problem})
     assert result.exit_code == 2
@@ -126,7 +126,7 @@ def test_session_list_as_json_is_one_document(call: Oah) -> None:
     assert json.loads(result.stdout) == {"items": page["items"], "more": False}
 
 
-def test_a_list_says_when_there_is_more(call: Oah) -> None:
+def test_list_reports_truncation(call: Oah) -> None:
     page = {"items": [{"id": f"ses_{n}", "agent": "shell", "state": "open"} for n in range(3)], "next_cursor": "c"}
     result, api = call("session", "list", "--limit", "2", routes={"GET /v1/sessions": page})
     assert result.exit_code == 0
@@ -136,7 +136,7 @@ def test_a_list_says_when_there_is_more(call: Oah) -> None:
     assert api.asked[0].url.params["limit"] == "3"
 
 
-def test_control_characters_of_a_title_do_not_reach_the_terminal(call: Oah) -> None:
+def test_title_control_characters_are_stripped(call: Oah) -> None:
     page = {"items": [{"id": "ses_1", "agent": "shell", "state": "open", "title": "\x1b[31mred\nline"}]}
     result, _ = call("session", "list", routes={"GET /v1/sessions": {**page, "next_cursor": None}})
     assert "\x1b" not in result.stdout
@@ -174,7 +174,7 @@ def test_submit_prints_the_id_and_sends_a_key(call: Oah) -> None:
     assert api.asked[0].headers["idempotency-key"]
 
 
-def test_submit_passes_everything_on(call: Oah) -> None:
+def test_submit_forwards_stdin_and_options(call: Oah) -> None:
     result, api = call(
         "run", "submit", "ses_1", "-", "--idempotency-key", "k", "--on-busy", "reject", "--timeout", "5",
         routes=ACCEPT, stdin="from a pipe\n",
@@ -184,7 +184,7 @@ def test_submit_passes_everything_on(call: Oah) -> None:
     assert api.asked[0].headers["idempotency-key"] == "k"
 
 
-def test_submit_passes_limits_on(call: Oah) -> None:
+def test_submit_forwards_timeouts(call: Oah) -> None:
     limits = ("--start-timeout", "1m", "--idle-timeout", "30", "--step-timeout", "500ms")
     result, api = call("run", "submit", "ses_1", "x", *limits, routes=ACCEPT)
     assert result.exit_code == 0
@@ -196,7 +196,7 @@ def test_submit_passes_limits_on(call: Oah) -> None:
     }
 
 
-def test_input_for_a_run_that_waits(call: Oah) -> None:
+def test_run_input_sends_stdin_to_waiting_run(call: Oah) -> None:
     answer = {"id": "run_1", "status": "running", "delivery": "delivered"}
     result, api = call("run", "input", "run_1", "-", routes={"POST /v1/runs/run_1/input": answer}, stdin="yes\n")
     assert (result.exit_code, result.stdout) == (0, "run_1 delivered\n")
@@ -211,7 +211,7 @@ def test_steps(call: Oah) -> None:
     assert result.stdout.splitlines()[1].split()[:5] == ["1", "1", "tool", "make", "started"]
 
 
-def test_submit_of_bytes_that_are_no_text_is_a_usage_error(call: Oah) -> None:
+def test_submit_rejects_non_utf8_input(call: Oah) -> None:
     result, api = call("run", "submit", "ses_1", "-", routes=ACCEPT, stdin=b"\xff\xfe")
     assert result.exit_code == 2
     assert "not UTF-8" in result.stderr
@@ -225,7 +225,7 @@ def test_submit_to_an_unknown_session_is_not_found(call: Oah) -> None:
     assert result.stderr.count("\n") == 1
 
 
-def test_wait_prints_the_answer(call: Oah) -> None:
+def test_wait_prints_run_output(call: Oah) -> None:
     routes = {
         **ACCEPT,
         "GET /v1/runs/run_1": RUN,
@@ -235,7 +235,7 @@ def test_wait_prints_the_answer(call: Oah) -> None:
     assert (result.exit_code, result.stdout) == (0, "hi\n")
 
 
-def test_wait_for_a_run_that_fails_exits_1_and_says_why(call: Oah) -> None:
+def test_wait_for_failed_run_exits_1_with_reason(call: Oah) -> None:
     routes = {
         **ACCEPT,
         "GET /v1/runs/run_1": FAILED,
@@ -249,7 +249,7 @@ def test_wait_for_a_run_that_fails_exits_1_and_says_why(call: Oah) -> None:
     assert json.loads(result.stdout) == {**FAILED, "output": "oops\n", "exit_code": 3}
 
 
-def test_follow_prints_output_as_it_comes(call: Oah) -> None:
+def test_follow_streams_output(call: Oah) -> None:
     routes = {
         **ACCEPT,
         "GET /v1/runs/run_1/events": STREAM,
@@ -459,7 +459,7 @@ def test_pools(call: Oah) -> None:
     assert result.exit_code == 3
 
 
-def test_what_was_decided_about_sizes(call: Oah) -> None:
+def test_controller_decisions_lists_scaling_decisions(call: Oah) -> None:
     decision = {**DECISION, "pool": "gpu", "inputs": {"staying": 3, "ready": 0}, "detail": {"error": "quota"}}
     routes = {"GET /v1/controller/decisions": {"items": [decision, decision], "next_cursor": None}}
     result, api = call("controller", "decisions", "--pool", "gpu", "--limit", "1", routes=routes)
@@ -475,7 +475,7 @@ def test_what_was_decided_about_sizes(call: Oah) -> None:
 LANE = {"lane": "default/shell", "class": "interactive", "sessions": 3, "capped": 1, "oldest_seconds": 2.0}
 
 
-def test_the_queue_by_lane_and_pool(call: Oah) -> None:
+def test_queue_stats_shows_lanes_and_pools(call: Oah) -> None:
     routes = {"GET /v1/queue": {"readySessionCount": 3, "lanes": [LANE], "pools": [POOL]}}
     result, _ = call("queue", "stats", routes=routes)
     assert "default/shell  interactive  3" in result.stdout and "gpu" in result.stdout
@@ -527,7 +527,7 @@ def test_workspaces_and_agents(call: Oah) -> None:
     assert "shell" in call("agent", "list", routes=routes)[0].stdout
 
 
-def test_a_workspace_is_changed_and_told_to_say_nothing_again(call: Oah) -> None:
+def test_workspace_update_sets_and_clears_options(call: Oah) -> None:
     routes = {"PATCH /v1/workspaces/a": {"id": "wks_1", "name": "a"}, "GET /v1/workspaces/a": {"id": "wks_1"}}
     asked = ("--recovery-strategy", "requeue_all", "--recovery-max-attempts", "0", "--max-active-runs", "none")
     result, api = call("workspace", "update", "a", *asked, routes=routes)
@@ -567,7 +567,7 @@ def test_exit_codes(call: Oah, status: int, code: str, exit_code: int) -> None:
     assert result.stderr == "error: two lines (hint: do this)\n"
 
 
-def test_nobody_answers(call: Oah) -> None:
+def test_connection_failure_exits_5(call: Oah) -> None:
     def refuse(request: httpx.Request) -> httpx.Response:
         raise httpx.ConnectError("connection refused")
 
@@ -597,7 +597,7 @@ def test_usage_errors_are_one_line_with_a_hint(call: Oah, args: tuple[str, ...])
     assert not api.asked
 
 
-def test_a_run_may_say_what_becomes_of_it_when_its_worker_is_lost(call: Oah) -> None:
+def test_submit_forwards_recovery_options(call: Oah) -> None:
     asked = ("--recovery-strategy", "fail", "--recovery-max-attempts", "0")
     result, api = call("run", "submit", "ses_1", "x", *asked, routes=ACCEPT)
     assert result.exit_code == 0
@@ -611,7 +611,7 @@ def test_a_run_may_say_what_becomes_of_it_when_its_worker_is_lost(call: Oah) -> 
 PAUSE = {"kind": "pool", "name": "gpu", "reason": "night", "by": "key:1", "at": "2026-01-02T03:04:05Z"}
 
 
-def test_pause_and_resume_name_what_they_mean(call: Oah) -> None:
+def test_pause_and_resume_print_their_scope(call: Oah) -> None:
     result, api = call("pause", "pool", "gpu", "--reason", "night", routes={"POST /v1/pauses": (201, PAUSE)})
     assert (result.exit_code, result.stdout) == (0, "pool gpu paused\n")
     assert api.body() == {"kind": "pool", "name": "gpu", "reason": "night"}
@@ -636,7 +636,7 @@ def test_pause_and_resume_name_what_they_mean(call: Oah) -> None:
         ("cap", "set", "profile", "shell", "0"),
     ],
 )
-def test_pauses_and_caps_that_say_too_much_or_too_little(call: Oah, args: tuple[str, ...]) -> None:
+def test_pause_and_cap_reject_invalid_arguments(call: Oah, args: tuple[str, ...]) -> None:
     result, api = call(*args)
     assert result.exit_code == 2 and not api.asked
 
@@ -653,7 +653,7 @@ def test_cap_set_of_a_profile_a_workspace_and_all(call: Oah) -> None:
     assert "shell" in result.stdout
 
 
-def test_wait_children_is_for_inside_a_run(call: Oah, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_children_fails_outside_a_run(call: Oah, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("OAH_RUN_KEY", raising=False)
     result, api = call("run", "wait-children")
     assert result.exit_code == 2 and "not inside a run" in result.stderr and not api.asked

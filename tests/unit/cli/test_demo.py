@@ -1,4 +1,4 @@
-"""The demo's verdict can be a bad one, and its kill hits work."""
+"""Tests for the demo's worker kill and failure detection."""
 
 from pathlib import Path
 from typing import Any
@@ -11,7 +11,7 @@ from oah.cli.demo.state import DemoState
 
 
 class Client:
-    """Answers what the test says."""
+    """Fake client with fixed responses."""
 
     def __init__(self, attempts: list[dict[str, Any]], output: str = "working\nsurvived\n") -> None:
         self._attempts = attempts
@@ -28,7 +28,7 @@ class Client:
 
 
 class Fleet:
-    """Notes what was asked of it."""
+    """Fake fleet that records kills and starts."""
 
     worker_names = ("worker-1", "worker-2")
 
@@ -65,7 +65,7 @@ GOOD = [{"worker_id": "worker-1.a"}, {"worker_id": "worker-2.b"}]
 KILLED = {"killed_worker": "worker-1", "killed_id": "worker-1.a"}
 
 
-def test_all_is_well() -> None:
+def test_successful_demo_has_no_faults() -> None:
     assert demo.find_failures(Client(GOOD), _story(**KILLED)) == []  # type: ignore[arg-type]
 
 
@@ -92,7 +92,7 @@ def test_no_kill_and_a_failed_run_fail_the_demo() -> None:
     assert fault == "r failed broken"
 
 
-def test_the_worker_that_works_is_killed_once_and_started_again_after_the_recovery(
+def test_busy_worker_is_killed_once_and_restarted_after_recovery(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now = [100.0]
@@ -120,7 +120,7 @@ def test_the_worker_that_works_is_killed_once_and_started_again_after_the_recove
     assert len(said) == 3
 
 
-def test_the_summary_counts() -> None:
+def test_summary_reports_counts_and_timings() -> None:
     text = "\n".join(format_summary(_story(**KILLED, recovered_after=6.4), took=19.4))
     assert "2 runs in 1 sessions: 2 completed" in text
     assert "median 1.00 s" in text

@@ -1,4 +1,4 @@
-"""What doctor calls wrong, from values alone; and its two ways to look, against a scripted API and fakes."""
+"""Tests for `oah doctor` checks, called directly and against a scripted API."""
 
 import json
 from datetime import UTC, datetime, timedelta
@@ -68,11 +68,11 @@ def test_contradicting_settings(settings: dict, level: str, words: str) -> None:
     assert words in found[0][1]
 
 
-def test_a_name_that_means_nothing() -> None:
+def test_unknown_setting_produces_warning() -> None:
     assert _bad(check_settings(Settings(), ["OAH_WORKERS__SLOTS"])) == [("warning", "OAH_WORKERS__SLOTS means nothing")]
 
 
-def test_a_data_directory_that_others_may_read(tmp_path) -> None:
+def test_world_readable_data_directory_is_reported(tmp_path) -> None:
     tmp_path.chmod(0o755)
     assert "chmod 700" in str(list(check_platform(Settings(data_dir=tmp_path)))[-1].hint)
     tmp_path.chmod(0o700)
@@ -92,20 +92,20 @@ GOOD_BROKER = {"redis_version": "7.0.15", "maxmemory_policy": "noeviction", "max
         ({"rdb_last_bgsave_status": "err"}, "persistence", "warning"),
     ],
 )
-def test_a_broker_that_is_not_as_it_should_be(change: dict, check: str, level: str) -> None:
+def test_unhealthy_broker_is_reported(change: dict, check: str, level: str) -> None:
     assert not _bad(check_broker(GOOD_BROKER))
     found = [f for f in check_broker(GOOD_BROKER | change) if f.level is not Level.OK]
     assert [(f.check, str(f.level)) for f in found] == [(check, level)]
 
 
-def test_a_database_that_may_lose_accepted_runs() -> None:
+def test_non_durable_database_settings_are_reported() -> None:
     assert not _bad(check_store({"dialect": "sqlite", "synchronous": "FULL"}))
     assert _bad(check_store({"dialect": "sqlite", "synchronous": "NORMAL"}))
     assert not _bad(check_store({"dialect": "postgresql", "fsync": "on", "synchronous_commit": "on"}))
     assert _bad(check_store({"dialect": "postgresql", "fsync": "off", "synchronous_commit": "on"}))
 
 
-def test_clocks() -> None:
+def test_clock_skew_and_jumps_are_reported() -> None:
     near = ClockReading("redis", 100.0, 100.2, 100.1)
     far = ClockReading("database", 100.0, 160.0, 100.1)
     behind = ClockReading("redis", 100.0, 40.0, 100.1)
@@ -120,7 +120,7 @@ def test_clocks() -> None:
 # --- through the API ------------------------------------------------------------------------------------------------
 
 
-def test_the_fleet() -> None:
+def test_worker_leader_and_queue_problems_are_reported() -> None:
     worker = {"slots": 4, "version": "0.1.0"}
     assert not _bad(check_workers([worker]))
     assert [level for level, _ in _bad(check_workers([]))] == ["error"]
@@ -137,7 +137,7 @@ def test_the_fleet() -> None:
     assert _bad(check_queue({"staleReadySessionCount": 1}))
 
 
-def test_who_is_cordoned_by_name() -> None:
+def test_cordon_on_absent_worker_produces_warning() -> None:
     kept = {"name": "w", "host": "ant", "alive": True}
     assert not list(check_cordons([])) and not _bad(check_cordons([kept]))
     [(level, words)] = _bad(check_cordons([kept, {**kept, "name": "v", "alive": False}]))
@@ -178,7 +178,7 @@ def test_a_healthy_deployment_exits_0() -> None:
 
 
 @pytest.mark.parametrize("path", [path for path in HEALTHY if path != "/v1/controller"])
-def test_whatever_is_away_is_a_finding_and_exit_1(path: str) -> None:
+def test_unavailable_endpoint_is_reported_and_exits_1(path: str) -> None:
     result = _doctor({k: v for k, v in HEALTHY.items() if k != path})
     assert result.exit_code == 1
     assert "away" in result.stdout
@@ -205,7 +205,7 @@ NOW = datetime(2026, 1, 2, 12, tzinfo=UTC)
         ({"inputs": {"slots_per_unit": 8, "capacities": [8]}}, None, ""),
     ],
 )
-def test_sizes(change: dict, level: str | None, words: str) -> None:
+def test_scaling_problems_are_reported(change: dict, level: str | None, words: str) -> None:
     decision = {"pool": "gpu", "at": "2026-01-02T10:00:00Z", "target": "kubernetes", "outcome": "scaled", "desired": 3}
     decision |= {"inputs": {"maximum": 8}, "detail": {}, "going": {}} | change
     older = {**decision, "outcome": "failed", "detail": {"error": "of yesterday"}}
@@ -245,14 +245,14 @@ def _one(run: str | None, session: str = "s1", seconds: float = 200.0) -> dict:
         ),
     ],
 )
-def test_what_does_not_move_is_named_with_what_to_do(document: dict, check: str, level: str, words: list[str]) -> None:
+def test_stuck_work_is_reported_with_hint(document: dict, check: str, level: str, words: list[str]) -> None:
     [finding] = check_diagnosis(document)
     assert (finding.check, str(finding.level)) == (check, level)
     for word in words:
         assert word in f"{finding.message} {finding.hint}"
 
 
-def test_long_lists_are_cut_and_nothing_stuck_is_well() -> None:
+def test_diagnosis_truncates_long_lists_and_passes_when_empty() -> None:
     [finding] = check_diagnosis({"silent": [_one(f"r{n}") for n in range(9)]})
     assert finding.message.endswith("r4 (since 3m) …")
     [well] = check_diagnosis({})

@@ -1,4 +1,4 @@
-"""Two `oah up` on one data directory: the second is told who has it; however the first ends, it lets go."""
+"""Tests for the lock that allows one `oah up` per data directory."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ with sole(Path(sys.argv[1])):
 """
 
 
-def test_the_second_is_refused_in_one_line(tmp_path: Path) -> None:
+def test_second_instance_is_rejected_with_holder_pid(tmp_path: Path) -> None:
     at = tmp_path / "d"
     with instance_lock(at):
         result = CliRunner().invoke(oah, ["up", "--data-dir", str(at)])
@@ -37,7 +37,7 @@ def test_the_second_is_refused_in_one_line(tmp_path: Path) -> None:
         pass
 
 
-def test_who_is_killed_lets_go(tmp_path: Path) -> None:
+def test_lock_is_released_when_holder_is_killed(tmp_path: Path) -> None:
     with subprocess.Popen([sys.executable, "-c", HOLDER, str(tmp_path)], stdout=subprocess.PIPE) as holder:
         assert holder.stdout is not None and holder.stdout.readline() == b"held\n"
         with pytest.raises(Conflict, match=f"pid {holder.pid}"), instance_lock(tmp_path):

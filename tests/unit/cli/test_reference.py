@@ -1,4 +1,4 @@
-"""docs/reference/commands.md shows the commands there are."""
+"""Check that docs/reference/commands.md matches the CLI."""
 
 import click
 

@@ -1,4 +1,4 @@
-"""Which address, which key, which settings a command uses, and what `oah config show` says of them."""
+"""Tests for CLI settings, API URL and key resolution, and `oah config show`."""
 
 import json
 import os
@@ -28,7 +28,7 @@ def _admin_key(tmp_path) -> None:
 
 
 @pytest.mark.parametrize("url", ["http://127.0.0.1:8787", "http://localhost:1", "http://[::1]:8787"])
-def test_the_admin_key_of_this_machine_opens_this_machine(tmp_path, url: str) -> None:
+def test_admin_key_is_used_for_loopback_urls(tmp_path, url: str) -> None:
     _admin_key(tmp_path)
     assert resolve_api_key(load_settings(), url) == "oahk_secret"
 
@@ -39,14 +39,14 @@ def test_the_admin_key_is_never_sent_to_another_machine(tmp_path, url: str) -> N
     assert resolve_api_key(load_settings(), url) is None
 
 
-def test_a_key_that_was_given_wins(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_explicit_key_overrides_admin_key(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     _admin_key(tmp_path)
     monkeypatch.setenv("OAH_API_KEY", "mine")
     assert resolve_api_key(load_settings(), "http://127.0.0.1:8787") == "mine"
     assert resolve_api_key(load_settings(), "https://oah.example.org") == "mine"
 
 
-def test_the_address(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_api_url_is_resolved_and_validated(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OAH_API_URL", "http://there:1/")
     assert Connection().url == "http://there:1"
     assert Connection(url="http://here:2").url == "http://here:2"
@@ -62,7 +62,7 @@ def test_options_win_over_the_environment_inside_a_section(monkeypatch: pytest.M
     assert (worker.slots, worker.pool) == (5, "blue")
 
 
-def test_bad_settings_are_a_line_without_the_values(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_setting_error_is_one_line_and_omits_value(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OAH_LEASE_SECONDS", "hunter2")
     result = CliRunner().invoke(oah, ["config", "show"])
     assert result.exit_code == 2
@@ -131,7 +131,7 @@ def test_durations(text: str, seconds: float) -> None:
     assert DURATION.convert(text, None, None) == seconds
 
 
-def test_help_is_quick_because_it_loads_nothing() -> None:
+def test_cli_import_loads_no_heavy_dependencies() -> None:
     code = "import sys, oah.cli.main; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=30)
     heavy = {"httpx", "pydantic", "sqlalchemy", "redis", "rich", "fastapi", "pexpect", "psutil"}
@@ -153,8 +153,8 @@ def test_completion_knows_the_commands() -> None:
     assert done.stdout.split() == ["plain,attach", "plain,attempts"]
 
 
-def test_a_reader_that_has_left_is_no_failure() -> None:
-    """Its end of the pipe is closed before anything is written: every write fails."""
+def test_broken_stdout_pipe_exits_0() -> None:
+    """The read end is closed before the command starts, so every write fails."""
     reading, writing = os.pipe()
     os.close(reading)
     code = "from oah.cli.main import main; main()"
@@ -168,13 +168,13 @@ def test_version() -> None:
     assert CliRunner().invoke(oah, ["version"]).stdout.strip() == "0.1.0"
 
 
-def test_without_a_command_help_comes_and_a_usage_error() -> None:
+def test_missing_command_prints_help_and_exits_2() -> None:
     result = CliRunner().invoke(oah, [])
     assert result.exit_code == 2
     assert "Commands:" in result.stderr
 
 
-def test_hooks_are_shown_as_they_are_written(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_config_show_uses_file_format_for_hooks(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "hooks.toml"
     file.write_text('[[hooks]]\nname = "a"\nwhen = "before_run"\ncommand = ["true"]\n')
     monkeypatch.setenv("OAH_CONFIG", str(file))

@@ -1,4 +1,4 @@
-"""What `oah up` makes of children that end before anything was ready."""
+"""Tests for how `oah up` handles child exits during startup."""
 
 import pytest
 
@@ -18,7 +18,7 @@ from oah.cli.supervisor.stack import ChildExit
         (-9, 3, Exit.UNAVAILABLE),
     ],
 )
-def test_refused_settings_and_the_third_death_in_a_row_are_the_end(
+def test_startup_aborts_on_bad_settings_or_third_crash(
     exit_code: int, in_a_row: int, ends: Exit | None, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert check_startup_failure(ChildExit("api", exit_code, in_a_row, 0.5, ())) is ends

@@ -1,4 +1,4 @@
-"""How many workers there are on a machine: what is asked for, and what the roster says later."""
+"""Tests for local worker counts and roster-driven scaling."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from oah.settings import Settings
 
 
 class FakeChild:
-    """Lives until it is signalled and let go."""
+    """Fake child process that records signals and runs until the test stops it."""
 
     def __init__(self, spec: ChildSpec, **_: Any) -> None:
         self.spec = spec
@@ -39,7 +39,7 @@ class FakeChild:
         return None if self.running else 0
 
     def close(self) -> None:
-        """Nothing."""
+        """Do nothing."""
 
 
 @pytest.fixture
@@ -54,20 +54,20 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalStack:
     ("said", "found"),
     [("3", WorkerRange(3, 3)), ("0..4", WorkerRange(0, 4)), ("2..2", WorkerRange(2, 2)), ("0", WorkerRange(0, 0))],
 )
-def test_how_many_is_a_number_or_a_range(said: str, found: WorkerRange) -> None:
+def test_worker_count_accepts_number_or_range(said: str, found: WorkerRange) -> None:
     assert WorkerRangeParam(most=64).convert(said, None, None) == found
     assert found.elastic is (said == "0..4")
 
 
 @pytest.mark.parametrize("said", ["", "x", "4..1", "-1", "1..", "..3", "1..65", "1...3", "65"])
-def test_anything_else_is_a_usage_error(said: str) -> None:
+def test_invalid_worker_count_is_usage_error(said: str) -> None:
     with pytest.raises(click.BadParameter):
         WorkerRangeParam(most=64).convert(said, None, None)
     result = CliRunner().invoke(oah, ["up", "--workers", said])
     assert result.exit_code == 2
 
 
-def test_a_controller_is_told_what_to_scale(tmp_path: Path) -> None:
+def test_worker_range_sets_controller_scaling_environment(tmp_path: Path) -> None:
     told = build_scaling_env(WorkerRange(1, 6), Settings(data_dir=tmp_path, worker={"pool": "gpu"}))
     assert told == {
         "OAH_SCALE__TARGET": "processes",
@@ -77,7 +77,7 @@ def test_a_controller_is_told_what_to_scale(tmp_path: Path) -> None:
     }
 
 
-def test_the_roster_is_followed_and_told_who_runs(fleet: LocalStack, tmp_path: Path) -> None:
+def test_fleet_follows_roster_and_reports_members(fleet: LocalStack, tmp_path: Path) -> None:
     said: list[str] = []
     crew = LocalWorkerPool(fleet, PoolStateFile(tmp_path, "default"), said.append, count=2, prefix="worker")
     target = ProcessTarget(PoolStateFile(tmp_path, "default"))
@@ -105,7 +105,7 @@ def test_the_roster_is_followed_and_told_who_runs(fleet: LocalStack, tmp_path: P
     crew.close()
 
 
-def test_one_that_crashes_is_still_a_member(fleet: LocalStack, tmp_path: Path) -> None:
+def test_crashed_worker_stays_in_roster(fleet: LocalStack, tmp_path: Path) -> None:
     crew = LocalWorkerPool(fleet, PoolStateFile(tmp_path, "default"), lambda _: None, count=2, prefix="worker")
     crew()
     fleet["worker-2"].running = False  # type: ignore[misc]

@@ -1,4 +1,4 @@
-"""When a client believes that workers have drained."""
+"""Tests for `Client.wait_drained`."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from oah.client import workers as governance
 from oah.client.workers import MISSING_WORKER_SECONDS, WorkerCalls
 
 
-class Looks(WorkerCalls):
-    """A registry that says something else at each look; the last stays. A look takes a second."""
+class ScriptedRegistryClient(WorkerCalls):
+    """Client that returns one registry snapshot per poll and repeats the last. Polls are a second apart."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *looks: list[dict[str, Any]]) -> None:
         self.now, self._looks = 0.0, list(looks)
@@ -30,22 +30,24 @@ def worker(busy: int = 0, parked: int = 0) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("at_work", [{"busy": 1}, {"parked": 1}])
-def test_a_registry_that_was_emptied_is_no_end_of_work(
+def test_briefly_empty_registry_does_not_count_as_drained(
     monkeypatch: pytest.MonkeyPatch, at_work: dict[str, int]
 ) -> None:
-    """A broker that was restarted: whoever believes it takes the machine away from under running agents."""
-    client = Looks(monkeypatch, [worker(**at_work)], [], [], [], [worker(**at_work)], [worker()])
+    """A broker restart empties the registry. Trusting it could remove a machine with running agents."""
+    client = ScriptedRegistryClient(monkeypatch, [worker(**at_work)], [], [], [], [worker(**at_work)], [worker()])
     client.wait_drained(["w.1"])
     assert client.now == 5
 
 
 @pytest.mark.parametrize(("last", "after"), [(worker(), 0), (worker(busy=1), MISSING_WORKER_SECONDS)])
-def test_one_that_reports_no_more_is_gone(monkeypatch: pytest.MonkeyPatch, last: dict[str, Any], after: float) -> None:
-    client = Looks(monkeypatch, [last], [])
+def test_missing_worker_eventually_counts_as_drained(
+    monkeypatch: pytest.MonkeyPatch, last: dict[str, Any], after: float
+) -> None:
+    client = ScriptedRegistryClient(monkeypatch, [last], [])
     client.wait_drained(["w.1"], timeout=60)
     assert client.now == after
 
 
-def test_it_says_who_drains_still(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timeout_names_workers_still_draining(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(TimeoutError, match=r"1 worker\(s\) still drain: w\.1"):
-        Looks(monkeypatch, [worker(busy=1)]).wait_drained(["w.1"], timeout=3)
+        ScriptedRegistryClient(monkeypatch, [worker(busy=1)]).wait_drained(["w.1"], timeout=3)

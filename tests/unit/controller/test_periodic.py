@@ -1,4 +1,4 @@
-"""Which duty of a leader is called when."""
+"""Tests for scheduling the leader's periodic duties."""
 
 from datetime import timedelta
 
@@ -7,11 +7,11 @@ import pytest
 from oah.controller.periodic import LeaderStepTracker, PeriodicRunner, PeriodicTask
 from oah.errors import EpochMismatch, Unavailable
 from oah.runtime.leadership import Leadership
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 
 
-class Keeper:
-    """Counts how often the epoch was read again."""
+class FakeEpochTracker:
+    """Count epoch refreshes."""
 
     refreshed = 0
 
@@ -20,7 +20,7 @@ class Keeper:
 
 
 class Calls(list[str]):
-    """Duties that write their names here, and fail when told to."""
+    """Call log for fake duties that can be made to fail."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -40,14 +40,14 @@ class Calls(list[str]):
         return names
 
 
-def _rota(calls: Calls, clock: StillClock, keeper: Keeper, leads: list[bool]) -> PeriodicRunner:
+def _make_scheduler(calls: Calls, clock: ManualClock, keeper: FakeEpochTracker, leads: list[bool]) -> PeriodicRunner:
     duties = [calls.duty("epoch", 0), calls.duty("sweep", 0), calls.duty("audit", 15), calls.duty("measure", 5)]
     return PeriodicRunner(duties, clock, keeper, going_on=lambda: leads[0])  # type: ignore[arg-type]
 
 
-def test_everything_at_first_then_as_often_as_asked() -> None:
-    calls, clock = Calls(), StillClock()
-    rota = _rota(calls, clock, Keeper(), [True])
+def test_duties_run_immediately_then_at_their_intervals() -> None:
+    calls, clock = Calls(), ManualClock()
+    rota = _make_scheduler(calls, clock, FakeEpochTracker(), [True])
     rota()
     assert calls.taken() == ["epoch", "sweep", "audit", "measure"]
     clock.seconds += 1
@@ -61,9 +61,9 @@ def test_everything_at_first_then_as_often_as_asked() -> None:
     assert calls.taken() == ["epoch", "sweep", "audit", "measure"]
 
 
-def test_a_duty_that_always_fails_starves_no_other() -> None:
-    calls, clock = Calls(), StillClock()
-    rota = _rota(calls, clock, Keeper(), [True])
+def test_failing_duty_does_not_starve_others() -> None:
+    calls, clock = Calls(), ManualClock()
+    rota = _make_scheduler(calls, clock, FakeEpochTracker(), [True])
     calls.fail["audit"] = Unavailable("away")
     with pytest.raises(Unavailable):
         rota()
@@ -73,26 +73,26 @@ def test_a_duty_that_always_fails_starves_no_other() -> None:
     assert calls.taken() == ["epoch", "sweep", "measure"]
 
 
-def test_another_epoch_is_read_again_before_the_next_pass() -> None:
-    calls, keeper = Calls(), Keeper()
-    rota = _rota(calls, StillClock(), keeper, [True])
+def test_epoch_mismatch_triggers_refresh() -> None:
+    calls, keeper = Calls(), FakeEpochTracker()
+    rota = _make_scheduler(calls, ManualClock(), keeper, [True])
     calls.fail["sweep"] = EpochMismatch("other")
     with pytest.raises(EpochMismatch):
         rota()
     assert keeper.refreshed == 1
 
 
-def test_leadership_is_looked_at_before_each_duty() -> None:
+def test_leadership_is_checked_before_each_duty() -> None:
     calls, leads = Calls(), [True]
-    rota = _rota(calls, StillClock(), Keeper(), leads)
+    rota = _make_scheduler(calls, ManualClock(), FakeEpochTracker(), leads)
     leads[0] = False
     rota()
     assert calls.taken() == []
 
 
-def test_a_new_leadership_owes_everything() -> None:
+def test_new_leadership_term_runs_all_duties() -> None:
     calls = Calls()
-    rota = _rota(calls, StillClock(), Keeper(), [True])
+    rota = _make_scheduler(calls, ManualClock(), FakeEpochTracker(), [True])
     rota()
     calls.clear()
     rota.restart()
@@ -101,7 +101,7 @@ def test_a_new_leadership_owes_everything() -> None:
 
 
 class Lease:
-    """A leader lease that nobody contests."""
+    """Uncontested leader lease."""
 
     def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
         return True
@@ -109,7 +109,7 @@ class Lease:
     def resign(self, holder: str) -> None: ...
 
 
-def _leadership(clock: StillClock) -> Leadership:
+def _leadership(clock: ManualClock) -> Leadership:
     leadership = Leadership(Lease(), "a", clock=clock, lease=timedelta(seconds=15))
     leadership.campaign()
     assert leadership.is_leader()
@@ -117,8 +117,8 @@ def _leadership(clock: StillClock) -> Leadership:
 
 
 @pytest.mark.parametrize("steps", [True, False])
-def test_a_long_pass_keeps_the_lease_while_it_takes_steps_and_loses_it_when_it_hangs(steps: bool) -> None:
-    clock = StillClock()
+def test_long_pass_keeps_lease_only_while_progressing(steps: bool) -> None:
+    clock = ManualClock()
     leadership = _leadership(clock)
     acting = LeaderStepTracker(leadership)
     led: list[bool] = []
@@ -135,8 +135,8 @@ def test_a_long_pass_keeps_the_lease_while_it_takes_steps_and_loses_it_when_it_h
     assert led == ([True] * 4 if steps else [True, True, False, False])
 
 
-def test_nothing_is_done_and_nothing_hangs_without_the_lease() -> None:
-    clock = StillClock()
+def test_expired_lease_skips_work_and_allows_reelection() -> None:
+    clock = ManualClock()
     leadership = _leadership(clock)
     acting = LeaderStepTracker(leadership)
     acting.leader_only(lambda: None)()

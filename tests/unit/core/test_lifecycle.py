@@ -1,4 +1,4 @@
-"""The transition tables: what they promise about every machine."""
+"""Tests for invariants of the state transition tables."""
 
 import re
 from enum import StrEnum
@@ -27,13 +27,13 @@ def test_every_state_can_be_reached(table: StateMachine) -> None:
 
 
 @pytest.mark.parametrize("table", TABLES, ids=lambda each: each.name)
-def test_no_arrow_leads_back_to_itself_or_stands_twice(table: StateMachine) -> None:
+def test_no_self_or_duplicate_transitions(table: StateMachine) -> None:
     arrows = [(step.by, step.source, step.target) for step in table.steps]
     assert len(set(arrows)) == len(arrows)
     assert all(step.source is not step.target for step in table.steps)
 
 
-def test_a_terminal_run_only_moves_by_an_operator() -> None:
+def test_terminal_run_changes_only_by_requeue() -> None:
     for status in RunStatus:
         by = {step.by for step in RUN.steps if step.source is status}
         assert (by == {"requeue"}) == status.terminal
@@ -49,14 +49,14 @@ def test_a_session_is_leased_only_by_claim_and_restore() -> None:
     assert by == {"claim", "restore"}
 
 
-def test_a_refused_step_says_so() -> None:
+def test_invalid_transition_raises() -> None:
     RUN.require(RunStatus.QUEUED, RunStatus.RUNNING)
     with pytest.raises(Broken, match="run cannot go from completed to running"):
         RUN.require(RunStatus.COMPLETED, RunStatus.RUNNING)
 
 
 @pytest.mark.parametrize("table", TABLES, ids=lambda each: each.name)
-def test_the_diagram_shows_every_arrow(table: StateMachine) -> None:
+def test_diagram_shows_every_transition(table: StateMachine) -> None:
     text = table.mermaid()
     drawn = set(re.findall(r"^    (\w+) --> (\w+): ", text, re.MULTILINE))
     assert drawn == {(str(step.source), str(step.target)) for step in table.steps}

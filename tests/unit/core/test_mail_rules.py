@@ -1,4 +1,4 @@
-"""Settings of mail reach the post that every process sends by."""
+"""Tests for deriving mailbox rules from settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When the keeper looks, and at whom: at none of a thousand who are quiet, often at those who need it."""
+"""Tests for gateway keepalives, timeouts and adaptive connection polling."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from oah.gateway import keepalive as keeper
 from oah.gateway.auth import Identity
 from oah.gateway.keepalive import Keepalive
 from oah.gateway.slow_clients import ClientWatchlist
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.gateway import RULES
 
 
 class Client:
-    """As much of a connection as is looked at."""
+    """Minimal fake connection."""
 
     def __init__(self, hub: Hub, *, identity: Identity | None = None) -> None:
         self.hub, self.identity = hub, identity or Identity(DEFAULT_WORKSPACE, "stranger")
@@ -44,7 +44,7 @@ class Client:
 
 class Hub:
     def __init__(self, **rules: Any) -> None:
-        self.clock = StillClock()
+        self.clock = ManualClock()
         self.now = self.clock.monotonic
         self.rules = replace(RULES, **rules)
         self.connections: set[Client] = set()
@@ -52,13 +52,13 @@ class Hub:
         self.mail = SimpleNamespace(holders={})
 
 
-def kept(**rules: Any) -> tuple[Hub, Keepalive]:
+def make_hub_and_monitor(**rules: Any) -> tuple[Hub, Keepalive]:
     hub = Hub(**rules)
     return hub, Keepalive(cast(Any, hub))
 
 
-def test_quiet_clients_are_looked_at_a_few_times_before_they_are_asked() -> None:
-    hub, it = kept()
+def test_idle_clients_are_polled_rarely_before_ping() -> None:
+    hub, it = make_hub_and_monitor()
     clients = [Client(hub) for _ in range(20)]
     looks = 0
     while not clients[0].pings:
@@ -71,8 +71,8 @@ def test_quiet_clients_are_looked_at_a_few_times_before_they_are_asked() -> None
     assert all(client.pings == 1 for client in clients)
 
 
-def test_who_does_not_take_what_waits_is_looked_at_often_and_let_go() -> None:
-    hub, it = kept()
+def test_slow_consumer_is_polled_often_and_disconnected() -> None:
+    hub, it = make_hub_and_monitor()
     slow, quick = Client(hub), Client(hub)
     hub.clock.seconds += 5
     for client in (slow, quick):
@@ -93,8 +93,8 @@ def test_who_does_not_take_what_waits_is_looked_at_often_and_let_go() -> None:
     assert it.next_delay() > keeper.CHECK_INTERVAL_SECONDS, "nobody needs it any more"
 
 
-def test_who_has_not_said_its_name_is_looked_at_until_its_time_is_over() -> None:
-    hub, it = kept(strangers=False)
+def test_unauthenticated_client_times_out() -> None:
+    hub, it = make_hub_and_monitor(strangers=False)
     client = Client(hub)
     client.identity = cast(Any, None)
     hub.attention.add(hub.attention.unauthenticated, client)
@@ -106,9 +106,9 @@ def test_who_has_not_said_its_name_is_looked_at_until_its_time_is_over() -> None
     assert hub.now() - client.opened_at <= keeper.AUTH_TIMEOUT_SECONDS + 2 * keeper.CHECK_INTERVAL_SECONDS
 
 
-def test_who_has_said_its_name_is_not_told_that_it_is_wrong_while_the_store_is_slow() -> None:
-    """Clients that are refused twice do not come back."""
-    hub, it = kept(strangers=False)
+def test_pending_authentication_does_not_time_out() -> None:
+    """Clients stop reconnecting after two authentication failures."""
+    hub, it = make_hub_and_monitor(strangers=False)
     client = Client(hub)
     client.identity, client.asking = cast(Any, None), True
     hub.attention.add(hub.attention.unauthenticated, client)
@@ -120,8 +120,8 @@ def test_who_has_said_its_name_is_not_told_that_it_is_wrong_while_the_store_is_s
     assert client.ended == "refused"
 
 
-def test_members_are_asked_three_times_in_a_lease() -> None:
-    hub, it = kept()
+def test_group_members_are_pinged_three_times_per_lease() -> None:
+    hub, it = make_hub_and_monitor()
     member, other = Client(hub), Client(hub)
     hub.mail.holders["h"] = member
     for _ in range(3):
@@ -131,8 +131,8 @@ def test_members_are_asked_three_times_in_a_lease() -> None:
     assert other.pings == 0
 
 
-def test_leases_are_extended_three_times_in_a_lease_whatever_a_look_takes(monkeypatch: pytest.MonkeyPatch) -> None:
-    hub, it = kept()
+def test_lease_renewal_interval_tolerates_poll_duration(monkeypatch: pytest.MonkeyPatch) -> None:
+    hub, it = make_hub_and_monitor()
     extended: list[float] = []
 
     async def extend() -> None:
@@ -153,8 +153,8 @@ def test_leases_are_extended_three_times_in_a_lease_whatever_a_look_takes(monkey
     assert all(later - earlier <= third + 0.1 for earlier, later in pairwise(extended))
 
 
-def test_keys_are_proven_again_only_where_some_were_shown() -> None:
-    hub, it = kept()
+def test_keys_are_rechecked_only_with_authenticated_clients() -> None:
+    hub, it = make_hub_and_monitor()
     client = Client(hub)
     assert it.next_delay() > keeper.KEY_RECHECK_SECONDS
     hub.attention.add(hub.attention.keyed, client)
@@ -163,14 +163,14 @@ def test_keys_are_proven_again_only_where_some_were_shown() -> None:
     assert it.next_delay() > keeper.KEY_RECHECK_SECONDS
 
 
-def test_who_is_noted_ends_the_rest() -> None:
+def test_flagging_connection_wakes_monitor() -> None:
     async def rests() -> bool:
         attention: ClientWatchlist[str] = ClientWatchlist()
         resting = asyncio.ensure_future(attention.wait(600))
         await asyncio.sleep(0)
         attention.add(attention.unsent, "a")
         await asyncio.wait_for(resting, 60)
-        await attention.wait(0)  # noted once, it wakes once
+        await attention.wait(0)  # one notification causes one wakeup
         return attention.needs_polling
 
     assert asyncio.run(rests())

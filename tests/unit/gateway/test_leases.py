@@ -1,4 +1,4 @@
-"""Who holds leases, as the gateway remembers it."""
+"""Tests for the gateway's tracking of lease holders."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ class Client:
     ended = None
 
 
-class Post:
-    """Nobody holds anything when it is asked; while the answer is on its way somebody is handed something."""
+class FakeMailboxService:
+    """Fake service that reports no leases and can grant one while that reply is in flight."""
 
     def __init__(self, *, hands_out: bool) -> None:
         self.hands_out = hands_out
@@ -37,8 +37,8 @@ class Post:
         return ["a lease"]
 
 
-async def _remembered(*, hands_out: bool) -> bool:
-    post = Post(hands_out=hands_out)
+async def _holder_is_tracked(*, hands_out: bool) -> bool:
+    post = FakeMailboxService(hands_out=hands_out)
     mail = AsyncMailboxService(
         cast(Any, post), cast(Any, None), cast(Any, None), SystemClock(), SystemIds(), NullTelemetry()
     )
@@ -49,6 +49,6 @@ async def _remembered(*, hands_out: bool) -> bool:
     return "h" in mail.holders
 
 
-def test_who_is_handed_something_while_it_is_asked_about_is_not_forgotten() -> None:
-    assert asyncio.run(_remembered(hands_out=True))
-    assert not asyncio.run(_remembered(hands_out=False))
+def test_holder_granted_lease_during_renewal_stays_tracked() -> None:
+    assert asyncio.run(_holder_is_tracked(hands_out=True))
+    assert not asyncio.run(_holder_is_tracked(hands_out=False))

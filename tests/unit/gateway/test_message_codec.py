@@ -1,4 +1,4 @@
-"""Headers, letters, answers and bodies of requests."""
+"""Tests for gateway headers, messages, responses and request bodies."""
 
 import json
 from datetime import UTC, datetime, timedelta
@@ -39,7 +39,7 @@ def message(**more: Any) -> Message:
     return Message(**{**fields, "priority": Priority.URGENT, **more})
 
 
-def letter(*lines: str, asked: RequestSubject | None = None) -> Any:
+def parse_send(*lines: str, asked: RequestSubject | None = None) -> Any:
     block = "NATS/1.0\r\n" + "".join(line + "\r\n" for line in lines) + "\r\n"
     command = Publish("s", b"\x00\xff", None, block.encode())
     return letters.decode_publish(
@@ -47,8 +47,8 @@ def letter(*lines: str, asked: RequestSubject | None = None) -> Any:
     )
 
 
-def test_headers_of_a_send_are_read_and_ours_are_not_kept() -> None:
-    found = letter(
+def test_send_parses_headers_and_strips_reserved_ones() -> None:
+    found = parse_send(
         *("mq9-priority: critical", "mq9-ttl: 10", "mq9-delay: 5", "mq9-key: k", "mq9-tags: a, b,,c"),
         *("Nats-Msg-Id: d1", "mq9-msg-id: 99", "mq9-time: x", "MQ9-Priority: urgent", "X:  two  blanks ", "X: again"),
     )
@@ -72,8 +72,8 @@ def test_headers_of_a_send_are_read_and_ours_are_not_kept() -> None:
         b" : 99",
     ],
 )
-def test_no_sender_speaks_for_us_whatever_a_receivers_parser_makes_of_its_line(line: bytes) -> None:
-    """Python's parser of mail headers, which nats-py uses; a line may also have come over HTTP."""
+def test_sender_cannot_spoof_reserved_headers(line: bytes) -> None:
+    """Parse with Python's email parser, as nats-py does. Stored headers can also come from HTTP."""
     stored = b"A: b\r\n" + line + b"\r\nC: d\r\n"
     assert headers.extract_user_headers(b"NATS/1.0\r\n" + stored + b"\r\n") == b"A: b\r\nC: d\r\n"
     block = letters.build_delivery_headers(message(headers=line + b"\r\n" + stored))
@@ -83,18 +83,18 @@ def test_no_sender_speaks_for_us_whatever_a_receivers_parser_makes_of_its_line(l
     assert seen["A"] == "b"
 
 
-def test_the_subjects_priority_counts_before_the_headers() -> None:
+def test_subject_priority_overrides_header() -> None:
     asked = RequestSubject(Verb.SEND, ProtocolVersion.MAIL, "a", Priority.URGENT)
-    assert letter("mq9-priority: critical", asked=asked).priority is Priority.URGENT
+    assert parse_send("mq9-priority: critical", asked=asked).priority is Priority.URGENT
 
 
 @pytest.mark.parametrize("line", ["mq9-priority: high", "mq9-ttl: x", "mq9-ttl: -1", "mq9-delay: nan", "mq9-ttl: 1e99"])
-def test_a_header_that_is_wrong_is_said(line: str) -> None:
+def test_invalid_header_is_rejected(line: str) -> None:
     with pytest.raises(InvalidRequest):
-        letter(line)
+        parse_send(line)
 
 
-def test_what_a_subscriber_gets() -> None:
+def test_delivery_includes_metadata_headers() -> None:
     block = letters.build_delivery_headers(message(headers=b"X: y\r\n"), attempt=2)
     assert block == (
         b"NATS/1.0\r\nmq9-msg-id: 7\r\nmq9-priority: urgent\r\nmq9-time: 2030-01-02T03:04:05.678Z\r\n"
@@ -104,7 +104,7 @@ def test_what_a_subscriber_gets() -> None:
 
 
 @given(st.binary(max_size=80))
-def test_any_block_can_be_read(block: bytes) -> None:
+def test_arbitrary_header_block_does_not_raise(block: bytes) -> None:
     headers.parse_headers(block)
     assert headers.extract_user_headers(block) == b"" or headers.extract_user_headers(block).endswith(b"\r\n")
 
@@ -124,7 +124,7 @@ def test_frames() -> None:
     assert frames.encode_subscribe_denied("s", "q").endswith(b'to "s" using queue "q"\'\r\n')
 
 
-def test_both_generations_of_clients_are_satisfied() -> None:
+def test_responses_match_both_protocol_versions() -> None:
     sent = SendReceipt(message_id=MessageId("m"), mailbox_id=MailboxId("b"), seq=7)
     assert answers.build_send_response(ProtocolVersion.MAIL, sent) == {"msg_id": "7"}
     assert answers.build_send_response(ProtocolVersion.PULL, sent) == {"error": "", "msg_id": 7}
@@ -148,14 +148,14 @@ def test_both_generations_of_clients_are_satisfied() -> None:
         (Unavailable("secret address"), 503),
     ],
 )
-def test_codes_of_errors(error: OahError, code: int) -> None:
+def test_errors_map_to_status_codes(error: OahError, code: int) -> None:
     answer = answers.build_error(error)
     assert answer["code"] == code
     assert answer["error"]
     assert "secret" not in answer["error"]
 
 
-def test_as_many_items_as_fit() -> None:
+def test_item_list_is_truncated_to_byte_limit() -> None:
     items = [{"n": number} for number in range(10)]
     assert answers.fit_items(items, 1_000) == (items, True)
     found, whole = answers.fit_items(items, 30)
@@ -164,12 +164,12 @@ def test_as_many_items_as_fit() -> None:
 
 
 @pytest.mark.parametrize("payload", [b"", b"  ", b'""', b"null", b"{}"])
-def test_an_empty_body(payload: bytes) -> None:
+def test_empty_body_parses_as_empty_object(payload: bytes) -> None:
     assert bodies.parse_body(payload) == {}
 
 
 @pytest.mark.parametrize("payload", [b"[]", b"{", b"\xff", b"1", b"[" * 50_000, b'{"a":"' + b"x" * 70_000 + b'"}'])
-def test_a_body_that_is_none(payload: bytes) -> None:
+def test_invalid_body_is_rejected(payload: bytes) -> None:
     with pytest.raises(InvalidRequest):
         bodies.parse_body(payload)
 
@@ -181,7 +181,7 @@ def test_a_body_that_is_none(payload: bytes) -> None:
         st.recursive(st.none() | st.booleans() | st.floats() | st.integers() | st.text(), st.lists, max_leaves=4),
     )
 )
-def test_a_fetch_is_understood_or_refused(body: dict[str, Any]) -> None:
+def test_arbitrary_fetch_body_is_parsed_or_rejected(body: dict[str, Any]) -> None:
     try:
         wanted = bodies.parse_fetch_request(body)
     except InvalidRequest:
@@ -190,7 +190,7 @@ def test_a_fetch_is_understood_or_refused(body: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("value", [True, "x", -1, float("nan"), float("inf"), 1e12])
-def test_seconds_that_are_none(value: Any) -> None:
+def test_invalid_durations_and_timestamps_are_rejected(value: Any) -> None:
     with pytest.raises(InvalidRequest):
         bodies.get_duration({"ttl": value}, "ttl")
     with pytest.raises(InvalidRequest):

@@ -1,4 +1,4 @@
-"""The NATS parser: the same commands however the bytes come, and nothing kept that was refused."""
+"""Tests for incremental NATS parsing and its size limits."""
 
 import itertools
 
@@ -27,9 +27,9 @@ ALL = (
     b'CONNECT {"verbose":false,"name":"x y"}\r\n'
     b"ping\r\nPoNg\r\n"
     b"PUB a.b 5\r\nhello\r\n"
-    b"PUB a.b  5\r\na\r\nbc\r\n"  # two blanks; a line end within the payload
+    b"PUB a.b  5\r\na\r\nbc\r\n"  # two spaces, and CRLF inside the payload
     b"PUB\ta.b\t_INBOX.1 0 \r\n\r\n"
-    b"pub a 3\n\xff\xfe\x00\r\n"  # a bare LF ends a line, too; payloads are no text
+    b"pub a 3\n\xff\xfe\x00\r\n"  # bare LF terminator and binary payload
     b"HPUB a %d %d\r\n%b\r\n" % (len(BLOCK), len(BLOCK), BLOCK)
 ) + (
     b"HPUB a r %d %d\r\n%bPUB x 1\r\n\r\n" % (len(BLOCK), len(BLOCK) + 9, BLOCK)
@@ -70,12 +70,12 @@ def violation(data: bytes, **options: int) -> str:
     return caught.value.text
 
 
-def test_everything_in_one_piece() -> None:
+def test_parses_single_chunk() -> None:
     assert read(Parser(max_payload=100), ALL) == EXPECTED
 
 
 @pytest.mark.parametrize("at", range(1, len(ALL)))
-def test_cut_anywhere_in_two(at: int) -> None:
+def test_parses_input_split_at_any_offset(at: int) -> None:
     assert read(Parser(max_payload=100), ALL[:at], ALL[at:]) == EXPECTED
 
 
@@ -87,7 +87,7 @@ def test_byte_by_byte() -> None:
 
 @given(st.lists(st.integers(0, len(ALL)), max_size=30))
 @settings(max_examples=100, deadline=None)
-def test_cut_in_any_pieces(cuts: list[int]) -> None:
+def test_parses_arbitrary_chunks(cuts: list[int]) -> None:
     edges = [0, *sorted(cuts), len(ALL)]
     pieces = [ALL[a:b] for a, b in itertools.pairwise(edges)]
     assert read(Parser(max_payload=100), *pieces) == EXPECTED
@@ -102,33 +102,33 @@ def test_cut_in_any_pieces(cuts: list[int]) -> None:
         *(b"CONNECT " + b"[" * 4000, b'CONNECT "a"', b"\x16\x03\x01\x02", b"GET / HTTP/1.1", b"PUB a \xd9\xa1"),
     ],
 )
-def test_lines_that_say_nothing(line: bytes) -> None:
+def test_malformed_control_lines_are_rejected(line: bytes) -> None:
     assert violation(line + b"\r\n") == UNKNOWN
 
 
-def test_a_payload_ends_with_a_line_end() -> None:
+def test_payload_must_end_with_crlf() -> None:
     assert violation(b"PUB a 2\r\nabcd\r\n") == UNKNOWN
     assert violation(b"PUB a 2\r\nab\n\n") == UNKNOWN
 
 
-def test_the_largest_payload_and_one_more() -> None:
+def test_payload_size_limit_is_exact() -> None:
     assert read(Parser(max_payload=100), b"PUB a 100\r\n" + b"x" * 100 + b"\r\n") == [Publish("a", b"x" * 100)]
-    assert violation(b"PUB a 101\r\n") == TOO_LARGE  # before a byte of it came
+    assert violation(b"PUB a 101\r\n") == TOO_LARGE  # rejected before the payload arrives
     head = b"HPUB a %d %d\r\n" % (len(BLOCK), len(BLOCK) + 100)
     assert read(Parser(max_payload=100), head + BLOCK + b"x" * 100 + b"\r\n") == [Publish("a", b"x" * 100, None, BLOCK)]
     assert violation(b"HPUB a %d %d\r\n" % (len(BLOCK), len(BLOCK) + 101)) == TOO_LARGE
     assert violation(b"HPUB a %d %d\r\n" % (MAX_HEADERS + 1, MAX_HEADERS + 1)) == TOO_LARGE
 
 
-def test_the_longest_line_and_one_more() -> None:
+def test_control_line_length_is_limited() -> None:
     line = b"SUB " + b"a" * (MAX_CONTROL - 7) + b" 1\r"
     assert len(line) == MAX_CONTROL
     assert len(read(Parser(max_payload=1), line + b"\n")) == 1
     assert violation(b"SUB " + b"a" * MAX_CONTROL + b" 1\r\n") == TOO_LONG
-    assert violation(b"a" * (MAX_CONTROL + 1)) == TOO_LONG  # it need not end
+    assert violation(b"a" * (MAX_CONTROL + 1)) == TOO_LONG  # even without a terminator
 
 
-def test_who_is_not_known_yet_may_only_say_who_it_is() -> None:
+def test_publish_before_authentication_is_rejected() -> None:
     parser = Parser(max_payload=100)
     parser.locked = True
     assert read(parser, b"PING\r\nCONNECT {}\r\n") == [Ping(), Connect({})]
@@ -137,7 +137,7 @@ def test_who_is_not_known_yet_may_only_say_who_it_is() -> None:
     assert caught.value.text == UNAUTHORIZED
 
 
-def test_what_is_behind_a_connect_waits_until_it_is_asked_for() -> None:
+def test_commands_pipelined_after_connect_are_parsed_lazily() -> None:
     parser = Parser(max_payload=100)
     parser.locked = True
     parser.feed(b"CONNECT {}\r\nPUB a 1\r\nx\r\n")
@@ -158,7 +158,7 @@ def _words() -> st.SearchStrategy[bytes]:
 
 @given(_words(), st.integers(1, 64))
 @settings(max_examples=400, deadline=None)
-def test_whatever_comes_gives_commands_or_a_violation_and_keeps_little(data: bytes, step: int) -> None:
+def test_arbitrary_input_parses_or_fails_with_bounded_buffer(data: bytes, step: int) -> None:
     parser = Parser(max_payload=64)
     try:
         for at in range(0, len(data), step):

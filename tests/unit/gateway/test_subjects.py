@@ -1,4 +1,4 @@
-"""Subjects: what is read from those of the mailboxes, and who listens to the others."""
+"""Tests for mailbox subject parsing and subscription matching."""
 
 from dataclasses import dataclass
 
@@ -45,7 +45,7 @@ def test_a_subscription_names_one_mailbox(rest: str, address: str, priorities: t
         *("$mq9.AI.MAILBOX.LIST.a", "$mq9.AI.MAILBOX.CREATE", "$mq9.AI.MSG.SEND.a", "$mq9.AI.PUBLIC.LIST"),
     ],
 )
-def test_a_subscription_that_names_no_one_mailbox_is_refused(subject: str) -> None:
+def test_subscription_without_single_mailbox_is_rejected(subject: str) -> None:
     assert subjects.is_mailbox_subject(subject)
     assert isinstance(subjects.parse_subscribe_subject(subject), InvalidSubject)
 
@@ -69,7 +69,7 @@ def test_a_subscription_that_names_no_one_mailbox_is_refused(subject: str) -> No
         ("AGENT.DISCOVER", RequestSubject(Verb.DISCOVER, ProtocolVersion.PULL)),
     ],
 )
-def test_a_publish_is_a_request(rest: str, asked: RequestSubject) -> None:
+def test_publish_subject_is_parsed_as_request(rest: str, asked: RequestSubject) -> None:
     assert subjects.parse_publish_subject(subjects.BASE + rest) == asked
 
 
@@ -80,12 +80,12 @@ def test_a_publish_is_a_request(rest: str, asked: RequestSubject) -> None:
         *("MAILBOX.DELETE.7", "MAILBOX.NOPE.a", "mailbox.msg.a", "MSG.SEND.A", "AGENT.NOPE", "MAILBOX.CREATE.x"),
     ],
 )
-def test_a_publish_that_asks_nothing_is_refused(rest: str) -> None:
+def test_invalid_publish_subject_is_rejected(rest: str) -> None:
     assert isinstance(subjects.parse_publish_subject(subjects.BASE + rest), InvalidSubject)
 
 
 @given(st.text(max_size=60))
-def test_any_text_is_read_or_refused(text: str) -> None:
+def test_arbitrary_subject_is_parsed_or_rejected(text: str) -> None:
     assert isinstance(subjects.parse_publish_subject(subjects.BASE + text), RequestSubject | InvalidSubject)
     found = subjects.parse_subscribe_subject(MSG + text)
     assert isinstance(found, MailboxSelector | InvalidSubject)
@@ -93,7 +93,7 @@ def test_any_text_is_read_or_refused(text: str) -> None:
         assert not set("*># \t$") & set(found.address)
 
 
-def test_a_delivered_subject_is_one_that_could_be_published_to() -> None:
+def test_delivery_subject_round_trips_as_publish() -> None:
     for priority in Priority:
         asked = subjects.parse_publish_subject(subjects.message_subject("a.b", priority))
         assert isinstance(asked, RequestSubject)
@@ -101,14 +101,14 @@ def test_a_delivered_subject_is_one_that_could_be_published_to() -> None:
 
 
 @dataclass(eq=False)
-class Ear:
+class FakeSubscription:
     subject: str
     queue: str | None = None
 
 
-def _heard(pattern: str, subject: str) -> bool:
-    interest: SubjectTrie[Ear] = SubjectTrie()
-    interest.add(Ear(pattern))
+def _tree_matches(pattern: str, subject: str) -> bool:
+    interest: SubjectTrie[FakeSubscription] = SubjectTrie()
+    interest.add(FakeSubscription(pattern))
     return bool(list(interest.find_matches(subject)))
 
 
@@ -122,7 +122,7 @@ def _heard(pattern: str, subject: str) -> bool:
     ],
 )
 def test_patterns(pattern: str, subject: str, heard: bool) -> None:
-    assert _heard(pattern, subject) is heard
+    assert _tree_matches(pattern, subject) is heard
 
 
 TOKENS = st.lists(st.sampled_from(["a", "b", "*"]), min_size=1, max_size=4)
@@ -139,12 +139,12 @@ def _matches(pattern: list[str], subject: list[str]) -> bool:
     st.lists(st.sampled_from(["a", "b"]), min_size=1, max_size=5),
     st.sets(st.integers(0, 7)),
 )
-def test_the_tree_agrees_with_the_definition(
+def test_tree_agrees_with_reference_matcher(
     patterns: list[tuple[list[str], bool]], subject: list[str], gone: set[int]
 ) -> None:
     whole = [[*tokens, ">"] if rest else tokens for tokens, rest in patterns]
-    ears = [Ear(".".join(tokens)) for tokens in whole]
-    interest: SubjectTrie[Ear] = SubjectTrie()
+    ears = [FakeSubscription(".".join(tokens)) for tokens in whole]
+    interest: SubjectTrie[FakeSubscription] = SubjectTrie()
     for ear in ears:
         interest.add(ear)
         interest.add(ear)
@@ -157,11 +157,11 @@ def test_the_tree_agrees_with_the_definition(
     assert {id(ear) for ear in interest.find_matches(".".join(subject))} == wanted
 
 
-def test_of_a_queue_group_one_is_chosen_and_all_others_get_it() -> None:
-    interest: SubjectTrie[Ear] = SubjectTrie()
-    plain, own = Ear("a"), Ear("a")
-    workers = [Ear("a", "w"), Ear("*", "w"), Ear("a", "w")]
-    for ear in (plain, own, *workers, Ear("a", "v")):
+def test_delivery_selects_one_member_per_queue_group() -> None:
+    interest: SubjectTrie[FakeSubscription] = SubjectTrie()
+    plain, own = FakeSubscription("a"), FakeSubscription("a")
+    workers = [FakeSubscription("a", "w"), FakeSubscription("*", "w"), FakeSubscription("a", "w")]
+    for ear in (plain, own, *workers, FakeSubscription("a", "v")):
         interest.add(ear)
     for number in range(3):
         chosen = interest.select_recipients("a", lambda of, number=number: number % of, lambda ear: ear is own)
@@ -172,8 +172,8 @@ def test_of_a_queue_group_one_is_chosen_and_all_others_get_it() -> None:
 
 
 def test_an_empty_tree_keeps_no_branches() -> None:
-    interest: SubjectTrie[Ear] = SubjectTrie()
-    ears = [Ear(f"_INBOX.{number}.*") for number in range(100)]
+    interest: SubjectTrie[FakeSubscription] = SubjectTrie()
+    ears = [FakeSubscription(f"_INBOX.{number}.*") for number in range(100)]
     for ear in ears:
         interest.add(ear)
     for ear in ears:

@@ -1,4 +1,4 @@
-"""A child process as a component."""
+"""Tests for supervised child processes."""
 
 import sys
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ def child(program: str, *words: str) -> ChildProcess:
     return ChildProcess("child", command, env=dict, clock=SystemClock(), backoff=SOON)
 
 
-def test_it_is_started_again_until_it_is_stopped(tmp_path: Path) -> None:
+def test_child_is_restarted_until_stopped(tmp_path: Path) -> None:
     made = child("import sys, pathlib; open(sys.argv[2], 'a').write('x')", str(tmp_path / "log"))
     made.start()
     eventually(lambda: made.starts >= 3, within=30)
@@ -30,7 +30,7 @@ def test_it_is_started_again_until_it_is_stopped(tmp_path: Path) -> None:
     assert len((tmp_path / "log").read_text()) >= 2
 
 
-def test_a_stop_is_a_sigterm_and_a_stop_without_grace_kills(tmp_path: Path) -> None:
+def test_stop_sends_sigterm_and_zero_grace_kills(tmp_path: Path) -> None:
     polite = (
         "import signal, sys, pathlib\n"
         "signal.signal(signal.SIGTERM, lambda *_: (pathlib.Path(sys.argv[2]).write_text('bye'), sys.exit(0)))\n"
@@ -55,7 +55,7 @@ def test_a_stop_is_a_sigterm_and_a_stop_without_grace_kills(tmp_path: Path) -> N
     assert made.join(GRACE)
 
 
-def test_what_cannot_be_started_is_tried_again() -> None:
+def test_spawn_failure_does_not_fail_supervisor() -> None:
     made = ChildProcess("child", lambda _: ("/no/such/program",), env=dict, clock=SystemClock(), backoff=SOON)
     made.start()
     assert made.started.wait(60)

@@ -1,4 +1,4 @@
-"""Groups, signals and whole processes."""
+"""Tests for component groups, signal handling and process shutdown."""
 
 import os
 import signal
@@ -20,7 +20,7 @@ TEN = timedelta(seconds=10)
 
 
 class Part(ThreadComponent):
-    """Writes into a journal what happens to it."""
+    """Component that records its start and stop."""
 
     def __init__(
         self, name: str, journal: list[str], *, fails: str = "", deaf: bool = False, leaves: bool = False
@@ -61,7 +61,7 @@ def test_started_in_order_stopped_in_reverse() -> None:
     assert group.failure is None
 
 
-def test_a_failed_start_stops_what_runs_and_starts_no_more() -> None:
+def test_failed_start_stops_running_components() -> None:
     journal: list[str] = []
     group = _group(Part("a", journal), Part("b", journal, fails="at start"), Part("c", journal))
     with pytest.raises(Unavailable, match="no store"):
@@ -70,7 +70,7 @@ def test_a_failed_start_stops_what_runs_and_starts_no_more() -> None:
     assert group.failed_component == "b"
 
 
-def test_a_late_start_is_a_failure() -> None:
+def test_start_timeout_fails_group() -> None:
     journal: list[str] = []
     group = _group(
         Part("a", journal), Part("b", journal, fails="never serves"), start_timeout=timedelta(milliseconds=20)
@@ -94,7 +94,7 @@ def test_the_first_failure_ends_the_wait() -> None:
         group.raise_failure()
 
 
-def test_who_leaves_unasked_is_a_failure_too() -> None:
+def test_unexpected_component_exit_fails_group() -> None:
     journal: list[str] = []
     group = _group(Part("a", journal), Part("b", journal, leaves=True))
     with pytest.raises(Broken, match="b ended by itself"):
@@ -105,7 +105,7 @@ def test_who_leaves_unasked_is_a_failure_too() -> None:
     assert journal[-1] == "-a"
 
 
-def test_who_does_not_stop_is_named() -> None:
+def test_stop_reports_unresponsive_components() -> None:
     journal: list[str] = []
     deaf = Part("deaf", journal, deaf=True)
     group = _group(Part("a", journal), deaf)
@@ -116,7 +116,7 @@ def test_who_does_not_stop_is_named() -> None:
     assert deaf.join(TEN)
 
 
-def test_hurry_takes_the_grace_away() -> None:
+def test_hurry_cancels_grace_period() -> None:
     class Slow(Part):
         def run(self) -> None:
             self.mark_started()
@@ -137,7 +137,7 @@ def test_hurry_takes_the_grace_away() -> None:
     assert journal == ["draining", "hurried"]
 
 
-def test_first_signal_drains_second_is_now_third_is_nothing() -> None:
+def test_first_signal_drains_and_second_forces_stop() -> None:
     got: list[str] = []
     before = signal.getsignal(signal.SIGTERM)
     with ShutdownSignals(drain=lambda: got.append("drain"), now=lambda: got.append("now")):
@@ -150,8 +150,8 @@ def test_first_signal_drains_second_is_now_third_is_nothing() -> None:
     assert signal.getsignal(signal.SIGTERM) == before
 
 
-def test_a_signal_that_the_system_gave_to_another_thread_is_answered_while_the_main_thread_waits() -> None:
-    """The main thread runs handlers only between two instructions, and in a wait there are none."""
+def test_signal_to_other_thread_is_handled_while_main_blocks() -> None:
+    """Python runs handlers between the main thread's bytecodes, and a blocked thread executes none."""
     about_to_wait, drained = threading.Event(), threading.Event()
     main = threading.main_thread().ident or 0
     places: list[tuple[int, int]] = []
@@ -174,7 +174,7 @@ def test_a_signal_that_the_system_gave_to_another_thread_is_answered_while_the_m
         taker.join()
 
 
-def test_signals_are_for_the_main_thread() -> None:
+def test_signal_handlers_require_main_thread() -> None:
     caught: list[BaseException] = []
 
     def work() -> None:

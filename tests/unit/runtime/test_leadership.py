@@ -1,4 +1,4 @@
-"""Leadership: two candidates, a broker that can fail, a clock that the test moves."""
+"""Tests for leader election with a fake broker and a manual clock."""
 
 from datetime import timedelta
 
@@ -8,15 +8,15 @@ from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.errors import Unavailable
 from oah.runtime.leadership import CAMPAIGN_INTERVAL, Leadership
 from tests.support import eventually
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 
 LEASE = timedelta(seconds=15)
 
 
-class Keeper:
-    """The lease as a broker keeps it, by the test's clock."""
+class FakeElection:
+    """In-memory leader lease driven by the test clock."""
 
-    def __init__(self, clock: StillClock) -> None:
+    def __init__(self, clock: ManualClock) -> None:
         self.clock, self.holder, self.until, self.away = clock, "", 0.0, False
 
     def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
@@ -34,7 +34,7 @@ class Keeper:
 
 
 class Candidate(Leadership):
-    def __init__(self, keeper: Keeper, holder: str, telemetry: PrometheusTelemetry | None = None) -> None:
+    def __init__(self, keeper: FakeElection, holder: str, telemetry: PrometheusTelemetry | None = None) -> None:
         self.journal: list[str] = []
         super().__init__(
             keeper,
@@ -48,11 +48,11 @@ class Candidate(Leadership):
 
 
 @pytest.fixture
-def keeper() -> Keeper:
-    return Keeper(StillClock())
+def keeper() -> FakeElection:
+    return FakeElection(ManualClock())
 
 
-def test_one_leads_the_other_contends(keeper: Keeper) -> None:
+def test_one_leads_the_other_contends(keeper: FakeElection) -> None:
     first, second = Candidate(keeper, "a"), Candidate(keeper, "b")
     assert first.campaign() is None
     assert second.campaign() == CAMPAIGN_INTERVAL
@@ -64,7 +64,7 @@ def test_one_leads_the_other_contends(keeper: Keeper) -> None:
     assert first.journal == ["gain"]
 
 
-def test_the_lease_ends_by_the_clock_without_anybody_telling(keeper: Keeper) -> None:
+def test_leadership_expires_by_local_clock(keeper: FakeElection) -> None:
     first, second = Candidate(keeper, "a"), Candidate(keeper, "b")
     first.campaign()
     keeper.clock.seconds += 15
@@ -75,8 +75,8 @@ def test_the_lease_ends_by_the_clock_without_anybody_telling(keeper: Keeper) -> 
     assert (first.journal, first.is_leader()) == (["gain", "loss"], False)
 
 
-def test_validity_counts_from_before_the_call(keeper: Keeper) -> None:
-    class SlowKeeper(Keeper):
+def test_validity_counts_from_before_the_call(keeper: FakeElection) -> None:
+    class SlowKeeper(FakeElection):
         def acquire_leadership(self, holder: str, *, lease: timedelta) -> bool:
             answer = super().acquire_leadership(holder, lease=lease)
             self.clock.seconds += 10
@@ -90,7 +90,7 @@ def test_validity_counts_from_before_the_call(keeper: Keeper) -> None:
     assert not first.is_leader()
 
 
-def test_an_unreachable_broker_ends_it_only_with_the_lease(keeper: Keeper) -> None:
+def test_leadership_survives_outage_until_lease_expires(keeper: FakeElection) -> None:
     first = Candidate(keeper, "a")
     first.campaign()
     keeper.away = True
@@ -108,7 +108,7 @@ def test_an_unreachable_broker_ends_it_only_with_the_lease(keeper: Keeper) -> No
     assert first.journal == ["gain", "loss", "gain"]
 
 
-def test_a_pass_longer_than_the_lease_gives_it_up_until_it_ends(keeper: Keeper) -> None:
+def test_hung_pass_gives_up_leadership(keeper: FakeElection) -> None:
     first, second = Candidate(keeper, "a"), Candidate(keeper, "b")
     first.campaign()
     with first.track_pass():
@@ -125,7 +125,7 @@ def test_a_pass_longer_than_the_lease_gives_it_up_until_it_ends(keeper: Keeper) 
     assert (keeper.holder, keeper.until) == ("b", second_until)
 
 
-def test_only_the_leader_works(keeper: Keeper) -> None:
+def test_only_the_leader_works(keeper: FakeElection) -> None:
     first, done = Candidate(keeper, "a"), []
 
     def work() -> timedelta:
@@ -140,7 +140,7 @@ def test_only_the_leader_works(keeper: Keeper) -> None:
     assert done == [1]
 
 
-def test_a_failing_pass_is_not_taken_for_a_hanging_one(keeper: Keeper) -> None:
+def test_failed_pass_keeps_leadership(keeper: FakeElection) -> None:
     first = Candidate(keeper, "a")
     first.campaign()
 
@@ -157,7 +157,7 @@ def test_a_failing_pass_is_not_taken_for_a_hanging_one(keeper: Keeper) -> None:
 
 
 @pytest.mark.parametrize("away", [False, True])
-def test_who_stops_resigns(keeper: Keeper, away: bool) -> None:
+def test_leader_resigns_on_stop(keeper: FakeElection, away: bool) -> None:
     telemetry = PrometheusTelemetry(process="test", version="0")
     first = Candidate(keeper, "a", telemetry)
     first.start()

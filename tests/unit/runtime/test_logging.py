@@ -1,4 +1,4 @@
-"""Log lines: one record, one line."""
+"""Tests for text and JSON log formatting."""
 
 import io
 import json
@@ -29,7 +29,7 @@ def test_text_lines(stream: io.StringIO) -> None:
     assert line.endswith('lane=default/shell why="a b" empty=""\n')
 
 
-def test_a_message_cannot_start_a_line(stream: io.StringIO) -> None:
+def test_newlines_in_messages_are_escaped(stream: io.StringIO) -> None:
     configure(process="api", stream=stream)
     logging.getLogger("oah.test").warning("one\ntwo\r", extra={"input": "x\n2026-01-01 CRITICAL fake"})
     assert len(stream.getvalue().splitlines()) == 1
@@ -79,7 +79,7 @@ def test_levels(stream: io.StringIO) -> None:
 
 
 @pytest.mark.parametrize("name", ["websockets.client", "websockets.server", "uvicorn.error"])
-def test_headers_of_connections_are_not_logged_whatever_the_level(stream: io.StringIO, name: str) -> None:
+def test_connection_headers_are_not_logged_at_debug(stream: io.StringIO, name: str) -> None:
     configure(process="api", level="debug", stream=stream)
     logging.getLogger(name).debug("> Authorization: Bearer secret")
     assert stream.getvalue() == ""

@@ -1,4 +1,4 @@
-"""Components and loops, on clocks and waits that the test moves."""
+"""Tests for components and periodic loops."""
 
 import itertools
 import threading
@@ -11,15 +11,15 @@ from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.errors import Broken, InvalidRequest, Unavailable
 from oah.runtime.component import Component, ThreadComponent
 from oah.runtime.loop import Backoff, Loop
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 
 SECOND = timedelta(seconds=1)
 
 
 class Waits:
-    """Records every wait of a loop and ends it after so many."""
+    """Record a loop's waits and stop it after `ends_after` of them."""
 
-    def __init__(self, clock: StillClock, ends_after: int) -> None:
+    def __init__(self, clock: ManualClock, ends_after: int) -> None:
         self.clock = clock
         self.left = ends_after
         self.seconds: list[float] = []
@@ -38,7 +38,7 @@ class Waits:
 
 
 def _loop(work: Callable[[], timedelta | None], *, waits: int, **options: object) -> tuple[Loop, Waits]:
-    clock = StillClock()
+    clock = ManualClock()
     wait = Waits(clock, waits)
     loop = Loop("test", work, interval=SECOND, clock=clock, wait=wait, **options)  # type: ignore[arg-type]
     wait.loop = loop
@@ -53,14 +53,14 @@ def test_a_loop_works_every_interval() -> None:
     assert wait.seconds == [0.001, 0.999] * 3
 
 
-def test_the_answer_of_a_pass_is_the_time_until_the_next() -> None:
+def test_pass_return_value_sets_next_delay() -> None:
     answers = iter([timedelta(0), timedelta(seconds=5), None, timedelta(seconds=-3)])
     loop, wait = _loop(lambda: next(answers), waits=6)
     loop.run()
     assert wait.seconds == [0.0, 0.001, 4.999, 0.001, 0.999, 0.0]
 
 
-def test_waking_brings_the_next_pass_but_no_busy_loop() -> None:
+def test_wake_respects_minimum_interval() -> None:
     passes = []
     loop, wait = _loop(lambda: passes.append(wait.clock.seconds), waits=20, floor=timedelta(milliseconds=10))
     wait.during = lambda number: loop.wake()
@@ -83,7 +83,7 @@ def test_a_wake_during_a_pass_is_not_lost() -> None:
     assert round(passes[1] - passes[0], 3) == 0.001
 
 
-def test_absence_backs_off_up_to_the_cap_and_is_heard() -> None:
+def test_outage_backs_off_to_cap_and_is_reported() -> None:
     heard: list[tuple[str, int]] = []
     telemetry = PrometheusTelemetry(process="test", version="0")
 
@@ -114,7 +114,7 @@ def test_waking_does_not_shorten_the_wait_after_a_failure() -> None:
     assert [round(one - 1000, 3) for one in passes] == [0, 0.1, 0.3]
 
 
-def test_success_forgets_the_failures() -> None:
+def test_success_resets_backoff() -> None:
     answers = iter([Unavailable("away"), Unavailable("away"), None, Unavailable("away")])
 
     def work() -> None:
@@ -134,13 +134,13 @@ def test_jitter_takes_at_most_half() -> None:
 
 
 @pytest.mark.parametrize("error", [Broken("bug"), InvalidRequest("bug"), ZeroDivisionError(), SystemExit(3)])
-def test_a_bug_ends_the_loop_and_is_seen(error: BaseException) -> None:
+def test_unexpected_error_stops_loop_and_notifies_watcher(error: BaseException) -> None:
     ended: list[Component] = []
 
     def work() -> None:
         raise error
 
-    loop = Loop("test", work, interval=SECOND, clock=StillClock())
+    loop = Loop("test", work, interval=SECOND, clock=ManualClock())
     loop.add_exit_callback(ended.append)
     loop.start()
     assert loop.join(timedelta(seconds=10))
@@ -149,9 +149,9 @@ def test_a_bug_ends_the_loop_and_is_seen(error: BaseException) -> None:
     assert loop.started.is_set()
 
 
-def test_a_real_loop_stops_while_it_waits_for_an_hour() -> None:
+def test_stop_interrupts_interval_wait() -> None:
     done = threading.Event()
-    loop = Loop("test", done.set, interval=timedelta(hours=1), clock=StillClock())
+    loop = Loop("test", done.set, interval=timedelta(hours=1), clock=ManualClock())
     loop.start()
     assert done.wait(60)
     loop.stop(timedelta(0))
@@ -159,7 +159,7 @@ def test_a_real_loop_stops_while_it_waits_for_an_hour() -> None:
     assert loop.failure is None
 
 
-def test_a_real_loop_that_fails_stops_while_it_backs_off() -> None:
+def test_stop_interrupts_backoff() -> None:
     failed = threading.Event()
 
     def work() -> None:
@@ -167,7 +167,7 @@ def test_a_real_loop_that_fails_stops_while_it_backs_off() -> None:
         raise Unavailable("away")
 
     hour = timedelta(hours=1)
-    loop = Loop("test", work, interval=hour, clock=StillClock(), backoff=Backoff(first=hour, cap=hour))
+    loop = Loop("test", work, interval=hour, clock=ManualClock(), backoff=Backoff(first=hour, cap=hour))
     loop.start()
     assert failed.wait(60)
     loop.stop(timedelta(0))
@@ -177,7 +177,7 @@ def test_a_real_loop_that_fails_stops_while_it_backs_off() -> None:
 def test_a_real_loop_is_woken() -> None:
     passes: list[threading.Event] = [threading.Event(), threading.Event()]
     left = iter(passes)
-    loop = Loop("test", lambda: next(left).set(), interval=timedelta(hours=1), clock=StillClock())
+    loop = Loop("test", lambda: next(left).set(), interval=timedelta(hours=1), clock=ManualClock())
     loop.start()
     assert passes[0].wait(60)
     loop.wake()
@@ -205,7 +205,7 @@ def test_a_component_starts_once() -> None:
 
 def test_a_component_that_was_stopped_before_never_runs() -> None:
     passes: list[int] = []
-    loop = Loop("test", lambda: passes.append(1), interval=SECOND, clock=StillClock())
+    loop = Loop("test", lambda: passes.append(1), interval=SECOND, clock=ManualClock())
     loop.stop(timedelta(0))
     assert loop.join()
     loop.start()
@@ -213,7 +213,7 @@ def test_a_component_that_was_stopped_before_never_runs() -> None:
     assert passes == []
 
 
-def test_a_late_watcher_is_told_at_once() -> None:
+def test_watcher_added_after_exit_is_notified_immediately() -> None:
     component, ended = Once("once"), []
     component.start()
     component.stop(timedelta(0))

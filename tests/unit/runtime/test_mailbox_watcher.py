@@ -1,4 +1,4 @@
-"""What a look asks the store for, and whom it tells: no reader of what has stayed as it was."""
+"""Tests for mailbox polling and change notifications."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from datetime import timedelta
 from oah.core.model.ids import MailboxId
 from oah.ports.store.mailboxes import HINT_GONE, HINT_REDELIVERABLE, MailboxHead
 from oah.runtime.mailbox_watcher import MailboxWatcher
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 
 A, B = MailboxId("mbx_a"), MailboxId("mbx_b")
 
 
 @dataclass
-class Boxes:
-    """A store of heads, a broker without hints, and a reader of each name that remembers."""
+class FakeMailboxBackend:
+    """Fake store and broker that record queries and reader notifications. The broker sends no hints."""
 
     heads_: dict[MailboxId, MailboxHead] = field(
         default_factory=lambda: {A: MailboxHead(3, gone=False), B: MailboxHead(0, gone=False)}
@@ -37,21 +37,21 @@ class Boxes:
         return lambda _box, head: self.told.append((name, head))
 
 
-class Watched:
+class WatchHarness:
     def __init__(self) -> None:
-        self.boxes, self.clock = Boxes(), StillClock()
+        self.boxes, self.clock = FakeMailboxBackend(), ManualClock()
         self.watch = MailboxWatcher(self.boxes, self.boxes, self.clock)  # type: ignore[arg-type]
 
     def look(self) -> list[tuple[str, MailboxHead]]:
-        """Who was told what, two seconds later."""
+        """Advance two seconds, poll and return the new notifications."""
         before = len(self.boxes.told)
         self.clock.seconds += 2
         self.watch.step(timedelta(seconds=10))
         return self.boxes.told[before:]
 
 
-def test_who_has_seen_it_is_told_of_nothing_but_changes() -> None:
-    it = Watched()
+def test_up_to_date_reader_is_notified_only_of_changes() -> None:
+    it = WatchHarness()
     it.watch.watch(A, it.boxes.reader("saw"), seen=MailboxHead(3, gone=False))
     it.watch.watch(B, it.boxes.reader("blind"))
     assert it.look() == [("blind", MailboxHead(0, gone=False))]
@@ -66,8 +66,8 @@ def test_who_has_seen_it_is_told_of_nothing_but_changes() -> None:
     )
 
 
-def test_what_was_stored_between_its_look_and_its_watch_is_told() -> None:
-    it = Watched()
+def test_change_before_watch_starts_is_reported() -> None:
+    it = WatchHarness()
     it.watch.watch(A, it.boxes.reader("saw"), seen=MailboxHead(2, gone=False))
     assert it.look() == [("saw", MailboxHead(3, gone=False))]
     it.watch.watch(B, it.boxes.reader("late"), seen=MailboxHead(0, gone=False))
@@ -75,8 +75,8 @@ def test_what_was_stored_between_its_look_and_its_watch_is_told() -> None:
     assert it.look() == [("late", MailboxHead(0, gone=True))]
 
 
-def test_a_further_reader_does_not_disturb_the_others() -> None:
-    it = Watched()
+def test_new_reader_does_not_notify_existing_readers() -> None:
+    it = WatchHarness()
     it.watch.watch(A, it.boxes.reader("first"))
     it.look()
     it.watch.watch(A, it.boxes.reader("second"))
@@ -85,8 +85,8 @@ def test_a_further_reader_does_not_disturb_the_others() -> None:
     assert it.look() == []
 
 
-def test_a_hint_is_not_told_a_second_time_by_the_look() -> None:
-    it = Watched()
+def test_poll_does_not_repeat_hint_notification() -> None:
+    it = WatchHarness()
     it.watch.watch(A, it.boxes.reader("r"), seen=MailboxHead(3, gone=False))
     it.look()
     it.watch.apply_hints([(A, 5), (A, 4), (A, HINT_REDELIVERABLE)])
@@ -103,8 +103,8 @@ def test_a_hint_is_not_told_a_second_time_by_the_look() -> None:
     assert len(it.boxes.asked) == asked, "nothing is left to be asked for"
 
 
-def test_who_comes_to_a_mailbox_that_is_gone_is_told() -> None:
-    it = Watched()
+def test_new_reader_of_deleted_mailbox_is_notified() -> None:
+    it = WatchHarness()
     it.watch.watch(A, it.boxes.reader("first"), seen=MailboxHead(3, gone=False))
     del it.boxes.heads_[A]
     it.look()
@@ -112,9 +112,9 @@ def test_who_comes_to_a_mailbox_that_is_gone_is_told() -> None:
     assert it.look() == [("second", MailboxHead(0, gone=True))]
 
 
-def test_an_end_that_is_put_off_is_asked_for_again_and_nobody_is_told() -> None:
-    """The database's clock may be behind ours."""
-    it = Watched()
+def test_delayed_expiry_is_rechecked_without_notification() -> None:
+    """The database clock may lag the local clock."""
+    it = WatchHarness()
     it.boxes.heads_[A] = MailboxHead(3, gone=False, expires_in=timedelta(seconds=30))
     it.watch.watch(A, it.boxes.reader("r"), seen=MailboxHead(3, gone=False))
     it.look()

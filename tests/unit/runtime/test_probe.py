@@ -1,4 +1,4 @@
-"""The small endpoint of processes without an API."""
+"""Tests for the health and metrics endpoint of non-API processes."""
 
 import json
 import urllib.error
@@ -21,7 +21,7 @@ def _page() -> dict[str, object]:
     return {"items": [timedelta(seconds=1)]}
 
 
-def _away() -> object:
+def _raise_unavailable() -> object:
     raise Unavailable("no database")
 
 
@@ -32,7 +32,7 @@ def probe(reasons: list[str]) -> Iterator[ProbeServer]:
         port=0,
         reasons=lambda: reasons,
         metrics=lambda: (b"oah_up 1\n", "text/plain; version=0.0.4"),
-        pages={"/decisions": _page, "/away": _away},
+        pages={"/decisions": _page, "/away": _raise_unavailable},
     )
     component.start()
     assert component.started.wait(60)
@@ -62,7 +62,7 @@ def test_alive_and_ready(probe: ProbeServer, reasons: list[str]) -> None:
     assert _get(probe, "/healthz")[0] == 200, "alive does not mean ready"
 
 
-def test_figures_as_they_are(probe: ProbeServer) -> None:
+def test_metrics_are_served_unchanged(probe: ProbeServer) -> None:
     assert _get(probe, "/metrics") == (200, b"oah_up 1\n", "text/plain; version=0.0.4")
     assert _get(probe, "/metrics?format=text")[0] == 200
 
@@ -77,7 +77,7 @@ def test_pages(probe: ProbeServer) -> None:
     assert _get(probe, "/healthz", "POST")[0] == 501
 
 
-def test_an_address_that_is_taken_ends_it_with_a_reason(probe: ProbeServer) -> None:
+def test_port_in_use_fails_with_address_taken(probe: ProbeServer) -> None:
     assert probe.address is not None
     second = ProbeServer(host="127.0.0.1", port=probe.address[1], reasons=list, metrics=lambda: (b"", "text/plain"))
     second.start()
@@ -87,12 +87,12 @@ def test_an_address_that_is_taken_ends_it_with_a_reason(probe: ProbeServer) -> N
     assert second.failure.code == "address_taken"
 
 
-def test_it_starts_once(probe: ProbeServer) -> None:
+def test_second_start_raises(probe: ProbeServer) -> None:
     with pytest.raises(Broken):
         probe.start()
 
 
-def test_a_process_that_is_stuck_is_not_alive() -> None:
+def test_stuck_process_fails_liveness() -> None:
     stuck: list[str] = []
     pages = ProbeRoutes(reasons=list, metrics=lambda: (b"", "text/plain"), stuck=lambda: stuck)
     assert pages.handle("/healthz")[0] == 200

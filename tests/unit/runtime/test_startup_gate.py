@@ -1,4 +1,4 @@
-"""A prelude waits for what must be there first, and lets the components behind it live and die like a group."""
+"""Tests for delaying component startup until dependencies are available."""
 
 from datetime import timedelta
 
@@ -34,7 +34,7 @@ def _prelude(prepare, journal: list[str], **options: bool) -> StartupGate:
     return StartupGate("prelude", prepare, parts, clock=SystemClock())
 
 
-def test_it_repeats_until_the_store_is_there() -> None:
+def test_preparation_retries_until_store_is_available() -> None:
     journal: list[str] = []
     answers = iter([Unavailable("away"), Unavailable("away"), None])
 
@@ -55,7 +55,7 @@ def test_it_repeats_until_the_store_is_there() -> None:
     assert not prelude.prepared
 
 
-def test_it_stops_while_the_store_is_away() -> None:
+def test_stop_works_during_store_outage() -> None:
     def prepare() -> None:
         raise Unavailable("away")
 
@@ -69,7 +69,7 @@ def test_it_stops_while_the_store_is_away() -> None:
     assert journal == []
 
 
-def test_what_cannot_get_better_ends_it() -> None:
+def test_permanent_error_aborts_startup() -> None:
     def prepare() -> None:
         raise InvalidRequest("no such database")
 
@@ -80,7 +80,7 @@ def test_what_cannot_get_better_ends_it() -> None:
 
 
 @pytest.mark.parametrize("grace", [TEN, timedelta(0)])
-def test_a_component_that_fails_ends_it(grace: timedelta) -> None:
+def test_component_failure_propagates(grace: timedelta) -> None:
     prelude = _prelude(lambda: None, [], fails=True)
     prelude.start()
     assert prelude.join(TEN)

@@ -1,4 +1,4 @@
-"""Counting that takes long is asked for seldom."""
+"""Tests for caching slow counts."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import pytest
 
 from oah.errors import Unavailable
 from oah.services.monitoring.adaptive_cache import AdaptiveCache
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 
 
 class Counter:
-    def __init__(self, clock: StillClock, takes: float) -> None:
+    def __init__(self, clock: ManualClock, takes: float) -> None:
         self.clock, self.takes, self.asked, self.away = clock, takes, 0, False
 
     def __call__(self) -> int:
@@ -21,14 +21,14 @@ class Counter:
         return self.asked
 
 
-def test_what_is_quick_is_always_anew() -> None:
-    clock = StillClock()
+def test_fast_count_is_not_cached() -> None:
+    clock = ManualClock()
     sparing = AdaptiveCache(clock, Counter(clock, 0.001))
     assert [sparing() for _ in range(3)] == [1, 2, 3]
 
 
-def test_what_is_slow_takes_a_twentieth_of_the_time() -> None:
-    clock = StillClock()
+def test_slow_count_uses_at_most_five_percent_of_time() -> None:
+    clock = ManualClock()
     counter = Counter(clock, 0.5)
     sparing = AdaptiveCache(clock, counter)
     begun = clock.seconds
@@ -38,8 +38,8 @@ def test_what_is_slow_takes_a_twentieth_of_the_time() -> None:
     assert 0.04 <= counter.asked * counter.takes / (clock.seconds - begun) <= 0.05
 
 
-def test_a_failure_is_told_and_not_kept() -> None:
-    clock = StillClock()
+def test_failure_propagates_and_is_not_cached() -> None:
+    clock = ManualClock()
     counter = Counter(clock, 0.5)
     sparing = AdaptiveCache(clock, counter)
     counter.away = True

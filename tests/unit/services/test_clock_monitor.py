@@ -1,4 +1,4 @@
-"""A leader keeps watch over the stores' clocks in every pass, so that it can say when not to judge."""
+"""Tests for suspending recovery after a clock jump or database outage."""
 
 from datetime import timedelta
 
@@ -9,15 +9,15 @@ from oah.errors import Unavailable
 from oah.ports.telemetry import NullTelemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.recovery.clock_monitor import ClockMonitor
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 
 RULES = Rules(lease=timedelta(seconds=6), margin=timedelta(seconds=1))
 
 
 class Server:
-    """A store's clock, which goes with the test's and can jump or be away."""
+    """Fake server clock that follows the test clock and can jump or become unavailable."""
 
-    def __init__(self, clock: StillClock) -> None:
+    def __init__(self, clock: ManualClock) -> None:
         self._clock = clock
         self.step = 0.0
         self.away = False
@@ -28,9 +28,9 @@ class Server:
         return self._clock.boottime() + self.step
 
 
-def watching() -> tuple[ClockMonitor, StillClock, Server, Server]:
-    """A leader whose first lease is over, with a look every second of it."""
-    clock = StillClock()
+def watching() -> tuple[ClockMonitor, ManualClock, Server, Server]:
+    """Build a clock monitor that has polled every second until after its first lease period."""
+    clock = ManualClock()
     database, redis = Server(clock), Server(clock)
     watch = ClockMonitor(database, redis, clock, NullTelemetry(), RULES, DecisionLog(clock))  # type: ignore[arg-type]
     for _ in range(8):
@@ -40,8 +40,8 @@ def watching() -> tuple[ClockMonitor, StillClock, Server, Server]:
     return watch, clock, database, redis
 
 
-def test_a_step_is_seen_although_nothing_was_judged_before() -> None:
-    """HB4: after a quiet hour the Redis host jumps a minute ahead, and the first judgement is about that minute."""
+def test_clock_jump_after_idle_period_suspends_recovery() -> None:
+    """The Redis clock jumps a minute ahead just before the first recovery decision."""
     watch, clock, _, redis = watching()
     redis.step = 60
     assert watch.check()
@@ -51,8 +51,8 @@ def test_a_step_is_seen_although_nothing_was_judged_before() -> None:
     assert not watch.on_hold()
 
 
-def test_without_the_watch_the_first_judgement_has_nothing_to_compare_with() -> None:
-    """What the test above rests on."""
+def test_clock_jump_is_undetected_without_baseline() -> None:
+    """Control case for the previous test."""
     watch, clock, _, redis = watching()
     watch.begin()
     clock.seconds += 7
@@ -60,8 +60,8 @@ def test_without_the_watch_the_first_judgement_has_nothing_to_compare_with() -> 
     assert not watch.check()
 
 
-def test_a_database_that_was_away_makes_nobody_an_orphan_for_a_lease() -> None:
-    """Marks are old because nobody could mark; a worker that died and came back delivers what it kept first."""
+def test_database_outage_suspends_recovery_for_one_lease() -> None:
+    """An outage leaves liveness marks stale, and restarted workers need time to deliver saved outcomes."""
     watch, clock, database, _ = watching()
     database.away = True
     for _ in range(4):
@@ -77,7 +77,7 @@ def test_a_database_that_was_away_makes_nobody_an_orphan_for_a_lease() -> None:
     assert not watch.on_hold()
 
 
-def test_an_absence_of_redis_or_a_short_one_of_the_database_holds_nothing() -> None:
+def test_redis_or_brief_database_outage_does_not_suspend_recovery() -> None:
     watch, clock, database, redis = watching()
     redis.away = True
     for _ in range(20):

@@ -1,4 +1,4 @@
-"""Who is meant by a name, and that a command does not depend on its hint."""
+"""Tests for resolving worker names and sending worker commands."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ SECOND = replace(FIRST, id=WorkerId("w.2"), started_at=BEGIN + timedelta(minutes
 ELSEWHERE = replace(FIRST, id=WorkerId("w.3"), host="bee", pool="gpu")
 
 
-def test_of_a_name_the_latest_life_is_meant() -> None:
-    """A worker that was killed is in the registry until its report expires; the command must not go to it."""
+def test_name_resolves_to_latest_incarnation() -> None:
+    """A killed worker stays registered until its report expires and must not receive the command."""
     for order in ([FIRST, SECOND], [SECOND, FIRST]):
         assert commands.find_worker(Scripted(list_workers=[order]), "w") == SECOND
     assert commands.find_worker(Scripted(list_workers=[[FIRST, SECOND]]), "w.1") == FIRST
 
 
-def test_a_name_that_several_hosts_have_is_not_guessed() -> None:
+def test_name_on_multiple_hosts_is_ambiguous() -> None:
     broker = Scripted(list_workers=[[FIRST, ELSEWHERE]])
     with pytest.raises(Conflict) as caught:
         commands.find_worker(broker, "w")
@@ -41,7 +41,7 @@ def test_a_name_that_several_hosts_have_is_not_guessed() -> None:
         commands.find_worker(broker, "nobody")
 
 
-def test_a_pool_is_told_with_one_hint_which_may_be_lost() -> None:
+def test_pool_command_sends_one_best_effort_hint() -> None:
     store = ScriptedStore(send_worker_command=[None])
     broker = Scripted(list_workers=[[SECOND, FIRST, ELSEWHERE]], notify_workers=[Unavailable("away")])
     wish = DrainOptions(timedelta(seconds=1))

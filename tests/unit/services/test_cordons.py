@@ -1,4 +1,4 @@
-"""Who is meant when a worker is gone, or has a successor."""
+"""Tests for cordons on absent and restarted workers."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ def stores(*kept: Cordon, alive: list[WorkerReport]) -> tuple[Scripted, Scripted
     return store, Scripted(list_workers=[alive], notify_workers=[Unavailable("away")])
 
 
-def test_it_is_kept_for_the_latest_life_and_the_hint_may_be_lost() -> None:
+def test_cordon_targets_latest_incarnation_despite_lost_hint() -> None:
     store, broker = stores(alive=[W1, W2])
     assert cordons.cordon(store, broker, "w", lasting=timedelta(hours=1), by="op") == cordons.CordonResult(W2.id, "w")
     assert store.calls[-1] == ("cordon_workers", ([W2],), {"lasting": timedelta(hours=1), "by": "op"})
 
 
-def test_one_that_is_gone_is_uncordoned_for_its_successor() -> None:
+def test_absent_worker_can_be_uncordoned() -> None:
     for named in ("w", "w.1"):
         store, broker = stores(KEPT, alive=[])
         assert cordons.uncordon(store, broker, named, by="op") == cordons.CordonResult(W1.id, "w", alive=False)
@@ -48,13 +48,13 @@ def test_one_that_is_gone_is_uncordoned_for_its_successor() -> None:
     assert cordons.uncordon(*stores(KEPT, ELSEWHERE, alive=[]), "w.7", by="op").worker_id == "w.7"
 
 
-def test_a_successor_that_is_named_by_an_earlier_life_is_told() -> None:
+def test_uncordon_by_old_id_reaches_successor() -> None:
     store, broker = stores(KEPT, alive=[W2])
     assert cordons.uncordon(store, broker, "w.1", by="op") == cordons.CordonResult(W2.id, "w")
     assert store.calls[-1][1] == ([W2], [])
 
 
-def test_a_pool_is_told_and_what_is_kept_for_those_that_are_gone_is_taken_back() -> None:
+def test_pool_uncordon_includes_absent_workers() -> None:
     store, broker = stores(KEPT, ELSEWHERE, alive=[W2])
     told = cordons.uncordon_pool(store, broker, "default", by="op")
     assert [(each.worker_id, each.alive) for each in told] == [("w.2", True), ("w.7", False)]

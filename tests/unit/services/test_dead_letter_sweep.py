@@ -1,4 +1,4 @@
-"""The leader's look at the bound of dead letters: everywhere first, then where something came; readers are told."""
+"""Tests for the leader's eviction of excess dead letters."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from oah.services.maintenance.dead_letter_sweep import SCAN_WINDOW, DeadLetterEv
 
 
 class Store:
-    """Answers evictions from a script."""
+    """Fake store that returns scripted evictions."""
 
     def __init__(self, *answers: list[EvictedDeadLetter]) -> None:
         self.answers = list(answers)
@@ -45,12 +45,12 @@ class Telemetry(NullTelemetry):
         self.levels.clear()
 
 
-def gone(number: int, session: str | None = "s1") -> EvictedDeadLetter:
+def make_evicted(number: int, session: str | None = "s1") -> EvictedDeadLetter:
     return EvictedDeadLetter(f"d{number}", WorkspaceId("w"), DeadLetterKind.RUN, session and SessionId(session), number)
 
 
-def test_everywhere_first_then_lately_and_everywhere_again_after_a_change_of_leaders() -> None:
-    store, broker, telemetry = Store([gone(1), gone(0, None)], [gone(2)]), Broker(), Telemetry()
+def test_eviction_scans_fully_once_per_leadership_term() -> None:
+    store, broker, telemetry = Store([make_evicted(1), make_evicted(0, None)], [make_evicted(2)]), Broker(), Telemetry()
     evict = DeadLetterEvictor(store, broker, telemetry, 500)  # type: ignore[arg-type]
     assert [evict(), evict(), evict()] == [2, 1, 0], "a batch a call"
     assert store.asked == [(500, None)] * 3, "until nothing is left"

@@ -1,4 +1,4 @@
-"""What a submit that interrupts does after its commit: a user waits for the answer, so Redis is not waited for."""
+"""Check that an interrupting submit does not wait for Redis after its commit."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ OWNER = WorkerId("w.1")
 
 
 @pytest.mark.parametrize("look", [None, Unavailable("no answer")])
-def test_the_owner_is_told_without_waiting_and_its_absence_is_no_error(look: Any) -> None:
+def test_owner_notification_is_quick_and_best_effort(look: Any) -> None:
     new = NewRun(RunId("new"), SessionId("s"), WorkspaceId("w"), input="x", on_busy=OnBusy.INTERRUPT)
     accepted: Any = SimpleNamespace(replayed=False, stopped=InterruptedRun(RunId("old"), OWNER))
     store: Any = ScriptedStore(list_children_to_cancel=[[]])

@@ -1,4 +1,4 @@
-"""What scaling is told about a pool, and when it is told that it may be wrong."""
+"""Tests for pool scaling signals and their reliability."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from oah.errors import Unavailable
 from oah.ports.broker.types import BrokerQueueStats, LaneDepth
 from oah.ports.store.stats import LaneRunCounts
 from oah.services.monitoring.pool_load import PoolLoadReader
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.worker_doubles import Scripted, ScriptedStore
 
 EPOCH = EpochId("e1")
@@ -35,11 +35,11 @@ def worker(name: str, pool: str = "p", nonce: str = "1", **more: Any) -> WorkerR
     return WorkerReport(**{**values, **more})
 
 
-class Scene:
-    """Stores that say what a test has put there."""
+class SignalsHarness:
+    """Pool signals over a fake store and broker."""
 
     def __init__(self) -> None:
-        self.clock = StillClock()
+        self.clock = ManualClock()
         self.workers = [worker("a"), worker("b"), worker("c", slots=2, cordoned=True), worker("other", pool="q")]
         self.ready: list[LaneDepth] = []
         self.runs = {Lane("p", "shell"): LaneRunCounts(3, 1), Lane("q", "shell"): LaneRunCounts(9)}
@@ -59,8 +59,8 @@ class Scene:
         self.workers = [each for each in self.workers if each.name not in names]
 
 
-def test_load_is_what_waits_and_what_runs_of_this_pool_alone() -> None:
-    scene = Scene()
+def test_load_counts_ready_and_running_work_of_one_pool() -> None:
+    scene = SignalsHarness()
     scene.depth(5, oldest=timedelta(seconds=7))
     scene.depth(2, SUBAGENT, oldest=timedelta(seconds=1))
     scene.depth(100, pool="q")
@@ -73,8 +73,8 @@ def test_load_is_what_waits_and_what_runs_of_this_pool_alone() -> None:
     assert scene.signals("nowhere") == Signals()
 
 
-def test_what_changes_hands_while_one_looks_counts_twice_rather_than_never() -> None:
-    scene = Scene()
+def test_run_changing_state_during_sampling_is_counted() -> None:
+    scene = SignalsHarness()
     lane = Lane("p", "shell")
 
     def figures(ready: int) -> BrokerQueueStats:
@@ -86,16 +86,16 @@ def test_what_changes_hands_while_one_looks_counts_twice_rather_than_never() -> 
         assert scene.signals.view("p").load >= 1, (looks, running)
 
 
-def test_what_a_cap_keeps_out_asks_for_no_slots() -> None:
-    scene = Scene()
+def test_capped_sessions_add_no_load() -> None:
+    scene = SignalsHarness()
     scene.depth(50, capped=48, oldest=timedelta(seconds=2))
     view = scene.signals.view("p")
     assert (view.signals.ready, view.capped, view.load) == (2, 48, 5)
 
 
-def test_what_no_worker_serves_asks_for_one_that_says_so_and_no_more() -> None:
-    """A program that is missing on every worker is missing on the next one, too."""
-    scene = Scene()
+def test_unserved_lane_requests_at_most_one_worker() -> None:
+    """A program missing on every worker would also be missing on a new one."""
+    scene = SignalsHarness()
     scene.ready.append(LaneDepth(Lane("p", "codex"), SUBAGENT, 20, capped=4, oldest=timedelta(minutes=5)))
     view = scene.signals.view("p")
     assert (view.unserved, view.signals.ready, view.signals.subagent_ready, view.signals.running) == (16, 0, 0, 3)
@@ -108,8 +108,8 @@ def test_what_no_worker_serves_asks_for_one_that_says_so_and_no_more() -> None:
     assert (view.unserved, view.signals.ready) == (0, 16), "nobody is there to say that they do not serve it"
 
 
-def test_sessions_at_home_on_a_full_host_ask_for_no_workers_elsewhere() -> None:
-    scene = Scene()
+def test_sessions_pinned_to_full_host_add_no_load() -> None:
+    scene = SignalsHarness()
     old = timedelta(minutes=2)
     scene.ready.append(LaneDepth(Lane("p", "shell", "h"), INTERACTIVE, 9, oldest=old))
     scene.depth(2, oldest=timedelta(seconds=1))
@@ -122,15 +122,15 @@ def test_sessions_at_home_on_a_full_host_ask_for_no_workers_elsewhere() -> None:
     assert view.signals.oldest_wait == old
 
 
-def test_slots_that_open_on_demand_count_and_those_under_pressure_do_not() -> None:
-    scene = Scene()
+def test_capacity_includes_elastic_slots_unless_under_pressure() -> None:
+    scene = SignalsHarness()
     scene.workers = [worker("a", slots=2, slots_max=8, busy=1), worker("b", slots_max=8, busy=3, pressure=("memory",))]
     found = scene.signals("p")
     assert (found.slots, found.idle_slots) == (8 + 3, 7)
 
 
-def test_a_heavy_agent_counts_as_the_slots_that_it_takes() -> None:
-    scene = Scene()
+def test_load_is_weighted_by_agent_slots() -> None:
+    scene = SignalsHarness()
     scene.signals = PoolLoadReader(
         scene.store.recovery,
         scene.store.stats,
@@ -146,9 +146,9 @@ def test_a_heavy_agent_counts_as_the_slots_that_it_takes() -> None:
     assert (found.ready, found.subagent_ready, found.running, found.idle_slots) == (4, 4, 9, 7)
 
 
-def test_weights_are_those_that_workers_tell_and_no_more_than_a_worker_has() -> None:
-    """Its profiles may be others than the controller's; a weight of 99 is all slots of one worker, not twelve more."""
-    scene = Scene()
+def test_weights_come_from_workers_and_are_capped() -> None:
+    """Worker profiles may differ from the controller's. A weight of 99 occupies only one worker."""
+    scene = SignalsHarness()
     scene.signals = PoolLoadReader(
         scene.store.recovery, scene.store.stats, scene.broker, scene.clock, trust=TRUST, weigh=lambda profile: 99
     )
@@ -164,9 +164,9 @@ def test_weights_are_those_that_workers_tell_and_no_more_than_a_worker_has() -> 
     assert scene.signals("p").ready == 2
 
 
-def test_what_is_left_of_a_worker_is_of_no_use_to_a_heavy_agent() -> None:
-    """Two workers of 8 have one of weight 5 each: for a third one 15 slots are not enough, though they have 16."""
-    scene = Scene()
+def test_heavy_agent_load_accounts_for_fragmentation() -> None:
+    """Two 8-slot workers each run an agent of weight 5. A third does not fit, although 6 slots are free."""
+    scene = SignalsHarness()
     scene.signals = PoolLoadReader(
         scene.store.recovery, scene.store.stats, scene.broker, scene.clock, trust=TRUST, weigh=lambda profile: 5
     )
@@ -180,15 +180,15 @@ def test_what_is_left_of_a_worker_is_of_no_use_to_a_heavy_agent() -> None:
 
 
 def test_load_never_says_zero_while_an_agent_waits() -> None:
-    scene = Scene()
+    scene = SignalsHarness()
     scene.runs = {Lane("p", "shell"): LaneRunCounts(0, 2)}
     assert scene.signals.view("p").load == 1
     scene.runs = {}
     assert scene.signals.view("p").load == 0
 
 
-def test_waiting_times_are_those_of_all_workers_together() -> None:
-    scene = Scene()
+def test_wait_percentile_merges_pool_workers() -> None:
+    scene = SignalsHarness()
     slow, quick = (
         {"interactive": {bucket_index(10): 5}},
         {"interactive": {bucket_index(0.01): 90}, "subagent": {bucket_index(0.01): 5}},
@@ -201,8 +201,8 @@ def test_waiting_times_are_those_of_all_workers_together() -> None:
     assert found is not None and abs(found.total_seconds() - 10) < 0.6
 
 
-def test_a_registry_that_forgets_everybody_is_not_believed_until_it_lasts() -> None:
-    scene = Scene()
+def test_mass_worker_loss_is_distrusted_until_timeout() -> None:
+    scene = SignalsHarness()
     before = scene.signals("p")
     scene.lose("a", "b")
     blip = scene.signals("p")
@@ -215,8 +215,8 @@ def test_a_registry_that_forgets_everybody_is_not_believed_until_it_lasts() -> N
     assert scene.signals("p").sure
 
 
-def test_they_come_back() -> None:
-    scene = Scene()
+def test_signals_are_reliable_when_workers_reappear() -> None:
+    scene = SignalsHarness()
     kept = list(scene.workers)
     scene.signals("p")
     scene.lose("a", "b", "c")
@@ -225,8 +225,8 @@ def test_they_come_back() -> None:
     assert scene.signals("p").sure
 
 
-def test_one_of_many_that_dies_stops_nothing_and_a_restarted_one_is_none() -> None:
-    scene = Scene()
+def test_single_loss_or_restart_keeps_signals_reliable() -> None:
+    scene = SignalsHarness()
     scene.workers = [worker(f"w{n}") for n in range(6)]
     scene.signals("p")
     scene.lose("w0")
@@ -237,16 +237,16 @@ def test_one_of_many_that_dies_stops_nothing_and_a_restarted_one_is_none() -> No
     assert scene.signals("p").sure, "two of the three have a successor"
 
 
-def test_who_was_told_to_go_is_not_missed() -> None:
-    scene = Scene()
+def test_drained_workers_do_not_count_as_missing() -> None:
+    scene = SignalsHarness()
     scene.workers = [worker("a", draining=True), worker("b", state=WorkerState.STOPPING), worker("c")]
     assert scene.signals("p").slots == 4
     scene.lose("a", "b")
     assert scene.signals("p").sure
 
 
-def test_queues_that_are_being_filled_again_are_not_believed() -> None:
-    scene = Scene()
+def test_signals_are_unreliable_during_rebuild() -> None:
+    scene = SignalsHarness()
     for view in (
         replace(scene.view, id=None, state=None),
         replace(scene.view, id=EpochId("older")),
@@ -257,8 +257,8 @@ def test_queues_that_are_being_filled_again_are_not_believed() -> None:
         assert not scene.signals("p").sure, view
 
 
-def test_a_store_that_is_away_leaves_what_was_seen_and_no_certainty() -> None:
-    scene = Scene()
+def test_outage_returns_last_signals_as_unreliable() -> None:
+    scene = SignalsHarness()
     scene.depth(4)
     before = scene.signals("p")
     for answers in (scene.store.answers["count_runs_by_lane"], scene.broker.answers["list_workers"]):
@@ -271,8 +271,8 @@ def test_a_store_that_is_away_leaves_what_was_seen_and_no_certainty() -> None:
     assert scene.signals("p").sure
 
 
-def test_all_pools_in_one_look() -> None:
-    scene = Scene()
+def test_all_pools_share_one_query() -> None:
+    scene = SignalsHarness()
     scene.depth(1, pool="unserved")
     views = scene.signals.views(["kept"])
     assert [view.pool for view in views] == ["kept", "p", "q", "unserved"]

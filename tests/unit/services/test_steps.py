@@ -1,4 +1,4 @@
-"""A text for a run that waits: what its asker is told when nobody knows whether it was said."""
+"""Tests for reporting whether input reached a waiting run."""
 
 from __future__ import annotations
 
@@ -26,24 +26,24 @@ def answer(**answers: Any) -> Any:
     return speaking.send_input("yes", REQUEST, lambda: None, tries=2)
 
 
-def test_it_was_said() -> None:
+def test_delivered_input_is_reported() -> None:
     assert answer(spoken=[TYPED], run=["the run"]) == ("the run", InputDelivery.DELIVERED)
 
 
 @pytest.mark.parametrize("answers", [{"spoken": [AWAY]}, {"spoken": [WAITS, AWAY]}, {"spoken": [TYPED], "run": [AWAY]}])
-def test_a_store_that_goes_away_after_the_question_leaves_a_doubt(answers: dict[str, Any]) -> None:
+def test_outage_after_request_raises_in_doubt(answers: dict[str, Any]) -> None:
     with pytest.raises(InDoubt) as raised:
         answer(**answers)
     assert raised.value.code == "in_doubt", "nobody repeats it without looking"
 
 
-def test_what_no_worker_has_taken_was_not_said() -> None:
+def test_unclaimed_input_raises_worker_silent() -> None:
     with pytest.raises(Unavailable) as raised:
         answer(spoken=[WAITS], withdraw_command=[True])
     assert raised.value.code == "worker_silent"
 
 
-def test_before_the_question_nothing_was_said() -> None:
+def test_outage_before_request_is_not_in_doubt() -> None:
     store: Any = ScriptedStore(send_input_command=[AWAY])
     with pytest.raises(Unavailable) as raised:
         StepService(store, Scripted(), admission.Rules(), RunCaller(RUN)).send_input(  # type: ignore[arg-type]

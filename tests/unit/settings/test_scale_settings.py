@@ -1,4 +1,4 @@
-"""What the settings of scaling mean to those who scale."""
+"""Tests for deriving scaling rules and targets from settings."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def _alone(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-def test_a_unit_carries_what_a_worker_has_slots_for() -> None:
+def test_unit_capacity_defaults_to_worker_slots() -> None:
     rules = build_scale_rules(Settings(worker={"slots": 4}), "default", SAME)
     assert (rules.scaling.per_unit, rules.scaling.slots_per_unit) == (4, 4)
     rules = build_scale_rules(Settings(worker={"slots": 4}, scale={"per_worker": 2}), "default", SAME)
@@ -33,7 +33,7 @@ def test_a_unit_carries_what_a_worker_has_slots_for() -> None:
     assert (rules.scaling.minimum, rules.scaling.maximum, rules.scaling.target_wait) == (1, 10, None)
 
 
-def test_those_that_go_may_take_as_long_as_they_need_unless_it_is_bounded() -> None:
+def test_scale_down_drain_is_unbounded_by_default() -> None:
     assert build_scale_rules(Settings(scale={"drain_then": "fail"}), "p", SAME).drain == DrainOptions(
         then=AtDeadline.WAIT
     )
@@ -41,7 +41,7 @@ def test_those_that_go_may_take_as_long_as_they_need_unless_it_is_bounded() -> N
     assert bounded == DrainOptions(timedelta(minutes=1), AtDeadline.REQUEUE)
 
 
-def test_a_pool_says_what_is_different_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pool_settings_override_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OAH_SCALE__POOLS", '{"gpu": {"maximum": 3, "target_wait_seconds": 5}, "cpu": {}}')
     settings = Settings(scale={"pools": {"gpu": {"maximum": 3, "target_wait_seconds": 5}, "cpu": {}}})
     pools = resolve_scaled_pools(settings)
@@ -52,7 +52,7 @@ def test_a_pool_says_what_is_different_for_it(monkeypatch: pytest.MonkeyPatch) -
     assert list(Settings().scale.pools) == ["gpu", "cpu"]
 
 
-def test_bounds_that_cannot_be_are_refused() -> None:
+def test_minimum_above_maximum_is_rejected() -> None:
     with pytest.raises(ValidationError, match="of pool default the minimum, 3, is more than the maximum, 2"):
         Settings(scale={"minimum": 3, "maximum": 2})
     with pytest.raises(ValidationError, match="of pool gpu"):
@@ -62,12 +62,12 @@ def test_bounds_that_cannot_be_are_refused() -> None:
 @pytest.mark.parametrize(
     "said", [{"worker": {"pool": "a b"}}, {"scale": {"pool": ""}}, {"scale": {"pools": {"A": {}}}}]
 )
-def test_a_pool_that_no_session_can_name_is_refused(said: dict[str, Any]) -> None:
+def test_invalid_pool_name_is_rejected(said: dict[str, Any]) -> None:
     with pytest.raises(ValidationError, match="is no pool name: lower-case letters"):
         Settings(**said)
 
 
-def test_each_target(tmp_path: Path) -> None:
+def test_target_is_selected_from_settings(tmp_path: Path) -> None:
     assert build_scale_target(Settings(), "default", SAME) is None
     assert isinstance(build_scale_target(Settings(scale={"target": "processes"}), "default", SAME), ProcessTarget)
     with pytest.raises(InvalidRequest, match="which workload"):
@@ -76,7 +76,7 @@ def test_each_target(tmp_path: Path) -> None:
         )
 
 
-def test_several_pools_of_a_cluster_need_workloads_of_their_own() -> None:
+def test_kubernetes_pools_require_distinct_workloads() -> None:
     with pytest.raises(InvalidRequest, match="not each with a workload"):
         resolve_scaled_pools(Settings(scale={"target": "kubernetes", "pools": {"a": {"workload": "w"}, "b": {}}}))
     both = {"a": {"workload": "w"}, "b": {"selector": "app=b"}}

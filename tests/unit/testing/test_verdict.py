@@ -1,4 +1,4 @@
-"""The judge over a whole story: each thing that must never happen, seeded into a story that is fine, is found."""
+"""Check that the history validator detects each violation injected into a valid history."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from oah.testing.ledger import Line
 from oah.testing.verdict import Facts, Promise, disagreements, find_violations, unexplained
-from tests.support.chaos.plan import Harm, make_plan
+from tests.support.chaos.plan import FaultKind, make_plan
 
 Change = dict[str, Any]
 
@@ -39,8 +39,8 @@ def lines(name: str, number: int, first: int, *, pid: int = 7) -> list[Line]:
     return [Line("s", name, number, index, (first + 20 * index) * 1_000_000, pid) for index in (1, 2)]
 
 
-def fine(**change: Any) -> Facts:
-    """Run a was recovered once, run b was removed from the queue."""
+def valid_history(**change: Any) -> Facts:
+    """Build a history in which run a was recovered once and run b was cancelled while queued."""
     facts: dict[str, Any] = {
         "promises": [Promise(run="a", session="s"), Promise(run="b", session="s")],
         "runs": [
@@ -73,8 +73,8 @@ def more(*rows: Any) -> Callable[[list[Any]], list[Any]]:
     return lambda given: [*given, *rows]
 
 
-def test_a_fine_story_is_clean() -> None:
-    assert find_violations(fine()) == []
+def test_valid_history_has_no_violations() -> None:
+    assert find_violations(valid_history()) == []
 
 
 SEEDED: dict[str, tuple[str, Change]] = {
@@ -120,12 +120,12 @@ def _late(rows: list[Change]) -> list[Change]:
 
 
 @pytest.mark.parametrize("name", SEEDED)
-def test_what_must_never_happen_is_seen(name: str) -> None:
+def test_injected_violation_is_detected(name: str) -> None:
     kind, change = SEEDED[name]
-    assert kind in {violation.kind for violation in find_violations(fine(**change))}
+    assert kind in {violation.kind for violation in find_violations(valid_history(**change))}
 
 
-def test_a_turned_order_is_seen_unless_it_was_asked_for() -> None:
+def test_reordering_is_detected_unless_allowed() -> None:
     second = {
         "runs": lambda rows: [rows[0], run("b", 2)],
         "cancels": [],
@@ -133,19 +133,22 @@ def test_a_turned_order_is_seen_unless_it_was_asked_for() -> None:
         "events": changed(5, type="run.completed"),
         "lines": more(*lines("b", 1, 50, pid=9)),
     }
-    assert [violation.kind for violation in find_violations(fine(**second))] == ["order"]
+    assert [violation.kind for violation in find_violations(valid_history(**second))] == ["order"]
     promises = [Promise(run="a", session="s"), Promise(run="b", session="s", ordered=False)]
-    assert find_violations(fine(**second, promises=promises)) == []
+    assert find_violations(valid_history(**second, promises=promises)) == []
 
 
-def test_what_was_asked_for_is_no_fault() -> None:
+def test_expected_outcomes_are_not_violations() -> None:
     failed = {"runs": changed(0, status="failed"), "events": changed(7, type="run.failed")}
     promises = [Promise(run="a", session="s", may=frozenset({"failed"})), Promise(run="b", session="s")]
-    assert find_violations(fine(**failed, promises=promises)) == []
+    assert find_violations(valid_history(**failed, promises=promises)) == []
     assert (
-        find_violations(fine(promises=changed_promise(grandchild=True), lines=more(*lines("a", 2, 120, pid=9)))) == []
+        find_violations(
+            valid_history(promises=changed_promise(grandchild=True), lines=more(*lines("a", 2, 120, pid=9)))
+        )
+        == []
     )
-    assert find_violations(fine(cancels=[], runs=changed(1, stop_reason="interrupt"))) == []
+    assert find_violations(valid_history(cancels=[], runs=changed(1, stop_reason="interrupt"))) == []
 
 
 def changed_promise(**change: Any) -> list[Promise]:
@@ -160,17 +163,17 @@ def changed_promise(**change: Any) -> list[Promise]:
         ("requeued", "cancelled", "run.queued"),
     ],
 )
-def test_each_reason_of_a_further_start_needs_its_event(reason: str, outcome: str, told: str) -> None:
+def test_each_restart_reason_requires_its_event(reason: str, outcome: str, told: str) -> None:
     attempts = [attempt("a", 1, outcome=outcome), attempt("a", 2, reason)]
     assert list(unexplained(attempts, [event(1, "a", told)])) == []
     assert list(unexplained(attempts, [])) == [attempts[1]]
 
 
-def test_displays_that_agree_say_nothing() -> None:
+def test_matching_metrics_report_no_disagreement() -> None:
     assert list(disagreements({"queued": {"sql": 2, "http": 2.0}})) == []
 
 
-def test_a_plan_is_made_of_its_seed_and_never_harms_a_worker_and_its_host_at_once() -> None:
+def test_fault_plan_is_seeded_and_worker_faults_never_overlap() -> None:
     assert make_plan(7, 60) == make_plan(7, 60)
     assert make_plan(7, 60) != make_plan(8, 60)
     seen = set()
@@ -182,4 +185,4 @@ def test_a_plan_is_made_of_its_seed_and_never_harms_a_worker_and_its_host_at_onc
             if action.target.startswith("worker"):
                 assert busy.get(action.target, 0.0) < action.at
                 busy[action.target] = action.at + action.seconds + 4
-    assert seen == set(Harm)
+    assert seen == set(FaultKind)

@@ -1,4 +1,4 @@
-"""Slots that are lent by runs which wait for their children."""
+"""Tests for slot lending by runs that wait for their children."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from oah.worker.dispatch.claimer import Claimer
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.waiting import eventually
 from tests.support.worker_doubles import WORKER, Scripted, ScriptedStore, context, fence, started
 
@@ -33,8 +33,8 @@ LANE = Lane("default", "noop")
 LEASE = timedelta(seconds=30)
 
 
-class Desk:
-    """One slot, and a run in it whose turn ends when the test says so."""
+class LendingHarness:
+    """One slot with a run whose turn the test ends."""
 
     def __init__(self, **store: Any) -> None:
         self.table = LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5))
@@ -52,7 +52,7 @@ class Desk:
             get_open_waits=[{}], filter_runs_with_live_children=[{self.fence.run_id}], check=[None], **store
         )
         self.broker = Scripted(ensure=[[]], free=[[]], claim=[self.claimed])
-        self.context = context(self.store, self.broker, clock=StillClock())
+        self.context = context(self.store, self.broker, clock=ManualClock())
         self.waiting = WaitingRuns(self.context, self.table)
         self.crashes: list[BaseException] = []
         self.slots = Slots(1, execute=self.execute, freed=lambda: None, crashed=self.crashes.append)
@@ -87,14 +87,14 @@ class Desk:
 
 @pytest.fixture
 def desk() -> Any:
-    made = Desk(resume_answered=[[ResumedAnswer("", "children", 9)]])
+    made = LendingHarness(resume_answered=[[ResumedAnswer("", "children", 9)]])
     yield made
     made.over.set()
     eventually(lambda: made.slots.working == [], within=5, what="the turn is over")
     assert made.crashes == []
 
 
-def test_a_lent_slot_takes_another_run_at_once(desk: Desk) -> None:
+def test_a_lent_slot_takes_another_run_at_once(desk: LendingHarness) -> None:
     assert desk.slots.idle == 0
     desk.lend()
     assert (desk.slots.idle, desk.slots.busy, desk.freed) == (1, 0, 1)
@@ -108,7 +108,7 @@ def test_a_lent_slot_takes_another_run_at_once(desk: Desk) -> None:
     assert desk.slots.idle == 1
 
 
-def test_nothing_is_lent_twice_nor_for_another_attempt_nor_after_the_end(desk: Desk) -> None:
+def test_duplicate_stale_or_late_lend_is_ignored(desk: LendingHarness) -> None:
     desk.lend(attempt=2)
     assert desk.slots.idle == 0
     desk.lend()
@@ -121,7 +121,7 @@ def test_nothing_is_lent_twice_nor_for_another_attempt_nor_after_the_end(desk: D
     assert desk.freed == 1
 
 
-def test_the_broker_is_told_until_it_has_heard(desk: Desk) -> None:
+def test_broker_update_is_retried_until_success(desk: LendingHarness) -> None:
     desk.broker.answers["free"] = [Unavailable("away"), EpochMismatch("flushed"), []]
     for raises in (desk.lend, desk.lending):
         with pytest.raises(Unavailable):
@@ -132,7 +132,7 @@ def test_the_broker_is_told_until_it_has_heard(desk: Desk) -> None:
     assert desk.broker.called("free") == 3
 
 
-def test_it_is_called_when_its_children_have_ended_and_holds_a_slot_before_it_runs(desk: Desk) -> None:
+def test_parent_reclaims_slot_after_children_end(desk: LendingHarness) -> None:
     desk.lend()
     desk.lending()
     assert desk.broker.called("ensure") == 0
@@ -147,19 +147,19 @@ def test_it_is_called_when_its_children_have_ended_and_holds_a_slot_before_it_ru
     assert len(desk.waiting) == 0 and desk.assignment.lent is None
 
 
-def test_one_that_may_not_go_on_yet_is_parked_again(desk: Desk) -> None:
+def test_parent_that_cannot_resume_is_parked_again(desk: LendingHarness) -> None:
     desk.store.answers["resume_answered"] = [[None]]
     desk.broker.answers["claim"] = [desk.claimed, ClaimReply((), False, None, timedelta(0))]
     desk.lend()
     desk.claimer.notify_work()
     desk.claimer.step()
     assert (desk.slots.idle, desk.entry.phase) == (1, LeasePhase.RESUMING)
-    desk.claimer.step()  # tells the broker
+    desk.claimer.step()  # updates the broker
     assert desk.entry.phase is LeasePhase.WAITING and desk.waiting.child_wait_count == 1
 
 
-def test_beyond_the_limit_of_what_waits_only_children_start(desk: Desk) -> None:
-    """Else parents that wait would fill the worker, and what they wait for could never begin."""
+def test_only_children_start_beyond_waiting_limit(desk: LendingHarness) -> None:
+    """Otherwise waiting parents would fill the worker and their children could never start."""
     desk.lend()
     object.__setattr__(desk.context.rules, "waiting", 0)
     assert desk.claimer.new_run_capacity() == 1
@@ -193,8 +193,8 @@ def test_the_reserve_goes_to_subagents_alone(idle: int, want: int, *, all_classe
 LIGHT, HEAVY = Lane("default", "light"), Lane("default", "heavy")
 
 
-class Crowd:
-    """Three runs wait, two more than may; of four idle slots, as many as a heavy agent takes, two are left."""
+class OverLimitHarness:
+    """Claimer with three waiting runs and a limit of one, leaving two of four slots. A heavy agent needs four."""
 
     answered = 0
 
@@ -216,8 +216,8 @@ class Crowd:
         return 3
 
 
-def test_children_too_heavy_for_what_those_who_wait_leave_begin_all_the_same() -> None:
-    crowd = Crowd(lent=1)
+def test_heavy_children_start_despite_waiting_limit() -> None:
+    crowd = OverLimitHarness(lent=1)
     crowd.claimer.notify_work()
     while crowd.claimer.pending() is not None:
         crowd.claimer.step()
@@ -227,9 +227,9 @@ def test_children_too_heavy_for_what_those_who_wait_leave_begin_all_the_same() -
 
 
 @pytest.mark.parametrize(("lent", "lanes"), [(0, (LIGHT,)), (1, (HEAVY,))])
-def test_no_slots_are_saved_for_what_would_not_fit_into_them(lent: int, lanes: tuple[Lane, ...]) -> None:
-    """Else nothing at all would start until people have answered. Children may have every slot."""
-    crowd = Crowd(lent=lent)
+def test_reservation_is_ignored_if_lane_cannot_fit(lent: int, lanes: tuple[Lane, ...]) -> None:
+    """Otherwise nothing would start until users answer. Children may use every slot."""
+    crowd = OverLimitHarness(lent=lent)
     for now in (0.0, 10.0):
         crowd.shares.update_demand({HEAVY: 1}, now=now)
     assert crowd.shares.reserved_lanes == (HEAVY,)

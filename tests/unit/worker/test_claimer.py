@@ -1,4 +1,4 @@
-"""Claims of sessions that this worker keeps warm already, and of those it gives back."""
+"""Tests for claiming and releasing sessions, including warm and weighted agents."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from oah.worker.execution.hooks import HookRunner
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, started
 
 S, T, U = SessionId("ses_1"), ClaimToken("a" * 32), ClaimToken("f" * 32)
@@ -36,8 +36,8 @@ NEW = ClaimReply((ClaimedSession(S, U, False, ReadyClass.INTERACTIVE),), False, 
 BACKGROUND = ReadyClass.BACKGROUND
 
 
-class Desk:
-    """The parts of a worker around one session, whose warm agent is parked; nothing runs by itself."""
+class ClaimerHarness:
+    """Manually stepped worker components with one session and its warm agent."""
 
     def __init__(self, agent: WarmAgent | None = None, *, store: ScriptedStore, **broker: Any) -> None:
         answers = {
@@ -47,7 +47,7 @@ class Desk:
             "popped": [None],
             **broker,
         }
-        self.clock, self.store, self.redis = StillClock(), store, Scripted(**answers)
+        self.clock, self.store, self.redis = ManualClock(), store, Scripted(**answers)
         self.context = context(store, self.redis, clock=self.clock)
         self.table = LeaseTable(lease=self.context.rules.lease, margin=self.context.rules.margin)
         self.assigned: list[Assignment] = []
@@ -71,23 +71,23 @@ class Desk:
         self.parked.put(S, T, self.agent)
 
     def claim(self) -> None:
-        """A hint, and what comes of it."""
+        """Send a hint and run one claim step."""
         self.claimer.notify_work()
         self.claimer.step()
 
     @property
     def phase(self) -> LeasePhase | None:
-        """How far the session is under its old token."""
+        """Return the session's phase under its original token."""
         entry = self.table.get(S, T)
         return None if entry is None else entry.phase
 
     def frees(self) -> list[FreeRequest]:
-        """What was freed, in order."""
+        """Return the broker's free requests in order."""
         return [free for name, args, _ in self.redis.calls if name == "free" for free in args[1]]
 
 
 def starting(act: Callable[[], object] = lambda: None) -> Callable[..., Any]:
-    """A start that succeeds, while something else happens."""
+    """Build a successful start response that first calls `act`."""
 
     def start(*args: Any) -> Any:
         act()
@@ -96,10 +96,10 @@ def starting(act: Callable[[], object] = lambda: None) -> Callable[..., Any]:
     return start
 
 
-def test_a_session_whose_agent_is_being_ended_is_not_started_under_its_old_token() -> None:
-    """Its owner row is about to go: a run under that token would lose its row, its lease and its place in the table."""
+def test_session_with_closing_agent_is_not_started() -> None:
+    """The owner row is about to be deleted, so a run under the old token would lose its lease."""
     store = ScriptedStore(start=[starting()], drop_owner=[[RunTransitionResult(True, ReadyClass.INTERACTIVE)]])
-    desk = Desk(store=store)
+    desk = ClaimerHarness(store=store)
     desk.agent._on_close = desk.claim
     desk.keeper.evict([S])
     assert desk.agent.closed == 1 and store.called("start") == 0
@@ -110,8 +110,8 @@ def test_a_session_whose_agent_is_being_ended_is_not_started_under_its_old_token
     assert len(desk.table) == 0
 
 
-def test_an_agent_whose_session_is_being_started_is_not_ended() -> None:
-    desk = Desk(store=ScriptedStore(start=[starting(lambda: desk.keeper.evict([S]))]))
+def test_agent_of_starting_session_is_not_closed() -> None:
+    desk = ClaimerHarness(store=ScriptedStore(start=[starting(lambda: desk.keeper.evict([S]))]))
     desk.claim()
     assert desk.agent.closed == 0 and desk.phase is LeasePhase.RUNNING
     desk.keeper.evict([S])
@@ -119,28 +119,28 @@ def test_an_agent_whose_session_is_being_started_is_not_ended() -> None:
 
 
 @pytest.mark.parametrize("late", [False, True], ids=["sql away", "too late"])
-def test_a_called_session_that_is_given_back_is_still_called(*, late: bool) -> None:
-    """Its run waits: nobody else would tell its owner before reconcile."""
+def test_released_warm_session_stays_ready(*, late: bool) -> None:
+    """Otherwise the owner would not learn of the queued run until reconciliation."""
 
     def claim(*args: Any) -> ClaimReply:
         desk.clock.seconds += 60 if late else 0
         return CALLED
 
-    desk = Desk(store=ScriptedStore(start=[Unavailable("away")]), claim=[claim])
+    desk = ClaimerHarness(store=ScriptedStore(start=[Unavailable("away")]), claim=[claim])
     desk.claim()
     assert desk.frees() == [FreeRequest(S, T, TargetPlacement.PARKED, ReadyClass.INTERACTIVE)]
     assert desk.phase is LeasePhase.PARKED
 
 
-def test_a_start_in_doubt_that_did_not_happen_leaves_the_session_called() -> None:
-    desk = Desk(store=ScriptedStore(start=[InDoubt("cut")], resolve_in_doubt_start=[[NothingEligible(S)]]))
+def test_uncommitted_in_doubt_start_leaves_session_ready() -> None:
+    desk = ClaimerHarness(store=ScriptedStore(start=[InDoubt("cut")], resolve_in_doubt_start=[[NothingEligible(S)]]))
     desk.claim()
     assert desk.frees() == [FreeRequest(S, T, TargetPlacement.PARKED, ReadyClass.INTERACTIVE)]
 
 
-def test_a_parked_session_that_redis_was_not_told_of_is_told_before_the_next_claim() -> None:
-    """Leased in Redis and idle here, it would be renewed for ever, and no run of it would ever call anybody."""
-    desk = Desk(
+def test_failed_park_is_retried_before_next_claim() -> None:
+    """Otherwise the idle session's lease would be renewed forever and its runs would never be dispatched."""
+    desk = ClaimerHarness(
         store=ScriptedStore(start=[[NothingEligible(S)]]),
         claim=[CALLED, ClaimReply((), False, None, timedelta(0))],
         free=[Unavailable("away"), Unavailable("still"), [FreeResult(Placement.PARKED)]],
@@ -157,9 +157,9 @@ def test_a_parked_session_that_redis_was_not_told_of_is_told_before_the_next_cla
     assert desk.agent.closed == 1
 
 
-def test_what_is_given_up_between_claims_takes_no_class_its_turn() -> None:
-    """Nothing starves, however claims and the ends of sessions alternate."""
-    desk = Desk(
+def test_releases_do_not_skew_class_rotation() -> None:
+    """No class starves when claims and releases alternate."""
+    desk = ClaimerHarness(
         store=ScriptedStore(start=[[NothingEligible(S)]]),
         claim=[
             lambda epoch, of: ClaimReply((ClaimedSession(SessionId("new"), U, False, BACKGROUND),), False, None, None)
@@ -173,10 +173,10 @@ def test_what_is_given_up_between_claims_takes_no_class_its_turn() -> None:
     assert sorted(firsts) == sorted(cycle)
 
 
-def test_a_claim_under_another_token_does_not_make_us_forget_what_we_own() -> None:
-    """Redis lost the lease of a session of ours and gave it to us once more: the start answers whose it is."""
+def test_claim_with_new_token_keeps_existing_ownership() -> None:
+    """Redis lost the lease and granted it again. The SQL start response identifies the owner."""
     active = AlreadyActive(S, WorkerId("w.1"), T, True, timedelta(0))
-    desk = Desk(
+    desk = ClaimerHarness(
         store=ScriptedStore(start=[[active]], get_owners=[[]]),
         claim=[NEW],
         restore=[[True]],
@@ -187,11 +187,11 @@ def test_a_claim_under_another_token_does_not_make_us_forget_what_we_own() -> No
     assert desk.phase is LeasePhase.PARKED and desk.table.mark_view() == [(S, T)]
 
 
-def test_a_warm_agent_that_cannot_be_killed_holds_its_session() -> None:
-    """A second tree beside it is what must not be; somebody has to look."""
+def test_unkillable_warm_agent_holds_session() -> None:
+    """A second process tree must not start, so an operator has to intervene."""
     cordoned: list[str] = []
     after = RunTransitionResult(True, ReadyClass.INTERACTIVE, (HoldReason.UNKILLABLE,))
-    desk = Desk(WarmAgent(empty=False), store=ScriptedStore(hold_session=[None], drop_owner=[[after]]))
+    desk = ClaimerHarness(WarmAgent(empty=False), store=ScriptedStore(hold_session=[None], drop_owner=[[after]]))
     desk.keeper.cordon = cordoned.append
     desk.keeper.evict([S])
     desk.settler.step()
@@ -199,12 +199,12 @@ def test_a_warm_agent_that_cannot_be_killed_holds_its_session() -> None:
     assert cordoned and desk.frees() == [FreeRequest(S, T, TargetPlacement.HELD, None, None, (HoldReason.UNKILLABLE,))]
 
 
-def test_a_warm_agent_that_cannot_be_bound_is_ended_before_its_session_goes_on() -> None:
+def test_warm_agent_is_closed_when_bind_fails() -> None:
     class Unbound(WarmAgent):
         def bind(self, *, run_id: str, attempt: int) -> None:
             raise OSError("no space left on device")
 
-    desk = Desk(Unbound(), store=ScriptedStore(start=[starting()]))
+    desk = ClaimerHarness(Unbound(), store=ScriptedStore(start=[starting()]))
     desk.claim()
     (assignment,) = desk.slots.working
     attempts = AttemptExecutor(
@@ -222,9 +222,9 @@ def test_a_warm_agent_that_cannot_be_bound_is_ended_before_its_session_goes_on()
 
 
 @pytest.mark.parametrize("cordoned", [True, False])
-def test_a_worker_that_takes_nothing_hands_called_sessions_on(*, cordoned: bool) -> None:
+def test_cordoned_worker_hands_off_ready_warm_sessions(*, cordoned: bool) -> None:
     waiting = SimpleNamespace(session_id=S, ready_class=ReadyClass.INTERACTIVE, holds=())
-    desk = Desk(store=ScriptedStore(get_queued_sessions=[[waiting]]))
+    desk = ClaimerHarness(store=ScriptedStore(get_queued_sessions=[[waiting]]))
     desk.keeper.is_accepting = lambda: not cordoned
     desk.keeper()
     desk.clock.seconds += 2
@@ -232,9 +232,9 @@ def test_a_worker_that_takes_nothing_hands_called_sessions_on(*, cordoned: bool)
     assert desk.agent.closed == int(cordoned), "after the affinity window, though slots are idle"
 
 
-def test_the_agent_of_a_session_in_backoff_keeps_nobody_waiting() -> None:
+def test_agent_stays_warm_during_backoff() -> None:
     held = SimpleNamespace(session_id=S, ready_class=ReadyClass.INTERACTIVE, holds=(HoldReason.BACKOFF,))
-    desk = Desk(store=ScriptedStore(get_queued_sessions=[[held]]))
+    desk = ClaimerHarness(store=ScriptedStore(get_queued_sessions=[[held]]))
     desk.keeper.is_accepting = lambda: False
     desk.keeper()
     desk.clock.seconds += 2
@@ -242,10 +242,10 @@ def test_the_agent_of_a_session_in_backoff_keeps_nobody_waiting() -> None:
     assert desk.agent.closed == 0
 
 
-def test_a_called_session_that_sql_calls_held_is_parked_until_the_hold_ends() -> None:
-    """Its agent lives, so it stays ours; Redis learns when the hold ends."""
+def test_held_warm_session_is_parked_until_hold_ends() -> None:
+    """The worker keeps the live agent's session and passes the hold's expiry to Redis."""
     until = timedelta(seconds=9)
-    desk = Desk(store=ScriptedStore(start=[[SessionHeld(S, (HoldReason.BACKOFF,), until)]]))
+    desk = ClaimerHarness(store=ScriptedStore(start=[[SessionHeld(S, (HoldReason.BACKOFF,), until)]]))
     desk.claim()
     assert desk.frees() == [FreeRequest(S, T, TargetPlacement.PARKED, None, until, (HoldReason.BACKOFF,))]
     assert desk.phase is LeasePhase.PARKED and desk.agent.closed == 0
@@ -255,8 +255,8 @@ LIGHT, HEAVY = Lane("default", "light"), Lane("default", "heavy")
 NOTHING = ClaimReply((), False, None, timedelta(0))
 
 
-def weighed(*replies: ClaimReply, slots: int = 8) -> tuple[Claimer, Scripted, Slots]:
-    """A claimer of two lanes, one of which weighs six slots; nothing of what it claims can be started."""
+def weighted_claimer(*replies: ClaimReply, slots: int = 8) -> tuple[Claimer, Scripted, Slots]:
+    """Build a claimer with lanes of weight 1 and 6. No claimed session can start."""
     redis = Scripted(
         claim=[*replies, NOTHING], free=[[FreeResult(Placement.READY)]], release=[[FreeResult(Placement.READY)]]
     )
@@ -269,7 +269,7 @@ def weighed(*replies: ClaimReply, slots: int = 8) -> tuple[Claimer, Scripted, Sl
 
 
 def rounds(claimer: Claimer, redis: Scripted) -> list[tuple[set[Lane], int]]:
-    """A hint, and which lanes were claimed for, how many of each time."""
+    """Send a hint and return the lanes and count of each resulting claim."""
     before = redis.called("claim")
     claimer.notify_work()
     for _ in range(10):
@@ -280,15 +280,15 @@ def rounds(claimer: Claimer, redis: Scripted) -> list[tuple[set[Lane], int]]:
     return [({lane for lane, _ in each.order}, each.want) for each in asked]
 
 
-def test_lanes_of_each_weight_are_claimed_for_in_turn_as_many_as_fit() -> None:
-    claimer, redis, _ = weighed()
+def test_claims_rotate_between_weights_and_fit_capacity() -> None:
+    claimer, redis, _ = weighted_claimer()
     assert sorted(rounds(claimer, redis), key=lambda each: each[1]) == [({HEAVY}, 1), ({LIGHT}, 8)]
     first = [rounds(claimer, redis)[0][0] for _ in range(4)]
     assert first.count({HEAVY}) == first.count({LIGHT}) == 2
 
 
-def test_what_does_not_fit_is_neither_claimed_nor_listened_for() -> None:
-    claimer, redis, pool = weighed()
+def test_lane_too_heavy_for_free_slots_is_ignored() -> None:
+    claimer, redis, pool = weighted_claimer()
     pool.resize(5)
     assert (claimer.new_run_capacity(), claimer.lanes()) == (5, (LIGHT,))
     assert all(HEAVY not in lanes for lanes, _ in rounds(claimer, redis))
@@ -296,9 +296,9 @@ def test_what_does_not_fit_is_neither_claimed_nor_listened_for() -> None:
     assert (claimer.lanes(), claimer.pending()) == ((), None)
 
 
-def test_a_slot_that_is_freed_is_a_hint_where_lanes_weigh_differently() -> None:
-    """The last claim may have found nothing light, and never looked for the heavy ones."""
-    claimer, redis, pool = weighed()
+def test_freed_slot_triggers_claim_with_mixed_weights() -> None:
+    """The previous claim may have skipped heavy lanes that now fit."""
+    claimer, redis, pool = weighted_claimer()
     pool.resize(5)
     rounds(claimer, redis)
     pool.resize(8)
@@ -307,8 +307,8 @@ def test_a_slot_that_is_freed_is_a_hint_where_lanes_weigh_differently() -> None:
     assert any(HEAVY in lanes for lanes, _ in rounds(claimer, redis))
 
 
-def test_more_than_fits_is_told() -> None:
-    claimer, redis, pool = weighed(ClaimReply((), True, None, timedelta(0)))
+def test_backlog_beyond_capacity_is_reported() -> None:
+    claimer, redis, pool = weighted_claimer(ClaimReply((), True, None, timedelta(0)))
     told: list[int] = []
     claimer.on_full = lambda: (told.append(1), pool.resize(0))  # type: ignore[assignment,func-returns-value]
     pool.resize(1)
@@ -318,8 +318,8 @@ def test_more_than_fits_is_told() -> None:
     assert told == [1]
 
 
-def test_under_pressure_nothing_new_is_claimed_and_what_waited_goes_on() -> None:
-    claimer, redis, _ = weighed()
+def test_only_resumes_are_claimed_under_pressure() -> None:
+    claimer, redis, _ = weighted_claimer()
     claimer.under_pressure = True
     claimer.notify_work()
     assert (claimer.new_run_capacity(), claimer.lanes(), claimer.pending()) == (0, (), None)
@@ -332,8 +332,8 @@ def test_under_pressure_nothing_new_is_claimed_and_what_waited_goes_on() -> None
     assert claimer.new_run_capacity() == 8
 
 
-def test_a_full_worker_that_may_open_slots_listens_on_and_opens_them_at_the_first_hint() -> None:
-    claimer, _, pool = weighed()
+def test_full_elastic_worker_requests_slots_on_hint() -> None:
+    claimer, _, pool = weighted_claimer()
     told: list[int] = []
     claimer.on_full = lambda: told.append(1)
     pool.resize(0)
@@ -355,10 +355,10 @@ def test_a_full_worker_that_may_open_slots_listens_on_and_opens_them_at_the_firs
     assert told == [1], "first what is idle"
 
 
-def test_warm_agents_give_up_their_memory_one_after_another_when_it_is_short() -> None:
-    """A worker under pressure would wait for ever for memory that its own idle agents use."""
+def test_memory_pressure_evicts_warm_agents_one_at_a_time() -> None:
+    """Otherwise the worker would wait forever for memory held by its own idle agents."""
     store = ScriptedStore(drop_owner=[[RunTransitionResult(True, None)]], get_queued_sessions=[[]])
-    desk = Desk(store=store)
+    desk = ClaimerHarness(store=store)
     other, second = SessionId("ses_2"), WarmAgent()
     desk.table.apply_claim(U, [ClaimedSession(other, U, False, ReadyClass.INTERACTIVE)], sent_at=desk.clock.seconds)
     desk.table.record_start(started(other, U), U, begun_at=desk.clock.seconds)

@@ -1,4 +1,4 @@
-"""The hand on a running turn: what a slot thread hears of stops, and when silence is believed."""
+"""Tests for stop requests and idle detection during a turn."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.worker_doubles import Scripted, fence, started
 SECOND = timedelta(seconds=1)
 
 
-class Desk:
+class ControlHarness:
     def __init__(self) -> None:
         self.now = 100.0
         self.marks = 0
@@ -40,8 +40,8 @@ class Desk:
         self.table.apply_mark([(session, self.fence.token)], frozenset({session}), begun_at=at)
 
 
-def test_silence_is_believed_once_a_mark_that_began_afterwards_says_so() -> None:
-    desk = Desk()
+def test_idle_time_requires_confirmation_by_later_mark() -> None:
+    desk = ControlHarness()
     assert desk.control.idle_for(5 * SECOND) is None
     assert desk.control.idle_for(5 * SECOND) is None
     assert desk.marks == 1, "asked once"
@@ -54,8 +54,8 @@ def test_silence_is_believed_once_a_mark_that_began_afterwards_says_so() -> None
     assert desk.marks == 2
 
 
-def test_what_sql_has_heard_counts() -> None:
-    desk = Desk()
+def test_activity_recorded_in_sql_reduces_idle_time() -> None:
+    desk = ControlHarness()
     assert desk.control.idle_for(5 * SECOND) is None
     desk.marked(100.5, heard=2 * SECOND)
     desk.now = 101.0
@@ -76,8 +76,8 @@ def test_what_sql_has_heard_counts() -> None:
         (StopReason.WAIT_TIMEOUT, False, TimeoutReason.WAIT),
     ],
 )
-def test_a_limit_is_no_cancel(reason: StopReason, cancel: bool, overdue: TimeoutReason | None) -> None:
-    desk = Desk()
+def test_timeout_stop_is_distinct_from_cancel(reason: StopReason, cancel: bool, overdue: TimeoutReason | None) -> None:
+    desk = ControlHarness()
     assert (desk.control.cancel_requested(), desk.control.overdue()) == (False, None)
     stop = StopRequest(desk.fence, reason, "somebody")
     assert desk.table.request_stop(stop), "news"
@@ -85,7 +85,7 @@ def test_a_limit_is_no_cancel(reason: StopReason, cancel: bool, overdue: Timeout
     assert (desk.control.cancel_requested(), desk.control.overdue()) == (cancel, overdue)
 
 
-def test_a_stop_of_another_attempt_is_not_ours() -> None:
-    desk = Desk()
+def test_stop_for_other_attempt_is_ignored() -> None:
+    desk = ControlHarness()
     assert not desk.table.request_stop(StopRequest(fence(2), StopReason.CANCEL))
     assert desk.entry.phase is LeasePhase.RUNNING and not desk.entry.cancel_requested

@@ -1,4 +1,4 @@
-"""Which cordons end with a life, and which stand."""
+"""Tests for persistent and per-process worker cordons."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from oah.core.model.ids import WorkerId
 from oah.errors import Unavailable
 from oah.ports.store.commands import PERSISTENT_CORDON_KEY, CommandKind, WorkerCommand
 from oah.worker.control.cordons import POLL_INTERVAL_SECONDS, CordonState
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.waiting import eventually
 from tests.support.worker_doubles import Scripted, ScriptedStore, context
 
@@ -30,9 +30,9 @@ def command(*, kept: bool) -> WorkerCommand:
     )
 
 
-class Rig:
+class CordonHarness:
     def __init__(self, *rows: Any) -> None:
-        self.clock = StillClock()
+        self.clock = ManualClock()
         self.store = ScriptedStore(get_cordon=list(rows))
         self.taking, self.turns = True, 0
         self.cordons = CordonState(context(self.store, Scripted(), clock=self.clock), turned=self.turned)
@@ -47,22 +47,22 @@ class Rig:
         return self.taking
 
 
-def test_a_successor_is_cordoned_before_it_claims_and_until_the_time_is_over() -> None:
-    rig = Rig(FOR, replace(FOR, left=timedelta(seconds=15)), None)
+def test_successor_is_cordoned_from_start_until_expiry() -> None:
+    rig = CordonHarness(FOR, replace(FOR, left=timedelta(seconds=15)), None)
     assert not rig.after(0), "before the first claim"
     assert not rig.after(5), "once more, with the first heartbeat: now it is in the registry"
     assert not rig.after(14) and rig.store.called("get_cordon") == 2
     assert rig.after(1) and rig.cordons.stored is None
 
 
-def test_one_that_came_before_the_successor_was_in_the_registry_is_seen_with_its_first_heartbeat() -> None:
-    rig = Rig(None, OP)
+def test_cordon_set_during_startup_applies_on_first_heartbeat() -> None:
+    rig = CordonHarness(None, OP)
     assert rig.after(0)
     assert not rig.after(1) and rig.cordons.stored == OP
 
 
-def test_when_nothing_is_said_it_looks_now_and_then() -> None:
-    rig = Rig(None, None, OP)
+def test_cordon_is_polled_periodically() -> None:
+    rig = CordonHarness(None, None, OP)
     rig.after(0)
     rig.after(1)
     assert rig.after(POLL_INTERVAL_SECONDS - 1) and rig.store.called("get_cordon") == 2
@@ -70,9 +70,9 @@ def test_when_nothing_is_said_it_looks_now_and_then() -> None:
     assert not rig.after(1)
 
 
-def test_what_an_operator_wants_kept_is_taken_back_with_its_row_alone() -> None:
-    """Who scales uncordons whom it has drained; the operator's cordon stands."""
-    rig = Rig(OP, OP, OP, None)
+def test_persistent_cordon_ends_only_when_row_is_deleted() -> None:
+    """The autoscaler uncordons workers that it drained, which must not clear an operator's cordon."""
+    rig = CordonHarness(OP, OP, OP, None)
     rig.after(0)
     rig.cordons.cordon_until_restart()
     rig.cordons.end()
@@ -83,17 +83,17 @@ def test_what_an_operator_wants_kept_is_taken_back_with_its_row_alone() -> None:
     assert rig.taking
 
 
-def test_the_end_of_a_kept_one_leaves_what_this_life_was_told() -> None:
-    rig = Rig(None)
+def test_transient_cordon_stays_without_persistent_row() -> None:
+    rig = CordonHarness(None)
     rig.cordons.cordon_until_restart()
     assert not rig.after(0) and not rig.after(POLL_INTERVAL_SECONDS)
     rig.cordons.end()
     assert rig.taking
 
 
-def test_what_was_read_before_a_command_takes_nothing_back() -> None:
-    """The heartbeat reads, then the ear hears of a cordon, then the heartbeat goes on with what it has read."""
-    rig = Rig(None)
+def test_stale_read_does_not_undo_cordon_command() -> None:
+    """A cordon command arrives after the heartbeat reads the row but before it applies the result."""
+    rig = CordonHarness(None)
     heard = threading.Thread(target=lambda: rig.cordons.begin(command(kept=True)))
 
     def meanwhile(host: str, name: str) -> None:
@@ -109,8 +109,8 @@ def test_what_was_read_before_a_command_takes_nothing_back() -> None:
 
 
 @pytest.mark.parametrize("kept", [False, True])
-def test_a_command_counts_although_the_row_cannot_be_read(*, kept: bool) -> None:
-    rig = Rig(None, None, Unavailable("away"), Unavailable("away"), OP if kept else None)
+def test_command_applies_during_store_outage(*, kept: bool) -> None:
+    rig = CordonHarness(None, None, Unavailable("away"), Unavailable("away"), OP if kept else None)
     rig.after(0)
     rig.after(0)
     if kept:

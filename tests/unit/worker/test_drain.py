@@ -1,4 +1,4 @@
-"""A drain leaves nothing behind and hurts nothing that may still finish; what ends a drain ends all of it."""
+"""Tests for worker drain, drain cancellation and shutdown."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from oah.ports.broker.protocol import ClaimedSession, ClaimReply, FreeResult
 from oah.ports.store.protocol import CommandKind, RunTransitionResult
 from oah.services.fleet.commands import DEFAULT_DRAIN
 from oah.worker.worker import Worker
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, fence, finished, settled, started
 
 S, T = SessionId("ses_1"), ClaimToken("f" * 32)
 F = fence()
 
 
-class WallClock(StillClock):
-    """Goes on by itself, as a drain's limits need it."""
+class WallClock(ManualClock):
+    """Clock that advances on every read so that drain deadlines pass."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -40,7 +40,7 @@ class WallClock(StillClock):
 
 
 def worker(store: ScriptedStore, *, on_drain: Any = None, **broker: Any) -> tuple[Worker, Scripted]:
-    """A worker of which nothing runs yet."""
+    """Build a worker without starting it."""
     quiet = {name: [None] for name in ("look", "forget", "publish", "popped", "report")}
     freed = [lambda epoch, frees: [FreeResult(Placement.IDLE) for _ in frees]]
     redis = Scripted(**{**quiet, "free": freed, **broker})
@@ -50,19 +50,19 @@ def worker(store: ScriptedStore, *, on_drain: Any = None, **broker: Any) -> tupl
     return Worker(context(store, redis, clock=WallClock(), agent_host=host, **rest)), redis
 
 
-def told(*kinds: CommandKind, wish: DrainOptions = DEFAULT_DRAIN) -> list[list[SimpleNamespace]]:
-    """What SQL hands out, one at each look."""
+def command_batches(*kinds: CommandKind, wish: DrainOptions = DEFAULT_DRAIN) -> list[list[SimpleNamespace]]:
+    """Build store responses that return one command per poll."""
     return [[SimpleNamespace(kind=kind, by="op", data=wish.to_payload())] for kind in kinds]
 
 
 def own(of: Worker, session_id: SessionId, token: ClaimToken) -> None:
-    """The worker runs a run of this session."""
+    """Register a running run for the session on the worker."""
     of.table.apply_claim(token, [ClaimedSession(session_id, token, False, ReadyClass.INTERACTIVE)], sent_at=1000.0)
     of.table.record_start(started(session_id, token), token, begun_at=1000.0)
 
 
 def late(of: Worker, engine: int, answer: Any) -> Any:
-    """An answer of SQL that comes when the engine was told to stop, or after half a second."""
+    """Build a store response that waits for the loop's stop request, for at most half a second."""
 
     def respond(*args: Any) -> Any:
         of._dispatch_loops[engine].stopping.wait(0.5)
@@ -71,8 +71,8 @@ def late(of: Worker, engine: int, answer: Any) -> Any:
     return respond
 
 
-def test_the_main_loop_answers_while_warm_agents_end() -> None:
-    """They take their grace; a silent main loop would cost the agents that still work their lives."""
+def test_main_loop_heartbeats_while_warm_agents_close() -> None:
+    """Closing can take the full grace period, and a stalled main loop would get running agents killed."""
     of, _ = worker(ScriptedStore(drop_owner=[lambda worker_id, rows: [RunTransitionResult(True, None) for _ in rows]]))
     beaten = threading.Event()
     heard: list[bool] = []
@@ -89,8 +89,8 @@ def test_the_main_loop_answers_while_warm_agents_end() -> None:
     assert len(of.table) == 0
 
 
-def test_a_start_under_way_when_the_drain_begins_is_given_back() -> None:
-    """Its run would be one that nobody runs, until both witnesses are stale."""
+def test_start_in_flight_at_drain_is_released() -> None:
+    """Otherwise the run would be stranded until its Redis and SQL leases expire."""
     store = ScriptedStore(start=[None], release=[[RunTransitionResult(True, ReadyClass.INTERACTIVE)]])
     reply = ClaimReply((ClaimedSession(S, T, False, ReadyClass.INTERACTIVE),), False, None, timedelta(0))
     of, _ = worker(store, claim=[reply])
@@ -106,8 +106,8 @@ def test_a_start_under_way_when_the_drain_begins_is_given_back() -> None:
     assert store.called("release") == 1 and len(of.table) == 0
 
 
-def test_an_agent_that_was_parked_during_the_drain_leaves_no_owner_row() -> None:
-    """Its next run would wait for a lease to end."""
+def test_agent_kept_warm_during_drain_leaves_no_owner_row() -> None:
+    """Otherwise the next run would wait for the lease to expire."""
     store = ScriptedStore(settle=[None], drop_owner=[[RunTransitionResult(True, None)]])
     of, _ = worker(store)
     store.answers["settle"] = [late(of, 0, [settled()])]
@@ -121,8 +121,8 @@ def test_an_agent_that_was_parked_during_the_drain_leaves_no_owner_row() -> None
 
 
 def test_uncordon_also_ends_a_drain() -> None:
-    """What is claimed from then on would be given back at once, again and again."""
-    of, _ = worker(ScriptedStore(take_commands=told(CommandKind.DRAIN, CommandKind.UNCORDON)))
+    """Otherwise every new claim would be released immediately."""
+    of, _ = worker(ScriptedStore(take_commands=command_batches(CommandKind.DRAIN, CommandKind.UNCORDON)))
     of._commands()
     assert of._draining and of._claimer.new_run_capacity() == 0
     of._shutdown.stop_claims()
@@ -131,9 +131,11 @@ def test_uncordon_also_ends_a_drain() -> None:
 
 
 @pytest.mark.parametrize(("wish", "ends"), [(DrainOptions(), 1), (DrainOptions(stay=True), 0)])
-def test_a_drained_worker_ends_once_unless_it_is_to_stay(wish: DrainOptions, *, ends: int) -> None:
+def test_drained_worker_exits_once_unless_stay_is_set(wish: DrainOptions, *, ends: int) -> None:
     ended: list[None] = []
-    of, _ = worker(ScriptedStore(take_commands=told(CommandKind.DRAIN, wish=wish)), on_drain=lambda: ended.append(None))
+    of, _ = worker(
+        ScriptedStore(take_commands=command_batches(CommandKind.DRAIN, wish=wish)), on_drain=lambda: ended.append(None)
+    )
     for _ in range(3):
         of._shutdown.drains()
     assert not ended, "nobody drains it yet"
@@ -143,9 +145,9 @@ def test_a_drained_worker_ends_once_unless_it_is_to_stay(wish: DrainOptions, *, 
     assert len(ended) == ends and of._draining
 
 
-def test_commands_are_read_while_the_broker_is_away_and_reports_go_out_while_sql_is() -> None:
-    """The heartbeat is what finds them then; and who does not report is taken for gone."""
-    of, _ = worker(ScriptedStore(take_commands=told(CommandKind.CORDON)), report=[Unavailable("away")])
+def test_heartbeat_reports_and_polls_commands_independently() -> None:
+    """Without Redis, only the heartbeat finds commands. Without SQL, a worker must still report or appear dead."""
+    of, _ = worker(ScriptedStore(take_commands=command_batches(CommandKind.CORDON)), report=[Unavailable("away")])
     with pytest.raises(Unavailable):
         of._heartbeat()
     assert of._claim_gate.cordoned
@@ -156,8 +158,8 @@ def test_commands_are_read_while_the_broker_is_away_and_reports_go_out_while_sql
 
 
 @pytest.mark.parametrize("cordoned", [False, True])
-def test_the_ear_listens_again_when_an_outcome_that_bounded_the_claims_is_settled(*, cordoned: bool) -> None:
-    """Its slot was idle before: the next submit would wait for the end of a wait on control alone."""
+def test_listener_resumes_when_settle_frees_capacity(*, cordoned: bool) -> None:
+    """Otherwise the next submit would be delayed until the listener's control-only wait times out."""
     of, redis = worker(ScriptedStore())
     of._claimer.cordoned = cordoned
     of._listener.skipping_lanes = True
@@ -165,8 +167,8 @@ def test_the_ear_listens_again_when_an_outcome_that_bounded_the_claims_is_settle
     assert redis.called("notify_workers") == int(not cordoned)
 
 
-def test_pressure_is_told_to_all_who_take_something() -> None:
-    """The registry at once, the claimer, and the keeper: sessions that are called here go on elsewhere."""
+def test_pressure_change_reaches_all_intake_components() -> None:
+    """Pressure triggers a heartbeat, stops claims and lets ready warm sessions move to other workers."""
     of, redis = worker(ScriptedStore())
     of.slot_scaler.on_pressure(under=True)
     assert (of._claimer.new_run_capacity(), of._evictor.is_accepting(), of._heartbeat_loop._wake_event.is_set()) == (
@@ -190,8 +192,8 @@ def test_pressure_is_told_to_all_who_take_something() -> None:
     assert (of._claimer.new_run_capacity(), of._claim_gate.cordoned) == (0, True), "each is its own"
 
 
-def test_what_was_taken_with_a_command_that_cannot_be_done_is_obeyed() -> None:
-    """All are handed out at once, and once: a drain must not be lost because the broker is away for another's sake."""
+def test_failed_command_does_not_drop_rest_of_batch() -> None:
+    """Commands are delivered only once, so another command's failure must not lose a drain."""
     commands = [
         SimpleNamespace(kind=CommandKind.CLOSE, by="later", data={"sessions": []}),
         SimpleNamespace(kind=CommandKind.LEND, by="run", data={"number": 1}),
@@ -208,12 +210,12 @@ def test_what_was_taken_with_a_command_that_cannot_be_done_is_obeyed() -> None:
     assert of._draining and of._claim_gate.cordoned
 
 
-def test_a_drain_that_is_taken_back_while_its_agents_end_does_nothing_more() -> None:
-    """Else the worker would serve on, and claim nothing for ever."""
+def test_drain_cancelled_while_agents_close_resumes_claims() -> None:
+    """Otherwise the worker would stay up but never claim again."""
     wish = DrainOptions(timedelta(0))
     of, _ = worker(
         ScriptedStore(
-            take_commands=[*told(CommandKind.DRAIN, wish=wish), *told(CommandKind.UNCORDON)],
+            take_commands=[*command_batches(CommandKind.DRAIN, wish=wish), *command_batches(CommandKind.UNCORDON)],
             drop_owner=[[RunTransitionResult(True, None)]],
         )
     )
@@ -225,9 +227,9 @@ def test_a_drain_that_is_taken_back_while_its_agents_end_does_nothing_more() -> 
     assert (of._draining, of._claimer.stopped, of._claimer.new_run_capacity()) == (False, False, 2)
 
 
-def test_the_deadline_of_a_drain_also_holds_after_a_signal() -> None:
-    """The grace of the settings may be for ever; somebody has said when it is over, before the signal or after."""
-    of, _ = worker(ScriptedStore(take_commands=told(CommandKind.DRAIN, wish=DrainOptions(timedelta(0)))))
+def test_drain_deadline_applies_after_signal() -> None:
+    """The configured grace may be unlimited. An explicit deadline applies whether set before or after the signal."""
+    of, _ = worker(ScriptedStore(take_commands=command_batches(CommandKind.DRAIN, wish=DrainOptions(timedelta(0)))))
     of.grace = timedelta(seconds=1)
     of._waiting.put(SimpleNamespace(fence=F))  # type: ignore[arg-type]
     threading.Timer(0.1, of._commands).start()
@@ -236,8 +238,8 @@ def test_the_deadline_of_a_drain_also_holds_after_a_signal() -> None:
     assert of._context.clock.seconds - begun < 0.5  # type: ignore[attr-defined]
 
 
-def test_an_uncordon_after_the_signal_keeps_no_run_that_waits_from_going_on() -> None:
-    of, _ = worker(ScriptedStore(take_commands=told(CommandKind.UNCORDON)))
+def test_uncordon_after_signal_does_not_block_resumes() -> None:
+    of, _ = worker(ScriptedStore(take_commands=command_batches(CommandKind.UNCORDON)))
     of._phase, of._claimer.draining = WorkerState.STOPPING, True
     of._commands()
     assert (of._claimer.stopped, of._claimer.new_run_capacity()) == (False, 0)
@@ -246,10 +248,10 @@ def test_an_uncordon_after_the_signal_keeps_no_run_that_waits_from_going_on() ->
     assert of._claimer.stopped
 
 
-def test_an_agent_that_stays_warm_after_the_end_of_a_drain_is_ended_too() -> None:
-    """Its outcome was recorded when SQL had come back; the worker stays, and its next run goes on elsewhere."""
+def test_agent_kept_warm_after_drain_is_closed() -> None:
+    """An outcome can settle late after a SQL outage. The session's next run must move to another worker."""
     store = ScriptedStore(
-        take_commands=told(CommandKind.DRAIN, wish=DrainOptions(stay=True)),
+        take_commands=command_batches(CommandKind.DRAIN, wish=DrainOptions(stay=True)),
         drop_owner=[[RunTransitionResult(True, None)]],
     )
     of, _ = worker(store)
@@ -263,10 +265,10 @@ def test_an_agent_that_stays_warm_after_the_end_of_a_drain_is_ended_too() -> Non
     assert agent.closed == 1
 
 
-def test_a_claim_that_a_broker_does_not_answer_keeps_no_drain_from_its_end() -> None:
-    """What it may have taken ends with its lease; else the worker would stay for as long as the broker is away."""
+def test_unanswered_claim_does_not_block_drain() -> None:
+    """Any claimed leases will expire, so the worker need not wait out the broker outage."""
     ended: list[None] = []
-    store = ScriptedStore(take_commands=told(CommandKind.DRAIN))
+    store = ScriptedStore(take_commands=command_batches(CommandKind.DRAIN))
     of, redis = worker(store, claim=[Unavailable("away")], on_drain=lambda: ended.append(None))
     of._claimer.notify_work()
     of._claimer.step()

@@ -1,4 +1,4 @@
-"""A drain by an operator: how long, what then, and how a run ends that was not waited for."""
+"""Tests for drain deadlines and the outcome of unfinished runs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from oah.core.model.run import ReadyClass, RunStatus
 from oah.worker.control.drain import UNLIMITED_GRACE, DrainController, interrupt_assignments, resolve_shutdown_grace
 from oah.worker.execution.failures import FailureHandler
 from oah.worker.state.assignments import Assignment, FinishedAttempt, OrphanedAttempt, ReleasedAttempt
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 T = ClaimToken("f" * 32)
@@ -26,11 +26,11 @@ def assignment() -> Assignment:
 
 
 @dataclass
-class Place:
-    """A worker that runs one run; its settings say a second, then `settings`."""
+class DrainHarness:
+    """Worker with one run and a one-second drain grace. `settings` is the default deadline action."""
 
     settings: AtDeadline = AtDeadline.REQUEUE
-    clock: StillClock = field(default_factory=StillClock)
+    clock: ManualClock = field(default_factory=ManualClock)
     running: list[Assignment] = field(default_factory=lambda: [assignment()])
     said: list[str] = field(default_factory=list)
 
@@ -52,8 +52,8 @@ class Place:
         return self.running[0]
 
 
-def test_runs_may_go_on_until_the_deadline_and_are_released_then() -> None:
-    place = Place()
+def test_runs_are_released_at_deadline() -> None:
+    place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=5)))
     assert not place.after(4.9).give_back and place.said == []
     run = place.after(0.2)
@@ -65,23 +65,23 @@ def test_runs_may_go_on_until_the_deadline_and_are_released_then() -> None:
     assert place.said[2:] == ["over"]
 
 
-def test_a_deadline_that_is_not_kept_is_told_once(caplog: pytest.LogCaptureFixture) -> None:
-    place = Place()
+def test_missed_deadline_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=5), AtDeadline.WAIT))
     assert not any(place.after(2).give_back for _ in range(4)) and place.said == []
     assert [each.getMessage() for each in caplog.records] == ["the deadline of the drain has passed, runs go on: 1"]
 
 
-def test_what_is_not_said_is_as_the_settings_have_it() -> None:
-    place = Place(settings=AtDeadline.FAIL)
+def test_omitted_drain_options_use_settings() -> None:
+    place = DrainHarness(settings=AtDeadline.FAIL)
     place.drains.begin(DrainOptions())
     assert not place.after(0.9).give_back
     run = place.after(0.2)
     assert run.give_back and run.drained is AtDeadline.FAIL
 
 
-def test_a_later_order_counts_from_its_own_beginning_and_takes_the_place_of_the_first() -> None:
-    place = Place()
+def test_later_drain_replaces_earlier_one() -> None:
+    place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=1), AtDeadline.FAIL))
     place.clock.seconds += 0.9
     place.drains.begin(DrainOptions(timedelta(seconds=1), AtDeadline.WAIT, stay=True))
@@ -94,14 +94,14 @@ def test_a_later_order_counts_from_its_own_beginning_and_takes_the_place_of_the_
     assert place.said == ["over"]
 
 
-def test_a_drain_that_was_taken_back_ends_nothing() -> None:
-    place = Place()
+def test_cancelled_drain_releases_no_runs() -> None:
+    place = DrainHarness()
     place.drains.begin(DrainOptions(timedelta(seconds=1)))
     place.drains.end()
     assert not place.after(1000).give_back and not place.drains.active
 
 
-def test_an_agent_is_ended_once() -> None:
+def test_first_deadline_action_is_kept() -> None:
     first, second = assignment(), assignment()
     interrupt_assignments([first], AtDeadline.FAIL)
     interrupt_assignments([first, second], AtDeadline.REQUEUE)
@@ -109,7 +109,7 @@ def test_an_agent_is_ended_once() -> None:
 
 
 @pytest.mark.parametrize(("asked", "ending"), [(False, ReleasedAttempt), (True, OrphanedAttempt)])
-def test_what_is_not_to_fail_is_released_or_decided_by_the_recovery_policy(*, asked: bool, ending: type) -> None:
+def test_drained_run_is_released_recovered_or_failed(*, asked: bool, ending: type) -> None:
     parts = context(ScriptedStore(), Scripted())
     endings = FailureHandler(parts, parked=None, cordon=lambda reason: None)  # type: ignore[arg-type]
     run = assignment()
@@ -126,12 +126,12 @@ def test_what_is_not_to_fail_is_released_or_decided_by_the_recovery_policy(*, as
     assert outcome.error is not None and outcome.error.code == "worker_drained"
 
 
-def test_what_a_command_carries_is_what_was_wished() -> None:
+def test_drain_options_round_trip() -> None:
     for wish in (DrainOptions(), DrainOptions(SECOND), DrainOptions(SECOND / 2, AtDeadline.WAIT, stay=True)):
         assert parse_drain_options(wish.to_payload()) == wish
     assert parse_drain_options({"then": "explode", "deadline_ms": "soon", "stay": "yes"}) == DrainOptions()
 
 
-def test_a_stop_by_signal_waits_for_ever_only_when_the_settings_say_so() -> None:
+def test_signal_grace_is_unlimited_only_in_wait_mode() -> None:
     assert resolve_shutdown_grace(AtDeadline.REQUEUE, SECOND) == SECOND
     assert resolve_shutdown_grace(AtDeadline.WAIT, SECOND) == UNLIMITED_GRACE

@@ -1,4 +1,4 @@
-"""Where a worker's private endpoint listens."""
+"""Tests for binding a worker's private endpoint."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ def _endpoint(host: str, port: int) -> AttachServer:
     )
 
 
-def test_workers_that_start_at_once_never_fight_for_a_port() -> None:
-    """All want the same one; nobody looks first and binds later, which two could do at once."""
+def test_concurrent_workers_bind_distinct_ports() -> None:
+    """All workers request the same port, so checking before binding would race."""
     with socket.create_server(("127.0.0.1", 0)) as probe:
         wanted = probe.getsockname()[1]
     endpoints = [_endpoint("127.0.0.1", wanted) for _ in range(6)]
@@ -48,7 +48,7 @@ def test_workers_that_start_at_once_never_fight_for_a_port() -> None:
         assert not thread.is_alive()
 
 
-def test_an_address_that_is_not_ours_is_a_clear_error() -> None:
+def test_non_local_bind_address_raises() -> None:
     with pytest.raises(Unavailable) as error:
         _endpoint("192.0.2.1", 0).run()
     assert error.value.code == "address_taken"

@@ -1,4 +1,4 @@
-"""Hooks of a worker: which are waited for, what is told of them, and what happens when there are too many."""
+"""Tests for a worker's hook dispatch, failure notices and overflow handling."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ HUNG = HookResult("timeout", "did not end in time", timedelta(seconds=2), "begun
 
 
 class Caller:
-    """Answers at once, or when it is let go on."""
+    """Fake hook caller that records calls and can block."""
 
     def __init__(self, answer: HookResult = FINE) -> None:
         self.answer = answer
@@ -60,7 +60,7 @@ def after(status: RunStatus) -> RunTransitionResult:
     return RunTransitionResult(applied=True, waiting=None, status=status)
 
 
-def test_before_is_waited_for_and_stops_when_nobody_needs_it() -> None:
+def test_before_run_hooks_are_synchronous_and_stoppable() -> None:
     caller = Caller()
     hooks, assignment = worker(caller, hook("a", HookTrigger.BEFORE_RUN), hook("b", HookTrigger.BEFORE_RUN))
     hooks.before_run(assignment, stop=lambda: len(caller.calls) == 1)
@@ -78,7 +78,7 @@ def test_before_is_waited_for_and_stops_when_nobody_needs_it() -> None:
         (RunStatus.TIMED_OUT, RunStatus.TIMED_OUT, {"after", "timed_out"}),
     ],
 )
-def test_an_end_is_told_once_the_run_is_over(status: RunStatus, now: RunStatus, expected: set[str]) -> None:
+def test_status_hooks_fire_only_on_final_outcome(status: RunStatus, now: RunStatus, expected: set[str]) -> None:
     caller = Caller()
     ends = (hook("completed", HookTrigger.ON_COMPLETED), hook("failed", HookTrigger.ON_FAILED))
     hooks, assignment = worker(
@@ -92,7 +92,7 @@ def test_an_end_is_told_once_the_run_is_over(status: RunStatus, now: RunStatus, 
     assert facts["final"] == ("0" if now is RunStatus.QUEUED else "1")
 
 
-def test_what_went_wrong_is_a_notice_and_waits_for_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_notice_is_retried_during_store_outage(monkeypatch: pytest.MonkeyPatch) -> None:
     store = ScriptedStore(record_hook_notice=[Unavailable("away"), 7])
     told: list[Any] = []
     hooks, assignment = worker(Caller(HUNG), hook("h", HookTrigger.BEFORE_RUN), store=store)
@@ -105,7 +105,7 @@ def test_what_went_wrong_is_a_notice_and_waits_for_the_store(monkeypatch: pytest
     assert data["output"] == "begun\n"
 
 
-def test_too_many_are_dropped_and_hold_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_excess_hooks_are_dropped_without_blocking(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_QUEUED_CALLS", 3)
     caller = Caller()
     caller.go_on.clear()
@@ -118,7 +118,7 @@ def test_too_many_are_dropped_and_hold_up_nobody(monkeypatch: pytest.MonkeyPatch
     assert caller.calls[0][1]["stopped_by"] == "somebody"
 
 
-def test_a_caller_that_breaks_is_a_notice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_caller_exception_becomes_notice(monkeypatch: pytest.MonkeyPatch) -> None:
     class Broken(Caller):
         def call(self, hook: Hook, facts: Mapping[str, str], *, stop: Any = None) -> HookResult:
             raise RuntimeError("a bug")

@@ -1,4 +1,4 @@
-"""How often an idle worker renews, and that nothing it gave up waits for that."""
+"""Tests for lease renewal frequency and SQL liveness marks."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ from oah.ports.broker.protocol import ClaimedSession, RenewReply
 from oah.ports.store.protocol import MarkReply
 from oah.worker.leases.renewal import HealthMonitor, LeaseRenewer, LivenessMarker
 from oah.worker.state.lease_table import LeaseTable
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.worker_doubles import Scripted, ScriptedStore, context, started
 
 S, T = SessionId("ses_1"), ClaimToken("a" * 32)
 
 
 def renew(*answers: Any) -> tuple[LeaseRenewer, LeaseTable, Scripted]:
-    """A renewal over an empty table; each answer but the last is used once."""
+    """Build a renewal loop with no leases. The broker returns `answers`, then empty replies."""
     redis = Scripted(renew=[*answers, RenewReply((), ())])
-    of = context(None, redis, clock=StillClock())
+    of = context(None, redis, clock=ManualClock())
     table = LeaseTable(lease=of.rules.lease, margin=of.rules.margin)
     return LeaseRenewer(of, table, HealthMonitor(of), mark_now=lambda: None), table, redis
 
 
-def test_with_nothing_to_renew_it_is_rare() -> None:
+def test_idle_worker_renews_rarely() -> None:
     loop, _, redis = renew()
     for _ in range(60):
         loop()
     assert redis.called("renew") == 4
 
 
-def test_a_claim_that_was_given_up_is_looked_for_at_once_and_once() -> None:
+def test_abandoned_claim_triggers_one_renewal() -> None:
     loop, table, redis = renew()
     table.register_claim(T)
     table.abandon_claim(T)
@@ -42,7 +42,7 @@ def test_a_claim_that_was_given_up_is_looked_for_at_once_and_once() -> None:
     assert redis.called("renew") == 1
 
 
-def test_what_was_dropped_is_looked_for_until_redis_has_answered() -> None:
+def test_renewal_after_drop_is_retried_until_success() -> None:
     loop, table, redis = renew(Unavailable("away"))
     table.register_claim(T)
     table.apply_claim(T, [ClaimedSession(S, T, False, ReadyClass.INTERACTIVE)], sent_at=1.0)
@@ -55,11 +55,11 @@ def test_what_was_dropped_is_looked_for_until_redis_has_answered() -> None:
     assert redis.called("renew") == 2
 
 
-def test_a_row_that_somebody_keeps_locked_is_not_lost() -> None:
-    """Nothing is known of it: its deadline decides, not an impatient mark."""
+def test_locked_owner_row_is_not_treated_as_lost() -> None:
+    """A locked row proves nothing about ownership, so the lease deadline decides."""
     told: list[Any] = []
     store = ScriptedStore(mark=[MarkReply(frozenset(), (), frozenset({S})), MarkReply(frozenset())])
-    of = context(store, None, clock=StillClock())
+    of = context(store, None, clock=ManualClock())
     table = LeaseTable(lease=of.rules.lease, margin=of.rules.margin)
     table.apply_claim(T, [ClaimedSession(S, T, False, ReadyClass.INTERACTIVE)], sent_at=1.0)
     table.record_start(started(S, T), T, begun_at=1.0)

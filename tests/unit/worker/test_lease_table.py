@@ -1,4 +1,4 @@
-"""The worker's own table: what renewals and marks name, and where deadlines come from."""
+"""Tests for the worker's lease table: renewals, marks and deadlines."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ S, T, U = SessionId("ses_1"), ClaimToken("a" * 32), ClaimToken("b" * 32)
 
 
 def started(session_id: SessionId = S, *, recovery_attempts: int = 0) -> StartedRun:
-    """A started run of that session."""
+    """Build a started run for the session."""
     session = Session(session_id, WorkspaceId("default"), Lane("default", "shell"), SessionState.OPEN, NOW)
     run = Run(
         RunId(f"run_{session_id}"),
@@ -40,14 +40,14 @@ def started(session_id: SessionId = S, *, recovery_attempts: int = 0) -> Started
 
 
 def table_with_a_claim(sent_at: float = 100.0) -> LeaseTable:
-    """One session, claimed."""
+    """Build a table with one claimed session."""
     table = LeaseTable(lease=LEASE, margin=MARGIN)
     table.register_claim(T)
     table.apply_claim(T, [ClaimedSession(S, T, False, ReadyClass.INTERACTIVE)], sent_at=sent_at)
     return table
 
 
-def test_a_request_is_pending_until_it_is_answered_and_the_counter_grows() -> None:
+def test_claim_requests_are_numbered_and_pending_until_answered() -> None:
     table = LeaseTable(lease=LEASE, margin=MARGIN)
     assert table.register_claim(T) == 1
     assert table.register_claim(U) == 2
@@ -58,8 +58,8 @@ def test_a_request_is_pending_until_it_is_answered_and_the_counter_grows() -> No
     assert table.renew_view() == ([HeldLease(S, T)], 3, []), "what U may have taken is older than the next renewal"
 
 
-def test_what_was_dropped_is_older_than_the_next_renewal() -> None:
-    """Redis may not have heard that it was given back: without a later claim it would wait for the lease's end."""
+def test_drop_advances_renewal_counter_once() -> None:
+    """If Redis missed the release, the higher counter frees the session before its lease expires."""
     table = table_with_a_claim()
     table.drop(S, T)
     assert table.renew_view() == ([], 2, [])
@@ -101,7 +101,7 @@ def test_another_token_confirms_nothing() -> None:
     assert table.drop(S, T) is not None
 
 
-def test_lost_before_the_start_is_gone_lost_after_it_is_decided_by_the_mark() -> None:
+def test_lost_lease_drops_claim_but_defers_started_run_to_mark() -> None:
     table = table_with_a_claim()
     table.flag_unconfirmed([HeldLease(S, T)])
     assert table.get(S, T) is None
@@ -116,7 +116,7 @@ def test_lost_before_the_start_is_gone_lost_after_it_is_decided_by_the_mark() ->
     assert back == [] and [entry.session_id for entry in lost] == [S]
 
 
-def test_a_mark_begun_before_the_start_says_nothing_about_it() -> None:
+def test_mark_begun_before_start_is_ignored() -> None:
     table = table_with_a_claim()
     table.record_start(started(), T, begun_at=101.0)
     assert table.apply_mark([(S, T)], frozenset(), begun_at=100.5) == ([], [])
@@ -147,7 +147,7 @@ def test_deadlines_name_only_sessions_with_an_agent() -> None:
     assert table.deadlines() == {"agent-1": 126.0}
 
 
-def test_a_start_that_the_table_had_given_up_is_ours_again() -> None:
+def test_successful_start_restores_dropped_entry() -> None:
     table = table_with_a_claim()
     table.flag_unconfirmed([HeldLease(S, T)])
     table.record_start(started(), T, begun_at=101.0)

@@ -1,4 +1,4 @@
-"""The ear goes on, whatever the stores do while it promotes."""
+"""Tests for the worker's wakeup listener."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from tests.support.worker_doubles import Scripted, context
 
 
 @pytest.mark.parametrize("error", [EpochMismatch("flushed"), Rebuilding("wait"), Unavailable("away")], ids=str)
-def test_a_promotion_that_fails_does_not_end_the_ear(error: OahError) -> None:
-    """Nobody leads and Redis was flushed: the agents of this worker must not pay for it."""
+def test_failed_promotion_does_not_stop_listener(error: OahError) -> None:
+    """A Redis flush with no leader must not kill this worker's agents."""
     hints: list[int] = []
     promoted = Scripted(promote=[error, None])
     waits = Scripted(wait=[lambda *args, timeout: threading.Event().wait(0.01) or None], notify_workers=[None])
@@ -36,8 +36,8 @@ def test_a_promotion_that_fails_does_not_end_the_ear(error: OahError) -> None:
 LANE = Lane("default", "noop")
 
 
-def heard(broker: Scripted, *, takes: bool) -> DispatchListener:
-    """An ear that has waited once for work of that lane."""
+def listen_once(broker: Scripted, *, takes: bool) -> DispatchListener:
+    """Build a listener and wait once for work on `LANE`."""
     claimer = SimpleNamespace(lanes=lambda: (LANE,), takes=takes, tick_stale=False, next_due=None, hint=lambda: None)
     ear = DispatchListener(context(None, broker), claimer, look=lambda: None)  # type: ignore[arg-type]
     ear._listen()
@@ -45,17 +45,17 @@ def heard(broker: Scripted, *, takes: bool) -> DispatchListener:
 
 
 @pytest.mark.parametrize(("takes", "kind"), [(True, WakeKind.WORK), (False, WakeKind.WORK), (False, None)])
-def test_a_token_that_came_too_late_is_handed_on(*, takes: bool, kind: WakeKind | None) -> None:
-    """Cordoned, or under pressure, in the middle of a wait: others would not hear of that work for seconds."""
+def test_unusable_wake_token_is_forwarded(*, takes: bool, kind: WakeKind | None) -> None:
+    """A worker can stop taking work mid-wait. Dropping its token would delay other workers by seconds."""
     broker = Scripted(wait=[kind], wake=[None])
-    heard(broker, takes=takes)
+    listen_once(broker, takes=takes)
     handed = [list(args[0]) for name, args, _ in broker.calls if name == "wake"]
     assert handed == ([[LANE]] if kind is not None and not takes else [])
 
 
-def test_a_nudge_ends_a_wait_once() -> None:
+def test_repeated_nudges_interrupt_wait_once() -> None:
     broker = Scripted(wait=[None], notify_workers=[None])
-    ear = heard(broker, takes=True)
+    ear = listen_once(broker, takes=True)
     ear.resume_lanes()
     assert broker.called("notify_workers") == 0, "it listens for work"
     ear.restart_wait()

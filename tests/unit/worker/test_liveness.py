@@ -1,4 +1,4 @@
-"""The live probe: it looks at whether the claim loop moves, and at nothing that this worker depends on."""
+"""Tests for worker liveness, which depends on loop progress and not on external services."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from oah.ports.store.protocol import NothingEligible
 from oah.worker.dispatch_loop import DispatchLoop
 from oah.worker.liveness import LivenessCheck
 from tests.support import eventually
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.worker_doubles import ScriptedStore
-from tests.unit.worker.test_claimer import Desk as ClaimDesk
+from tests.unit.worker.test_claimer import ClaimerHarness as ClaimDesk
 from tests.unit.worker.test_claimer import S
 
 
 class Duty:
-    """Hangs in a step for as long as the test likes."""
+    """Duty whose step blocks until the test releases it."""
 
     def __init__(self) -> None:
         self.due, self.hangs, self.free = False, threading.Event(), threading.Event()
@@ -34,11 +34,11 @@ class Duty:
         assert self.free.wait(60)
 
 
-class Desk:
-    """Two engines, as on PostgreSQL: what is settled sleeps until there is something, claims are hinted at."""
+class LivenessHarness:
+    """Separate settle and claim loops, as on PostgreSQL. Only the claim loop gets periodic hints."""
 
     def __init__(self) -> None:
-        self.clock = StillClock()
+        self.clock = ManualClock()
         self.settler, self.claimer = DispatchLoop("settler"), DispatchLoop("claimer")
         self.settles, self.claims = Duty(), Duty()
         self.settler.set_tasks(self.settles)
@@ -46,7 +46,7 @@ class Desk:
         self.alive = LivenessCheck(self.clock, [self.settler, self.claimer], limit=timedelta(seconds=60))
 
     def passed(self, seconds: float, *, hinted: bool = True) -> list[str]:
-        """After so long; the ear has hinted meanwhile."""
+        """Advance the clock, optionally wake the claim loop, and return the liveness failures."""
         self.clock.seconds += seconds
         if hinted:
             turns = self.claimer.progress_count
@@ -56,8 +56,8 @@ class Desk:
 
 
 @pytest.fixture
-def desk() -> Iterator[Desk]:
-    made = Desk()
+def desk() -> Iterator[LivenessHarness]:
+    made = LivenessHarness()
     assert made.alive.stuck() == [], "not before it has started"
     for engine in (made.settler, made.claimer):
         engine.start()
@@ -71,13 +71,13 @@ def desk() -> Iterator[Desk]:
     assert made.alive.stuck() == [], "nor after it was stopped"
 
 
-def test_an_idle_worker_lives_as_long_as_its_ear_hints(desk: Desk) -> None:
+def test_idle_worker_is_live_while_hints_arrive(desk: LivenessHarness) -> None:
     assert [desk.passed(59) for _ in range(5)] == [[]] * 5
     assert desk.passed(61, hinted=False) == ["the claimer loop has not moved for 61 s"]
     assert desk.passed(1) == []
 
 
-def test_a_step_that_hangs_is_seen(desk: Desk) -> None:
+def test_hung_step_fails_liveness(desk: LivenessHarness) -> None:
     desk.claims.due = True
     desk.claimer.wake()
     assert desk.claims.hangs.wait(60)
@@ -87,7 +87,7 @@ def test_a_step_that_hangs_is_seen(desk: Desk) -> None:
     eventually(lambda: desk.alive.stuck() == [], within=5)
 
 
-def test_a_settler_may_sleep_and_may_not_hang(desk: Desk) -> None:
+def test_settler_may_idle_but_not_hang(desk: LivenessHarness) -> None:
     assert [desk.passed(100) for _ in range(3)] == [[]] * 3
     desk.settles.due = True
     desk.settler.wake()
@@ -96,8 +96,8 @@ def test_a_settler_may_sleep_and_may_not_hang(desk: Desk) -> None:
     assert desk.passed(60) == ["the settler loop has not moved for 60 s"]
 
 
-def test_a_start_in_doubt_moves_for_as_long_as_sql_is_away() -> None:
-    """Its agents live and go on when SQL is back: starting this process again would only kill them."""
+def test_in_doubt_start_reports_progress_during_sql_outage() -> None:
+    """Agents can continue after the outage, so restarting the worker would kill them needlessly."""
     moved: list[int] = []
     away = Unavailable("away")
     desk = ClaimDesk(

@@ -1,4 +1,4 @@
-"""What a slot thread makes of the turn of a message: what is written down, and what follows."""
+"""Tests for delivering messages to an agent and recording the outcome."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ COMPLETED, FAILED, CANCELLED, TIMED_OUT = DONE
 
 
 class Warm:
-    """An agent as far as mail looks at it."""
+    """Minimal fake agent for message delivery."""
 
     warm = True
 
@@ -56,12 +56,12 @@ def assignment(kind: RunKind = RunKind.PROMPT, **session: Any) -> Assignment:
     return Assignment(begun, F, ReadyClass.INTERACTIVE)
 
 
-def desk(**answers: Any) -> tuple[MessageDeliverer, Scripted]:
+def make_delivery(**answers: Any) -> tuple[MessageDeliverer, Scripted]:
     store = ScriptedStore(**{"injected": [RecordedInjections((MessageState.ACKED,), 7)], "end_wake": [None], **answers})
     return MessageDeliverer(context(store, None)), store
 
 
-def written(store: Scripted) -> InjectionReport:
+def recorded_injection(store: Scripted) -> InjectionReport:
     [(_, (_, [done]), _)] = [call for call in store.calls if call[0] == "injected"]
     assert isinstance(done, InjectionReport)
     return done
@@ -113,45 +113,45 @@ def written(store: Scripted) -> InjectionReport:
         ),
     ],
 )
-def test_what_follows(
+def test_turn_result_determines_outcome_and_next_action(
     kind: RunKind, result: TurnResult, typed: bool, outcome: str, over: bool, after: NextAction
 ) -> None:
-    post, store = desk()
+    post, store = make_delivery()
     given = assignment(kind)
     given.letter, given.typed = LETTER, typed
     told: list[Any] = []
     post.on_events = told.extend
     assert post.finish_turn(given, LETTER, result) is after
-    done = written(store)
+    done = recorded_injection(store)
     assert (done.outcome, done.turn_over, done.refused) == (outcome, over, None)
     assert not (done.untried and typed), "what was typed is not untried"
     assert given.letter is None
     assert told == [(F.session_id, 7)]
 
 
-def test_a_text_that_is_never_taken_is_dead_and_the_next_one_follows() -> None:
-    post, store = desk()
+def test_rejected_message_does_not_block_next() -> None:
+    post, store = make_delivery()
     given = assignment(RunKind.WAKE)
     result = TurnResult(status=FAILED, error_code="input_too_large", keep_warm=True)
     assert post.finish_turn(given, LETTER, result) is NextAction.NEXT
-    assert written(store).refused == "input_too_large"
+    assert recorded_injection(store).refused == "input_too_large"
 
 
-def test_while_a_person_types_nothing_counts() -> None:
+def test_user_draft_does_not_consume_delivery_attempt() -> None:
     result = TurnResult(status=FAILED, error_code="composer_not_empty", keep_warm=True)
-    post, store = desk()
+    post, store = make_delivery()
     assert post.finish_turn(assignment(RunKind.WAKE), LETTER, result) is NextAction.END
-    assert (written(store).untried, store.called("end_wake")) == (True, 1)
-    post, store = desk()
+    assert (recorded_injection(store).untried, store.called("end_wake")) == (True, 1)
+    post, store = make_delivery()
     given = assignment()
     assert post.finish_turn(given, LETTER, result) is NextAction.NEXT
     assert (given.letters, store.called("end_wake")) == (False, 0), "the run's own text is next"
 
 
-def test_a_store_that_is_away_costs_a_second_delivery_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_outage_stops_fetching_messages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mail, "MAX_WRITE_ATTEMPTS", 1)
     away = Unavailable("away")
-    post, store = desk(injected=[away], take_messages=[away])
+    post, store = make_delivery(injected=[away], take_messages=[away])
     given = assignment(RunKind.WAKE)
     assert post.finish_turn(given, LETTER, TurnResult(status=COMPLETED, keep_warm=True)) is NextAction.NEXT
     assert post.take_next(given) is False
@@ -160,8 +160,8 @@ def test_a_store_that_is_away_costs_a_second_delivery_at_most(monkeypatch: pytes
     assert store.called("take_messages") == 1
 
 
-def test_one_at_a_time_until_none_is_left() -> None:
-    post, store = desk(take_messages=[TakenMessages((LETTER,), 3), TakenMessages()])
+def test_messages_are_fetched_one_at_a_time() -> None:
+    post, store = make_delivery(take_messages=[TakenMessages((LETTER,), 3), TakenMessages()])
     given = assignment(unsettled=1)
     post.begin(given, Warm(), "warm")  # type: ignore[arg-type]
     assert post.take_next(given)
@@ -171,16 +171,16 @@ def test_one_at_a_time_until_none_is_left() -> None:
     assert store.called("take_messages") == 2
 
 
-def test_a_session_without_messages_costs_no_look() -> None:
-    post, store = desk()
+def test_session_without_messages_skips_query() -> None:
+    post, store = make_delivery()
     given = assignment()
     post.begin(given, Warm(), "warm")  # type: ignore[arg-type]
     assert not post.take_next(given)
     assert store.calls == []
 
 
-def test_a_new_conversation_is_not_told_what_was_meant_for_the_old() -> None:
-    post, store = desk(lose_messages=[9])
+def test_messages_for_lost_conversation_are_not_delivered() -> None:
+    post, store = make_delivery(lose_messages=[9])
     lost = Warm(reason="home_lost", resumable=True)
     with pytest.raises(AgentError) as error:
         post.begin(assignment(RunKind.WAKE, unsettled=1), lost, "fresh")  # type: ignore[arg-type]
@@ -203,8 +203,8 @@ def test_a_new_conversation_is_not_told_what_was_meant_for_the_old() -> None:
         ({"unsettled": 1, "wake": WakeMode.LAZY}, False, True),
     ],
 )
-def test_a_wake_starts_nobody_for_nothing(session: dict[str, Any], warm: bool, nothing: bool) -> None:
-    post, store = desk()
+def test_unnecessary_wake_starts_no_agent(session: dict[str, Any], warm: bool, nothing: bool) -> None:
+    post, store = make_delivery()
     assert post.skip_wake(assignment(RunKind.WAKE, **session), warm=warm) is nothing
     assert store.called("end_wake") == nothing
     assert post.skip_wake(assignment(unsettled=0), warm=False) is False, "a prompt has its own text"
@@ -217,8 +217,8 @@ def test_an_interpreter_is_not_started_for_messages() -> None:
     assert store.calls[0][2] == {"code": "agent_takes_no_messages"}
 
 
-def test_the_result_of_a_wake_is_what_was_answered_in_order() -> None:
-    post, _ = desk()
+def test_wake_result_joins_replies_in_order() -> None:
+    post, _ = make_delivery()
     given = assignment(RunKind.WAKE)
     given.replies = ["one", "two"]
     result = post.summarize_wake(given, Warm())  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""What a worker makes of a failed attempt: the plan that goes with the outcome, and where the session goes."""
+"""Tests for retry planning and session placement after a failed attempt."""
 
 from __future__ import annotations
 
@@ -50,14 +50,14 @@ def plan(run: Run, settlement: Settlement | None = None, **more: Any) -> RetryPl
     return found.retry
 
 
-def test_the_profiles_rules_hold_where_the_run_says_nothing() -> None:
+def test_profile_retry_rules_apply_by_default() -> None:
     assert plan(RUN) == RetryPlan(4 * SECOND, 2)
     assert plan(replace(RUN, failed_attempts=1)) == RetryPlan(8 * SECOND, 2)
     assert plan(replace(RUN, failed_attempts=2)) is None
     assert plan(RUN, chance=1.0) == RetryPlan(2 * SECOND, 2)
 
 
-def test_the_run_has_the_last_word() -> None:
+def test_run_options_override_profile() -> None:
     assert plan(replace(RUN, max_retries=0)) is None
     assert plan(replace(RUN, max_retries=9, retry={"initial_seconds": 1}, failed_attempts=3)) == RetryPlan(
         8 * SECOND, 9
@@ -67,18 +67,18 @@ def test_the_run_has_the_last_word() -> None:
     assert plan(replace(RUN, retry={"on": ["run_timeout"]}), timed_out) == RetryPlan(4 * SECOND, 2)
 
 
-def test_a_wish_that_no_release_of_today_lets_in_costs_no_slot() -> None:
+def test_invalid_stored_options_fall_back_to_profile() -> None:
     assert plan(replace(RUN, retry={"on": ["worker_lost"], "tries": 3})) == RetryPlan(4 * SECOND, 2)
 
 
-def test_what_is_no_failure_or_comes_too_late_is_not_planned() -> None:
+def test_no_retry_on_success_cancel_or_deadline() -> None:
     assert plan(RUN, Settlement(F, Outcome(RunStatus.COMPLETED))) is None
     assert plan(RUN, failed("cancelled", RunStatus.CANCELLED)) is None
     assert plan(RUN, left=4 * SECOND) is None
     assert plan(RUN, left=5 * SECOND) is not None
 
 
-def test_the_plan_is_kept_on_the_disk_with_the_outcome(tmp_path: Path) -> None:
+def test_retry_plan_is_persisted_with_outcome(tmp_path: Path) -> None:
     log = SqliteOutcomeSpool(tmp_path / "history.db")
     planned = replace(failed(), retry=RetryPlan(1.5 * SECOND, 2))
     planned = replace(planned, outcome=replace(planned.outcome, output_cut=True))
@@ -87,7 +87,7 @@ def test_the_plan_is_kept_on_the_disk_with_the_outcome(tmp_path: Path) -> None:
     log.close()
 
 
-# where the session goes
+# Session placement
 
 
 def after(**more: Any) -> RunTransitionResult:
@@ -107,7 +107,7 @@ def frees(redis: Scripted) -> list[FreeRequest]:
 
 
 @pytest.mark.parametrize(("parked", "target"), [(False, TargetPlacement.HELD), (True, TargetPlacement.PARKED)])
-def test_a_backoff_holds_the_session_where_its_agent_is(parked: bool, target: TargetPlacement) -> None:
+def test_backoff_holds_or_parks_session(parked: bool, target: TargetPlacement) -> None:
     redis = place(after(held=BACKOFF, until_in=9 * SECOND), parked=parked)
     assert [(f.target, f.until_in, f.reasons) for f in frees(redis)] == [(target, 9 * SECOND, BACKOFF)]
 
@@ -117,19 +117,19 @@ def due() -> DeferredRun:
     return DeferredRun(F.session_id, F.run_id, lane, WorkspaceId("w"), ReadyClass.BACKGROUND, 9 * SECOND)
 
 
-def test_a_retry_that_nobody_waits_for_is_heard_of_as_a_delayed_run() -> None:
+def test_deferred_retry_is_enqueued_as_delayed_run() -> None:
     redis = place(after(due=due()), parked=False, enqueue=[[]])
     assert [f.target for f in frees(redis)] == [TargetPlacement.READY]
     ((_, (_, [hear]), _),) = [call for call in redis.calls if call[0] == "enqueue"]
     assert (hear.run_id, hear.due_in, hear.ready_class) == (F.run_id, 9 * SECOND, ReadyClass.BACKGROUND)
 
 
-def test_what_the_broker_does_not_hear_of_the_relay_says() -> None:
+def test_failed_retry_enqueue_still_frees_session() -> None:
     redis = place(after(due=due()), parked=False, enqueue=[Unavailable("away")])
     assert len(frees(redis)) == 1
 
 
-def test_a_hold_that_was_ended_before_the_free_is_looked_up_once_more() -> None:
+def test_hold_is_rechecked_after_free() -> None:
     redis = Scripted(free=[[FreeResult(Placement.HELD)]])
     store = ScriptedStore(get_queued_sessions=[[]])
     service = SettleRuns(store, redis, epochs(), context(store, redis).telemetry)  # type: ignore[arg-type]
@@ -158,7 +158,7 @@ def test_the_agent_stays_warm_across_a_retry() -> None:
     assert [(f.target, f.reasons) for f in frees(redis)] == [(TargetPlacement.PARKED, BACKOFF)]
 
 
-def test_a_profile_comes_before_the_deployment(tmp_path: Path) -> None:
+def test_profile_overrides_deployment_retry_settings(tmp_path: Path) -> None:
     (tmp_path / "mine.toml").write_text('name = "mine"\nkind = "noop"\n[retry]\nmax_retries = 5\n')
     settings = Settings(retry=RetrySettings(max_retries=1, initial_seconds=7, jitter=0))
     rules = build_retry_rules(settings, load_profiles(tmp_path))

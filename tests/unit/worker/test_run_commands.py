@@ -1,4 +1,4 @@
-"""Commands about single runs and sessions: said once, answered once, and nothing is done to what is not ours."""
+"""Tests for steer, input, kill and close commands."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from tests.support.worker_doubles import WORKER, Scripted, ScriptedStore, contex
 F = fence()
 
 
-class Desk:
-    """Errands over one session whose run works in a slot."""
+class CommandHarness:
+    """Command handler with one running session."""
 
     def __init__(self, store: Any, agent: Any = None) -> None:
         self.table = LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5))
@@ -53,8 +53,8 @@ class Desk:
         self.errands(self.command(CommandKind.STEER, text="hello", **more))
 
 
-def says(delivery: InputDelivery | Callable[[], InputDelivery]) -> Any:
-    """An agent that can be spoken to; remembers what it was told."""
+def fake_steerable_agent(delivery: InputDelivery | Callable[[], InputDelivery]) -> Any:
+    """Build a fake agent that records the text it receives."""
     told: list[str] = []
 
     def say(text: str, timeout: timedelta, *, asked_for: bool = False) -> InputDelivery:
@@ -65,67 +65,70 @@ def says(delivery: InputDelivery | Callable[[], InputDelivery]) -> Any:
 
 
 def answered(store: ScriptedStore) -> list[Any]:
-    """(command, delivery) of every answer, once there is one."""
+    """Wait for an acknowledgement and return all (command, delivery) pairs."""
     eventually(lambda: store.called("complete_command"), within=10, what="an answer")
     return [args for name, args, _ in store.calls if name == "answer_command"]
 
 
-def test_a_text_is_said_and_answered_and_streams_hear_of_it() -> None:
-    store, agent = ScriptedStore(complete_command=[12]), says(InputDelivery.DELIVERED)
-    desk = Desk(store, agent)
+def test_steer_is_delivered_acknowledged_and_published() -> None:
+    store, agent = ScriptedStore(complete_command=[12]), fake_steerable_agent(InputDelivery.DELIVERED)
+    desk = CommandHarness(store, agent)
     desk.steer()
     assert answered(store) == [(7, InputDelivery.DELIVERED)] and agent.told == ["hello"]
     eventually(lambda: desk.hints == [(F.session_id, 12)], within=5, what="the hint")
 
 
 @pytest.mark.parametrize("why", ["attempt", "cancelled", "lost"])
-def test_nothing_is_said_to_another_attempt_or_to_one_that_is_to_end(why: str) -> None:
-    store, agent = ScriptedStore(complete_command=[12]), says(InputDelivery.DELIVERED)
-    desk = Desk(store, agent)
+def test_steer_misses_stale_cancelled_or_lost_attempt(why: str) -> None:
+    store, agent = ScriptedStore(complete_command=[12]), fake_steerable_agent(InputDelivery.DELIVERED)
+    desk = CommandHarness(store, agent)
     desk.entry.cancel_requested = why == "cancelled"
     desk.assignment.lost = why == "lost"
     desk.steer(attempt=desk.run.run.attempt + (why == "attempt"))
     assert answered(store) == [(7, InputDelivery.MISSED)] and agent.told == []
 
 
-def test_an_agent_that_is_still_being_opened_is_waited_for() -> None:
-    store, agent = ScriptedStore(complete_command=[12]), says(InputDelivery.UNVERIFIED)
-    desk = Desk(store)
+def test_steer_waits_for_agent_startup() -> None:
+    store, agent = ScriptedStore(complete_command=[12]), fake_steerable_agent(InputDelivery.UNVERIFIED)
+    desk = CommandHarness(store)
     desk.steer()
     desk.assignment.agent = agent
     assert answered(store) == [(7, InputDelivery.UNVERIFIED)] and agent.told == ["hello"]
 
 
-def test_one_that_never_opens_is_missed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_steer_is_missed_if_agent_never_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(speaker, "AGENT_WAIT_SECONDS", -1.0)
     store = ScriptedStore(complete_command=[12])
-    Desk(store).steer()
+    CommandHarness(store).steer()
     assert answered(store) == [(7, InputDelivery.MISSED)]
 
 
-def test_an_answer_is_repeated_while_the_store_is_away_and_the_text_is_not() -> None:
-    store, agent = ScriptedStore(complete_command=[Unavailable("away"), 12]), says(InputDelivery.DELIVERED)
-    Desk(store, agent).steer()
+def test_acknowledgement_retry_does_not_resend_text() -> None:
+    store, agent = (
+        ScriptedStore(complete_command=[Unavailable("away"), 12]),
+        fake_steerable_agent(InputDelivery.DELIVERED),
+    )
+    CommandHarness(store, agent).steer()
     eventually(lambda: store.called("complete_command") == 2, within=10, what="a second answer")
     assert agent.told == ["hello"]
 
 
-def test_a_command_that_is_gone_and_an_agent_that_breaks_end_nothing() -> None:
+def test_agent_error_and_missing_command_are_tolerated() -> None:
     def breaks() -> InputDelivery:
         raise RuntimeError("broken terminal")
 
     store = ScriptedStore(complete_command=[NotFound("gone")])
-    Desk(store, says(breaks)).steer()
+    CommandHarness(store, fake_steerable_agent(breaks)).steer()
     assert answered(store) == [(7, InputDelivery.UNVERIFIED)]
 
 
 @pytest.mark.parametrize(("event", "delivery"), [(9, InputDelivery.DELIVERED), (0, InputDelivery.MISSED)])
-def test_an_input_is_said_by_whoever_has_resumed_the_run(event: int, delivery: InputDelivery) -> None:
+def test_input_is_delivered_only_if_run_was_resumed(event: int, delivery: InputDelivery) -> None:
     store = ScriptedStore(
         resume_run=[SimpleNamespace(event_number=event)], complete_input_command=[SimpleNamespace(event_number=0)]
     )
-    agent = says(InputDelivery.DELIVERED)
-    desk = Desk(store, agent)
+    agent = fake_steerable_agent(InputDelivery.DELIVERED)
+    desk = CommandHarness(store, agent)
     desk.errands(desk.command(CommandKind.INPUT, text="yes"))
     eventually(lambda: store.called("complete_input_command"), within=10, what="an answer")
     [(args, named)] = [(args, named) for name, args, named in store.calls if name == "input_given"]
@@ -133,8 +136,8 @@ def test_an_input_is_said_by_whoever_has_resumed_the_run(event: int, delivery: I
     assert agent.told == (["yes"] if event else [])
 
 
-def test_an_end_is_hurried_for_the_attempt_that_was_named() -> None:
-    desk = Desk(ScriptedStore())
+def test_kill_applies_only_to_named_attempt() -> None:
+    desk = CommandHarness(ScriptedStore())
     desk.errands(desk.command(CommandKind.KILL, attempt=99, after_ms=5))
     assert (desk.entry.cancel_requested, desk.entry.kill_after) == (False, None)
     desk.errands(desk.command(CommandKind.KILL, after_ms=1_500))
@@ -143,8 +146,8 @@ def test_an_end_is_hurried_for_the_attempt_that_was_named() -> None:
     assert again.kill_after is None, "the next run of the session has its own"
 
 
-def test_a_closed_session_keeps_its_agent_for_what_still_waits() -> None:
-    desk = Desk(ScriptedStore())
+def test_closed_session_keeps_agent_for_queued_runs() -> None:
+    desk = CommandHarness(ScriptedStore())
     close = WorkerCommand(8, WORKER, CommandKind.CLOSE, "me", data={"session_id": F.session_id})
     desk.errands(close)
     eventually(lambda: desk.ended == [[F.session_id]], within=5, what="the parked agent is ended, should there be one")

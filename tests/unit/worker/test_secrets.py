@@ -1,4 +1,4 @@
-"""Secrets of a worker: where they come from, and where they are not left."""
+"""Tests for resolving worker secrets."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from oah.errors import InvalidRequest
 WS = WorkspaceId("ws_1")
 
 
-def test_what_the_environment_told_is_no_longer_in_it() -> None:
+def test_secrets_are_removed_from_environment() -> None:
     environment = {"OAH_SECRET_A": "x", "OAH_SECRET_": "y", "PATH": "/bin"}
     assert pop_env_secrets(environment) == {"A": "x"}
     assert environment == {"OAH_SECRET_": "y", "PATH": "/bin"}
@@ -22,7 +22,7 @@ def test_what_the_environment_told_is_no_longer_in_it() -> None:
     assert (secrets.get_secret("A", WS), secrets.get_secret("B", WS)) == ("x", None)
 
 
-def test_a_workspaces_file_goes_before_everybodys_and_that_before_the_environment(tmp_path: Path) -> None:
+def test_precedence_is_workspace_file_global_file_environment(tmp_path: Path) -> None:
     secrets = WorkerSecrets(tmp_path, {"A": "told", "B": "told"})
     (tmp_path / "A").write_text("everybody\n")
     (tmp_path / "ws_1").mkdir()
@@ -35,7 +35,7 @@ def test_a_workspaces_file_goes_before_everybodys_and_that_before_the_environmen
     assert secrets.get_secret("A", WS) == "replaced"
 
 
-def test_names_lead_nowhere_else(tmp_path: Path) -> None:
+def test_unsafe_names_and_oversized_files_yield_no_secret(tmp_path: Path) -> None:
     (tmp_path / "outside").write_text("x")
     (tmp_path / "in").mkdir()
     (tmp_path / "in" / "big").write_bytes(b"x" * (MAX_BYTES + 1))
@@ -46,12 +46,12 @@ def test_names_lead_nowhere_else(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("value", [{"secret": "../A"}, {"secret": ""}, {"other": "A"}, {"secret": "A", "x": "y"}, {}])
-def test_a_value_that_names_no_secret_is_refused(value: dict[str, str]) -> None:
+def test_invalid_secret_reference_is_rejected(value: dict[str, str]) -> None:
     with pytest.raises(InvalidRequest) as error:
         admission.validate_environment({"A": value}, admission.Rules())
     assert error.value.code == "invalid_secret_name"
 
 
-def test_a_value_that_names_one_is_accepted() -> None:
+def test_valid_secret_reference_is_accepted() -> None:
     env = {"A": {"secret": "TOKEN"}, "B": "text"}
     assert admission.validate_environment(env, admission.Rules()) == env

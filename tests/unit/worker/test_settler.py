@@ -1,4 +1,4 @@
-"""The settler loses nothing, whatever the stores do."""
+"""Check that settling preserves outcomes through SQL, Redis and disk failures."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from oah.worker.dispatch.settler import Settler
 from oah.worker.state.assignments import OrphanedAttempt
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.worker_doubles import (
     WORKER,
     Log,
@@ -34,12 +34,12 @@ F = fence()
 
 
 def broker(**answers: list[object]) -> Scripted:
-    """A broker that frees."""
+    """Build a fake broker whose `free` succeeds by default."""
     return Scripted(**{"free": [[FreeResult(Placement.IDLE)]], "publish": [None], "ensure": [[]], **answers})
 
 
 def settler(of: WorkerContext) -> tuple[Settler, LeaseTable]:
-    """A settler whose table holds the session of ``F``."""
+    """Build a settler that owns the session of `F`."""
     table = LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5))
     table.register_claim(F.token)
     table.apply_claim(F.token, [ClaimedSession(F.session_id, F.token, False, ReadyClass.INTERACTIVE)], sent_at=0.0)
@@ -48,11 +48,11 @@ def settler(of: WorkerContext) -> tuple[Settler, LeaseTable]:
 
 
 def frees(double: Scripted) -> list[FreeRequest]:
-    """What was freed, in order."""
+    """Return the broker's free requests in order."""
     return [free for name, args, _ in double.calls if name == "free" for free in args[1]]
 
 
-def test_sql_first_then_redis_then_it_is_forgotten() -> None:
+def test_settle_frees_session_and_drops_local_lease() -> None:
     store, redis = ScriptedStore(settle=[[settled(waiting=ReadyClass.BACKGROUND)]]), broker()
     duty, table = settler(context(store, redis))
     duty.queue_results(finished(F))
@@ -61,8 +61,8 @@ def test_sql_first_then_redis_then_it_is_forgotten() -> None:
     assert duty.unsettled == 0 and len(table) == 0 and duty.pending() is None
 
 
-def test_while_sql_is_away_the_outcome_is_on_the_disk_and_the_lease_is_kept() -> None:
-    clock = StillClock()
+def test_sql_outage_spools_outcome_and_keeps_lease() -> None:
+    clock = ManualClock()
     store, redis = ScriptedStore(settle=[Unavailable("away"), [settled()]], resolve_in_doubt_settle=[[]]), broker()
     of = context(store, redis, clock=clock)
     duty, table = settler(of)
@@ -77,9 +77,9 @@ def test_while_sql_is_away_the_outcome_is_on_the_disk_and_the_lease_is_kept() ->
     assert of.outcomes.rows == {} and len(table) == 0 and len(frees(redis)) == 1
 
 
-def test_an_outcome_is_not_lost_with_the_output_before_it() -> None:
-    """What the agent has said goes first; when SQL does not take that, the end behind it waits, on the disk."""
-    clock = StillClock()
+def test_failed_output_write_does_not_lose_outcome() -> None:
+    """Output is written first. While that fails, the outcome waits on disk."""
+    clock = ManualClock()
     store = ScriptedStore(
         append_output=[Unavailable("away"), Unavailable("away"), [7]],
         settle=[lambda batch: [settled() for _ in batch]],
@@ -103,8 +103,8 @@ def test_an_outcome_is_not_lost_with_the_output_before_it() -> None:
     assert [name for name, _, _ in store.calls][-2:] == ["output", "settle"]
 
 
-def test_a_full_disk_costs_the_safety_not_the_outcome() -> None:
-    clock = StillClock()
+def test_full_disk_keeps_outcome_in_memory() -> None:
+    clock = ManualClock()
     store = ScriptedStore(settle=[Unavailable("away"), [settled()]], resolve_in_doubt_settle=[[]])
     of = context(store, broker(), clock=clock, outcomes=Scripted(keep=[Unavailable("disk full")]))
     duty, table = settler(of)
@@ -116,7 +116,7 @@ def test_a_full_disk_costs_the_safety_not_the_outcome() -> None:
     assert duty.unsettled == 0 and len(table) == 0
 
 
-def test_in_doubt_is_looked_up_and_settled_again_only_if_it_did_not_happen() -> None:
+def test_in_doubt_settle_is_retried_only_if_uncommitted() -> None:
     done = ScriptedStore(settle=[InDoubt("cut")], resolve_in_doubt_settle=[[settled()]])
     duty, _ = settler(context(done, broker()))
     duty.queue_results(finished(F))
@@ -130,8 +130,8 @@ def test_in_doubt_is_looked_up_and_settled_again_only_if_it_did_not_happen() -> 
     assert undone.called("settle") == 2 and duty.unsettled == 0
 
 
-def test_a_commit_whose_answer_was_lost_twice_is_not_taken_for_a_refusal() -> None:
-    clock = StillClock()
+def test_lost_commit_reply_is_not_treated_as_fence_rejection() -> None:
+    clock = ManualClock()
     store = ScriptedStore(
         settle=[InDoubt("cut"), [refused(RunStatus.COMPLETED)]],
         resolve_in_doubt_settle=[Unavailable("still away"), [settled()]],
@@ -146,7 +146,7 @@ def test_a_commit_whose_answer_was_lost_twice_is_not_taken_for_a_refusal() -> No
     assert len(frees(redis)) == 1 and len(table) == 0
 
 
-def test_what_the_fence_refuses_is_dropped_and_frees_nothing() -> None:
+def test_fenced_outcome_is_dropped_without_free() -> None:
     store, redis = ScriptedStore(settle=[[refused()]]), broker()
     duty, table = settler(context(store, redis))
     duty.queue_results(finished(F))
@@ -154,8 +154,8 @@ def test_what_the_fence_refuses_is_dropped_and_frees_nothing() -> None:
     assert frees(redis) == [] and len(table) == 0 and duty.unsettled == 0
 
 
-def test_while_redis_is_away_the_session_waits_and_is_freed_later() -> None:
-    clock = StillClock()
+def test_free_is_retried_after_redis_outage() -> None:
+    clock = ManualClock()
     store, redis = ScriptedStore(settle=[[settled()]]), broker(free=[Unavailable("away"), [FreeResult(Placement.IDLE)]])
     duty, table = settler(context(store, redis, clock=clock))
     duty.queue_results(finished(F))
@@ -166,8 +166,8 @@ def test_while_redis_is_away_the_session_waits_and_is_freed_later() -> None:
     assert duty.unsettled == 0 and len(table) == 0 and store.called("settle") == 1
 
 
-def test_another_epoch_is_read_and_freed_again() -> None:
-    clock = StillClock()
+def test_epoch_mismatch_refreshes_and_retries_free() -> None:
+    clock = ManualClock()
     store, redis = (
         ScriptedStore(settle=[[settled()]]),
         broker(free=[EpochMismatch("other"), [FreeResult(Placement.IDLE)]]),
@@ -183,7 +183,7 @@ def test_another_epoch_is_read_and_freed_again() -> None:
 
 
 def owner(seen_at: str) -> OwnerRow:
-    """The owner row of ``F`` as a look finds it."""
+    """Build the owner row for `F`."""
     return OwnerRow(
         session_id=F.session_id,
         worker_id=WORKER,
@@ -202,8 +202,8 @@ def owner(seen_at: str) -> OwnerRow:
     )
 
 
-def test_a_mark_between_look_and_recovery_of_an_orphan_of_our_own_makes_us_look_again() -> None:
-    """Otherwise it would wait for both witnesses to become stale, although its owner lives and knows."""
+def test_own_orphan_recovery_retries_after_concurrent_mark() -> None:
+    """Otherwise the run would wait for its Redis and SQL leases to expire although its owner is alive."""
     first, second = owner("1"), owner("2")
     store = ScriptedStore(get_owners=[[first], [second], [second]])
     outcomes = ((first, False), (second, True))

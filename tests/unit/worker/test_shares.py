@@ -1,4 +1,4 @@
-"""Lanes of different weights share the slots of a worker: nothing is over-committed, nothing starves."""
+"""Tests for sharing slots between weighted lanes without overcommit or starvation."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def shares(*lanes: Lane, slots: int = 8) -> LaneShares:
 
 
 def sweep(of: LaneShares, idle: int) -> list[LaneShare]:
-    """The claims of one hint, while nothing is taken."""
+    """Return the shares offered for one hint when every claim is empty."""
     of.begin()
     found = []
     while not found or of.has_remaining:
@@ -42,25 +42,25 @@ def test_lanes_of_one_weight_are_claimed_at_once() -> None:
     assert heavy.next(5) == LaneShare((), 5), "only what was parked here"
 
 
-def test_no_agent_weighs_more_than_its_worker() -> None:
+def test_weight_is_capped_at_worker_slots() -> None:
     of = shares(LIGHT, HUGE)
     assert (of.weight("huge"), of.heaviest) == (8, 8)
     assert LaneShare((HUGE,), 1) in sweep(of, 8)
     assert [share.lanes for share in sweep(of, 7)] in ([(LIGHT,)], [(LIGHT,), ()])
 
 
-def test_each_weight_is_first_in_its_turn() -> None:
+def test_weights_take_turns_being_first() -> None:
     of = shares(LIGHT, HEAVY)
     first = Counter(sweep(of, 8)[0].lanes for _ in range(10))
     assert first == {(LIGHT,): 5, (HEAVY,): 5}
 
 
-def test_the_ear_listens_to_what_fits() -> None:
+def test_fitting_lanes_depend_on_idle_slots() -> None:
     of = shares(LIGHT, HEAVY)
     assert (of.claimable_lanes(8), of.claimable_lanes(5), of.claimable_lanes(0)) == ((LIGHT, HEAVY), (LIGHT,), ())
 
 
-def test_slots_are_saved_for_a_heavy_lane_that_has_waited() -> None:
+def test_slots_are_reserved_for_waiting_heavy_lane() -> None:
     of = shares(LIGHT, HEAVY)
     of.update_demand({HEAVY: 1}, now=0.0)
     of.update_demand({HEAVY: 1}, now=RESERVE_AFTER_SECONDS - 1)
@@ -72,7 +72,7 @@ def test_slots_are_saved_for_a_heavy_lane_that_has_waited() -> None:
     assert (of.reserved_lanes, of.claimable_lanes(5)) == ((), (LIGHT,)), "its turn has come, the next one waits anew"
 
 
-def test_slots_are_saved_no_longer_when_somebody_else_took_it() -> None:
+def test_reservation_ends_when_lane_empties() -> None:
     of = shares(LIGHT, HEAVY)
     for now in (0.0, RESERVE_AFTER_SECONDS):
         of.update_demand({HEAVY: 1}, now=now)
@@ -86,10 +86,8 @@ def test_slots_are_saved_no_longer_when_somebody_else_took_it() -> None:
     st.lists(st.sampled_from([LIGHT, HEAVY, HUGE]), min_size=1, max_size=20),
     st.lists(st.integers(1, 9), min_size=1, max_size=5),
 )
-def test_nothing_is_over_committed_and_everything_gets_its_turn(
-    slots: int, queue: list[Lane], lives: list[int]
-) -> None:
-    """A worker under a stream of light runs that never ends: each heavy one runs in the end."""
+def test_no_overcommit_or_starvation(slots: int, queue: list[Lane], lives: list[int]) -> None:
+    """Every heavy run eventually starts despite an endless stream of light runs."""
     of, life = shares(LIGHT, HEAVY, HUGE, slots=slots), cycle(lives)
     ready, running = Counter(queue), list[tuple[Lane, int]]()
     for now in range(1000):

@@ -1,4 +1,4 @@
-"""The elastic pool of one worker: opens slots at once, closes those that are not used, stops under pressure."""
+"""Tests for growing and shrinking a worker's slots with demand and resource pressure."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from oah.core.policy.pressure import Usage
 from oah.errors import Unavailable
 from oah.ports.broker.types import BrokerQueueStats, LaneDepth
 from oah.worker.capacity.slot_scaler import SlotScaler
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.worker_doubles import Scripted, context, started
 
 OWN, OTHER = Lane("default", "noop"), Lane("gpu", "noop")
 CALM, SHORT = Usage(memory=0.5, load=1.0, disk=0.5), Usage(memory=0.95, load=1.0, disk=0.5)
 
 
-class Desk:
-    """A pool in which nothing runs by itself: ``used`` says how many slots are in use."""
+class ElasticHarness:
+    """Manually stepped elastic slot pool."""
 
     def __init__(self, *, least: int | None = 2, most: int = 8, weight: int = 1, reserve: int = 0) -> None:
-        self.clock = StillClock()
+        self.clock = ManualClock()
         self.ready: dict[Lane, int] = {}
         self.usage = CALM
         self.broker = Scripted(queue_stats=[self._figures])
@@ -53,7 +53,7 @@ class Desk:
     def _nothing(self, *args: Any) -> None: ...
 
     def use(self, count: int) -> None:
-        """So many runs work from now on."""
+        """Set the number of active runs."""
         while len(self._works) < count:
             work = SimpleNamespace(started=started("ses_1", "a" * 32))  # type: ignore[arg-type]
             self._works.append(work)
@@ -64,7 +64,7 @@ class Desk:
             self.slots._used = len(self._works) * self.elastic.shares.heaviest
 
     def sizes(self, seconds: int, every: float = 1.0) -> list[int]:
-        """After each pass of so long."""
+        """Step for `seconds` and return the slot count after each pass."""
         found = []
         for _ in range(round(seconds / every)):
             self.clock.seconds += every
@@ -73,8 +73,8 @@ class Desk:
         return found
 
 
-def test_it_begins_with_its_minimum_and_opens_what_is_needed_at_once() -> None:
-    desk = Desk()
+def test_starts_at_minimum_and_grows_immediately() -> None:
+    desk = ElasticHarness()
     assert (desk.slots.size, desk.sizes(3)) == (2, [2, 2, 2])
     assert desk.broker.called("queue_stats") == 0, "while a slot is idle whatever is ready is claimed anyway"
     desk.use(2)
@@ -85,8 +85,8 @@ def test_it_begins_with_its_minimum_and_opens_what_is_needed_at_once() -> None:
     assert desk.sizes(2) == [8, 8]
 
 
-def test_slots_close_when_they_have_not_been_used_for_a_while() -> None:
-    desk = Desk()
+def test_slots_close_after_idle_timeout() -> None:
+    desk = ElasticHarness()
     desk.use(2)
     desk.ready = {OWN: 4}
     desk.sizes(1)
@@ -101,8 +101,8 @@ def test_slots_close_when_they_have_not_been_used_for_a_while() -> None:
     assert desk.sizes(70)[-1] == 2
 
 
-def test_short_use_between_two_looks_counts() -> None:
-    desk = Desk()
+def test_brief_use_between_samples_keeps_slots_open() -> None:
+    desk = ElasticHarness()
     desk.use(2)
     desk.ready = {OWN: 6}
     desk.sizes(1)
@@ -114,7 +114,7 @@ def test_short_use_between_two_looks_counts() -> None:
 
 
 def test_load_that_goes_up_and_down_does_not_flap() -> None:
-    desk = Desk()
+    desk = ElasticHarness()
     changes, before = 0, desk.slots.size
     for second in range(600):
         wanted = 7 if second % 40 < 10 else 1
@@ -125,8 +125,8 @@ def test_load_that_goes_up_and_down_does_not_flap() -> None:
     assert changes <= 2
 
 
-def test_pressure_stops_growth_and_claims_and_ends_clearly_below() -> None:
-    desk = Desk()
+def test_pressure_blocks_growth_until_it_clears() -> None:
+    desk = ElasticHarness()
     desk.use(2)
     desk.ready = {OWN: 6}
     desk.usage = SHORT
@@ -139,8 +139,8 @@ def test_pressure_stops_growth_and_claims_and_ends_clearly_below() -> None:
     assert not desk.elastic.short_of_memory
 
 
-def test_no_slot_is_opened_for_a_worker_that_takes_nothing() -> None:
-    desk = Desk()
+def test_no_slots_open_while_intake_is_stopped() -> None:
+    desk = ElasticHarness()
     desk.use(2)
     desk.ready = {OWN: 6}
     desk.elastic.is_accepting = lambda: False
@@ -149,10 +149,9 @@ def test_no_slot_is_opened_for_a_worker_that_takes_nothing() -> None:
     assert desk.sizes(1) == [8]
 
 
-def test_slots_are_opened_for_what_only_this_worker_can_go_on_with() -> None:
-    """Sessions that are called here are no figure of the queue: their agents would wait beside closed slots, for as
-    long as the runs take that have the open ones, or be ended."""
-    desk = Desk()
+def test_slots_open_for_warm_sessions_and_resumes() -> None:
+    """Queue metrics omit ready warm sessions. Without new slots, their agents would wait or be evicted."""
+    desk = ElasticHarness()
     desk.use(2)
     desk.elastic.ready_warm_profiles = lambda: ["noop"] * 3
     assert desk.sizes(1) == [5]
@@ -172,9 +171,9 @@ def test_slots_are_opened_for_what_only_this_worker_can_go_on_with() -> None:
     assert 8 <= len(asked) <= 9, "however often it is woken"
 
 
-def test_a_worker_that_takes_nothing_opens_slots_for_its_runs_that_may_go_on_alone() -> None:
-    """A drain would otherwise end them at its deadline."""
-    desk = Desk()
+def test_draining_worker_opens_slots_only_for_resumes() -> None:
+    """Otherwise the drain deadline would end those runs."""
+    desk = ElasticHarness()
     desk.use(2)
     desk.ready, desk.elastic.is_accepting = {OWN: 6}, lambda: False
     desk.elastic.ready_warm_profiles, desk.elastic.resumable_profiles = (lambda: ["noop"] * 3), (lambda: ["noop"])
@@ -184,8 +183,8 @@ def test_a_worker_that_takes_nothing_opens_slots_for_its_runs_that_may_go_on_alo
     assert desk.sizes(3) == [3] * 3, "under pressure those that run end first"
 
 
-def test_what_is_called_and_is_not_known_opens_nothing() -> None:
-    desk = Desk()
+def test_failed_warm_session_query_adds_no_slots() -> None:
+    desk = ElasticHarness()
     desk.use(2)
 
     def away() -> list[str]:
@@ -196,7 +195,7 @@ def test_what_is_called_and_is_not_known_opens_nothing() -> None:
 
 
 def test_under_pressure_idle_slots_still_close() -> None:
-    desk = Desk()
+    desk = ElasticHarness()
     desk.use(2)
     desk.ready = {OWN: 6}
     desk.sizes(1)
@@ -205,8 +204,8 @@ def test_under_pressure_idle_slots_still_close() -> None:
     assert desk.sizes(70)[-1] == 2
 
 
-def test_without_the_broker_nothing_changes() -> None:
-    desk = Desk()
+def test_size_is_stable_during_broker_outage() -> None:
+    desk = ElasticHarness()
     desk.use(2)
     desk.ready = {OWN: 4}
     desk.sizes(1)
@@ -219,8 +218,8 @@ def test_without_the_broker_nothing_changes() -> None:
 
 
 @pytest.mark.parametrize("least", [None, 8, 20])
-def test_a_fixed_pool_asks_nobody_and_keeps_its_slots(least: int | None) -> None:
-    desk = Desk(least=least)
+def test_fixed_pool_keeps_size_without_querying_broker(least: int | None) -> None:
+    desk = ElasticHarness(least=least)
     desk.use(8)
     desk.ready = {OWN: 40}
     assert set(desk.sizes(10)) == {8}
@@ -228,16 +227,16 @@ def test_a_fixed_pool_asks_nobody_and_keeps_its_slots(least: int | None) -> None
 
 
 def test_heavy_agents_open_as_many_slots_as_they_take() -> None:
-    desk = Desk(weight=3)
+    desk = ElasticHarness(weight=3)
     desk.ready = {OWN: 2}
     assert desk.sizes(1) == [6], "the two slots that are open fit none of them"
     desk.use(2)
     assert desk.slots.used == 6
 
 
-def test_a_reserve_for_subagents_is_no_room_for_others() -> None:
-    """Its one open slot is idle, and no run of a person may have it."""
-    desk = Desk(least=1, reserve=1)
+def test_subagent_reserve_is_not_general_capacity() -> None:
+    """The only open slot is idle but unavailable to interactive runs."""
+    desk = ElasticHarness(least=1, reserve=1)
     desk.ready = {OWN: 2}
     assert desk.sizes(1) == [3]
     desk.use(2)
@@ -245,9 +244,9 @@ def test_a_reserve_for_subagents_is_no_room_for_others() -> None:
     assert set(desk.sizes(70)) == {3, 2}
 
 
-def test_slots_stay_saved_while_the_broker_is_away() -> None:
-    """What is not known is not gone: a heavy lane would begin to wait anew with every error."""
-    desk = Desk(least=8)
+def test_slot_reservation_survives_broker_outage() -> None:
+    """Otherwise every error would restart a heavy lane's wait."""
+    desk = ElasticHarness(least=8)
     desk.elastic.shares._groups = {1: (OTHER,), 6: (OWN,)}
     desk.ready = {OWN: 1}
     desk.use(1)
@@ -258,8 +257,8 @@ def test_slots_stay_saved_while_the_broker_is_away() -> None:
     assert desk.elastic.shares.reserved_lanes == (OWN,)
 
 
-def test_what_happened_can_be_seen() -> None:
-    desk = Desk()
+def test_view_reports_usage_and_recent_resizes() -> None:
+    desk = ElasticHarness()
     desk.use(2)
     desk.ready = {OWN: 3}
     desk.usage = replace(CALM, disk=None)
@@ -284,9 +283,9 @@ moments = st.tuples(st.integers(0, 10), st.integers(0, 30), st.booleans(), st.bo
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(1, 8), st.lists(moments, min_size=1, max_size=40), st.integers(0, 20))
-def test_whatever_happens_it_stays_in_its_bounds_and_settles(least: int, life: list[Any], constant: int) -> None:
-    """Used (more than open after a resume), ready, memory short, broker away."""
-    desk = Desk(least=least)
+def test_size_stays_in_bounds_and_converges(least: int, life: list[Any], constant: int) -> None:
+    """Each step gives slots used (possibly over capacity), ready sessions, memory pressure and broker outage."""
+    desk = ElasticHarness(least=least)
     for used, ready, short, away in life:
         before = desk.slots.size
         desk.use(used)
@@ -307,8 +306,8 @@ def test_whatever_happens_it_stays_in_its_bounds_and_settles(least: int, life: l
     assert sizes[-100:] == [min(max(constant, least), 8)] * 100, "under constant load it is right, and stays"
 
 
-def test_an_older_worker_has_as_many_slots_as_it_says() -> None:
-    of = Desk().of
+def test_report_capacity_supports_fixed_and_elastic_workers() -> None:
+    of = ElasticHarness().of
     report = WorkerReport(
         of.worker_id, "w", "h", 1, "default", ("noop",), WorkerState.BUSY, 8, 3, 0, False, False, "0", of.clock.now()
     )
@@ -332,10 +331,9 @@ def test_an_older_worker_has_as_many_slots_as_it_says() -> None:
         assert (gone.accepts_runs, gone.free_slots, gone.free_capacity_for("noop")) == (False, 0, 0)
 
 
-def test_pools_that_look_at_the_same_queue_do_not_swing() -> None:
-    """Each grows by what it sees ready, so together they may open more than is needed; nobody takes that back from the
-    other. Six runs at a time, of four seconds each, at two workers that take turns."""
-    desks = [Desk(least=2), Desk(least=2)]
+def test_workers_sharing_queue_do_not_oscillate() -> None:
+    """Two workers share six concurrent four-second runs. Both grow for the same backlog and may overshoot."""
+    desks = [ElasticHarness(least=2), ElasticHarness(least=2)]
     ends: list[list[int]] = [[], []]
     changes: list[list[int]] = [[], []]
     for second in range(400):

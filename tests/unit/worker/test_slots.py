@@ -1,4 +1,4 @@
-"""Slots come and go while agents work in them, and agents take as many as they weigh."""
+"""Tests for resizable, weighted worker slots."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from tests.support import eventually
 
 @dataclass(eq=False)
 class Work:
-    """Stands for an assignment; runs until it is let go."""
+    """Fake assignment that runs until released."""
 
     weight: int = 1
     begun: threading.Event = field(default_factory=threading.Event)
     over: threading.Event = field(default_factory=threading.Event)
 
 
-class Desk:
-    """Slots whose work does what the test says."""
+class SlotsHarness:
+    """Slots whose assignments the test controls."""
 
     def __init__(self, count: int) -> None:
         self._others = set(threading.enumerate())
@@ -44,13 +44,13 @@ class Desk:
 
     @property
     def threads(self) -> int:
-        """How many live."""
+        """Return the number of live slot threads."""
         return len(
             [each for each in threading.enumerate() if each.name.startswith("slot-") and each not in self._others]
         )
 
     def give(self, weight: int = 1) -> Work:
-        """It has begun when this returns."""
+        """Assign work and wait for it to start."""
         work = Work(weight)
         self.all.append(work)
         self.slots.assign(work)  # type: ignore[arg-type]
@@ -58,15 +58,15 @@ class Desk:
         return work
 
     def end(self, *works: Work) -> None:
-        """They are over when this returns."""
+        """Release the assignments and wait for them to finish."""
         for work in works:
             work.over.set()
         eventually(lambda: not any(work in self.slots.working for work in works), within=5)
 
 
 @pytest.fixture
-def desk() -> Iterator[Desk]:
-    made = Desk(2)
+def desk() -> Iterator[SlotsHarness]:
+    made = SlotsHarness(2)
     yield made
     made.end(*made.all)
     made.slots.resize(0)
@@ -74,7 +74,7 @@ def desk() -> Iterator[Desk]:
     assert made.crashes == []
 
 
-def test_slots_open_and_close_and_threads_with_them(desk: Desk) -> None:
+def test_resize_adjusts_thread_count(desk: SlotsHarness) -> None:
     assert (desk.slots.size, desk.slots.idle, desk.threads) == (2, 2, 2)
     desk.slots.resize(5)
     works = [desk.give() for _ in range(5)]
@@ -85,7 +85,7 @@ def test_slots_open_and_close_and_threads_with_them(desk: Desk) -> None:
     assert (desk.slots.size, desk.slots.idle, desk.slots.used) == (2, 1, 1)
 
 
-def test_a_slot_that_is_in_use_closes_when_it_is_free(desk: Desk) -> None:
+def test_a_slot_that_is_in_use_closes_when_it_is_free(desk: SlotsHarness) -> None:
     works = [desk.give() for _ in range(2)]
     desk.slots.resize(1)
     assert (len(desk.slots.working), desk.slots.idle) == (2, 0), "nothing is interrupted"
@@ -96,7 +96,7 @@ def test_a_slot_that_is_in_use_closes_when_it_is_free(desk: Desk) -> None:
     assert (desk.slots.idle, desk.freed) == (1, 2)
 
 
-def test_what_was_claimed_for_a_slot_that_has_closed_meanwhile_runs_all_the_same(desk: Desk) -> None:
+def test_assignment_runs_even_if_slot_closed_after_claim(desk: SlotsHarness) -> None:
     desk.slots.resize(1)
     works = [desk.give() for _ in range(3)]
     assert (desk.slots.used, desk.slots.idle) == (3, 0)
@@ -104,7 +104,7 @@ def test_what_was_claimed_for_a_slot_that_has_closed_meanwhile_runs_all_the_same
     eventually(lambda: desk.threads == 1, within=5)
 
 
-def test_an_agent_takes_as_many_slots_as_it_weighs(desk: Desk) -> None:
+def test_an_agent_takes_as_many_slots_as_it_weighs(desk: SlotsHarness) -> None:
     desk.slots.resize(8)
     heavy, light = desk.give(6), desk.give()
     assert (desk.slots.used, desk.slots.idle, len(desk.slots.working)) == (7, 1, 2)
@@ -117,7 +117,7 @@ def test_an_agent_takes_as_many_slots_as_it_weighs(desk: Desk) -> None:
     desk.end(light)
 
 
-def test_the_peak_is_that_since_it_was_asked_last(desk: Desk) -> None:
+def test_peak_resets_on_read(desk: SlotsHarness) -> None:
     desk.slots.resize(8)
     desk.end(desk.give(3), desk.give(2))
     assert desk.slots.peak() == 5

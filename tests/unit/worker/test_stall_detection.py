@@ -1,25 +1,25 @@
-"""When a worker gives its PTY host up, and when it must not."""
+"""Tests for detecting an unresponsive PTY host or main loop."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from oah.worker.leases.renewal import HealthMonitor
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.worker_doubles import Scripted, context
 
 PERIOD = 5.0
-"""A sixth of the lease of the doubles."""
+"""One sixth of the test lease, in seconds."""
 
 
-def vigil(clock: StillClock, **answers: Any) -> tuple[HealthMonitor, Scripted]:
+def make_monitor(clock: ManualClock, **answers: Any) -> tuple[HealthMonitor, Scripted]:
     host = Scripted(**{"live": [("a",)], "extend": [None], "abandon": [None], "acknowledged_at": [0.0], **answers})
     return HealthMonitor(context(None, None, clock=clock, agent_host=host)), host
 
 
 def test_a_host_that_acknowledges_is_kept() -> None:
-    clock = StillClock()
-    watch, host = vigil(clock, acknowledged_at=[lambda: clock.seconds])
+    clock = ManualClock()
+    watch, host = make_monitor(clock, acknowledged_at=[lambda: clock.seconds])
     for _ in range(5):
         assert watch.check("mark")
         watch.report_progress()
@@ -27,19 +27,19 @@ def test_a_host_that_acknowledges_is_kept() -> None:
     assert host.called("abandon") == 0
 
 
-def test_a_pass_right_after_another_gives_the_host_its_whole_period() -> None:
-    """Somebody wakes the mark at once: the host has had no time to answer, and is not lost."""
-    clock = StillClock()
-    watch, host = vigil(clock)
+def test_rapid_passes_give_host_full_period() -> None:
+    """An immediate second mark leaves the host no time to reply and must not count against it."""
+    clock = ManualClock()
+    watch, host = make_monitor(clock)
     for _ in range(20):
         assert watch.check("mark")
         clock.seconds += PERIOD / 100
     assert host.called("abandon") == 0
 
 
-def test_many_questions_do_not_put_off_the_end_of_a_silent_host() -> None:
-    clock = StillClock()
-    watch, host = vigil(clock)
+def test_frequent_checks_do_not_delay_host_timeout() -> None:
+    clock = ManualClock()
+    watch, host = make_monitor(clock)
     for _ in range(12):
         watch.check("mark")
         watch.report_progress()
@@ -47,9 +47,9 @@ def test_many_questions_do_not_put_off_the_end_of_a_silent_host() -> None:
     assert host.called("abandon") >= 1
 
 
-def test_without_agents_there_is_nothing_to_lose() -> None:
-    clock = StillClock()
-    watch, host = vigil(clock, live=[()])
+def test_host_without_agents_is_not_abandoned() -> None:
+    clock = ManualClock()
+    watch, host = make_monitor(clock, live=[()])
     for _ in range(5):
         assert watch.check("renew")
         watch.report_progress()
@@ -57,9 +57,9 @@ def test_without_agents_there_is_nothing_to_lose() -> None:
     assert host.called("abandon") == 0
 
 
-def test_a_main_loop_that_hangs_silences_both_witnesses() -> None:
-    clock = StillClock()
-    watch, host = vigil(clock, acknowledged_at=[lambda: clock.seconds])
+def test_hung_main_loop_stops_renewals_and_marks() -> None:
+    clock = ManualClock()
+    watch, host = make_monitor(clock, acknowledged_at=[lambda: clock.seconds])
     clock.seconds += 3 * PERIOD + 0.1
     assert not watch.check("renew")
     assert not watch.check("mark")

@@ -1,4 +1,4 @@
-"""How long the runs that a worker started lately had waited."""
+"""Tests for a worker's recent queue wait statistics."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from datetime import timedelta
 
 from oah.core.policy.quantiles import bucket_index
 from oah.worker.dispatch.wait_stats import LONG_WINDOW, SHORT_WINDOW, WaitStats
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 
 
-def test_a_minute_five_minutes_and_no_more() -> None:
-    clock = StillClock()
+def test_waits_expire_from_one_and_five_minute_windows() -> None:
+    clock = ManualClock()
     waits = WaitStats(clock)
     waits.add("interactive", 1.0)
     waits.add("interactive", 1.0)

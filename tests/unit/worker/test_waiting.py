@@ -1,4 +1,4 @@
-"""Runs that wait for an answer: called until they are claimed, never evicted, ended without a slot."""
+"""Tests for parking, resuming and ending runs that wait for an answer."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from oah.worker.execution.turn_control import WorkerTurnControl
 from oah.worker.state.assignments import Assignment, SuspendedAttempt, SuspendedTurn
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns, set_question_number
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.waiting import eventually
 from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, refused, settled, started
 
@@ -30,8 +30,8 @@ QUESTION = Question(name="permission", kind=DialogKind.PERMISSION, text="may I?"
 F = fence()
 
 
-class Asker:
-    """An agent in the middle of its turn."""
+class FakeAskingAgent:
+    """Fake agent that is asking a question mid-turn."""
 
     def __init__(self) -> None:
         self.lives = self.shown = True
@@ -48,11 +48,11 @@ class Asker:
         return True
 
 
-class Desk:
-    """One session whose run waits."""
+class WaitingHarness:
+    """One session whose run waits for an answer."""
 
     def __init__(self, *, steps: Any = None, **store: Any) -> None:
-        self.clock = StillClock()
+        self.clock = ManualClock()
         self.table = LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5))
         self.table.register_claim(F.token)
         self.table.apply_claim(
@@ -62,7 +62,7 @@ class Desk:
         self.entry = self.table.record_start(run, F.token, begun_at=0.0)
         assert self.entry.fence is not None
         self.fence = self.entry.fence
-        self.agent = Asker()
+        self.agent = FakeAskingAgent()
         agent: Any = self.agent
         self.assignment = Assignment(run, self.fence, ReadyClass.INTERACTIVE)
         self.assignment.waited = SuspendedTurn(agent, "fresh", QUESTION, "key")
@@ -94,8 +94,8 @@ class Desk:
         self.store.answers["get_open_waits"] = [{self.fence.run_id: SimpleNamespace(data={"answer": {}}, number=1)}]
 
 
-def test_nothing_is_called_before_somebody_has_answered() -> None:
-    desk = Desk()
+def test_resume_is_enqueued_only_after_answer() -> None:
+    desk = WaitingHarness()
     desk.park()
     desk.waiting()
     assert desk.broker.called("ensure") == 0 and desk.waiting.resumable_count == 0
@@ -106,8 +106,8 @@ def test_nothing_is_called_before_somebody_has_answered() -> None:
     assert (desk.hints, desk.waiting.resumable_count) == (1, 1)
 
 
-def test_it_is_called_again_until_it_is_claimed() -> None:
-    desk = Desk()
+def test_resume_is_reenqueued_until_claimed() -> None:
+    desk = WaitingHarness()
     desk.park()
     desk.answer()
     desk.broker.answers["ensure"] = [EpochMismatch("flushed"), []]
@@ -125,8 +125,8 @@ def test_it_is_called_again_until_it_is_claimed() -> None:
 
 
 @pytest.mark.parametrize("why", ["cancelled", "dead", "lost"])
-def test_what_is_to_end_ends_in_a_thread_of_its_own_and_once(why: str) -> None:
-    desk = Desk()
+def test_cancelled_dead_or_lost_run_finishes_once(why: str) -> None:
+    desk = WaitingHarness()
     desk.park()
     desk.entry.cancel_requested = why == "cancelled"
     desk.agent.lives = why != "dead"
@@ -138,8 +138,8 @@ def test_what_is_to_end_ends_in_a_thread_of_its_own_and_once(why: str) -> None:
     assert desk.waiting.take(F.session_id) is None
 
 
-def test_a_question_that_has_left_the_screen_is_answered() -> None:
-    desk = Desk(answer_question=[WorkerId("w.1")])
+def test_dismissed_dialog_counts_as_terminal_answer() -> None:
+    desk = WaitingHarness(answer_question=[WorkerId("w.1")])
     desk.park()
     desk.agent.shown = False
     desk.waiting()
@@ -158,8 +158,8 @@ def test_a_question_that_has_left_the_screen_is_answered() -> None:
     assert desk.broker.called("ensure") == 1, "it takes a slot like any other"
 
 
-def test_whoever_answers_first_is_heard() -> None:
-    desk = Desk(answer_question=[Conflict("answered", code="already_answered")])
+def test_first_answer_wins() -> None:
+    desk = WaitingHarness(answer_question=[Conflict("answered", code="already_answered")])
     desk.park()
     desk.agent.shown = False
     desk.waiting()
@@ -173,8 +173,8 @@ def test_whoever_answers_first_is_heard() -> None:
     assert desk.store.called("answer_question") == calls, "it is called already"
 
 
-def test_a_run_that_was_answered_at_the_terminal_goes_on_without_an_answer() -> None:
-    desk = Desk(resume_answered=[[ResumedAnswer("", "terminal", 7)]])
+def test_terminal_answer_resumes_without_input() -> None:
+    desk = WaitingHarness(resume_answered=[[ResumedAnswer("", "terminal", 7)]])
     desk.park()
     desk.claimer.notify_work()
     desk.claimer.step()
@@ -182,16 +182,16 @@ def test_a_run_that_was_answered_at_the_terminal_goes_on_without_an_answer() -> 
     assert desk.entry.phase is LeasePhase.RUNNING
 
 
-def test_a_run_that_waits_is_no_warm_agent_and_its_fence_stays() -> None:
-    desk = Desk()
+def test_waiting_run_is_not_evicted_and_keeps_fence() -> None:
+    desk = WaitingHarness()
     desk.park()
     assert desk.entry.phase is LeasePhase.WAITING and desk.entry.phase.parked
     assert not desk.table.unpark(F.session_id, F.token), "nobody ends it for want of room"
     assert desk.table.get_by_fence(desk.fence) is desk.entry
 
 
-def test_an_answered_run_goes_on_in_a_slot_with_its_agent() -> None:
-    desk = Desk(resume_answered=[[ResumedAnswer("1", "ann", 7)]])
+def test_answered_run_resumes_with_same_agent() -> None:
+    desk = WaitingHarness(resume_answered=[[ResumedAnswer("1", "ann", 7)]])
     desk.park()
     desk.claimer.notify_work()
     desk.claimer.step()
@@ -201,8 +201,8 @@ def test_an_answered_run_goes_on_in_a_slot_with_its_agent() -> None:
     assert desk.broker.called("free") == 0, "and no start was asked for"
 
 
-def test_one_that_was_called_for_another_run_is_parked_again() -> None:
-    desk = Desk(resume_answered=[[None]])
+def test_unanswered_claimed_session_is_parked_again() -> None:
+    desk = WaitingHarness(resume_answered=[[None]])
     desk.park()
     desk.claimer.notify_work()
     desk.claimer.step()
@@ -214,8 +214,8 @@ def test_one_that_was_called_for_another_run_is_parked_again() -> None:
     assert desk.entry.phase is LeasePhase.WAITING and desk.waiting.get_step_number(F.session_id) == 1
 
 
-def test_a_store_that_is_away_leaves_it_called() -> None:
-    desk = Desk(resume_answered=[Unavailable("gone")])
+def test_store_outage_leaves_resume_pending() -> None:
+    desk = WaitingHarness(resume_answered=[Unavailable("gone")])
     desk.park()
     desk.claimer.notify_work()
     desk.claimer.step()
@@ -227,8 +227,8 @@ def test_a_store_that_is_away_leaves_it_called() -> None:
 
 
 @pytest.mark.parametrize("why", ["cordoned", "draining"])
-def test_a_worker_that_takes_no_new_runs_claims_those_that_were_answered(why: str) -> None:
-    desk = Desk(resume_answered=[[ResumedAnswer("1", "ann", 7)]])
+def test_cordoned_or_draining_worker_claims_resumes(why: str) -> None:
+    desk = WaitingHarness(resume_answered=[[ResumedAnswer("1", "ann", 7)]])
     setattr(desk.claimer, why, True)
     desk.park()
     assert desk.claimer.claim_capacity() == 0
@@ -241,21 +241,21 @@ def test_a_worker_that_takes_no_new_runs_claims_those_that_were_answered(why: st
     assert desk.assigned == [desk.assignment]
 
 
-def test_beyond_their_limit_they_take_the_place_of_new_runs() -> None:
-    desk = Desk()
+def test_waiting_runs_over_limit_reduce_capacity() -> None:
+    desk = WaitingHarness()
     assert desk.claimer.new_run_capacity() == 2
     object.__setattr__(desk.context.rules, "waiting", 0)
     desk.park()
     assert desk.claimer.new_run_capacity() == 1
 
 
-def service(desk: Desk) -> SettleRuns:
+def service(desk: WaitingHarness) -> SettleRuns:
     part: Any = desk.context
     return SettleRuns(part.store, part.broker, part.epochs, part.telemetry)
 
 
-def test_a_question_that_the_fence_refuses_ends_its_agent() -> None:
-    desk = Desk(ask=[[RecordedQuestion(refused())]])
+def test_fenced_question_closes_agent() -> None:
+    desk = WaitingHarness(ask=[[RecordedQuestion(refused())]])
     ended: list[Any] = []
     asking = QuestionRecorder(desk.context, desk.table, desk.waiting, service(desk))
     asks = SuspendedAttempt(desk.assignment, desk.assignment.waited)  # type: ignore[arg-type]
@@ -263,8 +263,8 @@ def test_a_question_that_the_fence_refuses_ends_its_agent() -> None:
     assert ended == [desk.agent] and len(desk.waiting) == 0
 
 
-def test_a_question_that_is_written_down_parks_its_session() -> None:
-    desk = Desk(ask=[[RecordedQuestion(settled(), 4)]])
+def test_recorded_question_parks_session() -> None:
+    desk = WaitingHarness(ask=[[RecordedQuestion(settled(), 4)]])
     asking = QuestionRecorder(desk.context, desk.table, desk.waiting, service(desk))
     asks = SuspendedAttempt(desk.assignment, desk.assignment.waited)  # type: ignore[arg-type]
     (ended,) = asking.record_questions([asks], lambda fence, agent: None)
@@ -274,8 +274,8 @@ def test_a_question_that_is_written_down_parks_its_session() -> None:
     assert asked.timeout == timedelta(days=1) and desk.entry.phase is LeasePhase.WAITING
 
 
-def test_a_rule_answers_in_the_middle_of_the_turn_and_tells() -> None:
-    desk = Desk()
+def test_rule_answers_mid_turn_and_is_recorded() -> None:
+    desk = WaitingHarness()
     told: list[Any] = []
     settler: Any = SimpleNamespace(answered=told.append)
     rule = answers.Rule(answers.Action.ALLOW, "yes", kinds=(DialogKind.PERMISSION,))

@@ -1,4 +1,4 @@
-"""How long a session sticks to the worker that has its agent warm."""
+"""Tests for session affinity to the worker with the warm agent."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from oah.core.policy.pressure import Pressure
 from oah.worker.dispatch.warm_agent_evictor import MAX_BLOCKED_WINDOWS, WarmAgentEvictor
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, fence
 
 CALLED, IDLE = fence(1), fence(2)
 WINDOW = 2.0
 
 
-class Desk:
-    """Two warm agents; a run waits for the first."""
+class AffinityHarness:
+    """Two warm agents, the first of which has a queued run."""
 
     def __init__(self) -> None:
-        self.clock = StillClock()
+        self.clock = ManualClock()
         waits = SimpleNamespace(session_id=CALLED.session_id, ready_class=ReadyClass.INTERACTIVE, holds=())
         nothing = SimpleNamespace(session_id=IDLE.session_id, ready_class=None, holds=())
         self.store = ScriptedStore(get_queued_sessions=[[waits, nothing]])
@@ -47,7 +47,7 @@ class Desk:
             self.keeper.warm_agents.put(each.session_id, each.token, WarmAgent())  # type: ignore[arg-type]
 
     def after(self, seconds: float) -> list[SessionId]:
-        """A pass then; who was handed on."""
+        """Advance the clock, run one pass and return the sessions handed off."""
         self.clock.seconds += seconds
         self.keeper()
         found, self.ended = self.ended, []
@@ -55,16 +55,16 @@ class Desk:
 
 
 @pytest.fixture
-def desk() -> Desk:
-    return Desk()
+def desk() -> AffinityHarness:
+    return AffinityHarness()
 
 
-def test_while_every_slot_is_taken_it_sticks_for_a_window(desk: Desk) -> None:
+def test_full_worker_keeps_session_for_affinity_window(desk: AffinityHarness) -> None:
     assert desk.after(0) == desk.after(WINDOW - 0.1) == []
     assert desk.after(0.2) == [CALLED.session_id], "and what nobody waits for stays warm"
 
 
-def test_a_slot_that_comes_free_begins_the_window_anew(desk: Desk) -> None:
+def test_free_slot_resets_affinity_window(desk: AffinityHarness) -> None:
     desk.after(0)
     desk.slots.idle = 1
     desk.after(WINDOW)
@@ -72,26 +72,26 @@ def test_a_slot_that_comes_free_begins_the_window_anew(desk: Desk) -> None:
     assert desk.after(0.1) == []
 
 
-def test_a_cordoned_worker_hands_on_at_once(desk: Desk) -> None:
+def test_cordoned_worker_hands_off_immediately(desk: AffinityHarness) -> None:
     desk.slots.idle, desk.keeper.is_accepting = 2, lambda: False
     assert desk.after(0) == [CALLED.session_id]
 
 
-def test_a_worker_under_pressure_keeps_it_for_the_window(desk: Desk) -> None:
+def test_worker_under_pressure_keeps_session_for_window(desk: AffinityHarness) -> None:
     elastic: Any = SimpleNamespace(pressure=Pressure({"load": 1.0}), short_of_memory=False)  # type: ignore[dict-item]
     desk.slots.idle, desk.keeper.is_accepting, desk.keeper.scaler = 2, lambda: False, elastic
     assert desk.after(0) == []
     assert desk.after(WINDOW) == [CALLED.session_id]
 
 
-def test_what_a_cap_keeps_from_starting_does_not_stick_for_ever(desk: Desk) -> None:
-    """Its owner would hear of a free slot last: whoever is woken first has taken it."""
+def test_capped_session_is_eventually_handed_off(desk: AffinityHarness) -> None:
+    """Other workers are woken first and would always take the freed capacity."""
     desk.slots.idle = 1
     assert [desk.after(WINDOW) for _ in range(MAX_BLOCKED_WINDOWS)] == [[]] * MAX_BLOCKED_WINDOWS
     assert desk.after(WINDOW) == [CALLED.session_id]
 
 
-def test_what_was_started_meanwhile_is_not_blocked(desk: Desk) -> None:
+def test_started_session_resets_blocked_count(desk: AffinityHarness) -> None:
     desk.slots.idle = 1
     desk.after(WINDOW)
     waiting = desk.store.answers["get_queued_sessions"][0]
@@ -101,7 +101,7 @@ def test_what_was_started_meanwhile_is_not_blocked(desk: Desk) -> None:
     assert [desk.after(WINDOW) for _ in range(MAX_BLOCKED_WINDOWS)] == [[]] * MAX_BLOCKED_WINDOWS
 
 
-def test_sql_is_asked_once_a_window_and_never_without_warm_agents(desk: Desk) -> None:
+def test_sql_is_polled_once_per_window_only_with_warm_agents(desk: AffinityHarness) -> None:
     desk.slots.idle = 1
     for _ in range(40):
         desk.after(0.1)

@@ -1,4 +1,4 @@
-"""Warm agents: bounded, oldest first, and never two trees of one session."""
+"""Tests for caching and evicting warm agents."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from oah.ports.agent import TurnControl, TurnRequest, TurnResult
 from oah.worker.state.warm_agents import WarmAgent as Warm
 from oah.worker.state.warm_agents import WarmAgents
 from tests.support import eventually
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 
 T = ClaimToken("a" * 32)
 
 
 class WarmAgent:
-    """An idle agent whose ending can be held up."""
+    """Fake idle agent whose `close` can be blocked."""
 
     def __init__(self) -> None:
         self.agent_id = "agent"
@@ -41,15 +41,15 @@ class WarmAgent:
         return self.may_close.wait(60)
 
 
-class Stubborn(WarmAgent):
-    """Its tree cannot be emptied."""
+class UnkillableAgent(WarmAgent):
+    """Agent whose process tree cannot be killed."""
 
     def close(self, grace: timedelta) -> bool:
         return False
 
 
-class Told:
-    """Remembers what the keeper was told."""
+class CloseRecorder:
+    """Record agent close callbacks."""
 
     def __init__(self) -> None:
         self.ended: list[tuple[SessionId, bool]] = []
@@ -58,30 +58,30 @@ class Told:
         self.ended.append((warm.session_id, empty))
 
 
-def parked(told: Told, clock: StillClock, *, capacity: int = 2) -> WarmAgents:
-    """A small one."""
+def parked(told: CloseRecorder, clock: ManualClock, *, capacity: int = 2) -> WarmAgents:
+    """Build a small warm agent cache."""
     return WarmAgents(capacity=capacity, idle=timedelta(seconds=60), clock=clock, ended=told)
 
 
-def test_taken_once() -> None:
-    clock, agent = StillClock(), WarmAgent()
-    store = parked(Told(), clock)
+def test_agent_can_be_taken_once() -> None:
+    clock, agent = ManualClock(), WarmAgent()
+    store = parked(CloseRecorder(), clock)
     store.put(SessionId("s"), T, agent)
     assert store.take(SessionId("s")) is agent
     assert store.take(SessionId("s")) is None
 
 
-def test_over_capacity_the_oldest_goes_first() -> None:
-    clock = StillClock()
-    store = parked(Told(), clock)
+def test_oldest_agent_expires_over_capacity() -> None:
+    clock = ManualClock()
+    store = parked(CloseRecorder(), clock)
     for name in ("a", "b", "c"):
         store.put(SessionId(name), T, WarmAgent())
     assert store.expired() == ["a"]
 
 
-def test_idle_for_too_long_or_dead() -> None:
-    clock = StillClock()
-    store = parked(Told(), clock)
+def test_idle_and_dead_agents_expire() -> None:
+    clock = ManualClock()
+    store = parked(CloseRecorder(), clock)
     dead = WarmAgent()
     store.put(SessionId("old"), T, WarmAgent())
     clock.seconds += 61
@@ -92,17 +92,17 @@ def test_idle_for_too_long_or_dead() -> None:
 
 
 def test_a_dead_agent_is_never_handed_out() -> None:
-    clock, agent = StillClock(), WarmAgent()
-    store = parked(Told(), clock)
+    clock, agent = ManualClock(), WarmAgent()
+    store = parked(CloseRecorder(), clock)
     store.put(SessionId("s"), T, agent)
     agent.warm = False
     assert store.take(SessionId("s")) is None
     assert agent.closed.is_set()
 
 
-def test_a_dead_agent_whose_tree_stays_is_an_error_of_who_wants_the_session() -> None:
-    clock, agent = StillClock(), Stubborn()
-    store = parked(Told(), clock)
+def test_taking_unkillable_dead_agent_raises() -> None:
+    clock, agent = ManualClock(), UnkillableAgent()
+    store = parked(CloseRecorder(), clock)
     store.put(SessionId("s"), T, agent)
     agent.warm = False
     with pytest.raises(AgentError) as caught:
@@ -110,8 +110,8 @@ def test_a_dead_agent_whose_tree_stays_is_an_error_of_who_wants_the_session() ->
     assert caught.value.code == "agent_unkillable"
 
 
-def test_whoever_wants_the_session_waits_until_its_old_tree_is_gone() -> None:
-    clock, agent, told = StillClock(), WarmAgent(), Told()
+def test_take_blocks_until_closing_agent_exits() -> None:
+    clock, agent, told = ManualClock(), WarmAgent(), CloseRecorder()
     agent.may_close.clear()
     store = parked(told, clock)
     store.put(SessionId("s"), T, agent)

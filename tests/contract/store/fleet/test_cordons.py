@@ -1,4 +1,4 @@
-"""Cordons that outlive a worker, on both databases: by host and name, with the commands for who is alive."""
+"""Test persistent worker cordons, which are keyed by host and name."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from oah.core.model.ids import WorkerId
 from oah.core.model.worker import WorkerReport, WorkerState
 from oah.ports.store.commands import CommandKind
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 W1 = WorkerReport(
     id=WorkerId("w.1"), name="w", host="ant", pid=1, pool="default", profiles=("shell",), state=WorkerState.BUSY,
@@ -19,11 +19,11 @@ ELSEWHERE = replace(W1, id=WorkerId("w.7"), host="bee")
 HOUR = timedelta(hours=1)
 
 
-def audited(clerk: Clerk) -> list[str]:
+def audited(clerk: StoreDriver) -> list[str]:
     return [" ".join(row) for row in clerk.behind.query("SELECT action, subject FROM audit ORDER BY id")]
 
 
-def test_a_name_stays_cordoned_until_it_is_taken_back(clerk: Clerk) -> None:
+def test_cordon_persists_until_uncordon(clerk: StoreDriver) -> None:
     store = clerk.store
     store.cordons.cordon_workers([W1, V1], lasting=None, by="op")
     kept = store.cordons.get_cordon("ant", "w")
@@ -60,7 +60,7 @@ def test_a_name_stays_cordoned_until_it_is_taken_back(clerk: Clerk) -> None:
     ]
 
 
-def test_one_whose_time_is_over_is_none(clerk: Clerk) -> None:
+def test_expired_cordon_is_ignored_and_deleted(clerk: StoreDriver) -> None:
     clerk.store.cordons.cordon_workers([W1], lasting=HOUR, by="op")
     clerk.store.cordons.cordon_workers([V1], lasting=timedelta(0), by="op")
     assert clerk.store.cordons.get_cordon("ant", "v") is None
@@ -69,8 +69,8 @@ def test_one_whose_time_is_over_is_none(clerk: Clerk) -> None:
     assert len(clerk.behind.query("SELECT name FROM worker_cordons")) == 2, "its row is gone"
 
 
-def test_what_the_fleet_tells_a_worker_is_kept_for_nobody(clerk: Clerk) -> None:
-    """Neither a drain nor a cordon by a rollout; and an uncordon by who scales takes nothing back that is kept."""
+def test_worker_commands_do_not_change_stored_cordons(clerk: StoreDriver) -> None:
+    """Commands from rollouts and scaling neither create nor remove persistent cordons."""
     clerk.store.cordons.cordon_workers([W1], lasting=None, by="op")
     for kind in (CommandKind.CORDON, CommandKind.DRAIN, CommandKind.UNCORDON):
         clerk.store.commands.send_worker_command(V1.id, kind, by="rollout:ro_1")

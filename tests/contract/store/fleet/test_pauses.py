@@ -1,4 +1,4 @@
-"""Pauses and caps as rows, and what they say to runs that wait, on every database."""
+"""Test stored pauses and caps and their effect on queued runs."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from oah.errors import InvalidRequest, NotFound
 from oah.ports.store.audit import AuditFilter
 from oah.ports.store.pauses import SessionPaused
 from oah.ports.store.protocol import AlreadyActive, NothingEligible
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 OURS = group_for_workspace(DEFAULT_WORKSPACE)
 
 
-def _deeds(clerk: Clerk) -> list[tuple[str, str, str]]:
+def _audit_entries(clerk: StoreDriver) -> list[tuple[str, str, str]]:
     return [
         (row.actor, row.action, row.subject) for row in clerk.store.audit_log.list_audit_entries(AuditFilter()).items
     ][::-1]
 
 
-def test_a_pause_is_one_row_and_the_first_counts(clerk: Clerk) -> None:
+def test_pause_is_idempotent(clerk: StoreDriver) -> None:
     first = clerk.store.pauses.pause_group(OURS, by="key:1", reason="night")
     assert clerk.store.pauses.pause_group(OURS, by="key:2") == first
     assert (first.group, first.by, first.reason) == (OURS, "key:1", "night")
@@ -33,21 +33,21 @@ def test_a_pause_is_one_row_and_the_first_counts(clerk: Clerk) -> None:
     assert clerk.store.pauses.resume_group(OURS, by="key:3")
     assert not clerk.store.pauses.resume_group(OURS, by="key:3")
     assert [each.group for each in clerk.store.pauses.list_pauses()] == [ALL]
-    assert _deeds(clerk) == [
+    assert _audit_entries(clerk) == [
         ("key:1", "workspace.paused", "default"),
         ("key:1", "all.paused", ""),
         ("key:3", "workspace.resumed", "default"),
     ]
 
 
-def test_no_workspace_no_pause(clerk: Clerk) -> None:
+def test_pause_rejects_unknown_workspace_and_invalid_reason(clerk: StoreDriver) -> None:
     with pytest.raises(NotFound):
         clerk.store.pauses.pause_group(group_for_workspace(WorkspaceId("none")), by="key:1")
     with pytest.raises(InvalidRequest):
         clerk.store.pauses.pause_group(group_for_pool("gpu"), by="key:1", reason="a\0b")
 
 
-def test_caps_of_profiles_and_of_all(clerk: Clerk) -> None:
+def test_set_and_drop_profile_and_global_caps(clerk: StoreDriver) -> None:
     for most in (3, 3, 5):
         assert clerk.store.pauses.set_cap(group_for_profile("shell"), most, by="key:1").max_active_runs == most
     clerk.store.pauses.set_cap(ALL, 9, by="key:1")
@@ -56,7 +56,7 @@ def test_caps_of_profiles_and_of_all(clerk: Clerk) -> None:
         (group_for_profile("shell"), 5),
     ]
     assert clerk.store.pauses.drop_cap(ALL, by="key:2") and not clerk.store.pauses.drop_cap(ALL, by="key:2")
-    assert [action for _, action, _ in _deeds(clerk)] == [
+    assert [action for _, action, _ in _audit_entries(clerk)] == [
         "profile.cap_set",
         "profile.cap_set",
         "all.cap_set",
@@ -66,7 +66,7 @@ def test_caps_of_profiles_and_of_all(clerk: Clerk) -> None:
         clerk.store.pauses.set_cap(OURS, 3, by="key:1")
 
 
-def test_what_waits_is_told_of_them(clerk: Clerk) -> None:
+def test_wait_details_include_caps_and_pauses(clerk: StoreDriver) -> None:
     clerk.session("s2")
     for name in ("s1", "s2"):
         clerk.submit(name, f"{name}-run")
@@ -90,8 +90,8 @@ def test_what_waits_is_told_of_them(clerk: Clerk) -> None:
 
 
 @pytest.mark.parametrize("group", [ALL, OURS, group_for_pool("default"), group_for_profile("shell")])
-def test_sql_starts_nothing_that_is_paused(clerk: Clerk, group: Group) -> None:
-    """Whatever the broker believes. Others are not concerned, nor is an owner who comes back to its run."""
+def test_sql_starts_nothing_that_is_paused(clerk: StoreDriver, group: Group) -> None:
+    """SQL enforces the pause regardless of the broker's state. Active runs continue."""
     clerk.submit("s1", "a")
     clerk.store.pauses.pause_group(group, by="key:1")
     assert clerk.try_start(clerk.claim("s1")) == [SessionPaused(SessionId("s1"))]
@@ -105,7 +105,7 @@ def test_sql_starts_nothing_that_is_paused(clerk: Clerk, group: Group) -> None:
     clerk.audit()
 
 
-def test_a_pause_of_others_starts_ours(clerk: Clerk) -> None:
+def test_unrelated_pause_does_not_block_start(clerk: StoreDriver) -> None:
     clerk.store.pauses.pause_group(group_for_pool("gpu"), by="key:1")
     clerk.store.pauses.pause_group(group_for_profile("python"), by="key:1")
     clerk.submit("s1", "a")

@@ -1,4 +1,4 @@
-"""Rolling restarts: one open per pool, moved by who read it last, its commands with it or not at all."""
+"""Test stored rollouts: one open per pool, updated by compare-and-set atomically with their commands."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from oah.core.policy.retention import RetentionKind
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.commands import CommandKind
 from oah.ports.store.rollouts import NewWorkerCommand
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 W1, W2 = WorkerId("w1.aaaa"), WorkerId("w2.bbbb")
 RULES = RolloutRules(
@@ -33,11 +33,11 @@ def members() -> tuple[Member, ...]:
     )
 
 
-def begin(clerk: Clerk, number: int = 1, pool: str = "default") -> Rollout:
+def begin(clerk: StoreDriver, number: int = 1, pool: str = "default") -> Rollout:
     return clerk.store.rollouts.create_rollout(f"ro_{number}", pool, members(), RULES, by="ops", reason="new image")
 
 
-def test_a_rollout_is_kept_as_it_was_asked_for(clerk: Clerk) -> None:
+def test_rollout_round_trips(clerk: StoreDriver) -> None:
     made = begin(clerk)
     assert (made.pool, made.rules, made.members, made.reason) == ("default", RULES, members(), "new image")
     assert (made.state, made.revision, made.ended_at, made.created_by) == (RolloutState.RUNNING, 0, None, "ops")
@@ -46,7 +46,7 @@ def test_a_rollout_is_kept_as_it_was_asked_for(clerk: Clerk) -> None:
         clerk.store.rollouts.get_rollout("ro_2")
 
 
-def test_one_of_a_pool_at_a_time(clerk: Clerk) -> None:
+def test_pool_has_one_open_rollout(clerk: StoreDriver) -> None:
     first = begin(clerk)
     with pytest.raises(Conflict) as caught:
         begin(clerk, 2)
@@ -66,7 +66,7 @@ def test_one_of_a_pool_at_a_time(clerk: Clerk) -> None:
         clerk.store.rollouts.list_rollouts(cursor="?")
 
 
-def test_of_two_leaders_one_moves_it_and_only_its_commands_are_given(clerk: Clerk) -> None:
+def test_stale_save_writes_no_state_or_commands(clerk: StoreDriver) -> None:
     read = begin(clerk)
     moment = datetime(2030, 1, 2, 3, 4, 5, 678901, tzinfo=UTC)
     going = replace(read.members[0], stage=Stage.DRAINING, since=moment, told_at=moment, successor=W1)
@@ -83,7 +83,7 @@ def test_of_two_leaders_one_moves_it_and_only_its_commands_are_given(clerk: Cler
     assert cordon.kind is CommandKind.CORDON
 
 
-def test_only_one_that_has_ended_ages_out(clerk: Clerk) -> None:
+def test_only_finished_rollouts_are_pruned(clerk: StoreDriver) -> None:
     begin(clerk)
     assert clerk.store.retention.prune(RetentionKind.ROLLOUTS, timedelta(0), after=None, limit=10).count == 0
     clerk.store.rollouts.save_rollout(
@@ -94,7 +94,7 @@ def test_only_one_that_has_ended_ages_out(clerk: Clerk) -> None:
     assert clerk.store.rollouts.list_rollouts().items == ()
 
 
-def test_its_end_is_final_and_written_down(clerk: Clerk) -> None:
+def test_terminal_state_is_final_and_audited(clerk: StoreDriver) -> None:
     read = begin(clerk)
     failed = replace(read, state=RolloutState.FAILED, error="w2 on zoo: it does not end" + "." * 5000)
     assert clerk.store.rollouts.save_rollout(failed, [], by="leader")

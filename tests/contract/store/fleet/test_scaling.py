@@ -1,4 +1,4 @@
-"""Decisions of scaling as rows: one open one for a pool, changed by compare-and-set, listed newest first, pruned."""
+"""Test stored scaling decisions: one open per pool, compare-and-set updates, listing and pruning."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -13,7 +13,7 @@ from oah.ports.store.audit import AuditFilter
 from oah.ports.store.commands import CommandKind
 from oah.ports.store.rollouts import NewWorkerCommand
 from oah.ports.store.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 SINCE = datetime(2026, 1, 2, 3, 4, 5, 678901, tzinfo=UTC)
 GOING = {"w-1": PendingRemoval(SINCE, WorkerId("w-1.a")), "w-2": PendingRemoval(SINCE, None, ours=False, removing=True)}
@@ -40,11 +40,11 @@ def new(
     )
 
 
-def ids(clerk: Clerk, **where: object) -> list[str]:
+def ids(clerk: StoreDriver, **where: object) -> list[str]:
     return [each.id for each in clerk.store.scaling.list_scale_decisions(DecisionFilter(**where)).items]  # type: ignore[arg-type]
 
 
-def test_a_decision_is_read_as_it_was_written(clerk: Clerk) -> None:
+def test_a_decision_is_read_as_it_was_written(clerk: StoreDriver) -> None:
     store = clerk.store
     assert store.scaling.get_open_decision("default") is None
     written = store.scaling.add_decision(new(1, going=GOING, inputs={"ready": 3}, detail={"size": 4}))
@@ -63,7 +63,7 @@ def test_a_decision_is_read_as_it_was_written(clerk: Clerk) -> None:
     assert store.scaling.list_scale_decisions(DecisionFilter()).items == (done,)
 
 
-def test_commands_are_given_with_the_row_that_they_follow_from(clerk: Clerk) -> None:
+def test_commands_are_written_with_decision(clerk: StoreDriver) -> None:
     store = clerk.store
     row = store.scaling.add_decision(new(1, going=GOING), orders=ORDERS)
     [first, second] = [store.commands.take_commands(order.worker_id) for order in ORDERS]
@@ -81,7 +81,7 @@ def test_commands_are_given_with_the_row_that_they_follow_from(clerk: Clerk) -> 
     }
 
 
-def test_of_two_leaders_one_writes(clerk: Clerk) -> None:
+def test_conflicting_decision_is_rejected(clerk: StoreDriver) -> None:
     store = clerk.store
     read = store.scaling.add_decision(new(1, going=GOING))
     with pytest.raises(Conflict) as caught:
@@ -112,7 +112,7 @@ def test_of_two_leaders_one_writes(clerk: Clerk) -> None:
     }
 
 
-def test_they_are_listed_by_pages_and_pools(clerk: Clerk) -> None:
+def test_decisions_are_paged_and_filtered_by_pool(clerk: StoreDriver) -> None:
     for number in range(5):
         clerk.store.scaling.add_decision(new(number, ScaleOutcome.SCALED, pool="a" if number % 2 else "b"))
     assert ids(clerk) == ["dec_4", "dec_3", "dec_2", "dec_1", "dec_0"]
@@ -125,7 +125,7 @@ def test_they_are_listed_by_pages_and_pools(clerk: Clerk) -> None:
             clerk.store.scaling.list_scale_decisions(wrong)
 
 
-def test_what_is_done_ages_out(clerk: Clerk) -> None:
+def test_only_finished_decisions_are_pruned(clerk: StoreDriver) -> None:
     store = clerk.store
     store.scaling.add_decision(new(1, ScaleOutcome.SCALED))
     kept: ScaleDecision = store.scaling.add_decision(new(2, going=GOING))

@@ -1,13 +1,13 @@
-"""Figures that scaling asks for every few seconds, on every database."""
+"""Test the run counts that the autoscaler polls."""
 
 from __future__ import annotations
 
 from oah.core.model.lane import Lane
 from oah.ports.store.stats import LaneRunCounts
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 
-def test_active_runs_by_lane(clerk: Clerk) -> None:
+def test_active_runs_by_lane(clerk: StoreDriver) -> None:
     assert clerk.store.stats.count_runs_by_lane() == {}
     python, gpu = Lane("default", "python"), Lane("gpu", "shell")
     for name, lane in (("a", python), ("b", python), ("c", gpu), ("d", gpu), ("e", gpu)):

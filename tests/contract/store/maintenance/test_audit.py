@@ -1,4 +1,4 @@
-"""The audit: written with the deed, listed newest first, each workspace its own."""
+"""Test recording, filtering and paging of the audit log."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -10,10 +10,10 @@ from oah.core.model.workspace import DEFAULT_WORKSPACE, Scope
 from oah.errors import InvalidRequest
 from oah.ports.store.audit import AuditFilter
 from oah.ports.store.commands import CommandKind
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 
-def test_what_operators_do_is_written_with_it(clerk: Clerk) -> None:
+def test_operator_actions_are_audited(clerk: StoreDriver) -> None:
     store = clerk.store
     store.access.create_key(
         KeyId("k1"),
@@ -47,7 +47,7 @@ def test_what_operators_do_is_written_with_it(clerk: Clerk) -> None:
     assert rows[3].workspace_id is None
 
 
-def test_rows_are_found_by_who_what_whom_and_when(clerk: Clerk) -> None:
+def test_audit_rows_can_be_filtered_and_paged(clerk: StoreDriver) -> None:
     store = clerk.store
     clerk.submit(run_id="r")
     for number in range(3):

@@ -1,4 +1,4 @@
-"""What dead letters promise: written with the failure, whole; bounded; redriven once, whoever asks how often."""
+"""Test dead letter creation, eviction, purging and idempotent redrive."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind, DeadL
 from oah.ports.store.jobs import JobFence
 from oah.ports.store.protocol import RecoveryAction
 from oah.ports.telemetry import NullTelemetry
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 S1 = SessionId("s1")
 DEFAULT = WorkspaceId("default")
 
 
-def quarantine(clerk: Clerk, run: str | None = None, session: str = "s1", **more: Any) -> str:
-    """Submit, start, lose its worker for the last time. The letter's id."""
+def quarantine(clerk: StoreDriver, run: str | None = None, session: str = "s1", **more: Any) -> str:
+    """Submit, start and quarantine a run. Return its dead letter ID."""
     run = clerk.submit(session, run, **more).id
     return fail_again(clerk, run, session)
 
 
-def fail_again(clerk: Clerk, run: str, session: str = "s1") -> str:
+def fail_again(clerk: StoreDriver, run: str, session: str = "s1") -> str:
     started = clerk.start(session)
     assert started.run.id == run
     assert clerk.recover(clerk.owner(session), RecoveryAction.QUARANTINE).status is RunStatus.FAILED
@@ -49,7 +49,7 @@ def letter(number: int, **more: Any) -> NewDeadLetter:
     return NewDeadLetter(**given)
 
 
-def dead(clerk: Clerk, **where: Any) -> list[str]:
+def dead(clerk: StoreDriver, **where: Any) -> list[str]:
     return [
         each.id
         for each in clerk.store.dead_letters.list_dead_letters(
@@ -58,7 +58,7 @@ def dead(clerk: Clerk, **where: Any) -> list[str]:
     ]
 
 
-def test_what_is_done_to_poison_is_about_the_deployment(clerk: Clerk) -> None:
+def test_poison_purge_is_audited_without_workspace(clerk: StoreDriver) -> None:
     clerk.store.dead_letters.add_dead_letter(
         letter(1, kind=DeadLetterKind.POISON, workspace_id=WorkspaceId(""), payload_bytes=b"x")
     )
@@ -70,11 +70,11 @@ def test_what_is_done_to_poison_is_about_the_deployment(clerk: Clerk) -> None:
     assert clerk.behind.query("SELECT workspace_id FROM audit ORDER BY id") == [(None,), ("default",)]
 
 
-def audited(clerk: Clerk) -> list[tuple[Any, ...]]:
+def audited(clerk: StoreDriver) -> list[tuple[Any, ...]]:
     return clerk.behind.query("SELECT actor, action, subject FROM audit WHERE action LIKE 'dead_letter.%' ORDER BY id")
 
 
-def test_a_quarantined_run_is_buried_whole(clerk: Clerk) -> None:
+def test_quarantine_stores_full_run_in_dead_letter(clerk: StoreDriver) -> None:
     name = quarantine(
         clerk, "a", input="the whole task", metadata={"ticket": 7}, timeout=timedelta(seconds=90), max_retries=2
     )
@@ -99,7 +99,7 @@ def test_a_quarantined_run_is_buried_whole(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_what_only_failed_is_no_dead_letter(clerk: Clerk) -> None:
+def test_ordinary_failure_creates_no_dead_letter(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     clerk.recover(clerk.owner(), RecoveryAction.FAIL)
@@ -108,7 +108,7 @@ def test_what_only_failed_is_no_dead_letter(clerk: Clerk) -> None:
     assert clerk.store.dead_letters.list_dead_letters(DeadLetterFilter()).items == ()
 
 
-def test_a_redrive_queues_the_same_run_and_a_second_one_is_refused(clerk: Clerk) -> None:
+def test_a_redrive_queues_the_same_run_and_a_second_one_is_refused(clerk: StoreDriver) -> None:
     name = quarantine(clerk, "a")
     [done] = clerk.store.dead_letters.redrive_chunk([name], DEFAULT, by="ops")
     assert done.code is None and done.accepted is not None
@@ -125,7 +125,7 @@ def test_a_redrive_queues_the_same_run_and_a_second_one_is_refused(clerk: Clerk)
     clerk.audit()
 
 
-def test_a_requeue_by_hand_ends_the_letter_too(clerk: Clerk) -> None:
+def test_manual_requeue_marks_letter_redriven(clerk: StoreDriver) -> None:
     name = quarantine(clerk, "a")
     clerk.store.requeues.requeue(RunId("a"), DEFAULT, by="someone")
     found = clerk.store.dead_letters.get_dead_letter(name, None)
@@ -134,7 +134,7 @@ def test_a_requeue_by_hand_ends_the_letter_too(clerk: Clerk) -> None:
     assert clerk.events().count("run.queued") == 2
 
 
-def test_one_that_dies_again_gets_a_new_letter_with_its_whole_history(clerk: Clerk) -> None:
+def test_second_quarantine_creates_new_letter_with_history(clerk: StoreDriver) -> None:
     first = quarantine(clerk, "a")
     before = clerk.store.dead_letters.get_dead_letter(first, None)
     clerk.store.dead_letters.redrive_chunk([first], DEFAULT, by="ops")
@@ -152,7 +152,7 @@ def test_one_that_dies_again_gets_a_new_letter_with_its_whole_history(clerk: Cle
     clerk.audit()
 
 
-def test_many_are_redriven_each_by_itself(clerk: Clerk) -> None:
+def test_batch_redrive_reports_each_result(clerk: StoreDriver) -> None:
     clerk.session("s2")
     clerk.session("closed")
     names = [quarantine(clerk, "a"), quarantine(clerk, "b", "s2"), quarantine(clerk, "c", "closed")]
@@ -170,7 +170,7 @@ def test_many_are_redriven_each_by_itself(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_two_redrives_and_a_requeue_at_once_queue_it_once(clerk: Clerk, store_url: str) -> None:
+def test_concurrent_redrives_and_requeue_enqueue_once(clerk: StoreDriver, store_url: str) -> None:
     other = open_store(store_url)
     for turn in range(5):
         name = quarantine(clerk, f"a{turn}")
@@ -195,7 +195,7 @@ def _requeue(store: Any, run: str) -> str:
     return "requeued"
 
 
-def test_a_purge_deletes_the_letter_and_nothing_else(clerk: Clerk) -> None:
+def test_a_purge_deletes_the_letter_and_nothing_else(clerk: StoreDriver) -> None:
     name = quarantine(clerk, "a")
     assert clerk.store.dead_letters.purge_chunk([name], WorkspaceId("other"), by="thief")[0].code == "not_found"
     [done] = clerk.store.dead_letters.purge_chunk([name], DEFAULT, by="ops")
@@ -210,7 +210,7 @@ def test_a_purge_deletes_the_letter_and_nothing_else(clerk: Clerk) -> None:
     assert fail_again(clerk, "a") != name
 
 
-def test_another_workspaces_letters_are_not_there(clerk: Clerk) -> None:
+def test_letters_are_isolated_by_workspace(clerk: StoreDriver) -> None:
     other = WorkspaceId("ws2")
     clerk.store.access.create_workspace(other, "two", weight=1, max_active_runs=None, max_queued_runs=None)
     clerk.session("theirs", workspace=other)
@@ -224,7 +224,7 @@ def test_another_workspaces_letters_are_not_there(clerk: Clerk) -> None:
     assert clerk.run("a").status is RunStatus.FAILED
 
 
-def test_filters_and_pages(clerk: Clerk) -> None:
+def test_filters_and_pages(clerk: StoreDriver) -> None:
     for number in range(7):
         session = S1 if number % 2 else None
         clerk.store.dead_letters.add_dead_letter(
@@ -250,7 +250,7 @@ def test_filters_and_pages(clerk: Clerk) -> None:
     ] == [name]
 
 
-def test_a_subject_that_is_dead_gets_no_second_letter(clerk: Clerk) -> None:
+def test_repeated_subject_updates_existing_letter(clerk: StoreDriver) -> None:
     assert clerk.store.dead_letters.add_dead_letter(letter(1, attempts=3, failing_for=timedelta(hours=1)))
     first = clerk.store.dead_letters.get_dead_letter("dl_1", None)
     assert not clerk.store.dead_letters.add_dead_letter(letter(2, subject="m1", attempts=2, code="again"))
@@ -260,7 +260,7 @@ def test_a_subject_that_is_dead_gets_no_second_letter(clerk: Clerk) -> None:
     assert clerk.store.dead_letters.list_dead_letters(DeadLetterFilter()).items[0].id == "dl_1"
 
 
-def test_bytes_are_kept_as_they_were_and_what_cannot_be_stored_is_refused(clerk: Clerk) -> None:
+def test_bytes_round_trip_and_invalid_values_are_rejected(clerk: StoreDriver) -> None:
     value = bytes(range(256)) * 40
     clerk.store.dead_letters.add_dead_letter(
         letter(1, kind=DeadLetterKind.POISON, workspace_id=WorkspaceId(""), payload_bytes=value)
@@ -275,14 +275,14 @@ def test_bytes_are_kept_as_they_were_and_what_cannot_be_stored_is_refused(clerk:
     assert clerk.store.dead_letters.redrive_chunk(["\0"], None, by="ops") == []
 
 
-def test_the_501st_evicts_the_first_visibly(clerk: Clerk) -> None:
+def test_eviction_removes_oldest_and_is_audited(clerk: StoreDriver) -> None:
     run = quarantine(clerk, "a")
     for number in range(501):
         clerk.store.dead_letters.add_dead_letter(letter(number, session_id=S1))
     other = letter(1_000, workspace_id=WorkspaceId("ws2"))
     clerk.store.dead_letters.add_dead_letter(other)
     clerk.store.close()
-    clerk.store = open_store(clerk.url)  # the bound is counted in SQL: a restart changes nothing
+    clerk.store = open_store(clerk.url)  # The limit is enforced in SQL, so it survives a restart.
     [gone] = clerk.store.dead_letters.evict_dead_letters(keep=500, since=None)
     assert (gone.id, gone.session_id, gone.number) == ("dl_0", S1, len(clerk.events()))
     event = clerk.store.events.list_events(S1, after=gone.number - 1, limit=1)[0]
@@ -297,7 +297,7 @@ def test_the_501st_evicts_the_first_visibly(clerk: Clerk) -> None:
     )
 
 
-def test_redriven_letters_count_against_nobody(clerk: Clerk) -> None:
+def test_redriven_letters_do_not_count_toward_limit(clerk: StoreDriver) -> None:
     names = [quarantine(clerk, f"a{n}") for n in range(3)]
     clerk.store.dead_letters.redrive_chunk(names[:1], None, by="ops")
     assert clerk.store.dead_letters.evict_dead_letters(keep=2, since=None) == []
@@ -308,7 +308,7 @@ def test_redriven_letters_count_against_nobody(clerk: Clerk) -> None:
     assert clerk.store.dead_letters.get_dead_letter(names[0], None).state is DeadLetterState.REDRIVEN
 
 
-def test_an_eviction_looks_only_where_something_was_written(clerk: Clerk) -> None:
+def test_eviction_scans_only_recently_written_groups(clerk: StoreDriver) -> None:
     for number in range(3):
         clerk.store.dead_letters.add_dead_letter(letter(number))
     clerk.behind.query(
@@ -324,7 +324,7 @@ def test_an_eviction_looks_only_where_something_was_written(clerk: Clerk) -> Non
     ]
 
 
-def test_two_evictions_at_once_take_each_letter_once(clerk: Clerk, store_url: str) -> None:
+def test_concurrent_evictions_remove_each_letter_once(clerk: StoreDriver, store_url: str) -> None:
     other = open_store(store_url)
     sessions = [clerk.session(f"e{n}") for n in range(4)]
     for number in range(40):
@@ -353,7 +353,7 @@ def test_two_evictions_at_once_take_each_letter_once(clerk: Clerk, store_url: st
     clerk.audit()
 
 
-def test_a_chunk_of_a_job_counts_with_what_it_did_or_not_at_all(clerk: Clerk) -> None:
+def test_redrive_chunk_and_job_progress_are_atomic(clerk: StoreDriver) -> None:
     names = [quarantine(clerk, f"a{n}") for n in range(3)]
     clerk.store.jobs.create_job("job1", "redrive", workspace_id=DEFAULT, arguments={}, total=4, by="ops")
     with pytest.raises(LeaseError):
@@ -373,7 +373,7 @@ def test_a_chunk_of_a_job_counts_with_what_it_did_or_not_at_all(clerk: Clerk) ->
     ]
 
 
-def test_letters_are_counted_once_they_are_committed(clerk: Clerk) -> None:
+def test_letters_are_counted_once_they_are_committed(clerk: StoreDriver) -> None:
     counted: Counter[tuple[str, str]] = Counter()
 
     class Telemetry(NullTelemetry):

@@ -1,4 +1,4 @@
-"""Rows of maintenance jobs: one holder at a time, progress in the transaction of the work."""
+"""Test exclusive claims and transactional progress of maintenance jobs."""
 
 from datetime import timedelta
 
@@ -10,7 +10,7 @@ from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import LeaseError, NotFound
 from oah.ports.store.jobs import JobFence, JobItem, JobState
 from oah.ports.store.protocol import Store
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 LONG = timedelta(minutes=1)
 NOW = timedelta(0)
@@ -20,7 +20,7 @@ def make(store: Store, job_id: str = "job_1", workspace: WorkspaceId | None = DE
     return store.jobs.create_job(job_id, kind, workspace_id=workspace, arguments={"a": [1]}, total=3, by="me")
 
 
-def test_a_job_is_taken_by_one_and_taken_over_from_the_silent_only(store: Store) -> None:
+def test_job_is_taken_over_only_when_stale(store: Store) -> None:
     made = make(store)
     assert (made.state, made.total, made.arguments, made.created_by) == (JobState.QUEUED, 3, {"a": [1]}, "me")
     first = store.jobs.claim_job("job_1", "h1", stale_for=LONG)
@@ -40,7 +40,7 @@ def test_a_job_is_taken_by_one_and_taken_over_from_the_silent_only(store: Store)
     assert store.jobs.claim_job("job_1", "h4", stale_for=NOW) is None
 
 
-def test_progress_counts_only_for_who_holds_it(store: Store) -> None:
+def test_only_holder_can_record_progress(store: Store) -> None:
     make(store)
     store.jobs.claim_job("job_1", "h1", stale_for=LONG)
     database = store._database  # type: ignore[attr-defined]
@@ -66,7 +66,7 @@ def test_a_cancel_ends_a_waiting_job_and_marks_a_held_one(store: Store) -> None:
     assert store.jobs.cancel_job("job_2", None, by="me").ended_at == store.jobs.get_job("job_2", None).ended_at
 
 
-def test_what_nobody_is_seen_to_hold_waits(store: Store) -> None:
+def test_waiting_jobs_lists_stale_open_jobs(store: Store) -> None:
     for number in range(3):
         make(store, f"job_{number}")
     assert store.jobs.list_stale_jobs(stale_for=LONG, limit=10) == []
@@ -91,7 +91,7 @@ def test_jobs_are_listed_newest_first_and_by_workspace(store: Store) -> None:
         store.jobs.cancel_job("job_2", DEFAULT_WORKSPACE, by="me")
 
 
-def test_figures_are_of_open_jobs_and_of_those_that_ended_in_a_stretch_of_time(clerk: Clerk) -> None:
+def test_statistics_count_open_and_recently_ended_jobs(clerk: StoreDriver) -> None:
     store = clerk.store
     for number in range(4):
         make(store, f"job_{number}", kind="requeue" if number else "purge")

@@ -1,4 +1,4 @@
-"""Requeue of many runs: by id, or by what a job has written down that it found."""
+"""Test bulk requeue by run ID and through maintenance jobs."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -11,14 +11,14 @@ from oah.errors import LeaseError
 from oah.ports.store.jobs import JobFence
 from oah.ports.store.protocol import RecoveryAction
 from oah.ports.store.requeue import RequeueFilter, RequeueOutcome
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 OTHER = WorkspaceId("other")
 LONG = timedelta(minutes=1)
 END = "listed"
 
 
-def fail(clerk: Clerk, run_id: str, session: str = "s1", status: RunStatus = RunStatus.FAILED) -> None:
+def fail(clerk: StoreDriver, run_id: str, session: str = "s1", status: RunStatus = RunStatus.FAILED) -> None:
     clerk.submit(session, run_id)
     clerk.settle(clerk.start(session), status)
 
@@ -27,13 +27,13 @@ def ids(*names: str) -> list[RunId]:
     return [RunId(name) for name in names]
 
 
-def begin(clerk: Clerk, job_id: str = "job_1") -> JobFence:
+def begin(clerk: StoreDriver, job_id: str = "job_1") -> JobFence:
     clerk.store.jobs.create_job(job_id, "requeue", workspace_id=None, arguments={}, total=0, by="me")
     assert clerk.store.jobs.claim_job(job_id, "h", stale_for=LONG)
     return JobFence(job_id, "h")
 
 
-def test_many_keep_their_order_and_each_has_its_answer(clerk: Clerk) -> None:
+def test_bulk_requeue_keeps_order_and_reports_each_run(clerk: StoreDriver) -> None:
     store = clerk.store
     clerk.session("s2")
     clerk.session("s3")
@@ -65,14 +65,14 @@ def test_many_keep_their_order_and_each_has_its_answer(clerk: Clerk) -> None:
     assert clerk.start("s1").run.id == "a"
 
 
-def test_a_foreign_run_is_not_found(clerk: Clerk) -> None:
+def test_a_foreign_run_is_not_found(clerk: StoreDriver) -> None:
     fail(clerk, "a")
     [each] = clerk.store.requeues.requeue_runs(ids("a"), OTHER, by="me")
     assert each.outcome is RequeueOutcome.NOT_FOUND and clerk.run("a").status is RunStatus.FAILED
     assert clerk.store.requeues.requeue_runs([], None, by="me") == []
 
 
-def test_what_would_end_it_again_at_once_is_lifted(clerk: Clerk) -> None:
+def test_requeue_clears_past_deadline_and_start_timeout(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", start_timeout=timedelta(hours=1), deadline_at=datetime.now(UTC) + timedelta(hours=1))
     clerk.submit(run_id="b", deadline_at=datetime.now(UTC) + timedelta(hours=1))
     for _ in range(2):
@@ -84,7 +84,7 @@ def test_what_would_end_it_again_at_once_is_lifted(clerk: Clerk) -> None:
     assert clerk.run("b").deadline_at is not None
 
 
-def test_a_job_lists_pages_then_requeues_chunks_each_once(clerk: Clerk) -> None:
+def test_a_job_lists_pages_then_requeues_chunks_each_once(clerk: StoreDriver) -> None:
     store = clerk.store
     clerk.session("s2")
     for number in range(7):
@@ -106,7 +106,7 @@ def test_a_job_lists_pages_then_requeues_chunks_each_once(clerk: Clerk) -> None:
     with pytest.raises(LeaseError):
         store.requeues.requeue_items(fence, None, by="me", reason=None, limit=3)
     assert clerk.run("r6").status is RunStatus.FAILED, "the chunk of who had lost the job was undone"
-    clerk.settle(clerk.start(), RunStatus.FAILED)  # r0 fails once more: it is not taken twice
+    clerk.settle(clerk.start(), RunStatus.FAILED)  # r0 fails again but must not be requeued twice.
     second = JobFence("job_1", "h2")
     while store.requeues.requeue_items(second, None, by="me", reason=None, limit=3) is not None:
         pass
@@ -121,7 +121,7 @@ def test_a_job_lists_pages_then_requeues_chunks_each_once(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_job_by_ids_tells_what_became_of_each(clerk: Clerk) -> None:
+def test_job_by_ids_records_each_outcome(clerk: StoreDriver) -> None:
     store = clerk.store
     fail(clerk, "a")
     fail(clerk, "b")
@@ -137,7 +137,7 @@ def test_a_job_by_ids_tells_what_became_of_each(clerk: Clerk) -> None:
     assert [run.id for run in store.runs.list_session_queue(SessionId("s1"), limit=9)] == ["c", "a", "b"]
 
 
-def test_filters_say_which(clerk: Clerk) -> None:
+def test_filters_select_runs(clerk: StoreDriver) -> None:
     store = clerk.store
     clerk.session("s2")
     fail(clerk, "failed")
@@ -167,7 +167,7 @@ def test_filters_say_which(clerk: Clerk) -> None:
     assert store.requeues.count_requeue(RequeueFilter(), sample=1).total == 3
 
 
-def test_a_letter_of_each_is_redriven(clerk: Clerk) -> None:
+def test_bulk_requeue_marks_letters_redriven(clerk: StoreDriver) -> None:
     for run_id in ("a", "b"):
         clerk.submit(run_id=run_id)
         clerk.start()

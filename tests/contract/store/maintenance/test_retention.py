@@ -1,4 +1,4 @@
-"""What retention promises: only what has ended goes, children first, in windows; numbers of events keep no holes."""
+"""Test retention: only finished data is pruned, in batches, children first, without gaps in event numbers."""
 
 from __future__ import annotations
 
@@ -22,23 +22,23 @@ from oah.ports.store.retention import RetentionCursor
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.retention import RetentionPruner
 from oah.services.runs.events import StreamSource, find_reset_position
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 S1 = SessionId("s1")
 DAY = timedelta(days=1)
 RULES = Rules()
 
 
-def age(clerk: Clerk, by: timedelta, *columns: str, where: str = "1 = 1") -> None:
-    """Let moments (``table.column``) be older."""
+def age(clerk: StoreDriver, by: timedelta, *columns: str, where: str = "1 = 1") -> None:
+    """Backdate the timestamps in the given `table.column` columns."""
     given: Any = by if clerk.url.startswith("postgres") else by // MICROSECOND
     for name in columns:
         table, column = name.split(".")
         clerk.behind.query(f"UPDATE {table} SET {column} = {column} - ? WHERE {where}", given)
 
 
-def age_all(clerk: Clerk, by: timedelta) -> None:
-    """Everything that has happened so far."""
+def age_all(clerk: StoreDriver, by: timedelta) -> None:
+    """Backdate the retention timestamps of existing rows."""
     age(
         clerk,
         by,
@@ -48,14 +48,14 @@ def age_all(clerk: Clerk, by: timedelta) -> None:
     )
 
 
-def done(clerk: Clerk, run: str, session: str = "s1", **more: Any) -> str:
-    """A run that completes."""
+def done(clerk: StoreDriver, run: str, session: str = "s1", **more: Any) -> str:
+    """Submit and complete a run."""
     clerk.submit(session, run)
     clerk.settle(clerk.start(session), **more)
     return run
 
 
-def count(clerk: Clerk, table: str, where: str = "1 = 1") -> int:
+def count(clerk: StoreDriver, table: str, where: str = "1 = 1") -> int:
     return int(clerk.behind.query(f"SELECT count(*) FROM {table} WHERE {where}")[0][0])
 
 
@@ -64,15 +64,15 @@ def blobs(tmp_path: Path) -> DirectoryBlobs:
     return DirectoryBlobs(tmp_path / "blobs")
 
 
-def prune(clerk: Clerk, blobs: DirectoryBlobs, rules: Rules = RULES, **more: Any) -> dict[RetentionKind, int]:
-    """Whole laps; only what was not nothing."""
+def prune(clerk: StoreDriver, blobs: DirectoryBlobs, rules: Rules = RULES, **more: Any) -> dict[RetentionKind, int]:
+    """Run a full pruning pass and return the nonzero counts."""
     keeper = RetentionPruner(
         clerk.store.retention, blobs, more.pop("registry", None), NullTelemetry(), rules, windows=None, **more
     )
     return {what: number for what, number in keeper().items() if number}
 
 
-def test_a_run_goes_with_everything_that_belongs_to_it_and_nothing_else(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_prune_deletes_old_runs_and_dependent_rows(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     clerk.session("s2")
     done(clerk, "old")
     clerk.submit("s2", "again")
@@ -94,7 +94,7 @@ def test_a_run_goes_with_everything_that_belongs_to_it_and_nothing_else(clerk: C
     assert prune(clerk, blobs) == {}
 
 
-def test_events_go_before_their_run(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_events_are_pruned_before_run(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     done(clerk, "a")
     age_all(clerk, 15 * DAY)
     assert prune(clerk, blobs) == {RetentionKind.EVENTS: 3}
@@ -102,7 +102,7 @@ def test_events_go_before_their_run(clerk: Clerk, blobs: DirectoryBlobs) -> None
     assert clerk.events() == []
 
 
-def test_what_has_not_ended_keeps_its_events_and_all_after_them(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_event_pruning_stops_at_unfinished_run(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     done(clerk, "first")
     clerk.submit(run_id="long")
     started = clerk.start()
@@ -121,7 +121,7 @@ def test_what_has_not_ended_keeps_its_events_and_all_after_them(clerk: Clerk, bl
     assert clerk.events() == []
 
 
-def test_a_stream_that_asks_for_what_is_gone_is_told(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_stream_detects_pruned_events(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     done(clerk, "a")
     age_all(clerk, 15 * DAY)
     done(clerk, "b")
@@ -144,7 +144,9 @@ def test_a_stream_that_asks_for_what_is_gone_is_told(clerk: Clerk, blobs: Direct
     assert find_reset_position(clerk.store.events, about, after=6) is None
 
 
-def test_a_dead_letter_keeps_its_run_until_it_is_redriven_purged_or_old(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_a_dead_letter_keeps_its_run_until_it_is_redriven_purged_or_old(
+    clerk: StoreDriver, blobs: DirectoryBlobs
+) -> None:
     for run in ("a", "b"):
         clerk.submit(run_id=run)
         clerk.start()
@@ -163,7 +165,7 @@ def test_a_dead_letter_keeps_its_run_until_it_is_redriven_purged_or_old(clerk: C
     assert clerk.store.dead_letters.list_dead_letters(DeadLetterFilter()).items == ()
 
 
-def test_a_parent_goes_after_its_children(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_parent_is_pruned_after_children(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     clerk.session("child")
     done(clerk, "parent")
     clerk.submit("child", "c", parent_run_id=RunId("parent"))
@@ -175,7 +177,7 @@ def test_a_parent_goes_after_its_children(clerk: Clerk, blobs: DirectoryBlobs) -
     assert prune(clerk, blobs)[RetentionKind.RUNS] == 1
 
 
-def test_blobs_go_first_and_a_death_in_between_leaves_nothing(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_interrupted_blob_pruning_is_completed(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     for key in ("rec/a", "out/a", "rec/b"):
         blobs.put(key, b"x")
     from oah.core.model.run import Outcome
@@ -193,7 +195,7 @@ def test_blobs_go_first_and_a_death_in_between_leaves_nothing(clerk: Clerk, blob
         clerk.store.attempts.settle([Settlement(fence_of(clerk.start()), outcome)])
         if run == "a":
             age_all(clerk, 15 * DAY)
-    blobs.delete("rec/a")  # as a pass that died between the file and the reference
+    blobs.delete("rec/a")  # Simulate a crash between deleting the blob and its reference.
     assert prune(clerk, blobs)[RetentionKind.RECORDINGS] == 1
     assert clerk.store.runs.list_attempts(RunId("a"))[0].recording_blob is None
     assert clerk.store.runs.list_attempts(RunId("b"))[0].recording_blob == "rec/b"
@@ -205,8 +207,8 @@ def test_blobs_go_first_and_a_death_in_between_leaves_nothing(clerk: Clerk, blob
     assert list(blobs.keys()) == []
 
 
-def test_what_no_row_names_goes_with_its_run(clerk: Clerk, blobs: DirectoryBlobs, tmp_path: Path) -> None:
-    """A lost attempt's recording, the long answer of one that was tried again."""
+def test_unreferenced_blobs_are_pruned_with_run(clerk: StoreDriver, blobs: DirectoryBlobs, tmp_path: Path) -> None:
+    """Examples are the recording of a lost attempt and the large output of a retried one."""
     for run in ("old", "older"):
         done(clerk, run)
     age_all(clerk, 31 * DAY)
@@ -219,7 +221,7 @@ def test_what_no_row_names_goes_with_its_run(clerk: Clerk, blobs: DirectoryBlobs
     assert sorted(path.name for path in (tmp_path / "blobs").glob("*/*")) == ["young", "young"], "no empty folder"
 
 
-def test_a_store_of_blobs_that_is_away_costs_no_row(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_blob_store_outage_keeps_rows(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     class Away(DirectoryBlobs):
         def delete(self, key: str) -> bool:
             raise Unavailable("away")
@@ -233,7 +235,7 @@ def test_a_store_of_blobs_that_is_away_costs_no_row(clerk: Clerk, blobs: Directo
     assert prune(clerk, blobs)[RetentionKind.RUNS] == 1
 
 
-def test_keys_live_for_a_day_and_as_long_as_their_run_is_not_over(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_idempotency_keys_expire_after_a_day_if_run_ended(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     for run in ("a", "b", "c"):
         clerk.submit(run_id=run, idempotency_key=f"key-{run}", request_hash="h")
     clerk.settle(clerk.start())
@@ -242,7 +244,7 @@ def test_keys_live_for_a_day_and_as_long_as_their_run_is_not_over(clerk: Clerk, 
     assert sorted(row[0] for row in clerk.behind.query("SELECT key FROM idempotency_keys")) == ["key-b", "key-c"]
 
 
-def test_closed_sessions_go_when_nothing_of_them_is_left(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_empty_closed_sessions_are_pruned(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     for name in ("closed", "young", "unused"):
         clerk.session(name)
     done(clerk, "a", "closed")
@@ -256,7 +258,7 @@ def test_closed_sessions_go_when_nothing_of_them_is_left(clerk: Clerk, blobs: Di
     assert sorted(row[0] for row in clerk.behind.query("SELECT id FROM sessions")) == ["s1", "young"]
 
 
-def test_what_goes_by_age_alone(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_old_audit_jobs_commands_and_workers_are_pruned(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     store = clerk.store
     for name in ("old", "alive", "owns"):
         store.recovery.record_worker(WorkerId(name), name, "here")
@@ -283,7 +285,7 @@ def test_what_goes_by_age_alone(clerk: Clerk, blobs: DirectoryBlobs) -> None:
     assert count(clerk, "audit") == 1
 
 
-def test_zero_keeps_for_ever(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_disabled_rules_prune_nothing(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     done(clerk, "a")
     age_all(clerk, 1_000 * DAY)
     kept = Rules(
@@ -300,7 +302,7 @@ def test_zero_keeps_for_ever(clerk: Clerk, blobs: DirectoryBlobs) -> None:
     assert clerk.events() == ["run.queued", "run.started", "run.completed"]
 
 
-def test_a_dry_run_counts_and_touches_nothing(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_a_dry_run_counts_and_touches_nothing(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     for number in range(4):
         done(clerk, f"r{number}")
     age_all(clerk, 31 * DAY)
@@ -311,7 +313,7 @@ def test_a_dry_run_counts_and_touches_nothing(clerk: Clerk, blobs: DirectoryBlob
     assert {what: number for what, number in keeper().items() if number} == told
 
 
-def test_windows_are_bounded_and_a_lap_goes_on_where_it_stopped(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_pruning_resumes_across_bounded_batches(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     for number in range(7):
         done(clerk, f"r{number}")
     clerk.submit("s1", "dead")
@@ -320,7 +322,7 @@ def test_windows_are_bounded_and_a_lap_goes_on_where_it_stopped(clerk: Clerk, bl
     age(clerk, 15 * DAY, "run_events.at")
     prune(clerk, blobs)
     age_all(clerk, 31 * DAY)
-    age(clerk, 31 * DAY, "runs.ended_at", where="id = 'dead'")  # the oldest, and it may not go
+    age(clerk, 31 * DAY, "runs.ended_at", where="id = 'dead'")  # The oldest run, protected by its dead letter.
     keeper = RetentionPruner(clerk.store.retention, blobs, None, NullTelemetry(), RULES, window=2, windows=1)
     went = [keeper()[RetentionKind.RUNS] for _ in range(5)]
     assert went == [1, 2, 2, 2, 0], "what stays is walked past"
@@ -329,7 +331,7 @@ def test_windows_are_bounded_and_a_lap_goes_on_where_it_stopped(clerk: Clerk, bl
     assert stopped(lambda: False) == {plan_pruning(RULES)[0].what: 0}
 
 
-def test_a_requeue_against_the_prune_of_its_run(clerk: Clerk, blobs: DirectoryBlobs) -> None:
+def test_concurrent_requeue_and_prune_have_one_winner(clerk: StoreDriver, blobs: DirectoryBlobs) -> None:
     for number in range(12):
         run = done(clerk, f"r{number}")
         age_all(clerk, 31 * DAY)
@@ -344,7 +346,7 @@ def test_a_requeue_against_the_prune_of_its_run(clerk: Clerk, blobs: DirectoryBl
             clerk.settle(clerk.start())
 
 
-def _requeue(clerk: Clerk, run: str) -> bool:
+def _requeue(clerk: StoreDriver, run: str) -> bool:
     try:
         clerk.store.requeues.requeue(RunId(run), None, by="ops")
     except (NotFound, Conflict):
@@ -352,14 +354,14 @@ def _requeue(clerk: Clerk, run: str) -> bool:
     return True
 
 
-def test_runs_and_recordings_have_ways_of_their_own(clerk: Clerk) -> None:
+def test_generic_prune_rejects_runs(clerk: StoreDriver) -> None:
     with pytest.raises(Broken):
         clerk.store.retention.prune(RetentionKind.RUNS, DAY, after=None, limit=1)
     assert clerk.store.retention.prune_runs([], DAY) == 0
     assert clerk.store.retention.prune(RetentionKind.EVENTS, DAY, after=RetentionCursor(("zzz",)), limit=1).mark is None
 
 
-def test_the_plan_puts_children_first_and_bounds_what_hangs_together() -> None:
+def test_plan_orders_dependents_first_and_clamps_ages() -> None:
     order = [due.what for due in plan_pruning(RULES)]
     for before, after in (
         (RetentionKind.DEAD_LETTERS, RetentionKind.RUNS),

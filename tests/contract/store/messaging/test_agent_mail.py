@@ -1,4 +1,4 @@
-"""What messages for agents promise, on every database."""
+"""Test message delivery to agents on every database."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from oah.ports.store.mailboxes import NewMessage
 from oah.ports.store.webhooks import NewWebhook
 from oah.settings import MailSettings
 from tests.support.agent_mail import AgentMail
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 from tests.support.waiting import eventually
 
 
 @pytest.fixture
-def mail(clerk: Clerk) -> AgentMail:
+def mail(clerk: StoreDriver) -> AgentMail:
     return AgentMail(clerk, clerk.session("ses_1"))
 
 
-def test_a_message_for_a_lazy_session_waits_and_goes_before_the_next_prompt(mail: AgentMail) -> None:
+def test_lazy_session_gets_messages_before_next_prompt(mail: AgentMail) -> None:
     first, second = mail.send("one", "two")
     assert (first.seq, second.seq, first.wake, second.wake) == (1, 2, None, None)
     assert mail.nothing_to_start()
@@ -51,7 +51,7 @@ def test_a_message_for_a_lazy_session_waits_and_goes_before_the_next_prompt(mail
     mail.audit()
 
 
-def test_ten_at_once_make_one_wake_and_ten_deliveries_in_order(mail: AgentMail) -> None:
+def test_batch_creates_one_wake_and_keeps_order(mail: AgentMail) -> None:
     mail.eager()
     sent = mail.send(*(f"text {number}" for number in range(10)))
     assert sum(each.wake is not None for each in sent) == 1
@@ -76,7 +76,7 @@ def test_a_lazy_session_with_a_live_agent_is_woken(mail: AgentMail) -> None:
     assert run.kind is RunKind.WAKE
 
 
-def test_a_wake_that_is_lost_after_its_last_look_goes_back_beside_the_next(mail: AgentMail) -> None:
+def test_recovered_wake_coexists_with_next_wake(mail: AgentMail) -> None:
     mail.eager().send("one")
     first, fence = mail.start()
     assert mail.deliver_all(fence) == ["one"]
@@ -95,7 +95,7 @@ def test_a_wake_that_is_lost_after_its_last_look_goes_back_beside_the_next(mail:
     mail.audit()
 
 
-def test_no_wake_beside_a_run_that_waits(mail: AgentMail) -> None:
+def test_queued_run_suppresses_wake(mail: AgentMail) -> None:
     mail.eager()
     mail.clerk.submit(mail.session)
     assert mail.send("hello")[0].wake is None
@@ -106,7 +106,7 @@ def test_no_wake_beside_a_run_that_waits(mail: AgentMail) -> None:
     mail.end(fence)
 
 
-def test_what_a_lost_attempt_had_in_hand_comes_again_and_says_so(mail: AgentMail) -> None:
+def test_unacked_message_is_redelivered_after_recovery(mail: AgentMail) -> None:
     mail.eager()
     mail.send("one", "two", "three")
     _, fence = mail.start()
@@ -126,7 +126,7 @@ def test_what_a_lost_attempt_had_in_hand_comes_again_and_says_so(mail: AgentMail
     mail.audit()
 
 
-def test_a_late_word_of_an_older_delivery_changes_nothing(mail: AgentMail) -> None:
+def test_stale_delivery_ack_is_ignored(mail: AgentMail) -> None:
     mail.eager()
     mail.send("one", "two")
     _, fence = mail.start()
@@ -150,7 +150,7 @@ def test_a_late_word_of_an_older_delivery_changes_nothing(mail: AgentMail) -> No
     ]
 
 
-def test_tried_too_often_it_is_a_dead_letter_and_the_sender_hears_of_it(mail: AgentMail) -> None:
+def test_exhausted_message_is_dead_lettered_and_sender_notified(mail: AgentMail) -> None:
     mail.clerk.session("origin")
     sender = Sender(by="run:r9", session_id=SessionId("origin"))
     mail.eager().send("poison", sender=sender)
@@ -176,7 +176,7 @@ def test_tried_too_often_it_is_a_dead_letter_and_the_sender_hears_of_it(mail: Ag
     mail.audit()
 
 
-def test_expired_within_one_sweep_with_a_letter_and_a_word_to_the_sender(mail: AgentMail) -> None:
+def test_expired_message_is_dead_lettered_and_sender_notified(mail: AgentMail) -> None:
     mail.clerk.session("origin")
     [sent] = mail.send("late", sender=Sender(by="k", session_id=SessionId("origin")))
     mail.send("kept")
@@ -195,7 +195,7 @@ def test_expired_within_one_sweep_with_a_letter_and_a_word_to_the_sender(mail: A
     mail.audit()
 
 
-def test_a_redriven_message_keeps_its_name_and_gets_a_new_delivery(mail: AgentMail) -> None:
+def test_redrive_keeps_message_id_with_new_delivery_id(mail: AgentMail) -> None:
     mail.eager()
     [sent] = mail.send("again please")
     before = mail.one(sent.message_id)
@@ -216,7 +216,7 @@ def test_a_redriven_message_keeps_its_name_and_gets_a_new_delivery(mail: AgentMa
     mail.audit()
 
 
-def test_the_newest_is_refused_when_too_many_wait_and_none_is_lost(mail: AgentMail) -> None:
+def test_full_mailbox_rejects_new_messages(mail: AgentMail) -> None:
     assert MailSettings().session_messages == 256
     answers = mail.try_send(*(f"{number}" for number in range(13)), most=12)
     assert isinstance(answers[12], LimitReached)
@@ -231,7 +231,7 @@ def test_the_newest_is_refused_when_too_many_wait_and_none_is_lost(mail: AgentMa
     mail.audit()
 
 
-def test_a_closed_session_takes_none_and_gives_back_what_waits(mail: AgentMail) -> None:
+def test_closed_session_rejects_new_and_fails_queued_messages(mail: AgentMail) -> None:
     mail.send("too late")
     mail.store.sessions.close_session(mail.session, None)
     [refused] = mail.try_send("no")
@@ -241,7 +241,7 @@ def test_a_closed_session_takes_none_and_gives_back_what_waits(mail: AgentMail) 
     assert (mail.states(), mail.all()[0].reason) == (["dead"], "session_closed")
 
 
-def test_an_agent_that_is_gone_and_cannot_go_on_gets_nothing_any_more(mail: AgentMail) -> None:
+def test_message_to_unrecoverable_session_is_dead(mail: AgentMail) -> None:
     mail.eager()
     assert mail.send("never started: simply started")[0].wake is not None
     _, fence = mail.start()
@@ -260,7 +260,7 @@ def test_an_agent_that_is_gone_and_cannot_go_on_gets_nothing_any_more(mail: Agen
     assert mail.send("a conversation with a name goes on")[0].wake is not None
 
 
-def test_an_attempt_whose_conversation_is_lost_ends_what_waits(mail: AgentMail) -> None:
+def test_lost_conversation_fails_queued_messages(mail: AgentMail) -> None:
     mail.talked()
     mail.resumable().eager()
     mail.send("one", "two")
@@ -276,7 +276,7 @@ def test_an_attempt_whose_conversation_is_lost_ends_what_waits(mail: AgentMail) 
     mail.audit()
 
 
-def test_wakes_that_fail_are_spaced_counted_and_stopped_until_somebody_wakes(mail: AgentMail) -> None:
+def test_repeated_failures_stop_wakes_until_manual_wake(mail: AgentMail) -> None:
     mail.resumable().eager().send("hello")
     rules = Rules(pause=timedelta(0), failures=3)
     for failures in (1, 2, 3):
@@ -302,26 +302,26 @@ def test_wakes_that_fail_are_spaced_counted_and_stopped_until_somebody_wakes(mai
     mail.audit()
 
 
-def test_the_next_start_of_an_agent_waits_for_the_pause(mail: AgentMail) -> None:
+def test_next_wake_waits_for_backoff(mail: AgentMail) -> None:
     mail.resumable().eager().send("hello")
     _, fence = mail.start()
     mail.end(fence, RunStatus.FAILED)
     mail.clerk.behind.query("UPDATE sessions SET wake_after = (SELECT max(created_at) FROM runs) WHERE id = 'ses_1'")
-    _later(mail)
+    _extend_backoff(mail)
     [wake] = mail.sweep(Rules(pause=timedelta(seconds=30), failures=3)).wakes
     assert wake.due_in is not None
     assert timedelta(seconds=20) < wake.due_in <= timedelta(seconds=60)
     assert wake.run.deferred
 
 
-def _later(mail: AgentMail) -> None:
-    """The pause has a minute left."""
+def _extend_backoff(mail: AgentMail) -> None:
+    """Extend the wake backoff by one minute."""
     sqlite = mail.clerk.url.startswith("sqlite")
     plus = "wake_after + 60000000" if sqlite else "wake_after + interval '60 seconds'"
     mail.clerk.behind.query(f"UPDATE sessions SET wake_after = {plus} WHERE id = 'ses_1'")
 
 
-def test_a_missing_wake_is_made(mail: AgentMail) -> None:
+def test_sweep_creates_missing_wake(mail: AgentMail) -> None:
     mail.eager()
     run = mail.clerk.submit(mail.session)
     mail.send("hello")
@@ -333,7 +333,7 @@ def test_a_missing_wake_is_made(mail: AgentMail) -> None:
     mail.audit()
 
 
-def test_steered_into_the_live_turn(mail: AgentMail) -> None:
+def test_steer_message_reaches_active_turn(mail: AgentMail) -> None:
     mail.clerk.submit(mail.session)
     _, fence = mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
@@ -349,13 +349,13 @@ def test_steered_into_the_live_turn(mail: AgentMail) -> None:
     mail.audit()
 
 
-def test_what_was_said_into_a_turn_that_was_lost_comes_again_and_says_so(mail: AgentMail) -> None:
+def test_steer_message_is_redelivered_after_recovery(mail: AgentMail) -> None:
     mail.resumable().clerk.submit(mail.session)
     mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
     [command] = mail.store.commands.take_commands(sent.look)
     mail.store.commands.complete_command(command.id, InputDelivery.DELIVERED)
-    mail.clerk.recover(mail.clerk.owner(mail.session))  # the worker is gone, and with it the turn
+    mail.clerk.recover(mail.clerk.owner(mail.session))  # The turn is lost with its worker.
     _, again = mail.start()
     message = mail.taken(again)
     assert (message.payload, message.redelivered) == (b"listen", True)
@@ -364,7 +364,7 @@ def test_what_was_said_into_a_turn_that_was_lost_comes_again_and_says_so(mail: A
     mail.audit()
 
 
-def test_what_came_too_late_for_the_turn_waits(mail: AgentMail) -> None:
+def test_steer_message_that_misses_turn_stays_queued(mail: AgentMail) -> None:
     [early] = mail.send("nobody works", mode=MessageMode.STEER)
     assert early.look is None
     mail.clerk.submit(mail.session)
@@ -382,7 +382,7 @@ def test_what_came_too_late_for_the_turn_waits(mail: AgentMail) -> None:
     mail.audit()
 
 
-def test_what_was_typed_comes_again_and_says_so_whatever_is_said_of_it_later(mail: AgentMail) -> None:
+def test_typed_message_counts_as_attempt_despite_later_failure(mail: AgentMail) -> None:
     mail.resumable().clerk.submit(mail.session)
     mail.send("one")
     _, fence = mail.start()
@@ -396,9 +396,8 @@ def test_what_was_typed_comes_again_and_says_so_whatever_is_said_of_it_later(mai
     mail.audit()
 
 
-def test_what_was_said_is_acknowledged_however_late_its_worker_says_so(mail: AgentMail) -> None:
-    """The run is over and the sweep has given the message back when the answer comes: it neither hangs between the
-    states nor holds the cursor up."""
+def test_late_steer_confirmation_acks_message(mail: AgentMail) -> None:
+    """The confirmation arrives after the sweep has requeued the message. The cursor must still advance."""
     mail.resumable().clerk.submit(mail.session)
     _, fence = mail.start()
     [sent] = mail.send("listen", mode=MessageMode.STEER)
@@ -413,7 +412,7 @@ def test_what_was_said_is_acknowledged_however_late_its_worker_says_so(mail: Age
     mail.audit()
 
 
-def test_a_delayed_message_makes_no_run_in_a_session_that_was_closed_meanwhile(mail: AgentMail) -> None:
+def test_delayed_message_creates_no_run_in_closed_session(mail: AgentMail) -> None:
     origin = SessionId(mail.clerk.session("ses_2"))
     sender = Sender(by="run:r", session_id=origin)
     [sent] = mail.send("later", mode=MessageMode.RUN, delay=timedelta(milliseconds=1), sender=sender)
@@ -426,8 +425,8 @@ def test_a_delayed_message_makes_no_run_in_a_session_that_was_closed_meanwhile(m
     mail.audit()
 
 
-def test_each_sender_hears_of_a_lost_conversation_whoever_finds_it_out(mail: AgentMail) -> None:
-    """A send locks its own sender, not those of the messages that waited before."""
+def test_lost_conversation_notifies_every_sender(mail: AgentMail) -> None:
+    """A send locks only its own sender, not the senders of earlier messages."""
     first, second = (SessionId(mail.clerk.session(name)) for name in ("ses_2", "ses_3"))
     mail.talked(keep=True)
     mail.send("one", sender=Sender(by="run:a", session_id=first))
@@ -440,8 +439,8 @@ def test_each_sender_hears_of_a_lost_conversation_whoever_finds_it_out(mail: Age
     assert [mail.clerk.events(each)[-1] for each in (first, second)] == ["message.failed"] * 2
 
 
-def test_a_live_agent_that_somebody_types_to_is_not_woken_again_and_again(mail: AgentMail) -> None:
-    """The wake finds the composer full and gives up: the next one is made by the leader, after the pause."""
+def test_wakes_back_off_while_user_is_typing(mail: AgentMail) -> None:
+    """The wake finds text in the input box and gives up. The leader schedules the next one with backoff."""
     rules = Rules(pause=timedelta(minutes=5))
     mail.resumable().talked(keep=True)
     mail.send("one")
@@ -460,7 +459,7 @@ def test_a_live_agent_that_somebody_types_to_is_not_woken_again_and_again(mail: 
     mail.audit()
 
 
-def test_a_message_that_becomes_a_run(mail: AgentMail) -> None:
+def test_run_mode_message_creates_run(mail: AgentMail) -> None:
     [sent] = mail.send("do it", mode=MessageMode.RUN)
     assert sent.wake is not None
     run, fence = mail.start()
@@ -479,7 +478,7 @@ def test_a_message_that_becomes_a_run(mail: AgentMail) -> None:
     mail.audit()
 
 
-def test_the_agent_itself_says_what_it_has(mail: AgentMail) -> None:
+def test_agent_ack_covers_only_delivered_messages(mail: AgentMail) -> None:
     mail.clerk.submit(mail.session)
     mail.send("one", "two", "three")
     _, fence = mail.start()
@@ -507,7 +506,7 @@ def test_a_delayed_message_has_no_number_until_it_is_due(mail: AgentMail) -> Non
     assert mail.deliver_all(fence) == ["later"]
 
 
-def test_messages_for_agents_are_texts(mail: AgentMail) -> None:
+def test_non_text_payload_is_rejected(mail: AgentMail) -> None:
     for payload in (b"\xff\xfe", b"a\0b"):
         new = NewMessage(id=MessageId("m_x"), workspace_id=DEFAULT_WORKSPACE, address=mail.session, payload=payload)
         [answer] = mail.store.message_sends.send_messages([new])
@@ -516,7 +515,7 @@ def test_messages_for_agents_are_texts(mail: AgentMail) -> None:
     assert mail.send("")[0].seq == 1, "an empty one is one"
 
 
-def test_overdue_is_told_once_and_repaired(mail: AgentMail) -> None:
+def test_overdue_event_is_emitted_once(mail: AgentMail) -> None:
     mail.eager()
     [sent] = mail.send("hello")
     assert mail.store.message_recovery.flag_overdue_messages(longer_than=timedelta(minutes=1)) == []
@@ -533,7 +532,7 @@ def test_overdue_is_told_once_and_repaired(mail: AgentMail) -> None:
     assert mail.deliver_all(fence) == ["hello"]
 
 
-def test_untried_and_refused(mail: AgentMail) -> None:
+def test_untried_message_is_requeued_and_refused_one_is_dead(mail: AgentMail) -> None:
     mail.clerk.submit(mail.session)
     mail.send("one", "two")
     _, fence = mail.start()
@@ -547,7 +546,7 @@ def test_untried_and_refused(mail: AgentMail) -> None:
     mail.audit()
 
 
-def test_each_later_change_is_a_delivery_of_the_webhook_that_the_sender_named(mail: AgentMail) -> None:
+def test_state_changes_go_to_callback_webhook(mail: AgentMail) -> None:
     hook = mail.store.webhooks.create_webhook(
         NewWebhook(
             id="wh_1",

@@ -1,4 +1,4 @@
-"""What mailboxes promise on both databases: names, order, expiry to the second, limits, identity of what was sent."""
+"""Test mailbox naming, ordering, expiry, limits and deduplication on both databases."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from oah.core.model.message import Message, Priority
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound, RequestError
 from oah.ports.store.mailboxes import MailboxHead, SendReceipt, Watermarks
-from tests.support.mail_driver import MINUTE, SECOND, MailClerk
-from tests.support.store_driver import Clerk
+from tests.support.mail_driver import MINUTE, SECOND, MailDriver
+from tests.support.store_driver import StoreDriver
 
 T = TypeVar("T")
 U, C, N = Priority.URGENT, Priority.CRITICAL, Priority.NORMAL
@@ -33,7 +33,7 @@ def code(answer: object) -> str:
 # --- mailboxes ---
 
 
-def test_the_first_create_of_a_name_counts(mail: MailClerk) -> None:
+def test_create_mailbox_is_idempotent(mail: MailDriver) -> None:
     first = mail.store.mailboxes.create_mailbox(mail.new_box("a.b", ttl=MINUTE, most=5))
     second = mail.store.mailboxes.create_mailbox(mail.new_box("a.b", ttl=9 * MINUTE, most=7))
     assert first.new
@@ -43,7 +43,7 @@ def test_the_first_create_of_a_name_counts(mail: MailClerk) -> None:
     assert mail.store.mailboxes.get_mailbox(DEFAULT_WORKSPACE, "a.b") == first.mailbox
 
 
-def test_of_concurrent_creates_exactly_one_is_new(mail: MailClerk) -> None:
+def test_of_concurrent_creates_exactly_one_is_new(mail: MailDriver) -> None:
     stores = [open_store(mail.url) for _ in range(6)]
     for address in ("one", "two", "three"):
         new = [mail.new_box(address) for _ in stores]
@@ -59,7 +59,7 @@ def test_of_concurrent_creates_exactly_one_is_new(mail: MailClerk) -> None:
         store.close()
 
 
-def test_a_new_mailbox_under_an_expired_name_shows_nothing_old(mail: MailClerk) -> None:
+def test_recreated_mailbox_is_empty(mail: MailDriver) -> None:
     old = mail.box("a.b", ttl=MINUTE)
     mail.send("old", to="a.b", dedup_key="k")
     mail.send("later", to="a.b", delay=MINUTE)
@@ -77,7 +77,7 @@ def test_a_new_mailbox_under_an_expired_name_shows_nothing_old(mail: MailClerk) 
     assert (mail.rows("mailboxes"), mail.rows("messages"), mail.rows("message_keys")) == (1, 1, 1)
 
 
-def test_a_mailbox_deleted_is_gone_at_once_and_its_name_is_free(mail: MailClerk) -> None:
+def test_a_mailbox_deleted_is_gone_at_once_and_its_name_is_free(mail: MailDriver) -> None:
     box = mail.box("a.b")
     mail.send("x", to="a.b")
     mail.lease(box)
@@ -94,7 +94,7 @@ def test_a_mailbox_deleted_is_gone_at_once_and_its_name_is_free(mail: MailClerk)
     assert mail.rows("group_leases") == mail.rows("group_cursors") == 0
 
 
-def test_workspaces_do_not_see_each_other(mail: MailClerk) -> None:
+def test_workspaces_do_not_see_each_other(mail: MailDriver) -> None:
     other = WorkspaceId("ws_other")
     mail.store.access.create_workspace(other, "other", weight=1, max_active_runs=None, max_queued_runs=None)
     mail.box("a.b")
@@ -110,7 +110,7 @@ def test_workspaces_do_not_see_each_other(mail: MailClerk) -> None:
         mail.store.mailboxes.create_mailbox(mail.new_box("x", workspace=WorkspaceId("ws_none")))
 
 
-def test_listing_mailboxes_pages_by_address_and_hides_private_ones(mail: MailClerk) -> None:
+def test_listing_mailboxes_pages_by_address_and_hides_private_ones(mail: MailDriver) -> None:
     for name in ("c", "a", "b", "d"):
         mail.box(name, ttl=MINUTE if name == "d" else None)
     private = mail.new_box("m-1")
@@ -132,7 +132,7 @@ def test_listing_mailboxes_pages_by_address_and_hides_private_ones(mail: MailCle
         mail.store.mailboxes.list_mailboxes(None, cursor="nonsense")
 
 
-def test_a_workspace_has_so_many_mailboxes(mail: MailClerk) -> None:
+def test_mailbox_count_is_limited_per_workspace(mail: MailDriver) -> None:
     for name in ("a", "b"):
         mail.store.mailboxes.create_mailbox(mail.new_box(name), most=2)
     with pytest.raises(LimitReached) as refused:
@@ -141,11 +141,11 @@ def test_a_workspace_has_so_many_mailboxes(mail: MailClerk) -> None:
     assert not mail.store.mailboxes.create_mailbox(mail.new_box("a"), most=2).new, "what is there is there"
 
 
-# --- expiry at the edge: everybody agrees ---
+# Expiry boundaries
 
 
-def test_a_mailbox_a_second_before_its_end(mail: MailClerk) -> None:
-    """The end is put a second ahead before each question."""
+def test_mailbox_is_usable_just_before_expiry(mail: MailDriver) -> None:
+    """The expiry is reset to one second ahead before each call."""
     box = mail.box("a.b", ttl=MINUTE)
     seq = mail.send("x", to="a.b").seq or 0
 
@@ -165,7 +165,7 @@ def test_a_mailbox_a_second_before_its_end(mail: MailClerk) -> None:
     assert still(lambda: mail.store.message_expiry.sweep_mailboxes()).mailboxes == 0
 
 
-def test_a_mailbox_a_second_after_its_end(mail: MailClerk) -> None:
+def test_mailbox_is_gone_just_after_expiry(mail: MailDriver) -> None:
     box = mail.box("a.b", ttl=MINUTE)
     seq = mail.send("x", to="a.b").seq or 0
     mail.ends_in("mailboxes", -SECOND)
@@ -186,12 +186,12 @@ def test_a_mailbox_a_second_after_its_end(mail: MailClerk) -> None:
     assert mail.store.mailboxes.list_mailboxes(None, public=False).items == ()
 
 
-def test_a_message_a_second_before_and_after_its_end(mail: MailClerk) -> None:
+def test_all_operations_agree_on_message_expiry(mail: MailDriver) -> None:
     box = mail.box()
     seq = mail.send("x", ttl=MINUTE).seq or 0
 
     def seen(left: timedelta, group: str) -> list[int]:
-        """How many of it whoever asks finds: reader, list, peek, members of a group, sweep."""
+        """Count the messages visible to read, list, peek, group lease and sweep."""
 
         def ask(question: Callable[[], int]) -> int:
             mail.ends_in("messages", left)
@@ -223,7 +223,7 @@ def test_a_message_a_second_before_and_after_its_end(mail: MailClerk) -> None:
 # --- order ---
 
 
-def test_priorities_are_strict_and_fifo_inside_each(mail: MailClerk) -> None:
+def test_priorities_are_strict_and_fifo_inside_each(mail: MailDriver) -> None:
     box = mail.box()
     chance = random.Random(5)
     sent = [(mail.send(str(n), priority=chance.choice(list(Priority))).seq, n) for n in range(60)]
@@ -243,7 +243,7 @@ def test_priorities_are_strict_and_fifo_inside_each(mail: MailClerk) -> None:
     assert [each.message.id for each in mail.lease(box)] == [each.id for each in found]
 
 
-def test_a_reader_goes_on_where_it_was_in_each_priority(mail: MailClerk) -> None:
+def test_reader_keeps_watermark_per_priority(mail: MailDriver) -> None:
     box = mail.box()
     for text in ("n1", "n2", "n3"):
         mail.send(text)
@@ -259,7 +259,7 @@ def test_a_reader_goes_on_where_it_was_in_each_priority(mail: MailClerk) -> None
     assert mail.ready(box, had) == []
 
 
-def test_a_reader_takes_so_many_bytes_but_one_message_at_least(mail: MailClerk) -> None:
+def test_byte_limit_returns_at_least_one_message(mail: MailDriver) -> None:
     box = mail.box()
     for _ in range(4):
         mail.send(b"\0" * 1_000)
@@ -268,7 +268,7 @@ def test_a_reader_takes_so_many_bytes_but_one_message_at_least(mail: MailClerk) 
     assert len(mail.lease(box, most_bytes=2_500)) == 2
 
 
-def test_payloads_are_bytes_end_to_end(mail: MailClerk) -> None:
+def test_payloads_are_bytes_end_to_end(mail: MailDriver) -> None:
     box = mail.box()
     for payload in (b"", b"\0", bytes(range(256)) * 9, b"a\r\nb", b"\xff\xfe", b'{"msg_id":1}'):
         sent = mail.send(payload, headers=b"A: \xff\r\nA: b\r\n", sender="key_1", tags=("t", "é"), key=None)
@@ -281,7 +281,7 @@ def test_payloads_are_bytes_end_to_end(mail: MailClerk) -> None:
 # --- sending ---
 
 
-def test_a_message_that_cannot_be_stored_fails_alone(mail: MailClerk) -> None:
+def test_a_message_that_cannot_be_stored_fails_alone(mail: MailDriver) -> None:
     box = mail.box(most=2)
     answers = mail.store.message_sends.send_messages(
         [
@@ -300,7 +300,7 @@ def test_a_message_that_cannot_be_stored_fails_alone(mail: MailClerk) -> None:
     assert mail.texts(box) == ["1", "2"]
 
 
-def test_257_are_too_many_and_none_is_lost(mail: MailClerk) -> None:
+def test_full_mailbox_rejects_new_messages(mail: MailDriver) -> None:
     box = mail.box(most=256)
     answers = mail.store.message_sends.send_messages([mail.new(str(n)) for n in range(257)])
     assert [isinstance(each, SendReceipt) for each in answers] == [True] * 256 + [False]
@@ -312,7 +312,7 @@ def test_257_are_too_many_and_none_is_lost(mail: MailClerk) -> None:
     assert mail.send("again").seq == 257
 
 
-def test_what_has_expired_or_is_delayed_and_room(mail: MailClerk) -> None:
+def test_capacity_counts_delayed_but_not_expired_messages(mail: MailDriver) -> None:
     mail.box(most=2)
     mail.send("short", ttl=30 * SECOND)
     mail.send("later", delay=MINUTE)
@@ -321,7 +321,7 @@ def test_what_has_expired_or_is_delayed_and_room(mail: MailClerk) -> None:
     assert mail.send("third").seq == 2
 
 
-def test_a_senders_own_key_is_remembered_for_its_window(mail: MailClerk) -> None:
+def test_dedup_key_applies_within_window(mail: MailDriver) -> None:
     box = mail.box()
     first = mail.send("one", dedup_key="k", dedup_window=MINUTE)
     again = mail.send("two", dedup_key="k", dedup_window=MINUTE)
@@ -340,7 +340,7 @@ def test_a_senders_own_key_is_remembered_for_its_window(mail: MailClerk) -> None
     assert mail.rows("message_keys") == 3, "the one of the five minutes, of the other mailbox, the newest"
 
 
-def test_of_a_key_only_the_newest_stays(mail: MailClerk) -> None:
+def test_keyed_message_replaces_previous(mail: MailDriver) -> None:
     box = mail.box()
     other = mail.box("other")
     for n in range(3):
@@ -359,7 +359,7 @@ def test_of_a_key_only_the_newest_stays(mail: MailClerk) -> None:
     assert [each.key for each in mail.store.messages.list_messages(box, key="status").items] == ["status"]
 
 
-def test_a_delayed_message_is_there_when_it_is_due_and_in_that_order(mail: MailClerk) -> None:
+def test_delayed_messages_appear_in_due_order(mail: MailDriver) -> None:
     box = mail.box()
     late = mail.send("late", delay=2 * MINUTE)
     soon = mail.send("soon", delay=MINUTE)
@@ -380,7 +380,7 @@ def test_a_delayed_message_is_there_when_it_is_due_and_in_that_order(mail: MailC
     assert mail.rows("messages") == 3
 
 
-def test_listing_by_tag_and_time(mail: MailClerk) -> None:
+def test_listing_by_tag_and_time(mail: MailDriver) -> None:
     box = mail.box()
     mail.send("a", tags=("red", "x"))
     mail.send("b", tags=("redder",))
@@ -397,7 +397,7 @@ def test_listing_by_tag_and_time(mail: MailClerk) -> None:
 # --- deleting ---
 
 
-def test_delete_says_whether_something_was_deleted(mail: MailClerk) -> None:
+def test_delete_says_whether_something_was_deleted(mail: MailDriver) -> None:
     box, other = mail.box(), mail.box("other")
     seq = mail.send("x").seq or 0
     mail.send("y", to="other")
@@ -410,7 +410,7 @@ def test_delete_says_whether_something_was_deleted(mail: MailClerk) -> None:
     assert mail.texts(other) == ["y", "z"]
 
 
-def test_purge_takes_all_and_the_numbers_go_on(mail: MailClerk) -> None:
+def test_purge_keeps_sequence_counter(mail: MailDriver) -> None:
     box = mail.box()
     mail.send("expired", ttl=SECOND)
     mail.pass_time(2 * SECOND)
@@ -425,8 +425,8 @@ def test_purge_takes_all_and_the_numbers_go_on(mail: MailClerk) -> None:
     assert [each.message.payload for each in mail.lease(box)] == [b"y"]
 
 
-def test_the_mailbox_of_a_session_is_its_agents(clerk: Clerk) -> None:
-    mail = MailClerk(clerk.store, clerk.url)
+def test_session_mailbox_rejects_lease_purge_and_delete(clerk: StoreDriver) -> None:
+    mail = MailDriver(clerk.store, clerk.url)
     session = clerk.session("ses_1")
     sent = mail.send("hello", to=session)
     assert (sent.seq, sent.session_id) == (1, session)
@@ -450,7 +450,7 @@ def test_the_mailbox_of_a_session_is_its_agents(clerk: Clerk) -> None:
     assert [each.seq if isinstance(each, SendReceipt) else each.code for each in answer] == [2, "mailbox_full"]
 
 
-def test_heads_and_figures(mail: MailClerk) -> None:
+def test_heads_and_statistics_reflect_changes(mail: MailDriver) -> None:
     box, short = mail.box(), mail.box("short", ttl=MINUTE)
     mail.send("x")
     heads = mail.store.mailboxes.get_changed_heads({box: None, short: None, MailboxId("none"): None})
@@ -470,8 +470,8 @@ def test_heads_and_figures(mail: MailClerk) -> None:
     assert {name: head.gone for name, head in mail.store.mailboxes.get_changed_heads(heads).items()} == {short: True}
 
 
-def test_a_reader_looks_behind_what_is_deleted_while_it_reads(mail: MailClerk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It sleeps when it is told that there is nothing: what is there must not wait for the next send."""
+def test_read_skips_concurrently_deleted_messages(mail: MailDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A reader sleeps on an empty result, which would delay the remaining messages until the next send."""
     box = mail.box()
     for text in ("1", "2", "3"):
         mail.send(text)

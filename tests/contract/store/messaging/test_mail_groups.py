@@ -1,4 +1,4 @@
-"""Queue groups on both databases: one member each, redelivered when the lease ends or its holder goes, never lost."""
+"""Test queue groups: each message is leased to one member and redelivered if the lease is lost."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import NotFound
 from oah.ports.store.dead_letters import DeadLetterFilter, DeadLetterKind
 from oah.ports.store.mailboxes import LeasedMessage
-from tests.support.mail_driver import MINUTE, SECOND, MailClerk
+from tests.support.mail_driver import MINUTE, SECOND, MailDriver
 
 
 def seqs(leased: list[LeasedMessage]) -> list[int]:
     return [each.message.seq for each in leased]
 
 
-def filled(mail: MailClerk, count: int, **more: object) -> MailboxId:
+def filled(mail: MailDriver, count: int, **more: object) -> MailboxId:
     box = mail.box(**more)  # type: ignore[arg-type]
     mail.store.message_sends.send_messages([mail.new(str(n)) for n in range(1, count + 1)])
     return box
 
 
-def test_stored_messages_are_shared_by_the_members(mail: MailClerk) -> None:
+def test_stored_messages_are_shared_by_the_members(mail: MailDriver) -> None:
     box = filled(mail, 7)
     shares = [mail.lease(box, holder=f"h{n}", limit=n) for n in (1, 2, 3)]
     assert [seqs(each) for each in shares] == [[1], [2, 3], [4, 5, 6]]
@@ -43,7 +43,7 @@ def test_stored_messages_are_shared_by_the_members(mail: MailClerk) -> None:
     assert [each.attempt for share in shares for each in share] == [1] * 6
 
 
-def test_an_ack_ends_it_and_only_once(mail: MailClerk) -> None:
+def test_ack_succeeds_once(mail: MailDriver) -> None:
     box = filled(mail, 2)
     first, second = mail.lease(box)
     assert mail.store.queue_groups.settle_lease(box, first.lease_id, ack=True)
@@ -57,7 +57,7 @@ def test_an_ack_ends_it_and_only_once(mail: MailClerk) -> None:
     assert seqs(mail.lease(box)) == [2]
 
 
-def test_what_its_member_never_saw_was_no_attempt(mail: MailClerk) -> None:
+def test_untried_nack_does_not_count_as_attempt(mail: MailDriver) -> None:
     box = filled(mail, 1)
     for _ in range(5):
         [leased] = mail.lease(box, most_attempts=2)
@@ -70,7 +70,7 @@ def test_what_its_member_never_saw_was_no_attempt(mail: MailClerk) -> None:
     assert mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=True)
 
 
-def test_two_groups_are_independent(mail: MailClerk) -> None:
+def test_two_groups_are_independent(mail: MailDriver) -> None:
     box = filled(mail, 3)
     ours, theirs = mail.lease(box, "a"), mail.lease(box, "b", limit=1)
     assert (seqs(ours), seqs(theirs)) == ([1, 2, 3], [1])
@@ -84,7 +84,7 @@ def test_two_groups_are_independent(mail: MailClerk) -> None:
     assert seqs(mail.lease(box, "c")) == [2, 3], "a new group gets what is stored"
 
 
-def test_what_a_member_held_goes_to_another_when_the_lease_ends(mail: MailClerk) -> None:
+def test_expired_lease_is_redelivered(mail: MailDriver) -> None:
     box = filled(mail, 2)
     [held, _] = mail.lease(box, holder="h1", lease=30 * SECOND)
     mail.pass_time(15 * SECOND)
@@ -112,14 +112,14 @@ def test_what_a_member_held_goes_to_another_when_the_lease_ends(mail: MailClerk)
     assert mail.texts(box) == ["1", "2"]
 
 
-def test_without_a_sweep_a_lease_that_ended_has_ended(mail: MailClerk) -> None:
+def test_lease_expires_without_sweep(mail: MailDriver) -> None:
     box = filled(mail, 1)
     mail.lease(box, lease=SECOND)
     mail.pass_time(2 * SECOND)
     assert seqs(mail.lease(box, holder="h2")) == [1]
 
 
-def test_what_a_member_held_goes_to_another_when_it_dies(mail: MailClerk) -> None:
+def test_released_holder_messages_are_redelivered(mail: MailDriver) -> None:
     box, other = filled(mail, 4), mail.box("other")
     mail.send("x", to="other")
     mail.lease(box, holder="h1", limit=2)
@@ -130,7 +130,7 @@ def test_what_a_member_held_goes_to_another_when_it_dies(mail: MailClerk) -> Non
     assert seqs(mail.lease(box, holder="h3")) == [1, 2, 4]
 
 
-def test_a_member_that_lives_keeps_what_it_has(mail: MailClerk) -> None:
+def test_extending_leases_prevents_redelivery(mail: MailDriver) -> None:
     box = filled(mail, 2)
     mail.lease(box, holder="h1", lease=30 * SECOND)
     for _ in range(3):
@@ -143,7 +143,7 @@ def test_a_member_that_lives_keeps_what_it_has(mail: MailClerk) -> None:
     assert seqs(mail.lease(box, holder="h2")) == [1, 2]
 
 
-def test_a_nack_gives_it_back_at_once_or_later(mail: MailClerk) -> None:
+def test_nack_redelivers_with_optional_delay(mail: MailDriver) -> None:
     box = filled(mail, 2)
     first, second = mail.lease(box)
     assert mail.store.queue_groups.settle_lease(box, first.lease_id, ack=False)
@@ -157,7 +157,7 @@ def test_a_nack_gives_it_back_at_once_or_later(mail: MailClerk) -> None:
     assert 2 in seqs(mail.lease(box, holder="h3"))
 
 
-def test_strict_priority_also_for_what_comes_back(mail: MailClerk) -> None:
+def test_redelivery_keeps_priority_order(mail: MailDriver) -> None:
     box = mail.box()
     for priority, text in ((0, "n1"), (2, "c1"), (0, "n2"), (1, "u1")):
         mail.send(text, priority=Priority(priority))
@@ -168,7 +168,7 @@ def test_strict_priority_also_for_what_comes_back(mail: MailClerk) -> None:
     assert [each.message.payload for each in mail.lease(box)] == [b"c1", b"c2", b"u1", b"n1", b"n2"]
 
 
-def test_members_may_ask_for_some_priorities(mail: MailClerk) -> None:
+def test_members_may_ask_for_some_priorities(mail: MailDriver) -> None:
     box = mail.box()
     mail.send("n")
     mail.send("u", priority=Priority.URGENT)
@@ -176,7 +176,7 @@ def test_members_may_ask_for_some_priorities(mail: MailClerk) -> None:
     assert [each.message.payload for each in mail.lease(box)] == [b"n"]
 
 
-def test_deleted_and_expired_messages_are_handed_to_nobody(mail: MailClerk) -> None:
+def test_deleted_and_expired_messages_are_not_leased(mail: MailDriver) -> None:
     box = filled(mail, 2)
     mail.send("short", ttl=30 * SECOND)
     leased = mail.lease(box, lease=20 * SECOND)
@@ -188,7 +188,7 @@ def test_deleted_and_expired_messages_are_handed_to_nobody(mail: MailClerk) -> N
     assert mail.rows("group_leases") == 1
 
 
-def test_attempts_are_counted_and_the_last_makes_a_dead_letter(mail: MailClerk) -> None:
+def test_attempts_are_counted_and_the_last_makes_a_dead_letter(mail: MailDriver) -> None:
     box = mail.box()
     sent = mail.send(b"a\0b", priority=Priority.URGENT, headers=b"A: 1\r\n", sender="me", tags=("t",), ttl=9 * MINUTE)
     mail.lease(box, most_attempts=3)
@@ -210,7 +210,7 @@ def test_attempts_are_counted_and_the_last_makes_a_dead_letter(mail: MailClerk) 
 
 
 @pytest.mark.parametrize("how", ["sweep", "lease"])
-def test_the_last_lease_that_ends_makes_one_too(mail: MailClerk, how: str) -> None:
+def test_final_lease_expiry_creates_dead_letter(mail: MailDriver, how: str) -> None:
     box = filled(mail, 2)
     mail.lease(box, limit=1, most_attempts=1, lease=SECOND)
     mail.pass_time(2 * SECOND)
@@ -222,7 +222,7 @@ def test_the_last_lease_that_ends_makes_one_too(mail: MailClerk, how: str) -> No
     assert len(mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items) == 1
 
 
-def test_a_letter_of_one_group_takes_nothing_from_another(mail: MailClerk) -> None:
+def test_dead_letter_does_not_affect_other_groups(mail: MailDriver) -> None:
     box = filled(mail, 1)
     mail.lease(box, "b", limit=1)
     [bad] = mail.lease(box, "a", most_attempts=1)
@@ -235,7 +235,7 @@ def test_a_letter_of_one_group_takes_nothing_from_another(mail: MailClerk) -> No
     assert [(each.message.seq, each.attempt) for each in mail.lease(box, "a")] == [(1, 1)]
 
 
-def test_a_redrive_keeps_the_message_and_gives_it_to_its_group_alone(mail: MailClerk) -> None:
+def test_redrive_delivers_only_to_original_group(mail: MailDriver) -> None:
     box = filled(mail, 3)
     bad, *_ = mail.lease(box, "a", most_attempts=1, limit=1)
     for each in mail.lease(box, "b"):
@@ -259,7 +259,7 @@ def test_a_redrive_keeps_the_message_and_gives_it_to_its_group_alone(mail: MailC
     assert mail.texts(box) == ["2", "3"]
 
 
-def test_a_redrive_into_the_next_mailbox_of_that_name_or_nowhere(mail: MailClerk) -> None:
+def test_redrive_requires_mailbox_with_same_address(mail: MailDriver) -> None:
     box = filled(mail, 1)
     [bad] = mail.lease(box, most_attempts=1)
     mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=False)
@@ -274,7 +274,7 @@ def test_a_redrive_into_the_next_mailbox_of_that_name_or_nowhere(mail: MailClerk
     assert [(each.id, each.seq) for each in mail.ready(new)][1] == (bad.message.id, 2)
 
 
-def test_a_redrive_takes_a_message_out_of_the_dead_mailbox_where_another_group_had_it(mail: MailClerk) -> None:
+def test_redrive_moves_message_out_of_deleted_mailbox(mail: MailDriver) -> None:
     box = filled(mail, 1)
     mail.lease(box, "b")
     [bad] = mail.lease(box, "a", most_attempts=1)
@@ -288,7 +288,7 @@ def test_a_redrive_takes_a_message_out_of_the_dead_mailbox_where_another_group_h
     assert [each.id for each in mail.ready(new)] == [bad.message.id]
 
 
-def test_a_redrive_of_a_message_that_has_just_expired_gives_it_its_life_again(mail: MailClerk) -> None:
+def test_redrive_resets_expired_ttl(mail: MailDriver) -> None:
     box = mail.box()
     mail.send("mortal", ttl=MINUTE)
     mail.lease(box, "b", lease=10 * MINUTE)
@@ -302,7 +302,7 @@ def test_a_redrive_of_a_message_that_has_just_expired_gives_it_its_life_again(ma
     assert [each.message.id for each in mail.lease(box, "a")] == [bad.message.id]
 
 
-def test_a_group_that_was_forgotten_is_given_what_it_left_only_once(mail: MailClerk) -> None:
+def test_pruned_group_receives_unacked_messages_once(mail: MailDriver) -> None:
     box = filled(mail, 2)
     mail.lease(box, limit=1)
     mail.pass_time(timedelta(days=8))
@@ -315,7 +315,7 @@ def test_a_group_that_was_forgotten_is_given_what_it_left_only_once(mail: MailCl
     assert mail.texts(box) == []
 
 
-def test_a_lease_names_its_mailbox(mail: MailClerk) -> None:
+def test_a_lease_names_its_mailbox(mail: MailDriver) -> None:
     box = filled(mail, 1)
     [leased] = mail.lease(box)
     assert mail.store.queue_groups.get_mailbox_for_lease(leased.lease_id).id == box
@@ -327,7 +327,7 @@ def test_a_lease_names_its_mailbox(mail: MailClerk) -> None:
         mail.store.queue_groups.get_mailbox_for_lease(leased.lease_id)
 
 
-def test_a_group_that_nobody_asks_for_is_forgotten(mail: MailClerk) -> None:
+def test_idle_group_is_pruned(mail: MailDriver) -> None:
     box = filled(mail, 1)
     [leased] = mail.lease(box, "a")
     mail.lease(box, "old")
@@ -341,7 +341,7 @@ def test_a_group_that_nobody_asks_for_is_forgotten(mail: MailClerk) -> None:
     assert mail.texts(box) == [], "and what it left behind does not keep a message"
 
 
-def test_concurrent_members_never_get_the_same(mail: MailClerk) -> None:
+def test_concurrent_members_lease_distinct_messages(mail: MailDriver) -> None:
     box = filled(mail, 120)
     stores = [open_store(mail.url) for _ in range(4)]
 
@@ -365,9 +365,7 @@ def test_concurrent_members_never_get_the_same(mail: MailClerk) -> None:
         store.close()
 
 
-def test_a_group_is_given_what_is_behind_a_message_that_expires_while_it_asks(
-    mail: MailClerk, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lease_skips_concurrently_expired_message(mail: MailDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     box = mail.box()
     mail.send("mortal", ttl=MINUTE)
     mail.send("lasting")

@@ -1,4 +1,4 @@
-"""Senders, readers and members all at once, each with a store of its own: nothing lost, nothing twice, in order."""
+"""Test that concurrent mailbox clients lose, duplicate and reorder no messages."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from oah.core.model.message import Priority
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.ports.store.mailboxes import SendReceipt, Watermarks
 from oah.ports.store.protocol import Store
-from tests.support.mail_driver import MINUTE, MailClerk
+from tests.support.mail_driver import MINUTE, MailDriver
 from tests.support.waiting import eventually
 
 SENDERS, MESSAGES = 4, 60
 
 
 def send_all(
-    mail: MailClerk, store: Store, number: int, boxes: list[str]
+    mail: MailDriver, store: Store, number: int, boxes: list[str]
 ) -> dict[str, list[tuple[Priority, int, bytes]]]:
-    """A sender's messages, in batches over several mailboxes, as the store numbered them."""
+    """Send batches to random mailboxes. Return (priority, sequence number, payload) tuples by address."""
     chance, told = random.Random(number), defaultdict(list)
     left = [f"{number}.{n}".encode() for n in range(MESSAGES)]
     while left:
@@ -36,7 +36,7 @@ def send_all(
     return told
 
 
-def test_the_seam_between_what_is_stored_and_what_comes(mail: MailClerk) -> None:
+def test_readers_see_backlog_and_new_messages_once(mail: MailDriver) -> None:
     boxes = {name: mail.box(name) for name in ("a", "b", "c")}
     mail.store.message_sends.send_messages([mail.new(b"old", to="a", priority=Priority(n % 3)) for n in range(9)])
     stores = [open_store(mail.url) for _ in range(SENDERS + 2)]
@@ -70,15 +70,15 @@ def test_the_seam_between_what_is_stored_and_what_comes(mail: MailClerk) -> None
     everything = sorted((m.priority, m.seq, m.payload) for m in mail.ready(boxes["a"], limit=1_000))
     for one in seen:
         assert sorted(one) == everything, "each exactly once"
-    for each in told:  # a sender's own messages stay in its order
+    for each in told:  # Each sender's order is preserved.
         for messages in each.values():
             assert [seq for _, seq, _ in messages] == sorted(seq for _, seq, _ in messages)
     for store in stores:
         store.close()
 
 
-def test_everything_at_once_keeps_the_rows_right(mail: MailClerk) -> None:
-    """Sends, keys, leases, nacks, deaths, deletes, purges, sweeps: no deadlock, and the audit at the end."""
+def test_concurrent_operations_preserve_invariants(mail: MailDriver) -> None:
+    """Mix sends, leases, nacks, releases, deletes, purges and sweeps. None may deadlock."""
     names = ["a", "b"]
     for name in names:
         mail.box(name, most=50)

@@ -1,4 +1,4 @@
-"""A workspace has so many mailboxes and no more: what has gone takes no room, whoever is at it at the same time."""
+"""Test the per-workspace mailbox quota under expiry, deletion and concurrency."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.errors import LimitReached
 from oah.ports.store.protocol import Store
-from tests.support.mail_driver import MINUTE, SECOND, MailClerk
-from tests.support.store_driver import Clerk
+from tests.support.mail_driver import MINUTE, SECOND, MailDriver
+from tests.support.store_driver import StoreDriver
 
 
-def fits(mail: MailClerk, address: str, *, most: int, store: Store | None = None, **more: object) -> bool:
-    """Whether there was room for a new one."""
+def fits(mail: MailDriver, address: str, *, most: int, store: Store | None = None, **more: object) -> bool:
+    """Try to create a mailbox and return whether it was created."""
     try:
         return (store or mail.store).mailboxes.create_mailbox(mail.new_box(address, **more), most=most).new  # type: ignore[arg-type]
     except LimitReached:
         return False
 
 
-def counted(mail: MailClerk) -> int:
+def counted(mail: MailDriver) -> int:
     return int(mail.behind.query("SELECT mailboxes FROM mailbox_counters WHERE workspace_id = 'default'")[0][0])
 
 
-def test_what_has_expired_takes_no_room_before_and_after_the_sweep(mail: MailClerk) -> None:
+def test_expired_mailboxes_do_not_use_quota(mail: MailDriver) -> None:
     assert all(fits(mail, name, most=3, ttl=ttl) for name, ttl in (("a", MINUTE), ("b", MINUTE), ("c", None)))
     assert not fits(mail, "d", most=3)
     mail.pass_time(2 * MINUTE)
@@ -41,7 +41,7 @@ def test_what_has_expired_takes_no_room_before_and_after_the_sweep(mail: MailCle
     assert (counted(mail), mail.rows("mailboxes")) == (3, 3)
 
 
-def test_a_name_that_is_taken_again_counts_once(mail: MailClerk) -> None:
+def test_a_name_that_is_taken_again_counts_once(mail: MailDriver) -> None:
     assert all(fits(mail, name, most=2, ttl=MINUTE) for name in ("a", "b"))
     for _ in range(3):
         mail.pass_time(2 * MINUTE)
@@ -52,7 +52,7 @@ def test_a_name_that_is_taken_again_counts_once(mail: MailClerk) -> None:
     assert counted(mail) == 2
 
 
-def test_a_mailbox_that_is_deleted_leaves_its_room_at_once(mail: MailClerk) -> None:
+def test_delete_frees_quota_immediately(mail: MailDriver) -> None:
     for name in "abcdefgh":
         assert fits(mail, name, most=1)
         assert not fits(mail, "x", most=1)
@@ -64,7 +64,7 @@ def test_a_mailbox_that_is_deleted_leaves_its_room_at_once(mail: MailClerk) -> N
     assert (counted(mail), mail.rows("mailboxes")) == (0, 0)
 
 
-def test_a_limit_that_is_lowered_holds_until_there_is_room(mail: MailClerk) -> None:
+def test_lowered_quota_blocks_creates_until_usage_drops(mail: MailDriver) -> None:
     assert all(fits(mail, f"m{n}", most=9, ttl=MINUTE if n < 6 else None) for n in range(9))
     assert not fits(mail, "x", most=4)
     mail.pass_time(2 * MINUTE)
@@ -72,8 +72,8 @@ def test_a_limit_that_is_lowered_holds_until_there_is_room(mail: MailClerk) -> N
     assert not fits(mail, "y", most=4)
 
 
-def test_sessions_and_other_workspaces_take_no_room(mail: MailClerk) -> None:
-    session = Clerk(mail.store, mail.url).session("ses_1")
+def test_quota_excludes_sessions_and_other_workspaces(mail: MailDriver) -> None:
+    session = StoreDriver(mail.store, mail.url).session("ses_1")
     mail.send("to an agent", to=session)
     other = WorkspaceId("ws_other")
     mail.store.access.create_workspace(other, "other", weight=1, max_active_runs=None, max_queued_runs=None)
@@ -83,8 +83,8 @@ def test_sessions_and_other_workspaces_take_no_room(mail: MailClerk) -> None:
 
 
 @pytest.mark.parametrize("most", [1, 5])
-def test_of_many_that_create_at_once_as_many_find_room_as_there_is(mail: MailClerk, most: int) -> None:
-    """In part there is room only where something has expired, and nobody has swept."""
+def test_concurrent_creates_fill_quota_exactly(mail: MailDriver, most: int) -> None:
+    """Part of the quota is occupied by expired mailboxes that have not been swept."""
     for n in range(most - 1):
         assert fits(mail, f"old{n}", most=most, ttl=MINUTE)
     mail.pass_time(2 * MINUTE)
@@ -98,8 +98,8 @@ def test_of_many_that_create_at_once_as_many_find_room_as_there_is(mail: MailCle
         store.close()
 
 
-def test_creates_deletes_ends_and_sweeps_at_once(mail: MailClerk) -> None:
-    """Few names, so that they meet on the same rows: nobody waits for ever, none too many, and the count is right."""
+def test_concurrent_operations_keep_counter_exact(mail: MailDriver) -> None:
+    """A small set of names forces contention on the same rows."""
     most, names = 4, "abcdefg"
     stores = [open_store(mail.url) for _ in range(4)]
 

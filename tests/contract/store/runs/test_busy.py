@@ -1,4 +1,4 @@
-"""What a submit does to a busy session: it waits, is refused, takes the place of the active run, or is said into it."""
+"""Test the `on_busy` policies: enqueue, reject, interrupt, rollback and steer."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from oah.core.model.run import OnBusy, Outcome, RunStatus, StopReason
 from oah.errors import Conflict, LimitReached, NotFound
 from oah.ports.store.commands import CommandKind, InputDelivery
 from oah.ports.store.protocol import AcceptedRun, Settlement, SubmitLimits
-from tests.support.store_driver import Clerk, accepted, fence_of
+from tests.support.store_driver import StoreDriver, accepted, fence_of
 
 S1 = SessionId("s1")
 STOPPING = (OnBusy.INTERRUPT, OnBusy.ROLLBACK)
 
 
-def order(clerk: Clerk) -> list[str]:
-    """Queued and active runs in the order in which they will run."""
+def order(clerk: StoreDriver) -> list[str]:
+    """Return the IDs of active and queued runs in execution order."""
     return [run.id for run in clerk.store.runs.list_session_queue(S1, limit=100)]
 
 
 @pytest.mark.parametrize("on_busy", STOPPING)
-def test_the_active_run_is_asked_to_stop_and_the_new_one_is_next(clerk: Clerk, on_busy: OnBusy) -> None:
+def test_interrupt_stops_active_run_and_goes_next(clerk: StoreDriver, on_busy: OnBusy) -> None:
     for run_id in ("a", "b", "c"):
         clerk.submit(run_id=run_id)
     start = clerk.start(worker="w.9")
@@ -45,7 +45,7 @@ def test_the_active_run_is_asked_to_stop_and_the_new_one_is_next(clerk: Clerk, o
     clerk.audit()
 
 
-def test_a_later_interrupt_goes_before_an_earlier_one_and_waits_for_nobody_else(clerk: Clerk) -> None:
+def test_latest_interrupt_runs_first(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     for run_id in ("b", "x", "y"):
@@ -56,7 +56,7 @@ def test_a_later_interrupt_goes_before_an_earlier_one_and_waits_for_nobody_else(
 
 
 @pytest.mark.parametrize("on_busy", STOPPING)
-def test_with_nothing_active_it_is_next_all_the_same(clerk: Clerk, on_busy: OnBusy) -> None:
+def test_interrupt_goes_first_without_active_run(clerk: StoreDriver, on_busy: OnBusy) -> None:
     clerk.submit(run_id="a")
     answer = accepted(clerk.send(clerk.new(run_id="x", on_busy=on_busy))[0])
     assert answer.stopped is None and order(clerk) == ["x", "a"]
@@ -64,7 +64,7 @@ def test_with_nothing_active_it_is_next_all_the_same(clerk: Clerk, on_busy: OnBu
     clerk.audit()
 
 
-def test_several_in_one_batch_keep_their_numbers(clerk: Clerk) -> None:
+def test_batch_with_mixed_policies_is_ordered(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     batch = [
@@ -79,7 +79,7 @@ def test_several_in_one_batch_keep_their_numbers(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_rollback_voids_what_a_cancel_has_stopped_already(clerk: Clerk) -> None:
+def test_rollback_voids_run_with_pending_cancel(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
     clerk.store.runs.cancel(RunId("a"), None, by="first")
@@ -92,7 +92,7 @@ def test_a_rollback_voids_what_a_cancel_has_stopped_already(clerk: Clerk) -> Non
     clerk.audit()
 
 
-def test_a_settle_in_doubt_still_says_that_the_run_was_rolled_back(clerk: Clerk) -> None:
+def test_settle_outcome_reports_rollback(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
     clerk.submit(run_id="x", on_busy=OnBusy.ROLLBACK)
@@ -102,7 +102,7 @@ def test_a_settle_in_doubt_still_says_that_the_run_was_rolled_back(clerk: Clerk)
 
 
 @pytest.mark.parametrize("on_busy", STOPPING)
-def test_what_is_refused_stops_nobody(clerk: Clerk, on_busy: OnBusy) -> None:
+def test_rejected_submit_does_not_stop_active_run(clerk: StoreDriver, on_busy: OnBusy) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     clerk.submit(run_id="b")
@@ -113,7 +113,7 @@ def test_what_is_refused_stops_nobody(clerk: Clerk, on_busy: OnBusy) -> None:
     clerk.audit()
 
 
-def test_reject_counts_what_is_queued_active_delayed_or_waits(clerk: Clerk) -> None:
+def test_reject_counts_any_unfinished_run(clerk: StoreDriver) -> None:
     def refused() -> bool:
         answer = clerk.send(clerk.new(on_busy=OnBusy.REJECT))[0]
         assert isinstance(answer, AcceptedRun) or (isinstance(answer, Conflict) and answer.code == "session_busy")
@@ -131,7 +131,7 @@ def test_reject_counts_what_is_queued_active_delayed_or_waits(clerk: Clerk) -> N
     clerk.audit()
 
 
-def test_of_many_at_once_one_is_not_rejected(clerk: Clerk) -> None:
+def test_concurrent_reject_submits_accept_one(clerk: StoreDriver) -> None:
     with ThreadPoolExecutor(8) as pool:
         news = [clerk.new(on_busy=OnBusy.REJECT) for _ in range(16)]
         answers = list(pool.map(lambda new: clerk.send(new)[0], news))
@@ -139,8 +139,8 @@ def test_of_many_at_once_one_is_not_rejected(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_interrupts_beside_each_other_and_beside_the_end_of_the_run(clerk: Clerk) -> None:
-    """Whoever comes first: one place each, nothing lost, and a mark only where the run was still active."""
+def test_concurrent_interrupts_and_settle_lose_no_run(clerk: StoreDriver) -> None:
+    """A stop request is recorded only if the run was still active."""
     for n in range(12):
         clerk.submit(run_id=f"a{n}")
         start = clerk.start()
@@ -158,7 +158,7 @@ def test_interrupts_beside_each_other_and_beside_the_end_of_the_run(clerk: Clerk
     clerk.audit()
 
 
-def test_a_text_for_the_active_run_is_a_command_to_its_worker(clerk: Clerk) -> None:
+def test_steer_creates_worker_command(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     start = clerk.start(worker="w.9")
     limits = SubmitLimits(queued_per_session=0)
@@ -185,7 +185,7 @@ def test_a_text_for_the_active_run_is_a_command_to_its_worker(clerk: Clerk) -> N
     clerk.audit()
 
 
-def test_a_text_is_a_run_where_nothing_is_active_or_the_active_one_is_about_to_end(clerk: Clerk) -> None:
+def test_steer_enqueues_when_idle_or_stopping(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", on_busy=OnBusy.STEER)
     clerk.start()
     clerk.store.runs.cancel(RunId("a"), None, by="x")
@@ -194,7 +194,7 @@ def test_a_text_is_a_run_where_nothing_is_active_or_the_active_one_is_about_to_e
     clerk.audit()
 
 
-def test_a_run_that_waits_is_answered_not_spoken_to(clerk: Clerk) -> None:
+def test_steer_of_waiting_run_is_rejected(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     clerk.behind.query("UPDATE runs SET status = 'waiting_tool' WHERE status = 'running'")
@@ -205,7 +205,7 @@ def test_a_run_that_waits_is_answered_not_spoken_to(clerk: Clerk) -> None:
     assert (again.steer, again.replayed) == ("y", False), "the key was not used up"
 
 
-def test_the_same_key_asks_for_the_same_text_once(clerk: Clerk) -> None:
+def test_steer_is_idempotent(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.start()
 
@@ -222,7 +222,7 @@ def test_the_same_key_asks_for_the_same_text_once(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_command_that_nobody_took_is_withdrawn_for_good(clerk: Clerk) -> None:
+def test_pending_command_can_be_withdrawn(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     clerk.send(clerk.new(run_id="x", on_busy=OnBusy.STEER))
@@ -232,7 +232,7 @@ def test_a_command_that_nobody_took_is_withdrawn_for_good(clerk: Clerk) -> None:
     assert clerk.store.commands.get_command_status(RunId("nothing")) is None
 
 
-def test_commands_about_runs_and_sessions_go_to_whoever_has_them(clerk: Clerk) -> None:
+def test_commands_are_routed_to_owner(clerk: StoreDriver) -> None:
     assert clerk.store.commands.send_session_command(S1, CommandKind.CLOSE, by="me") is None
     clerk.submit(run_id="a")
     start = clerk.start(worker="w.9")

@@ -1,4 +1,4 @@
-"""Who asked a run to stop, why, and what goes with it."""
+"""Test cancellation records and cascading to child runs."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import OnBusy, RunStatus, StopReason
 from oah.core.model.session import HoldReason
 from oah.ports.store.protocol import CancelResult, RecoveryAction, RetryPlan
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 S1 = SessionId("s1")
 
 
-def last_event(clerk: Clerk) -> dict[str, Any]:
-    """Its type and what it says."""
+def last_event(clerk: StoreDriver) -> dict[str, Any]:
+    """Return the type and data of the latest event."""
     event = clerk.store.events.list_events(S1, after=0, limit=1_000)[-1]
     return {"type": event.type, **event.data}
 
 
-def test_a_queued_run_says_who_and_why(clerk: Clerk) -> None:
+def test_queued_cancel_records_actor_and_reason(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     found = clerk.store.runs.cancel(RunId("a"), None, by="me", reason=StopReason.PARENT)
     assert (found.result, found.run.stop_reason) == (CancelResult.REMOVED, StopReason.PARENT)
@@ -31,7 +31,7 @@ def test_a_queued_run_says_who_and_why(clerk: Clerk) -> None:
 
 
 @pytest.mark.parametrize("end", ["settle", "release"])
-def test_an_active_run_says_it_when_it_ends(clerk: Clerk, end: str) -> None:
+def test_active_cancel_records_first_actor_and_reason(clerk: StoreDriver, end: str) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
     clerk.store.runs.cancel(RunId("a"), None, by="me")
@@ -46,7 +46,7 @@ def test_an_active_run_says_it_when_it_ends(clerk: Clerk, end: str) -> None:
     clerk.audit()
 
 
-def test_a_run_that_was_faster_than_its_cancel_is_no_cancelled_run(clerk: Clerk) -> None:
+def test_run_can_complete_despite_cancel_request(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
     assert clerk.store.runs.cancel(RunId("a"), None, by="me").result is CancelResult.SIGNALLED
@@ -57,8 +57,8 @@ def test_a_run_that_was_faster_than_its_cancel_is_no_cancelled_run(clerk: Clerk)
 
 
 @pytest.mark.parametrize("how", ["cancel", "interrupt", "rollback"])
-def test_a_limit_of_one_attempt_gives_way_to_somebody_who_does_not_want_the_run(clerk: Clerk, how: str) -> None:
-    """A cancel that was answered `signalled` is not followed by another attempt."""
+def test_user_cancel_overrides_attempt_timeout(clerk: StoreDriver, how: str) -> None:
+    """A run is never retried after a cancel returned `signalled`."""
     clerk.submit(run_id="a")
     start = clerk.start()
     clerk.store.runs.cancel(RunId("a"), None, by="leader", reason=StopReason.STEP_TIMEOUT)
@@ -77,7 +77,7 @@ def test_a_limit_of_one_attempt_gives_way_to_somebody_who_does_not_want_the_run(
     clerk.audit()
 
 
-def test_a_manual_requeue_wants_it_to_run(clerk: Clerk) -> None:
+def test_manual_requeue_clears_cancel_request(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.store.runs.cancel(RunId("a"), None, by="me")
     clerk.store.requeues.requeue(RunId("a"), None, by="operator")
@@ -86,7 +86,7 @@ def test_a_manual_requeue_wants_it_to_run(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_the_hold_of_a_retry_ends_with_its_run(clerk: Clerk) -> None:
+def test_cancelling_retry_clears_backoff_hold(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     clerk.settle(clerk.start(), RunStatus.FAILED, retry=RetryPlan(delay=timedelta(hours=1), max_retries=3))
@@ -101,8 +101,8 @@ def test_the_hold_of_a_retry_ends_with_its_run(clerk: Clerk) -> None:
 # --- children -------------------------------------------------------------------------------------------------------
 
 
-def family(clerk: Clerk) -> None:
-    """``p`` runs in s1; its children wait and run in s2 and s3, a grandchild waits in s3."""
+def create_run_tree(clerk: StoreDriver) -> None:
+    """Start `p` in s1, with an active and a queued child in s2 and a queued grandchild in s3."""
     clerk.submit(run_id="p")
     clerk.start("s1")
     for session in ("s2", "s3"):
@@ -114,14 +114,14 @@ def family(clerk: Clerk) -> None:
     clerk.submit("s3", "stranger")
 
 
-def to_cancel(clerk: Clerk) -> set[str]:
-    """What a leader's walk would find."""
+def to_cancel(clerk: StoreDriver) -> set[str]:
+    """Return the child runs that the leader would cancel."""
     parents = clerk.store.child_runs.list_parents_with_live_children(after=None, limit=100)
     return {child.run_id for child in clerk.store.child_runs.list_children_to_cancel(parents, limit=100)}
 
 
-def test_children_of_a_stopping_run_are_to_be_cancelled(clerk: Clerk) -> None:
-    family(clerk)
+def test_children_of_a_stopping_run_are_to_be_cancelled(clerk: StoreDriver) -> None:
+    create_run_tree(clerk)
     assert to_cancel(clerk) == set()
     clerk.store.runs.cancel(RunId("p"), None, by="me")
     assert to_cancel(clerk) == {"active", "queued"}
@@ -143,7 +143,7 @@ def test_children_of_a_stopping_run_are_to_be_cancelled(clerk: Clerk) -> None:
         (StopReason.STEP_TIMEOUT, RunStatus.TIMED_OUT, False),
     ],
 )
-def test_children_of_an_ended_run(clerk: Clerk, reason: StopReason, status: RunStatus, go: bool) -> None:
+def test_cascade_depends_on_parent_outcome(clerk: StoreDriver, reason: StopReason, status: RunStatus, go: bool) -> None:
     clerk.submit(run_id="p")
     start = clerk.start("s1")
     clerk.session("s2")
@@ -153,8 +153,8 @@ def test_children_of_an_ended_run(clerk: Clerk, reason: StopReason, status: RunS
     assert to_cancel(clerk) == ({"child"} if go else set())
 
 
-def test_children_of_a_run_that_recovery_ended_as_cancelled(clerk: Clerk) -> None:
-    family(clerk)
+def test_cancel_cascades_after_recovery(clerk: StoreDriver) -> None:
+    create_run_tree(clerk)
     clerk.store.runs.cancel(RunId("p"), None, by="me")
     clerk.recover(clerk.owner("s1"), RecoveryAction.REQUEUE)
     assert clerk.run("p").status is RunStatus.CANCELLED
@@ -162,7 +162,7 @@ def test_children_of_a_run_that_recovery_ended_as_cancelled(clerk: Clerk) -> Non
     clerk.audit()
 
 
-def test_a_child_that_came_after_the_end_or_was_put_back_by_hand_stays(clerk: Clerk) -> None:
+def test_cascade_skips_late_and_requeued_children(clerk: StoreDriver) -> None:
     clerk.submit(run_id="p")
     clerk.session("s2")
     clerk.submit("s2", "child", parent_run_id=RunId("p"))
@@ -175,7 +175,7 @@ def test_a_child_that_came_after_the_end_or_was_put_back_by_hand_stays(clerk: Cl
 
 
 @pytest.mark.parametrize("then", ["released", "recovered", "retried"])
-def test_what_was_put_back_by_hand_stays_whatever_becomes_of_it(clerk: Clerk, then: str) -> None:
+def test_requeued_child_stays_exempt_across_attempts(clerk: StoreDriver, then: str) -> None:
     clerk.submit(run_id="p")
     clerk.session("s2")
     clerk.submit("s2", "child", parent_run_id=RunId("p"))
@@ -192,7 +192,7 @@ def test_what_was_put_back_by_hand_stays_whatever_becomes_of_it(clerk: Clerk, th
     assert (clerk.run("child").status, to_cancel(clerk)) == (RunStatus.QUEUED, set())
 
 
-def test_what_was_put_back_before_its_parent_was_cancelled_goes_with_it(clerk: Clerk) -> None:
+def test_cascade_includes_child_requeued_before_cancel(clerk: StoreDriver) -> None:
     clerk.submit(run_id="p")
     clerk.session("s2")
     clerk.submit("s2", "child", parent_run_id=RunId("p"))
@@ -202,7 +202,7 @@ def test_what_was_put_back_before_its_parent_was_cancelled_goes_with_it(clerk: C
     assert to_cancel(clerk) == {"child"}
 
 
-def test_parents_come_in_pages(clerk: Clerk) -> None:
+def test_parents_come_in_pages(clerk: StoreDriver) -> None:
     clerk.session("s2")
     for n in range(5):
         clerk.submit(run_id=f"p{n}")

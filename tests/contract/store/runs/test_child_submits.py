@@ -1,4 +1,4 @@
-"""Runs that an agent starts and sessions that it opens: behind the fence of its attempt, exact in number."""
+"""Test fencing and limits for child runs and sessions created by agents."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from oah.core.policy.children import ChildBounds
 from oah.errors import Conflict, RequestError
 from oah.ports.store.children import ParentAttempt
 from oah.ports.store.protocol import AcceptedRun, RunFence, RunFilter
-from tests.support.store_driver import LANE, Clerk, fence_of
+from tests.support.store_driver import LANE, StoreDriver, fence_of
 
 P = RunId("parent")
 
 
 @pytest.fixture
-def fence(clerk: Clerk) -> RunFence:
-    """A running parent."""
+def fence(clerk: StoreDriver) -> RunFence:
+    """Start a parent run and return its fence."""
     clerk.submit("s1", P)
     return fence_of(clerk.start())
 
@@ -37,8 +37,8 @@ def session(name: str, run: RunId = P, lane: Lane = LANE) -> Session:
     return Session(SessionId(name), DEFAULT_WORKSPACE, lane, SessionState.OPEN, at, parent_run_id=run)
 
 
-def send(clerk: Clerk, by: ParentAttempt, *names: str, **more: str) -> list[AcceptedRun | RequestError]:
-    """A child each in a session of its own."""
+def send(clerk: StoreDriver, by: ParentAttempt, *names: str, **more: str) -> list[AcceptedRun | RequestError]:
+    """Submit each child to a new session."""
     for name in names:
         clerk.store.child_runs.open_child_session(session(f"s-{name}"), replace(by, bounds=ChildBounds()))
     return clerk.send(*(clerk.new(f"s-{name}", name, parent_run_id=by.run_id, parent=by, **more) for name in names))
@@ -48,7 +48,7 @@ def codes(answers: list[AcceptedRun | RequestError]) -> list[str]:
     return ["ok" if isinstance(answer, AcceptedRun) else answer.code for answer in answers]
 
 
-def test_children_are_counted_member_by_member(clerk: Clerk, fence: RunFence) -> None:
+def test_child_limits_apply_per_batch_item(clerk: StoreDriver, fence: RunFence) -> None:
     by = parent(fence, live=2, in_all=3)
     assert codes(send(clerk, by, "a", "b", "c")) == ["ok", "ok", "too_many_live_children"]
     clerk.settle(clerk.start("s-a", worker="w.2"))
@@ -59,8 +59,8 @@ def test_children_are_counted_member_by_member(clerk: Clerk, fence: RunFence) ->
     clerk.audit()
 
 
-def test_many_at_once_are_not_one_too_many(clerk: Clerk, fence: RunFence) -> None:
-    """Each in a transaction of its own, in sessions of their own: what they share is the parent's row."""
+def test_concurrent_submits_respect_child_limit(clerk: StoreDriver, fence: RunFence) -> None:
+    """The submits use separate transactions and sessions and share only the parent."""
     names = [f"c{number}" for number in range(8)]
     for name in names:
         clerk.store.child_runs.open_child_session(session(f"s-{name}"), parent(fence))
@@ -72,7 +72,7 @@ def test_many_at_once_are_not_one_too_many(clerk: Clerk, fence: RunFence) -> Non
     clerk.audit()
 
 
-def test_a_tree_is_as_deep_as_it_may_be(clerk: Clerk, fence: RunFence) -> None:
+def test_tree_depth_is_limited(clerk: StoreDriver, fence: RunFence) -> None:
     by = parent(fence, depth=2)
     assert codes(send(clerk, by, "a")) == ["ok"]
     below = parent(fence_of(clerk.start("s-a", worker="w.2")), depth=2)
@@ -83,8 +83,8 @@ def test_a_tree_is_as_deep_as_it_may_be(clerk: Clerk, fence: RunFence) -> None:
     assert codes(clerk.send(clerk.new("s-c", "c", parent_run_id=RunId("b"), parent=lowest))) == ["tree_too_deep"]
 
 
-def test_what_messages_and_people_start_there_is_below_who_opened_the_session(clerk: Clerk, fence: RunFence) -> None:
-    """A run that is nobody's child makes no tree of its own: its agent would be as free as the first one."""
+def test_parentless_run_inherits_session_depth(clerk: StoreDriver, fence: RunFence) -> None:
+    """Otherwise a parentless run in a child session could bypass the depth limit."""
     clerk.store.child_runs.open_child_session(session("s-a"), parent(fence))
     clerk.submit("s-a", "woken")
     below = parent(fence_of(clerk.start("s-a", worker="w.2")), depth=1)
@@ -95,7 +95,7 @@ def test_what_messages_and_people_start_there_is_below_who_opened_the_session(cl
 
 
 @pytest.mark.parametrize("how", ["settled", "released", "again"])
-def test_an_attempt_that_is_over_starts_nothing(clerk: Clerk, fence: RunFence, how: str) -> None:
+def test_ended_attempt_cannot_create_children(clerk: StoreDriver, fence: RunFence, how: str) -> None:
     by = parent(fence)
     assert codes(send(clerk, by, "a")) == ["ok"]
     if how == "settled":
@@ -115,7 +115,7 @@ def test_an_attempt_that_is_over_starts_nothing(clerk: Clerk, fence: RunFence, h
     clerk.audit()
 
 
-def test_one_that_is_asked_to_stop_starts_nothing(clerk: Clerk, fence: RunFence) -> None:
+def test_stopping_run_cannot_create_children(clerk: StoreDriver, fence: RunFence) -> None:
     clerk.store.child_runs.open_child_session(session("s-a"), parent(fence))
     clerk.store.runs.cancel(P, None, by="somebody")
     assert codes(clerk.send(clerk.new("s-a", "a", parent_run_id=P, parent=parent(fence)))) == ["run_stopping"]
@@ -124,7 +124,7 @@ def test_one_that_is_asked_to_stop_starts_nothing(clerk: Clerk, fence: RunFence)
     assert caught.value.code == "run_stopping"
 
 
-def test_a_repetition_finds_the_child_and_counts_nothing(clerk: Clerk, fence: RunFence) -> None:
+def test_replay_does_not_count_toward_limit(clerk: StoreDriver, fence: RunFence) -> None:
     by = parent(fence, live=1)
     same = {"idempotency_key": "k", "request_hash": "h"}
     assert codes(send(clerk, by, "a", **same)) == ["ok"]
@@ -135,7 +135,7 @@ def test_a_repetition_finds_the_child_and_counts_nothing(clerk: Clerk, fence: Ru
     assert codes(clerk.send(clerk.new("s-a", "b", parent_run_id=P, parent=later))) == ["too_many_live_children"]
 
 
-def test_a_session_is_opened_once(clerk: Clerk, fence: RunFence) -> None:
+def test_open_child_session_is_idempotent(clerk: StoreDriver, fence: RunFence) -> None:
     by = parent(fence, in_all=2)
     made, before = clerk.store.child_runs.open_child_session(session("s-a"), by)
     assert (made.parent_run_id, before) == (P, False)

@@ -1,4 +1,4 @@
-"""A run waits for its children: parked, its worker told, and on again when the last of them has ended."""
+"""Test parking a parent run until its last child has ended."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from oah.core.model.run import RunStatus
 from oah.ports.store.commands import CommandKind
 from oah.ports.store.protocol import RunFence
 from oah.ports.store.steps import RunCaller, RunUpdateResult
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 W = WorkerId("w.1")
 PARENT = RunId("parent")
 
 
 @pytest.fixture
-def family(clerk: Clerk) -> RunFence:
+def family(clerk: StoreDriver) -> RunFence:
     """A running parent with two queued children."""
     clerk.submit("s1", PARENT)
     fence = fence_of(clerk.start())
@@ -28,17 +28,17 @@ def family(clerk: Clerk) -> RunFence:
     return fence
 
 
-def wait(clerk: Clerk, fence: RunFence, timeout: timedelta | None = None) -> RunUpdateResult:
+def wait(clerk: StoreDriver, fence: RunFence, timeout: timedelta | None = None) -> RunUpdateResult:
     return clerk.store.steps.wait_run(
         RunCaller(PARENT, fence=fence, by="agent"), "child runs", timeout=timeout, children=True
     )
 
 
-def end(clerk: Clerk, name: str) -> None:
+def end(clerk: StoreDriver, name: str) -> None:
     clerk.settle(clerk.start(f"s{name}", worker="w.2"))
 
 
-def test_it_is_parked_and_its_worker_told(clerk: Clerk, family: RunFence) -> None:
+def test_wait_parks_run_and_notifies_worker(clerk: StoreDriver, family: RunFence) -> None:
     told = wait(clerk, family)
     assert told.event_number and told.run.status is RunStatus.WAITING_TOOL
     assert clerk.owner().parked
@@ -48,7 +48,7 @@ def test_it_is_parked_and_its_worker_told(clerk: Clerk, family: RunFence) -> Non
     clerk.audit()
 
 
-def test_it_goes_on_when_the_last_child_has_ended(clerk: Clerk, family: RunFence) -> None:
+def test_parent_resumes_after_last_child(clerk: StoreDriver, family: RunFence) -> None:
     wait(clerk, family)
     end(clerk, "a")
     assert clerk.store.child_runs.filter_runs_with_live_children([PARENT, RunId("a")]) == {PARENT}
@@ -63,7 +63,7 @@ def test_it_goes_on_when_the_last_child_has_ended(clerk: Clerk, family: RunFence
     clerk.audit()
 
 
-def test_without_live_children_it_does_not_wait(clerk: Clerk, family: RunFence) -> None:
+def test_wait_without_live_children_is_noop(clerk: StoreDriver, family: RunFence) -> None:
     for name in ("a", "b"):
         end(clerk, name)
     told = wait(clerk, family)
@@ -71,8 +71,8 @@ def test_without_live_children_it_does_not_wait(clerk: Clerk, family: RunFence) 
     assert clerk.store.commands.take_commands(W) == [] and clerk.store.runs.list_steps(PARENT) == []
 
 
-def test_nobody_waits_for_a_child_that_begins_after_its_parents_end(clerk: Clerk, family: RunFence) -> None:
-    """In the session of its parent it would wait for its parent, and its parent for it."""
+def test_wait_ignores_children_in_parent_session(clerk: StoreDriver, family: RunFence) -> None:
+    """Such a child is queued behind its parent, so waiting for it would deadlock."""
     clerk.submit("s1", "later", parent_run_id=PARENT)
     wait(clerk, family)
     for name in ("a", "b"):
@@ -83,7 +83,7 @@ def test_nobody_waits_for_a_child_that_begins_after_its_parents_end(clerk: Clerk
     clerk.audit()
 
 
-def test_one_that_waits_no_longer_goes_on_when_it_has_a_slot(clerk: Clerk, family: RunFence) -> None:
+def test_early_resume_waits_for_slot(clerk: StoreDriver, family: RunFence) -> None:
     wait(clerk, family)
     told = clerk.store.steps.resume_run(RunCaller(PARENT, fence=family, by="agent"))
     assert told.run.status is RunStatus.WAITING_TOOL, "it has none yet"
@@ -91,7 +91,7 @@ def test_one_that_waits_no_longer_goes_on_when_it_has_a_slot(clerk: Clerk, famil
     assert resumed is not None and resumed.by == "agent"
 
 
-def test_it_may_end_while_it_waits(clerk: Clerk, family: RunFence) -> None:
+def test_waiting_parent_can_settle(clerk: StoreDriver, family: RunFence) -> None:
     wait(clerk, family)
     assert clerk.settle(family).applied
     assert clerk.store.questions.resume_answered(W, [(family, 1)]) == [None]

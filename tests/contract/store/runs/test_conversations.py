@@ -1,4 +1,4 @@
-"""What a program calls its conversation and where its files are: recorded with the attempt, behind its fence."""
+"""Test fenced recording of an agent's conversation reference and home."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from oah.core.model.home import HomeMode, SessionHome
 from oah.core.model.run import Outcome, RunError, RunStatus
 from oah.ports.store.protocol import RetryPlan, Settlement, Store
 from oah.ports.store.resume_state import OpenedAgent
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 HOME = SessionHome(mode=HomeMode.LOCAL, host="h1", place="p1", cwd="/w")
 MOVED = SessionHome(
@@ -16,7 +16,7 @@ MOVED = SessionHome(
 )
 
 
-def test_what_a_run_learned_is_the_sessions_with_its_settle(store: Store, clerk: Clerk) -> None:
+def test_settle_records_session_ref_and_home(store: Store, clerk: StoreDriver) -> None:
     clerk.submit()
     begun = clerk.start()
     assert (begun.session.session_ref, begun.session.home) == (None, None)
@@ -36,7 +36,7 @@ def test_what_a_run_learned_is_the_sessions_with_its_settle(store: Store, clerk:
     assert (attempt.agent, attempt.agent_reason, attempt.home) == ("fresh", "first", "local")
 
 
-def test_what_is_unchanged_stays_and_what_changed_is_known_to_the_next_start(store: Store, clerk: Clerk) -> None:
+def test_session_ref_and_home_persist_until_replaced(store: Store, clerk: StoreDriver) -> None:
     for _ in range(3):
         clerk.submit()
     store.attempts.settle(
@@ -52,7 +52,7 @@ def test_what_is_unchanged_stays_and_what_changed_is_known_to_the_next_start(sto
     assert (session.session_ref, session.home) == ("def", MOVED)
 
 
-def test_a_refused_settle_changes_no_session(store: Store, clerk: Clerk) -> None:
+def test_a_refused_settle_changes_no_session(store: Store, clerk: StoreDriver) -> None:
     clerk.submit()
     begun = clerk.start()
     clerk.settle(begun)
@@ -62,7 +62,7 @@ def test_a_refused_settle_changes_no_session(store: Store, clerk: Clerk) -> None
     assert (session.session_ref, session.home) == (None, None)
 
 
-def test_an_attempt_that_is_retried_leaves_its_conversation_behind(store: Store, clerk: Clerk) -> None:
+def test_retry_records_session_ref_and_home(store: Store, clerk: StoreDriver) -> None:
     clerk.submit()
     begun = clerk.start()
     outcome = Outcome(
@@ -82,7 +82,7 @@ def test_an_attempt_that_is_retried_leaves_its_conversation_behind(store: Store,
     assert (attempt.agent_reason, attempt.home) == ("first", "local")
 
 
-def test_an_opened_agent_is_known_before_its_turn_and_to_whoever_recovers(store: Store, clerk: Clerk) -> None:
+def test_opened_agent_record_survives_recovery(store: Store, clerk: StoreDriver) -> None:
     clerk.submit()
     begun = clerk.start()
     assert store.conversations.record_agent_opened(
@@ -101,7 +101,7 @@ def test_an_opened_agent_is_known_before_its_turn_and_to_whoever_recovers(store:
     assert (first.agent, first.agent_reason, first.home, first.outcome) == ("fresh", "first", "local", "worker_lost")
 
 
-def test_a_conversation_that_is_given_up_has_no_name_until_the_new_one_is_known(store: Store, clerk: Clerk) -> None:
+def test_abandoned_conversation_clears_session_ref(store: Store, clerk: StoreDriver) -> None:
     for _ in range(2):
         clerk.submit()
     store.attempts.settle(
@@ -117,7 +117,7 @@ def test_a_conversation_that_is_given_up_has_no_name_until_the_new_one_is_known(
     assert store.sessions.get_session(second.session.id, None).home == MOVED
 
 
-def test_an_opening_behind_a_stale_fence_is_refused(store: Store, clerk: Clerk) -> None:
+def test_stale_fence_cannot_record_opened_agent(store: Store, clerk: StoreDriver) -> None:
     clerk.submit()
     begun = clerk.start()
     clerk.recover(clerk.owner())

@@ -1,4 +1,4 @@
-"""Homes in SQL: what a session wishes for, when what it left may go, and where it is bound."""
+"""Test session worktrees, home retention and host binding in SQL."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from oah.ports.store.retention import RemovableSessions
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.home_cleanup import HomeCleanup
 from tests.contract.store.maintenance.test_retention import age_all, prune
-from tests.support.store_driver import Clerk, fence_of, started
+from tests.support.store_driver import StoreDriver, fence_of, started
 
 S1, S2, GONE = SessionId("s1"), SessionId("s2"), SessionId("gone")
 DAY = timedelta(days=1)
@@ -38,12 +38,12 @@ KEY = home_archive_prefix(S1) + "00000001-x.tar"
 PACKED = SessionHome(mode=HomeMode.ARCHIVED, host="h1", place="p1", cwd="/w", archive=KEY, generation=1)
 
 
-def ran(store: Store, clerk: Clerk, home: SessionHome, session: str = "s1") -> None:
+def complete_run(store: Store, clerk: StoreDriver, home: SessionHome, session: str = "s1") -> None:
     clerk.submit(session)
     store.attempts.settle([Settlement(fence_of(clerk.start(session)), Outcome(RunStatus.COMPLETED, home=home))])
 
 
-def test_a_session_keeps_the_worktree_that_it_was_made_with(store: Store, clerk: Clerk) -> None:
+def test_a_session_keeps_the_worktree_that_it_was_made_with(store: Store, clerk: StoreDriver) -> None:
     found = store.sessions.get_session(S1, None)
     assert found.worktree is None
     wish = Worktree(repo="/repos/one", ref="main")
@@ -52,8 +52,8 @@ def test_a_session_keeps_the_worktree_that_it_was_made_with(store: Store, clerk:
     assert clerk.start("s2").session.worktree == wish
 
 
-def test_a_closed_session_is_over_once_it_is_old_and_nobody_has_it(store: Store, clerk: Clerk) -> None:
-    ran(store, clerk, LOCAL)
+def test_home_expires_when_session_is_closed_old_and_unheld(store: Store, clerk: StoreDriver) -> None:
+    complete_run(store, clerk, LOCAL)
     clerk.session("s2")
     wanted = [S1, S2, GONE]
     age_all(clerk, 2 * DAY)
@@ -67,7 +67,7 @@ def test_a_closed_session_is_over_once_it_is_old_and_nobody_has_it(store: Store,
     assert store.retention.find_removable_sessions([], DAY) == RemovableSessions()
 
 
-def test_a_session_with_an_owner_is_not_over(store: Store, clerk: Clerk) -> None:
+def test_home_of_owned_session_does_not_expire(store: Store, clerk: StoreDriver) -> None:
     clerk.submit()
     begun = clerk.start()
     store.attempts.settle([Settlement(fence_of(begun), Outcome(RunStatus.COMPLETED), keep_owner=True)])
@@ -76,8 +76,8 @@ def test_a_session_with_an_owner_is_not_over(store: Store, clerk: Clerk) -> None
     assert store.retention.find_removable_sessions([S1], DAY) == RemovableSessions(), "its agent is warm"
 
 
-class Place:
-    """Leftovers of three sessions."""
+class FakeHomes:
+    """Home storage stub with leftovers from three sessions."""
 
     def __init__(self, old: timedelta) -> None:
         self.old = old
@@ -97,24 +97,24 @@ class Place:
 
 
 @pytest.mark.parametrize(("old", "gone"), [(timedelta(0), [S1]), (2 * DAY, [GONE, S1])])
-def test_tidying_removes_what_is_over_and_of_the_unknown_only_what_is_old(
-    store: Store, clerk: Clerk, old: timedelta, gone: list[SessionId]
+def test_cleanup_removes_expired_and_old_unknown_homes(
+    store: Store, clerk: StoreDriver, old: timedelta, gone: list[SessionId]
 ) -> None:
     clerk.session("s2")
     store.sessions.close_session(S1, None)
     age_all(clerk, 2 * DAY)
-    place = Place(old)
+    place = FakeHomes(old)
     assert HomeCleanup(store.retention, place, NullTelemetry(), DAY)() == len(gone)
     assert place.removed == gone
     assert HomeCleanup(store.retention, place, NullTelemetry(), None)() == 0, "for ever"
 
 
-def test_archives_of_closed_sessions_go_before_their_rows(store: Store, clerk: Clerk, tmp_path: Path) -> None:
+def test_archives_are_pruned_before_session_rows(store: Store, clerk: StoreDriver, tmp_path: Path) -> None:
     blobs = DirectoryBlobs(tmp_path)
     for key in (KEY, home_archive_prefix(S1) + "00000000-older.tar", home_archive_prefix(S2) + "1.tar"):
         blobs.put(key, b"x")
     clerk.session("s2")
-    ran(store, clerk, PACKED)
+    complete_run(store, clerk, PACKED)
     age_all(clerk, 8 * DAY)
     assert RetentionKind.HOMES not in prune(clerk, blobs), "open"
     store.sessions.close_session(S1, None)
@@ -128,55 +128,55 @@ def test_archives_of_closed_sessions_go_before_their_rows(store: Store, clerk: C
     assert prune(clerk, blobs, Rules(homes=None, runs=None)) == {}
 
 
-def here(clerk: Clerk, place: str | None, session: str = "s1") -> StartReply:
+def try_start_at(clerk: StoreDriver, place: str | None, session: str = "s1") -> StartReply:
     return clerk.try_start(replace(clerk.claim(session), place=place))[0]
 
 
-def test_a_session_is_started_where_its_home_is(store: Store, clerk: Clerk) -> None:
-    ran(store, clerk, LOCAL)
-    assert here(clerk, "p2") == NothingEligible(S1), "there is no run"
+def test_a_session_is_started_where_its_home_is(store: Store, clerk: StoreDriver) -> None:
+    complete_run(store, clerk, LOCAL)
+    assert try_start_at(clerk, "p2") == NothingEligible(S1), "there is no run"
     clerk.submit()
     lane = store.sessions.get_session(S1, None).lane
-    assert here(clerk, "p2") == SessionOnOtherHost(S1, lane.with_host("p1"))
+    assert try_start_at(clerk, "p2") == SessionOnOtherHost(S1, lane.with_host("p1"))
     assert clerk.store.runs.list_attempts(store.runs.list_session_queue(S1, limit=1)[0].id) == [], "nothing was begun"
-    clerk.settle(started(here(clerk, "p1")))
+    clerk.settle(started(try_start_at(clerk, "p1")))
     clerk.submit()
-    started(here(clerk, None))
+    started(try_start_at(clerk, None))
 
 
-def test_who_has_the_session_comes_before_where_its_home_is(store: Store, clerk: Clerk) -> None:
-    ran(store, clerk, LOCAL)
+def test_owner_check_precedes_home_check(store: Store, clerk: StoreDriver) -> None:
+    complete_run(store, clerk, LOCAL)
     clerk.submit()
     clerk.submit()
-    started(here(clerk, "p1"))
-    assert isinstance(here(clerk, "p2"), AlreadyActive)
+    started(try_start_at(clerk, "p1"))
+    assert isinstance(try_start_at(clerk, "p2"), AlreadyActive)
 
 
-def test_a_held_session_is_held_wherever_its_home_is(store: Store, clerk: Clerk) -> None:
-    ran(store, clerk, LOCAL)
+def test_hold_check_precedes_home_check(store: Store, clerk: StoreDriver) -> None:
+    complete_run(store, clerk, LOCAL)
     clerk.submit()
     store.sessions.hold_session(S1, None, HoldReason.PAUSED, until_in=None)
-    assert isinstance(here(clerk, "p2"), SessionHeld)
+    assert isinstance(try_start_at(clerk, "p2"), SessionHeld)
 
 
 @pytest.mark.parametrize("home", [PACKED, replace(LOCAL, mode=HomeMode.SHARED), replace(LOCAL, bound=False)])
-def test_what_goes_on_anywhere_or_is_lost_is_started_anywhere(store: Store, clerk: Clerk, home: SessionHome) -> None:
-    ran(store, clerk, home)
+def test_portable_or_unbound_home_starts_anywhere(store: Store, clerk: StoreDriver, home: SessionHome) -> None:
+    complete_run(store, clerk, home)
     clerk.submit()
-    assert started(here(clerk, "p2")).session.home == home
+    assert started(try_start_at(clerk, "p2")).session.home == home
 
 
-def test_an_archived_home_that_could_not_be_packed_is_bound_to_its_host(store: Store, clerk: Clerk) -> None:
-    ran(store, clerk, replace(PACKED, archive=None))
+def test_an_archived_home_that_could_not_be_packed_is_bound_to_its_host(store: Store, clerk: StoreDriver) -> None:
+    complete_run(store, clerk, replace(PACKED, archive=None))
     clerk.submit()
-    assert isinstance(here(clerk, "p2"), SessionOnOtherHost)
+    assert isinstance(try_start_at(clerk, "p2"), SessionOnOtherHost)
 
 
-def test_a_home_whose_place_is_gone_binds_no_more(store: Store, clerk: Clerk) -> None:
-    ran(store, clerk, LOCAL)
+def test_unbind_allows_start_on_other_host(store: Store, clerk: StoreDriver) -> None:
+    complete_run(store, clerk, LOCAL)
     assert store.conversations.unbind_homes([(S1, "another"), (GONE, "p1")]) == 0
     clerk.submit()
-    assert isinstance(here(clerk, "p2"), SessionOnOtherHost)
+    assert isinstance(try_start_at(clerk, "p2"), SessionOnOtherHost)
     assert store.conversations.unbind_homes([(S1, "p1")]) == 1
     assert store.conversations.unbind_homes([(S1, "p1")]) == 0
-    assert started(here(clerk, "p2")).session.home == replace(LOCAL, bound=False)
+    assert started(try_start_at(clerk, "p2")).session.home == replace(LOCAL, bound=False)

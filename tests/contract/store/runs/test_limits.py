@@ -1,4 +1,4 @@
-"""What ends by time alone: queued runs, steps. And what a run says of itself, behind the fence of its attempt."""
+"""Test timeouts of queued runs and steps, and fenced reports from inside a run."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from oah.ports.store import steps
 from oah.ports.store.commands import InputDelivery
 from oah.ports.store.steps import NewStep, RunCaller, StepKind, StepOutcome
 from tests.support import eventually
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 SHORT, HOUR = timedelta(milliseconds=1), timedelta(hours=1)
 S1 = SessionId("s1")
@@ -27,11 +27,11 @@ def past() -> datetime:
     return datetime.now(UTC) - HOUR
 
 
-def expired(clerk: Clerk, limit: int = 100) -> dict[str, str]:
+def expired(clerk: StoreDriver, limit: int = 100) -> dict[str, str]:
     return {each.run.id: each.reason.value for each in clerk.store.timeouts.expire_queued(limit=limit)}
 
 
-def test_queued_runs_end_by_their_start_time_out_and_their_deadline(clerk: Clerk) -> None:
+def test_queued_runs_expire_by_start_timeout_or_deadline(clerk: StoreDriver) -> None:
     clerk.submit(run_id="waits", start_timeout=HOUR, deadline_at=datetime.now(UTC) + HOUR)
     clerk.submit(run_id="late", start_timeout=SHORT)
     clerk.submit(run_id="over", deadline_at=past())
@@ -55,7 +55,7 @@ def test_queued_runs_end_by_their_start_time_out_and_their_deadline(clerk: Clerk
     clerk.audit()
 
 
-def test_a_batch_is_bounded_and_says_what_the_session_looks_like_afterwards(clerk: Clerk) -> None:
+def test_expiry_batch_is_bounded_and_reports_session_state(clerk: StoreDriver) -> None:
     for number in range(5):
         clerk.submit(run_id=f"r{number}", deadline_at=past())
     first = clerk.store.timeouts.expire_queued(limit=2)
@@ -67,7 +67,7 @@ def test_a_batch_is_bounded_and_says_what_the_session_looks_like_afterwards(cler
     clerk.audit()
 
 
-def test_the_start_time_out_is_for_the_first_start_only(clerk: Clerk) -> None:
+def test_the_start_time_out_is_for_the_first_start_only(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", start_timeout=timedelta(seconds=0.3))
     clerk.store.attempts.release([fence_of(clerk.start())])
 
@@ -79,19 +79,19 @@ def test_the_start_time_out_is_for_the_first_start_only(clerk: Clerk) -> None:
     assert clerk.run("a").status is RunStatus.QUEUED
 
 
-def test_a_deadline_holds_for_every_start(clerk: Clerk) -> None:
+def test_deadline_applies_after_release(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", deadline_at=datetime.now(UTC) + timedelta(seconds=0.4))
     clerk.store.attempts.release([fence_of(clerk.start())])
     eventually(lambda: expired(clerk) == {"a": "deadline_exceeded"})
 
 
-def test_an_active_run_is_not_the_passes_business(clerk: Clerk) -> None:
+def test_queue_expiry_skips_active_runs(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", deadline_at=past(), start_timeout=SHORT)
     clerk.start()
     assert expired(clerk) == {}
 
 
-def test_the_last_run_of_a_closing_session_closes_it(clerk: Clerk) -> None:
+def test_the_last_run_of_a_closing_session_closes_it(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", deadline_at=past())
     clerk.store.sessions.close_session(S1, None)
     assert expired(clerk) == {"a": "deadline_exceeded"}
@@ -102,14 +102,14 @@ def test_the_last_run_of_a_closing_session_closes_it(clerk: Clerk) -> None:
 
 
 @pytest.fixture
-def inside(clerk: Clerk) -> RunCaller:
-    """The agent of an attempt that is under way."""
+def inside(clerk: StoreDriver) -> RunCaller:
+    """Start a run and return its agent's caller identity."""
     clerk.submit(run_id="a", step_timeout=HOUR)
     return RunCaller(RunId("a"), fence=fence_of(clerk.start()), by="agent")
 
 
-def acts(clerk: Clerk, inside: RunCaller) -> dict[str, Any]:
-    """Everything that a run may say of itself."""
+def run_operations(clerk: StoreDriver, inside: RunCaller) -> dict[str, Any]:
+    """Return the operations available inside a run, by name."""
     store = clerk.store
     return {
         "begin": lambda: store.steps.begin_step(inside, NewStep(StepKind.TOOL, "bash")),
@@ -123,7 +123,7 @@ def acts(clerk: Clerk, inside: RunCaller) -> dict[str, Any]:
 ALL = ("begin", "end", "progress", "wait", "resume")
 
 
-def test_a_step_begins_and_ends_once(clerk: Clerk, inside: RunCaller) -> None:
+def test_a_step_begins_and_ends_once(clerk: StoreDriver, inside: RunCaller) -> None:
     step = clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "bash", data={"command": "make"}))
     assert (step.number, step.attempt, step.kind, step.name, step.ended_at) == (1, 1, "tool", "bash", None)
     assert step.deadline_at is not None and step.deadline_at - step.at >= HOUR - timedelta(seconds=1)
@@ -141,7 +141,7 @@ def test_a_step_begins_and_ends_once(clerk: Clerk, inside: RunCaller) -> None:
 
 @pytest.mark.parametrize("act", ALL)
 @pytest.mark.parametrize("end", ["settle", "release", "recover"])
-def test_nothing_passes_once_the_attempt_is_over(clerk: Clerk, inside: RunCaller, act: str, end: str) -> None:
+def test_ended_attempt_cannot_report(clerk: StoreDriver, inside: RunCaller, act: str, end: str) -> None:
     assert inside.fence is not None
     clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "bash"))
     assert clerk.store.steps.get_active_fences([RunId("a"), RunId("none")]) == {RunId("a"): inside.fence}
@@ -159,13 +159,13 @@ def test_nothing_passes_once_the_attempt_is_over(clerk: Clerk, inside: RunCaller
     )
     before = clerk.events(), clerk.store.runs.list_steps(RunId("a"))
     with pytest.raises(Conflict) as over:
-        acts(clerk, inside)[act]()
+        run_operations(clerk, inside)[act]()
     assert over.value.code == "run_not_active"
     if end != "settle":
         again = clerk.start(worker="w.2")
         assert clerk.store.steps.get_active_fence(RunId("a")) == fence_of(again) != inside.fence
         with pytest.raises(Conflict) as late:
-            acts(clerk, inside)[act]()
+            run_operations(clerk, inside)[act]()
         assert late.value.code == "attempt_over"
         before = ([*before[0], "run.started"], before[1])
     assert (clerk.events(), clerk.store.runs.list_steps(RunId("a"))) == before
@@ -173,20 +173,20 @@ def test_nothing_passes_once_the_attempt_is_over(clerk: Clerk, inside: RunCaller
 
 
 @pytest.mark.parametrize("act", ALL)
-def test_nobody_speaks_for_a_run_that_is_not_theirs(clerk: Clerk, inside: RunCaller, act: str) -> None:
+def test_reports_require_matching_fence_and_workspace(clerk: StoreDriver, inside: RunCaller, act: str) -> None:
     clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "bash"))
     assert inside.fence is not None
     for fence in (replace(inside.fence, token=ClaimToken("other")), replace(inside.fence, attempt=2)):
         with pytest.raises(Conflict):
-            acts(clerk, replace(inside, fence=fence))[act]()
+            run_operations(clerk, replace(inside, fence=fence))[act]()
     with pytest.raises(NotFound):
-        acts(clerk, RunCaller(RunId("a"), WorkspaceId("other")))[act]()
+        run_operations(clerk, RunCaller(RunId("a"), WorkspaceId("other")))[act]()
     with pytest.raises(NotFound):
-        acts(clerk, RunCaller(RunId("nonesuch")))[act]()
-    acts(clerk, RunCaller(RunId("a")))[act]()
+        run_operations(clerk, RunCaller(RunId("nonesuch")))[act]()
+    run_operations(clerk, RunCaller(RunId("a")))[act]()
 
 
-def test_a_run_waits_and_goes_on(clerk: Clerk, inside: RunCaller) -> None:
+def test_run_waits_and_resumes(clerk: StoreDriver, inside: RunCaller) -> None:
     waiting = clerk.store.steps.wait_run(inside, "approval", timeout=None)
     assert (waiting.run.status, clerk.run("a").status) == (RunStatus.WAITING_TOOL, RunStatus.WAITING_TOOL)
     assert clerk.store.steps.wait_run(inside, "again", timeout=None).event_number == 0
@@ -202,7 +202,7 @@ def test_a_run_waits_and_goes_on(clerk: Clerk, inside: RunCaller) -> None:
     clerk.audit()
 
 
-def test_an_input_that_came_second_does_not_undo_the_first(clerk: Clerk, inside: RunCaller) -> None:
+def test_second_input_does_not_undo_first(clerk: StoreDriver, inside: RunCaller) -> None:
     clerk.store.steps.wait_run(inside, "approval", timeout=None)
     asked = replace(inside, fence=None, by="key:1")
     for request in ("first", "second"):
@@ -220,7 +220,7 @@ def test_an_input_that_came_second_does_not_undo_the_first(clerk: Clerk, inside:
 
 
 @pytest.mark.parametrize("how", ["settle", "cancel", "release", "recover"])
-def test_a_waiting_run_ends_like_any_other(clerk: Clerk, inside: RunCaller, how: str) -> None:
+def test_a_waiting_run_ends_like_any_other(clerk: StoreDriver, inside: RunCaller, how: str) -> None:
     assert inside.fence is not None
     clerk.store.steps.wait_run(inside, "approval", timeout=None)
     if how == "cancel":
@@ -238,7 +238,7 @@ def test_a_waiting_run_ends_like_any_other(clerk: Clerk, inside: RunCaller, how:
     clerk.audit()
 
 
-def test_progress_is_a_sign_of_life_and_seldom_an_event(clerk: Clerk, inside: RunCaller) -> None:
+def test_progress_records_activity_and_throttles_events(clerk: StoreDriver, inside: RunCaller) -> None:
     assert inside.fence is not None
     view = [(S1, inside.fence.token)]
     assert clerk.store.attempts.mark(WorkerId("w.1"), view, timeout=timedelta(5)).heard == {}
@@ -263,7 +263,7 @@ def test_progress_is_a_sign_of_life_and_seldom_an_event(clerk: Clerk, inside: Ru
     ],
 )
 def test_a_step_past_its_limit_stops_its_run(
-    clerk: Clerk, inside: RunCaller, kind: StepKind, reason: StopReason
+    clerk: StoreDriver, inside: RunCaller, kind: StepKind, reason: StopReason
 ) -> None:
     assert inside.fence is not None
     clerk.store.steps.begin_step(inside, NewStep(kind, "slow", timeout=SHORT))
@@ -280,8 +280,8 @@ def test_a_step_past_its_limit_stops_its_run(
     clerk.audit()
 
 
-def test_a_run_that_a_limit_has_stopped_goes_again_when_it_is_released(clerk: Clerk, inside: RunCaller) -> None:
-    """The limit was the attempt's; a cancel that somebody asked for is the run's."""
+def test_release_after_step_timeout_requeues_run(clerk: StoreDriver, inside: RunCaller) -> None:
+    """A step timeout applies to one attempt. A user's cancel applies to the whole run."""
     assert inside.fence is not None
     clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "slow", timeout=SHORT))
     eventually(lambda: clerk.store.timeouts.stop_overdue(limit=10))
@@ -296,13 +296,13 @@ def test_a_run_that_a_limit_has_stopped_goes_again_when_it_is_released(clerk: Cl
     clerk.audit()
 
 
-def test_a_wait_may_have_a_limit_too(clerk: Clerk, inside: RunCaller) -> None:
+def test_wait_timeout_stops_run(clerk: StoreDriver, inside: RunCaller) -> None:
     clerk.store.steps.wait_run(inside, "approval", timeout=SHORT)
     (stopped,) = eventually(lambda: clerk.store.timeouts.stop_overdue(limit=10))
     assert stopped.reason is StopReason.WAIT_TIMEOUT
 
 
-def test_a_step_of_an_attempt_that_is_over_stops_nobody(clerk: Clerk, inside: RunCaller) -> None:
+def test_overdue_step_of_old_attempt_is_abandoned(clerk: StoreDriver, inside: RunCaller) -> None:
     assert inside.fence is not None
     clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "slow", timeout=SHORT))
     clerk.store.attempts.release([inside.fence])
@@ -316,7 +316,7 @@ def test_a_step_of_an_attempt_that_is_over_stops_nobody(clerk: Clerk, inside: Ru
     assert clerk.run("a").cancel_requested_at is None
 
 
-def test_a_cancel_that_came_first_stays_the_reason(clerk: Clerk, inside: RunCaller) -> None:
+def test_step_timeout_keeps_earlier_cancel_reason(clerk: StoreDriver, inside: RunCaller) -> None:
     clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "slow", timeout=SHORT))
     clerk.store.runs.cancel(RunId("a"), None, by="somebody")
     eventually(
@@ -325,7 +325,7 @@ def test_a_cancel_that_came_first_stays_the_reason(clerk: Clerk, inside: RunCall
     assert (clerk.run("a").stop_reason, clerk.run("a").cancel_requested_by) == (StopReason.CANCEL, "somebody")
 
 
-def test_the_steps_of_a_run_are_bounded(clerk: Clerk, inside: RunCaller, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_steps_of_a_run_are_bounded(clerk: StoreDriver, inside: RunCaller, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("oah.adapters.sql.runs.steps.MAX_STEPS_PER_RUN", 2)
     for _ in range(2):
         clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "x"))
@@ -333,7 +333,7 @@ def test_the_steps_of_a_run_are_bounded(clerk: Clerk, inside: RunCaller, monkeyp
         clerk.store.steps.begin_step(inside, NewStep(StepKind.TOOL, "x"))
 
 
-def test_a_notice_needs_no_fence(clerk: Clerk, inside: RunCaller) -> None:
+def test_a_notice_needs_no_fence(clerk: StoreDriver, inside: RunCaller) -> None:
     assert inside.fence is not None
     clerk.settle(inside.fence)
     number = clerk.store.steps.record_hook_notice(S1, RunId("a"), 1, {"hook": "h", "reason": "timeout"})

@@ -1,15 +1,15 @@
-"""The priority of a run on its way to the broker, on every database."""
+"""Test that the store passes run priorities to the broker."""
 
 from __future__ import annotations
 
 from oah.core.model.ids import RunId, SessionId
 from oah.services.dispatch.relay import build_enqueue_entry
-from tests.support.store_driver import EPOCH, Clerk, accepted
+from tests.support.store_driver import EPOCH, StoreDriver, accepted
 
 S1 = SessionId("s1")
 
 
-def test_the_broker_hears_of_the_first_runs_priority(clerk: Clerk) -> None:
+def test_session_uses_priority_of_first_run(clerk: StoreDriver) -> None:
     [answer] = clerk.send(clerk.new(priority=7))
     assert build_enqueue_entry(accepted(answer)).priority == 7
     clerk.submit(priority=-100)
@@ -21,7 +21,7 @@ def test_the_broker_hears_of_the_first_runs_priority(clerk: Clerk) -> None:
     assert clerk.settle(clerk.start()).priority == 0, "nothing waits"
 
 
-def test_a_run_keeps_its_priority_over_retries_and_recoveries(clerk: Clerk) -> None:
+def test_a_run_keeps_its_priority_over_retries_and_recoveries(clerk: StoreDriver) -> None:
     run = clerk.submit(priority=3).id
     clerk.start()
     assert clerk.recover(clerk.owner()).priority == 3

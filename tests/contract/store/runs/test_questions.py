@@ -1,4 +1,4 @@
-"""Questions: a run waits without a slot, is answered once, and goes on under its fence."""
+"""Test questions: a run waits without a slot, is answered once, and resumes under its fence."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from oah.ports.store.protocol import RecoveryAction, RunFence
 from oah.ports.store.questions import TERMINAL_ACTOR, NewQuestion, RecordedQuestion
 from oah.ports.store.steps import RunCaller
 from tests.support import eventually
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 HOUR = timedelta(hours=1)
 W = WorkerId("w.1")
@@ -36,13 +36,13 @@ def inside(run_id: str = "a", by: str = "ann") -> RunCaller:
     return RunCaller(RunId(run_id), by=by)
 
 
-def ask(clerk: Clerk, session: str = "s1", run_id: str = "a") -> tuple[RunFence, RecordedQuestion]:
+def ask(clerk: StoreDriver, session: str = "s1", run_id: str = "a") -> tuple[RunFence, RecordedQuestion]:
     clerk.submit(session, run_id)
     fence = fence_of(clerk.start(session))
     return fence, clerk.store.questions.record_questions([asked(fence)])[0]
 
 
-def test_a_question_parks_the_run_and_says_what_is_asked(clerk: Clerk) -> None:
+def test_question_parks_run_and_emits_event(clerk: StoreDriver) -> None:
     fence, reply = ask(clerk)
     assert reply.after.applied and reply.number == 1
     assert clerk.run("a").status is RunStatus.WAITING_TOOL
@@ -56,8 +56,8 @@ def test_a_question_parks_the_run_and_says_what_is_asked(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_run_that_asks_can_be_released_and_asks_again(clerk: Clerk) -> None:
-    """Its worker was drained, and told to requeue: nothing is counted against it."""
+def test_a_run_that_asks_can_be_released_and_asks_again(clerk: StoreDriver) -> None:
+    """A drain that requeues the run does not count against its limits."""
     fence, _ = ask(clerk)
     [after] = clerk.store.attempts.release([fence])
     assert after.applied and after.waiting is not None
@@ -69,14 +69,14 @@ def test_a_run_that_asks_can_be_released_and_asks_again(clerk: Clerk) -> None:
     assert reply.number > 1 and clerk.store.steps.get_open_waits([fence.run_id])[fence.run_id].number == reply.number
 
 
-def test_a_run_that_has_taken_all_its_steps_may_still_ask(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_question_ignores_step_limit(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(steps.insert_step, "__kwdefaults__", {"most": 0})
     _, reply = ask(clerk)
     assert reply.after.applied and reply.number == 1
 
 
 @pytest.mark.parametrize("wrong", ["token", "attempt", "over"])
-def test_the_fence_refuses_what_is_no_longer_ours(clerk: Clerk, wrong: str) -> None:
+def test_stale_fence_cannot_ask(clerk: StoreDriver, wrong: str) -> None:
     clerk.submit(run_id="a")
     fence = fence_of(clerk.start())
     if wrong == "over":
@@ -92,7 +92,7 @@ def test_the_fence_refuses_what_is_no_longer_ours(clerk: Clerk, wrong: str) -> N
     clerk.audit()
 
 
-def test_a_question_that_has_left_the_screen_is_withdrawn(clerk: Clerk) -> None:
+def test_a_question_that_has_left_the_screen_is_withdrawn(clerk: StoreDriver) -> None:
     fence, _ = ask(clerk)
     assert clerk.store.questions.answer_question(inside(by=TERMINAL_ACTOR), 1, "") == W
     with pytest.raises(Conflict, match="has left the program's screen") as caught:
@@ -105,7 +105,7 @@ def test_a_question_that_has_left_the_screen_is_withdrawn(clerk: Clerk) -> None:
     assert caught.value.code == "run_not_waiting"
 
 
-def test_an_answer_is_given_once_and_the_run_goes_on_when_its_owner_says_so(clerk: Clerk) -> None:
+def test_question_is_answered_once_and_owner_resumes_run(clerk: StoreDriver) -> None:
     fence, _ = ask(clerk)
     assert clerk.store.questions.resume_answered(W, [(fence, 1)]) == [None], "nobody has answered"
     assert clerk.store.questions.answer_question(inside(), 1, "2") == W
@@ -127,7 +127,7 @@ def test_an_answer_is_given_once_and_the_run_goes_on_when_its_owner_says_so(cler
     clerk.audit()
 
 
-def test_only_the_owner_lets_it_go_on(clerk: Clerk) -> None:
+def test_only_owner_can_resume(clerk: StoreDriver) -> None:
     fence, _ = ask(clerk)
     clerk.store.questions.answer_question(inside(), 1, "1")
     assert clerk.store.questions.resume_answered(WorkerId("w.2"), [(fence, 1)]) == [None]
@@ -135,7 +135,7 @@ def test_only_the_owner_lets_it_go_on(clerk: Clerk) -> None:
     assert clerk.run("a").status is RunStatus.WAITING_TOOL
 
 
-def test_an_answer_is_for_one_question(clerk: Clerk) -> None:
+def test_an_answer_is_for_one_question(clerk: StoreDriver) -> None:
     fence, _ = ask(clerk)
     clerk.store.questions.answer_question(inside(), 1, "1")
     clerk.store.questions.resume_answered(W, [(fence, 1)])
@@ -151,7 +151,7 @@ def test_an_answer_is_for_one_question(clerk: Clerk) -> None:
     assert "words" not in str(clerk.store.events.list_events(SessionId("s1"), after=0, limit=20)[-1].data)
 
 
-def test_a_question_is_found_by_who_may_see_it(clerk: Clerk) -> None:
+def test_question_lookup_is_scoped_to_workspace(clerk: StoreDriver) -> None:
     ask(clerk)
     step = clerk.store.questions.get_open_question(inside())
     assert step is not None and question_from_dict(step.data["question"]) == QUESTION
@@ -161,7 +161,7 @@ def test_a_question_is_found_by_who_may_see_it(clerk: Clerk) -> None:
         clerk.store.questions.answer_question(RunCaller(RunId("none")), 1, "1")
 
 
-def test_nothing_else_makes_it_go_on(clerk: Clerk) -> None:
+def test_open_question_blocks_resume_and_input(clerk: StoreDriver) -> None:
     fence, _ = ask(clerk)
     for act in (
         lambda: clerk.store.steps.resume_run(inside()),
@@ -175,14 +175,14 @@ def test_nothing_else_makes_it_go_on(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_queued_run_stays_behind_one_that_waits(clerk: Clerk) -> None:
+def test_a_queued_run_stays_behind_one_that_waits(clerk: StoreDriver) -> None:
     ask(clerk)
     clerk.submit(run_id="b")
     assert not hasattr(clerk.try_start(clerk.claim())[0], "run"), "the session is active"
     assert clerk.run("b").status is RunStatus.QUEUED
 
 
-def test_a_question_that_nobody_answers_stops_the_run(clerk: Clerk) -> None:
+def test_unanswered_question_times_out(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     fence = fence_of(clerk.start())
     clerk.store.questions.record_questions([asked(fence, timeout=timedelta(milliseconds=1))])
@@ -195,7 +195,7 @@ def test_a_question_that_nobody_answers_stops_the_run(clerk: Clerk) -> None:
 
 
 @pytest.mark.parametrize("end", [RunStatus.CANCELLED, RunStatus.TIMED_OUT, RunStatus.FAILED])
-def test_a_run_may_end_while_it_waits(clerk: Clerk, end: RunStatus) -> None:
+def test_a_run_may_end_while_it_waits(clerk: StoreDriver, end: RunStatus) -> None:
     fence, _ = ask(clerk)
     assert clerk.settle(fence, end).applied
     assert clerk.store.questions.resume_answered(W, [(fence, 1)]) == [None]
@@ -205,14 +205,14 @@ def test_a_run_may_end_while_it_waits(clerk: Clerk, end: RunStatus) -> None:
 
 
 @pytest.mark.parametrize("action", [RecoveryAction.REQUEUE, RecoveryAction.QUARANTINE])
-def test_recovery_takes_a_run_that_waits(clerk: Clerk, action: RecoveryAction) -> None:
+def test_waiting_run_can_be_recovered(clerk: StoreDriver, action: RecoveryAction) -> None:
     fence, _ = ask(clerk)
     assert clerk.recover(clerk.owner(), action).applied
     assert clerk.store.questions.resume_answered(W, [(fence, 1)]) == [None], "its answer comes too late"
     clerk.audit()
 
 
-def test_one_members_refusal_leaves_the_others(clerk: Clerk) -> None:
+def test_refused_question_does_not_fail_batch(clerk: StoreDriver) -> None:
     clerk.session("s2")
     clerk.submit("s1", "a")
     clerk.submit("s2", "b")
@@ -224,7 +224,7 @@ def test_one_members_refusal_leaves_the_others(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_what_a_policy_answers_is_told_behind_the_fence(clerk: Clerk) -> None:
+def test_policy_answer_event_is_fenced(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     fence = fence_of(clerk.start())
     number = clerk.store.questions.record_auto_answer(fence, {"by": "policy", "rule": "ls", "choice": "1"})

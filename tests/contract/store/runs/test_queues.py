@@ -1,4 +1,4 @@
-"""What the store tells the broker: sessions with queued runs, what it has not heard of, what is due."""
+"""Test the queries that feed the broker: queued sessions, undispatched runs and due runs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.run import ReadyClass, RunClass, RunStatus
 from oah.core.model.session import HoldReason
 from oah.ports.store.protocol import StoreCounts
-from tests.support.store_driver import EPOCH, LANE, Clerk, fence_of
+from tests.support.store_driver import EPOCH, LANE, StoreDriver, fence_of
 
 S1 = SessionId("s1")
 NOW = timedelta(0)
@@ -19,7 +19,7 @@ def ids(found: list) -> list[str]:  # type: ignore[type-arg]
     return [session.session_id for session in found]
 
 
-def test_sessions_with_queued_runs_come_in_order_page_by_page(clerk: Clerk) -> None:
+def test_sessions_with_queued_runs_come_in_order_page_by_page(clerk: StoreDriver) -> None:
     for n in range(7):
         clerk.session(f"t{n}")
         if n != 3:
@@ -30,7 +30,7 @@ def test_sessions_with_queued_runs_come_in_order_page_by_page(clerk: Clerk) -> N
     assert clerk.store.queues.list_queued_sessions(EPOCH, after=SessionId("t6"), limit=4) == []
 
 
-def test_a_queued_session_carries_all_that_places_it(clerk: Clerk) -> None:
+def test_queued_session_includes_placement_fields(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.settle(clerk.start(), keep=True)
     clerk.submit(run_id="b", run_class=RunClass.BACKGROUND)
@@ -45,7 +45,7 @@ def test_a_queued_session_carries_all_that_places_it(clerk: Clerk) -> None:
     assert clerk.store.queues.get_queued_sessions([S1], EPOCH)[0].first_run_id == "b"
 
 
-def test_the_sessions_asked_for_are_told_also_without_runs(clerk: Clerk) -> None:
+def test_lookup_includes_sessions_without_eligible_runs(clerk: StoreDriver) -> None:
     clerk.session("s2")
     clerk.submit("s2", delay=HOUR)
     empty, deferred = clerk.store.queues.get_queued_sessions([SessionId("s2"), S1, SessionId("nowhere")], EPOCH)
@@ -54,13 +54,13 @@ def test_the_sessions_asked_for_are_told_also_without_runs(clerk: Clerk) -> None
     assert not empty.wrong_epoch
 
 
-def test_wrong_epochs_are_found_first_with_few_and_with_many(clerk: Clerk) -> None:
+def test_wrong_epoch_filter_works_at_any_page_size(clerk: StoreDriver) -> None:
     for n in range(12):
         clerk.session(f"t{n:02}")
         clerk.submit(f"t{n:02}", f"t{n:02}-a")
     clerk.store.submissions.mark_enqueued([RunId(f"t{n:02}-a") for n in range(0, 12, 2)], EPOCH)
     odd = [f"t{n:02}" for n in range(1, 12, 2)]
-    for limit in (1, 2, 100):  # below and above the number that is sorted at once
+    for limit in (1, 2, 100):  # Cover both sides of the sort threshold.
         got, after = [], None
         while page := clerk.store.queues.list_queued_sessions(EPOCH, after=after, limit=limit, wrong_epoch_only=True):
             assert len(page) <= limit
@@ -73,7 +73,7 @@ def test_wrong_epochs_are_found_first_with_few_and_with_many(clerk: Clerk) -> No
     )
 
 
-def test_the_relay_hears_what_was_not_heard_and_old_enough(clerk: Clerk) -> None:
+def test_relay_lists_old_undispatched_runs(clerk: StoreDriver) -> None:
     for run_id in ("a", "b", "c"):
         clerk.submit(run_id=run_id)
     clerk.submit(run_id="d", delay=HOUR, run_class=RunClass.SUBAGENT)
@@ -89,7 +89,7 @@ def test_the_relay_hears_what_was_not_heard_and_old_enough(clerk: Clerk) -> None
     assert len(clerk.store.queues.pending_enqueue(EpochId("a"), older_than=NOW, limit=10)) == 4
 
 
-def test_what_starts_is_heard_and_what_comes_back_is_not(clerk: Clerk) -> None:
+def test_start_marks_dispatched_and_release_clears_it(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
     assert clerk.store.queues.pending_enqueue(EPOCH, older_than=NOW, limit=10) == []
@@ -98,7 +98,7 @@ def test_what_starts_is_heard_and_what_comes_back_is_not(clerk: Clerk) -> None:
     assert [a.run.id for a in clerk.store.queues.pending_enqueue(EPOCH, older_than=NOW, limit=10)] == ["a"]
 
 
-def test_the_relay_tells_a_suspect_as_one(clerk: Clerk) -> None:
+def test_relay_preserves_suspect_class(clerk: StoreDriver) -> None:
     clerk.submit()
     clerk.start()
     clerk.recover(clerk.owner())
@@ -108,7 +108,7 @@ def test_the_relay_tells_a_suspect_as_one(clerk: Clerk) -> None:
     }
 
 
-def test_deferred_runs_come_with_their_remaining_time(clerk: Clerk) -> None:
+def test_deferred_runs_come_with_their_remaining_time(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", delay=HOUR)
     clerk.submit(run_id="b")
     clerk.submit(run_id="c", delay=HOUR, run_class=RunClass.BACKGROUND)
@@ -120,7 +120,7 @@ def test_deferred_runs_come_with_their_remaining_time(clerk: Clerk) -> None:
     assert [run.run_id for run in clerk.store.queues.list_deferred_runs(after=None, limit=1)] == ["a"]
 
 
-def test_hn3_promotion_makes_it_eligible_at_a_new_place(clerk: Clerk) -> None:
+def test_promotion_moves_run_to_end_of_queue(clerk: StoreDriver) -> None:
     clerk.submit(run_id="late", delay=HOUR)
     clerk.submit(run_id="b")
     clerk.submit(run_id="c")
@@ -137,14 +137,14 @@ def test_hn3_promotion_makes_it_eligible_at_a_new_place(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_runs_that_are_due_together_keep_the_order_of_their_times(clerk: Clerk) -> None:
+def test_promotion_orders_runs_by_due_time(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", delay=2 * HOUR)
     clerk.submit(run_id="b", delay=HOUR)
     clerk.store.queues.promote([RunId("a"), RunId("b")], [], EPOCH)
     assert [run.id for run in clerk.store.runs.list_session_queue(S1, limit=9)] == ["b", "a"]
 
 
-def test_promotion_tells_also_of_sessions_with_nothing_left(clerk: Clerk) -> None:
+def test_promotion_reports_empty_sessions(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", delay=HOUR)
     clerk.store.runs.cancel(RunId("a"), None, by="test")
     (found,) = clerk.store.queues.promote([RunId("a"), RunId("unknown")], [SessionId("nowhere")], EPOCH)
@@ -152,7 +152,7 @@ def test_promotion_tells_also_of_sessions_with_nothing_left(clerk: Clerk) -> Non
     assert clerk.store.queues.promote([], [], EPOCH) == []
 
 
-def test_a_hold_that_has_ended_goes_and_others_stay(clerk: Clerk) -> None:
+def test_promotion_clears_only_expired_holds(clerk: StoreDriver) -> None:
     clerk.submit()
     clerk.store.sessions.hold_session(S1, None, HoldReason.BACKOFF, until_in=NOW)
     clerk.store.sessions.hold_session(S1, None, HoldReason.PAUSED, until_in=None)
@@ -169,7 +169,7 @@ def test_a_hold_that_has_ended_goes_and_others_stay(clerk: Clerk) -> None:
     clerk.start()
 
 
-def test_a_hold_ends_with_the_last_of_its_reasons(clerk: Clerk) -> None:
+def test_a_hold_ends_with_the_last_of_its_reasons(clerk: StoreDriver) -> None:
     clerk.submit()
     clerk.store.sessions.hold_session(S1, None, HoldReason.BACKOFF, until_in=timedelta(minutes=1))
     clerk.store.sessions.hold_session(S1, None, HoldReason.PAUSED, until_in=HOUR)
@@ -177,7 +177,7 @@ def test_a_hold_ends_with_the_last_of_its_reasons(clerk: Clerk) -> None:
     assert found.until_in is not None and found.until_in > timedelta(minutes=59)
 
 
-def test_figures(clerk: Clerk) -> None:
+def test_counts_reflect_run_and_session_states(clerk: StoreDriver) -> None:
     ws2 = WorkspaceId("ws2")
     clerk.store.access.create_workspace(ws2, "two", weight=1, max_active_runs=None, max_queued_runs=None)
     clerk.session("other", workspace=ws2)
@@ -209,7 +209,7 @@ def test_figures(clerk: Clerk) -> None:
     assert (everywhere.runs[RunStatus.QUEUED], everywhere.ready_sessions) == (6, 2)
 
 
-def test_counters_that_are_off_are_set_right(clerk: Clerk) -> None:
+def test_recount_repairs_counters(clerk: StoreDriver) -> None:
     clerk.submit()
     assert clerk.store.stats.recount() == 0
     clerk.behind.query("UPDATE workspace_counters SET queued = 77")

@@ -1,4 +1,4 @@
-"""Rates of submits per workspace, on every database."""
+"""Test per-workspace submit rate limits on every database."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.run import OnBusy
 from oah.errors import LimitReached, RequestError
 from oah.ports.store.protocol import AcceptedRun
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 WS = WorkspaceId("ws_rate")
 
 
-def limited(clerk: Clerk, *, per_minute: int = 1, burst: int = 3) -> None:
+def limited(clerk: StoreDriver, *, per_minute: int = 1, burst: int = 3) -> None:
     clerk.store.access.create_workspace(
         WS, "limited", weight=1, max_active_runs=None, max_queued_runs=None, runs_per_minute=per_minute,
         runs_burst=burst,
@@ -24,7 +24,7 @@ def limited(clerk: Clerk, *, per_minute: int = 1, burst: int = 3) -> None:
         clerk.session(name, workspace=WS)
 
 
-def send(clerk: Clerk, *sessions: str, **more: Any) -> list[AcceptedRun | RequestError]:
+def send(clerk: StoreDriver, *sessions: str, **more: Any) -> list[AcceptedRun | RequestError]:
     return clerk.send(*(clerk.new(session, workspace_id=WS, **more) for session in sessions))
 
 
@@ -32,7 +32,7 @@ def accepted(answers: list[AcceptedRun | RequestError]) -> list[bool]:
     return [isinstance(answer, AcceptedRun) for answer in answers]
 
 
-def test_beyond_the_burst_each_member_is_told_when_to_come_again(clerk: Clerk) -> None:
+def test_submit_over_burst_gets_retry_after(clerk: StoreDriver) -> None:
     limited(clerk)
     assert accepted(send(clerk, "a", "b")) == [True, True]
     answers = send(clerk, "a", "a", "b")
@@ -44,7 +44,7 @@ def test_beyond_the_burst_each_member_is_told_when_to_come_again(clerk: Clerk) -
     clerk.audit()
 
 
-def test_other_workspaces_and_other_refusals_count_nothing(clerk: Clerk) -> None:
+def test_rate_excludes_other_workspaces_and_rejections(clerk: StoreDriver) -> None:
     limited(clerk, burst=1)
     assert accepted(clerk.send(*(clerk.new() for _ in range(5)))) == [True] * 5
     clerk.store.sessions.close_session(clerk.session("closed", workspace=WS), None, cancelling=False)
@@ -53,7 +53,7 @@ def test_other_workspaces_and_other_refusals_count_nothing(clerk: Clerk) -> None
     assert accepted(send(clerk, "b")) == [False]
 
 
-def test_a_replay_counts_no_second_time(clerk: Clerk) -> None:
+def test_replay_is_not_rate_limited(clerk: StoreDriver) -> None:
     limited(clerk, burst=2)
     for _ in range(5):
         [answer] = send(clerk, "a", idempotency_key="k", request_hash="h")
@@ -62,7 +62,7 @@ def test_a_replay_counts_no_second_time(clerk: Clerk) -> None:
     assert accepted(send(clerk, "b")) == [False]
 
 
-def test_a_refused_key_can_be_used_again(clerk: Clerk) -> None:
+def test_a_refused_key_can_be_used_again(clerk: StoreDriver) -> None:
     limited(clerk, burst=1)
     assert accepted(send(clerk, "a")) == [True]
     assert accepted(send(clerk, "a", idempotency_key="k", request_hash="h")) == [False]
@@ -70,7 +70,7 @@ def test_a_refused_key_can_be_used_again(clerk: Clerk) -> None:
     assert accepted(send(clerk, "a", idempotency_key="k", request_hash="h")) == [True]
 
 
-def test_a_text_for_a_live_run_is_no_run(clerk: Clerk) -> None:
+def test_steer_is_not_rate_limited(clerk: StoreDriver) -> None:
     limited(clerk, burst=1)
     assert accepted(send(clerk, "a")) == [True]
     clerk.start("a")
@@ -78,7 +78,7 @@ def test_a_text_for_a_live_run_is_no_run(clerk: Clerk) -> None:
         assert accepted(send(clerk, "a", on_busy=OnBusy.STEER)) == [True]
 
 
-def test_a_rate_that_is_lifted_or_raised_counts_at_once(clerk: Clerk) -> None:
+def test_rate_change_applies_immediately(clerk: StoreDriver) -> None:
     limited(clerk, burst=1)
     assert accepted(send(clerk, "a", "a")) == [True, False]
     clerk.store.access.update_workspace(WS, {"runs_per_minute": None})
@@ -87,8 +87,8 @@ def test_a_rate_that_is_lifted_or_raised_counts_at_once(clerk: Clerk) -> None:
     assert accepted(send(clerk, *["a"] * 50)) == [True] * 50
 
 
-def test_many_at_once_get_the_burst_and_no_more(clerk: Clerk) -> None:
-    """Whatever the sessions, whoever was first: one number under one lock."""
+def test_concurrent_submits_respect_burst(clerk: StoreDriver) -> None:
+    """All sessions of a workspace share one counter under one lock."""
     limited(clerk, burst=20)
     with ThreadPoolExecutor(4) as pool:
         answers = list(pool.map(lambda name: [accepted(send(clerk, name, name)) for _ in range(8)], "abcd"))

@@ -1,4 +1,4 @@
-"""What marks and recovery promise: a row that was marked stays, an orphan moves once, and the record says all."""
+"""Test liveness marks and recovery: marked owners are kept, and orphaned runs are recovered once."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from oah.core.model.run import ReadyClass, RecoveryState, Run, RunError, RunStat
 from oah.core.model.session import SessionState
 from oah.core.policy.recovery import Override, Strategy
 from oah.ports.store.protocol import MarkReply, RecoveryAction, RecoveryWrite
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 S1, W1 = SessionId("s1"), WorkerId("w.1")
 SECOND = timedelta(seconds=1)
 
 
-def test_a_mark_confirms_exactly_what_is_still_ours(clerk: Clerk) -> None:
+def test_mark_confirms_only_owned_sessions(clerk: StoreDriver) -> None:
     table = []
     for name in ("a", "b", "parked", "gone"):
         clerk.session(name)
@@ -45,7 +45,7 @@ def test_a_mark_confirms_exactly_what_is_still_ours(clerk: Clerk) -> None:
     assert clerk.store.attempts.mark(W1, [], timeout=5 * SECOND) == MarkReply(frozenset())
 
 
-def test_a_mark_tells_which_runs_are_to_be_cancelled(clerk: Clerk) -> None:
+def test_mark_reports_cancel_requests(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     fence = fence_of(clerk.start())
     clerk.store.runs.cancel(RunId("a"), None, by="someone")
@@ -55,7 +55,7 @@ def test_a_mark_tells_which_runs_are_to_be_cancelled(clerk: Clerk) -> None:
     assert clerk.store.attempts.mark(W1, [(S1, fence.token)], timeout=5 * SECOND) == MarkReply(frozenset())
 
 
-def test_owner_rows_are_listed_with_what_recovery_needs(clerk: Clerk) -> None:
+def test_owner_rows_are_listed_with_what_recovery_needs(clerk: StoreDriver) -> None:
     for name, worker in (("a", "w.1"), ("b", "w.2"), ("c", "w.2")):
         clerk.session(name)
         clerk.submit(name)
@@ -85,8 +85,8 @@ def test_owner_rows_are_listed_with_what_recovery_needs(clerk: Clerk) -> None:
     assert (owners[2].parked, owners[2].run_id, owners[2].ready_class) == (True, None, ReadyClass.INTERACTIVE)
 
 
-def fence_of_active(clerk: Clerk, session: str):  # type: ignore[no-untyped-def]
-    """The fence of the session's active run, as its owner row names it."""
+def fence_of_active(clerk: StoreDriver, session: str):  # type: ignore[no-untyped-def]
+    """Build the active run's fence from the session's owner row."""
     from oah.ports.store.protocol import RunFence
 
     owner = clerk.owner(session)
@@ -94,7 +94,7 @@ def fence_of_active(clerk: Clerk, session: str):  # type: ignore[no-untyped-def]
     return RunFence(owner.session_id, owner.run_id, owner.attempt, owner.token)
 
 
-def test_requeue_keeps_the_place_and_writes_the_record(clerk: Clerk) -> None:
+def test_requeue_keeps_the_place_and_writes_the_record(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     clerk.start()
@@ -127,7 +127,7 @@ def test_requeue_keeps_the_place_and_writes_the_record(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_the_record_tells_the_last_ten_one_by_one_and_counts_all(clerk: Clerk) -> None:
+def test_recovery_history_keeps_last_ten_entries(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     for _ in range(12):
         clerk.start()
@@ -138,7 +138,7 @@ def test_the_record_tells_the_last_ten_one_by_one_and_counts_all(clerk: Clerk) -
     assert (record["attempts"], record["first_recovered_at"] < record["history"][0]["at"]) == (12, True)
 
 
-def test_one_read_of_an_owner_brings_what_run_and_workspace_say_about_recovery(clerk: Clerk) -> None:
+def test_owner_includes_run_and_workspace_policies(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     assert (clerk.owner().run_policy, clerk.owner().workspace_policy) == (Override(), Override())
@@ -160,7 +160,9 @@ def test_one_read_of_an_owner_brings_what_run_and_workspace_say_about_recovery(c
         (RecoveryAction.QUARANTINE, RecoveryState.QUARANTINED, ["run.quarantined", "dead_letter.added", "run.failed"]),
     ],
 )
-def test_a_run_that_is_given_up(clerk: Clerk, action: RecoveryAction, state: RecoveryState, kinds: list[str]) -> None:
+def test_fail_and_quarantine_end_run(
+    clerk: StoreDriver, action: RecoveryAction, state: RecoveryState, kinds: list[str]
+) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     clerk.start()
@@ -174,7 +176,7 @@ def test_a_run_that_is_given_up(clerk: Clerk, action: RecoveryAction, state: Rec
 
 
 @pytest.mark.parametrize("action", list(RecoveryAction))
-def test_a_cancel_that_was_asked_for_wins(clerk: Clerk, action: RecoveryAction) -> None:
+def test_cancel_request_overrides_recovery_action(clerk: StoreDriver, action: RecoveryAction) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     owner = clerk.owner()
@@ -186,8 +188,8 @@ def test_a_cancel_that_was_asked_for_wins(clerk: Clerk, action: RecoveryAction) 
 
 
 @pytest.mark.parametrize("reason", [each for each in StopReason if each.is_attempt_timeout])
-def test_the_limit_of_a_step_is_no_cancel_and_goes_with_its_attempt(clerk: Clerk, reason: StopReason) -> None:
-    """The owner was told that a step took too long and died before it could act: the run is lost like any other."""
+def test_recovery_clears_attempt_timeout(clerk: StoreDriver, reason: StopReason) -> None:
+    """The owner died before acting on a step timeout, so the run is recovered normally."""
     clerk.submit(run_id="a")
     clerk.start()
     clerk.store.runs.cancel(RunId("a"), None, by="leader", reason=reason)
@@ -199,7 +201,7 @@ def test_the_limit_of_a_step_is_no_cancel_and_goes_with_its_attempt(clerk: Clerk
     clerk.audit()
 
 
-def test_a_cancel_says_who_asked_and_why_also_when_recovery_ends_the_run(clerk: Clerk) -> None:
+def test_recovery_keeps_cancel_actor_and_reason(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     clerk.store.runs.cancel(RunId("a"), None, by="someone", reason=StopReason.INTERRUPT)
@@ -208,7 +210,7 @@ def test_a_cancel_says_who_asked_and_why_also_when_recovery_ends_the_run(clerk: 
     assert (event.type, event.data["by"], event.data["reason"]) == ("run.cancelled", "someone", "interrupt")
 
 
-def test_an_owner_without_a_run_goes_alone(clerk: Clerk) -> None:
+def test_recovery_drops_idle_owner(clerk: StoreDriver) -> None:
     clerk.submit()
     clerk.settle(clerk.start(), keep=True)
     clerk.submit()
@@ -218,14 +220,14 @@ def test_an_owner_without_a_run_goes_alone(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_hn1_a_parked_session_has_a_row_that_a_start_elsewhere_meets(clerk: Clerk) -> None:
+def test_parked_owner_blocks_start_on_other_worker(clerk: StoreDriver) -> None:
     clerk.submit()
     clerk.settle(clerk.start(), keep=True)
     clerk.submit()
     assert type(clerk.try_start(clerk.claim(), worker="w.2")[0]).__name__ == "AlreadyActive"
 
 
-def test_hn6_a_mark_between_the_look_and_the_write_refuses_the_write(clerk: Clerk) -> None:
+def test_mark_after_read_prevents_recovery(clerk: StoreDriver) -> None:
     clerk.submit()
     fence = fence_of(clerk.start())
     clerk.behind.age_owner("s1", timedelta(minutes=1))
@@ -239,7 +241,7 @@ def test_hn6_a_mark_between_the_look_and_the_write_refuses_the_write(clerk: Cler
 
 
 @pytest.mark.parametrize("change", ["settled", "settled_kept", "released", "started_again", "next_run"])
-def test_hn6_whatever_happened_since_the_look_refuses_the_write(clerk: Clerk, change: str) -> None:
+def test_state_change_after_read_prevents_recovery(clerk: StoreDriver, change: str) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     token = clerk.token()
@@ -267,14 +269,14 @@ def test_hn6_whatever_happened_since_the_look_refuses_the_write(clerk: Clerk, ch
     clerk.audit()
 
 
-def test_a_run_under_an_owner_row_does_not_lose_it_alone(clerk: Clerk) -> None:
+def test_owner_with_active_run_is_not_dropped(clerk: StoreDriver) -> None:
     clerk.submit()
     clerk.start()
     assert not clerk.recover(clerk.owner(), RecoveryAction.DROP_OWNER).applied
     clerk.audit()
 
 
-def test_one_that_lost_its_race_leaves_the_others_alone(clerk: Clerk) -> None:
+def test_stale_item_does_not_fail_recovery_batch(clerk: StoreDriver) -> None:
     for name in ("a", "b", "c"):
         clerk.session(name)
         clerk.submit(name)
@@ -288,7 +290,7 @@ def test_one_that_lost_its_race_leaves_the_others_alone(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_one_that_the_database_refuses_leaves_the_others_alone(clerk: Clerk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_database_error_fails_only_one_recovery(clerk: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("a", "b", "c"):
         clerk.session(name)
         clerk.submit(name)
@@ -305,7 +307,7 @@ def test_one_that_the_database_refuses_leaves_the_others_alone(clerk: Clerk, mon
     clerk.audit()
 
 
-def test_two_recoverers_and_one_wins(clerk: Clerk) -> None:
+def test_concurrent_recoveries_apply_once(clerk: StoreDriver) -> None:
     names = [f"t{n}" for n in range(8)]
     for name in names:
         clerk.session(name)
@@ -332,8 +334,8 @@ def test_two_recoverers_and_one_wins(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_marks_and_recoveries_in_a_race_agree(clerk: Clerk) -> None:
-    """Either the mark confirms and nothing moves, or the run moves and the mark confirms nothing."""
+def test_marks_and_recoveries_in_a_race_agree(clerk: StoreDriver) -> None:
+    """For each session, exactly one of the mark and the recovery succeeds."""
     names = [f"t{n}" for n in range(20)]
     table = []
     for name in names:
@@ -360,7 +362,7 @@ def test_marks_and_recoveries_in_a_race_agree(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_closing_session_closes_when_recovery_ends_its_last_run(clerk: Clerk) -> None:
+def test_a_closing_session_closes_when_recovery_ends_its_last_run(clerk: StoreDriver) -> None:
     clerk.submit()
     clerk.start()
     clerk.store.sessions.close_session(S1, None, cancelling=True)
@@ -368,7 +370,7 @@ def test_a_closing_session_closes_when_recovery_ends_its_last_run(clerk: Clerk) 
     assert clerk.store.sessions.get_session(S1, None).state is SessionState.CLOSED
 
 
-def test_an_epoch_is_minted_over_the_one_that_was_seen(clerk: Clerk) -> None:
+def test_mint_epoch_is_compare_and_set(clerk: StoreDriver) -> None:
     store = clerk.store
     one, two, three = EpochId("one"), EpochId("two"), EpochId("three")
     assert store.recovery.current_epoch() is None
@@ -382,7 +384,7 @@ def test_an_epoch_is_minted_over_the_one_that_was_seen(clerk: Clerk) -> None:
     assert store.recovery.has_epoch(one) and store.recovery.has_epoch(two) and not store.recovery.has_epoch(three)
 
 
-def test_of_leaders_that_mint_at_once_one_wins(clerk: Clerk) -> None:
+def test_concurrent_epoch_mints_have_one_winner(clerk: StoreDriver) -> None:
     barrier = threading.Barrier(4)
 
     def mint(n: int) -> bool:
@@ -393,7 +395,7 @@ def test_of_leaders_that_mint_at_once_one_wins(clerk: Clerk) -> None:
         assert sorted(pool.map(mint, range(4))) == [False, False, False, True]
 
 
-def test_an_incarnation_is_recorded_once(clerk: Clerk) -> None:
+def test_record_worker_is_idempotent(clerk: StoreDriver) -> None:
     for _ in range(2):
         clerk.store.recovery.record_worker(W1, "w", "host")
     assert clerk.behind.query("SELECT id, name, host FROM workers") == [("w.1", "w", "host")]

@@ -1,4 +1,4 @@
-"""A settle that is a retry: end of the attempt and place in the queue in one transaction, behind the fence."""
+"""Test retries, which end an attempt and requeue the run in one fenced transaction."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from oah.core.model.run import (
 )
 from oah.core.model.session import HoldReason, SessionState
 from oah.ports.store.protocol import RetryPlan, RunFence, RunTransitionResult, SessionHeld, Settlement, StartedRun
-from tests.support.store_driver import EPOCH, Clerk, fence_of, started
+from tests.support.store_driver import EPOCH, StoreDriver, fence_of, started
 
 S1 = SessionId("s1")
 MINUTE = timedelta(minutes=1)
@@ -40,17 +40,17 @@ def failed(
     return Settlement(fence, outcome, retry=plan, **more)
 
 
-def fail(clerk: Clerk, start: StartedRun, plan: RetryPlan | None = PLAN, **more: Any) -> RunTransitionResult:
+def fail(clerk: StoreDriver, start: StartedRun, plan: RetryPlan | None = PLAN, **more: Any) -> RunTransitionResult:
     return clerk.store.attempts.settle([failed(fence_of(start), plan, **more)])[0]
 
 
-def pass_time(clerk: Clerk) -> None:
-    """The broker says that the hold is over; SQL's clock agrees."""
+def pass_time(clerk: StoreDriver) -> None:
+    """Expire the backoff hold and promote the session."""
     clerk.store.sessions.hold_session(S1, None, HoldReason.BACKOFF, until_in=timedelta(0))
     clerk.store.queues.promote([], [S1], EPOCH)
 
 
-def test_b22_strict_the_session_waits_for_its_retry(clerk: Clerk) -> None:
+def test_strict_order_holds_session_for_retry(clerk: StoreDriver) -> None:
     for run_id in ("a", "b", "c"):
         clerk.submit(run_id=run_id)
     after = fail(clerk, clerk.start())
@@ -69,7 +69,7 @@ def test_b22_strict_the_session_waits_for_its_retry(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_b22_skip_failed_the_others_go_on(clerk: Clerk) -> None:
+def test_skip_failed_lets_later_runs_proceed(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", order_mode=OrderMode.SKIP_FAILED, run_class=RunClass.BACKGROUND)
     clerk.submit(run_id="b")
     after = fail(clerk, clerk.start())
@@ -95,7 +95,7 @@ def test_b22_skip_failed_the_others_go_on(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_what_is_kept_of_the_attempt(clerk: Clerk) -> None:
+def test_retry_records_failed_attempt(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", start_timeout=timedelta(hours=1))
     after = fail(clerk, clerk.start())
     run = clerk.run("a")
@@ -123,7 +123,7 @@ def test_what_is_kept_of_the_attempt(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_completed_retry_leaves_no_error(clerk: Clerk) -> None:
+def test_a_completed_retry_leaves_no_error(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     fail(clerk, clerk.start())
     pass_time(clerk)
@@ -133,8 +133,8 @@ def test_a_completed_retry_leaves_no_error(clerk: Clerk) -> None:
 
 
 @pytest.mark.parametrize("order", OrderMode)
-def test_never_more_attempts_than_the_rules_allow(clerk: Clerk, order: OrderMode) -> None:
-    """Whatever a worker asks for: SQL counts."""
+def test_retries_stop_at_max_retries(clerk: StoreDriver, order: OrderMode) -> None:
+    """SQL enforces the limit even if the worker requests another retry."""
     clerk.submit(run_id="a", order_mode=order)
     statuses = []
     for _ in range(4):
@@ -147,7 +147,7 @@ def test_never_more_attempts_than_the_rules_allow(clerk: Clerk, order: OrderMode
     clerk.audit()
 
 
-def test_a_warm_agent_keeps_its_session_across_the_backoff(clerk: Clerk) -> None:
+def test_a_warm_agent_keeps_its_session_across_the_backoff(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
     after = fail(clerk, start, keep_owner=True)
@@ -163,7 +163,7 @@ def test_a_warm_agent_keeps_its_session_across_the_backoff(clerk: Clerk) -> None
 
 
 @pytest.mark.parametrize("wrong", [{"attempt": 2}, {"token": ClaimToken("other")}, {"run_id": RunId("b")}])
-def test_the_fence_refuses_a_retry_as_it_refuses_an_end(clerk: Clerk, wrong: dict[str, Any]) -> None:
+def test_wrong_fence_cannot_retry(clerk: StoreDriver, wrong: dict[str, Any]) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     fence = replace(fence_of(clerk.start()), **wrong)
@@ -173,7 +173,7 @@ def test_the_fence_refuses_a_retry_as_it_refuses_an_end(clerk: Clerk, wrong: dic
     clerk.audit()
 
 
-def test_a_retry_is_written_once(clerk: Clerk) -> None:
+def test_a_retry_is_written_once(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     settlement = failed(fence_of(clerk.start()))
     assert clerk.store.attempts.settle([settlement])[0].applied
@@ -183,7 +183,7 @@ def test_a_retry_is_written_once(clerk: Clerk) -> None:
 
 
 @pytest.mark.parametrize("order", OrderMode)
-def test_in_doubt_the_attempt_says_what_happened(clerk: Clerk, order: OrderMode) -> None:
+def test_settle_outcome_detects_committed_retry(clerk: StoreDriver, order: OrderMode) -> None:
     clerk.submit(run_id="a", order_mode=order)
     settlement = failed(fence_of(clerk.start()))
     before = clerk.store.attempts.resolve_in_doubt_settle([settlement])[0]
@@ -197,7 +197,7 @@ def test_in_doubt_the_attempt_says_what_happened(clerk: Clerk, order: OrderMode)
     assert (later.applied, later.due, later.held) == (True, None, ()), "ours was written before the cancel"
 
 
-def test_somebody_who_wants_it_cancelled_wins(clerk: Clerk) -> None:
+def test_cancel_request_prevents_retry(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
     clerk.store.runs.cancel(RunId("a"), None, by="somebody")
@@ -208,7 +208,7 @@ def test_somebody_who_wants_it_cancelled_wins(clerk: Clerk) -> None:
 
 
 @pytest.mark.parametrize("reason", [each for each in StopReason if each.is_attempt_timeout])
-def test_b36_a_limit_of_one_attempt_is_no_wish_against_the_next(clerk: Clerk, reason: StopReason) -> None:
+def test_attempt_timeout_allows_retry(clerk: StoreDriver, reason: StopReason) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
     clerk.store.runs.cancel(RunId("a"), None, by="leader", reason=reason)
@@ -221,8 +221,8 @@ def test_b36_a_limit_of_one_attempt_is_no_wish_against_the_next(clerk: Clerk, re
     clerk.audit()
 
 
-def test_no_retry_beyond_the_deadline(clerk: Clerk) -> None:
-    """By the database's clock, whatever the worker believed."""
+def test_no_retry_beyond_the_deadline(clerk: StoreDriver) -> None:
+    """The deadline is checked against the database clock."""
     now = datetime.fromtimestamp(clerk.store.now(), UTC)
     clerk.submit(run_id="a", deadline_at=now + MINUTE)
     assert fail(clerk, clerk.start(), RetryPlan(MINUTE, 3)).status is RunStatus.FAILED
@@ -230,7 +230,7 @@ def test_no_retry_beyond_the_deadline(clerk: Clerk) -> None:
     assert fail(clerk, clerk.start(), RetryPlan(MINUTE, 3)).status is RunStatus.QUEUED
 
 
-def test_a_batch_of_ends_and_retries_is_answered_in_order(clerk: Clerk) -> None:
+def test_a_batch_of_ends_and_retries_is_answered_in_order(clerk: StoreDriver) -> None:
     for name in ("s2", "s3", "s4"):
         clerk.session(name)
     for name in ("s3", "s1", "s4", "s2"):
@@ -244,7 +244,7 @@ def test_a_batch_of_ends_and_retries_is_answered_in_order(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_cancelling_the_run_that_is_waited_for_ends_the_hold(clerk: Clerk) -> None:
+def test_cancelling_retry_clears_backoff_hold(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     fail(clerk, clerk.start())
@@ -257,7 +257,7 @@ def test_cancelling_the_run_that_is_waited_for_ends_the_hold(clerk: Clerk) -> No
     clerk.audit()
 
 
-def test_another_hold_stays(clerk: Clerk) -> None:
+def test_backoff_expiry_keeps_other_holds(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
     clerk.store.sessions.hold_session(S1, None, HoldReason.PAUSED, until_in=None)
@@ -267,7 +267,7 @@ def test_another_hold_stays(clerk: Clerk) -> None:
     assert clerk.store.sessions.get_session(S1, None).holds.keys() == {HoldReason.PAUSED}
 
 
-def test_a_requeue_by_hand_waits_for_no_backoff(clerk: Clerk) -> None:
+def test_manual_requeue_clears_backoff(clerk: StoreDriver) -> None:
     clerk.submit(run_id="old")
     clerk.settle(clerk.start(), RunStatus.FAILED)
     clerk.submit(run_id="a")
@@ -278,7 +278,7 @@ def test_a_requeue_by_hand_waits_for_no_backoff(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_requeue_by_hand_begins_anew(clerk: Clerk) -> None:
+def test_manual_requeue_resets_failed_attempts(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a", max_retries=1)
     fail(clerk, clerk.start(), RetryPlan(MINUTE, 1))
     pass_time(clerk)
@@ -290,7 +290,7 @@ def test_a_requeue_by_hand_begins_anew(clerk: Clerk) -> None:
     assert fail(clerk, clerk.start(), RetryPlan(MINUTE, 1)).status is RunStatus.QUEUED
 
 
-def test_recovery_is_counted_apart(clerk: Clerk) -> None:
+def test_recoveries_and_retries_are_counted_separately(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     fail(clerk, clerk.start())
     pass_time(clerk)
@@ -302,7 +302,7 @@ def test_recovery_is_counted_apart(clerk: Clerk) -> None:
     assert (clerk.run("a").failed_attempts, clerk.run("a").recovery_attempts) == (2, 1)
 
 
-def test_a_closing_session_waits_for_its_retry_and_one_that_cancels_does_not(clerk: Clerk) -> None:
+def test_closing_session_waits_for_retry_until_cancelled(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     fail(clerk, clerk.start())
     assert clerk.store.sessions.close_session(S1, None).state is SessionState.CLOSING
@@ -312,7 +312,7 @@ def test_a_closing_session_waits_for_its_retry_and_one_that_cancels_does_not(cle
     assert (session.state, session.holds) == (SessionState.CLOSED, {})
 
 
-def test_an_owner_row_of_a_dead_worker_does_not_keep_the_retry(clerk: Clerk) -> None:
+def test_dead_owner_does_not_block_retry(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     fail(clerk, clerk.start(), keep_owner=True)
     clerk.recover(clerk.owner())
@@ -322,7 +322,7 @@ def test_an_owner_row_of_a_dead_worker_does_not_keep_the_retry(clerk: Clerk) -> 
     assert (again.run.attempt, again.run.recovery_attempts, again.run.worker_id) == (2, 0, WorkerId("w.2"))
 
 
-def test_a_run_without_a_word_about_retries_says_none(clerk: Clerk) -> None:
+def test_max_retries_defaults_to_none(clerk: StoreDriver) -> None:
     assert clerk.submit(run_id="a").max_retries is None
     assert clerk.submit(run_id="b", max_retries=0).max_retries == 0
     assert (clerk.run("a").max_retries, clerk.run("b").max_retries) == (None, 0)

@@ -1,4 +1,4 @@
-"""What settle, release and output promise: nothing passes a fence that is shut, and the session says what waits."""
+"""Test fencing and results of settle, release and output."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from oah.core.model.run import Outcome, ReadyClass, RunClass, RunError, RunStatu
 from oah.core.model.session import HoldReason, SessionState
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import OutputChunk, RecoveryAction, RunFence, Settlement
-from tests.support.store_driver import Clerk, fence_of
+from tests.support.store_driver import StoreDriver, fence_of
 
 
-def test_an_outcome_is_kept_whole(clerk: Clerk) -> None:
+def test_settle_stores_full_outcome(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
     outcome = Outcome(
@@ -41,7 +41,7 @@ def test_an_outcome_is_kept_whole(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_an_answer_that_a_screen_has_cut_says_so_in_its_event(clerk: Clerk) -> None:
+def test_event_flags_truncated_output(clerk: StoreDriver) -> None:
     said = []
     for cut in (True, False):
         clerk.submit()
@@ -55,7 +55,7 @@ def test_an_answer_that_a_screen_has_cut_says_so_in_its_event(clerk: Clerk) -> N
     "wrong",
     [{"attempt": 2}, {"attempt": 0}, {"token": ClaimToken("other")}, {"run_id": RunId("b")}, {"session_id": "s2"}],
 )
-def test_a_wrong_fence_changes_nothing(clerk: Clerk, wrong: dict[str, object]) -> None:
+def test_a_wrong_fence_changes_nothing(clerk: StoreDriver, wrong: dict[str, object]) -> None:
     clerk.session("s2")
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
@@ -71,8 +71,8 @@ def test_a_wrong_fence_changes_nothing(clerk: Clerk, wrong: dict[str, object]) -
     clerk.audit()
 
 
-def test_hb10_the_fence_is_shut_between_two_attempts(clerk: Clerk) -> None:
-    """A worker that wakes after its run was recovered, and before it runs again, writes nothing."""
+def test_fence_rejects_writes_between_attempts(clerk: StoreDriver) -> None:
+    """A stalled worker cannot write after its run was recovered, even before the next attempt starts."""
     clerk.submit(run_id="a")
     late = fence_of(clerk.start())
     clerk.recover(clerk.owner())
@@ -92,7 +92,7 @@ def test_hb10_the_fence_is_shut_between_two_attempts(clerk: Clerk) -> None:
 
 
 @pytest.mark.parametrize("end", ["settle", "release", "requeue"])
-def test_hb10_an_ended_attempt_writes_nothing_more(clerk: Clerk, end: str) -> None:
+def test_ended_attempt_cannot_write(clerk: StoreDriver, end: str) -> None:
     clerk.submit(run_id="a")
     fence = fence_of(clerk.start())
     if end == "release":
@@ -107,7 +107,7 @@ def test_hb10_an_ended_attempt_writes_nothing_more(clerk: Clerk, end: str) -> No
     clerk.audit()
 
 
-def test_settle_returns_the_highest_waiting_class(clerk: Clerk) -> None:
+def test_settle_returns_the_highest_waiting_class(clerk: StoreDriver) -> None:
     clerk.submit(run_id="first")
     start = clerk.start()
     clerk.submit(run_class=RunClass.BACKGROUND)
@@ -122,7 +122,7 @@ def test_settle_returns_the_highest_waiting_class(clerk: Clerk) -> None:
     assert clerk.settle(second).waiting is ReadyClass.INTERACTIVE
 
 
-def test_a_session_is_suspect_only_by_its_first_eligible_run(clerk: Clerk) -> None:
+def test_a_session_is_suspect_only_by_its_first_eligible_run(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     clerk.start()
@@ -132,7 +132,7 @@ def test_a_session_is_suspect_only_by_its_first_eligible_run(clerk: Clerk) -> No
     assert clerk.settle(poisoned).waiting is ReadyClass.INTERACTIVE
 
 
-def test_a_kept_owner_is_parked_and_goes_when_its_tree_is_empty(clerk: Clerk) -> None:
+def test_kept_owner_is_parked_until_dropped(clerk: StoreDriver) -> None:
     clerk.submit()
     start = clerk.start()
     clerk.settle(start, keep=True)
@@ -150,7 +150,7 @@ def test_a_kept_owner_is_parked_and_goes_when_its_tree_is_empty(clerk: Clerk) ->
     clerk.audit()
 
 
-def test_an_owner_row_with_an_active_run_does_not_go(clerk: Clerk) -> None:
+def test_owner_with_active_run_is_not_dropped(clerk: StoreDriver) -> None:
     clerk.submit()
     start = clerk.start()
     ours = (SessionId("s1"), fence_of(start).token)
@@ -158,7 +158,7 @@ def test_an_owner_row_with_an_active_run_does_not_go(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_release_keeps_the_place_and_counts_nothing(clerk: Clerk) -> None:
+def test_release_keeps_position_and_counters(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     start = clerk.start()
@@ -171,7 +171,7 @@ def test_release_keeps_the_place_and_counts_nothing(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_released_run_whose_cancel_was_asked_for_ends(clerk: Clerk) -> None:
+def test_release_applies_pending_cancel(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     start = clerk.start()
     clerk.store.runs.cancel(RunId("a"), None, by="someone")
@@ -182,7 +182,7 @@ def test_a_released_run_whose_cancel_was_asked_for_ends(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_one_of_a_batch_may_be_refused(clerk: Clerk) -> None:
+def test_refused_settle_does_not_fail_batch(clerk: StoreDriver) -> None:
     for name in ("s2", "s3"):
         clerk.session(name)
         clerk.submit(name)
@@ -194,7 +194,7 @@ def test_one_of_a_batch_may_be_refused(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_settle_may_hold_the_session(clerk: Clerk) -> None:
+def test_a_settle_may_hold_the_session(clerk: StoreDriver) -> None:
     clerk.submit()
     clerk.submit()
     after = clerk.settle(clerk.start(), RunStatus.FAILED, hold=HoldReason.UNKILLABLE)
@@ -204,20 +204,20 @@ def test_a_settle_may_hold_the_session(clerk: Clerk) -> None:
     assert session.holds == {HoldReason.UNKILLABLE: None}
 
 
-def test_an_impossible_exit_code_costs_nobody_the_outcome(clerk: Clerk) -> None:
+def test_out_of_range_exit_code_is_dropped(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     outcome = Outcome(RunStatus.FAILED, "x", exit_code=2**40)
     assert clerk.store.attempts.settle([Settlement(fence_of(clerk.start()), outcome)])[0].applied
     assert clerk.run("a").exit_code is None
 
 
-def test_a_run_ends_only_in_a_terminal_state(clerk: Clerk) -> None:
+def test_a_run_ends_only_in_a_terminal_state(clerk: StoreDriver) -> None:
     clerk.submit()
     with pytest.raises(InvalidRequest):
         clerk.settle(clerk.start(), RunStatus.QUEUED)
 
 
-def test_output_is_numbered_in_order_without_gaps(clerk: Clerk) -> None:
+def test_output_is_numbered_in_order_without_gaps(clerk: StoreDriver) -> None:
     clerk.session("s2")
     clerk.submit()
     clerk.submit("s2")
@@ -231,7 +231,7 @@ def test_output_is_numbered_in_order_without_gaps(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_closing_session_closes_with_its_last_run(clerk: Clerk) -> None:
+def test_a_closing_session_closes_with_its_last_run(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     assert clerk.store.sessions.close_session(SessionId("s1"), None).state is SessionState.CLOSING
@@ -242,7 +242,7 @@ def test_a_closing_session_closes_with_its_last_run(clerk: Clerk) -> None:
     assert closed.state is SessionState.CLOSED and closed.closed_at is not None
 
 
-def test_settle_outcome_tells_what_is_true(clerk: Clerk) -> None:
+def test_settle_outcome_reports_committed_state(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     fence = fence_of(clerk.start())
     asked = Settlement(fence, Outcome(RunStatus.COMPLETED))
@@ -257,8 +257,8 @@ def test_settle_outcome_tells_what_is_true(clerk: Clerk) -> None:
     assert clerk.store.attempts.resolve_in_doubt_settle([]) == []
 
 
-def test_settle_outcome_of_a_run_that_somebody_else_ended(clerk: Clerk) -> None:
-    """The recoverer failed it; the worker that asked for "failed" did not."""
+def test_settle_outcome_ignores_failure_by_recovery(clerk: StoreDriver) -> None:
+    """Recovery failed the run, so the worker's settle with the same status was not applied."""
     clerk.submit(run_id="a")
     fence = fence_of(clerk.start())
     clerk.recover(clerk.owner(), RecoveryAction.FAIL)

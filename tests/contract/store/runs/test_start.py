@@ -1,4 +1,4 @@
-"""What a start promises: the first eligible run, one reason per session, and never a second active run."""
+"""Test that start picks the first eligible run and allows one active run per session."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from oah.ports.store.protocol import (
     StartClaim,
     StartedRun,
 )
-from tests.support.store_driver import EPOCH, Clerk, fence_of, started
+from tests.support.store_driver import EPOCH, StoreDriver, fence_of, started
 
 
-def test_start_takes_the_first_eligible_run_and_writes_who_has_it(clerk: Clerk) -> None:
+def test_start_picks_first_eligible_run_and_records_owner(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     reply = clerk.start(token="f" * 32)
@@ -43,7 +43,7 @@ def test_start_takes_the_first_eligible_run_and_writes_who_has_it(clerk: Clerk) 
     clerk.audit()
 
 
-def test_every_session_of_a_batch_gets_its_own_answer(clerk: Clerk) -> None:
+def test_every_session_of_a_batch_gets_its_own_answer(clerk: StoreDriver) -> None:
     for name in ("active", "held", "suspect", "empty", "parked", "good"):
         clerk.session(name)
         if name != "empty":
@@ -70,7 +70,7 @@ def test_every_session_of_a_batch_gets_its_own_answer(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_suspect_starts_where_there_is_a_place(clerk: Clerk) -> None:
+def test_suspect_starts_when_allowed(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     clerk.recover(clerk.owner())
@@ -79,14 +79,14 @@ def test_a_suspect_starts_where_there_is_a_place(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_held_session_with_an_owner_goes_back_to_it(clerk: Clerk) -> None:
+def test_owner_check_precedes_hold_check(clerk: StoreDriver) -> None:
     clerk.submit()
     clerk.start()
     clerk.store.sessions.hold_session(SessionId("s1"), None, HoldReason.PAUSED, until_in=None)
     assert isinstance(clerk.try_start(clerk.claim(), worker="w.2")[0], AlreadyActive)
 
 
-def test_a_parked_sessions_owner_starts_its_next_run_under_its_own_token(clerk: Clerk) -> None:
+def test_a_parked_sessions_owner_starts_its_next_run_under_its_own_token(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     token = clerk.token()
@@ -97,7 +97,7 @@ def test_a_parked_sessions_owner_starts_its_next_run_under_its_own_token(clerk: 
     clerk.audit()
 
 
-def test_hb7_a_deferred_run_neither_blocks_nor_is_started(clerk: Clerk) -> None:
+def test_deferred_run_is_skipped(clerk: StoreDriver) -> None:
     clerk.submit(run_id="later", delay=timedelta(hours=1))
     clerk.submit(run_id="now")
     clerk.settle(clerk.start())
@@ -106,14 +106,14 @@ def test_hb7_a_deferred_run_neither_blocks_nor_is_started(clerk: Clerk) -> None:
     assert clerk.run("later").status is RunStatus.QUEUED
 
 
-def test_hb7_eligibility_is_a_column_not_a_comparison_of_clocks(clerk: Clerk) -> None:
+def test_due_run_is_ineligible_until_promoted(clerk: StoreDriver) -> None:
     """A run whose due time has passed by SQL's clock stays deferred until it is promoted."""
     clerk.submit(run_id="a", delay=timedelta(hours=1))
     clerk.behind.query("UPDATE runs SET due_at = created_at")
     assert clerk.try_start(clerk.claim())[0] == NothingEligible(SessionId("s1"))
 
 
-def test_hb8_order_is_that_of_acceptance_whatever_is_claimed(clerk: Clerk) -> None:
+def test_runs_start_in_submit_order(clerk: StoreDriver) -> None:
     for n in range(4):
         clerk.submit(run_id=f"r{n}")
     order = []
@@ -124,7 +124,7 @@ def test_hb8_order_is_that_of_acceptance_whatever_is_claimed(clerk: Clerk) -> No
     assert order == ["r0", "r1", "r2", "r3"]
 
 
-def test_hn5_an_active_session_answers_its_owner_again_and_again(clerk: Clerk) -> None:
+def test_start_on_active_session_reports_owner(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.submit(run_id="b")
     token = clerk.start().run.claim_token
@@ -136,8 +136,8 @@ def test_hn5_an_active_session_answers_its_owner_again_and_again(clerk: Clerk) -
     clerk.audit()
 
 
-def test_hn2_a_run_cancelled_while_a_start_waits_is_not_started_and_the_next_one_is(clerk: Clerk) -> None:
-    """The start waits for the session's lock; what it chose before would be the cancelled run."""
+def test_start_skips_run_cancelled_during_lock_wait(clerk: StoreDriver) -> None:
+    """Start must choose the run after it acquires the session lock."""
     clerk.session("s2")
     for session in ("s1", "s2"):
         clerk.submit(session, f"{session}-a")
@@ -174,7 +174,7 @@ def test_hn2_a_run_cancelled_while_a_start_waits_is_not_started_and_the_next_one
     clerk.audit()
 
 
-def test_hn2_cancels_and_starts_in_a_race_never_start_a_cancelled_run(clerk: Clerk) -> None:
+def test_concurrent_start_never_starts_cancelled_run(clerk: StoreDriver) -> None:
     other = open_store(clerk.url)
     for n in range(12):
         clerk.session(f"t{n}")
@@ -199,7 +199,7 @@ def test_hn2_cancels_and_starts_in_a_race_never_start_a_cancelled_run(clerk: Cle
     clerk.audit()
 
 
-def test_two_workers_start_one_session_and_one_wins(clerk: Clerk) -> None:
+def test_two_workers_start_one_session_and_one_wins(clerk: StoreDriver) -> None:
     other = open_store(clerk.url)
     names = [SessionId(f"t{n}") for n in range(10)]
     for name in names:
@@ -225,7 +225,7 @@ def test_two_workers_start_one_session_and_one_wins(clerk: Clerk) -> None:
 
 
 @pytest.mark.parametrize("action", [RecoveryAction.REQUEUE, RecoveryAction.FAIL])
-def test_an_attempt_number_only_grows_and_names_its_reason(clerk: Clerk, action: RecoveryAction) -> None:
+def test_an_attempt_number_only_grows_and_names_its_reason(clerk: StoreDriver, action: RecoveryAction) -> None:
     clerk.submit(run_id="a")
     clerk.store.attempts.release([fence_of(clerk.start())])
     second = clerk.start()
@@ -241,7 +241,7 @@ def test_an_attempt_number_only_grows_and_names_its_reason(clerk: Clerk, action:
     clerk.audit()
 
 
-def test_start_outcome_tells_what_is_true(clerk: Clerk) -> None:
+def test_start_outcome_reports_committed_state(clerk: StoreDriver) -> None:
     clerk.session("s2")
     clerk.submit(run_id="a")
     clerk.submit("s2")

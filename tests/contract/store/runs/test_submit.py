@@ -1,4 +1,4 @@
-"""What a submit promises: a committed row, its place, its event, its limits, its key; an answer a member."""
+"""Test submit durability, ordering, events, limits, idempotency and per-item results."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from oah.core.model.run import OnBusy, ReadyClass, RunClass, RunStatus
 from oah.core.model.session import HoldReason
 from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound
 from oah.ports.store.protocol import SubmitLimits
-from tests.support.store_driver import LANE, Clerk, accepted
+from tests.support.store_driver import LANE, StoreDriver, accepted
 
 
-def test_an_accepted_run_is_a_committed_row(clerk: Clerk) -> None:
+def test_an_accepted_run_is_a_committed_row(clerk: StoreDriver) -> None:
     answer = accepted(
         clerk.send(
             clerk.new(
@@ -42,7 +42,7 @@ def test_an_accepted_run_is_a_committed_row(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_members_of_a_batch_follow_each_other(clerk: Clerk) -> None:
+def test_batch_items_get_consecutive_positions(clerk: StoreDriver) -> None:
     clerk.session("s2")
     answers = [accepted(a) for a in clerk.send(clerk.new("s2"), clerk.new(), clerk.new("s2"), clerk.new())]
     assert [(a.run.session_id, a.run.position, a.event_number) for a in answers] == [
@@ -55,7 +55,7 @@ def test_members_of_a_batch_follow_each_other(clerk: Clerk) -> None:
 
 
 @pytest.mark.parametrize("bad", ["nul \0 here", "lone \ud800 surrogate"])
-def test_one_members_bad_text_fails_that_member_only(clerk: Clerk, bad: str) -> None:
+def test_invalid_text_fails_only_its_item(clerk: StoreDriver, bad: str) -> None:
     good, refused, other = clerk.send(clerk.new(run_id="a"), clerk.new(run_id="b", input=bad), clerk.new(run_id="c"))
     assert isinstance(refused, InvalidRequest)
     assert (accepted(good).run.position, accepted(other).run.position) == (1, 2)
@@ -64,7 +64,7 @@ def test_one_members_bad_text_fails_that_member_only(clerk: Clerk, bad: str) -> 
     clerk.audit()
 
 
-def test_what_only_the_database_can_refuse_fails_that_member_only(clerk: Clerk) -> None:
+def test_constraint_violation_fails_only_its_item(clerk: StoreDriver) -> None:
     clerk.submit(run_id="taken")
     answers = clerk.send(clerk.new(run_id="a"), clerk.new(run_id="taken"), clerk.new(run_id="b"))
     assert isinstance(answers[1], Conflict)
@@ -72,13 +72,13 @@ def test_what_only_the_database_can_refuse_fails_that_member_only(clerk: Clerk) 
     clerk.audit()
 
 
-def test_a_session_of_another_workspace_is_not_found(clerk: Clerk) -> None:
+def test_a_session_of_another_workspace_is_not_found(clerk: StoreDriver) -> None:
     clerk.store.access.create_workspace(WorkspaceId("ws2"), "two", weight=1, max_active_runs=None, max_queued_runs=None)
     answers = clerk.send(clerk.new(workspace_id="ws2"), clerk.new("nowhere"))
     assert [type(answer) for answer in answers] == [NotFound, NotFound]
 
 
-def test_a_delayed_run_is_deferred_with_its_remaining_time(clerk: Clerk) -> None:
+def test_a_delayed_run_is_deferred_with_its_remaining_time(clerk: StoreDriver) -> None:
     late, soon, past, none = (
         accepted(answer)
         for answer in clerk.send(
@@ -95,7 +95,7 @@ def test_a_delayed_run_is_deferred_with_its_remaining_time(clerk: Clerk) -> None
     assert not none.run.deferred and none.due_in is None
 
 
-def test_a_full_session_refuses_exactly_at_its_limit(clerk: Clerk) -> None:
+def test_a_full_session_refuses_exactly_at_its_limit(clerk: StoreDriver) -> None:
     limits = SubmitLimits(queued_per_session=3)
     answers = clerk.send(*(clerk.new() for _ in range(5)), limits=limits)
     assert [type(answer).__name__ for answer in answers] == ["Accepted"] * 3 + ["LimitReached"] * 2
@@ -107,7 +107,7 @@ def test_a_full_session_refuses_exactly_at_its_limit(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_full_workspace_refuses(clerk: Clerk) -> None:
+def test_a_full_workspace_refuses(clerk: StoreDriver) -> None:
     clerk.session("s2")
     answers = clerk.send(clerk.new(), clerk.new("s2"), clerk.new(), limits=SubmitLimits(queued_per_workspace=2))
     assert isinstance(answers[2], LimitReached) and answers[2].code == "quota_exceeded"
@@ -122,7 +122,7 @@ def test_a_full_workspace_refuses(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_reject_if_busy(clerk: Clerk) -> None:
+def test_reject_if_busy(clerk: StoreDriver) -> None:
     accepted(clerk.send(clerk.new(on_busy=OnBusy.REJECT))[0])
     busy = clerk.send(clerk.new(on_busy=OnBusy.REJECT))[0]
     assert isinstance(busy, Conflict) and busy.code == "session_busy"
@@ -134,7 +134,7 @@ def test_reject_if_busy(clerk: Clerk) -> None:
     assert isinstance(both[1], Conflict)
 
 
-def test_the_same_key_with_the_same_body_replays(clerk: Clerk) -> None:
+def test_the_same_key_with_the_same_body_replays(clerk: StoreDriver) -> None:
     first = accepted(clerk.send(clerk.new(run_id="a", idempotency_key="k", request_hash="h"))[0])
     again = accepted(clerk.send(clerk.new(run_id="b", idempotency_key="k", request_hash="h"))[0])
     assert again.replayed and not first.replayed
@@ -145,7 +145,7 @@ def test_the_same_key_with_the_same_body_replays(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_replay_wins_over_a_full_queue_and_shows_the_run_as_it_is(clerk: Clerk) -> None:
+def test_replay_returns_current_run_despite_full_queue(clerk: StoreDriver) -> None:
     clerk.send(clerk.new(run_id="a", idempotency_key="k", request_hash="h"))
     clerk.settle(clerk.start())
     clerk.submit()
@@ -154,7 +154,7 @@ def test_a_replay_wins_over_a_full_queue_and_shows_the_run_as_it_is(clerk: Clerk
     assert again.run.status is RunStatus.COMPLETED
 
 
-def test_a_key_is_a_workspaces_own(clerk: Clerk) -> None:
+def test_idempotency_keys_are_per_workspace(clerk: StoreDriver) -> None:
     ws2 = WorkspaceId("ws2")
     clerk.store.access.create_workspace(ws2, "two", weight=1, max_active_runs=None, max_queued_runs=None)
     clerk.session("s2", workspace=ws2)
@@ -165,13 +165,13 @@ def test_a_key_is_a_workspaces_own(clerk: Clerk) -> None:
     assert [accepted(answer).replayed for answer in answers] == [False, False]
 
 
-def test_a_refused_run_leaves_its_key_free(clerk: Clerk) -> None:
+def test_a_refused_run_leaves_its_key_free(clerk: StoreDriver) -> None:
     full = SubmitLimits(queued_per_session=0)
     assert isinstance(clerk.send(clerk.new(idempotency_key="k", request_hash="h"), limits=full)[0], LimitReached)
     assert not accepted(clerk.send(clerk.new(idempotency_key="k", request_hash="h"))[0]).replayed
 
 
-def test_a_key_twice_in_one_batch(clerk: Clerk) -> None:
+def test_a_key_twice_in_one_batch(clerk: StoreDriver) -> None:
     def keyed(request_hash: str) -> object:
         return clerk.new(idempotency_key="k", request_hash=request_hash)
 
@@ -181,8 +181,8 @@ def test_a_key_twice_in_one_batch(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_two_at_once_with_one_key_make_one_run(clerk: Clerk) -> None:
-    """Also across sessions in crossing order: one waits for the other, nobody deadlocks."""
+def test_concurrent_submits_with_same_key_create_one_run(clerk: StoreDriver) -> None:
+    """Batches that list sessions in opposite orders must not deadlock."""
     for n in range(8):
         clerk.session(f"t{n}")
     barrier = threading.Barrier(4)
@@ -202,28 +202,28 @@ def test_two_at_once_with_one_key_make_one_run(clerk: Clerk) -> None:
     clerk.audit()
 
 
-def test_a_closing_session_takes_nothing(clerk: Clerk) -> None:
+def test_closing_session_rejects_submit(clerk: StoreDriver) -> None:
     clerk.submit()
     clerk.store.sessions.close_session(SessionId("s1"), None)
     refused = clerk.send(clerk.new())[0]
     assert isinstance(refused, Conflict) and refused.code == "session_closed"
 
 
-def test_an_empty_batch_and_impossible_values(clerk: Clerk) -> None:
+def test_an_empty_batch_and_impossible_values(clerk: StoreDriver) -> None:
     assert clerk.send() == []
     assert isinstance(clerk.send(clerk.new(delay=timedelta(seconds=-1)))[0], InvalidRequest)
     assert isinstance(clerk.send(clerk.new(due_at=datetime(2030, 1, 1)))[0], InvalidRequest)
     assert isinstance(clerk.send(clerk.new(metadata={"x": float("nan")}))[0], InvalidRequest)
 
 
-def test_the_event_of_a_submit_says_how_many_wait_before_it(clerk: Clerk) -> None:
+def test_queued_event_counts_runs_ahead(clerk: StoreDriver) -> None:
     clerk.submit()
     clerk.send(clerk.new(), clerk.new())
     events = clerk.store.events.list_events(SessionId("s1"), after=0, limit=10)
     assert [(e.data["position"], e.data["queued_before"]) for e in events] == [(1, 0), (2, 1), (3, 2)]
 
 
-def test_the_event_of_a_submit_says_why_the_run_will_wait_as_far_as_it_is_known(clerk: Clerk) -> None:
+def test_queued_event_includes_wait_reason(clerk: StoreDriver) -> None:
     clerk.submit()
     clerk.submit()
     clerk.submit(delay=timedelta(hours=1))

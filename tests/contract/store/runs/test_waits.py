@@ -1,4 +1,4 @@
-"""What SQL says about why runs wait and about what has not moved, on every database."""
+"""Test wait reasons and the diagnosis of stuck runs on every database."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from oah.core.model.run import RunStatus
 from oah.core.model.session import HoldReason
 from oah.core.policy.wait_reasons import BlockingRun, CapUsage
 from oah.ports.store.wait_reasons import Diagnosis
-from tests.support.store_driver import EPOCH, Clerk
+from tests.support.store_driver import EPOCH, StoreDriver
 
 SECOND = timedelta(seconds=1)
 S1, S2 = SessionId("s1"), SessionId("s2")
 
 
-def test_what_stands_before_a_run(clerk: Clerk) -> None:
+def test_wait_details_name_preceding_run(clerk: StoreDriver) -> None:
     first, second, third = (clerk.submit().id for _ in range(3))
     later = clerk.submit(delay=timedelta(hours=1)).id
     assert clerk.store.wait_reasons.get_wait_details([]) == {}
@@ -39,7 +39,7 @@ def test_what_stands_before_a_run(clerk: Clerk) -> None:
     assert waits[third].before == BlockingRun(second, RunStatus.QUEUED)
 
 
-def test_holds_caps_and_recoveries(clerk: Clerk) -> None:
+def test_holds_caps_and_recoveries(clerk: StoreDriver) -> None:
     ws = WorkspaceId("ws_2")
     clerk.store.access.create_workspace(ws, "two", weight=1, max_active_runs=2, max_queued_runs=None)
     for name in ("s2", "s3", "s4"):
@@ -59,7 +59,7 @@ def test_holds_caps_and_recoveries(clerk: Clerk) -> None:
     assert clerk.store.wait_reasons.get_wait_details([RunId("s2-run")])[RunId("s2-run")].recovery_attempts == 1
 
 
-def test_a_page_costs_three_statements(clerk: Clerk) -> None:
+def test_a_page_costs_three_statements(clerk: StoreDriver) -> None:
     runs = []
     for number in range(30):
         clerk.session(f"p{number}")
@@ -78,7 +78,7 @@ def test_a_page_costs_three_statements(clerk: Clerk) -> None:
     assert len(asked) <= 3, asked
 
 
-def _look(clerk: Clerk, *, limit: int = 10, workspace: str | None = None) -> Diagnosis:
+def _diagnose(clerk: StoreDriver, *, limit: int = 10, workspace: str | None = None) -> Diagnosis:
     return clerk.store.wait_reasons.find_stuck(
         None if workspace is None else WorkspaceId(workspace),
         lease=30 * SECOND,
@@ -88,44 +88,44 @@ def _look(clerk: Clerk, *, limit: int = 10, workspace: str | None = None) -> Dia
     )
 
 
-def _age(clerk: Clerk, column: str, run: str, by: timedelta) -> None:
+def _age(clerk: StoreDriver, column: str, run: str, by: timedelta) -> None:
     change = by // timedelta(microseconds=1) if clerk.url.startswith("sqlite") else by
     clerk.behind.query(f"UPDATE runs SET {column} = {column} - ? WHERE id = ?", change, run)
 
 
-def test_nothing_is_stuck_where_everything_is_young(clerk: Clerk) -> None:
+def test_diagnosis_ignores_recent_activity(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     clerk.store.runs.cancel(RunId("a"), None, by="somebody")
     clerk.submit(run_id="b")
-    assert _look(clerk) == Diagnosis()
+    assert _diagnose(clerk) == Diagnosis()
 
 
-def test_owners_that_fell_silent_and_cancels_that_nobody_heeds(clerk: Clerk) -> None:
+def test_diagnosis_reports_stale_owners_and_ignored_cancels(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     clerk.start()
     clerk.behind.age_owner("s1", 40 * SECOND)
-    [silent] = _look(clerk).silent
+    [silent] = _diagnose(clerk).silent
     assert (silent.session_id, silent.run_id, silent.worker_id) == (S1, "a", "w.1")
     assert 40 * SECOND <= silent.age < 60 * SECOND
     clerk.store.runs.cancel(RunId("a"), None, by="somebody")
     _age(clerk, "cancel_requested_at", "a", 51 * SECOND)
-    [unheeded] = _look(clerk).unheeded
+    [unheeded] = _diagnose(clerk).unheeded
     assert (unheeded.session_id, unheeded.run_id, unheeded.worker_id) == (S1, "a", "w.1")
 
 
-def test_sessions_held_for_what_could_not_be_killed(clerk: Clerk) -> None:
+def test_diagnosis_reports_unkillable_sessions(clerk: StoreDriver) -> None:
     clerk.session("s2")
     clerk.store.sessions.hold_session(S1, None, HoldReason.PAUSED, until_in=None)
     clerk.store.sessions.hold_session(S2, None, HoldReason.PAUSED, until_in=SECOND)
-    assert _look(clerk).unkillable == ()
+    assert _diagnose(clerk).unkillable == ()
     clerk.store.sessions.hold_session(S2, None, HoldReason.UNKILLABLE, until_in=None)
-    [stuck] = _look(clerk).unkillable
+    [stuck] = _diagnose(clerk).unkillable
     assert (stuck.session_id, stuck.run_id) == (S2, None)
 
 
 @pytest.mark.parametrize("heard", [False, True])
-def test_what_has_waited_for_long_oldest_first_and_cut(clerk: Clerk, *, heard: bool) -> None:
+def test_long_waits_are_listed_oldest_first_and_truncated(clerk: StoreDriver, *, heard: bool) -> None:
     clerk.store.recovery.mint_epoch(EpochId(EPOCH), over=None)
     for number, name in enumerate(("a", "b", "c", "d")):
         clerk.session(f"of-{name}")
@@ -134,13 +134,13 @@ def test_what_has_waited_for_long_oldest_first_and_cut(clerk: Clerk, *, heard: b
             _age(clerk, column, name, timedelta(seconds=100 + number))
     if heard:
         clerk.store.submissions.mark_enqueued([RunId("a"), RunId("c")], EPOCH)
-    looked = _look(clerk, limit=2)
+    looked = _diagnose(clerk, limit=2)
     assert [each.run_id for each in looked.waiting] == ["c", "b"]
     assert looked.truncated == {"waiting"}
-    assert _look(clerk).truncated == frozenset()
+    assert _diagnose(clerk).truncated == frozenset()
 
 
-def test_a_workspace_sees_its_own_only(clerk: Clerk) -> None:
+def test_diagnosis_is_scoped_to_workspace(clerk: StoreDriver) -> None:
     clerk.submit(run_id="a")
     for column in ("queued_at", "created_at"):
         _age(clerk, column, "a", 100 * SECOND)
@@ -148,6 +148,6 @@ def test_a_workspace_sees_its_own_only(clerk: Clerk) -> None:
     clerk.store.access.create_workspace(
         WorkspaceId("ws_2"), "two", weight=1, max_active_runs=None, max_queued_runs=None
     )
-    assert _look(clerk, workspace="ws_2") == Diagnosis()
-    ours = _look(clerk, workspace="default")
+    assert _diagnose(clerk, workspace="ws_2") == Diagnosis()
+    ours = _diagnose(clerk, workspace="default")
     assert (len(ours.waiting), len(ours.unkillable)) == (1, 1)

@@ -1,13 +1,13 @@
-"""Who typed into a terminal: an event of the session and a row of the audit, together."""
+"""Test that a change of terminal writer records both a session event and an audit row."""
 
 from oah.core.model.ids import SessionId
 from oah.core.model.workspace import DEFAULT_WORKSPACE
 from oah.ports.attach import WriterEvent
 from oah.ports.store.audit import AuditFilter
-from tests.support.store_driver import Clerk
+from tests.support.store_driver import StoreDriver
 
 
-def test_a_writer_is_an_event_and_a_row_of_the_audit(clerk: Clerk) -> None:
+def test_writer_change_records_event_and_audit_row(clerk: StoreDriver) -> None:
     run = clerk.submit(run_id="r")
     store = clerk.store
     about = {"workspace_id": DEFAULT_WORKSPACE, "run_id": run.id, "attempt": 1}
@@ -26,7 +26,7 @@ def test_a_writer_is_an_event_and_a_row_of_the_audit(clerk: Clerk) -> None:
     assert (latest.actor, latest.data["before"], latest.workspace_id) == ("b", "a", DEFAULT_WORKSPACE)
 
 
-def test_of_a_session_that_is_gone_nothing_is_written(clerk: Clerk) -> None:
+def test_missing_session_records_nothing(clerk: StoreDriver) -> None:
     store = clerk.store
     note = WriterEvent.DETACHED
     assert not store.terminal_audit.record_writer_event(

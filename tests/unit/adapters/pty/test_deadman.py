@@ -1,4 +1,4 @@
-"""The deadman's rules, with time as a number."""
+"""Tests for deadman deadlines and stall detection, using simulated time."""
 
 from oah.adapters.pty.hostside.deadman import TICK, Deadman
 
@@ -10,13 +10,13 @@ def make(**more: object) -> Deadman:
     return deadman
 
 
-def test_a_tree_dies_at_its_own_deadline_and_no_earlier() -> None:
+def test_agent_is_overdue_exactly_at_deadline() -> None:
     deadman = make()
     assert deadman.overdue(109.99) == []
     assert deadman.overdue(110.0) == [("a", "deadline")]
 
 
-def test_deadlines_only_grow_and_unknown_agents_mean_nothing() -> None:
+def test_extend_ignores_earlier_deadline_and_unknown_agent() -> None:
     deadman = make()
     deadman.extend("a", 105.0)
     deadman.extend("stranger", 105.0)
@@ -32,7 +32,7 @@ def test_sleeps_to_the_next_decision_and_at_most_a_tick() -> None:
     assert deadman.plan_sleep(111.0) == 0.0
 
 
-def test_late_is_more_than_half_a_margin_beyond_what_we_slept_and_used() -> None:
+def test_stall_detection_excludes_sleep_and_cpu_time() -> None:
     deadman = make()
     assert deadman.measure_stall(100.5, 0.0) == 0.0
     assert deadman.measure_stall(101.1, 0.0) > 0.5
@@ -41,14 +41,14 @@ def test_late_is_more_than_half_a_margin_beyond_what_we_slept_and_used() -> None
     assert deadman.measure_stall(102.8, 0.6) == 0.0, "we meant to sleep a tick"
 
 
-def test_a_stop_between_two_readings_in_one_turn_of_the_loop_is_seen() -> None:
+def test_stall_within_one_iteration_is_detected() -> None:
     deadman = make()
     deadman.plan_sleep(100.0)
     assert deadman.measure_stall(100.1, 0.0) == 0.0
     assert deadman.measure_stall(101.0, 0.0) > 0.0
 
 
-def test_only_a_mark_begun_after_the_freeze_lets_the_trees_go_on() -> None:
+def test_only_mark_started_after_freeze_resumes_agents() -> None:
     deadman = make()
     deadman.freeze(105.0)
     assert not deadman.try_thaw(104.9, 105.1), "it lay in the socket while we were stopped"
@@ -57,7 +57,7 @@ def test_only_a_mark_begun_after_the_freeze_lets_the_trees_go_on() -> None:
     assert deadman.overdue(106.5) == []
 
 
-def test_frozen_trees_die_one_margin_later_without_a_mark() -> None:
+def test_frozen_agents_are_killed_after_margin_without_mark() -> None:
     deadman = make()
     deadman.freeze(105.0)
     assert deadman.overdue(105.9) == []
@@ -66,7 +66,7 @@ def test_frozen_trees_die_one_margin_later_without_a_mark() -> None:
     assert sorted(deadman.overdue(106.0)) == [("a", "late"), ("b", "late")]
 
 
-def test_a_second_stop_asks_for_a_newer_mark_but_does_not_lengthen_the_wait() -> None:
+def test_second_freeze_needs_newer_mark_but_keeps_deadline() -> None:
     deadman = make()
     deadman.freeze(105.0)
     deadman.freeze(105.8)
@@ -80,7 +80,7 @@ def test_a_passed_deadline_kills_frozen_trees_too() -> None:
     assert deadman.overdue(110.1) == [("a", "deadline")]
 
 
-def test_off_means_off() -> None:
+def test_disabled_deadman_never_fires() -> None:
     deadman = make(enabled=False)
     assert deadman.measure_stall(200.0, 0.0) == 0.0
     assert deadman.overdue(200.0) == []

@@ -1,4 +1,4 @@
-"""A recording as plain text."""
+"""Tests for rendering a recording as plain text."""
 
 import json
 
@@ -18,32 +18,32 @@ def text(chunks: list[bytes]) -> str:
     return b"".join(render_transcript(chunks)).decode()
 
 
-def test_every_line_once_in_order_however_many_scrolled_away() -> None:
+def test_all_scrolled_lines_appear_once_in_order() -> None:
     lines = [f"line {number}" for number in range(8_000)]
     assert text(cast(("o", "\r\n".join(lines)))).splitlines() == lines
 
 
-def test_typed_keys_and_marks_are_no_output() -> None:
+def test_input_and_marker_events_are_omitted() -> None:
     assert text(cast(("i", "secret"), ("m", "run 1"), ("o", "shown"))) == "shown\n"
 
 
-def test_colours_are_left_out_and_what_was_overwritten_is_gone() -> None:
+def test_colours_and_overwritten_text_are_omitted() -> None:
     assert text(cast(("o", "\x1b[31m10%\r20%\x1b[0m\r\ndone"))) == "20%\ndone\n"
 
 
-def test_a_new_size_holds_from_then_on() -> None:
+def test_resize_applies_to_later_output() -> None:
     shown = text(cast(("o", "x" * 30 + "\r\n"), ("r", "40x5"), ("o", "y" * 30)))
     assert shown.split() == ["x" * 20, "x" * 10, "y" * 30]
 
 
-def test_a_recording_that_ends_in_the_middle_or_is_none() -> None:
+def test_truncated_or_invalid_recording_is_tolerated() -> None:
     whole = b"".join(cast(("o", "one\r\n"), ("o", "two")))
     assert text([whole[:-9]]) == "one\n"
     assert text([b"rubbish\n\n[1]\n", b'{"a": 1}\n[0, "o", 3]']) == "\n"
     assert text([]) == "\n"
 
 
-def test_of_a_long_one_the_end_is_played_and_the_rest_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_recording_renders_tail_with_notice(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("oah.adapters.pty.terminal.transcript.MAX_REPLAY_BYTES", 4_000)
     middle = [("o", f"{number:07}\r\n") for number in range(1_000)]
     first, *rest = text(cast(("o", "early\r\n"), *middle, ("o", "late"))).splitlines()

@@ -1,4 +1,4 @@
-"""A snapshot paints, on any terminal, exactly what the screen model has; what follows continues it."""
+"""Tests for reproducing a screen on another terminal from a snapshot."""
 
 import pyte
 import pytest
@@ -29,7 +29,7 @@ def _cells(model: ScreenEmulator) -> object:
 
 
 @given(inputs, inputs)
-def test_a_viewer_that_joins_in_the_middle_sees_the_same_screen(before: str, after: str) -> None:
+def test_late_viewer_sees_same_screen(before: str, after: str) -> None:
     model = ScreenEmulator(rows=ROWS, columns=COLUMNS)
     model.feed(before.encode(), upto=7)
     snapshot = model.snapshot()
@@ -43,7 +43,7 @@ def test_a_viewer_that_joins_in_the_middle_sees_the_same_screen(before: str, aft
 
 
 @pytest.mark.parametrize("text", ["\x1b[1;33mbold\x1b[0m plain \x1b[7mback", "日本" * 12])
-def test_any_emulator_can_be_painted_on(text: str) -> None:
+def test_snapshot_renders_on_plain_emulator(text: str) -> None:
     model = ScreenEmulator(rows=ROWS, columns=COLUMNS)
     model.feed(text.encode())
     other = pyte.Screen(COLUMNS, ROWS)

@@ -1,4 +1,4 @@
-"""Silence is what a program does not say while we listen: neither the time that we draw nor that of a busy machine."""
+"""Check that quiet time excludes rendering time and scheduling delays."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SOON = timedelta(milliseconds=10)
 
 
 class Program:
-    """A terminal with what it says, and a clock that everybody reads."""
+    """Fake terminal with scripted output and a manual clock."""
 
     dropped = position = 0
 
@@ -35,11 +35,11 @@ class Program:
         return ScreenTerminal(cast(Any, self), ScreenEmulator(rows=4, columns=20), cast(Any, None))
 
 
-def test_what_we_do_ourselves_is_no_silence(monkeypatch: Any) -> None:
+def test_processing_time_does_not_count_as_quiet(monkeypatch: Any) -> None:
     program = Program(monkeypatch, b"one", b"two")
     screen = program.screen()
     screen.pump(SOON)
-    program.now += 30  # a flood is drawn, on a machine that is busy
+    program.now += 30  # simulate slow rendering
     assert screen.quiet_seconds == 0
     screen.pump(SOON)
     assert screen.quiet_seconds < 1
@@ -48,7 +48,7 @@ def test_what_we_do_ourselves_is_no_silence(monkeypatch: Any) -> None:
     assert screen.quiet_seconds > 2
 
 
-def test_who_comes_late_himself_listens_once_more(monkeypatch: Any) -> None:
+def test_late_wakeup_triggers_another_read(monkeypatch: Any) -> None:
     program = Program(monkeypatch, b"one", None, b"two")
     screen = program.screen()
     screen.pump(SOON)

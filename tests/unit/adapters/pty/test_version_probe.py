@@ -1,4 +1,4 @@
-"""Programs of profiles: found or not, of a known version or not, and never waited for long."""
+"""Tests for locating agent programs and checking their versions."""
 
 import os
 import time
@@ -27,7 +27,7 @@ def _program(directory: Path, name: str, script: str) -> None:
     path.chmod(0o755)
 
 
-def test_a_program_says_its_version(tmp_path: Path) -> None:
+def test_program_version_is_detected(tmp_path: Path) -> None:
     _program(tmp_path, "agent", 'echo "agent version 1.2.3"')
     found = VersionProbe(f"{tmp_path}:/usr/bin:/bin").probe(_profile("agent"))
     assert (found.version, found.fault, found.mismatch) == ("1.2.3", None, None)
@@ -45,7 +45,7 @@ def test_a_missing_program_is_a_fault(tmp_path: Path) -> None:
     assert VersionProbe(str(tmp_path)).probe(_profile("agent")).fault == "no program 'agent' on the PATH"
 
 
-def test_slow_and_silent_programs_have_no_version_and_hold_nobody_up(tmp_path: Path) -> None:
+def test_slow_or_failing_version_check_yields_no_version(tmp_path: Path) -> None:
     _program(tmp_path, "slow", "sleep 60")
     _program(tmp_path, "dumb", "exit 3")
     begun = time.monotonic()
@@ -55,7 +55,7 @@ def test_slow_and_silent_programs_have_no_version_and_hold_nobody_up(tmp_path: P
     assert [found[name].mismatch for name in ("slow", "dumb")] == [None, None]
 
 
-def test_a_version_is_remembered_until_the_file_changes(tmp_path: Path) -> None:
+def test_version_is_cached_until_file_changes(tmp_path: Path) -> None:
     memory, asked = tmp_path / "programs.json", tmp_path / "asked"
     _program(tmp_path, "agent", f"echo x >> {asked}; echo 1.2.3")
     path = f"{tmp_path}:/usr/bin:/bin"
@@ -68,7 +68,7 @@ def test_a_version_is_remembered_until_the_file_changes(tmp_path: Path) -> None:
     assert VersionProbe(path, memory=memory).probe(_profile("agent")).version == "1.4.0"
 
 
-def test_a_worker_withdraws_what_is_missing_and_what_is_not_known(tmp_path: Path) -> None:
+def test_missing_or_unsupported_programs_are_withdrawn(tmp_path: Path) -> None:
     for name, version in (("good", "1.2.9"), ("new", "2.0.0")):
         _program(tmp_path, name, f"echo {version}")
     catalogue = {name: _profile(name) for name in ("good", "new", "gone")}

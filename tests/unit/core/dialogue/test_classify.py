@@ -1,4 +1,4 @@
-"""What a screen says: ready, working, asking, blocked, or not recognised; never more than it shows."""
+"""Tests for classifying a screen as ready, working, asking, blocked or unrecognised."""
 
 from __future__ import annotations
 
@@ -35,29 +35,29 @@ from tests.support.screens import ASKS, PROMPT, RULE, RULES, composed, pattern, 
 RULES_OF_TURN = TurnRules()
 
 
-def test_a_composer_is_ready_and_says_what_stands_in_it() -> None:
+def test_composer_means_ready_and_exposes_draft() -> None:
     assert classify_screen(composed(), RULES).condition is ScreenState.READY
     reading = classify_screen(composed("half a\n  line"), RULES)
     assert reading.composer is not None
     assert reading.composer.draft == "half a\nline"
 
 
-def test_work_above_the_composer_is_work() -> None:
+def test_busy_indicator_above_composer_means_working() -> None:
     reading = classify_screen(composed(above="✻ Thinking… (2s · esc to interrupt)\n"), RULES)
     assert reading.condition is ScreenState.WORKING
     assert reading.composer is not None
 
 
-def test_what_is_typed_into_the_composer_is_no_work() -> None:
+def test_busy_text_inside_composer_is_ignored() -> None:
     assert classify_screen(composed("esc to interrupt"), RULES).condition is ScreenState.READY
 
 
-def test_old_lines_far_above_say_nothing() -> None:
+def test_busy_text_far_above_composer_is_ignored() -> None:
     old = "esc to interrupt\n" + "\n".join(f"line {n}" for n in range(30))
     assert classify_screen(composed(above=old), dataclasses.replace(RULES, near=8)).condition is ScreenState.READY
 
 
-def test_a_dialog_asks_with_its_choices() -> None:
+def test_dialog_is_detected_with_choices() -> None:
     reading = classify_screen(screen(ASKS), RULES)
     assert reading.condition is ScreenState.ASKING
     assert reading.dialog is not None
@@ -65,37 +65,37 @@ def test_a_dialog_asks_with_its_choices() -> None:
     assert reading.dialog.question.accepts("yes")
 
 
-def test_a_login_blocks() -> None:
+def test_login_screen_means_blocked() -> None:
     assert classify_screen(screen("Select login method"), RULES).condition is ScreenState.BLOCKED
 
 
-def test_a_dialog_that_a_text_quotes_is_none_while_the_composer_is_there() -> None:
+def test_quoted_dialog_is_ignored_while_composer_is_visible() -> None:
     assert classify_screen(composed(above=ASKS), RULES).condition is ScreenState.READY
     assert classify_screen(composed(ASKS), RULES).condition is ScreenState.READY
 
 
 @pytest.mark.parametrize("frame", ["╌" * 30, "-" * 30, "═" * 30, ""])
-def test_another_frame_is_not_recognised_rather_than_ready(frame: str) -> None:
+def test_unknown_border_is_unrecognised(frame: str) -> None:
     assert classify_screen(screen(f"{frame}\n> \n{frame}\n? for help"), RULES).condition is ScreenState.UNRECOGNISED
 
 
-def test_a_composer_without_its_lower_border_is_none() -> None:
+def test_composer_requires_bottom_border() -> None:
     assert classify_screen(screen(f"{RULE}\n> hello"), RULES).condition is ScreenState.UNRECOGNISED
 
 
-def test_a_composer_far_above_the_bottom_is_an_old_one() -> None:
+def test_composer_far_above_bottom_is_ignored() -> None:
     below = "\n".join(f"line {n}" for n in range(9))
     assert classify_screen(composed(below=below), RULES).condition is ScreenState.UNRECOGNISED
 
 
-def test_a_plain_prompt_is_where_the_cursor_is() -> None:
+def test_plain_prompt_must_be_at_cursor() -> None:
     rules = dataclasses.replace(RULES, composer=PROMPT)
     assert classify_screen(screen("$ ls\nfile\n$ "), rules).condition is ScreenState.READY
     assert classify_screen(screen("$ sleep 9\n", row=1), rules).condition is ScreenState.UNRECOGNISED
     assert classify_screen(screen("$ ls\nfile\n$ ", row=0), rules).condition is ScreenState.UNRECOGNISED
 
 
-# --- may a text be given? ---
+# Input readiness
 
 READY, WORKING = classify_screen(composed(), RULES), classify_screen(composed(above="esc to interrupt"), RULES)
 ASKING, BLOCKED = classify_screen(screen(ASKS), RULES), classify_screen(screen("Select login method"), RULES)
@@ -118,17 +118,19 @@ NOTHING = ScreenClassification(ScreenState.UNRECOGNISED)
         (NOTHING, 0.5, True, InputReadiness.WAIT),
     ],
 )
-def test_the_place_to_type(reading: ScreenClassification, quiet: float, blind: bool, found: InputReadiness) -> None:
+def test_input_readiness_depends_on_screen_and_quiet_time(
+    reading: ScreenClassification, quiet: float, blind: bool, found: InputReadiness
+) -> None:
     assert (
         check_input_readiness(reading, quiet=quiet, settle=RULES_OF_TURN.settle, rules=RULES_OF_TURN, blind=blind)
         is found
     )
 
 
-# --- is the turn over? ---
+# Turn completion
 
 
-def judged(
+def turn_verdict(
     turn: TurnState,
     reading: ScreenClassification,
     now: float,
@@ -139,44 +141,44 @@ def judged(
     return evaluate_turn(turn, reading, answered=answered, now=now, rules=rules)[1]
 
 
-def test_over_needs_work_or_an_answer_and_quiet() -> None:
+def test_turn_ends_after_activity_and_quiet_period() -> None:
     turn = TurnState(changed_at=0.0)
-    assert isinstance(judged(turn, READY, 5.0), TurnInProgress), "nothing has moved yet"
-    assert isinstance(judged(turn, READY, 5.0, answered=True), TurnFinished)
-    assert isinstance(judged(turn, READY, 0.5, answered=True), TurnInProgress), "not quiet yet"
+    assert isinstance(turn_verdict(turn, READY, 5.0), TurnInProgress), "nothing has moved yet"
+    assert isinstance(turn_verdict(turn, READY, 5.0, answered=True), TurnFinished)
+    assert isinstance(turn_verdict(turn, READY, 0.5, answered=True), TurnInProgress), "not quiet yet"
     turn, _ = evaluate_turn(turn, WORKING, answered=False, now=1.0, rules=RULES_OF_TURN)
-    assert isinstance(judged(record_output(turn, 2.0), READY, 2.9), TurnFinished)
-    assert isinstance(judged(record_keystroke(record_output(turn, 2.0), 2.5), READY, 2.9), TurnInProgress), (
+    assert isinstance(turn_verdict(record_output(turn, 2.0), READY, 2.9), TurnFinished)
+    assert isinstance(turn_verdict(record_keystroke(record_output(turn, 2.0), 2.5), READY, 2.9), TurnInProgress), (
         "a key counts as much as output"
     )
 
 
 def test_silence_alone_never_ends_a_turn() -> None:
     turn = TurnState(changed_at=0.0, worked=True)
-    assert isinstance(judged(turn, WORKING, 500.0), TurnInProgress)
-    assert isinstance(judged(turn, NOTHING, 500.0, rules=TurnRules(unknown=None)), TurnInProgress)
-    assert isinstance(judged(turn, classify_screen(composed("someone types"), RULES), 500.0), TurnInProgress)
+    assert isinstance(turn_verdict(turn, WORKING, 500.0), TurnInProgress)
+    assert isinstance(turn_verdict(turn, NOTHING, 500.0, rules=TurnRules(unknown=None)), TurnInProgress)
+    assert isinstance(turn_verdict(turn, classify_screen(composed("someone types"), RULES), 500.0), TurnInProgress)
 
 
-def test_a_turn_of_which_nothing_was_seen_is_told_apart() -> None:
-    assert isinstance(judged(TurnState(changed_at=0.0), READY, 10.5), NoActivity)
+def test_turn_without_activity_is_reported_as_unseen() -> None:
+    assert isinstance(turn_verdict(TurnState(changed_at=0.0), READY, 10.5), NoActivity)
 
 
-def test_somebody_is_asked_about_a_dialog_that_stands_and_about_what_nobody_knows() -> None:
+def test_stable_dialog_or_unknown_screen_requests_input() -> None:
     turn = TurnState(changed_at=0.0)
-    assert isinstance(judged(turn, ASKING, 0.2), TurnInProgress)
-    assert judged(turn, ASKING, 0.6) == NeedsAnswer(ASKING.dialog)
-    assert judged(turn, BLOCKED, 0.6) == NeedsAnswer(BLOCKED.dialog)
-    assert isinstance(judged(turn, NOTHING, 19.0), TurnInProgress)
-    assert judged(turn, NOTHING, 20.5) == NeedsAnswer(None)
+    assert isinstance(turn_verdict(turn, ASKING, 0.2), TurnInProgress)
+    assert turn_verdict(turn, ASKING, 0.6) == NeedsAnswer(ASKING.dialog)
+    assert turn_verdict(turn, BLOCKED, 0.6) == NeedsAnswer(BLOCKED.dialog)
+    assert isinstance(turn_verdict(turn, NOTHING, 19.0), TurnInProgress)
+    assert turn_verdict(turn, NOTHING, 20.5) == NeedsAnswer(None)
 
 
-def test_a_dialog_that_was_just_answered_is_not_asked_about_again_at_once() -> None:
+def test_answered_dialog_is_not_immediately_reported_again() -> None:
     turn = record_answer(TurnState(changed_at=0.0), ASKING.dialog, 1.0)
-    assert isinstance(judged(turn, ASKING, 2.0), TurnInProgress)
-    assert judged(turn, ASKING, 6.5) == NeedsAnswer(ASKING.dialog), "the answer was not taken"
+    assert isinstance(turn_verdict(turn, ASKING, 2.0), TurnInProgress)
+    assert turn_verdict(turn, ASKING, 6.5) == NeedsAnswer(ASKING.dialog), "the answer was not taken"
     turn, _ = evaluate_turn(turn, WORKING, answered=False, now=2.0, rules=RULES_OF_TURN)
-    assert judged(turn, ASKING, 3.0) == NeedsAnswer(ASKING.dialog), "the same question, after work, is another"
+    assert turn_verdict(turn, ASKING, 3.0) == NeedsAnswer(ASKING.dialog), "the same question, after work, is another"
 
 
 # --- questions ---
@@ -202,31 +204,31 @@ QUESTION = Question(
         ("4", None),
     ],
 )
-def test_an_answer_is_a_key_or_words(answer: str, key: str | None) -> None:
+def test_answer_matches_choice_key_or_label(answer: str, key: str | None) -> None:
     chosen = QUESTION.match_choice(answer)
     assert (chosen.key if chosen else None) == key
     assert QUESTION.accepts(answer) == (key is not None)
 
 
-def test_an_answer_that_could_mean_two_is_none() -> None:
+def test_ambiguous_answer_matches_no_choice() -> None:
     assert QUESTION.match_choice("y") is None
 
 
-def test_free_text_answers_what_takes_it() -> None:
+def test_unknown_question_accepts_free_text() -> None:
     question = build_unknown_question(screen("What now?"))
     assert (question.name, question.text, question.choices) == ("unknown", "What now?", ())
     assert question.accepts("anything")
     assert not question.accepts("  ")
 
 
-def test_what_blocks_is_no_question() -> None:
+def test_only_login_and_fatal_dialogs_block() -> None:
     assert DialogKind.LOGIN.is_blocking
     assert DialogKind.FATAL.is_blocking
     assert not any(kind.is_blocking for kind in DialogKind if kind not in (DialogKind.LOGIN, DialogKind.FATAL))
     assert timedelta(seconds=20) == RULES_OF_TURN.unknown
 
 
-# --- where a dialog is ---
+# Dialog boundaries
 
 FRAMED = DialogRule(
     name="permission",
@@ -244,7 +246,7 @@ def dialog_of(text: str, rule: DialogRule = FRAMED) -> Dialog | None:
     return classify_screen(screen(text), dataclasses.replace(RULES, dialogs=(rule,))).dialog
 
 
-def test_a_framed_dialog_is_its_frame_and_nothing_above_it() -> None:
+def test_framed_dialog_excludes_text_outside_frame() -> None:
     dialog = dialog_of(f"> {ASKS}\nDo you want to proceed?\n{BOX}\nesc to leave")
     assert dialog is not None and dialog.whole
     assert dialog.text.splitlines()[0] == "rm -rf /"
@@ -253,17 +255,17 @@ def test_a_framed_dialog_is_its_frame_and_nothing_above_it() -> None:
     assert dialog_of(f"{BOX}\n" + "\n".join(f"line {n}" for n in range(6))) is None, "far above it is an old one"
 
 
-def test_a_frame_whose_top_has_scrolled_away_is_not_whole() -> None:
+def test_dialog_without_top_border_is_incomplete() -> None:
     dialog = dialog_of(f"{ASKS}\n╰{'─' * 24}╯")
     assert dialog is not None and not dialog.whole and len(dialog.choices) == 2
 
 
-def test_a_dialog_without_a_frame_begins_where_it_asks() -> None:
+def test_unframed_dialog_starts_at_question() -> None:
     dialog = dialog_of(f"Do you want to proceed? SECRET\nsaid\n{ASKS}", RULES.dialogs[0])
     assert dialog is not None and "SECRET" not in dialog.text and len(dialog.choices) == 2
 
 
-def test_two_lines_that_could_be_its_first_leave_it_in_doubt() -> None:
+def test_dialog_with_ambiguous_start_is_incomplete() -> None:
     rule = dataclasses.replace(FRAMED, top=pattern("^  Would you"), inside=pattern("^(?:$|  |│)"), end=None)
     once, twice = f"  Would you like?\n{ASKS}", f"• said\n  Would you like? SECRET\n  Would you like?\n{ASKS}"
     dialog, doubtful = dialog_of(f"• said\n  more\n{once}", rule), dialog_of(twice, rule)
@@ -271,7 +273,7 @@ def test_two_lines_that_could_be_its_first_leave_it_in_doubt() -> None:
     assert doubtful is not None and not doubtful.whole
 
 
-def test_a_plain_prompt_asks_where_the_cursor_is() -> None:
+def test_plain_question_must_be_at_cursor() -> None:
     rule = DialogRule(name="y", kind=DialogKind.PERMISSION, lines=(pattern("Yes/No"),), at_cursor=True)
     rules = dataclasses.replace(RULES, dialogs=(rule,))
     assert classify_screen(screen("rm it Yes/No\nfoo? Yes/No"), rules).dialog is not None
@@ -279,7 +281,7 @@ def test_a_plain_prompt_asks_where_the_cursor_is() -> None:
     assert classify_screen(screen("foo? Yes/No\nworking", row=0), rules).dialog is None
 
 
-def test_a_question_stands_until_it_has_left_the_screen() -> None:
+def test_question_stays_open_while_on_screen() -> None:
     asked = ASKING.dialog
     assert asked is not None
     assert is_dialog_still_shown(asked, ASKING)
@@ -301,10 +303,10 @@ def test_a_question_stands_until_it_has_left_the_screen() -> None:
     assert not any(is_dialog_still_shown(None, each) for each in (READY, WORKING, ASKING))
 
 
-# --- where work is told ---
+# Busy indicators
 
 
-def test_work_is_told_around_the_composer_only() -> None:
+def test_busy_indicator_counts_only_near_composer() -> None:
     rules = dataclasses.replace(RULES, busy_above=3)
     assert classify_screen(composed(above="esc to interrupt\n"), rules).condition is ScreenState.WORKING
     assert classify_screen(composed(below="esc to interrupt"), rules).condition is ScreenState.WORKING
@@ -316,11 +318,11 @@ def test_work_is_told_around_the_composer_only() -> None:
     assert classify_screen(screen(told), rules).condition is ScreenState.UNRECOGNISED
 
 
-def test_a_status_that_does_not_move_is_asked_about_where_a_profile_says_so() -> None:
+def test_frozen_busy_indicator_requests_input_if_configured() -> None:
     turn, rules = TurnState(changed_at=0.0), TurnRules(still=timedelta(seconds=60))
-    assert isinstance(judged(turn, WORKING, 59.0, rules=rules), TurnInProgress)
-    assert judged(turn, WORKING, 61.0, rules=rules) == NeedsAnswer(None)
-    assert isinstance(judged(turn, WORKING, 900.0), TurnInProgress)
+    assert isinstance(turn_verdict(turn, WORKING, 59.0, rules=rules), TurnInProgress)
+    assert turn_verdict(turn, WORKING, 61.0, rules=rules) == NeedsAnswer(None)
+    assert isinstance(turn_verdict(turn, WORKING, 900.0), TurnInProgress)
     assert isinstance(
-        judged(turn, classify_screen(screen("esc to interrupt"), RULES), 900.0, rules=rules), TurnInProgress
+        turn_verdict(turn, classify_screen(screen("esc to interrupt"), RULES), 900.0, rules=rules), TurnInProgress
     ), "no composer"

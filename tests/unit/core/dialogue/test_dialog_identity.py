@@ -1,4 +1,4 @@
-"""What only counts or moves in a dialog is none of what it asks; all else is, to the last blank."""
+"""Tests for dialog identity, which ignores timers, spinners and the selection marker."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from oah.core.dialogue.screens.turn import (
 )
 from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.question import DialogKind
-from tests.support.clock import StillClock
+from tests.support.clock import ManualClock
 from tests.support.screens import RULES, pattern, screen
 
 FEW = settings(max_examples=60, deadline=None)
@@ -51,17 +51,17 @@ FRAMED = DialogRule(
 CHOICES = ("Yes", "Yes, and do not ask again", "No, and say why")
 
 
-def drawn(*above: str, choices: tuple[str, ...] = CHOICES, marked: int = 1, below: tuple[str, ...] = ()) -> str:
+def draw_dialog(*above: str, choices: tuple[str, ...] = CHOICES, marked: int = 1, below: tuple[str, ...] = ()) -> str:
     rows = [*above, *[f"{'❯' if n == marked else ' '} {n}. {words}" for n, words in enumerate(choices, 1)], *below]
     return "\n".join([f"╭{'─' * 60}╮", *[f"│ {row:<58} │" for row in rows], f"╰{'─' * 60}╯"])
 
 
-def seen(text: str, rule: DialogRule = FRAMED) -> ScreenClassification:
+def classify_text(text: str, rule: DialogRule = FRAMED) -> ScreenClassification:
     return classify_screen(screen(text, rows=40), dataclasses.replace(RULES, dialogs=(rule,)))
 
 
 def dialog(*above: str, title: str = "Do you want to proceed?", rule: DialogRule = FRAMED, **more: object) -> Dialog:
-    found = seen(drawn(title, *above, **more), rule).dialog  # type: ignore[arg-type]
+    found = classify_text(draw_dialog(title, *above, **more), rule).dialog  # type: ignore[arg-type]
     assert found is not None
     return found
 
@@ -83,7 +83,7 @@ GROWING = ("Waiting for you… {}s", "Elapsed: {} s", "✻ Waiting for approval 
 
 @FEW
 @given(st.sampled_from(CLOCKS), st.integers(1, 59), st.integers(0, 58))
-def test_a_countdown_that_goes_on_is_the_same_dialog(clock: str, more: int, less: int) -> None:
+def test_decreasing_countdown_is_same_dialog(clock: str, more: int, less: int) -> None:
     assume(less < more)
     before, after = dialog(COMMAND, clock.format(more)), dialog(COMMAND, clock.format(less))
     assert is_same_dialog(before, after)
@@ -95,7 +95,7 @@ def test_a_countdown_that_goes_on_is_the_same_dialog(clock: str, more: int, less
 
 @FEW
 @given(st.sampled_from(GROWING), st.integers(0, 9_999), st.integers(0, 9_999))
-def test_what_counts_up_says_nothing_either(clock: str, one: int, other: int) -> None:
+def test_elapsed_timer_is_ignored(clock: str, one: int, other: int) -> None:
     spot = "below" if clock.startswith("Esc") else "above"
     first, second = ((clock.format(n),) for n in (one, other))
     if spot == "below":
@@ -106,14 +106,14 @@ def test_what_counts_up_says_nothing_either(clock: str, one: int, other: int) ->
 
 @FEW
 @given(st.sampled_from("⠋⠙⠹⠸✻✽✶◐◓"), st.sampled_from("⠋⠙⠹⠸✻✽✶◐◓"), st.integers(1, 3))
-def test_a_spinner_and_the_marked_choice_say_nothing(one: str, other: str, marked: int) -> None:
+def test_spinner_and_selection_marker_are_ignored(one: str, other: str, marked: int) -> None:
     assert is_same_dialog(dialog(COMMAND, f"{one} Thinking about it"), dialog(COMMAND, f"{other} Thinking about it"))
     assert is_same_dialog(dialog(COMMAND), dialog(COMMAND, marked=marked))
 
 
 @FEW
 @given(st.integers(0, 99), st.integers(0, 99))
-def test_a_clock_in_brackets_after_the_question_or_a_choice(one: int, other: int) -> None:
+def test_parenthesized_timer_in_title_or_choice_is_ignored(one: int, other: int) -> None:
     titles = [f"Do you want to proceed? ({n}s)" for n in (one, other)]
     assert is_same_dialog(dialog(COMMAND, title=titles[0]), dialog(COMMAND, title=titles[1]))
     choices = [(f"Yes (auto in {n} s)", "No") for n in (one, other)]
@@ -128,8 +128,8 @@ def seconds(of: float) -> timedelta:
 
 
 @pytest.mark.parametrize("clock", [each for each in CLOCKS if "0:" not in each])
-def test_a_countdown_that_has_fallen_faster_than_time_passed_is_another(clock: str) -> None:
-    """Two approvals of the same order, one right after the other: an answer to the first is none to the second."""
+def test_countdown_faster_than_real_time_is_new_dialog(clock: str) -> None:
+    """With consecutive approvals for the same command, the first answer must not apply to the second."""
     nine, five = (dialog(COMMAND, clock.format(left)) for left in (9, 5))
     assert is_same_dialog(nine, five, passed=seconds(4))
     assert is_same_dialog(nine, five, passed=seconds(2)), "a machine that stalls shows it late"
@@ -140,7 +140,7 @@ def test_a_countdown_that_has_fallen_faster_than_time_passed_is_another(clock: s
 
 
 @pytest.mark.parametrize("spot", ["title", "choice", "below", "row", "waits"])
-def test_a_clock_anywhere_moves_no_further_than_time_has_passed(spot: str) -> None:
+def test_timer_change_is_bounded_by_elapsed_time(spot: str) -> None:
     def shown(at: int) -> Dialog:
         match spot:
             case "title":
@@ -159,13 +159,13 @@ def test_a_clock_anywhere_moves_no_further_than_time_has_passed(spot: str) -> No
         assert not is_same_dialog(shown(one), shown(other), passed=seconds(1)), "it began anew"
 
 
-def test_a_clock_of_minutes_ticks_by_a_minute() -> None:
+def test_minute_timer_may_advance_by_one_minute() -> None:
     one, other = (dialog(COMMAND, f"Waiting for you… {minutes}m") for minutes in (4, 5))
     assert is_same_dialog(one, other, passed=seconds(1))
     assert not is_same_dialog(one, dialog(COMMAND, "Waiting for you… 7m"), passed=seconds(1))
 
 
-def test_a_question_into_which_a_text_is_typed_keeps_its_time_as_well() -> None:
+def test_free_text_dialog_checks_countdown() -> None:
     rule = dataclasses.replace(FRAMED, kind=DialogKind.QUESTION, free=True, choice=None)
     one, typed, soon, anew = (
         dialog(f"Continuing in {left} s…", f"answer: {text}", choices=(), rule=rule)
@@ -178,8 +178,8 @@ def test_a_question_into_which_a_text_is_typed_keeps_its_time_as_well() -> None:
     assert is_same_dialog(one, clock, passed=seconds(1)), "whatever is typed"
 
 
-class Shown:
-    """Of a terminal what a question looks at."""
+class FakeDialogTerminal:
+    """Minimal terminal that displays a dialog."""
 
     def __init__(self, now: Dialog) -> None:
         self.model, self.terminal = SimpleNamespace(changes=0), SimpleNamespace(pressed_at=float("-inf"))
@@ -197,11 +197,11 @@ class Shown:
         return screen(self.dialog.text)
 
 
-def test_an_answer_to_one_question_reaches_no_equal_one_that_follows_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    clock = StillClock()
+def test_question_closes_when_identical_dialog_replaces_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = ManualClock()
     monkeypatch.setattr("oah.adapters.pty.drivers.pending_question.time", clock)
     counted = [dialog(COMMAND, f"Continuing in {left} s…") for left in range(60)]
-    shown = Shown(counted[59])
+    shown = FakeDialogTerminal(counted[59])
     asked = PendingQuestion(shown)  # type: ignore[arg-type]
     asked.track(counted[59])
     asked.question = counted[59].question
@@ -241,7 +241,7 @@ ORDERS = (
 
 @FEW
 @given(st.sampled_from(ORDERS), st.integers(1, 59), st.integers(1, 59))
-def test_two_orders_that_differ_in_a_number_are_two_questions(order: str, one: int, other: int) -> None:
+def test_commands_differing_in_number_are_different_dialogs(order: str, one: int, other: int) -> None:
     assume(one != other)
     clock = "Continuing in 5 s…"
     first, second = (dialog(f"  {order.format(n, n)}", clock) for n in (one, other))
@@ -254,8 +254,8 @@ _TEXT = st.text(st.characters(codec="utf-8", categories=("L", "N", "P", "S", "Zs
 
 @FEW
 @given(_TEXT, _TEXT, _TEXT, _TEXT)
-def test_what_differs_in_anything_else_differs(before: str, after: str, one: str, other: str) -> None:
-    """Whatever stands in an order's row, behind a sign that no clock begins with."""
+def test_any_command_change_makes_different_dialog(before: str, after: str, one: str, other: str) -> None:
+    """The `$` prefix keeps arbitrary command text from matching a timer."""
     one, other = f"{before}{one}{after}"[:50], f"{before}{other}{after}"[:50]
     first, second = dialog(f"  $ {one}"), dialog(f"  $ {other}")
     ends = {each.rstrip(" │╭╮╰╯─┌┐└┘") for each in (one, other)}
@@ -274,11 +274,11 @@ def test_what_differs_in_anything_else_differs(before: str, after: str, one: str
         ("rm -r .", "rm -r .."),
     ],
 )
-def test_signs_blanks_and_indents_are_a_part_of_it(one: str, other: str) -> None:
+def test_punctuation_and_whitespace_are_significant(one: str, other: str) -> None:
     assert not is_same_dialog(dialog(f"  {one}"), dialog(f"  {other}"))
 
 
-def test_a_profile_names_lines_that_tick_in_its_programs_own_way() -> None:
+def test_profile_can_define_custom_timer_lines() -> None:
     rule = dataclasses.replace(FRAMED, ticks=(pattern(r"^│ patience \d+ of \d+"),))
     one, other = (f"patience {n} of 9" for n in (1, 7))
     assert not is_same_dialog(dialog(COMMAND, one), dialog(COMMAND, other))
@@ -287,7 +287,7 @@ def test_a_profile_names_lines_that_tick_in_its_programs_own_way() -> None:
     assert not is_same_dialog(first, dialog("  rm -r other", other, rule=rule))
 
 
-def test_free_text_grows_and_another_question_is_another() -> None:
+def test_typed_text_is_ignored_only_in_free_text_questions() -> None:
     rule = dataclasses.replace(FRAMED, kind=DialogKind.QUESTION, free=True, choice=None)
     asked, typed = (dialog("answer: " + text, choices=(), rule=rule) for text in ("", "dark blue"))
     assert is_same_dialog(asked, typed) and is_same_dialog(typed, asked)
@@ -301,14 +301,14 @@ def test_free_text_grows_and_another_question_is_another() -> None:
     assert not is_same_dialog(one, longer), "nothing is typed into what is to be allowed"
 
 
-def test_a_dialog_of_another_name_or_none_at_all_is_another() -> None:
+def test_renamed_or_missing_dialog_does_not_match() -> None:
     asked = dialog(COMMAND)
     assert not is_same_dialog(asked, dataclasses.replace(asked, name="trust"))
     assert is_dialog_still_shown(asked, ScreenClassification(ScreenState.ASKING, None, asked))
     assert not is_dialog_still_shown(asked, ScreenClassification(ScreenState.UNRECOGNISED))
 
 
-def test_a_dialog_that_never_rests_is_asked_about_when_it_has_stood() -> None:
+def test_animated_dialog_is_reported_after_settle_time() -> None:
     rules, state = TurnRules(), TurnState(0.0)
     looks = [(tenth / 10, dialog(COMMAND, f"{'⠋⠙⠹'[tenth % 3]} Thinking")) for tenth in range(8)]
     held, asked_at = None, None
@@ -327,7 +327,7 @@ def test_a_dialog_that_never_rests_is_asked_about_when_it_has_stood() -> None:
     assert track_dialog(held, dialog("  rm -r other"), output_at=0.8, key_at=0.0).since == 0.8
 
 
-def test_one_that_never_rests_in_its_own_way_is_asked_about_in_the_end() -> None:
+def test_constantly_changing_dialog_is_eventually_reported() -> None:
     rules, held, stood = TurnRules(), None, []
     for tenth in range(60):
         held = track_dialog(held, dialog(COMMAND, f"patience {tenth}"), output_at=tenth / 10, key_at=0.0)
@@ -336,7 +336,7 @@ def test_one_that_never_rests_in_its_own_way_is_asked_about_in_the_end() -> None
     assert track_dialog(held, dialog(COMMAND), output_at=6.0, key_at=6.0).stable_seconds(6.1, rules) < 0.5
 
 
-def test_another_choice_of_claude_code_may_be_marked() -> None:
+def test_claude_code_key_hints_do_not_change_dialog() -> None:
     table = tomllib.loads((files("oah.core.dialogue.profiles") / "claude-code.toml").read_text(encoding="utf-8"))
     rules = parse_screen_profile(table, compile_re2, source="claude-code").screen
 

@@ -1,4 +1,4 @@
-"""What a program writes, cut into text, modes and questions: wherever a read cuts, whatever is in it."""
+"""Tests for parsing terminal output into text, mode changes and queries."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ noise = st.lists(st.sampled_from([bytes([byte]) for byte in NASTY]), max_size=60
 cuts = st.lists(st.integers(0, 80), max_size=6)
 
 
-def fed(data: bytes, *at: int) -> list[TerminalToken]:
-    """Joined where only a cut divides a text."""
+def parse_chunks(data: bytes, *at: int) -> list[TerminalToken]:
+    """Parse the data split at the given offsets, merging adjacent text."""
     cleaner, pieces = EscapeFilter(), []
     edges = [0, *sorted(set(at)), len(data)]
     for begin, end in itertools.pairwise(edges):
@@ -37,13 +37,13 @@ def fed(data: bytes, *at: int) -> list[TerminalToken]:
 
 
 def text(data: bytes) -> str:
-    return "".join(piece for piece in fed(data) if isinstance(piece, str))
+    return "".join(piece for piece in parse_chunks(data) if isinstance(piece, str))
 
 
 @settings(max_examples=600, deadline=None)
 @given(noise, cuts)
-def test_it_does_not_matter_where_a_read_cuts(data: bytes, at: list[int]) -> None:
-    assert fed(data, *at) == fed(data)
+def test_parsing_is_independent_of_chunk_boundaries(data: bytes, at: list[int]) -> None:
+    assert parse_chunks(data, *at) == parse_chunks(data)
 
 
 _WHITELIST = re.compile(
@@ -53,7 +53,7 @@ _WHITELIST = re.compile(
 
 @settings(max_examples=600, deadline=None)
 @given(noise)
-def test_only_what_is_on_the_list_comes_through_and_no_emulator_raises_on_it(data: bytes) -> None:
+def test_output_is_allowlisted_and_safe_for_emulator(data: bytes) -> None:
     clean = text(data)
     assert "".join(_WHITELIST.findall(clean)) == clean
     screen = pyte.Screen(20, 6)
@@ -62,8 +62,8 @@ def test_only_what_is_on_the_list_comes_through_and_no_emulator_raises_on_it(dat
 
 @settings(max_examples=200, deadline=None)
 @given(st.text(alphabet=st.characters(blacklist_categories=["Cc", "Cs"]), max_size=40), cuts)
-def test_characters_of_any_language_come_whole(said: str, at: list[int]) -> None:
-    assert "".join(str(piece) for piece in fed(said.encode(), *at)) == said
+def test_multibyte_characters_survive_chunking(said: str, at: list[int]) -> None:
+    assert "".join(str(piece) for piece in parse_chunks(said.encode(), *at)) == said
 
 
 @pytest.mark.parametrize(
@@ -86,13 +86,13 @@ def test_characters_of_any_language_come_whole(said: str, at: list[int]) -> None
         (b"\x1bP$qm\x1b\\", Query(QueryKind.SETTING, "m")),
     ],
 )
-def test_a_question_is_one_even_byte_by_byte(asked: bytes, query: Query) -> None:
+def test_query_is_parsed_byte_by_byte(asked: bytes, query: Query) -> None:
     data = b"before" + asked + b"after"
-    assert fed(data, *range(len(data))) == ["before", query, "after"]
+    assert parse_chunks(data, *range(len(data))) == ["before", query, "after"]
     assert isinstance(reply_to_query(query, TerminalState(40, 100, 3, 7)), bytes)
 
 
-def test_the_answers_say_where_the_cursor_is_and_how_large_the_screen() -> None:
+def test_query_replies_report_cursor_size_and_modes() -> None:
     terminal = TerminalState(40, 100, 3, 7, {2004: True, 25: False})
     assert reply_to_query(Query(QueryKind.CURSOR), terminal) == b"\x1b[3;7R"
     assert reply_to_query(Query(QueryKind.SIZE_CELLS), terminal) == b"\x1b[8;40;100t"
@@ -101,8 +101,8 @@ def test_the_answers_say_where_the_cursor_is_and_how_large_the_screen() -> None:
     assert reply_to_query(Query(QueryKind.MODE, "1"), terminal) == b"\x1b[?1;0$y"
 
 
-def test_no_answer_holds_anything_that_the_program_chose() -> None:
-    """Or a program could make its terminal type for it."""
+def test_query_replies_never_echo_program_input() -> None:
+    """Echoed arguments would let a program inject keystrokes through its terminal."""
     for ask in QueryKind:
         argument = "5" if ask in (QueryKind.MODE, QueryKind.MODE_ANSI) else "rm -rf x\r"
         said = reply_to_query(Query(ask, argument), TerminalState(40, 100, 1, 1))
@@ -112,7 +112,7 @@ def test_no_answer_holds_anything_that_the_program_chose() -> None:
 
 
 def test_modes_and_titles_are_not_drawn() -> None:
-    assert fed(b"\x1b[?1049h\x1b]0;title\x07x\x1b[?2004;25l") == [
+    assert parse_chunks(b"\x1b[?1049h\x1b]0;title\x07x\x1b[?2004;25l") == [
         ModeSet((1049,), True),
         "x\x1b[?25l",
         ModeSet((2004, 25), False),
@@ -124,7 +124,7 @@ def test_colours_with_sub_parameters_become_plain_ones() -> None:
     assert text(b"\x1b[38:2::1:2:3m\x1b[4:3m\x1b[48:5:9m\x1b[m") == "\x1b[38;2;1;2;3m\x1b[4m\x1b[48;5;9m\x1b[0m"
 
 
-def test_a_string_that_never_ends_costs_no_memory() -> None:
+def test_unterminated_control_string_uses_bounded_memory() -> None:
     cleaner = EscapeFilter()
     cleaner.feed(b"\x1b]52;c;")
     for _ in range(200):

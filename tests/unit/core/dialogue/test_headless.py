@@ -1,4 +1,4 @@
-"""Programs without their screen: where in what they write a reply stands."""
+"""Tests for extracting replies and versions from headless agent output."""
 
 import json
 
@@ -31,13 +31,13 @@ LINES = "\n".join(
         ("item.text if type=item.completed and item.text^=fir", "first"),
     ],
 )
-def test_the_last_document_that_has_it_says_it(where: str, found: str | None) -> None:
+def test_selector_uses_last_matching_document(where: str, found: str | None) -> None:
     place = parse_selector(where)
     assert place is not None
     assert place.extract(parse_documents(LINES)) == found
 
 
-def test_lists_are_looked_through_and_texts_joined() -> None:
+def test_selector_traverses_lists_and_joins_text() -> None:
     document = {"message": {"role": "assistant", "content": [{"type": "text", "text": "one"}, {"text": "two"}, {}]}}
     place = parse_selector("message.content.text if message.role=assistant")
     assert place is not None
@@ -53,16 +53,16 @@ def test_lists_are_looked_through_and_texts_joined() -> None:
         'x\n{"a": 1}\ny\n{"b": 2}',
     ],
 )
-def test_documents_are_found_however_they_are_written(text: str) -> None:
+def test_json_arrays_and_lines_are_parsed_amid_noise(text: str) -> None:
     assert parse_documents(text) == ({"a": 1}, {"b": 2})
 
 
 @pytest.mark.parametrize("text", ["", "words", "{", "[" * 100_000, '{"a": '])
-def test_what_is_no_document_is_none(text: str) -> None:
+def test_invalid_json_yields_no_documents(text: str) -> None:
     assert parse_documents(text) == ()
 
 
-def test_a_flag_is_a_condition() -> None:
+def test_selector_condition_matches_booleans() -> None:
     place = parse_selector("result if is_error=true")
     assert place is not None
     assert place.extract([{"result": "bad", "is_error": True}]) == "bad"
@@ -70,7 +70,7 @@ def test_a_flag_is_a_condition() -> None:
 
 
 @pytest.mark.parametrize("text", ["a..b", "a if b", ".a"])
-def test_a_bad_spot_is_refused(text: str) -> None:
+def test_invalid_selector_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r"path|condition"):
         parse_selector(text)
 
@@ -86,11 +86,11 @@ def test_a_bad_spot_is_refused(text: str) -> None:
         ("no version here", None),
     ],
 )
-def test_a_version_is_found_among_words(said: str, version: str | None) -> None:
+def test_version_is_extracted_from_text(said: str, version: str | None) -> None:
     assert extract_version(said) == version
 
 
-def test_a_version_is_known_by_its_beginning() -> None:
+def test_known_versions_match_by_prefix() -> None:
     assert is_supported_version("2.1.197", ["2.1."])
     assert is_supported_version("2.1", ["2.1."])
     assert not is_supported_version("2.10.1", ["2.1."])

@@ -1,4 +1,4 @@
-"""Homes and bounds as a profile has them."""
+"""Tests for a profile's home settings and resource limits."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from oah.errors import InvalidRequest
 PLAIN = 'name = "x"\nkind = "command"\nargv = ["true"]\n'
 
 
-def test_what_a_profile_does_not_say_is_as_the_deployment_says() -> None:
+def test_omitted_settings_use_deployment_defaults() -> None:
     tables = parse_profile(PLAIN, source="x").tables
     assert parse_home_rules(tables, HomeMode.ARCHIVED) == HomeRules(mode=HomeMode.ARCHIVED, same_cwd=False)
     assert parse_resource_limits(tables) == {"core_bytes": 0}
 
 
-def test_what_it_says_goes_before() -> None:
+def test_profile_settings_override_defaults() -> None:
     text = PLAIN + '[home]\nmode = "shared"\nexclude = ["packages"]\n[limits]\nopen_files = 99\ncore_bytes = 1\n'
     tables = parse_profile(text + '[resume]\nargv = ["-c"]\n', source="x").tables
     assert parse_home_rules(tables, HomeMode.LOCAL) == HomeRules(mode=HomeMode.SHARED, exclude=("packages",))
@@ -36,7 +36,7 @@ def test_what_it_says_goes_before() -> None:
         ("[limits]\nopen_files = true\n", "limits.open_files"),
     ],
 )
-def test_a_mistake_is_named(more: str, word: str) -> None:
+def test_validation_error_names_key(more: str, word: str) -> None:
     with pytest.raises(InvalidRequest) as error:
         parse_profile(PLAIN + more, source="x.toml")
     assert (error.value.code, word in error.value.message) == ("invalid_profile", True)

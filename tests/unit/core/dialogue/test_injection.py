@@ -1,4 +1,4 @@
-"""Text into a terminal: harmless, written once, submitted when seen, and never more sure than the screen."""
+"""Tests for sanitizing, typing, submitting and verifying terminal input."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def refused(text: str, rules: InjectionRules = PASTED, *, bracketed: bool = True
 
 
 @given(st.text())
-def test_nothing_harmful_is_left_and_nothing_else_is_changed(text: str) -> None:
+def test_sanitizing_removes_only_control_characters(text: str) -> None:
     clean = sanitize_input(text)
     assert not any(char < " " and char not in "\n\t" for char in clean)
     assert not any("\x7f" <= char <= "\x9f" for char in clean)
@@ -63,7 +63,7 @@ def test_nothing_harmful_is_left_and_nothing_else_is_changed(text: str) -> None:
 
 
 @given(st.text(min_size=1))
-def test_a_paste_ends_where_it_is_ended_and_holds_no_key(text: str) -> None:
+def test_paste_body_contains_no_escape_or_return(text: str) -> None:
     made = plan_injection(text, InjectionRules(), bracketed=True)
     if isinstance(made, InjectionPlan):
         assert made.data.startswith(PASTE_BEGIN)
@@ -74,32 +74,32 @@ def test_a_paste_ends_where_it_is_ended_and_holds_no_key(text: str) -> None:
         assert body.decode() == made.text
 
 
-def test_a_paste_terminator_in_a_text_is_only_text() -> None:
+def test_embedded_paste_terminator_is_neutralized() -> None:
     assert planned("a\x1b[201~\rrm -rf /\r").data == PASTE_BEGIN + b"a[201~\nrm -rf /" + PASTE_END
 
 
 @pytest.mark.parametrize(
     "text", ["/clear", " /clear", "\t/clear", "\u200b/clear", "\ufeff/clear", "\x1b/clear", "\n/clear", "!ls"]
 )
-def test_a_command_is_refused_unless_one_is_meant(text: str) -> None:
+def test_command_prefix_requires_command_flag(text: str) -> None:
     assert refused(text) == "command_refused"
     assert planned(text, command=True).text.endswith(text[-5:])
 
 
 @pytest.mark.parametrize("text", ["exit", " Exit\n", "\tEXIT ", "say  bye"])
-def test_a_whole_text_that_is_a_command_is_refused_unless_one_is_meant(text: str) -> None:
+def test_command_word_requires_command_flag(text: str) -> None:
     rules = dataclasses.replace(PASTED, words=("exit", "say bye"), guard=" ")
     assert refused(text, rules) == "command_refused", "no guard helps"
     assert planned(text, rules, command=True).text
     assert planned(f"{text} now", rules).text
 
 
-def test_a_guard_that_helps_is_put_before_a_command() -> None:
+def test_guard_is_prepended_to_command_prefix() -> None:
     assert planned(" /clear", dataclasses.replace(PASTED, guard="- ")).text == "- /clear"
     assert planned("not /clear", dataclasses.replace(PASTED, guard="- ")).text == "not /clear"
 
 
-def test_what_cannot_be_typed_is_refused_before_anything_is() -> None:
+def test_untypable_input_is_rejected_up_front() -> None:
     assert refused(" \x1b\x07 ") == "input_rejected"
     assert refused("one\ntwo", bracketed=False) == "input_rejected"
     assert planned("one\n", bracketed=False).data == b"one"
@@ -110,7 +110,7 @@ def test_what_cannot_be_typed_is_refused_before_anything_is() -> None:
     assert planned("x" * (MAX_LINE_BYTES + 1), plain, bracketed=False).text
 
 
-def test_a_tab_that_would_complete_a_word_is_blanks() -> None:
+def test_tab_becomes_spaces_in_unbracketed_raw_mode() -> None:
     assert planned("a\tb", bracketed=False).data == b"a    b"
     assert planned("a\tb", bracketed=False, canonical=True).data == b"a\tb"
     assert planned("a\tb").data == PASTE_BEGIN + b"a\tb" + PASTE_END
@@ -122,7 +122,7 @@ def test_the_pause_grows_with_the_text_up_to_a_second() -> None:
     assert planned("x" * 900_000).pause == timedelta(seconds=1)
 
 
-# --- what is seen of it ---
+# Input visibility
 
 
 @pytest.mark.parametrize(
@@ -140,21 +140,21 @@ def test_the_pause_grows_with_the_text_up_to_a_second() -> None:
         ("🙂🙂", "🙂🙂", True),
     ],
 )
-def test_staged_is_our_text_or_a_placeholder_of_its_size(text: str, draft: str, staged: bool) -> None:
+def test_staged_draft_matches_text_or_paste_placeholder(text: str, draft: str, staged: bool) -> None:
     assert is_staged(text, Composer(0, 0, draft), PASTED) is staged
 
 
-def test_a_text_that_stood_there_before_is_not_shown() -> None:
+def test_text_before_mark_does_not_count_as_echo() -> None:
     before = screen("$ hello\nhello\n$ ")
     assert is_shown("hello", before, 0)
     assert not is_shown("hello", before, 2)
 
 
-# --- the delivery ---
+# Delivery
 
 
-class Course:
-    """Steps of one delivery, by hand."""
+class DeliveryDriver:
+    """Advance one delivery step by step."""
 
     def __init__(self, text: str = "hello", rules: InjectionRules = PASTED, *, live: bool = False) -> None:
         self.rules = rules
@@ -173,8 +173,8 @@ WORKS_STAGED = classify_screen(composed("hello", above="esc to interrupt"), RULE
 DIALOG, NOTHING = classify_screen(screen(ASKS), RULES), ScreenClassification(ScreenState.UNRECOGNISED)
 
 
-def test_two_phases_and_then_confirmed() -> None:
-    course = Course()
+def test_delivery_is_staged_submitted_then_confirmed() -> None:
+    course = DeliveryDriver()
     assert course.at(0.01, EMPTY) == Wait()
     assert course.at(0.02, STAGED) == Wait(), "the pause is not over"
     assert course.at(0.1, STAGED) == Submit()
@@ -182,16 +182,16 @@ def test_two_phases_and_then_confirmed() -> None:
     assert course.at(0.3, EMPTY) == InjectionEnded(InjectionOutcome.CONFIRMED)
 
 
-def test_what_is_not_seen_is_not_submitted() -> None:
-    course = Course()
+def test_invisible_input_is_not_submitted() -> None:
+    course = DeliveryDriver()
     assert course.at(4.9, EMPTY) == Wait()
     assert cast(InjectionEnded, course.at(5.1, EMPTY)).outcome is InjectionOutcome.FAILED
-    assert cast(InjectionEnded, Course().at(0.1, DIALOG)).outcome is InjectionOutcome.FAILED
+    assert cast(InjectionEnded, DeliveryDriver().at(0.1, DIALOG)).outcome is InjectionOutcome.FAILED
     assert course.delivery.pressed == 0
 
 
-def test_the_submit_key_is_pressed_again_and_the_text_never() -> None:
-    course = Course()
+def test_retry_repeats_only_submit_key() -> None:
+    course = DeliveryDriver()
     assert course.at(0.1, STAGED) == Submit()
     assert [course.at(at, STAGED) for at in (1.2, 1.5, 2.3, 3.4)] == [Submit(), Wait(), Submit(), Wait()]
     ended = cast(InjectionEnded, course.at(5.2, STAGED))
@@ -199,31 +199,31 @@ def test_the_submit_key_is_pressed_again_and_the_text_never() -> None:
     assert "submit key" in ended.reason
 
 
-def test_a_program_at_work_or_asking_has_taken_it() -> None:
+def test_busy_state_or_dialog_confirms_delivery() -> None:
     for reading in (WORKS, DIALOG):
-        course = Course()
+        course = DeliveryDriver()
         course.at(0.1, STAGED)
         assert course.at(0.2, reading) == InjectionEnded(InjectionOutcome.CONFIRMED)
 
 
-def test_work_proves_nothing_when_there_was_work_before() -> None:
-    course = Course(live=True)
+def test_busy_state_does_not_confirm_mid_turn_delivery() -> None:
+    course = DeliveryDriver(live=True)
     assert course.at(0.1, WORKS_STAGED) == Submit()
     assert course.at(0.3, WORKS_STAGED) == Wait()
     assert course.at(0.4, WORKS) == InjectionEnded(InjectionOutcome.CONFIRMED), "the composer is empty"
-    course = Course(live=True)
+    course = DeliveryDriver(live=True)
     course.at(0.1, WORKS_STAGED)
     assert course.at(0.3, ScreenClassification(ScreenState.WORKING)) == Wait()
 
 
-def test_work_that_leaves_the_text_in_the_composer_has_not_taken_it() -> None:
-    course = Course()
+def test_text_left_in_composer_is_not_confirmed() -> None:
+    course = DeliveryDriver()
     course.at(0.1, STAGED)
     assert course.at(0.3, WORKS_STAGED) == Wait()
 
 
-def test_neither_seen_to_be_taken_nor_in_the_composer_is_unverified() -> None:
-    course = Course()
+def test_unrecognised_screen_after_submit_is_unverified() -> None:
+    course = DeliveryDriver()
     course.at(0.1, STAGED)
     assert course.at(4.0, NOTHING) == Wait()
     assert cast(InjectionEnded, course.at(5.2, NOTHING)).outcome is InjectionOutcome.UNVERIFIED
@@ -232,15 +232,15 @@ def test_neither_seen_to_be_taken_nor_in_the_composer_is_unverified() -> None:
 BLIND = InjectionRules(blind=True)
 
 
-def test_a_blind_delivery_is_confirmed_by_what_is_shown_and_moves() -> None:
-    course = Course(rules=BLIND)
+def test_blind_delivery_is_confirmed_by_echo_and_output() -> None:
+    course = DeliveryDriver(rules=BLIND)
     assert course.at(0.1, NOTHING, shown=True) == Submit()
     assert course.at(0.2, NOTHING, shown=True) == Wait()
     assert course.at(0.3, NOTHING, shown=True, moved=True) == InjectionEnded(InjectionOutcome.CONFIRMED)
 
 
-def test_a_blind_delivery_into_a_sink_is_pressed_once_and_unverified() -> None:
-    course = Course(rules=BLIND)
+def test_blind_delivery_without_echo_is_unverified() -> None:
+    course = DeliveryDriver(rules=BLIND)
     assert course.at(0.5, NOTHING) == Wait()
     assert course.at(1.1, NOTHING) == Submit()
     assert course.at(2.5, NOTHING, moved=True) == Wait()
@@ -255,7 +255,7 @@ QUESTION = Question(
 )
 
 
-def test_keys_for_an_answer() -> None:
+def test_dialog_answer_maps_to_keystrokes() -> None:
     assert build_answer_keys(QUESTION, "yes", {}, PASTED) == AnswerKeys(key=b"1")
     assert build_answer_keys(QUESTION, "No", {"permission": {"2": "\x1b"}}, PASTED) == AnswerKeys(key=b"\x1b")
     assert build_answer_keys(QUESTION, "maybe", {}, PASTED) is None
@@ -263,7 +263,7 @@ def test_keys_for_an_answer() -> None:
     assert build_answer_keys(free, "may\x1b[201~be\n so\r", {}, PASTED) == AnswerKeys(b"may[201~be so", b"\r")
 
 
-# --- how fast ---
+# Throttling
 
 
 @pytest.mark.parametrize(
@@ -282,7 +282,7 @@ def test_keys_for_an_answer() -> None:
         ("FFFSFSS", 100),
     ],
 )
-def test_the_throttle(outcomes: str, delay_ms: int) -> None:
+def test_throttle_delay_adapts_to_outcomes(outcomes: str, delay_ms: int) -> None:
     throttle = InputBackoff()
     for letter in outcomes:
         throttle = update_backoff(

@@ -1,4 +1,4 @@
-"""When a turn's limits are passed, and what of a terminal's output is progress."""
+"""Tests for turn timeouts and progress detection in terminal output."""
 
 from datetime import timedelta
 
@@ -29,14 +29,14 @@ def seconds(number: float | None) -> timedelta | None:
         (10, None, 3, 10.5, 9.5, TimeoutReason.IDLE),
     ],
 )
-def test_the_limit_whose_moment_came_first(
+def test_earliest_exceeded_limit_is_reported(
     run: float | None, deadline: float | None, idle: float | None, turn: float, quiet: float, reason: object
 ) -> None:
     limits = TurnTimeouts(run=seconds(run), deadline=seconds(deadline), idle=seconds(idle))
     assert find_expired_timeout(limits, Elapsed(turn=timedelta(seconds=turn), idle=timedelta(seconds=quiet))) is reason
 
 
-def test_every_reason_has_words_and_every_stop_of_a_limit_its_reason() -> None:
+def test_timeout_reasons_map_to_errors_and_stop_reasons() -> None:
     assert all(reason.error.code == reason and reason.error.message for reason in TimeoutReason)
     limits = {stop: TimeoutReason.from_stop_reason(stop) for stop in StopReason}
     assert {stop for stop, reason in limits.items() if reason} == {
@@ -53,7 +53,7 @@ def progress(*pieces: str) -> list[bool]:
     return [seen.feed(piece) for piece in pieces]
 
 
-def test_appended_text_is_progress_also_when_it_repeats_itself() -> None:
+def test_repeated_appended_text_is_progress() -> None:
     assert progress("ok\r\n", "ok\r\n", ".", ".", "\x1b[32mok\x1b[0m\n") == [True] * 5
     assert progress("", "\r\n", " \n", "\x1b[0m") == [False] * 4
 
@@ -69,7 +69,7 @@ def test_appended_text_is_progress_also_when_it_repeats_itself() -> None:
         "\x1b[?25l\x1b[5;1H{spin} Working {n}\x1b[K",
     ],
 )
-def test_a_spinner_is_none(frame: str) -> None:
+def test_spinner_is_not_progress(frame: str) -> None:
     pieces = [frame.format(spin=FRAMES[n % 10], n=n) for n in range(200)]
     seen = progress(*pieces)
     assert not any(seen[3:]), frame
@@ -82,7 +82,7 @@ def test_a_spinner_with_many_words_stops_being_progress() -> None:
     assert any(seen)
 
 
-def test_what_stands_between_the_frames_is_progress() -> None:
+def test_text_between_spinner_frames_is_progress() -> None:
     seen = StreamProgress()
     for n in range(20):
         seen.feed(f"\r{FRAMES[n % 10]} Working {n}s")
@@ -94,18 +94,18 @@ def test_what_stands_between_the_frames_is_progress() -> None:
     assert seen.feed("plain\r\n")
 
 
-def test_a_percentage_that_grows_is_progress_and_a_counter_is_not() -> None:
+def test_percentage_is_progress_but_counter_is_not() -> None:
     seen = progress(*(f"\rDownloading {n}%" for n in range(10)), "\r.")
     assert seen[1:] == [True] * 10
     assert not any(progress(*(f"\rWaiting {n}" for n in range(10)), "\r")[3:])
 
 
-def test_sequences_cut_in_two_are_not_text() -> None:
+def test_split_escape_sequences_are_not_progress() -> None:
     frame = "\x1b[1A\x1b[2K⠋ Working\r\n"
     assert not any(progress(*(frame * 30))[len(frame) * 3 :])
 
 
-def test_a_cleared_screen_is_a_new_page() -> None:
+def test_clearing_screen_resets_redraw_detection() -> None:
     seen = StreamProgress()
     seen.feed("\x1b[H\x1b[2J")
     assert seen.feed("same\r\n")
@@ -117,7 +117,7 @@ def test_a_cleared_screen_is_a_new_page() -> None:
     assert seen.feed("same\r\n")
 
 
-def test_the_shape_of_a_line_is_its_words() -> None:
+def test_line_shape_keeps_words_and_percentages() -> None:
     assert fingerprint_line("⠋ Working… (12s · ↑ 1.2k tokens)") == "Working s k tokens"
     assert fingerprint_line("  45 % of it") == "45 of it"
     assert fingerprint_line("│ ╰──╯ 12:30") == ""

@@ -1,4 +1,4 @@
-"""What a finished turn means, and the rungs of a cancel."""
+"""Tests for turn outcomes and signal escalation."""
 
 from datetime import timedelta
 
@@ -33,17 +33,19 @@ from oah.core.model.timeout import TimeoutReason
         (TurnFacts(fault=("agent_not_reading", "deaf"), killed=True), Verdict.FAILED, "agent_not_reading", False),
     ],
 )
-def test_the_first_rule_that_applies_decides(facts: TurnFacts, verdict: Verdict, code: str | None, warm: bool) -> None:
+def test_first_matching_rule_determines_outcome(
+    facts: TurnFacts, verdict: Verdict, code: str | None, warm: bool
+) -> None:
     outcome = determine_outcome(facts)
     assert (outcome.verdict, outcome.error_code, outcome.keep_warm) == (verdict, code, warm)
 
 
-def test_the_profile_names_its_own_failure_and_the_program_its_message() -> None:
+def test_failure_uses_profile_code_and_program_message() -> None:
     outcome = determine_outcome(TurnFacts(status=1, message="ZeroDivisionError: x"), failed_code="agent_raised")
     assert (outcome.error_code, outcome.error_message, outcome.exit_code) == ("agent_raised", "ZeroDivisionError: x", 1)
 
 
-def test_each_rung_gets_its_grace() -> None:
+def test_each_escalation_step_gets_its_grace_period() -> None:
     second = timedelta(seconds=1)
 
     def at(seconds: float) -> EscalationStep:

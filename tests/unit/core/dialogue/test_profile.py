@@ -1,4 +1,4 @@
-"""Profiles: what is accepted, what is refused with which words, what ships."""
+"""Tests for parsing, validating and loading agent profiles."""
 
 from datetime import timedelta
 from pathlib import Path
@@ -15,7 +15,7 @@ from tests.support.terminals import TESTING_AGENTS
 GOOD = 'name = "x"\nkind = "marker"\nargv = ["x"]\ninject = "{turn}"\n'
 
 
-def test_a_profile_is_what_its_file_says() -> None:
+def test_profile_fields_are_parsed() -> None:
     profile = parse_profile(GOOD + 'ready_seconds = 1.5\nrows = 10\n[env]\nA = "b"\n', source="x.toml")
     assert (profile.kind, profile.argv, profile.rows, dict(profile.env)) == (Kind.MARKER, ("x",), 10, {"A": "b"})
     assert profile.ready == timedelta(seconds=1.5)
@@ -50,7 +50,7 @@ def test_a_bad_profile_is_refused_with_file_and_reason(text: str, words: str) ->
     assert words in str(caught.value)
 
 
-def test_a_profile_may_say_what_becomes_of_runs_whose_worker_is_lost() -> None:
+def test_recovery_options_are_parsed() -> None:
     text = GOOD + '[recovery]\nstrategy = "requeue_all"\nmax_attempts = 0\n'
     profile = parse_profile(text, source="x.toml")
     assert (profile.recovery_strategy, profile.recovery_max_attempts) == (RecoveryStrategy.REQUEUE_ALL, 0)
@@ -58,7 +58,7 @@ def test_a_profile_may_say_what_becomes_of_runs_whose_worker_is_lost() -> None:
     assert (silent.recovery_strategy, silent.recovery_max_attempts) == (None, None)
 
 
-def test_a_profile_may_say_what_is_tried_again() -> None:
+def test_retry_options_are_parsed() -> None:
     text = GOOD + '[retry]\nmax_retries = 2\ninitial_seconds = 0.5\non = ["exit_nonzero"]\n'
     wish = RetryOptions(max_retries=2, initial=timedelta(seconds=0.5), on=frozenset({"exit_nonzero"}))
     assert parse_profile(text, source="x.toml").retry == wish

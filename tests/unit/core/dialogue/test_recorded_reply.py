@@ -1,4 +1,4 @@
-"""A reply that the screen did not keep, from the program's own record: only where it is the same turn."""
+"""Tests for recovering a truncated reply from the agent's own conversation log."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ OURS = record(("you", "old"), ("me", "an old answer"), ("you", "say\nmore"), ("m
 SHOWN = "\n".join(f"│ row {row} of a long answer │" for row in range(170, 200))
 
 
-def test_the_whole_of_it_is_there_where_the_screen_shows_its_end() -> None:
+def test_full_reply_is_recovered_when_screen_tail_matches() -> None:
     assert extract_transcript_reply(OURS, "say more", SHOWN, RULES) == f"I look.\n\n{LONG}"
     assert extract_transcript_reply(OURS + b'{"who": "me", "sa', "say more", SHOWN, RULES) == f"I look.\n\n{LONG}", (
         "it is being written"
@@ -66,11 +66,11 @@ def test_the_whole_of_it_is_there_where_the_screen_shows_its_end() -> None:
     ],
     ids=["other-text", "older-turn", "other-end", "nothing-shown", "no-text", "nothing-said", "broken", "empty"],
 )
-def test_what_is_not_seen_to_be_the_same_turn_is_not_taken(data: bytes, text: str, shown: str) -> None:
+def test_log_not_matching_turn_is_ignored(data: bytes, text: str, shown: str) -> None:
     assert extract_transcript_reply(data, text, shown, RULES) is None
 
 
-def test_a_text_that_was_given_twice_is_answered_by_the_last() -> None:
+def test_repeated_prompt_uses_latest_reply() -> None:
     twice = record(("you", "go"), ("me", "first " * 20), ("you", "go"), ("me", "second " * 20))
     assert extract_transcript_reply(twice, "go", "second " * 9, RULES) == "second " * 20
     assert extract_transcript_reply(twice, "go", "first " * 9, RULES) is None
@@ -78,7 +78,7 @@ def test_a_text_that_was_given_twice_is_answered_by_the_last() -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(st.text(min_size=1, max_size=300), st.text(max_size=300))
-def test_only_an_end_that_is_alike_is_taken(said: str, shown: str) -> None:
+def test_recovered_reply_always_matches_screen_tail(said: str, shown: str) -> None:
     found = extract_transcript_reply(record(("you", "go"), ("me", said)), "go", shown, RULES)
     if found is not None:
         alike = min(len(fold_text(said)), len(fold_text(shown)), SUFFIX_MATCH_LENGTH)
@@ -115,7 +115,7 @@ WRITTEN: Mapping[str, tuple[Mapping[str, Any], Mapping[str, Any]]] = {
 
 
 @pytest.mark.parametrize("name", WRITTEN)
-def test_the_profiles_know_where_it_is_said(name: str) -> None:
+def test_builtin_profiles_locate_recorded_reply(name: str) -> None:
     table = tomllib.loads((files("oah.core.dialogue.profiles") / f"{name}.toml").read_text(encoding="utf-8"))
     rules = parse_screen_profile(table, compile_re2, source=name).recorded
     assert rules is not None and "{ref}" in rules.file
@@ -123,7 +123,7 @@ def test_the_profiles_know_where_it_is_said(name: str) -> None:
     assert extract_transcript_reply(data, "say more", SHOWN, rules) == LONG
 
 
-def test_a_table_that_says_too_little_or_leads_elsewhere_is_refused() -> None:
+def test_incomplete_rules_or_unsafe_paths_are_rejected() -> None:
     good = {"said": SAID, "told": TOLD}
     assert parse_transcript_reply_rules(good, record="d/{ref}.jsonl", source="x").file == "d/{ref}.jsonl"
     for wrong in (
@@ -161,7 +161,7 @@ def conversation(home: Path, *, ref: str | None = None) -> Conversation:
     return found
 
 
-def kept(home: Path, data: bytes = OURS, ref: str = REF) -> Path:
+def write_log(home: Path, data: bytes = OURS, ref: str = REF) -> Path:
     path = home / "talks" / f"{ref}.jsonl"
     path.parent.mkdir(exist_ok=True)
     path.write_bytes(data)
@@ -171,22 +171,21 @@ def kept(home: Path, data: bytes = OURS, ref: str = REF) -> Path:
 IN_FILES = TranscriptReplyRules(RULES.said, RULES.told, "talks/{ref}.jsonl")
 
 
-def test_a_conversation_without_a_name_is_found_by_what_it_says(tmp_path: Path) -> None:
+def test_conversation_without_ref_is_found_by_content(tmp_path: Path) -> None:
     asking = conversation(tmp_path)
     assert asking.find_reply("say more", SHOWN, IN_FILES) is None
-    kept(tmp_path, record(("you", "hello"), ("me", "world")), REF.replace("1", "9"))
-    kept(tmp_path)
+    write_log(tmp_path, record(("you", "hello"), ("me", "world")), REF.replace("1", "9"))
+    write_log(tmp_path)
     assert asking.find_reply("say more", SHOWN, IN_FILES) == f"I look.\n\n{LONG}"
-    kept(tmp_path, ref=REF.replace("1", "8"))
+    write_log(tmp_path, ref=REF.replace("1", "8"))
     assert asking.find_reply("say more", SHOWN, IN_FILES) is None, "two say so: which is ours?"
     assert conversation(tmp_path, ref=REF).find_reply("say more", SHOWN, IN_FILES) is not None, "the one that is named"
 
 
-def test_what_was_recorded_before_the_turn_is_no_reply_of_it(tmp_path: Path) -> None:
-    """A schedule gives the same text each time, is answered in much the same words, and the program is slow to write
-    them down."""
+def test_reply_logged_before_turn_is_ignored(tmp_path: Path) -> None:
+    """A schedule repeats its prompt and gets similar replies, and the agent may write its log late."""
     asking = conversation(tmp_path, ref=REF)
-    path = kept(tmp_path)
+    path = write_log(tmp_path)
     asking.begin_turn(IN_FILES)
     assert asking.find_reply("say more", SHOWN, IN_FILES) is None
     more = f"And now: {LONG}"
@@ -199,10 +198,10 @@ def test_what_was_recorded_before_the_turn_is_no_reply_of_it(tmp_path: Path) -> 
     assert asking.find_reply("say more", SHOWN, IN_FILES) is None
 
 
-def test_no_record_leads_out_of_the_home(tmp_path: Path) -> None:
+def test_linked_or_special_log_files_are_not_read(tmp_path: Path) -> None:
     home, outside = tmp_path / "home", tmp_path / "outside"
     home.mkdir(), outside.mkdir()
-    path = kept(home)
+    path = write_log(home)
     path.unlink()
     (outside / "secret").write_bytes(OURS)
     for lead in (os.symlink, os.link):

@@ -1,4 +1,4 @@
-"""What a killed program leaves of its record, and how much of it can be gone on with."""
+"""Tests for validating and repairing the conversation log of a killed agent."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def rules(*, cut: bool = True) -> TranscriptRules:
     return TranscriptRules(paths[0], paths[1], cut)
 
 
-def said(text: str) -> dict[str, Any]:
+def assistant_message(text: str) -> dict[str, Any]:
     return {"type": "assistant", "message": {"content": [{"type": "text", "text": text}]}}
 
 
@@ -44,58 +44,60 @@ def record(*documents: dict[str, Any]) -> bytes:
     return b"".join(json.dumps(each).encode() + b"\n" for each in documents)
 
 
-def test_a_whole_record_is_sound() -> None:
-    data = record({"message": {"content": "a plain text"}}, call("1"), answer("1"), said("done"))
+def test_complete_log_is_valid() -> None:
+    data = record({"message": {"content": "a plain text"}}, call("1"), answer("1"), assistant_message("done"))
     assert validate_transcript(data, rules()) == TranscriptValidation(TranscriptState.SOUND, len(data))
 
 
 @pytest.mark.parametrize("left", [b"{", b'{"a": "b', b"\0\0\0", '{"a": "é'.encode()[:-1], b'"text"', b"12"])
-def test_a_last_line_that_is_not_whole_is_cut_off(left: bytes) -> None:
-    data = record(said("one"), said("two"))
+def test_partial_last_line_is_truncated(left: bytes) -> None:
+    data = record(assistant_message("one"), assistant_message("two"))
     found = validate_transcript(data + left, rules(cut=False))
     assert (found.state, found.keep, found.newline) == (TranscriptState.CUT, len(data), False)
 
 
-def test_a_last_line_without_its_end_gets_one() -> None:
-    data = record(said("one"), said("two"))[:-1]
+def test_missing_final_newline_is_added() -> None:
+    data = record(assistant_message("one"), assistant_message("two"))[:-1]
     found = validate_transcript(data, rules())
     assert (found.state, found.keep, found.newline) == (TranscriptState.CUT, len(data), True)
 
 
 @pytest.mark.parametrize("data", [b"", b"\n", b"{", b"\0" * 100])
-def test_nothing_is_nothing_to_go_on_with(data: bytes) -> None:
+def test_log_without_entries_is_broken(data: bytes) -> None:
     assert validate_transcript(data, rules()).state is TranscriptState.BROKEN
 
 
-def test_damage_in_the_middle_is_no_work_for_us() -> None:
+def test_corruption_in_middle_is_not_repaired() -> None:
     assert (
-        validate_transcript(record(said("one")) + b'{"br\n' + record(said("two")), rules()).state
+        validate_transcript(
+            record(assistant_message("one")) + b'{"br\n' + record(assistant_message("two")), rules()
+        ).state
         is TranscriptState.BROKEN
     )
 
 
-def test_a_call_that_nobody_answered_is_cut_off_or_makes_it_useless() -> None:
-    before = record(said("one"), call("1"), answer("1"))
-    data = before + record(call("2"), said("and"))
+def test_unanswered_tool_call_is_truncated_or_breaks_log() -> None:
+    before = record(assistant_message("one"), call("1"), answer("1"))
+    data = before + record(call("2"), assistant_message("and"))
     assert validate_transcript(data, rules(cut=False)).state is TranscriptState.BROKEN
     found = validate_transcript(data, rules())
     assert (found.state, found.keep) == (TranscriptState.CUT, len(before))
 
 
-def test_what_is_cut_off_may_hold_the_answer_of_an_earlier_call() -> None:
-    before = record(said("one"))
+def test_truncation_cascades_to_earlier_tool_calls() -> None:
+    before = record(assistant_message("one"))
     found = validate_transcript(before + record(call("1"), call("2"), answer("1")), rules())
     assert (found.state, found.keep) == (TranscriptState.CUT, len(before))
     assert validate_transcript(record(call("1"), call("2"), answer("1")), rules()).state is TranscriptState.BROKEN
 
 
-def test_a_broken_answer_leaves_its_call_open() -> None:
-    before = record(said("one"))
+def test_partial_tool_result_leaves_call_unanswered() -> None:
+    before = record(assistant_message("one"))
     found = validate_transcript(before + record(call("1")) + record(answer("1"))[:-5], rules())
     assert (found.state, found.keep) == (TranscriptState.CUT, len(before))
 
 
-def test_other_shapes_by_other_paths() -> None:
+def test_tool_calls_match_alternative_paths() -> None:
     before = record({"payload": {"type": "message"}})
     data = before + record({"payload": {"type": "function_call", "call_id": "c"}})
     assert validate_transcript(data, rules()).keep == len(before)
@@ -103,21 +105,25 @@ def test_other_shapes_by_other_paths() -> None:
     assert validate_transcript(done, rules()).state is TranscriptState.SOUND
 
 
-def test_of_the_end_alone_the_first_line_may_be_the_rest_of_one() -> None:
-    data = b'st of it"}\n' + record(said("two"), answer("before"))
+def test_tail_read_allows_partial_first_line() -> None:
+    data = b'st of it"}\n' + record(assistant_message("two"), answer("before"))
     assert validate_transcript(data, rules(), partial=True) == TranscriptValidation(TranscriptState.SOUND, len(data))
     assert validate_transcript(data, rules()).state is TranscriptState.BROKEN
 
 
-def test_a_repaired_record_is_sound_wherever_it_was_broken_off() -> None:
+def test_repair_is_valid_for_any_truncation_point() -> None:
     chance = random.Random(27)
-    documents: list[dict[str, Any]] = [said("begin")]
+    documents: list[dict[str, Any]] = [assistant_message("begin")]
     for number in range(40):
         ids = [f"{number}-{each}" for each in range(chance.randint(1, 3))]
-        documents += [call(*ids), *(answer(each) for each in chance.sample(ids, len(ids))), said("é" * number)]
+        documents += [
+            call(*ids),
+            *(answer(each) for each in chance.sample(ids, len(ids))),
+            assistant_message("é" * number),
+        ]
     data = record(*documents)
     for _ in range(300):
-        broken = data[: chance.randint(len(record(said("begin"))), len(data))]
+        broken = data[: chance.randint(len(record(assistant_message("begin"))), len(data))]
         found = validate_transcript(broken, rules())
         assert found.state is not TranscriptState.BROKEN
         repaired = broken[: found.keep] + (b"\n" if found.newline else b"")
@@ -136,17 +142,17 @@ def test_a_repaired_record_is_sound_wherever_it_was_broken_off() -> None:
         ("plain.jsonl", "plain.jsonl", None),
     ],
 )
-def test_a_records_name_is_the_conversations(record_: str, path: str, ref: str | None) -> None:
+def test_conversation_ref_is_parsed_from_log_path(record_: str, path: str, ref: str | None) -> None:
     assert extract_ref_from_path(record_, path) == ref
 
 
 @pytest.mark.parametrize("text", [A, "ses_12ab", "last", "a.b:c@d"])
-def test_names_that_may_be_given_to_a_program(text: str) -> None:
+def test_valid_refs_are_accepted(text: str) -> None:
     assert is_valid_session_ref(text)
 
 
 @pytest.mark.parametrize("text", ["", "-p", "--help", "a b", "../x", "a\n", "x" * 201, "é"])
-def test_names_that_may_not(text: str) -> None:
+def test_unsafe_refs_are_rejected(text: str) -> None:
     assert not is_valid_session_ref(text)
 
 
@@ -163,7 +169,7 @@ def test_names_that_may_not(text: str) -> None:
         ({"argv": ["x"], "any_cwd": "no"}, "any_cwd"),
     ],
 )
-def test_a_profiles_mistake_is_named(table: dict[str, Any], word: str) -> None:
+def test_invalid_resume_rules_name_file_and_key(table: dict[str, Any], word: str) -> None:
     with pytest.raises(InvalidRequest) as error:
         parse_resume_rules(table, lambda text: pytest.fail(text), source="x.toml")
     assert error.value.code == "invalid_profile"

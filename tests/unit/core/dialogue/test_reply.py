@@ -1,4 +1,4 @@
-"""The reply as it stands on a screen, and as it grows there."""
+"""Tests for extracting and streaming a reply from the screen."""
 
 from __future__ import annotations
 
@@ -13,63 +13,63 @@ from tests.support.screens import COMPOSER, PROMPT, composed, pattern, screen
 SAYS = ReplyRules(echo=pattern(r"^> (.*)$"), begin=pattern(r"^● (.*)$"), noise=(pattern("^✻ "),))
 
 
-def said(shown: Screen, text: str = "hello", *, rules: ReplyRules = SAYS, mark: int = 0) -> str:
+def read_reply_text(shown: Screen, text: str = "hello", *, rules: ReplyRules = SAYS, mark: int = 0) -> str:
     return extract_reply(shown, text, rules, COMPOSER, mark=mark)
 
 
-def test_what_stands_between_our_text_and_the_composer() -> None:
+def test_reply_is_text_between_echo_and_composer() -> None:
     shown = composed(above="old\n> hello\n\n● first\n  second\n✻ Cooked for 2s\n")
-    assert said(shown) == "first\nsecond"
+    assert read_reply_text(shown) == "first\nsecond"
 
 
-def test_our_text_is_found_however_it_was_wrapped() -> None:
+def test_wrapped_echo_is_recognised() -> None:
     shown = composed(above="> a long text that was\n> wrapped\n● answer")
-    assert said(shown, "a long text that was wrapped") == "answer"
+    assert read_reply_text(shown, "a long text that was wrapped") == "answer"
 
 
-def test_a_reply_that_quotes_our_text_is_whole() -> None:
-    assert said(composed(above="> hello\n● you said hello\n  hello again")) == "you said hello\nhello again"
+def test_reply_quoting_input_is_kept_intact() -> None:
+    assert read_reply_text(composed(above="> hello\n● you said hello\n  hello again")) == "you said hello\nhello again"
 
 
-def test_what_was_there_before_the_mark_is_none() -> None:
+def test_text_before_mark_is_ignored() -> None:
     shown = composed(above="● an old answer\n> hello\n● new")
-    assert said(shown, mark=1) == "new"
+    assert read_reply_text(shown, mark=1) == "new"
 
 
-def test_of_a_reply_longer_than_what_is_kept_the_end_is_read() -> None:
+def test_reply_longer_than_scrollback_returns_tail() -> None:
     lines = composed(above="  row 9\n✻ Cooked for 2s\n").lines
     shown = Screen(lines=lines, columns=80, above=("  row 7", "  row 8"), scrolled=90)
-    assert said(shown, mark=10) == "row 7\nrow 8\nrow 9"
+    assert read_reply_text(shown, mark=10) == "row 7\nrow 8\nrow 9"
     assert is_reply_truncated(shown, "hello", SAYS, COMPOSER, mark=10)
-    assert said(shown, mark=88) == "", "nothing is missing there, and nothing was said"
+    assert read_reply_text(shown, mark=88) == "", "nothing is missing there, and nothing was said"
 
 
-def test_what_scrolled_away_belongs_to_it() -> None:
+def test_reply_includes_scrollback() -> None:
     lines = composed(above="  tail").lines
     shown = Screen(lines=lines, columns=80, above=("> hello", "● head", "  middle"), scrolled=3)
-    assert said(shown) == "head\nmiddle\ntail"
+    assert read_reply_text(shown) == "head\nmiddle\ntail"
 
 
-def test_on_the_other_screen_what_is_left_of_it() -> None:
+def test_alternate_screen_returns_visible_reply() -> None:
     shown = Screen(lines=composed(above="  still\n  here").lines, columns=80, alternate=True)
-    assert said(shown) == "still\nhere"
+    assert read_reply_text(shown) == "still\nhere"
 
 
-def test_a_plain_prompt() -> None:
+def test_reply_is_extracted_at_plain_prompt() -> None:
     rules = ReplyRules(echo=pattern(r"^\$ (.*)$"))
     shown = screen("$ old\nx\n$ ls\nfile a\nfile b\n$ ")
     assert extract_reply(shown, "ls", rules, PROMPT, mark=2) == "file a\nfile b"
 
 
-def test_nothing_was_said() -> None:
-    assert said(composed(above="> hello")) == ""
-    assert said(composed()) == ""
+def test_missing_reply_is_empty() -> None:
+    assert read_reply_text(composed(above="> hello")) == ""
+    assert read_reply_text(composed()) == ""
 
 
-# --- as it grows ---
+# Streaming
 
 
-def test_lines_are_shown_once_they_stand() -> None:
+def test_lines_are_emitted_once_stable() -> None:
     growing = PartialReply()
     assert growing.update("a") == ""
     assert growing.update("a\nb") == "a\n"
@@ -78,7 +78,7 @@ def test_lines_are_shown_once_they_stand() -> None:
     assert growing.finish("a\nbc\nd") == "d"
 
 
-def test_what_is_redrawn_is_shown_as_it_ended() -> None:
+def test_redrawn_reply_is_emitted_in_final_form() -> None:
     growing = PartialReply()
     growing.update("a\nb\nc")
     assert growing.update("a\nb\nc") == "a\nb\n"
@@ -87,7 +87,7 @@ def test_what_is_redrawn_is_shown_as_it_ended() -> None:
 
 
 @given(st.lists(st.text(alphabet="ab\n", max_size=6), max_size=8))
-def test_a_reply_that_only_grows_is_shown_exactly(parts: list[str]) -> None:
+def test_append_only_reply_is_streamed_exactly(parts: list[str]) -> None:
     growing, reply_, shown = PartialReply(), "", ""
     for part in parts:
         reply_ += part

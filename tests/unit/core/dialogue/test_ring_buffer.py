@@ -1,4 +1,4 @@
-"""The last bytes of a terminal, and the frames they travel in."""
+"""Tests for the terminal output buffer and its wire frames."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,9 +11,7 @@ pieces = st.lists(st.binary(min_size=1, max_size=40), max_size=40)
 
 
 @given(pieces, st.integers(1, 64), st.integers(0, 1000))
-def test_a_tape_gives_every_byte_by_its_offset_or_says_that_it_is_gone(
-    written: list[bytes], keep: int, start: int
-) -> None:
+def test_read_returns_bytes_by_offset_or_none_if_evicted(written: list[bytes], keep: int, start: int) -> None:
     tape = RingBuffer(keep=keep, start=start)
     for piece in written:
         tape.append(piece)
@@ -28,7 +26,7 @@ def test_a_tape_gives_every_byte_by_its_offset_or_says_that_it_is_gone(
 
 
 @given(pieces, st.randoms(use_true_random=False))
-def test_bytes_that_come_twice_are_taken_once(written: list[bytes], chance) -> None:
+def test_overlapping_writes_are_deduplicated(written: list[bytes], chance) -> None:
     whole = b"".join(written)
     tape = RingBuffer(keep=10_000)
     at = 0
@@ -40,14 +38,14 @@ def test_bytes_that_come_twice_are_taken_once(written: list[bytes], chance) -> N
         assert tape.read(0, 10_000) == whole[:at]
 
 
-def test_a_gap_begins_anew() -> None:
+def test_gap_resets_buffer() -> None:
     tape = RingBuffer(keep=100)
     tape.append(b"abc")
     assert not tape.write_at(10, b"xyz")
     assert (tape.start, tape.end, tape.read(10, 9)) == (10, 13, b"xyz")
 
 
-def test_frames_come_back_as_they_went() -> None:
+def test_frames_round_trip() -> None:
     for frame in (
         Snapshot(2**40, b"\x1b[2Jhello"),
         Output(0, b""),
@@ -57,7 +55,7 @@ def test_frames_come_back_as_they_went() -> None:
         assert decoded(encoded(frame)) == frame
 
 
-def test_what_is_no_frame_is_none() -> None:
+def test_invalid_frame_decodes_to_none() -> None:
     for message in (b"", b"S", b"X" + bytes(8), "", "[]", "{}", '{"type": 3}', "{" * 100_000, "nonsense"):
         assert decoded(message) is None
 
@@ -68,13 +66,13 @@ def test_output_after_a_snapshot_begins_at_its_offset() -> None:
     assert Output(10, b"abcdef").after(99) == b""
 
 
-def test_sizes_that_a_terminal_can_have() -> None:
+def test_terminal_size_is_validated() -> None:
     assert size_of({"rows": 24, "cols": 80}) == (24, 80)
     for rows, columns in ((1, 80), (24, 9), (501, 80), (24, 1001), ("24", 80), (None, None)):
         assert size_of({"rows": rows, "cols": columns}) is None
 
 
-def test_a_half_typed_line_is_noticed_and_forgotten_with_its_end() -> None:
+def test_draft_length_tracks_typing_and_resets() -> None:
     draft = estimate_draft_length(0, b"rm -r")
     assert draft == 5
     assert estimate_draft_length(draft, b"f\x7f\x7f") == 4
@@ -83,6 +81,6 @@ def test_a_half_typed_line_is_noticed_and_forgotten_with_its_end() -> None:
     assert estimate_draft_length(0, b"\x7f") == 0
 
 
-def test_only_a_line_that_is_given_has_the_program_at_work() -> None:
+def test_only_enter_or_interrupt_counts_as_submission() -> None:
     assert all(submits_line(keys) for keys in (b"ls\r", b"\n", b"sleep 9\x03"))
     assert not any(submits_line(keys) for keys in (b"", b"rm -r", b"\x15", b"\x04", b"\x7f"))

@@ -1,4 +1,4 @@
-"""Profiles of screens: what is wrong in one is said with file and key."""
+"""Tests for parsing and validating screen profiles."""
 
 from __future__ import annotations
 
@@ -21,25 +21,27 @@ def compiled(text: str) -> Pattern:
     return cast(Pattern, re.compile(text))
 
 
-def made(screen: dict[str, Any] | None = None, **tables: Any) -> ScreenProfile:
+def make_profile(screen: dict[str, Any] | None = None, **tables: Any) -> ScreenProfile:
     table = {"screen": {"composer": {"start": "^> "}, **(screen or {})}, **tables}
     return parse_screen_profile(table, compiled, source="agents.d/x.toml")
 
 
-def test_the_least_profile() -> None:
-    profile = made()
+def test_minimal_profile_uses_defaults() -> None:
+    profile = make_profile()
     assert profile.injection.submit == b"\r"
     assert profile.turn.unknown == timedelta(seconds=20)
     assert profile.injection.window == timedelta(seconds=5)
 
 
-def test_a_profile_of_plain_prompts_asks_nobody_about_silence() -> None:
-    assert made({"composer": {"start": "^> ", "at_cursor": True}}).turn.unknown is None
-    assert made({"composer": {"start": "^> ", "at_cursor": True}, "unknown_seconds": 9}).turn.unknown is not None
-    assert made({"unknown_seconds": 0}).turn.unknown is None
+def test_plain_prompt_disables_unknown_screen_timeout() -> None:
+    assert make_profile({"composer": {"start": "^> ", "at_cursor": True}}).turn.unknown is None
+    assert (
+        make_profile({"composer": {"start": "^> ", "at_cursor": True}, "unknown_seconds": 9}).turn.unknown is not None
+    )
+    assert make_profile({"unknown_seconds": 0}).turn.unknown is None
 
 
-def test_gemini_is_ready_though_its_old_footer_stands_below_the_new_one() -> None:
+def test_gemini_is_ready_despite_duplicate_footer() -> None:
     table = tomllib.loads((files("oah.core.dialogue.profiles") / "gemini.toml").read_text(encoding="utf-8"))
     rules = parse_screen_profile(table, compiled, source="gemini").screen
     footer = ["▀" * 60, " workspace (/directory)    sandbox", " /work    no sandbox"]
@@ -49,8 +51,8 @@ def test_gemini_is_ready_though_its_old_footer_stands_below_the_new_one() -> Non
     assert reading.composer.draft == "and more\nof it"
 
 
-def test_everything_it_can_say() -> None:
-    profile = made(
+def test_optional_settings_are_parsed() -> None:
+    profile = make_profile(
         {
             "busy": ["working"],
             "near": 9,
@@ -101,9 +103,9 @@ def test_everything_it_can_say() -> None:
         ({"reply": {"start": "x"}}, "screen.reply.start"),
     ],
 )
-def test_a_mistake_is_named_with_file_and_key(screen: dict[str, Any], key: str) -> None:
+def test_validation_error_names_file_and_key(screen: dict[str, Any], key: str) -> None:
     with pytest.raises(InvalidRequest) as caught:
-        made(screen)
+        make_profile(screen)
     assert caught.value.code == "invalid_profile"
     assert "agents.d/x.toml" in caught.value.message
     assert key in caught.value.message
@@ -118,7 +120,7 @@ def test_a_mistake_is_named_with_file_and_key(screen: dict[str, Any], key: str) 
         ({"version": {"known": [1]}}, "version.known must be a list of strings"),
     ],
 )
-def test_the_other_tables_too(tables: dict[str, Any], key: str) -> None:
+def test_files_resume_and_version_tables_are_validated(tables: dict[str, Any], key: str) -> None:
     with pytest.raises(InvalidRequest) as caught:
-        made(**tables)
+        make_profile(**tables)
     assert key in caught.value.message

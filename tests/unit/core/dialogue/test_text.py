@@ -1,4 +1,4 @@
-"""Terminal output as text."""
+"""Tests for converting terminal output to plain text."""
 
 import time
 
@@ -15,7 +15,7 @@ def test_escapes_controls_and_line_ends() -> None:
     assert strip_escapes("ab\x08c") == "ac"
 
 
-def test_what_a_line_overwrote_is_gone() -> None:
+def test_carriage_return_discards_overwritten_text() -> None:
     assert strip_escapes("10%\r20%\r100%\r\ndone\r\n") == "100%\ndone\n"
     assert strip_escapes("keep\r\r\nnext") == "keep\nnext"
     assert strip_escapes("kept\r") == "kept"
@@ -31,7 +31,7 @@ def test_a_long_line_and_many_escapes_take_linear_time() -> None:
 
 
 @given(st.text(alphabet="ab\x1b[;m]0\x07\r\n\x08P\\", max_size=60))
-def test_nothing_but_text_is_left(text: str) -> None:
+def test_stripped_text_has_no_control_characters(text: str) -> None:
     clean = strip_escapes(text)
     assert not set(clean) & {"\x1b", "\x07", "\r", "\x08"}
 
@@ -40,14 +40,14 @@ def test_nothing_but_text_is_left(text: str) -> None:
     st.lists(st.sampled_from(["a", "\x1b[1m", "\x1b]0;t\x07", "\r\n", "é", "\x1b[0", "m"]), max_size=20),
     st.integers(1, 5),
 )
-def test_progress_does_not_depend_on_where_the_stream_was_cut(parts: list[str], size: int) -> None:
+def test_live_text_is_independent_of_chunk_boundaries(parts: list[str], size: int) -> None:
     text = "".join(parts) + "\n."
     whole, pieces = StreamCleaner(), StreamCleaner()
     cut = "".join(pieces.feed(text[start : start + size]) for start in range(0, len(text), size))
     assert cut == whole.feed(text)
 
 
-def test_an_answer_keeps_head_and_tail_and_says_what_is_missing() -> None:
+def test_long_output_keeps_head_tail_and_truncation_notice() -> None:
     answer = BoundedOutput(1000)
     for number in range(100_000):
         answer.feed(f"{number}\r\n")
@@ -59,7 +59,7 @@ def test_an_answer_keeps_head_and_tail_and_says_what_is_missing() -> None:
     assert not answer.is_complete
 
 
-def test_a_short_answer_is_whole() -> None:
+def test_short_output_is_not_truncated() -> None:
     answer = BoundedOutput(1000)
     answer.feed("one\r\n")
     answer.feed("two")
@@ -67,7 +67,7 @@ def test_a_short_answer_is_whole() -> None:
     assert answer.is_complete
 
 
-def test_bytes_are_what_counts_and_characters_stay_whole() -> None:
+def test_byte_limit_does_not_split_characters() -> None:
     text = truncate_middle("☃" * 1000, limit=500)
     assert len(text.encode()) <= 500
     assert "\ufffd" not in text

@@ -1,4 +1,4 @@
-"""Where outgoing calls may go: every form of an inner address is refused, whatever it is dressed as."""
+"""Tests for SSRF protection of outbound URLs and addresses."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ OUTER = ("1.1.1.1", "8.8.8.8", "172.32.0.1", "100.128.0.1", "192.169.0.1", "2606
 
 
 @pytest.mark.parametrize("address", INNER)
-def test_inner_addresses_are_refused(address: str) -> None:
+def test_internal_addresses_are_rejected(address: str) -> None:
     assert get_denial_reason(address, STRICT)
 
 
@@ -42,7 +42,7 @@ def test_public_addresses_are_allowed(address: str) -> None:
 
 
 @given(st.ip_addresses(v=4))
-def test_an_ipv4_address_is_judged_alike_in_each_dress(address: IPv4Address) -> None:
+def test_ipv4_embedded_in_ipv6_is_treated_as_ipv4(address: IPv4Address) -> None:
     plain = get_denial_reason(str(address), STRICT) is None
     for dress in ("::ffff:0:0", "64:ff9b::"):
         dressed = IPv6Address(int(IPv6Address(dress)) + int(address))
@@ -50,8 +50,8 @@ def test_an_ipv4_address_is_judged_alike_in_each_dress(address: IPv4Address) -> 
 
 
 @given(st.ip_addresses())
-def test_what_the_library_calls_inner_is_refused(address: IPv4Address | IPv6Address) -> None:
-    """An independent opinion: Python's own tables."""
+def test_policy_agrees_with_stdlib_private_ranges(address: IPv4Address | IPv6Address) -> None:
+    """Use Python's `ipaddress` tables as an independent oracle."""
     if address.is_private or address.is_loopback or address.is_link_local or address.is_multicast:
         assert get_denial_reason(str(address), STRICT), address
     if get_denial_reason(str(address), STRICT) is None:
@@ -59,7 +59,7 @@ def test_what_the_library_calls_inner_is_refused(address: IPv4Address | IPv6Addr
 
 
 @given(st.ip_addresses())
-def test_what_is_allowed_is_only_ever_more_with_more_allowed(address: IPv4Address | IPv6Address) -> None:
+def test_looser_rules_never_reject_more(address: IPv4Address | IPv6Address) -> None:
     rules = (
         STRICT,
         Rules(allow_private=True),
@@ -69,10 +69,10 @@ def test_what_is_allowed_is_only_ever_more_with_more_allowed(address: IPv4Addres
     assert open_ == sorted(open_)
     kind = addresses.classify_address(ipaddress.ip_address(str(address)))
     if kind in (AddressRange.UNSPECIFIED, AddressRange.MULTICAST):
-        assert open_ in ([False] * 3, [True] * 3) or int(address) < 2**32  # ::/96 stands for IPv4
+        assert open_ in ([False] * 3, [True] * 3) or int(address) < 2**32  # ::/96 embeds IPv4 addresses
 
 
-def test_private_may_be_allowed_and_link_local_only_by_name() -> None:
+def test_link_local_requires_explicit_allowlist() -> None:
     private = Rules(allow_private=True)
     assert get_denial_reason("127.0.0.1", private) is None
     assert get_denial_reason("10.1.1.1", private) is None
@@ -99,12 +99,12 @@ def test_private_may_be_allowed_and_link_local_only_by_name() -> None:
         *("http://-x.org/", "http://a..b/", "http://" + "a" * 300 + ".org/", "http://example.org/" + "x" * 2100),
     ],
 )
-def test_what_is_no_plain_url_is_refused(url: str) -> None:
+def test_malformed_or_ambiguous_url_is_rejected(url: str) -> None:
     with pytest.raises(InvalidRequest):
         parse_target_url(url)
 
 
-def test_a_url_is_taken_apart() -> None:
+def test_url_is_parsed_into_components() -> None:
     found = parse_target_url("HTTPS://Hooks.Example.org:8443/a/b?x=1&y=%20")
     assert (found.scheme, found.host, found.port, found.path) == ("https", "hooks.example.org", 8443, "/a/b?x=1&y=%20")
     assert found.authority == "hooks.example.org:8443"
@@ -114,12 +114,12 @@ def test_a_url_is_taken_apart() -> None:
 
 
 @pytest.mark.parametrize("host", ["localhost", "LOCALHOST.", "x.localhost", "127.0.0.1", "[::1]", "[::ffff:7f00:1]"])
-def test_what_shows_in_the_url_is_refused_at_once(host: str) -> None:
+def test_loopback_url_is_rejected_before_resolution(host: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         validate_target(parse_target_url(f"http://{host}/"), STRICT)
     assert refused.value.code == "address_refused"
     validate_target(parse_target_url(f"http://{host}/"), Rules(allow_private=True))
 
 
-def test_a_name_is_judged_when_it_is_known_where_it_leads() -> None:
+def test_hostname_check_is_deferred_until_resolution() -> None:
     validate_target(parse_target_url("http://inner.example.org/"), STRICT)

@@ -1,4 +1,4 @@
-"""Who answers for people: nothing without a rule, never a guess, deny before all others."""
+"""Tests for rules that answer agent dialogs automatically."""
 
 from __future__ import annotations
 
@@ -49,19 +49,19 @@ def test_without_a_rule_a_person_is_asked() -> None:
     assert decide(question("rm -rf /"), of(ALLOW_LS)) == AskUser()
 
 
-def test_a_rule_that_fits_answers_with_the_plain_yes() -> None:
+def test_matching_allow_rule_defaults_to_plain_yes() -> None:
     assert decide(question(), of(ALLOW_LS)) == Approve("1", "ls")
     assert decide(question(), of(profile=(ALLOW_LS,))) == Approve("1", "ls")
     assert decide(question(), of({**ALLOW_LS, "answer": "yes, and do not"})) == Approve("2", "ls")
 
 
-def test_deny_comes_before_all_others_wherever_it_stands() -> None:
+def test_deny_rule_always_takes_precedence() -> None:
     both = question("ls x; rm y")
     assert decide(both, of(ALLOW_ALL, profile=(DENY_RM,))) == Deny("3", "rm")
     assert decide(both, of(DENY_RM, profile=(ALLOW_ALL,))) == Deny("3", "rm")
 
 
-def test_a_workspace_comes_before_the_profile() -> None:
+def test_workspace_rules_override_profile_rules() -> None:
     asks = {"action": "ask", "names": ["permission"]}
     assert decide(question(), of(asks, profile=(ALLOW_ALL,))) == AskUser()
     assert decide(question(), of(ALLOW_ALL, profile=(asks,))) == Approve("1", "all")
@@ -72,23 +72,23 @@ def test_a_workspace_comes_before_the_profile() -> None:
     [(), (Choice("a", "Maybe"), Choice("b", "Later")), (Choice("1", "Yes"), Choice("2", "yes."))],
     ids=["none", "others", "two"],
 )
-def test_nothing_is_guessed(choices: tuple[Choice, ...]) -> None:
+def test_missing_or_ambiguous_choice_asks_user(choices: tuple[Choice, ...]) -> None:
     assert decide(question(choices=choices), of(ALLOW_ALL)) == AskUser()
     assert decide(question(), of({**ALLOW_ALL, "answer": "certainly"})) == AskUser()
 
 
 @pytest.mark.parametrize("kind", [DialogKind.LOGIN, DialogKind.FATAL])
-def test_what_blocks_a_program_no_rule_answers(kind: DialogKind) -> None:
+def test_blocking_dialog_is_never_auto_answered(kind: DialogKind) -> None:
     assert decide(question(kind=kind), of({"action": "allow", "kinds": [kind.value]})) == AskUser()
 
 
-def test_what_no_profile_knows_only_a_rule_that_says_so_answers() -> None:
+def test_unknown_dialog_requires_explicit_rule() -> None:
     unknown = question(name="unknown", kind=DialogKind.QUESTION)
     assert decide(unknown, of({"action": "allow", "kinds": ["question"]})) == AskUser()
     assert decide(unknown, of({"action": "allow", "name": "any", "names": ["unknown"]})) == Approve("1", "any")
 
 
-def test_a_pattern_sees_single_lines_of_the_dialog() -> None:
+def test_patterns_match_single_lines() -> None:
     assert decide(question("say\nls", choices=YES_NO), of({**ALLOW_LS, "matches": r"say\sls"})) == AskUser()
 
 
@@ -107,7 +107,7 @@ def test_a_pattern_sees_single_lines_of_the_dialog() -> None:
         {"action": "allow", "names": ["x"], "answer": 1},
     ],
 )
-def test_a_rule_that_cannot_be_meant_is_refused(wrong: dict[str, Any]) -> None:
+def test_invalid_rule_is_rejected(wrong: dict[str, Any]) -> None:
     with pytest.raises(InvalidRequest) as caught:
         rules(wrong)
     assert caught.value.code == "invalid_answers"
@@ -119,7 +119,7 @@ def test_rules_are_bounded() -> None:
 
 
 @given(st.text(max_size=80), st.lists(st.tuples(st.text(min_size=1, max_size=3), st.text(max_size=20)), max_size=4))
-def test_total_and_only_what_is_offered(text: str, offered: list[tuple[str, str]]) -> None:
+def test_decision_selects_only_offered_choices(text: str, offered: list[tuple[str, str]]) -> None:
     choices = tuple(Choice(key, words) for key, words in offered)
     asked = question(text, choices=choices)
     for action in Action:
@@ -128,7 +128,7 @@ def test_total_and_only_what_is_offered(text: str, offered: list[tuple[str, str]
     assert question_from_dict(asked.to_dict()) == asked
 
 
-def test_a_question_that_is_not_whole_is_judged_by_no_pattern() -> None:
+def test_pattern_rules_defer_incomplete_dialog_to_user() -> None:
     assert decide(question(whole=False), of(ALLOW_ALL)) == Approve("1", "all")
     assert decide(question(whole=False), of(DENY_RM, ALLOW_ALL)) == AskUser()
     assert decide(question("ls ", whole=False), of(ALLOW_LS)) == AskUser()

@@ -1,4 +1,4 @@
-"""What an agent may start by itself, and what it is told when it may not."""
+"""Tests for limits and permissions on child runs."""
 
 from __future__ import annotations
 
@@ -39,17 +39,17 @@ OWN = Session(
         (ParentCounts(0, 2, 4), "too_many_children", Conflict),
     ],
 )
-def test_trees_have_bounds(family: ParentCounts, code: str | None, kind: type | None) -> None:
+def test_tree_depth_and_child_counts_are_limited(family: ParentCounts, code: str | None, kind: type | None) -> None:
     refused = children.find_child_limit_error(family, ChildBounds(depth=2, live=2, in_all=4))
     assert (refused and refused.code, refused and type(refused)) == (code, kind)
 
 
-def test_with_a_depth_of_none_nothing_is_started() -> None:
+def test_zero_depth_forbids_children() -> None:
     refused = children.find_child_limit_error(ParentCounts(0, 0, 0), ChildBounds(depth=0))
     assert refused is not None and refused.code == "tree_too_deep"
 
 
-def test_the_parent_is_the_run_itself() -> None:
+def test_parent_must_be_calling_run() -> None:
     assert children.resolve_parent(None, RUN) == RUN == children.resolve_parent("run_a", RUN)
     with pytest.raises(Forbidden) as caught:
         children.resolve_parent("run_b", RUN)
@@ -57,7 +57,7 @@ def test_the_parent_is_the_run_itself() -> None:
 
 
 @pytest.mark.parametrize("run_class", [RunClass.INTERACTIVE, RunClass.BACKGROUND])
-def test_children_come_after_people(run_class: RunClass) -> None:
+def test_children_require_subagent_class_and_cannot_steer(run_class: RunClass) -> None:
     children.validate_child_run(RunClass.SUBAGENT, OnBusy.INTERRUPT)
     with pytest.raises(Forbidden) as caught:
         children.validate_child_run(run_class, OnBusy.ENQUEUE)
@@ -67,7 +67,7 @@ def test_children_come_after_people(run_class: RunClass) -> None:
     assert caught.value.code == "child_steer"
 
 
-def test_its_own_session_would_wait_for_itself_and_others_are_not_there() -> None:
+def test_run_may_submit_only_to_child_sessions() -> None:
     with pytest.raises(Conflict) as caught:
         children.can_submit_to(OWN, OWN, RUN)
     assert caught.value.code == "own_session" and caught.value.hint
@@ -77,7 +77,7 @@ def test_its_own_session_would_wait_for_itself_and_others_are_not_there() -> Non
     assert children.can_submit_to(replace(other, parent_run_id=RUN), OWN, RUN)
 
 
-def test_agents_and_pools_are_its_own_unless_the_deployment_names_others() -> None:
+def test_other_agents_and_pools_require_allowlist() -> None:
     own, shell, far = OWN.lane, Lane("default", "shell"), Lane("far", "claude")
     ChildAllowlist().check(own, own)
     for lane, code in ((shell, "child_agent"), (far, "child_pool")):
@@ -91,7 +91,7 @@ def test_agents_and_pools_are_its_own_unless_the_deployment_names_others() -> No
     ChildAllowlist(frozenset({"*"}), frozenset({"*"})).check(Lane("anywhere", "anything"), own)
 
 
-def test_secrets_and_repositories_are_its_own() -> None:
+def test_child_is_limited_to_parent_secrets_and_repository() -> None:
     children.validate_child_session({"A": "text", "B": {"secret": "git"}}, Worktree(repo="/src/app", ref="topic"), OWN)
     with pytest.raises(Forbidden) as caught:
         children.validate_child_session({"B": {"secret": "prod"}}, None, OWN)

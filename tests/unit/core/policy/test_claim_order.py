@@ -1,4 +1,4 @@
-"""The order in which claims look: by weight, evenly, and nothing starves."""
+"""Tests for weighted, starvation-free claim ordering."""
 
 import itertools
 from collections import Counter
@@ -19,7 +19,7 @@ views = st.builds(View, lanes, st.integers(1, 9), st.booleans())
 ONE = View((Lane("pool", "shell"),), 8)
 
 
-def test_first_looks_follow_the_weights_and_are_spread() -> None:
+def test_class_rotation_is_weighted_and_evenly_spread() -> None:
     cycle = build_class_cycle(Rules())
     assert Counter(cycle) == {
         ReadyClass.INTERACTIVE: 8,
@@ -31,7 +31,7 @@ def test_first_looks_follow_the_weights_and_are_spread() -> None:
     assert all(later - earlier <= 5 for earlier, later in itertools.pairwise(gaps))
 
 
-def test_what_waited_is_looked_at_first_and_suspects_last() -> None:
+def test_resumes_come_first_and_suspects_last() -> None:
     looks = [ready_class for _, ready_class in build_claim_order(ONE, Rules(), counter=0)]
     assert looks == [
         ReadyClass.RESUME,
@@ -43,7 +43,7 @@ def test_what_waited_is_looked_at_first_and_suspects_last() -> None:
 
 
 @given(views, rules, st.integers(0, 10_000))
-def test_an_order_names_each_pair_once_and_is_a_function_of_the_counter(view: View, rule: Rules, counter: int) -> None:
+def test_order_is_deterministic_and_has_no_duplicates(view: View, rule: Rules, counter: int) -> None:
     looks = build_claim_order(view, rule, counter=counter)
     assert len(set(looks)) == len(looks)
     assert looks == build_claim_order(view, rule, counter=counter)
@@ -64,12 +64,12 @@ def test_every_lane_is_first_in_every_class_at_some_claim(served: tuple[Lane, ..
 
 
 @given(st.integers(0, 1000))
-def test_the_reserve_takes_only_what_parents_wait_for(counter: int) -> None:
+def test_reserved_slots_take_only_subagents_and_resumes(counter: int) -> None:
     rule = Rules(subagent_reserve=2)
     full = {each for _, each in build_claim_order(View(ONE.lanes, 2), rule, counter=counter)}
     assert full == {ReadyClass.RESUME, ReadyClass.SUBAGENT}
     assert ReadyClass.INTERACTIVE in {each for _, each in build_claim_order(View(ONE.lanes, 3), rule, counter=counter)}
 
 
-def test_a_worker_without_lanes_looks_nowhere() -> None:
+def test_order_is_empty_without_lanes() -> None:
     assert build_claim_order(View((), 3), Rules(), counter=1) == ()

@@ -1,4 +1,4 @@
-"""A clock that jumps holds recovery; one that ticks, drifts or is read slowly does not pretend to have jumped."""
+"""Tests for distinguishing clock jumps, which suspend recovery, from drift and slow readings."""
 
 from datetime import timedelta
 
@@ -27,7 +27,7 @@ def test_a_new_leader_holds_for_one_lease() -> None:
     assert not seen.on_hold(106)
 
 
-def test_a_step_holds_for_one_lease_whatever_its_direction() -> None:
+def test_jump_in_either_direction_holds_for_one_lease() -> None:
     for step in (60.0, -60.0, 1.2, -1.2):
         seen = _run([0, 0, step])
         assert seen.on_hold(102 + 5.9), step
@@ -45,13 +45,13 @@ def test_small_steps_add_up_within_a_lease() -> None:
     assert not slow.on_hold(131), "each lease on its own is within the margin"
 
 
-def test_a_step_right_after_a_step_is_measured_from_the_new_clock() -> None:
+def test_baseline_resets_after_jump() -> None:
     seen = _run([0, 60, 60, 60])
     assert seen.last_step > 59
     assert len(seen.samples) == 3
 
 
-def test_a_slow_reading_proves_nothing_and_decides_nothing() -> None:
+def test_slow_reading_holds_until_next_accurate_one() -> None:
     seen = record_clock_sample(_run([0, 0]), _read(102, 60, width=0.6), RULES)
     assert seen.blurred
     assert seen.on_hold(102.6)
@@ -70,5 +70,5 @@ def test_every_jump_beyond_the_margin_is_seen(step: float, before: int) -> None:
 
 
 @given(st.integers(1, 100))
-def test_what_is_remembered_is_bounded_by_a_lease(passes: int) -> None:
+def test_sample_history_is_limited_to_one_lease(passes: int) -> None:
     assert len(_run([0.0] * passes).samples) <= 8

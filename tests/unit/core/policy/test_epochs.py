@@ -1,4 +1,4 @@
-"""Whether the broker's data is the incarnation that SQL believes in."""
+"""Tests for validating the broker's epoch against SQL."""
 
 from dataclasses import replace
 from datetime import timedelta
@@ -35,5 +35,5 @@ GOOD = EpochView(NEW, EpochState.OPEN, "server-a", "server-a", 1, timedelta(seco
         (replace(GOOD, run_id=None), NEW, False, Trusted()),
     ],
 )
-def test_judgements(view: EpochView, newest: EpochId | None, known: bool, expected: object) -> None:
+def test_epoch_state_is_classified(view: EpochView, newest: EpochId | None, known: bool, expected: object) -> None:
     assert evaluate_epoch(view, newest, known=known) == expected

@@ -1,4 +1,4 @@
-"""Whether an owner is gone: both witnesses, a whole lease, one story, steady clocks (I5)."""
+"""Tests for orphan detection, which requires stale Redis and SQL leases, a settled epoch and steady clocks."""
 
 from dataclasses import replace
 from datetime import timedelta
@@ -26,7 +26,7 @@ views = st.builds(
 GONE = View(mark_age=LEASE, place=Placement.IDLE, same_token=False, life=None, open_for=LEASE, on_hold=False)
 
 
-def test_both_witnesses_stale() -> None:
+def test_stale_redis_and_sql_confirmations_mean_orphan() -> None:
     assert evaluate_owner(GONE, RULES) == Orphan()
     assert (
         evaluate_owner(replace(GONE, place=Placement.LEASED, same_token=True, life=timedelta(seconds=-1)), RULES)
@@ -43,13 +43,13 @@ def test_each_condition_alone_keeps_the_owner() -> None:
     assert evaluate_owner(replace(GONE, on_hold=True), RULES) == Wait("on_hold")
 
 
-def test_a_lease_in_anothers_name_does_not_witness() -> None:
+def test_lease_with_other_token_does_not_confirm_owner() -> None:
     other = replace(GONE, place=Placement.LEASED, same_token=False, life=LEASE)
     assert evaluate_owner(other, RULES) == Orphan()
 
 
 @given(views)
-def test_an_orphan_has_no_witness_at_all(view: View) -> None:
+def test_orphan_never_has_live_lease_confirmation(view: View) -> None:
     decision = evaluate_owner(view, RULES)
     witnessed = view.place in (Placement.LEASED, Placement.PARKED) and view.same_token
     if isinstance(decision, Orphan):
@@ -61,7 +61,7 @@ def test_an_orphan_has_no_witness_at_all(view: View) -> None:
 
 
 @given(views)
-def test_a_lease_is_given_back_only_until_the_mark_is_stale(view: View) -> None:
+def test_restored_lease_expires_with_sql_mark(view: View) -> None:
     decision = evaluate_owner(view, RULES)
     if isinstance(decision, Restore):
         assert timedelta(0) < decision.life

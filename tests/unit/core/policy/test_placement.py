@@ -1,4 +1,4 @@
-"""Where a session belongs, as SQL sees it (I11)."""
+"""Tests for deriving a session's Redis placement from SQL."""
 
 from datetime import timedelta
 
@@ -41,7 +41,7 @@ views = st.builds(
         (View(None, (), None, Placement.IDLE), InPlace()),
     ],
 )
-def test_judgements(view: View, expected: object) -> None:
+def test_placement_follows_sql_state(view: View, expected: object) -> None:
     assert evaluate_placement(view, RULES) == expected
 
 
@@ -52,7 +52,7 @@ def test_no_owned_session_is_made_ready(view: View) -> None:
 
 
 @given(views)
-def test_what_is_put_where_it_belongs_is_in_place(view: View) -> None:
+def test_placement_is_idempotent(view: View) -> None:
     where = {PutReady: Placement.READY, PutHeld: Placement.HELD, PutLeased: Placement.LEASED}
     decision = evaluate_placement(view, RULES)
     if not isinstance(decision, InPlace):

@@ -1,4 +1,4 @@
-"""Quantiles of durations out of buckets that add up."""
+"""Tests for duration quantiles from mergeable histograms."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ def test_a_quantile_is_right_within_five_per_cent(seconds: list[float], share: f
 
 
 @given(waits, waits)
-def test_what_two_processes_saw_adds_up(one: list[float], other: list[float]) -> None:
+def test_merged_histograms_equal_combined_samples(one: list[float], other: list[float]) -> None:
     parts = [Counter(map(bucket_index, one)), Counter(map(bucket_index, other))]
     assert merge_histograms(parts) == Counter(map(bucket_index, one + other))
 
 
-def test_of_nothing_and_beyond_the_edges() -> None:
+def test_empty_and_out_of_range_values_are_handled() -> None:
     assert quantile({}, 0.5) is None
     assert quantile({0: 3}, 0.95) == timedelta(milliseconds=1)
     assert bucket_index(-1) == bucket_index(0) == 0

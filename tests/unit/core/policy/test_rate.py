@@ -1,4 +1,4 @@
-"""The rate of submits: never over, never under for who waits as told."""
+"""Tests for submit rate limiting."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ RATES = st.builds(Rate, st.integers(1, 5_000), st.integers(1, 500))
 START = 1_800_000_000_000_000
 
 
-def test_no_limit_and_the_burst_that_is_left_out() -> None:
+def test_rate_is_optional_and_burst_defaults_to_rate() -> None:
     assert build_rate(None, 5) is None
     assert build_rate(60, None) == Rate(60, 60)
     assert build_rate(60, 1) == Rate(60, 1)
@@ -30,7 +30,7 @@ def test_a_burst_then_one_each_interval() -> None:
 
 
 @given(RATES, st.lists(st.integers(0, 5_000_000), min_size=1, max_size=200))
-def test_never_more_than_burst_and_rate_in_any_stretch(rate: Rate, pauses: list[int]) -> None:
+def test_no_window_exceeds_burst_plus_rate(rate: Rate, pauses: list[int]) -> None:
     now, full, let_in = START, 0, []
     for pause in pauses:
         now += pause
@@ -44,7 +44,7 @@ def test_never_more_than_burst_and_rate_in_any_stretch(rate: Rate, pauses: list[
 
 
 @given(RATES, st.integers(1, 300))
-def test_who_waits_as_told_gets_the_full_rate(rate: Rate, runs: int) -> None:
+def test_honouring_retry_after_achieves_full_rate(rate: Rate, runs: int) -> None:
     now, full, let_in = START, 0, 0
     while let_in < runs:
         answer = admit(full, rate, now_us=now)
@@ -58,7 +58,7 @@ def test_who_waits_as_told_gets_the_full_rate(rate: Rate, runs: int) -> None:
 
 
 @given(RATES, st.integers(-10 * MINUTE_US, 10 * MINUTE_US))
-def test_a_clock_that_jumps_costs_a_burst_at_most(rate: Rate, jump: int) -> None:
+def test_clock_jump_delays_by_at_most_one_interval(rate: Rate, jump: int) -> None:
     answer = admit(START, rate, now_us=START + jump)
     if isinstance(answer, Refused):
         assert answer.retry_after <= timedelta(microseconds=rate.interval_us)

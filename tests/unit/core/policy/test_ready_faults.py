@@ -1,4 +1,4 @@
-"""What is wrong between SQL and the broker about one session."""
+"""Tests for classifying session inconsistencies between SQL and Redis."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ MINE, OTHER = ClaimToken("a" * 32), ClaimToken("b" * 32)
         (7.0, Placement.LEASED, MINE, Fault.STALE_OWNER),
     ],
 )
-def test_an_owner_against_its_lease(
+def test_owner_is_checked_against_lease(
     age: float, place: Placement, token: ClaimToken | None, fault: Fault | None
 ) -> None:
     assert find_owner_fault(OwnershipView(timedelta(seconds=age), MINE, place, token), lease=LEASE) is fault
@@ -51,7 +51,9 @@ def test_an_owner_against_its_lease(
         (Placement.READY, True, True, Fault.READY_WHILE_HELD),
     ],
 )
-def test_a_waiting_session_against_its_place(place: Placement, eligible: bool, held: bool, fault: Fault | None) -> None:
+def test_queued_session_is_checked_against_placement(
+    place: Placement, eligible: bool, held: bool, fault: Fault | None
+) -> None:
     assert find_queued_fault(place, held=held, eligible=eligible) is fault
 
 
@@ -65,9 +67,11 @@ def test_a_waiting_session_against_its_place(place: Placement, eligible: bool, h
         (False, False, False, False, Fault.FOREIGN),
     ],
 )
-def test_what_is_offered_against_sql(known: bool, owned: bool, held: bool, eligible: bool, fault: Fault | None) -> None:
+def test_ready_entry_is_checked_against_sql(
+    known: bool, owned: bool, held: bool, eligible: bool, fault: Fault | None
+) -> None:
     assert find_ready_fault(known=known, eligible=eligible, held=held, owned=owned) is fault
 
 
-def test_every_fault_has_words() -> None:
+def test_every_fault_has_description() -> None:
     assert FAULT_DESCRIPTIONS.keys() == set(Fault) > LEADER_ONLY_FAULTS

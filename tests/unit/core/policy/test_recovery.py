@@ -1,4 +1,4 @@
-"""What recovery decides about a run whose owner is gone."""
+"""Tests for recovery decisions about orphaned runs."""
 
 from dataclasses import replace
 
@@ -52,14 +52,14 @@ def test_decisions(view: View, rule: Rules, expected: object) -> None:
 
 
 @given(views, rules)
-def test_a_cancel_that_was_asked_for_wins(view: View, rule: Rules) -> None:
+def test_cancel_request_takes_precedence(view: View, rule: Rules) -> None:
     asked = replace(view, cancel_requested=True)
     active = asked.status is not None and asked.status.active
     assert isinstance(decide(asked, rule), Cancel if active else DropOwner)
 
 
 @given(views, rules)
-def test_only_an_active_run_is_decided_about(view: View, rule: Rules) -> None:
+def test_owner_without_active_run_is_dropped(view: View, rule: Rules) -> None:
     active = view.status is not None and view.status.active
     assert isinstance(decide(view, rule), DropOwner) != active
 
@@ -73,7 +73,7 @@ def test_a_run_is_queued_again_at_most_max_attempts_times(rule: Rules, status: R
 
 
 @given(views, rules)
-def test_every_decision_is_an_arrow_of_the_life_of_a_run(view: View, rule: Rules) -> None:
+def test_every_decision_is_valid_run_transition(view: View, rule: Rules) -> None:
     targets = {
         Requeue: RunStatus.QUEUED,
         Fail: RunStatus.FAILED,
@@ -85,13 +85,13 @@ def test_every_decision_is_an_arrow_of_the_life_of_a_run(view: View, rule: Rules
         assert RUN.allows(view.status, targets[type(decision)], by="recover")
 
 
-# --- whose word counts ----------------------------------------------------------------------------------------------
+# Override precedence
 
 overrides = st.builds(Override, st.none() | st.sampled_from(Strategy), st.none() | st.integers(0, 5))
 
 
 @given(rules, overrides, overrides, overrides)
-def test_the_most_specific_word_counts_for_each_member_by_itself(
+def test_most_specific_override_wins_per_field(
     deployment: Rules, run: Override, profile: Override, workspace: Override
 ) -> None:
     found = resolve(deployment, run=run, profile=profile, workspace=workspace)
@@ -104,7 +104,7 @@ def test_the_most_specific_word_counts_for_each_member_by_itself(
     assert found.sources == {"strategy": found.strategy_from, "max_attempts": found.max_attempts_from}
 
 
-def test_who_says_nothing_changes_nothing() -> None:
+def test_empty_or_unknown_override_is_ignored() -> None:
     deployment = Rules(Strategy.REQUEUE_RUNNING, 3)
     assert resolve(deployment).rules == deployment
     assert parse_override(None, None) == parse_override("of_a_later_release", None) == Override()

@@ -1,4 +1,4 @@
-"""Retries: bounded, growing, never against somebody's wish, and each terminal reason by a flag of its own."""
+"""Tests for retry eligibility, backoff and option precedence."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ chances = st.floats(0, 1)
 
 
 @given(views, rules, chances)
-def test_a_retry_is_bounded_and_wanted(view: View, of: Rules, chance: float) -> None:
+def test_retry_respects_limits_and_stop_requests(view: View, of: Rules, chance: float) -> None:
     match decide(view, of, chance=chance):
         case Retry(delay=delay):
             assert timedelta(0) <= delay <= of.maximum
@@ -76,7 +76,7 @@ def test_a_retry_is_bounded_and_wanted(view: View, of: Rules, chance: float) -> 
 
 
 @given(rules, st.integers(0, 300), chances)
-def test_pauses_grow_up_to_the_maximum(of: Rules, failures: int, chance: float) -> None:
+def test_backoff_grows_to_maximum(of: Rules, failures: int, chance: float) -> None:
     still = replace(of, jitter=0.0)
     assert (
         compute_retry_delay(failures, still, chance=chance)
@@ -88,7 +88,7 @@ def test_pauses_grow_up_to_the_maximum(of: Rules, failures: int, chance: float) 
 
 
 @given(rules, chances)
-def test_a_run_that_always_fails_is_started_once_and_max_retries_times_more(of: Rules, chance: float) -> None:
+def test_failing_run_starts_max_retries_plus_one_times(of: Rules, chance: float) -> None:
     of = replace(of, on=None)
     starts = 1
     view = View(status=RunStatus.FAILED, error_code="exit_nonzero")
@@ -134,7 +134,7 @@ FLAGS = {
 
 
 @pytest.mark.parametrize("code", FLAGS)
-def test_b36_each_terminal_reason_has_a_flag_of_its_own(code: str) -> None:
+def test_retryability_depends_on_error_code(code: str) -> None:
     by_default, when_named = FLAGS[code]
     assert is_retryable(code, WILLING) is by_default
     assert is_retryable(code, replace(WILLING, on=frozenset({code}))) is when_named
@@ -142,12 +142,12 @@ def test_b36_each_terminal_reason_has_a_flag_of_its_own(code: str) -> None:
     assert not is_retryable(code, replace(WILLING, on=frozenset()))
 
 
-def test_every_time_out_has_a_flag() -> None:
+def test_retryability_cases_cover_all_timeouts() -> None:
     assert {reason.value for reason in TimeoutReason} <= FLAGS.keys()
     assert FLAGS.keys() >= NON_RETRYABLE_CODES | OPT_IN_RETRY_CODES
 
 
-def test_the_pauses_by_numbers() -> None:
+def test_backoff_matches_expected_values() -> None:
     assert [compute_retry_delay(n, WILLING, chance=0.0) for n in range(4)] == [
         2 * SECOND,
         6 * SECOND,
@@ -167,7 +167,7 @@ def test_reasons_for_giving_up() -> None:
     assert decide(failed, Rules(), chance=0) == GiveUp(Reason.SPENT), "without a wish nothing is retried"
 
 
-def test_the_run_comes_before_the_profile_and_that_before_the_deployment() -> None:
+def test_option_precedence_is_run_profile_deployment() -> None:
     profile = parse_retry_options({"max_retries": 2, "factor": 5, "on": ["exit_nonzero"]})
     run = parse_retry_options({"max_retries": 0, "jitter": 0})
     assert apply_retry_options(WILLING, profile) == replace(
@@ -199,13 +199,13 @@ def test_the_run_comes_before_the_profile_and_that_before_the_deployment() -> No
         ({"wait": 3}, "wait"),
     ],
 )
-def test_a_wish_that_makes_no_sense_is_refused_by_name(words: dict[str, object], said: str) -> None:
+def test_invalid_retry_option_is_named_in_error(words: dict[str, object], said: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         parse_retry_options(words)
     assert said in refused.value.message
 
 
-def test_the_words_of_a_wish() -> None:
+def test_retry_options_are_parsed() -> None:
     wish = parse_retry_options({"max_retries": 2, "initial_seconds": 0.5, "max_seconds": 60, "on": []})
     assert wish == RetryOptions(max_retries=2, initial=SECOND / 2, maximum=60 * SECOND, on=frozenset())
     assert parse_retry_options({}) == NO_RETRY_OVERRIDES

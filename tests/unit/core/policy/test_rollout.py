@@ -1,4 +1,4 @@
-"""What a rolling restart does next: batches, health, blips of the registry, and how it ends."""
+"""Tests for rolling restarts: batching, health checks, registry outages and aborts."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ RULES = RolloutRules(
 
 
 def report(name: str, life: int = 1, **more: object) -> WorkerReport:
-    """The n-th incarnation of a worker."""
+    """Build a report for the given incarnation of a worker."""
     made = WorkerReport(
         id=WorkerId(f"{name}.{life}"),
         name=name,
@@ -45,8 +45,8 @@ def report(name: str, life: int = 1, **more: object) -> WorkerReport:
 
 
 @dataclass
-class World:
-    """Workers that do as they are told, by hand."""
+class RolloutSimulation:
+    """Manually stepped rollout over simulated workers."""
 
     alive: dict[str, WorkerReport]
     rules: RolloutRules = RULES
@@ -59,7 +59,7 @@ class World:
         self.rollout = Rollout("ro", "default", self.rules, members, "ops", BEGIN, BEGIN)
 
     def after(self, seconds: float = 1) -> list[Stage]:
-        """Where all stand after one look."""
+        """Advance the rollout once and return each member's stage."""
         self.now += timedelta(seconds=seconds)
         step = policy.advance(self.rollout, list(self.alive.values()), self.now)
         self._note(step)
@@ -85,12 +85,12 @@ class World:
         self.alive[made.id] = made
 
 
-def world(*names: str, **rules: object) -> World:
-    return World({f"{name}.1": report(name) for name in names}, replace(RULES, **rules))  # type: ignore[arg-type]
+def make_simulation(*names: str, **rules: object) -> RolloutSimulation:
+    return RolloutSimulation({f"{name}.1": report(name) for name in names}, replace(RULES, **rules))  # type: ignore[arg-type]
 
 
-def test_one_after_the_other_and_none_before_the_last_has_served_for_a_while() -> None:
-    w = world("a", "b")
+def test_next_worker_drains_after_successor_settles() -> None:
+    w = make_simulation("a", "b")
     assert w.after() == [Stage.DRAINING, Stage.PENDING]
     assert w.after(20) == [Stage.DRAINING, Stage.PENDING]
     w.gone("a")
@@ -114,8 +114,8 @@ def test_one_after_the_other_and_none_before_the_last_has_served_for_a_while() -
     assert w.told == [("drain", "a.1"), ("drain", "b.1")]
 
 
-def test_a_batch_is_never_exceeded_and_its_slowest_is_waited_for() -> None:
-    w = world("a", "b", "c", batch=2)
+def test_next_batch_waits_for_slowest_member() -> None:
+    w = make_simulation("a", "b", "c", batch=2)
     assert w.after() == [Stage.DRAINING, Stage.DRAINING, Stage.PENDING]
     w.gone("a")
     w.born("a")
@@ -124,16 +124,16 @@ def test_a_batch_is_never_exceeded_and_its_slowest_is_waited_for() -> None:
     assert w.after(1) == [Stage.DONE, Stage.DRAINING, Stage.PENDING]
 
 
-def test_a_predecessor_that_is_still_in_the_registry_hides_no_successor() -> None:
-    """It was killed, and its report lives for another lease."""
-    w = world("a")
+def test_stale_predecessor_report_does_not_hide_successor() -> None:
+    """A killed worker's report stays in the registry for one lease period."""
+    w = make_simulation("a")
     w.after()
     w.born("a")
     assert w.after() == [Stage.SETTLING]
 
 
-def test_a_registry_that_forgets_everybody_ends_nothing() -> None:
-    w = world("a", "b")
+def test_briefly_empty_registry_does_not_end_rollout() -> None:
+    w = make_simulation("a", "b")
     w.after()
     kept = dict(w.alive)
     w.alive.clear()
@@ -153,10 +153,8 @@ def test_a_registry_that_forgets_everybody_ends_nothing() -> None:
         (None, "nobody has started it again"),
     ],
 )
-def test_without_a_healthy_successor_it_fails_and_leaves_the_others_alone(
-    more: dict[str, object] | None, why: str
-) -> None:
-    w = world("a", "b", "c", batch=2, version="2.0")
+def test_unhealthy_successor_fails_rollout_and_releases_batch(more: dict[str, object] | None, why: str) -> None:
+    w = make_simulation("a", "b", "c", batch=2, version="2.0")
     w.after()
     w.gone("a")
     if more is not None:
@@ -170,8 +168,8 @@ def test_without_a_healthy_successor_it_fails_and_leaves_the_others_alone(
     assert w.told[-1] == ("uncordon", "b.1")
 
 
-def test_a_successor_that_dies_again_and_again_is_not_healthy() -> None:
-    w = world("a")
+def test_crash_looping_successor_fails_rollout() -> None:
+    w = make_simulation("a")
     w.after()
     w.gone("a")
     for life in range(2, 30):
@@ -184,9 +182,9 @@ def test_a_successor_that_dies_again_and_again_is_not_healthy() -> None:
     assert w.rollout.state is RolloutState.FAILED and w.now < BEGIN + timedelta(seconds=70)
 
 
-def test_nor_is_one_whose_dead_are_never_missed() -> None:
-    """Each is restarted at once, while the report of the last one is still in the registry."""
-    w = world("a", "b", settle=timedelta(seconds=10))
+def test_crash_loop_is_detected_despite_stale_reports() -> None:
+    """Each successor restarts while its previous report is still in the registry."""
+    w = make_simulation("a", "b", settle=timedelta(seconds=10))
     w.after()
     w.gone("a")
     for life in range(2, 30):
@@ -199,9 +197,9 @@ def test_nor_is_one_whose_dead_are_never_missed() -> None:
 
 
 @pytest.mark.parametrize("begun", [1, 100])
-def test_a_successor_that_the_registry_forgets_for_a_moment_is_not_gone(begun: float) -> None:
-    """However long ago its predecessor ended: it may have to serve for longer than it had to come up."""
-    w = world("a", settle=timedelta(seconds=120))
+def test_briefly_missing_successor_is_tolerated(begun: float) -> None:
+    """This must hold even when the settle period is longer than the health timeout."""
+    w = make_simulation("a", settle=timedelta(seconds=120))
     w.after()
     w.gone("a")
     w.born("a")
@@ -211,7 +209,7 @@ def test_a_successor_that_the_registry_forgets_for_a_moment_is_not_gone(begun: f
     assert (w.after(), w.after(30)) == ([Stage.STARTING], [Stage.STARTING])
     w.alive = kept
     assert (w.after(), w.after(119), w.after()) == ([Stage.SETTLING], [Stage.SETTLING], [Stage.DONE])
-    gone = world("a")
+    gone = make_simulation("a")
     gone.after()
     gone.gone("a")
     gone.born("a")
@@ -221,8 +219,8 @@ def test_a_successor_that_the_registry_forgets_for_a_moment_is_not_gone(begun: f
     assert gone.after(60) == [Stage.FAILED], "but not for ever"
 
 
-def test_two_blips_far_apart_are_no_end_of_one_that_waits_for_its_turn() -> None:
-    w = world("a", "b")
+def test_separate_registry_gaps_do_not_skip_pending_worker() -> None:
+    w = make_simulation("a", "b")
     kept, w.alive = w.alive, {}
     assert w.after() == [Stage.PENDING, Stage.PENDING]
     w.alive = kept
@@ -236,22 +234,22 @@ def test_two_blips_far_apart_are_no_end_of_one_that_waits_for_its_turn() -> None
     assert w.after() == [Stage.DONE, Stage.DRAINING]
 
 
-def test_one_that_does_not_end_fails_it_unless_its_runs_may_take_as_long_as_they_need() -> None:
-    w = world("a")
+def test_stuck_drain_fails_rollout_unless_unbounded() -> None:
+    w = make_simulation("a")
     w.after()
     limit = 30 + policy.EXIT_GRACE.total_seconds()
     assert w.after(limit - 1) == [Stage.DRAINING]
     assert w.after() == [Stage.FAILED] and w.rollout.error == "a on h: it does not end"
     assert w.rollout.state is RolloutState.FAILED
-    patient = world("a", drain=DrainOptions(timedelta(seconds=30), AtDeadline.WAIT))
+    patient = make_simulation("a", drain=DrainOptions(timedelta(seconds=30), AtDeadline.WAIT))
     patient.after()
     assert patient.after(1_000_000) == [Stage.DRAINING]
 
 
-def test_a_command_that_was_lost_is_given_again() -> None:
-    w = world("a")
+def test_lost_drain_command_is_resent() -> None:
+    w = make_simulation("a")
     w.after()
-    w.alive["a.1"] = report("a")  # it knows of no drain
+    w.alive["a.1"] = report("a")  # the worker never received the drain
     for _ in range(12):
         w.alive["a.1"] = report("a")
         w.after()
@@ -262,9 +260,9 @@ KEPT = Cordon(host="h", name="a", pool="default", worker_id=WorkerId("a.1"), by=
 
 
 @pytest.mark.parametrize("before", [None, KEPT], ids=["meanwhile", "before"])
-def test_whom_an_operator_has_cordoned_is_healthy_and_told_nothing(before: Cordon | None) -> None:
-    """It is cordoned by its row, however often it is restarted."""
-    w = world("a")
+def test_operator_cordoned_successor_counts_as_healthy(before: Cordon | None) -> None:
+    """A persistent cordon survives restarts."""
+    w = make_simulation("a")
     w.alive["a.1"] = report("a", cordoned=before is not None, cordon=before)
     w.__post_init__()
     w.after()
@@ -276,10 +274,8 @@ def test_whom_an_operator_has_cordoned_is_healthy_and_told_nothing(before: Cordo
 
 
 @pytest.mark.parametrize(("kept", "again"), [(None, ("a.1",)), (KEPT, ())])
-def test_a_cordon_of_one_life_ends_with_it_and_stands_when_the_drain_is_taken_back(
-    kept: Cordon | None, again: tuple[str, ...]
-) -> None:
-    w = world("a")
+def test_transient_cordon_survives_abort_but_not_restart(kept: Cordon | None, again: tuple[str, ...]) -> None:
+    w = make_simulation("a")
     w.alive["a.1"] = report("a", cordoned=True, cordon=kept)
     w.__post_init__()
     w.after()
@@ -292,8 +288,8 @@ def test_a_cordon_of_one_life_ends_with_it_and_stands_when_the_drain_is_taken_ba
     assert w.told == [("drain", "a.1")]
 
 
-def test_who_lives_in_an_api_is_drained_by_others_or_gone_is_passed_over() -> None:
-    w = world("a", "b", "c", "d")
+def test_embedded_draining_and_missing_workers_are_skipped() -> None:
+    w = make_simulation("a", "b", "c", "d")
     w.alive["a.1"] = report("a", embedded=True)
     w.__post_init__()
     w.alive["b.1"] = replace(w.alive["b.1"], draining=True, cordoned=True)
@@ -313,17 +309,17 @@ def test_who_lives_in_an_api_is_drained_by_others_or_gone_is_passed_over() -> No
     }
 
 
-def test_a_drain_that_was_taken_back_a_moment_ago_keeps_nobody_from_being_restarted() -> None:
-    """By the abort of the rollout before; the registry hears of it with the next report."""
-    w = world("a")
+def test_recently_cancelled_drain_does_not_skip_worker() -> None:
+    """After an aborted rollout, the registry shows the drain until the worker's next report."""
+    w = make_simulation("a")
     w.alive["a.1"] = replace(w.alive["a.1"], draining=True, cordoned=True)
     assert (w.after(), w.after(4)) == ([Stage.PENDING], [Stage.PENDING])
     w.alive["a.1"] = report("a")
     assert w.after() == [Stage.DRAINING]
 
 
-def test_one_that_was_restarted_meanwhile_is_only_looked_at() -> None:
-    w = world("a", "b")
+def test_already_restarted_worker_is_not_drained() -> None:
+    w = make_simulation("a", "b")
     w.gone("b")
     w.born("b")
     w.after()
@@ -334,8 +330,8 @@ def test_one_that_was_restarted_meanwhile_is_only_looked_at() -> None:
     assert w.told == [("drain", "a.1")]
 
 
-def test_an_abort_takes_back_what_still_serves() -> None:
-    w = world("a", "b", "c", batch=2)
+def test_abort_uncordons_workers_still_serving() -> None:
+    w = make_simulation("a", "b", "c", batch=2)
     w.after()
     w.alive["b.1"] = replace(w.alive["b.1"], state=WorkerState.STOPPING)
     step = policy.end(w.rollout, RolloutState.ABORTED, "by ops", list(w.alive.values()), w.now)
@@ -349,10 +345,8 @@ EVENTS = st.lists(st.tuples(st.sampled_from("abcd"), st.sampled_from(["end", "st
 
 @given(EVENTS, st.integers(1, 4))
 @settings(max_examples=60, deadline=None)
-def test_whatever_happens_no_more_than_a_batch_is_drained_at_once(
-    events: Sequence[tuple[str, str]], batch: int
-) -> None:
-    w = world("a", "b", "c", "d", batch=batch)
+def test_concurrent_drains_never_exceed_batch_size(events: Sequence[tuple[str, str]], batch: int) -> None:
+    w = make_simulation("a", "b", "c", "d", batch=batch)
     lives = dict.fromkeys("abcd", 1)
     for name, what in events:
         current = f"{name}.{lives[name]}"

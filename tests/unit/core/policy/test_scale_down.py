@@ -1,4 +1,4 @@
-"""Who goes first, and when one may go."""
+"""Tests for selecting workers to remove when scaling down."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_fewest_busy_then_fewest_parked_then_youngest() -> None:
     assert rank_for_removal(members, RULES) == ["young", "old", "warm", "busy1", "busy2"]
 
 
-def test_what_is_lost_already_goes_before_what_is_of_use() -> None:
+def test_unusable_workers_are_removed_first() -> None:
     members = [
         member("busy", busy=1),
         member("idle"),
@@ -59,7 +59,7 @@ def test_what_is_lost_already_goes_before_what_is_of_use() -> None:
     assert rank_for_removal(members, RULES) == ["sure", "sick", "leaves", "out", "idle", "stuck", "busy"]
 
 
-def test_one_that_is_empty_is_not_stuck() -> None:
+def test_empty_draining_worker_is_not_stuck() -> None:
     assert rank_for_removal([member("idle"), going("leaves", chosen=LONG)], RULES) == ["leaves", "idle"]
 
 
@@ -77,5 +77,5 @@ def test_one_that_is_empty_is_not_stuck() -> None:
         (Member(name="a", silent=timedelta(seconds=59), going=PendingRemoval(NOW)), False, False, False),
     ],
 )
-def test_only_who_is_known_to_be_empty_may_go(who: Member, owns: bool, works: bool, expected: bool) -> None:
+def test_only_confirmed_empty_worker_is_removable(who: Member, owns: bool, works: bool, expected: bool) -> None:
     assert can_remove(who, RULES, owns=owns, works=works) is expected

@@ -1,4 +1,4 @@
-"""What becomes of a fire time: at most one run, the latest, and never twice what stands for a miss."""
+"""Tests for cron fire times, misfires and overlap policies."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def view(late: float, behind: float = 0, overlap: Overlap = Overlap.SKIP, previo
         (view(61, overlap=Overlap.CANCEL_PREVIOUS, previous=RunStatus.RUNNING), FiringPlan(missed=DUE)),
     ],
 )
-def test_a_table(given_view: View, wanted: FiringPlan) -> None:
+def test_plan_follows_lateness_and_overlap_policy(given_view: View, wanted: FiringPlan) -> None:
     assert plan_firing(given_view, RULES) == wanted
 
 
@@ -50,7 +50,7 @@ def test_a_table(given_view: View, wanted: FiringPlan) -> None:
     st.sampled_from(list(Overlap)),
     st.one_of(st.none(), st.sampled_from(list(RunStatus))),
 )
-def test_at_most_one_run_and_everything_is_told(
+def test_plan_fires_at_most_once_and_reports_misses(
     late: float, behind: float, overlap: Overlap, previous: RunStatus | None
 ) -> None:
     given_view = view(late, behind, overlap, previous)
@@ -69,7 +69,7 @@ def test_at_most_one_run_and_everything_is_told(
     st.sampled_from(["Europe/Berlin", "UTC", "America/New_York"]),
 )
 def test_next_and_latest_agree(naive: datetime, zone: str) -> None:
-    """Whatever the clock of a zone does, the latest time up to the next one is the next one."""
+    """At a fire time, `latest` returns that time, even across daylight saving changes."""
     at = naive.replace(tzinfo=UTC)
     for cron in ("*/7 * * * *", "0 9 * * MON-FRI", "*/10 * * * * *"):
         following = TIMES.next(cron, zone, after=at)
@@ -78,7 +78,7 @@ def test_next_and_latest_agree(naive: datetime, zone: str) -> None:
         assert TIMES.latest(cron, zone, at=following + timedelta(microseconds=5)) == following
 
 
-def test_the_hours_of_the_clock_change() -> None:
+def test_dst_change_neither_skips_nor_repeats_daily_run() -> None:
     def times(cron: str, after: datetime, count: int) -> list[str]:
         found = []
         while len(found) < count:
@@ -100,10 +100,8 @@ def test_the_hours_of_the_clock_change() -> None:
     [("Europe/Berlin", (2026, 10, 25)), ("Europe/London", (2026, 10, 25)), ("Australia/Lord_Howe", (2026, 4, 4)),
      ("Africa/Cairo", (2026, 4, 23)), ("Europe/Berlin", (2026, 3, 29))],
 )  # fmt: skip
-def test_inside_an_hour_that_comes_twice_the_next_is_later_and_the_latest_is_the_last(
-    zone: str, day: tuple[int, int, int]
-) -> None:
-    """A schedule that is made, or a controller that comes back, in its second coming."""
+def test_next_and_latest_are_consistent_across_dst(zone: str, day: tuple[int, int, int]) -> None:
+    """A schedule can be created, or a controller restarted, during the repeated hour."""
     begin = datetime(*day, tzinfo=UTC) - timedelta(hours=6)
     for cron in ("30 2 * * *", "30 1 * * *", "0,15,30,45 0-4 * * *", "*/30 2 * * *", "15 0 2 * * *"):
         for minute in range(0, 24 * 60, 7):
@@ -114,7 +112,7 @@ def test_inside_an_hour_that_comes_twice_the_next_is_later_and_the_latest_is_the
 
 
 @pytest.mark.parametrize("cron", ["", "x", "* * * *", "61 * * * *", "0 0 31 2 *", "@never", "* * * * * * *"])
-def test_what_is_no_expression(cron: str) -> None:
+def test_invalid_cron_expression_is_rejected(cron: str) -> None:
     with pytest.raises(InvalidRequest) as caught:
         TIMES.validate(cron, "UTC")
     assert caught.value.code == "invalid_cron"
@@ -123,7 +121,7 @@ def test_what_is_no_expression(cron: str) -> None:
 @pytest.mark.parametrize(
     "zone", ["", "localtime", "right/UTC", "Mars/Olympus", "../../etc/passwd", "/etc/localtime", "Europe"]
 )
-def test_what_is_no_time_zone(zone: str) -> None:
+def test_invalid_time_zone_is_rejected(zone: str) -> None:
     with pytest.raises(InvalidRequest) as caught:
         TIMES.validate("* * * * *", zone)
     assert caught.value.code == "unknown_timezone"

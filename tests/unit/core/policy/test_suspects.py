@@ -1,7 +1,7 @@
-"""What suspects and the limit of attempts promise together, whatever the order of things (HM1): a model of a fleet.
+"""Model-based tests for suspect isolation and the recovery attempt limit.
 
-Killers take down whatever worker they are on, innocents are lost with it. Hypothesis chooses who starts where and who
-strikes when; the decisions are the product's.
+A poison run crashes its worker and interrupts every run on it. Hypothesis chooses placements and crashes, and the real
+recovery policy makes the decisions.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ steps = st.lists(st.tuples(st.integers(0, WORKERS - 1), st.integers(0, 30)), max
 
 @dataclass
 class Run:
-    """`recovered` stands for recovery_attempts."""
+    """Model run. `recovered` corresponds to `recovery_attempts`."""
 
     kills: bool
     recovered: int = 0
@@ -33,7 +33,7 @@ class Run:
 
 @dataclass
 class Fleet:
-    """Workers with slots; a place for one suspect each, as long as `rule` holds."""
+    """Model workers that each accept at most one suspect when `rule` is true."""
 
     runs: list[Run]
     most: int
@@ -41,7 +41,7 @@ class Fleet:
     workers: list[list[Run]] = field(default_factory=lambda: [[] for _ in range(WORKERS)])
 
     def step(self, worker: int, choice: int) -> None:
-        """The worker's killer strikes, or else a waiting run starts on it."""
+        """Crash the worker with a poison run, or start a waiting run on it."""
         here = self.workers[worker]
         killers = [run for run in here if run.kills]
         if killers and choice % 3 == 0:
@@ -55,7 +55,7 @@ class Fleet:
             return
         run = waiting[choice % len(waiting)]
         if self.rule and run.recovered and any(each.recovered for each in here):
-            return  # the worker has no place for another suspect
+            return  # the worker already has a suspect
         here.append(run)
 
     def _recover(self, run: Run) -> None:
@@ -68,7 +68,7 @@ class Fleet:
                 raise AssertionError(other)
 
 
-def _played(moves: list[Step], *, killers: int, most: int, rule: bool = True) -> Fleet:
+def _simulate(moves: list[Step], *, killers: int, most: int, rule: bool = True) -> Fleet:
     fleet = Fleet([Run(kills=number < killers) for number in range(killers + 6)], most, rule)
     for worker, choice in moves:
         fleet.step(worker, choice)
@@ -77,8 +77,8 @@ def _played(moves: list[Step], *, killers: int, most: int, rule: bool = True) ->
 
 @given(steps, st.integers(1, 4), st.integers(1, 4))
 @settings(max_examples=150)
-def test_an_innocent_is_lost_once_per_killer_at_most(moves: list[Step], killers: int, most: int) -> None:
-    fleet = _played(moves, killers=killers, most=most)
+def test_healthy_run_is_lost_at_most_once_per_poison_run(moves: list[Step], killers: int, most: int) -> None:
+    fleet = _simulate(moves, killers=killers, most=most)
     for run in fleet.runs:
         if run.kills:
             assert run.hits <= most + 1, "so many workers a killer takes, and no more"
@@ -89,19 +89,19 @@ def test_an_innocent_is_lost_once_per_killer_at_most(moves: list[Step], killers:
 
 @given(steps, st.integers(1, 4))
 @settings(max_examples=100)
-def test_beside_one_killer_no_innocent_is_ever_lost_twice(moves: list[Step], most: int) -> None:
-    fleet = _played(moves, killers=1, most=most)
+def test_single_poison_run_never_interrupts_run_twice(moves: list[Step], most: int) -> None:
+    fleet = _simulate(moves, killers=1, most=most)
     assert all(run.recovered <= 1 and not run.quarantined for run in fleet.runs if not run.kills)
 
 
 @pytest.mark.parametrize("most", [1, 2])
-def test_without_the_rule_a_killer_drags_its_neighbours_along(most: int) -> None:
-    """The deliberate violation: the same moves with room for any number of suspects. The model would see it."""
+def test_healthy_runs_are_quarantined_without_isolation(most: int) -> None:
+    """Disable the suspect limit to show that the model detects the failure."""
     chance = random.Random(most)
 
     def dragged() -> bool:
         moves = [(chance.randrange(WORKERS), chance.randrange(31)) for _ in range(120)]
-        runs = _played(moves, killers=1, most=most, rule=False).runs
+        runs = _simulate(moves, killers=1, most=most, rule=False).runs
         return any(run.quarantined for run in runs if not run.kills)
 
     assert any(dragged() for _ in range(500))

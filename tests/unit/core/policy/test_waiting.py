@@ -1,4 +1,4 @@
-"""Why a run waits: the first thing that would have to change."""
+"""Tests for diagnosing why a run is waiting."""
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -23,7 +23,7 @@ GROUPS = (GroupKind.WORKSPACE, GroupKind.PROFILE, GroupKind.ALL)
 
 
 def worker(**more: Any) -> WorkerReport:
-    """A live worker with a free slot."""
+    """Build a report for a live worker with a free slot."""
     report = WorkerReport(
         id=WorkerId("w.1"),
         name="w",
@@ -151,7 +151,7 @@ def test_reasons(change: dict[str, Any], code: WaitCode, data: dict[str, Any]) -
         ([{"pause": Pause(ALL, "key:1", NOON)}, {"holds": {HoldReason.PAUSED: None}}], WaitCode.SESSION_HELD),
     ],
 )
-def test_the_first_of_several(views: list[dict[str, Any]], code: WaitCode) -> None:
+def test_highest_precedence_reason_is_reported(views: list[dict[str, Any]], code: WaitCode) -> None:
     view = FREE
     for change in views:
         view = replace(view, **change)
@@ -178,6 +178,6 @@ def test_the_first_of_several(views: list[dict[str, Any]], code: WaitCode) -> No
         leader=st.booleans(),
     )
 )
-def test_exactly_what_waits_has_a_reason(view: View) -> None:
+def test_reason_exists_exactly_for_waiting_runs(view: View) -> None:
     waits = view.status in (RunStatus.QUEUED, RunStatus.WAITING_TOOL)
     assert (find_wait_reason(view) is not None) == waits

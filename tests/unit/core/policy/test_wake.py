@@ -1,4 +1,4 @@
-"""Whether messages start an agent: every case, and what must hold in all of them."""
+"""Tests for deciding whether pending messages wake an agent."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ SECOND = timedelta(seconds=1)
         (View(waiting=1, mode=EAGER, is_open=False), Undeliverable(SESSION_CLOSED)),
     ],
 )
-def test_cases(view: View, decision: object) -> None:
+def test_wake_decision_follows_session_state(view: View, decision: object) -> None:
     assert decide(view) == decision
 
 
@@ -68,7 +68,7 @@ views = st.builds(
 
 
 @given(views)
-def test_a_wake_has_a_reason_and_nothing_beside_it(view: View) -> None:
+def test_wake_requires_messages_and_no_pending_run(view: View) -> None:
     decision = decide(view)
     if isinstance(decision, Wake):
         assert view.waiting
@@ -82,7 +82,7 @@ def test_a_wake_has_a_reason_and_nothing_beside_it(view: View) -> None:
 
 
 @given(views)
-def test_whatever_waits_is_taken_by_somebody_or_ends_or_waits_for_a_person(view: View) -> None:
+def test_decision_reason_matches_session_state(view: View) -> None:
     match decide(view):
         case SkipWake(why=WakeSkipReason.NOTHING_WAITS):
             assert not view.waiting
@@ -98,5 +98,5 @@ def test_whatever_waits_is_taken_by_somebody_or_ends_or_waits_for_a_person(view:
             assert view.waiting
 
 
-def test_three_failures_are_enough() -> None:
+def test_wakes_stop_after_three_failures() -> None:
     assert [should_disable_wakes(number, Rules()) for number in range(5)] == [False, False, False, True, True]

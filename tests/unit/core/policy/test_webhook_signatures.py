@@ -1,4 +1,4 @@
-"""Signatures against the vector that the Standard Webhooks project publishes, and what a receiver refuses."""
+"""Tests for webhook signatures, including the Standard Webhooks test vector."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_the_published_vector() -> None:
 
 
 @given(st.binary(min_size=24, max_size=64), st.binary(), st.integers(min_value=0, max_value=2**33))
-def test_only_what_was_signed_fits(key: bytes, body: bytes, at: int) -> None:
+def test_signature_matches_only_signed_content(key: bytes, body: bytes, at: int) -> None:
     secret = encode_secret(key)
     assert decode_secret(secret) == key
     header = sign(secret, message_id="whd_1", timestamp=at, body=body)
@@ -60,25 +60,25 @@ def test_only_what_was_signed_fits(key: bytes, body: bytes, at: int) -> None:
         ({"Webhook_Id": ""}, AT),
     ],
 )
-def test_what_is_not_genuine_is_refused(changed: dict[str, str], now: int) -> None:
+def test_tampered_or_expired_request_is_rejected(changed: dict[str, str], now: int) -> None:
     with pytest.raises(Unauthorized) as refused:
         verify_webhook(BODY, headers(**changed), SECRET, now=now)
     assert refused.value.code == "invalid_signature"
 
 
-def test_a_body_that_was_parsed_and_written_again_is_refused() -> None:
+def test_reserialized_body_is_rejected() -> None:
     with pytest.raises(Unauthorized):
         verify_webhook(b'{"test":2432232314}', headers(), SECRET, now=AT)
     with pytest.raises(Unauthorized):
         verify_webhook(BODY, {}, SECRET, now=AT)
 
 
-def test_a_secret_may_be_changed_without_a_gap() -> None:
+def test_multiple_secrets_allow_rotation() -> None:
     assert verify_webhook(BODY, headers(), [OTHER, SECRET], now=AT)
 
 
 @pytest.mark.parametrize("secret", ["", "whsec_", "short", "whsec_" + base64.b64encode(b"x" * 23).decode(), "ü" * 40])
-def test_what_is_no_secret_is_refused(secret: str) -> None:
+def test_invalid_secret_is_rejected(secret: str) -> None:
     with pytest.raises(InvalidRequest):
         decode_secret(secret)
     with pytest.raises(InvalidRequest):

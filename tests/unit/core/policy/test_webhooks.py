@@ -1,4 +1,4 @@
-"""Which events webhooks may ask for, and what follows from how a try went."""
+"""Tests for webhook subscriptions and delivery retries."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def verdict(status: int | None, tries: int = 1, *, testing: bool = False, **more
     return evaluate_delivery(status, tries=tries, testing=testing, retry_after=retry_after, chance=chance, rules=RULES)
 
 
-def test_a_subscription_is_what_was_asked_for_each_once() -> None:
+def test_subscription_is_validated_and_deduplicated() -> None:
     assert validate_subscription(None) == tuple(map(str, DEFAULT_EVENTS))
     assert "dead_letter.*" in validate_subscription(None)
     assert validate_subscription(["run.failed", "run.*", "run.failed"]) == ("run.failed", "run.*")
@@ -44,7 +44,7 @@ def test_a_subscription_is_what_was_asked_for_each_once() -> None:
             validate_subscription(wrong)
 
 
-def test_of_their_own_dead_letters_webhooks_do_not_hear() -> None:
+def test_webhook_dead_letters_do_not_trigger_webhooks() -> None:
     assert all(is_webhook_event(kind, {"kind": "run"}) for kind in WEBHOOK_EVENTS)
     assert not is_webhook_event("dead_letter.added", {"kind": "outbox"})
     assert is_webhook_event("run.failed", {"kind": "outbox"})
@@ -53,25 +53,25 @@ def test_of_their_own_dead_letters_webhooks_do_not_hear() -> None:
 
 
 @given(st.integers(min_value=200, max_value=299), st.integers(min_value=1, max_value=100))
-def test_a_success_is_delivered_however_late(status: int, tries: int) -> None:
+def test_2xx_is_delivered_on_any_attempt(status: int, tries: int) -> None:
     assert verdict(status, tries) == Delivered()
 
 
 @pytest.mark.parametrize("status", [None, 100, 301, 307, 400, 401, 404, 429, 500, 503])
-def test_everything_else_is_tried_again_until_there_were_enough(status: int | None) -> None:
+def test_failure_is_retried_until_attempt_limit(status: int | None) -> None:
     for tries in range(1, RULES.tries):
         assert isinstance(verdict(status, tries), RetryDelivery)
     assert verdict(status, RULES.tries) == AbandonDelivery("exhausted")
 
 
-def test_gone_is_gone_and_a_test_is_tried_once() -> None:
+def test_410_and_test_deliveries_are_not_retried() -> None:
     assert verdict(410) == AbandonDelivery("gone", gone=True)
     assert verdict(500, testing=True) == AbandonDelivery("test_failed")
     assert verdict(200, testing=True) == Delivered()
 
 
 @given(st.integers(min_value=1, max_value=7), st.floats(min_value=0, max_value=1, exclude_max=True))
-def test_pauses_grow_and_chance_only_shortens_them(tries: int, chance: float) -> None:
+def test_jitter_only_shortens_backoff(tries: int, chance: float) -> None:
     whole, shortened = verdict(500, tries), verdict(500, tries, chance=chance)
     assert isinstance(whole, RetryDelivery)
     assert isinstance(shortened, RetryDelivery)
@@ -84,13 +84,13 @@ def test_all_tries_together_take_about_an_hour() -> None:
     assert timedelta(minutes=50) < total < timedelta(minutes=70)
 
 
-def test_a_receiver_may_ask_for_more_time_within_reason() -> None:
+def test_retry_after_is_honoured_up_to_limit() -> None:
     assert verdict(503, retry_after=timedelta(minutes=10)) == RetryDelivery(timedelta(minutes=10))
     assert verdict(503, retry_after=timedelta(days=10)) == RetryDelivery(RULES.longest_asked)
     assert verdict(503, retry_after=timedelta(0)) == verdict(503)
 
 
-def test_a_webhook_that_fails_is_asked_about_once_a_minute_and_not_for_ever() -> None:
+def test_failing_webhook_backoff_is_bounded() -> None:
     pauses = [compute_endpoint_backoff(rounds, RULES) for rounds in range(1, RULES.rounds + 1)]
     assert pauses == sorted(pauses)
     assert (pauses[0], pauses[-1]) == (RULES.pause, RULES.longest_pause)
