@@ -98,7 +98,7 @@ class HeadlessAgent(PtyAgent):
         return result
 
     def _sanitize_input(self, text: str, *, command: bool) -> str | InputRejection:
-        """Validate and escape the input so that it is not parsed as an option, or as a command unless `command` is set."""
+        """Validate and escape the input so it is not parsed as an option, or as a command unless `command` is set."""
         fault = find_input_error(text, limit=MAX_RESULT_BYTES)
         if fault is not None:
             return InputRejection(*fault)

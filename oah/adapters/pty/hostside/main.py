@@ -269,7 +269,7 @@ class Host:
             self.schedule_kill(agent, cause)
 
     def schedule_kill(self, agent: Agent, cause: str) -> None:
-        """Stop the root process immediately and mark its tree for `kill_scheduled`, which handles all trees together."""
+        """Stop the root process and mark its tree for `kill_scheduled`, which handles all trees together."""
         if agent.cause is None:
             agent.cause = cause
             agent.dying_since = boottime()

@@ -31,7 +31,8 @@ from oah.ports.store.protocol import RunFence
 
 LOCK_ONLY = "SELECT id FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE"
 LOCK = f"""
-SELECT {join_columns(SESSION_COLUMNS)}, EXISTS (SELECT FROM pauses) FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id
+SELECT {join_columns(SESSION_COLUMNS)}, EXISTS (SELECT FROM pauses)
+FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id
 FOR NO KEY UPDATE
 """
 PAUSES = "SELECT kind, subject FROM pauses"
