@@ -23,12 +23,6 @@ pytest_plugins = [
 ]
 
 
-def pytest_configure() -> None:
-    """What is decided here, the processes of pytest-xdist inherit."""
-    # Tests keep a machine busy: that is no pressure for the workers in them, unless a test says so.
-    os.environ.setdefault("OAH_WORKER__PRESSURE__LOAD", "0")
-
-
 def pytest_report_header(config: pytest.Config) -> list[str]:
     """Which real programs this run drives is said, not left to be found out."""
     return [] if config.option.markexpr == "not system" else [summary_line()]

@@ -208,6 +208,7 @@ def build_pressure_rules(section: PressureSettings) -> pressure.Rules:
         disk=section.disk,
         hysteresis=section.hysteresis,
         hold=timedelta(seconds=section.hold_seconds),
+        soft=frozenset(resource for resource in pressure.Resource if resource not in section.model_fields_set),
     )
 
 

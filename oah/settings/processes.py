@@ -15,9 +15,9 @@ class PressureSettings(Section):
     """Thresholds at which a worker stops accepting runs and opening slots. Use 0 to disable one."""
 
     memory: float = Field(default=0.92, ge=0, le=1)
-    """Fraction of host or cgroup memory in use, whichever is higher."""
+    """Fraction of the container's memory limit in use, or of the machine's memory if there is no limit."""
     load: float = Field(default=8, ge=0)
-    """One-minute load average per core."""
+    """One-minute average of this worker's runnable agent threads per CPU that it may use."""
     disk: float = Field(default=0.95, ge=0, le=1)
     """Fraction of blocks or inodes in use on the data directory's file system."""
     hysteresis: float = Field(default=0.05, ge=0, lt=1)

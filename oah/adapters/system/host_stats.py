@@ -1,113 +1,96 @@
-"""Measure host memory, CPU load and disk usage, so that a worker under pressure can stop claiming runs.
+"""Measure memory, CPU and disk usage for the worker's pressure checks.
 
-Memory usage is the highest of the host's and the enclosing cgroups', because host statistics do not reflect a
-container's limit. Inactive file pages are excluded, since the kernel reclaims them first.
+Under a cgroup memory limit, such as a container's, usage is measured against that limit instead of the machine's
+memory. Inactive file pages do not count, because the kernel reclaims them first.
 """
 
 from __future__ import annotations
 
-import logging
+import contextlib
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import psutil
 
+from oah.adapters.system.load import AgentLoad, usable_cpus
 from oah.core.policy.pressure import Usage
-
-log = logging.getLogger(__name__)
 
 CGROUPS = Path("/sys/fs/cgroup")
 MEMBERSHIP = Path("/proc/self/cgroup")
-UNLIMITED = 1 << 60
-"""cgroup v1 limits at or above this value mean unlimited."""
+_UNREADABLE = (OSError, ValueError, psutil.Error)
+# Limit file, usage file, and the memory.stat entry for reclaimable pages. Above memory.high a cgroup is throttled.
+_MEMORY_FILES = (
+    ("memory.max", "memory.current", "inactive_file"),
+    ("memory.high", "memory.current", "inactive_file"),
+    ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_inactive_file"),
+)
 
 
 class HostStatsSampler:
-    """Sample host usage by reading a few small files.
+    """Reads current usage. Disk usage is that of `directory`, or of its nearest existing parent."""
 
-    Disk usage is measured at `directory`, or at its nearest existing ancestor.
-    """
-
-    def __init__(self, directory: Path, *, groups: Path = CGROUPS, membership: Path = MEMBERSHIP) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        groups: Path = CGROUPS,
+        membership: Path = MEMBERSHIP,
+        load: Callable[[], float] | None = None,
+    ) -> None:
         self._directory = directory
-        self._groups = list(_cgroup_readers(groups, membership))
-        self._cores = os.cpu_count() or 1
+        self._memory_cgroups = list(_cgroups(groups, membership, "memory"))
+        self._cpus = usable_cpus(_cgroups(groups, membership, "cpu"))
+        self._load = load or AgentLoad()
 
     def read(self) -> Usage:
-        """Take a sample. Values that cannot be measured are None."""
-        return Usage(memory=_try_measure(self._memory), load=_try_measure(self._load), disk=_try_measure(self._disk))
+        """Return the current usage, with None for anything that cannot be measured."""
+        memory = memory_free = load = disk = disk_free = None
+        with contextlib.suppress(*_UNREADABLE):
+            memory, memory_free = self._memory()
+        with contextlib.suppress(*_UNREADABLE):
+            load = self._load() / self._cpus
+        with contextlib.suppress(*_UNREADABLE):
+            disk, disk_free = self._disk()
+        return Usage(memory=memory, load=load, disk=disk, memory_free=memory_free, disk_free=disk_free)
 
-    def _memory(self) -> float:
-        memory = psutil.virtual_memory()
-        # a cgroup may have been removed
-        groups = [share for group in self._groups if (share := _try_measure(group)) is not None]
-        return max([1 - memory.available / memory.total, *groups])
+    def _memory(self) -> tuple[float, int | None]:
+        machine = psutil.virtual_memory()
+        ratios = [ratio for cgroup in self._memory_cgroups for ratio in _memory_ratios(cgroup, machine.total)]
+        if ratios:
+            return max(ratios), None
+        return 1 - machine.available / machine.total, machine.available
 
-    def _load(self) -> float:
-        return os.getloadavg()[0] / self._cores
-
-    def _disk(self) -> float:
-        """Return the used fraction of the blocks or inodes available to non-root users, whichever is higher."""
+    def _disk(self) -> tuple[float, int | None]:
+        """Count the blocks or inodes available to ordinary users, whichever are scarcer."""
         directory = next(each for each in (self._directory, *self._directory.parents) if each.exists())
         stats = os.statvfs(directory)
         used = stats.f_blocks - stats.f_bfree
         blocks = used / (used + stats.f_bavail) if used + stats.f_bavail else 0.0
         inodes = 1 - stats.f_favail / stats.f_files if stats.f_files else 0.0
-        return max(blocks, inodes)
+        return (inodes, None) if inodes > blocks else (blocks, stats.f_bavail * stats.f_frsize)
 
 
-def _try_measure(measure: Callable[[], float]) -> float | None:
+def _cgroups(mount: Path, membership: Path, controller: str) -> Iterator[Path]:
+    """Yield this process's cgroup and its ancestors. A container may see its own cgroup as the root."""
     try:
-        return measure()
-    except (OSError, ValueError, psutil.Error) as error:
-        log.debug("not measured: %s", error)
-        return None
-
-
-def _cgroup_readers(groups: Path, membership: Path) -> Iterator[Callable[[], float]]:
-    """Yield memory usage readers for this process's cgroup and its ancestors.
-
-    In a container, the cgroup path may not exist. The root of the hierarchy is then the process's own cgroup.
-    """
-    version_2 = (groups, ("memory.max", "memory.high"), "memory.current", "inactive_file")
-    version_1 = (groups / "memory", ("memory.limit_in_bytes",), "memory.usage_in_bytes", "total_inactive_file")
-    for line in _read_text(membership).splitlines():
-        number, controllers, path = (*line.split(":", 2), "", "")[:3]
-        if number == "0" and not controllers:
-            yield from _hierarchy_readers(*version_2, path)
-        elif "memory" in controllers.split(","):
-            yield from _hierarchy_readers(*version_1, path)
-
-
-def _hierarchy_readers(
-    top: Path, limits: tuple[str, ...], used: str, free: str, path: str
-) -> Iterator[Callable[[], float]]:
-    """Yield a reader for each limit in one hierarchy. `memory.high` counts because exceeding it stalls processes."""
-    own = top / path.strip("/")
-    for directory in (own, *own.parents) if own.is_dir() else (top,):
-        if not directory.is_relative_to(top):
-            return
-        for limit in limits:
-            if (directory / limit).exists():
-                yield _make_usage_reader(directory / limit, directory / used, directory / "memory.stat", free)
-
-
-def _make_usage_reader(limit: Path, used: Path, details: Path, free: str) -> Callable[[], float]:
-    """Return a function that reads the used fraction of a limit. It rereads the limit, which can change at runtime."""
-
-    def read_usage() -> float:
-        limit_text = limit.read_text().strip()
-        if not limit_text.isdigit() or not 0 < int(limit_text) < UNLIMITED:
-            return 0.0
-        stats = dict(line.split() for line in details.read_text().splitlines())
-        return max(int(used.read_text()) - int(stats.get(free, 0)), 0) / int(limit_text)
-
-    return read_usage
-
-
-def _read_text(path: Path) -> str:
-    try:
-        return path.read_text()
+        lines = membership.read_text().splitlines()
     except OSError:
-        return ""
+        return
+    for line in lines:
+        _, controllers, path = (*line.split(":", 2), "", "")[:3]
+        if controllers and controller not in controllers.split(","):
+            continue
+        root = mount / controller if controllers else mount
+        own = root / path.strip("/")
+        yield from (each for each in (own, *own.parents) if each.is_relative_to(root) and each.is_dir())
+
+
+def _memory_ratios(cgroup: Path, machine_bytes: int) -> Iterator[float]:
+    """Yield the usage of each limit below the machine's memory. Limits can change, so they are read each time."""
+    for limit_file, usage_file, reclaimable in _MEMORY_FILES:
+        with contextlib.suppress(OSError, ValueError):  # the other cgroup version, or "max"
+            limit = int((cgroup / limit_file).read_text())
+            if 0 < limit < machine_bytes:
+                stats = dict(line.split() for line in (cgroup / "memory.stat").read_text().splitlines())
+                yield max(int((cgroup / usage_file).read_text()) - int(stats.get(reclaimable, 0)), 0) / limit

@@ -10,6 +10,9 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import StrEnum
 
+RUN_MEMORY_BYTES = 256 * 1024 * 1024
+RUN_DISK_BYTES = 1024 * 1024 * 1024
+
 
 class Resource(StrEnum):
     """A monitored host resource."""
@@ -23,16 +26,25 @@ class Resource(StrEnum):
 class Usage:
     """Current resource usage. None means that a value cannot be measured.
 
-    `memory` and `disk` are fractions from 0 to 1. `load` is runnable processes per core.
+    `memory` and `disk` are fractions from 0 to 1. `load` is runnable agent threads per usable CPU. The `_free` values
+    are bytes, and None when a container's memory limit or the number of inodes is the constraint.
     """
 
     memory: float | None = None
     load: float | None = None
     disk: float | None = None
+    memory_free: int | None = None
+    disk_free: int | None = None
 
     def get(self, resource: Resource) -> float | None:
         """Return the usage of one resource."""
         return {Resource.MEMORY: self.memory, Resource.LOAD: self.load, Resource.DISK: self.disk}[resource]
+
+    def has_room_for_a_run(self, resource: Resource) -> bool:
+        """Return whether enough is free in absolute terms, however small a fraction that is."""
+        if resource is Resource.MEMORY:
+            return (self.memory_free or 0) >= RUN_MEMORY_BYTES
+        return resource is Resource.LOAD or (self.disk_free or 0) >= RUN_DISK_BYTES
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +59,8 @@ class Rules:
     disk: float = 0.95
     hysteresis: float = 0.05
     hold: timedelta = timedelta(seconds=10)
+    soft: frozenset[Resource] = frozenset()
+    """Thresholds that an idle worker ignores while there is room for a run, so that a busy laptop makes progress."""
 
     def threshold(self, resource: Resource) -> float:
         """Return the threshold for one resource."""
@@ -68,10 +82,12 @@ class Pressure:
         return tuple(str(resource) for resource in Resource if resource in self.since)
 
 
-def evaluate_pressure(usage: Usage, rules: Rules, before: Pressure, *, now: float) -> Pressure:
+def evaluate_pressure(usage: Usage, rules: Rules, before: Pressure, *, now: float, idle: bool = False) -> Pressure:
     """Return the new pressure state. A resource that cannot be measured is not under pressure."""
     since: dict[Resource, float] = {}
     for resource in Resource:
+        if idle and resource in rules.soft and usage.has_room_for_a_run(resource):
+            continue
         started_at = before.since.get(resource)
         if _is_under_pressure(usage.get(resource), rules.threshold(resource), rules, begun=started_at, now=now):
             since[resource] = now if started_at is None else started_at

@@ -118,7 +118,9 @@ class SlotScaler:
     def _update_pressure(self, now: float) -> None:
         before, telemetry = self.pressure, self._context.telemetry
         self.usage = self._context.machine()
-        self.pressure = evaluate_pressure(self.usage, self._context.pressure, before, now=now)
+        self.pressure = evaluate_pressure(
+            self.usage, self._context.pressure, before, now=now, idle=not self._slots.busy
+        )
         for resource in Resource:
             telemetry.gauge("oah_worker_pressure", int(resource in self.pressure.since), resource=str(resource))
             telemetry.gauge("oah_worker_usage", self.usage.get(resource) or 0.0, resource=str(resource))

@@ -1,10 +1,13 @@
 """Tests for measuring host and cgroup memory, load and disk usage."""
 
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from oah.adapters.system.host_stats import HostStatsSampler
+from oah.adapters.system.load import AgentLoad, runnable_descendants, usable_cpus
+from tests.support.waiting import eventually
 
 GIB = 1 << 30
 
@@ -73,3 +76,30 @@ def test_unreadable_cgroup_falls_back_to_host_memory(tmp_path: Path) -> None:
     (own / "memory.max").write_text(f"{GIB * 51 // 100}\n")
     assert measured.read().memory == pytest.approx(0.98, abs=0.01), "the limit was changed meanwhile"
     assert measured.read().disk is not None
+
+
+def test_container_memory_ignores_the_node(tmp_path: Path) -> None:
+    group(tmp_path / "groups", limit=str(GIB), used=0, cached=0, version=2)
+    assert gauge(tmp_path, "0::/\n").read().memory == 0
+
+
+@pytest.mark.parametrize(
+    "files", [{"cpu.max": "100000 100000"}, {"cpu.cfs_quota_us": "50000", "cpu.cfs_period_us": "100000"}]
+)
+def test_cpu_quota_limits_usable_cpus(tmp_path: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    assert usable_cpus([tmp_path]) == 1
+
+
+def test_load_is_a_one_minute_average_of_own_threads() -> None:
+    load = AgentLoad(lambda: 10, iter([0.0, 1.0, 60.0, 600.0]).__next__)
+    assert [load(), load(), load()] == pytest.approx([0, 6.32, 10], abs=0.01)
+
+
+def test_busy_child_counts_as_runnable() -> None:
+    with subprocess.Popen(["sh", "-c", "while :; do :; done"]) as child:
+        try:
+            assert eventually(runnable_descendants, within=30) >= 1
+        finally:
+            child.kill()

@@ -62,3 +62,12 @@ def test_pressure_never_flaps(looks: list[float | None], every: float) -> None:
             assert now - changes[-1] >= RULES.hold.total_seconds()
             assert figure < RULES.disk * (1 - RULES.hysteresis)
         pressure = new
+
+
+def test_idle_worker_on_a_busy_laptop_takes_runs_unless_thresholds_are_explicit() -> None:
+    laptop = Usage(memory=0.94, memory_free=1 << 30, disk=0.97, disk_free=15 << 30)
+    full = Usage(memory=0.99, memory_free=1 << 20, disk=0.99, disk_free=1 << 20)
+    defaults = Rules(soft=frozenset(Resource))
+    assert not evaluate_pressure(laptop, defaults, Pressure(), now=0, idle=True)
+    for usage, rules, idle in ((laptop, defaults, False), (laptop, Rules(), True), (full, defaults, True)):
+        assert evaluate_pressure(usage, rules, Pressure(), now=0, idle=idle).names == ("memory", "disk")
