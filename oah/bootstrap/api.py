@@ -6,7 +6,6 @@ import logging
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
-from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.cron.times import CronSimTimes
 from oah.adapters.pty.profiles import load_profiles
 from oah.adapters.pty.terminal.transcript import render_transcript
@@ -101,7 +100,7 @@ def _build_api_context(
         clock=resources.clock,
         ids=resources.ids,
         telemetry=resources.telemetry,
-        blobs=DirectoryBlobs(settings.blobs),
+        blobs=resources.blobs,
         epoch=resources.epoch_or_none,
         profiles=lambda: profiles,
         exposition=resources.telemetry.exposition,

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import timedelta
 
-from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.bootstrap.homes import build_shared_home_cleanup
 from oah.bootstrap.jobs import build_job_reenqueuer, build_job_runners, create_job_queue
 from oah.bootstrap.kubernetes import open_election
@@ -41,7 +40,7 @@ def build_controller(
             resources.settings, resources.clock, broker=resources.broker, hasty=resources.witness_broker
         ),
         tell_jobs=build_job_reenqueuer(resources, jobs),
-        blobs=DirectoryBlobs(resources.settings.blobs),
+        blobs=resources.blobs,
         weigh=resources.slot_weights(),
         tidy=build_shared_home_cleanup(resources),
         scaling=build_autoscalers(resources, trust=rules.lease),

@@ -19,11 +19,13 @@ from oah.adapters.sql.store import open_store
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.adapters.system.secrets import WorkerSecrets
+from oah.bootstrap.blobs import open_blobs
 from oah.bootstrap.hardening import forget_secrets, secure_data_dir
 from oah.controller.config import build_recovery_rules
 from oah.core.model.ids import EpochId
 from oah.core.policy import recovery
 from oah.errors import InvalidRequest, OahError
+from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker, BrokerOptions
 from oah.ports.clock import Ids
 from oah.ports.secrets import Secrets
@@ -62,6 +64,7 @@ class ProcessResources:
     clock: SystemClock
     ids: SystemIds
     store: Store
+    blobs: Blobs
     broker: Broker
     witness_broker: Broker
     epochs: EpochTracker
@@ -175,6 +178,7 @@ def open_resources(settings: Settings, *, process: str) -> ProcessResources:
         clock=clock,
         ids=ids,
         store=store,
+        blobs=open_blobs(settings),
         broker=broker,
         witness_broker=renewal_broker,
         epochs=EpochTracker(store.recovery, broker, ids, telemetry),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 
-from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.bootstrap.blobs import open_blobs
 from oah.bootstrap.resources import open_broker, open_database
 from oah.controller.config import build_retention_rules
 from oah.ports.telemetry import NullTelemetry
@@ -22,7 +22,7 @@ def open_pruner(settings: Settings) -> Iterator[RetentionPruner]:
     with ExitStack() as stack:
         store = stack.enter_context(closing(open_database(settings)))
         broker = None if settings.in_process else stack.enter_context(closing(open_broker(settings)))
-        blobs = DirectoryBlobs(settings.blobs)
+        blobs = open_blobs(settings)
         rules = build_retention_rules(settings)
         rows = settings.retention.batch_rows
         yield RetentionPruner(store.retention, blobs, broker, NullTelemetry(), rules, window=rows, windows=None)

@@ -8,7 +8,6 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 
-from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.hooks.caller import HookExecutor
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
@@ -87,7 +86,7 @@ def build_worker(
     profiles = section.profiles or agents.profiles()
     withdrawn = find_unusable_profiles(settings, catalogue, profiles)
     gauge = ProcessStatsSampler()
-    homes = DirectoryHomes(build_home_directories(settings), DirectoryBlobs(settings.blobs))
+    homes = DirectoryHomes(build_home_directories(settings), resources.blobs)
     slots = section.slots
     context = WorkerContext(
         worker_id=worker_id,
@@ -250,7 +249,7 @@ def _build_agent_factory(
     catalogue: Mapping[str, Profile],
     lives: LiveViewRegistry,
 ) -> AgentsByProfile:
-    blobs = DirectoryBlobs(resources.settings.blobs)
+    blobs = resources.blobs
     writer = RecordingWriter()
     writer.start()
     limits = resources.settings.limits
