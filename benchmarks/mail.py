@@ -84,7 +84,7 @@ def _notification_latency(w: BenchmarkEnv, post: MailboxService, box: MailboxId,
     time.sleep(0.5)  # let the watcher subscribe and poll
     answers, calls = [], []
     for _ in range(count):
-        head = w.store.mailboxes.get_changed_heads([box])[box]
+        head = w.store.mailboxes.get_changed_heads({box: None})[box]
         heard.clear()
         wanted[0] = head.last_seq + 1
         began = time.perf_counter()

@@ -45,9 +45,7 @@ def test_code_reports_only_declared_metrics() -> None:
 
 def test_every_declared_metric_is_reported() -> None:
     """Declare a metric together with the code that reports it."""
-    text = "".join(
-        path.read_text() for path in python() if path.name not in ("table.py", "pool_table.py", "scale_table.py")
-    )
+    text = "".join(path.read_text() for path in python() if not path.match("prometheus/metrics.py"))
     assert not {metric for metric in TABLE if f'"{metric}"' not in text}
 
 

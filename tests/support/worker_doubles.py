@@ -116,9 +116,11 @@ def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest
         "witness_broker": broker,
         "epochs": epochs(),
         "clock": clock or ManualClock(),
-        "ids": SimpleNamespace(nonce=lambda: "f" * 32, chance=lambda: 0.0, new=lambda kind: f"{kind}_1"),
+        "ids": SimpleNamespace(nonce=lambda: "f" * 32, random_fraction=lambda: 0.0, new=lambda kind: f"{kind}_1"),
         "telemetry": NullTelemetry(),
-        "agent_host": Scripted(live=[()], extend=[None], marked=[None], acknowledged_at=[1e9], abandon=[None]),
+        "agent_host": Scripted(
+            live_agent_ids=[()], extend=[None], confirm_mark=[None], acknowledged_at=[1e9], abandon=[None]
+        ),
         "agents": None,
         "outcomes": Log(),
         "recover": Scripted(__call__=[[]]),

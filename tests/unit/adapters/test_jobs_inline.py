@@ -168,7 +168,7 @@ def test_metrics_count_jobs_ended_during_leadership() -> None:
         def count(self, name: str, value: float, **labels: str) -> None:
             self.told.append((name, value, labels))
 
-        def forget(self, name: str) -> None:
+        def remove_gauge(self, name: str) -> None:
             self.told.append((name,))
 
     store, telemetry = Figures(), Told()

@@ -34,13 +34,13 @@ class Sql:
     def seen(self):
         return self.rows[-1].number if self.rows else 0
 
-    def session(self, session_id, workspace_id):
+    def get_session(self, session_id, workspace_id):
         return SimpleNamespace(id=SESSION, event_seq=self.seen)
 
-    def run(self, run_id, workspace_id):
+    def get_run(self, run_id, workspace_id):
         return SimpleNamespace(id=RUN, session_id=SESSION, status=self.status)
 
-    def events(self, session_id, *, after, limit, run_id=None):
+    def list_events(self, session_id, *, after, limit, run_id=None):
         return [row for row in self.rows if row.number > after and run_id in (None, row.run_id)][:limit]
 
 
@@ -52,7 +52,7 @@ class StreamHarness:
         self.closing = False
         self.feed = None
         self.at_subscribe = lambda position: position
-        run = sql.run(RUN, None) if of_run else None
+        run = sql.get_run(RUN, None) if of_run else None
         about = StreamSource(SESSION, run, sql.seen)
         context = SimpleNamespace(store=SimpleNamespace(runs=sql, sessions=sql, events=sql))
         self.frames = _Stream(self, context, about, after, timedelta(milliseconds=50)).frames()

@@ -58,7 +58,9 @@ class MailboxHarness:
         self.watched.append(mailbox_id)
         return lambda: self.watched.remove(mailbox_id)
 
-    def ready(self, mailbox_id: MailboxId, had: Watermarks, *, limit: int, priorities: Any, **_: Any) -> list[Message]:
+    def read_messages(
+        self, mailbox_id: MailboxId, had: Watermarks, *, limit: int, priorities: Any, **_: Any
+    ) -> list[Message]:
         self.looks += 1
         if self.gone:
             raise NotFound("gone", code="mailbox_gone")

@@ -78,15 +78,15 @@ class ViewHarness:
         monkeypatch.setattr(viewing, "locate_terminal", lambda *_: object())
         quiet: Callable[..., int] = lambda *_, **__: 1  # noqa: E731
         context = SimpleNamespace(
-            lines=SimpleNamespace(keyboard=self._keyboard),
-            store=SimpleNamespace(owners=None, terminal_audit=SimpleNamespace(note_writer=quiet)),
-            broker=SimpleNamespace(publish=quiet),
+            lines=SimpleNamespace(open_input=self._keyboard),
+            store=SimpleNamespace(owners=None, terminal_audit=SimpleNamespace(record_writer_event=quiet)),
+            broker=SimpleNamespace(publish_event_hints=quiet),
             telemetry=SimpleNamespace(count=quiet),
         )
         self.room = TerminalFanout(cast(Any, context), SessionId("s"))
         self.room.connected = True
         self.bind("run_1", 0)
-        rooms = SimpleNamespace(closing=False, count=quiet)
+        rooms = SimpleNamespace(closing=False, adjust_viewer_count=quiet)
         run = SimpleNamespace(id="run_1")
         wish = viewing.ViewerOptions(
             run=cast(Any, run), workspace_id=WorkspaceId("w"), by="ann", write=True, takeover=takeover

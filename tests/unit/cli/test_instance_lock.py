@@ -18,8 +18,8 @@ from oah.errors import Conflict
 HOLDER = """
 import sys, time
 from pathlib import Path
-from oah.cli.supervisor.instance_lock import sole
-with sole(Path(sys.argv[1])):
+from oah.cli.supervisor.instance_lock import instance_lock
+with instance_lock(Path(sys.argv[1])):
     print("held", flush=True)
     time.sleep(60)
 """

@@ -24,10 +24,10 @@ class Client:
 
     def __init__(self, hub: Hub, *, identity: Identity | None = None) -> None:
         self.hub, self.identity = hub, identity or Identity(DEFAULT_WORKSPACE, "stranger")
-        self.opened_at = self.heard_at = hub.now()
+        self.opened_at = self.last_received_at = hub.now()
         self.written = self.unsent = 0
-        self.moved = (0, self.opened_at)
-        self.connected = self.asking = False
+        self.write_progress = (0, self.opened_at)
+        self.connected = self.authenticating = False
         self.pings, self.ended = 0, ""
         self.looked: list[float] = []
         hub.connections.add(self)
@@ -39,7 +39,7 @@ class Client:
     def close(self, reason: str, _text: str) -> None:
         self.ended = reason
         self.hub.connections.discard(self)
-        self.hub.attention.remove(self)
+        self.hub.watchlist.remove(self)
 
 
 class Hub:
@@ -48,7 +48,7 @@ class Hub:
         self.now = self.clock.monotonic
         self.rules = replace(RULES, **rules)
         self.connections: set[Client] = set()
-        self.attention: ClientWatchlist[Client] = ClientWatchlist()
+        self.watchlist: ClientWatchlist[Client] = ClientWatchlist()
         self.mail = SimpleNamespace(holders={})
 
 
@@ -77,12 +77,12 @@ def test_slow_consumer_is_polled_often_and_disconnected() -> None:
     hub.clock.seconds += 5
     for client in (slow, quick):
         client.written = client.unsent = 100
-        client.moved = (0, hub.now())
-        hub.attention.add(hub.attention.unsent, client)
+        client.write_progress = (0, hub.now())
+        hub.watchlist.add(hub.watchlist.unsent, client)
     assert it.next_delay() == keeper.CHECK_INTERVAL_SECONDS
     quick.unsent = 0
     it.check_connections()
-    assert hub.attention.unsent == {slow}
+    assert hub.watchlist.unsent == {slow}
     for _ in range(19):
         hub.clock.seconds += it.next_delay()
         it.check_connections()
@@ -97,7 +97,7 @@ def test_unauthenticated_client_times_out() -> None:
     hub, it = make_hub_and_monitor(strangers=False)
     client = Client(hub)
     client.identity = cast(Any, None)
-    hub.attention.add(hub.attention.unauthenticated, client)
+    hub.watchlist.add(hub.watchlist.unauthenticated, client)
     while not client.ended:
         assert it.next_delay() == keeper.CHECK_INTERVAL_SECONDS
         hub.clock.seconds += it.next_delay()
@@ -110,12 +110,12 @@ def test_pending_authentication_does_not_time_out() -> None:
     """Clients stop reconnecting after two authentication failures."""
     hub, it = make_hub_and_monitor(strangers=False)
     client = Client(hub)
-    client.identity, client.asking = cast(Any, None), True
-    hub.attention.add(hub.attention.unauthenticated, client)
+    client.identity, client.authenticating = cast(Any, None), True
+    hub.watchlist.add(hub.watchlist.unauthenticated, client)
     hub.clock.seconds += 10 * keeper.AUTH_TIMEOUT_SECONDS
     it.check_connections()
     assert not client.ended
-    client.asking = False
+    client.authenticating = False
     it.check_connections()
     assert client.ended == "refused"
 
@@ -143,7 +143,7 @@ def test_lease_renewal_interval_tolerates_poll_duration(monkeypatch: pytest.Monk
         hub.clock.seconds += next(takes)
 
     looked, takes = it.check_connections, cycle((0.02, 0.01))
-    monkeypatch.setattr(it, "look", look)
+    monkeypatch.setattr(it, "check_connections", look)
     monkeypatch.setattr(it, "extend_leases", extend)
     for _ in range(9):
         hub.clock.seconds += it.next_delay()
@@ -157,7 +157,7 @@ def test_keys_are_rechecked_only_with_authenticated_clients() -> None:
     hub, it = make_hub_and_monitor()
     client = Client(hub)
     assert it.next_delay() > keeper.KEY_RECHECK_SECONDS
-    hub.attention.add(hub.attention.keyed, client)
+    hub.watchlist.add(hub.watchlist.keyed, client)
     assert it.next_delay() == keeper.KEY_RECHECK_SECONDS
     client.close("client", "")
     assert it.next_delay() > keeper.KEY_RECHECK_SECONDS

@@ -196,13 +196,13 @@ from datetime import timedelta
 from oah.adapters.system.clock import SystemClock
 from oah.errors import Broken
 from oah.runtime.component import ThreadComponent
-from oah.runtime.group import Group
+from oah.runtime.group import ComponentGroup
 from oah.runtime.logging import configure
 from oah.runtime.process import serve
 
 class Part(ThreadComponent):
     def run(self):
-        self.serving()
+        self.mark_started()
         if sys.argv[1] == "fails":
             raise Broken("bug")
         self.stopping.wait()
@@ -211,7 +211,7 @@ class Part(ThreadComponent):
             self.stopping.wait(0.01)
 
 configure(process="test")
-group = Group([Part("part")], clock=SystemClock())
+group = ComponentGroup([Part("part")], clock=SystemClock())
 sys.exit(serve(group, grace=timedelta(hours=1), on_serving=lambda: print("serving", flush=True)))
 """
 

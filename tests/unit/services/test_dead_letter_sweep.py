@@ -30,7 +30,7 @@ class Broker:
     def __init__(self) -> None:
         self.published: list[tuple[str, int]] = []
 
-    def publish(self, hints: Any) -> None:
+    def publish_event_hints(self, hints: Any) -> None:
         self.published += hints
 
 

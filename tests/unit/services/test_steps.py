@@ -27,10 +27,17 @@ def answer(**answers: Any) -> Any:
 
 
 def test_delivered_input_is_reported() -> None:
-    assert answer(spoken=[TYPED], run=["the run"]) == ("the run", InputDelivery.DELIVERED)
+    assert answer(get_command_status=[TYPED], get_run=["the run"]) == ("the run", InputDelivery.DELIVERED)
 
 
-@pytest.mark.parametrize("answers", [{"spoken": [AWAY]}, {"spoken": [WAITS, AWAY]}, {"spoken": [TYPED], "run": [AWAY]}])
+@pytest.mark.parametrize(
+    "answers",
+    [
+        {"get_command_status": [AWAY]},
+        {"get_command_status": [WAITS, AWAY]},
+        {"get_command_status": [TYPED], "get_run": [AWAY]},
+    ],
+)
 def test_outage_after_request_raises_in_doubt(answers: dict[str, Any]) -> None:
     with pytest.raises(InDoubt) as raised:
         answer(**answers)
@@ -39,7 +46,7 @@ def test_outage_after_request_raises_in_doubt(answers: dict[str, Any]) -> None:
 
 def test_unclaimed_input_raises_worker_silent() -> None:
     with pytest.raises(Unavailable) as raised:
-        answer(spoken=[WAITS], withdraw_command=[True])
+        answer(get_command_status=[WAITS], withdraw_command=[True])
     assert raised.value.code == "worker_silent"
 
 

@@ -199,7 +199,7 @@ class OverLimitHarness:
     answered = 0
 
     def __init__(self, *, lent: int) -> None:
-        self.lent = lent
+        self.child_wait_count = lent
         self.requests: list[Any] = []
         made = context(ScriptedStore(check=[None]), Scripted(claim=[self._claim]), lanes=(LIGHT, HEAVY))
         made = replace(made, rules=replace(made.rules, slots=4, waiting=1))

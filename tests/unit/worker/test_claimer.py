@@ -57,7 +57,7 @@ class ClaimerHarness:
             capacity=2,
             idle=timedelta(seconds=60),
             clock=self.clock,
-            ended=lambda warm, *, empty: self.keeper.ended(warm, empty=empty),
+            ended=lambda warm, *, empty: self.keeper.on_agent_closed(warm, empty=empty),
             may_end=self.table.unpark,
         )
         self.settler = Settler(self.context, self.table, self.parked, wake=lambda: None)
@@ -153,7 +153,7 @@ def test_failed_park_is_retried_before_next_claim() -> None:
     assert desk.redis.called("free") == 3 and desk.phase is LeasePhase.PARKED
     order = [name for name, _, _ in desk.redis.calls if name in ("claim", "free")]
     assert order == ["claim", "free", "free", "free", "claim"], "never a second claim before it"
-    desk.keeper.end([S])
+    desk.keeper.evict([S])
     assert desk.agent.closed == 1
 
 

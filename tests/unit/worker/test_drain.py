@@ -41,11 +41,16 @@ class WallClock(ManualClock):
 
 def worker(store: ScriptedStore, *, on_drain: Any = None, **broker: Any) -> tuple[Worker, Scripted]:
     """Build a worker without starting it."""
-    quiet = {name: [None] for name in ("look", "forget", "publish", "popped", "report")}
+    quiet = {
+        name: [None]
+        for name in ("notify_workers", "deregister_worker", "publish_event_hints", "pop_run_hints", "heartbeat")
+    }
     freed = [lambda epoch, frees: [FreeResult(Placement.IDLE) for _ in frees]]
     redis = Scripted(**{**quiet, "free": freed, **broker})
-    host = Scripted(live=[()], extend=[None], marked=[None], acknowledged_at=[1e9], abandon=[None], stop=[None])
-    store.answers.setdefault("cordon_of", [None])
+    host = Scripted(
+        live_agent_ids=[()], extend=[None], confirm_mark=[None], acknowledged_at=[1e9], abandon=[None], stop=[None]
+    )
+    store.answers.setdefault("get_cordon", [None])
     rest = {} if on_drain is None else {"on_drain": on_drain}
     return Worker(context(store, redis, clock=WallClock(), agent_host=host, **rest)), redis
 
@@ -147,7 +152,7 @@ def test_drained_worker_exits_once_unless_stay_is_set(wish: DrainOptions, *, end
 
 def test_heartbeat_reports_and_polls_commands_independently() -> None:
     """Without Redis, only the heartbeat finds commands. Without SQL, a worker must still report or appear dead."""
-    of, _ = worker(ScriptedStore(take_commands=command_batches(CommandKind.CORDON)), report=[Unavailable("away")])
+    of, _ = worker(ScriptedStore(take_commands=command_batches(CommandKind.CORDON)), heartbeat=[Unavailable("away")])
     with pytest.raises(Unavailable):
         of._heartbeat()
     assert of._claim_gate.cordoned

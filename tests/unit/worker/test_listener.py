@@ -23,7 +23,7 @@ def test_failed_promotion_does_not_stop_listener(error: OahError) -> None:
     promoted = Scripted(promote=[error, None])
     waits = Scripted(wait=[lambda *args, timeout: threading.Event().wait(0.01) or None], notify_workers=[None])
     claimer = SimpleNamespace(
-        lanes=lambda: (), takes=True, tick_stale=True, next_due=None, hint=lambda: hints.append(1)
+        lanes=lambda: (), accepting=True, tick_stale=True, next_due=None, notify_work=lambda: hints.append(1)
     )
     ear = DispatchListener(context(None, waits, promote=promoted.promote), claimer, look=lambda: None)  # type: ignore[arg-type]
     ear.start()
@@ -36,26 +36,28 @@ def test_failed_promotion_does_not_stop_listener(error: OahError) -> None:
 LANE = Lane("default", "noop")
 
 
-def listen_once(broker: Scripted, *, takes: bool) -> DispatchListener:
+def listen_once(broker: Scripted, *, accepting: bool) -> DispatchListener:
     """Build a listener and wait once for work on `LANE`."""
-    claimer = SimpleNamespace(lanes=lambda: (LANE,), takes=takes, tick_stale=False, next_due=None, hint=lambda: None)
+    claimer = SimpleNamespace(
+        lanes=lambda: (LANE,), accepting=accepting, tick_stale=False, next_due=None, notify_work=lambda: None
+    )
     ear = DispatchListener(context(None, broker), claimer, look=lambda: None)  # type: ignore[arg-type]
     ear._listen()
     return ear
 
 
-@pytest.mark.parametrize(("takes", "kind"), [(True, WakeKind.WORK), (False, WakeKind.WORK), (False, None)])
-def test_unusable_wake_token_is_forwarded(*, takes: bool, kind: WakeKind | None) -> None:
+@pytest.mark.parametrize(("accepting", "kind"), [(True, WakeKind.WORK), (False, WakeKind.WORK), (False, None)])
+def test_unusable_wake_token_is_forwarded(*, accepting: bool, kind: WakeKind | None) -> None:
     """A worker can stop taking work mid-wait. Dropping its token would delay other workers by seconds."""
     broker = Scripted(wait=[kind], wake=[None])
-    listen_once(broker, takes=takes)
+    listen_once(broker, accepting=accepting)
     handed = [list(args[0]) for name, args, _ in broker.calls if name == "wake"]
-    assert handed == ([[LANE]] if kind is not None and not takes else [])
+    assert handed == ([[LANE]] if kind is not None and not accepting else [])
 
 
 def test_repeated_nudges_interrupt_wait_once() -> None:
     broker = Scripted(wait=[None], notify_workers=[None])
-    ear = listen_once(broker, takes=True)
+    ear = listen_once(broker, accepting=True)
     ear.resume_lanes()
     assert broker.called("notify_workers") == 0, "it listens for work"
     ear.restart_wait()

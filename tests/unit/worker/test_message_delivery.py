@@ -44,7 +44,7 @@ class Warm:
     warm = True
 
     def __init__(self, **opening: Any) -> None:
-        self.opening = ResumeInfo(**opening)
+        self.resume_info = ResumeInfo(**opening)
 
     def finish_attempt(self) -> str:
         return "recording"
@@ -57,12 +57,14 @@ def assignment(kind: RunKind = RunKind.PROMPT, **session: Any) -> Assignment:
 
 
 def make_delivery(**answers: Any) -> tuple[MessageDeliverer, Scripted]:
-    store = ScriptedStore(**{"injected": [RecordedInjections((MessageState.ACKED,), 7)], "end_wake": [None], **answers})
+    store = ScriptedStore(
+        **{"record_injections": [RecordedInjections((MessageState.ACKED,), 7)], "end_wake": [None], **answers}
+    )
     return MessageDeliverer(context(store, None)), store
 
 
 def recorded_injection(store: Scripted) -> InjectionReport:
-    [(_, (_, [done]), _)] = [call for call in store.calls if call[0] == "injected"]
+    [(_, (_, [done]), _)] = [call for call in store.calls if call[0] == "record_injections"]
     assert isinstance(done, InjectionReport)
     return done
 
@@ -151,7 +153,7 @@ def test_user_draft_does_not_consume_delivery_attempt() -> None:
 def test_store_outage_stops_fetching_messages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mail, "MAX_WRITE_ATTEMPTS", 1)
     away = Unavailable("away")
-    post, store = make_delivery(injected=[away], take_messages=[away])
+    post, store = make_delivery(record_injections=[away], take_messages=[away])
     given = assignment(RunKind.WAKE)
     assert post.finish_turn(given, LETTER, TurnResult(status=COMPLETED, keep_warm=True)) is NextAction.NEXT
     assert post.take_next(given) is False
@@ -180,7 +182,7 @@ def test_session_without_messages_skips_query() -> None:
 
 
 def test_messages_for_lost_conversation_are_not_delivered() -> None:
-    post, store = make_delivery(lose_messages=[9])
+    post, store = make_delivery(dead_letter_pending_messages=[9])
     lost = Warm(reason="home_lost", resumable=True)
     with pytest.raises(AgentError) as error:
         post.begin(assignment(RunKind.WAKE, unsettled=1), lost, "fresh")  # type: ignore[arg-type]

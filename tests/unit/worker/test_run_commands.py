@@ -41,7 +41,7 @@ class CommandHarness:
         self.ended: list[list[SessionId]] = []
         self.hints: list[Any] = []
         slots: Any = SimpleNamespace(working=[self.assignment])
-        keeper: Any = SimpleNamespace(end=self.ended.append)
+        keeper: Any = SimpleNamespace(evict=self.ended.append)
         self.errands = RunCommandHandler(context(store, Scripted()), self.table, slots, keeper)
         self.errands.steering.on_events = self.hints.extend
 
@@ -61,13 +61,13 @@ def fake_steerable_agent(delivery: InputDelivery | Callable[[], InputDelivery]) 
         told.append(text)
         return delivery() if callable(delivery) else delivery
 
-    return SimpleNamespace(say=say, told=told)
+    return SimpleNamespace(steer=say, told=told)
 
 
 def answered(store: ScriptedStore) -> list[Any]:
     """Wait for an acknowledgement and return all (command, delivery) pairs."""
     eventually(lambda: store.called("complete_command"), within=10, what="an answer")
-    return [args for name, args, _ in store.calls if name == "answer_command"]
+    return [args for name, args, _ in store.calls if name == "complete_command"]
 
 
 def test_steer_is_delivered_acknowledged_and_published() -> None:
@@ -131,7 +131,7 @@ def test_input_is_delivered_only_if_run_was_resumed(event: int, delivery: InputD
     desk = CommandHarness(store, agent)
     desk.errands(desk.command(CommandKind.INPUT, text="yes"))
     eventually(lambda: store.called("complete_input_command"), within=10, what="an answer")
-    [(args, named)] = [(args, named) for name, args, named in store.calls if name == "input_given"]
+    [(args, named)] = [(args, named) for name, args, named in store.calls if name == "complete_input_command"]
     assert (args[1:], named) == ((7, delivery), {"resumed": bool(event)})
     assert agent.told == (["yes"] if event else [])
 

@@ -100,13 +100,13 @@ def test_failed_output_write_does_not_lose_outcome() -> None:
     assert duty.unsettled == 0 and len(table) == 0 and of.outcomes.rows == {}
     settled_fences = [each.fence for name, args, _ in store.calls if name == "settle" for each in args[0]]
     assert settled_fences == [F, other]
-    assert [name for name, _, _ in store.calls][-2:] == ["output", "settle"]
+    assert [name for name, _, _ in store.calls][-2:] == ["append_output", "settle"]
 
 
 def test_full_disk_keeps_outcome_in_memory() -> None:
     clock = ManualClock()
     store = ScriptedStore(settle=[Unavailable("away"), [settled()]], resolve_in_doubt_settle=[[]])
-    of = context(store, broker(), clock=clock, outcomes=Scripted(keep=[Unavailable("disk full")]))
+    of = context(store, broker(), clock=clock, outcomes=Scripted(save=[Unavailable("disk full")]))
     duty, table = settler(of)
     duty.queue_results(finished(F))
     duty.step()

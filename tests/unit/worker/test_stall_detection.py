@@ -13,7 +13,9 @@ PERIOD = 5.0
 
 
 def make_monitor(clock: ManualClock, **answers: Any) -> tuple[HealthMonitor, Scripted]:
-    host = Scripted(**{"live": [("a",)], "extend": [None], "abandon": [None], "acknowledged_at": [0.0], **answers})
+    host = Scripted(
+        **{"live_agent_ids": [("a",)], "extend": [None], "abandon": [None], "acknowledged_at": [0.0], **answers}
+    )
     return HealthMonitor(context(None, None, clock=clock, agent_host=host)), host
 
 
@@ -49,7 +51,7 @@ def test_frequent_checks_do_not_delay_host_timeout() -> None:
 
 def test_host_without_agents_is_not_abandoned() -> None:
     clock = ManualClock()
-    watch, host = make_monitor(clock, live=[()])
+    watch, host = make_monitor(clock, live_agent_ids=[()])
     for _ in range(5):
         assert watch.check("renew")
         watch.report_progress()

@@ -255,7 +255,7 @@ def service(desk: WaitingHarness) -> SettleRuns:
 
 
 def test_fenced_question_closes_agent() -> None:
-    desk = WaitingHarness(ask=[[RecordedQuestion(refused())]])
+    desk = WaitingHarness(record_questions=[[RecordedQuestion(refused())]])
     ended: list[Any] = []
     asking = QuestionRecorder(desk.context, desk.table, desk.waiting, service(desk))
     asks = SuspendedAttempt(desk.assignment, desk.assignment.waited)  # type: ignore[arg-type]
@@ -264,7 +264,7 @@ def test_fenced_question_closes_agent() -> None:
 
 
 def test_recorded_question_parks_session() -> None:
-    desk = WaitingHarness(ask=[[RecordedQuestion(settled(), 4)]])
+    desk = WaitingHarness(record_questions=[[RecordedQuestion(settled(), 4)]])
     asking = QuestionRecorder(desk.context, desk.table, desk.waiting, service(desk))
     asks = SuspendedAttempt(desk.assignment, desk.assignment.waited)  # type: ignore[arg-type]
     (ended,) = asking.record_questions([asks], lambda fence, agent: None)
@@ -277,7 +277,7 @@ def test_recorded_question_parks_session() -> None:
 def test_rule_answers_mid_turn_and_is_recorded() -> None:
     desk = WaitingHarness()
     told: list[Any] = []
-    settler: Any = SimpleNamespace(answered=told.append)
+    settler: Any = SimpleNamespace(queue_answer=told.append)
     rule = answers.Rule(answers.Action.ALLOW, "yes", kinds=(DialogKind.PERMISSION,))
 
     def control(policy: answers.Rules) -> WorkerTurnControl:

@@ -190,10 +190,10 @@ class FakeDialogTerminal:
         self.model.changes += 1
         self.dialog = now
 
-    def read(self) -> ScreenClassification:
+    def classify(self) -> ScreenClassification:
         return ScreenClassification(ScreenState.ASKING, None, self.dialog)
 
-    def look(self) -> Screen:
+    def capture(self) -> Screen:
         return screen(self.dialog.text)
 
 
