@@ -26,6 +26,7 @@ from oah.adapters.system.clock import SystemClock
 from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.dialogue.screens.classify import ScreenState
 from oah.core.model.question import Question
+from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.errors import OahError
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
@@ -237,6 +238,9 @@ class _NullTurnControl:
 
     def answer(self, question: Question) -> str | None:
         return None
+
+    def on_step(self, report: StepReport) -> None:
+        pass
 
     def on_output(self, text: str) -> None:
         pass

@@ -15,7 +15,10 @@ from typing import Protocol
 
 from oah.core.model.delivery import InjectionOutcome
 from oah.core.model.question import Question
+from oah.core.model.result_source import ResultSource
+from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
+from oah.core.model.usage import UNKNOWN_USAGE, Usage
 from oah.ports.store.commands import InputDelivery
 
 RESUME_REFUSED = "resume_refused"
@@ -161,6 +164,12 @@ class TurnControl(Protocol):
     def on_output(self, text: str) -> None:
         """Receive new, cleaned output in order, at most four times a second. Must not block."""
 
+    def on_step(self, report: StepReport) -> None:
+        """Receive the start or end of a tool or model call. Must not block.
+
+        A report counts as activity. An open step suspends the idle timeout and is subject to the step timeout.
+        """
+
 
 class TurnStatus(StrEnum):
     """Final status of a turn, or `waiting` if the turn is suspended on a question."""
@@ -194,6 +203,8 @@ class TurnResult:
         dropped_bytes: Output dropped before it was read, reported by the `output_truncated` event.
         delivery: Whether the program accepted the input, or None if the driver does not check.
         output_cut: The start of the reply scrolled off screen. `output` notes this; the recording has it.
+        usage: Usage of this whole turn, including the part before a question. Ignored in a `waiting` result.
+        source: Where the status and reply were read, or None if the agent gave no result.
     """
 
     status: TurnStatus
@@ -210,6 +221,8 @@ class TurnResult:
     question: Question | None = None
     delivery: InjectionOutcome | None = None
     output_cut: bool = False
+    usage: Usage = UNKNOWN_USAGE
+    source: ResultSource | None = None
 
 
 class Agent(Protocol):

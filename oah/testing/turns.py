@@ -6,6 +6,7 @@ import threading
 from datetime import timedelta
 
 from oah.core.model.question import Question
+from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
 
 
@@ -19,6 +20,7 @@ class HeldTurn:
         self._cancel = threading.Event()
         self._cancel_when = cancel_when
         self.shown: list[str] = []
+        self.steps: list[StepReport] = []
         self.asked: list[Question] = []
         self.answers: list[str] = []
         """Automatic answers to give, in order."""
@@ -43,6 +45,9 @@ class HeldTurn:
     def answer(self, question: Question) -> str | None:
         self.asked.append(question)
         return self.answers.pop(0) if self.answers else None
+
+    def on_step(self, report: StepReport) -> None:
+        self.steps.append(report)
 
     def on_output(self, text: str) -> None:
         self.shown.append(text)

@@ -19,9 +19,10 @@ from oah.api.schemas.responses import Document, json_response, step_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core.model.ids import RunId
 from oah.core.model.run import Run
+from oah.core.model.step import StepKind
 from oah.core.model.workspace import Scope
 from oah.errors import Conflict, InvalidRequest
-from oah.ports.store.steps import RunCaller, StepKind
+from oah.ports.store.steps import RunCaller
 from oah.services.runs import steer
 from oah.services.runs.questions import QuestionService
 from oah.services.runs.steps import INPUT_POLL_INTERVAL, StepService, as_agent

@@ -14,6 +14,7 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import TypeVar
 
+from oah.core.model.provider_error import ProviderError
 from oah.core.model.retry import MAX_RETRIES, NON_RETRYABLE_CODES, RetryOptions
 from oah.core.model.run import RunStatus
 from oah.core.model.timeout import TimeoutReason
@@ -22,6 +23,7 @@ T = TypeVar("T")
 OPT_IN_RETRY_CODES = frozenset(
     {
         *(reason.value for reason in TimeoutReason if reason.value not in NON_RETRYABLE_CODES),
+        *(error.value for error in ProviderError if not error.transient),
         "spawn_too_large",
         "input_too_large",
         "input_rejected",
@@ -159,6 +161,7 @@ ERROR_CODE_LABELS = frozenset(
         "step_timeout",
         "model_timeout",
         "wait_timeout",
+        *(error.value for error in ProviderError),
         "other",
     }
 )

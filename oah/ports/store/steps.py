@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
-from enum import StrEnum
 from typing import Any, Protocol
 
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.run import Run, Step, StopReason
+from oah.core.model.step import StepKind, StepOutcome
 from oah.core.model.timeout import TimeoutReason
 from oah.ports.store.commands import InputDelivery
 from oah.ports.store.types import RunFence, RunTransitionResult
@@ -22,25 +22,6 @@ MAX_STEPS_PER_RUN = 10_000
 """Maximum number of steps per run. Further steps fail with `too_many_steps`."""
 MIN_PROGRESS_INTERVAL = timedelta(seconds=0.25)
 """Progress reported sooner than this after a run's last report counts as activity but emits no event."""
-
-
-class StepKind(StrEnum):
-    """Kinds of step that a run can report. Steps recorded by OAH itself have kind `system`."""
-
-    TOOL = "tool"
-    MODEL = "model"
-    STEP = "step"
-    WAIT = "wait"
-
-
-class StepOutcome(StrEnum):
-    """How a step ended."""
-
-    COMPLETED = "completed"
-    FAILED = "failed"
-    TIMED_OUT = "timed_out"
-    ABANDONED = "abandoned"
-    """The attempt ended before the step did."""
 
 
 @dataclass(frozen=True, slots=True)

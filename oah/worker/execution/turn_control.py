@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.question import Question
+from oah.core.model.step import StepReport
 from oah.core.model.timeout import TimeoutReason
 from oah.core.policy import auto_answer as answers
 from oah.ports.store.protocol import OutputChunk
@@ -63,6 +64,10 @@ class WorkerTurnControl:
         how = "denied" if isinstance(decision, answers.Deny) else "allowed"
         self.settler.queue_answer(AutoAnswer(self.assignment.fence, question, decision.choice, decision.rule, how))
         return decision.choice
+
+    def on_step(self, report: StepReport) -> None:
+        """Count a tool or model call as activity."""
+        self.entry.heard_at = self.boottime()
 
     def on_output(self, text: str) -> None:
         """Queue output for recording, up to the per-attempt byte limit."""

@@ -31,9 +31,10 @@ from oah.adapters.sql.schema.runs import run_steps
 from oah.core.model.event import EventType
 from oah.core.model.ids import WorkerId
 from oah.core.model.run import Run, RunStatus, Step
+from oah.core.model.step import StepKind, StepOutcome
 from oah.errors import Conflict, NotFound
 from oah.ports.store.questions import TERMINAL_ACTOR, NewQuestion, RecordedQuestion, ResumedAnswer
-from oah.ports.store.steps import NewStep, RunCaller, StepKind, StepOutcome
+from oah.ports.store.steps import NewStep, RunCaller
 from oah.ports.store.types import RunFence
 
 

@@ -18,18 +18,11 @@ from oah.adapters.sql.schema.runs import run_steps, runs, session_owners, worker
 from oah.core.model.event import EventType
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.run import Run, RunStatus, Step
+from oah.core.model.step import StepKind, StepOutcome
 from oah.errors import Conflict, LimitReached, NotFound
 from oah.ports.store.commands import CommandKind, InputDelivery
 from oah.ports.store.protocol import RunFence
-from oah.ports.store.steps import (
-    MAX_STEPS_PER_RUN,
-    MIN_PROGRESS_INTERVAL,
-    NewStep,
-    RunCaller,
-    RunUpdateResult,
-    StepKind,
-    StepOutcome,
-)
+from oah.ports.store.steps import MAX_STEPS_PER_RUN, MIN_PROGRESS_INTERVAL, NewStep, RunCaller, RunUpdateResult
 
 ACTIVE = ("running", "waiting_tool")
 

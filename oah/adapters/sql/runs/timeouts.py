@@ -18,8 +18,9 @@ from oah.adapters.sql.schema.runs import run_steps, runs
 from oah.core.model.event import EventType
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.run import Run, RunStatus, StopReason
+from oah.core.model.step import StepKind, StepOutcome
 from oah.core.model.timeout import TimeoutReason
-from oah.ports.store.steps import ExpiredRun, OverdueStep, StepKind, StepOutcome
+from oah.ports.store.steps import ExpiredRun, OverdueStep
 
 TIMEOUT_ACTOR = "time-out"
 """Actor recorded on stop requests caused by a timeout."""

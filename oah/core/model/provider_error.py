@@ -1,0 +1,67 @@
+"""Error codes for failures of the model provider behind an agent program."""
+
+from __future__ import annotations
+
+import re
+from enum import StrEnum
+
+
+class ProviderError(StrEnum):
+    """The `error.code` of a run whose model request failed."""
+
+    AUTHENTICATION = "provider_authentication"
+    RATE_LIMIT = "provider_rate_limit"
+    UNAVAILABLE = "provider_unavailable"
+    CONTEXT_TOO_LONG = "provider_context_too_long"
+    OTHER = "provider_error"
+
+    @property
+    def transient(self) -> bool:
+        """Whether the same request may succeed later. Only these errors are retried by default."""
+        return self in (ProviderError.RATE_LIMIT, ProviderError.UNAVAILABLE)
+
+
+_SEARCHED_CHARACTERS = 4096
+_CONTEXT = re.compile(
+    r"context ?(length|window)|(prompt|input|context) (is )?too (long|large)|input token count.{0,40}exceeds"
+)
+_BILLING = re.compile(r"insufficient quota|credit balance|billing error")
+_STATUS = re.compile(r"(?:^|(?:status|code|error|http)\W{0,4})([45]\d\d)(?![\w.]\d|\w)")
+_STATUS_ERRORS = {
+    401: ProviderError.AUTHENTICATION,
+    403: ProviderError.AUTHENTICATION,
+    408: ProviderError.UNAVAILABLE,
+    413: ProviderError.CONTEXT_TOO_LONG,
+    429: ProviderError.RATE_LIMIT,
+    **dict.fromkeys(range(500, 600), ProviderError.UNAVAILABLE),
+}
+_PHRASES = {
+    ProviderError.AUTHENTICATION: re.compile(
+        r"authenticat|unauthori[sz]ed|forbidden|not logged in|(invalid|incorrect|missing) (x )?api key"
+        r"|api key (is )?(not valid|invalid|missing|expired)"
+    ),
+    ProviderError.RATE_LIMIT: re.compile(r"rate ?limit|too many requests|resource exhausted|usage ?limit|quota"),
+    ProviderError.UNAVAILABLE: re.compile(
+        r"overloaded|unavailable|server ?error|bad gateway|high demand|timed out|fetch failed|stream disconnected"
+        r"|connection ?(error|refused|reset|failed)|(unable to|cannot) connect|econnrefused|econnreset|enotfound"
+    ),
+}
+
+
+def classify_provider_error(message: str, *, status: int | None = None, kind: str = "") -> ProviderError:
+    """Classify a failure that the program reported. Never pass an ordinary reply.
+
+    Args:
+        message: The provider's or the program's error text.
+        status: The HTTP status. If None, it is taken from the message where possible.
+        kind: The program's own error type, such as `authentication_failed`.
+    """
+    text = re.sub(r"[_-]", " ", f"{message[:_SEARCHED_CHARACTERS]} {kind}".lower())
+    if _CONTEXT.search(text):
+        return ProviderError.CONTEXT_TOO_LONG
+    if _BILLING.search(text):  # Sent with status 429, but waiting does not help.
+        return ProviderError.OTHER
+    if status is None and (match := _STATUS.search(text)):
+        status = int(match[1])
+    by_phrase = (error for error, pattern in _PHRASES.items() if pattern.search(text))
+    return _STATUS_ERRORS.get(status or 0) or next(by_phrase, ProviderError.OTHER)

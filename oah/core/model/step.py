@@ -1,0 +1,49 @@
+"""Tool calls, model calls and other steps within a run."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any
+
+
+class StepKind(StrEnum):
+    """Kinds of step that a run can report. Steps recorded by OAH itself have kind `system`."""
+
+    TOOL = "tool"
+    MODEL = "model"
+    STEP = "step"
+    WAIT = "wait"
+
+
+class StepOutcome(StrEnum):
+    """How a step ended."""
+
+    COMPLETED = "completed"
+    FAILED = "failed"
+    DENIED = "denied"
+    """A person, a rule or the program refused permission for the tool call."""
+    TIMED_OUT = "timed_out"
+    ABANDONED = "abandoned"
+    """The attempt ended before the step did."""
+
+
+@dataclass(frozen=True, slots=True)
+class StepReport:
+    """The start or end of a tool or model call, as a driver observed it.
+
+    Reports may repeat. An end without a start records a step of zero duration.
+
+    Attributes:
+        call_id: Pairs an end with its start. Unique within the turn.
+        name: The tool or model. May be empty at the end of a step that was started.
+        outcome: None at the start.
+        data: JSON details such as `input`, `output` and `error`. Large values are shortened when stored.
+    """
+
+    call_id: str
+    kind: StepKind
+    name: str = ""
+    outcome: StepOutcome | None = None
+    data: Mapping[str, Any] = field(default_factory=dict)

@@ -1,0 +1,67 @@
+"""Token counts and cost reported by an agent program."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from typing import TypeVar
+
+MAX_TOKENS = 10**12
+MAX_COST_USD = 10**6
+_Number = TypeVar("_Number", int, float)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Usage:
+    """Model usage. A value that the program does not report is None, never 0.
+
+    Attributes:
+        input_tokens: All tokens sent to the model, including those read from or written to a prompt cache.
+        output_tokens: All tokens that the model generated, including reasoning.
+        cached_tokens: The part of `input_tokens` that was read from a prompt cache.
+        cost_usd: The program's own cost estimate, in US dollars.
+    """
+
+    input_tokens: int | None = None
+    output_tokens: int | None = None
+    cached_tokens: int | None = None
+    cost_usd: float | None = None
+
+    def __add__(self, other: Usage) -> Usage:
+        """Add the known values. A sum is unknown only if both sides are."""
+        return Usage(
+            input_tokens=_add(self.input_tokens, other.input_tokens),
+            output_tokens=_add(self.output_tokens, other.output_tokens),
+            cached_tokens=_add(self.cached_tokens, other.cached_tokens),
+            cost_usd=_add(self.cost_usd, other.cost_usd),
+        )
+
+    def __bool__(self) -> bool:
+        """Return whether any value is known."""
+        return any(getattr(self, field.name) is not None for field in fields(self))
+
+    @property
+    def total_tokens(self) -> int | None:
+        """The sum of input and output tokens."""
+        return _add(self.input_tokens, self.output_tokens)
+
+    def sanitized(self) -> Usage:
+        """Replace negative, non-finite and implausibly large values with None. Agents are not trusted."""
+        return Usage(
+            input_tokens=_within(self.input_tokens, MAX_TOKENS),
+            output_tokens=_within(self.output_tokens, MAX_TOKENS),
+            cached_tokens=_within(self.cached_tokens, MAX_TOKENS),
+            cost_usd=_within(self.cost_usd, MAX_COST_USD),
+        )
+
+
+UNKNOWN_USAGE = Usage()
+
+
+def _add(left: _Number | None, right: _Number | None) -> _Number | None:
+    if left is None:
+        return right
+    return left if right is None else left + right
+
+
+def _within(value: _Number | None, limit: int) -> _Number | None:
+    return value if value is not None and 0 <= value <= limit else None
