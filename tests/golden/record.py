@@ -80,24 +80,24 @@ def _run_turns(
             run_id=f"run_{number}", attempt=1, input=text, timeout=timedelta(seconds=90), ladder=QUICK_LADDER
         )
         tape.note("m", f"turn {number}")
-        result = agent.turn(request, HeldTurn())
+        result = agent.run_turn(request, HeldTurn())
         while result.status is TurnStatus.WAITING:
             tape.note("m", f"asks {result.question.name}")
             print("  asks", result.question.name, [(c.key, c.words) for c in result.question.choices])
             if not result.question.choices:
-                print(agent.model.look().text)
+                print(agent.model.capture().text)
                 break
             result = agent.resume(request, result.question.choices[0].key, HeldTurn())
         tape.note("m", f"over {number}")
         print(f"  {result.status} {result.error_code} {result.error_message} {result.output[:70]!r}")
         if result.status is not TurnStatus.COMPLETED:
-            print(agent.model.look().text)
+            print(agent.model.capture().text)
         said.append(result.output)
         if not result.keep_warm:
             break
     tape.note("m", "quit")
     agent.close(timedelta(seconds=5))
-    print(agent.model.look().text[-300:])
+    print(agent.model.capture().text[-300:])
     return said
 
 

@@ -183,7 +183,7 @@ class Bench:
         agent.bind(run_id=run_id, attempt=1)
         limit = None if timeout is None else timedelta(seconds=timeout)
         request = TurnRequest(run_id=run_id, attempt=1, input=text, timeout=limit, ladder=QUICK_LADDER, **more)
-        return agent.turn(request, control or HeldTurn())
+        return agent.run_turn(request, control or HeldTurn())
 
     def once(self, text: str, **more: object) -> TurnResult:
         """A turn of a fresh `exec` agent."""

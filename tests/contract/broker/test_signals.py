@@ -122,7 +122,7 @@ def test_closing_ends_a_wait(redis_server: Any, epoch: EpochId, pool: ThreadPool
 def test_hints_reach_every_tailer(redis_server: Any, broker: Broker, epoch: EpochId, pool: ThreadPoolExecutor) -> None:
     other = redis_server.broker()
     assert broker.receive_event_hints(timeout=SECOND / 20) == []  # The first call subscribes.
-    assert other.hints(timeout=SECOND / 20) == []
+    assert other.receive_event_hints(timeout=SECOND / 20) == []
     waiting = [pool.submit(one.receive_event_hints, timeout=LONG) for one in (broker, other)]
     broker.publish_event_hints([(SessionId("a b"), 3), (SessionId("c"), 9)])
     broker.publish_event_hints([])

@@ -432,8 +432,8 @@ def test_a_key_revoked_elsewhere_works_for_a_bounded_time(shared_api):
     assert keyring.get_cached(made.secret).id == made.key.id
     keys.revoke(shared_api.store.access, made.key.id)
     digest = keys.digest(made.secret)
-    key, until = keyring._seen[digest]
-    keyring._seen[digest] = (key, until - KEY_CACHE_SECONDS - 0.001)
+    key, until = keyring._cache[digest]
+    keyring._cache[digest] = (key, until - KEY_CACHE_SECONDS - 0.001)
     assert keyring.get_cached(made.secret) is None, "after that SQL is asked again"
 
 

@@ -71,7 +71,7 @@ def stream(api: Deployment, address: str, who: str = "runner", **more: Any) -> I
 
 
 def readers(api: Deployment) -> int:
-    return sum(api.state.bells._readers.values())
+    return sum(api.state.mailbox_notifier._readers.values())
 
 
 def test_subscriber_gets_backlog_by_priority_then_live_messages(client: Client, box: str) -> None:

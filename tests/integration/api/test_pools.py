@@ -28,7 +28,7 @@ HOUR = timedelta(hours=1)
 
 def submit(apis: Deployment, agent: str, count: int, *, pool: str = "default", **more: Any) -> list[str]:
     """Create sessions with one run each and enqueue them synchronously."""
-    apis.state.hearing.put = lambda accepted: None
+    apis.state.enqueuer.put = lambda accepted: None
     client = apis.client()
     made = [client.create_session(agent, pool=pool)["id"] for _ in range(count)]
     for session in made:

@@ -50,7 +50,7 @@ def test_shutdown_completes_in_flight_requests(sqlite_url, tmp_path):
     with deploy(sqlite_url, broker, tmp_path) as api, ThreadPoolExecutor() as pool:
         client = api.client(retries=0)
         session = client.create_session("shell")["id"]
-        inner = api.state.batches._commit
+        inner = api.state.batcher._commit
         entered, go = [], []
 
         def slow(runs):
@@ -58,7 +58,7 @@ def test_shutdown_completes_in_flight_requests(sqlite_url, tmp_path):
             eventually(lambda: go, within=20)
             return inner(runs)
 
-        api.state.batches._commit = slow
+        api.state.batcher._commit = slow
         answer = pool.submit(client.submit, session, "x")
         eventually(lambda: entered)
         api.server.stop(timedelta(seconds=10))
@@ -295,7 +295,7 @@ def test_backpressure_leaves_the_rest_to_the_relay(api):
     session = client.create_session("shell")["id"]
     api.broker.off(Backpressure("maxmemory"))
     assert client.submit(session, "1")["status"] == "queued"
-    eventually(lambda: api.state.hearing.dropped == 1)
+    eventually(lambda: api.state.enqueuer.dropped == 1)
     api.broker.on()
     assert len(api.store.queues.pending_enqueue(EPOCH, older_than=timedelta(0), limit=10)) == 1
 
@@ -375,7 +375,7 @@ def test_a_long_output_is_read_whole(api):
 
 
 def test_a_thread_that_failed_makes_the_process_unready(api):
-    api.state.hearing._failure = RuntimeError("a bug")
+    api.state.enqueuer._failure = RuntimeError("a bug")
     with api.http(None) as http:
         answer = http.get("/readyz")
         assert answer.status_code == 503

@@ -345,7 +345,7 @@ def test_submit_succeeds_during_broker_outage(apis):
         session = new_session(http)["id"]
         apis.broker.off()
         assert submit(http, session).status_code == 202
-        eventually(lambda: apis.state.hearing.dropped == 1)
+        eventually(lambda: apis.state.enqueuer.dropped == 1)
         assert http.get("/readyz").status_code == 503
         apis.broker.on()
         assert place(apis, session) is Placement.IDLE

@@ -72,7 +72,7 @@ def test_doctor_checks_exactly_required_permissions(kube: KubeApi) -> None:
     target = build_kubernetes_target(settings)
     target.resize(target.read(), 4)
     kube.settle("deployments", "oah-worker")
-    target._pause = lambda _: None  # type: ignore[attr-defined]
+    target._keep_alive_seconds = lambda _: None  # type: ignore[attr-defined]
     target.resize(target.read(), 3, victims=kube.pods_of("oah-worker")[:1])
     target.close()
     found = doctor()

@@ -87,8 +87,8 @@ def test_concurrent_starts_share_one_server(data_dir: Path) -> None:
     eventually(lambda: len(processes(directory)["keeper"]) == 1, what="one keeper")
     one, other = broker_of(servers[0]), broker_of(servers[3])
     assert one.mint(EpochId("e"), seen=None)
-    assert other.view().id == "e"
-    facts = one.facts()
+    assert other.read_epoch().id == "e"
+    facts = one.server_info()
     assert (facts["maxmemory_policy"], facts["aof_enabled"]) == ("noeviction", "0")
     assert stat.S_IMODE(directory.stat().st_mode) == 0o700
     assert stat.S_IMODE(servers[0].socket.stat().st_mode) == 0o700
@@ -107,7 +107,7 @@ def test_server_outlives_parent_and_inherits_no_secrets(data_dir: Path) -> None:
     for pid in (*found["server"], *found["keeper"]):
         assert b"OAH_DATABASE_URL" not in Path(f"/proc/{pid}/environ").read_bytes()
         assert os.getsid(pid) != os.getsid(0)
-    assert broker_of(start_private(data_dir, idle=LONG)).view().id is None
+    assert broker_of(start_private(data_dir, idle=LONG)).read_epoch().id is None
 
 
 def test_the_lock_lives_exactly_as_long_as_the_server(data_dir: Path) -> None:

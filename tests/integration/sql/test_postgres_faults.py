@@ -238,7 +238,7 @@ def test_a_stopped_holder_of_a_lock_is_ended_by_the_server(clerk: StoreDriver, m
         with frozen.sessions._transaction([S1]) as transaction:  # type: ignore[attr-defined]
             locked.set()
             thawed.wait(60)
-            transaction.look(S1)
+            transaction.read_queue_state(S1)
 
     with ThreadPoolExecutor(1) as pool:
         freezing = pool.submit(freeze)

@@ -107,7 +107,7 @@ def test_ledger_agent_records_process_lifetimes(desk: Bench, tmp_path: Path) -> 
     for name in ("run_a", "run_b"):
         agent = desk.open("ledger", env=env, run_id=name)
         agent.bind(run_id=name, attempt=2)
-        result = agent.turn(TurnRequest(run_id=name, attempt=2, input="0.3 grandchild"), HeldTurn())
+        result = agent.run_turn(TurnRequest(run_id=name, attempt=2, input="0.3 grandchild"), HeldTurn())
         assert (result.status, result.tree_empty) == (DONE, True)
     lines = read_ledger(ledger)
     assert len({line.pid for line in lines}) == 4, "two agents and their grandchildren"

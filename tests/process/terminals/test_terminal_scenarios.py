@@ -130,7 +130,7 @@ def test_cancel_interrupts_wait_on_silent_agent(desk: Bench, profile: str) -> No
     agent, control = desk.open(profile), HeldTurn()
     request = TurnRequest(run_id="run_1", attempt=1, input=text, ladder=KillEscalation())
     with ThreadPoolExecutor(1) as pool:
-        turn = pool.submit(agent.turn, request, control)
+        turn = pool.submit(agent.run_turn, request, control)
         eventually(lambda: sleeping_pids(7601), what="it sleeps")
         begun = time.monotonic()
         control.cancel()

@@ -14,7 +14,7 @@ from oah.ports.telemetry import NullTelemetry
 
 
 class Client:
-    ended = None
+    close_reason = None
 
 
 class FakeMailboxService:
