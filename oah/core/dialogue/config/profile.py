@@ -4,6 +4,7 @@ Every profile needs a `name` and a `kind`.
 
 Kinds:
     screen: A full-screen program. A `[headless]` table adds the agent NAME-headless, with one process per run.
+    acp: A program that speaks the Agent Client Protocol on its standard input and output.
     marker: A long-lived interpreter that runs an input file and prints markers around each turn.
     command: One process per run, whose exit code is the outcome.
     noop: An in-process agent that replies immediately.
@@ -29,6 +30,7 @@ Tables:
     retry: `max_retries`, `initial_seconds`, `factor`, `max_seconds`, `jitter`, `on`. Runs can override them.
     hooks: Entries with `name`, `when`, `command` or `url`, and `timeout_seconds`.
     answers: Entries with `action`, `names`, `kinds`, `matches`, `answer`. See `core/policy/auto_answer.py`.
+    acp: See `acp/rules.py`.
     screen: See `screen_profile.py`.
     home, limits: See `home_and_limits.py`.
     resume, record: See `transcripts/resume_rules.py` and `transcripts/reply.py`.
@@ -71,6 +73,7 @@ class Kind(StrEnum):
     NOOP = "noop"
     SCREEN = "screen"
     HEADLESS = "headless"
+    ACP = "acp"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -210,7 +213,7 @@ def _parse_retry(section: Mapping[str, Any], *, source: str) -> RetryOptions:
         raise _invalid(source, error.message) from None
 
 
-_SCREEN_TABLES = ("screen", "files", "resume", "record", "headless", "version", "home", "limits", "worktree")
+_SCREEN_TABLES = ("screen", "acp", "files", "resume", "record", "headless", "version", "home", "limits", "worktree")
 _TYPES = {
     "name": "string",
     "kind": "string",
@@ -236,6 +239,7 @@ _TYPES = {
     "recovery": "table",
     "retry": "table",
     "screen": "table",
+    "acp": "table",
     "resume": "table",
     "record": "table",
     "home": "table",
