@@ -153,7 +153,7 @@ def test_events_arrive_without_hints_too(api):
     assert started == []
     api.broker.on()
     run = api.start(session)
-    api.broker.broken.update({"hints", "publish"})
+    api.broker.broken.update({"receive_event_hints", "publish_event_hints"})
     for index in range(3):
         api.output(run, str(index), hint=False)
     got = take(events, 4)

@@ -266,7 +266,7 @@ def test_recovery_requires_both_stores(make_world: MakeWorld) -> None:
     run = _running(world)
     world.workers["w1"].entries.clear()
     world.advance(L + 0.1)
-    for call in ("leases", "view", "now"):
+    for call in ("leases", "read_epoch", "now"):
         world.leaders[0].broker.fails.add(call)
         world.lead(0, "audit")
         assert _run(world, run.id).status is RunStatus.RUNNING, call
@@ -331,7 +331,7 @@ def test_redis_outage_does_not_trigger_clock_hold(make_world: MakeWorld) -> None
     leader.rota()
     for _ in range(10):
         world.advance(1.0)
-        leader.broker.fails = {"now", "view"}
+        leader.broker.fails = {"now", "read_epoch"}
         with pytest.raises(Unavailable):
             leader.rota()
     leader.broker.heal()

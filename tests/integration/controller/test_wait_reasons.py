@@ -93,12 +93,12 @@ def test_diagnosis_uses_sql_during_broker_outage(world: World) -> None:
     run = world.submit(world.sessions[0]).run
     world.advance(100)
     leader = world.leaders[0]
-    leader.broker.fails.add("view")
+    leader.broker.fails.add("read_epoch")
     document = serialize_diagnosis(
         diagnose(leader.store.wait_reasons, leader.store.recovery, leader.broker, None, lease=LEASE)
     )  # type: ignore[arg-type]
     assert (document["broker_away"], document["waiting_reasons"]) == (True, {"broker_away": 1})
-    leader.broker.fails.add("view")
+    leader.broker.fails.add("read_epoch")
     reasons = get_wait_reasons(leader.store.wait_reasons, leader.store.steps, DispatchStateReader(leader.broker), [run])  # type: ignore[arg-type]
     assert reasons[run.id].code == "broker_away"
 

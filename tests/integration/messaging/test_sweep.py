@@ -40,7 +40,7 @@ def test_send_enqueues_wake_runs(mail: AgentMail) -> None:
     sent = mail.eager().send("one", "two")
     AgentNotifier(mail.store, redis, lambda: EPOCH)(sent)  # type: ignore[arg-type]
     assert (redis.called("enqueue"), redis.called("notify_workers")) == (1, 0)
-    [(_, (hints,), _)] = [call for call in redis.calls if call[0] == "publish"][-1:]
+    [(_, (hints,), _)] = [call for call in redis.calls if call[0] == "publish_event_hints"][-1:]
     assert dict(hints)[mail.session] == max(each.event_number for each in sent)
 
 
