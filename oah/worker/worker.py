@@ -9,15 +9,17 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 
-from oah.core.model.ids import WorkerId
+from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.worker import WorkerState
 from oah.errors import Unavailable
+from oah.ports.store.types import RunTransitionResult
 from oah.ports.terminal import HostLost
 from oah.runtime.component import Component, ThreadComponent
 from oah.runtime.loop import Backoff, Loop
+from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.slot_scaler import SLOT_SCALE_INTERVAL, SlotScaler
 from oah.worker.context import WorkerContext
 from oah.worker.control.child_waits import ChildWaitHandler
@@ -34,6 +36,7 @@ from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
 from oah.worker.dispatch_loop import DispatchLoop
 from oah.worker.execution.executor import AttemptExecutor
 from oah.worker.execution.hooks import HookRunner
+from oah.worker.execution.message_delivery import MessageDeliverer
 from oah.worker.heartbeat import send_heartbeat
 from oah.worker.leases.loss_handler import LeaseLossHandler
 from oah.worker.leases.renewal import HealthMonitor, LeaseRenewer, LivenessMarker
@@ -61,10 +64,24 @@ class Worker(ThreadComponent):
         self._dispatch_loops = (
             [DispatchLoop("engine")] if context.one_engine else [DispatchLoop("settler"), DispatchLoop("claimer")]
         )
-        self.slot_scaler = SlotScaler(
-            context, execute=self._execute, freed=self._on_slot_freed, crashed=self._on_slot_crash
+        self._notifier = Notifier(context)
+        self._hooks = HookRunner(context, on_events=self._notifier.notify_events)
+        self._health = HealthMonitor(context)
+        self._build_state()
+        self._build_dispatch()
+        self._build_execution()
+        self._build_control()
+        self._build_lease_renewal()
+        self._loops = self._build_periodic_loops()
+        self._configure_dispatch_loops()
+
+    # Components are built in dependency order. A callback into a later component is a lambda or a method of this class.
+
+    def _build_state(self) -> None:
+        context, rules = self._context, self._context.rules
+        self._waiting: WaitingRuns = WaitingRuns(
+            context, self.table, finish=self._finish_waiting, on_work_ready=self._notify_work
         )
-        self._slots = self.slot_scaler.slots
         self._warm_agents = WarmAgents(
             capacity=rules.parked,
             idle=rules.warm_idle,
@@ -72,38 +89,67 @@ class Worker(ThreadComponent):
             ended=self._on_agent_closed,
             may_end=self.table.unpark,
         )
-        self._waiting = waiting = WaitingRuns(context, self.table)
-        self._settler = Settler(
-            context, self.table, self._warm_agents, wake=self._dispatch_loops[0].wake, waiting=waiting
+        shares = LaneShares(
+            context.all_lanes, context.slot_weight, slots=rules.slots, max_idle_slots=self._max_idle_slots
         )
-        self._claimer = Claimer(
+        self.slot_scaler: SlotScaler = SlotScaler(
+            context,
+            shares=shares,
+            execute=self._execute,
+            freed=self._on_slot_freed,
+            crashed=self._on_slot_crash,
+            on_pressure=lambda *, under: self._claim_gate.set_pressure(under=under),
+            is_accepting=lambda: self._claimer.accepting,
+            resumable_profiles=self._waiting.resumable_profiles,
+            ready_warm_profiles=self._ready_warm_profiles,
+            on_slots_opened=self._on_slots_opened,
+        )
+        self._slots = self.slot_scaler.slots
+        self._scaler_loop = self._build_loop("elastic", self.slot_scaler, SLOT_SCALE_INTERVAL)
+
+    def _build_dispatch(self) -> None:
+        context = self._context
+        settle_loop, claim_loop = self._dispatch_loops[0], self._dispatch_loops[-1]
+        self._settler = Settler(
+            context,
+            self.table,
+            self._warm_agents,
+            wake=settle_loop.wake,
+            waiting=self._waiting,
+            on_work_ready=self._notify_work,
+            on_events=self._notifier.notify_events,
+            on_attempt_settled=self._hooks.after_run,
+            on_parked=self._on_parked,
+            on_batch_settled=self._on_batch_settled,
+        )
+        self._claimer: Claimer = Claimer(
             context,
             self.table,
             self._slots,
-            wake=self._dispatch_loops[-1].wake,
-            waiting=waiting,
+            wake=claim_loop.wake,
+            waiting=self._waiting,
             shares=self.slot_scaler.shares,
+            on_full=self._scaler_loop.wake,
+            may_open=lambda: self.slot_scaler.may_open,
+            unsettled=lambda: self._settler.unsettled,
+            report_progress=claim_loop.report_progress,
+            on_started=self._notifier.notify_started,
         )
-        self._claimer.unsettled = lambda: self._settler.unsettled
-        self._notifier = Notifier(context)
-        self._claimer.starter.on_started, self._settler.on_events = (
-            self._notifier.notify_started,
-            self._notifier.notify_events,
+        self._listener = DispatchListener(context, self._claimer, look=self._on_control)
+        self._claim_gate: ClaimGate = ClaimGate(self._claimer, self._listener, changed=self._request_heartbeat)
+        self._evictor = WarmAgentEvictor(
+            context,
+            self.table,
+            self._slots,
+            self._settler,
+            warm_agents=self._warm_agents,
+            is_accepting=lambda: self._claim_gate.accepting,
+            scaler=self.slot_scaler,
+            cordon=self._cordon_self,
         )
-        self._settler.on_work_ready = waiting.on_work_ready = self._claimer.notify_work
-        self._settler.on_batch_settled = self._on_batch_settled
-        self._hooks = HookRunner(context)
-        self._settler.on_attempt_settled = self._hooks.after_run
-        self._evictor = WarmAgentEvictor(context, self.table, self._slots, self._settler)
-        self._evictor.warm_agents, self._evictor.cordon = self._warm_agents, self._cordon_self
-        self._evictor.is_accepting, self._evictor.scaler = lambda: self._claim_gate.accepting, self.slot_scaler
-        self.slot_scaler.resumable_profiles, self.slot_scaler.ready_warm_profiles = (
-            waiting.resumable_profiles,
-            self._evictor.ready_profiles,
-        )
-        self._run_commands = RunCommandHandler(context, self.table, self._slots, self._evictor)
-        self._hooks.on_events = self._run_commands.steering.on_events = self._notifier.notify_events
-        self._settler.on_parked = self._run_commands.on_parked
+
+    def _build_execution(self) -> None:
+        context = self._context
         self._executor = AttemptExecutor(
             context,
             self.table,
@@ -113,40 +159,42 @@ class Worker(ThreadComponent):
             draining=lambda: self._draining,
             mark_now=self._mark_now,
             hooks=self._hooks,
+            messages=MessageDeliverer(context, on_events=self._notifier.notify_events),
         )
-        self._executor.messages.on_events = self._notifier.notify_events
-        self._health = HealthMonitor(context)
-        self._shutdown = WorkerShutdown(
+        child_waits = ChildWaitHandler(context, self.table, self._slots, self._waiting, freed=self._on_slot_freed)
+        self._waiting_loop = self._build_loop("waiting", child_waits, timedelta(seconds=1))
+        self._run_commands = RunCommandHandler(
             context,
+            self.table,
+            self._slots,
+            self._evictor,
+            waiting=self._waiting.all,
+            lend=child_waits.lend,
+            on_events=self._notifier.notify_events,
+        )
+
+    def _build_lease_renewal(self) -> None:
+        context = self._context
+        self._renewer = LeaseRenewer(context, self.table, self._health, mark_now=self._mark_now)
+        losses = LeaseLossHandler(
+            context, self.table, self._slots, self._waiting, self._evictor, self._hooks, look=self._waiting_loop.wake
+        )
+        self._marker = LivenessMarker(context, self.table, self._health, self._renewer, losses)
+
+    def _build_control(self) -> None:
+        self._shutdown = WorkerShutdown(
+            self._context,
             self._health,
             self._claimer,
             self._settler,
             self._slots,
-            waiting,
+            self._waiting,
             self._warm_agents,
             self._evictor,
             self._hooks,
             crashed=lambda: self._crash is not None,
             grace=lambda: self.grace,
         )
-        waiting.finish, self._run_commands.waiting = self._executor, waiting.all
-        self._build_control_components()
-        self._renewer = LeaseRenewer(context, self.table, self._health, mark_now=self._mark_now)
-        self._waiting_loop = self._build_loop(
-            "waiting",
-            ChildWaitHandler(context, self.table, self._slots, waiting, self._run_commands, freed=self._on_slot_freed),
-            timedelta(seconds=1),
-        )
-        losses = LeaseLossHandler(
-            context, self.table, self._slots, waiting, self._evictor, self._hooks, look=self._waiting_loop.wake
-        )
-        self._marker = LivenessMarker(context, self.table, self._health, self._renewer, losses)
-        self._loops = self._build_periodic_loops()
-        self._configure_dispatch_loops()
-
-    def _build_control_components(self) -> None:
-        self._listener = DispatchListener(self._context, self._claimer, look=self._on_control)
-        self._claim_gate = ClaimGate(self._claimer, self._listener, self.slot_scaler, changed=self._request_heartbeat)
         self._cordons = CordonState(self._context, turned=self._claim_gate.cordon)
         self._commands = CommandHandler(
             self._context,
@@ -161,21 +209,18 @@ class Worker(ThreadComponent):
         rules, second = self._context.rules, timedelta(seconds=1)
         self._mark_loop = self._build_loop("mark", self._marker, rules.period)
         self._heartbeat_loop = self._build_loop("heartbeat", self._heartbeat, rules.heartbeat)
-        scaler_loop = self._build_loop("elastic", self.slot_scaler, SLOT_SCALE_INTERVAL)
-        self._claimer.on_full, self._claimer.may_open = scaler_loop.wake, lambda: self.slot_scaler.may_open
         return [
             self._build_loop("renew", self._renewer, rules.period),
             self._mark_loop,
             self._heartbeat_loop,
             self._waiting_loop,
-            scaler_loop,
+            self._scaler_loop,
             self._build_loop("keeper", self._evictor, second),
             self._build_loop("tidy", self._clean_homes, rules.tidy),
         ]
 
     def _configure_dispatch_loops(self) -> None:
         self.liveness = LivenessCheck(self._context.clock, self._dispatch_loops, limit=self._context.rules.stuck)
-        self._claimer.starter.report_progress = self._dispatch_loops[-1].report_progress
         if self._context.one_engine:
             self._dispatch_loops[0].set_tasks(self._settler, self._claimer)
         else:
@@ -299,6 +344,24 @@ class Worker(ThreadComponent):
     def _execute(self, assignment: Assignment) -> None:
         self._executor(assignment)
         self._waiting.remove_child_wait(assignment)
+
+    def _finish_waiting(self, assignment: Assignment) -> None:
+        self._executor(assignment)
+
+    def _notify_work(self) -> None:
+        self._claimer.notify_work()
+
+    def _max_idle_slots(self) -> int:
+        return self._claimer.max_idle_slots()
+
+    def _ready_warm_profiles(self) -> Sequence[str]:
+        return self._evictor.ready_profiles()
+
+    def _on_slots_opened(self) -> None:
+        self._claim_gate.on_slots_opened()
+
+    def _on_parked(self, session_id: SessionId, result: RunTransitionResult) -> None:
+        self._run_commands.on_parked(session_id, result)
 
     def _on_agent_closed(self, warm: WarmAgent, *, empty: bool) -> None:
         self._evictor.on_agent_closed(warm, empty=empty)

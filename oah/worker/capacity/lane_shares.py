@@ -27,7 +27,9 @@ class LaneShare:
 class LaneShares:
     """Thread-safe allocation of slots among lanes."""
 
-    def __init__(self, lanes: tuple[Lane, ...], weight: Callable[[str], int], *, slots: int) -> None:
+    def __init__(
+        self, lanes: tuple[Lane, ...], weight: Callable[[str], int], *, slots: int, max_idle_slots: Callable[[], int]
+    ) -> None:
         self._slots = slots
         self._weight = weight
         self._lanes = lanes
@@ -38,7 +40,7 @@ class LaneShares:
         self._turn = 0
         self._waiting_since: dict[int, float] = {}
         self._reserved_weight: int | None = None
-        self.max_idle_slots: Callable[[], int] = lambda: slots
+        self.max_idle_slots = max_idle_slots
         """Returns the most slots that could be idle at once. Larger reservations are ignored."""
 
     def weight(self, profile: str) -> int:

@@ -45,13 +45,19 @@ class SlotScaler:
         self,
         context: WorkerContext,
         *,
+        shares: LaneShares,
         execute: Callable[[Assignment], None],
         freed: Callable[[], None],
         crashed: Callable[[BaseException], None],
+        on_pressure: PressureCallback,
+        is_accepting: Callable[[], bool],
+        resumable_profiles: Callable[[], Sequence[str]],
+        ready_warm_profiles: Callable[[], Sequence[str]],
+        on_slots_opened: Callable[[], None],
     ) -> None:
         self._context = context
         rules = context.rules
-        self._shares = self.shares = LaneShares(context.all_lanes, context.slot_weight, slots=rules.slots)
+        self._shares = self.shares = shares
         self._slots = self.slots = Slots(
             rules.min_open_slots,
             execute=execute,
@@ -67,18 +73,18 @@ class SlotScaler:
         self._recent: deque[dict[str, Any]] = deque(maxlen=MAX_RECENT_CHANGES)
         self.usage = Usage()
         self.pressure = Pressure()
-        self.on_pressure: PressureCallback = lambda *, under: None
+        self.on_pressure = on_pressure
         """Called when resource pressure changes."""
-        self.is_accepting: Callable[[], bool] = lambda: True
+        self.is_accepting = is_accepting
         """Returns whether the worker accepts new runs. A cordoned worker opens no slots for them."""
-        self.resumable_profiles: Callable[[], Sequence[str]] = list
+        self.resumable_profiles = resumable_profiles
         """Returns the profiles of runs that can resume, which queue statistics omit.
 
         They get slots even on a cordoned worker, because no other worker has their agents.
         """
-        self.ready_warm_profiles: Callable[[], Sequence[str]] = list
+        self.ready_warm_profiles = ready_warm_profiles
         """Returns the profiles of warm agents with queued work. Raises `Unavailable`."""
-        self.on_slots_opened: Callable[[], None] = lambda: None
+        self.on_slots_opened = on_slots_opened
         """Called after slots are opened."""
 
     def __call__(self) -> None:

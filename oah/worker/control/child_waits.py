@@ -16,7 +16,6 @@ from oah.ports.broker.protocol import FreeRequest, TargetPlacement
 from oah.ports.store.commands import WorkerCommand
 from oah.worker.capacity.slots import Slots
 from oah.worker.context import WorkerContext
-from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
@@ -31,7 +30,6 @@ class ChildWaitHandler:
         table: LeaseTable,
         slots: Slots,
         waiting: WaitingRuns,
-        run_commands: RunCommandHandler,
         *,
         freed: Callable[[], None],
     ) -> None:
@@ -40,7 +38,6 @@ class ChildWaitHandler:
         self._slots = slots
         self._waiting = waiting
         self._freed = freed
-        run_commands.lend = self.lend
         self._lock = threading.Lock()
         self._pending_parks: dict[SessionId, FreeRequest] = {}
         """Sessions parked locally but not yet in Redis."""

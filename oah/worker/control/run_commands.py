@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 
 from oah.core.model.ids import SessionId
@@ -20,14 +20,24 @@ from oah.worker.state.lease_table import LeaseTable
 class RunCommandHandler:
     """Dispatches run and session commands. Call `on_parked` for every agent that stays warm."""
 
-    def __init__(self, context: WorkerContext, table: LeaseTable, slots: Slots, evictor: WarmAgentEvictor) -> None:
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        slots: Slots,
+        evictor: WarmAgentEvictor,
+        *,
+        waiting: Callable[[], list[Assignment]],
+        lend: Callable[[WorkerCommand], None],
+        on_events: Callable[[Sequence[tuple[SessionId, int]]], None],
+    ) -> None:
         self._table = table
         self._slots = slots
         self._evictor = evictor
-        self.steering = SteeringHandler(context, table, slots)
-        self.waiting: Callable[[], list[Assignment]] = list
+        self.steering = SteeringHandler(context, table, slots, on_events=on_events)
+        self.waiting = waiting
         """Returns the runs that are waiting without a slot."""
-        self.lend: Callable[[WorkerCommand], None] = lambda command: None
+        self.lend = lend
         """Called when a run starts waiting for its children."""
         self._closed: set[SessionId] = set()
         """Closed sessions that this worker still owns."""

@@ -37,11 +37,18 @@ MAX_WRITE_ATTEMPTS = 3
 class SteeringHandler:
     """Thread-safe handler for steer and input commands."""
 
-    def __init__(self, context: WorkerContext, table: LeaseTable, slots: Slots) -> None:
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        slots: Slots,
+        *,
+        on_events: Callable[[Sequence[tuple[SessionId, int]]], None],
+    ) -> None:
         self._context = context
         self._table = table
         self._slots = slots
-        self.on_events: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
+        self.on_events = on_events
         """Called after events are committed."""
 
     def submit(self, command: WorkerCommand) -> None:

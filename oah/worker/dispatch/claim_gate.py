@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from oah.worker.capacity.slot_scaler import SlotScaler
 from oah.worker.dispatch.claimer import Claimer
 from oah.worker.dispatch.listener import DispatchListener
 
@@ -12,14 +11,10 @@ from oah.worker.dispatch.listener import DispatchListener
 class ClaimGate:
     """Thread-safe control over claiming. `changed` triggers a heartbeat."""
 
-    def __init__(
-        self, claimer: Claimer, listener: DispatchListener, scaler: SlotScaler, *, changed: Callable[[], None]
-    ) -> None:
+    def __init__(self, claimer: Claimer, listener: DispatchListener, *, changed: Callable[[], None]) -> None:
         self._claimer = claimer
         self._listener = listener
         self._changed = changed
-        scaler.on_pressure, scaler.on_slots_opened = self.set_pressure, self.on_slots_opened
-        scaler.is_accepting = lambda: claimer.accepting
 
     @property
     def cordoned(self) -> bool:

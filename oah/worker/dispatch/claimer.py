@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from oah.core.model.ids import ClaimToken
+from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.lane import Lane
 from oah.core.policy.claim_order import Rules, View, build_claim_order
 from oah.errors import LeaseError, Unavailable
@@ -49,18 +49,30 @@ class Claimer:
         slots: Slots,
         *,
         wake: Callable[[], None],
-        waiting: WaitingRuns | None = None,
-        shares: LaneShares | None = None,
+        waiting: WaitingRuns,
+        shares: LaneShares,
+        on_full: Callable[[], None],
+        may_open: Callable[[], bool],
+        unsettled: Callable[[], int],
+        report_progress: Callable[[], None],
+        on_started: Callable[[Sequence[tuple[SessionId, int]]], None],
     ) -> None:
-        self._shares = shares or LaneShares(context.all_lanes, context.slot_weight, slots=context.rules.slots)
-        self._waiting = WaitingRuns(context, table) if waiting is None else waiting
-        self._shares.max_idle_slots = lambda: context.rules.slots - (0 if self._parents_wait else self._excess_waiting)
+        self._shares = shares
+        self._waiting = waiting
         self._context = context
         self._table = table
         self._slots = slots
         self._wake = wake
         self._claim = ClaimSessions(context.broker, context.epochs, context.telemetry)
-        self.starter = RunStarter(context, table, slots, self._waiting, stopped=lambda: self.stopped)
+        self.starter = RunStarter(
+            context,
+            table,
+            slots,
+            self._waiting,
+            stopped=lambda: self.stopped,
+            report_progress=report_progress,
+            on_started=on_started,
+        )
         self._work_available = threading.Event()
         self._in_flight: _InFlight | None = None
         self._retry_at = self._backoff = 0.0
@@ -75,13 +87,17 @@ class Claimer:
         """Blocks new runs, but lets waiting runs resume."""
         self.under_pressure = False
         """Whether the host is under resource pressure, which has the same effect as a cordon."""
-        self.on_full: Callable[[], None] = lambda: None
+        self.on_full = on_full
         """Called when ready work may exceed the open slots."""
-        self.may_open: Callable[[], bool] = lambda: False
+        self.may_open = may_open
         """Returns whether more slots can be opened."""
         self.tick_stale = False
         self.next_due: timedelta | None = None
-        self.unsettled: Callable[[], int] = lambda: 0
+        self.unsettled = unsettled
+
+    def max_idle_slots(self) -> int:
+        """Return the most slots that could be idle at once."""
+        return self._context.rules.slots - (0 if self._parents_wait else self._excess_waiting)
 
     # --- from other threads ---
 

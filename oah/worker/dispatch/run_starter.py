@@ -103,6 +103,8 @@ class RunStarter:
         waiting: WaitingRuns,
         *,
         stopped: Callable[[], bool],
+        report_progress: Callable[[], None],
+        on_started: Callable[[Sequence[tuple[SessionId, int]]], None],
     ) -> None:
         self._context = context
         self._table = table
@@ -118,9 +120,9 @@ class RunStarter:
         self._pending_parks: dict[SessionId, FreeRequest] = {}
         """Parked sessions that were claimed but not started. They cannot be claimed until Redis parks them again."""
         self.waits = WaitStats(context.clock)
-        self.report_progress: Callable[[], None] = lambda: None
+        self.report_progress = report_progress
         """Reports liveness while an uncertain start is being resolved."""
-        self.on_started: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
+        self.on_started = on_started
         """Called with (session ID, event number) pairs for the started runs."""
 
     @property

@@ -59,16 +59,19 @@ class Settler:
         parked: WarmAgents,
         *,
         wake: Callable[[], None],
-        waiting: WaitingRuns | None = None,
+        waiting: WaitingRuns,
+        on_work_ready: Callable[[], None],
+        on_events: Callable[[Sequence[tuple[SessionId, int]]], None],
+        on_attempt_settled: Callable[[FinishedAttempt, RunTransitionResult], None],
+        on_parked: Callable[[SessionId, RunTransitionResult], None],
+        on_batch_settled: Callable[[], None],
     ) -> None:
         self._context = context
         self._table = table
         self._warm_agents = parked
         self._wake = wake
         self._service = SettleRuns(context.store, context.broker, context.epochs, context.telemetry)
-        self._questions = QuestionRecorder(
-            context, table, WaitingRuns(context, table) if waiting is None else waiting, self._service
-        )
+        self._questions = QuestionRecorder(context, table, waiting, self._service)
         self._lock = threading.Lock()
         self._results: deque[ExecutionResult] = deque()
         self._chunks: deque[OutputChunk] = deque()
@@ -82,15 +85,15 @@ class Settler:
         self._stepping = False
         self._retry_at = 0.0
         self._backoff = 0.0
-        self.on_work_ready: Callable[[], None] = lambda: None
+        self.on_work_ready = on_work_ready
         """Called when a newly parked session already has more work."""
-        self.on_events: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
+        self.on_events = on_events
         """Called with (session ID, latest event number) pairs after events are committed."""
-        self.on_attempt_settled: Callable[[FinishedAttempt, RunTransitionResult], None] = lambda item, after: None
+        self.on_attempt_settled = on_attempt_settled
         """Called for each settled attempt."""
-        self.on_parked: Callable[[SessionId, RunTransitionResult], None] = lambda session_id, after: None
+        self.on_parked = on_parked
         """Called for each agent that stays warm."""
-        self.on_batch_settled: Callable[[], None] = lambda: None
+        self.on_batch_settled = on_batch_settled
         """Called after each batch, which may have freed claim capacity."""
 
     # --- from other threads ---

@@ -27,7 +27,18 @@ MAX_BLOCKED_WINDOWS = 5
 class WarmAgentEvictor:
     """Checks warm agents for eviction once a second."""
 
-    def __init__(self, context: WorkerContext, table: LeaseTable, slots: Slots, settler: Settler) -> None:
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        slots: Slots,
+        settler: Settler,
+        *,
+        warm_agents: WarmAgents,
+        is_accepting: Callable[[], bool],
+        scaler: SlotScaler | None,
+        cordon: Callable[[str], None],
+    ) -> None:
         self._context = context
         self._table = table
         self._slots = slots
@@ -36,12 +47,12 @@ class WarmAgentEvictor:
         self._checked_at = 0.0
         self._blocked: dict[SessionId, float] = {}
         """The time each session was first seen with queued work despite idle slots."""
-        self.warm_agents: WarmAgents
-        self.is_accepting: Callable[[], bool] = lambda: True
+        self.warm_agents = warm_agents
+        self.is_accepting = is_accepting
         """Returns whether the worker accepts runs. If not, parked sessions with work must be released."""
-        self.scaler: SlotScaler | None = None
+        self.scaler = scaler
         """Reports memory pressure, under which each pass evicts the least recently used agent."""
-        self.cordon: Callable[[str], None] = lambda reason: None
+        self.cordon = cordon
 
     @property
     def _clock(self) -> Clock:

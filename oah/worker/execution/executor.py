@@ -58,6 +58,7 @@ class AttemptExecutor:
         draining: Callable[[], bool],
         mark_now: Callable[[], None],
         hooks: HookRunner,
+        messages: MessageDeliverer,
     ) -> None:
         self._context = context
         self._table = table
@@ -69,7 +70,7 @@ class AttemptExecutor:
         self._retries = RetryPlanner(context.retry_rules, context.ids.random_fraction)
         self._mark_now = mark_now
         self._hooks = hooks
-        self.messages = MessageDeliverer(context)
+        self.messages = messages
 
     def __call__(self, assignment: Assignment) -> None:
         """Execute an assignment and pass its result to the settler, unless the lease was lost."""

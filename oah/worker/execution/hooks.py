@@ -34,12 +34,12 @@ MAX_NOTICE_ATTEMPTS = 5
 class HookRunner:
     """Thread-safe runner for lifecycle hooks."""
 
-    def __init__(self, context: WorkerContext) -> None:
+    def __init__(self, context: WorkerContext, *, on_events: Callable[[Sequence[tuple[SessionId, int]]], None]) -> None:
         self._context = context
         self._lock = threading.Lock()
         self._queue: queue.Queue[Callable[[], None]] = queue.Queue(MAX_QUEUED_CALLS)
         self._threads = 0
-        self.on_events: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
+        self.on_events = on_events
         """Called after events are committed."""
 
     # --- lifecycle events ---

@@ -54,9 +54,9 @@ class NextAction(Enum):
 class MessageDeliverer:
     """Delivers messages from slot threads. `on_events` is called after events are committed."""
 
-    def __init__(self, context: WorkerContext) -> None:
+    def __init__(self, context: WorkerContext, *, on_events: Callable[[Sequence[tuple[SessionId, int]]], None]) -> None:
         self._context = context
-        self.on_events: Callable[[Sequence[tuple[SessionId, int]]], None] = lambda hints: None
+        self.on_events = on_events
 
     # --- before an agent is opened ---
 

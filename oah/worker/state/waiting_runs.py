@@ -35,7 +35,14 @@ REENQUEUE_INTERVAL_SECONDS = 1.0
 class WaitingRuns:
     """Thread-safe registry of waiting runs."""
 
-    def __init__(self, context: WorkerContext, table: LeaseTable) -> None:
+    def __init__(
+        self,
+        context: WorkerContext,
+        table: LeaseTable,
+        *,
+        finish: Callable[[Assignment], None],
+        on_work_ready: Callable[[], None],
+    ) -> None:
         self._context = context
         self._table = table
         self._lock = threading.Lock()
@@ -46,9 +53,9 @@ class WaitingRuns:
         self._enqueued_at: dict[SessionId, float] = {}
         self._off_screen: set[SessionId] = set()
         """Sessions whose question was off screen in the last pass. A single miss may be a repaint."""
-        self.finish: Callable[[Assignment], None] = lambda assignment: None
+        self.finish = finish
         """Ends a waiting turn. Called in a separate thread."""
-        self.on_work_ready: Callable[[], None] = lambda: None
+        self.on_work_ready = on_work_ready
         """Called after a session is enqueued for resumption."""
 
     # --- registry ---

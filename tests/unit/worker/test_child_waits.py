@@ -26,6 +26,7 @@ from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
 from tests.support.clock import ManualClock
 from tests.support.waiting import eventually
+from tests.support.worker_components import build
 from tests.support.worker_doubles import WORKER, Scripted, ScriptedStore, context, fence, started
 
 F = fence()
@@ -53,13 +54,12 @@ class LendingHarness:
         )
         self.broker = Scripted(ensure=[[]], free=[[]], claim=[self.claimed])
         self.context = context(self.store, self.broker, clock=ManualClock())
-        self.waiting = WaitingRuns(self.context, self.table)
+        self.waiting = build(WaitingRuns, self.context, self.table)
         self.crashes: list[BaseException] = []
         self.slots = Slots(1, execute=self.execute, freed=lambda: None, crashed=self.crashes.append)
         self.freed = 0
-        errands: Any = SimpleNamespace(lend=None)
-        self.lending = ChildWaitHandler(self.context, self.table, self.slots, self.waiting, errands, freed=self.count)
-        self.claimer = Claimer(self.context, self.table, self.slots, wake=lambda: None, waiting=self.waiting)
+        self.lending = ChildWaitHandler(self.context, self.table, self.slots, self.waiting, freed=self.count)
+        self.claimer = build(Claimer, self.context, self.table, self.slots, wake=lambda: None, waiting=self.waiting)
         self.requests: list[Any] = []
         self.slots.start()
         self.slots.assign(self.assignment)
@@ -179,8 +179,8 @@ def test_the_reserve_goes_to_subagents_alone(idle: int, want: int, *, all_classe
 
     made = context(ScriptedStore(check=[None]), Scripted(claim=[claim]), claim_rules=Rules(subagent_reserve=1))
     slots: Any = SimpleNamespace(idle=idle, size=4)
-    claimer = Claimer(
-        made, LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5)), slots, wake=lambda: None
+    claimer = build(
+        Claimer, made, LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5)), slots, wake=lambda: None
     )
     claimer.notify_work()
     claimer.step()
@@ -203,10 +203,10 @@ class OverLimitHarness:
         self.requests: list[Any] = []
         made = context(ScriptedStore(check=[None]), Scripted(claim=[self._claim]), lanes=(LIGHT, HEAVY))
         made = replace(made, rules=replace(made.rules, slots=4, waiting=1))
-        self.shares = LaneShares((LIGHT, HEAVY), {"light": 1, "heavy": 4}.__getitem__, slots=4)
+        self.shares = build(LaneShares, (LIGHT, HEAVY), {"light": 1, "heavy": 4}.__getitem__, slots=4)
         slots, waiting, table = SimpleNamespace(idle=4, size=4), self, LeaseTable(lease=LEASE, margin=LEASE / 6)
         parts: Any = {"waiting": waiting, "shares": self.shares, "wake": lambda: None}
-        self.claimer = Claimer(made, table, slots, **parts)  # type: ignore[arg-type]
+        self.claimer = build(Claimer, made, table, slots, **parts)  # type: ignore[arg-type]
 
     def _claim(self, epoch: Any, request: Any) -> ClaimReply:
         self.requests.append(request)

@@ -28,6 +28,7 @@ from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
 from tests.support.clock import ManualClock
+from tests.support.worker_components import build
 from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, started
 
 S, T, U = SessionId("ses_1"), ClaimToken("a" * 32), ClaimToken("f" * 32)
@@ -60,10 +61,10 @@ class ClaimerHarness:
             ended=lambda warm, *, empty: self.keeper.on_agent_closed(warm, empty=empty),
             may_end=self.table.unpark,
         )
-        self.settler = Settler(self.context, self.table, self.parked, wake=lambda: None)
-        self.keeper = WarmAgentEvictor(self.context, self.table, slots, self.settler)
+        self.settler = build(Settler, self.context, self.table, self.parked, wake=lambda: None)
+        self.keeper = build(WarmAgentEvictor, self.context, self.table, slots, self.settler)
         self.keeper.warm_agents = self.parked
-        self.claimer = Claimer(self.context, self.table, slots, wake=lambda: None)
+        self.claimer = build(Claimer, self.context, self.table, slots, wake=lambda: None)
         self.agent = agent or WarmAgent()
         self.table.apply_claim(T, [ClaimedSession(S, T, False, ReadyClass.INTERACTIVE)], sent_at=self.clock.seconds)
         self.table.record_start(started(S, T), T, begun_at=self.clock.seconds)
@@ -207,7 +208,8 @@ def test_warm_agent_is_closed_when_bind_fails() -> None:
     desk = ClaimerHarness(Unbound(), store=ScriptedStore(start=[starting()]))
     desk.claim()
     (assignment,) = desk.slots.working
-    attempts = AttemptExecutor(
+    attempts = build(
+        AttemptExecutor,
         desk.context,
         desk.table,
         desk.parked,
@@ -215,7 +217,7 @@ def test_warm_agent_is_closed_when_bind_fails() -> None:
         cordon=lambda reason: None,
         draining=lambda: False,
         mark_now=lambda: None,
-        hooks=HookRunner(desk.context),
+        hooks=build(HookRunner, desk.context),
     )
     attempts(assignment)
     assert desk.agent.closed == 1 and desk.settler.unsettled == 1
@@ -265,7 +267,7 @@ def weighted_claimer(*replies: ClaimReply, slots: int = 8) -> tuple[Claimer, Scr
     of = replace(of, rules=replace(of.rules, slots=slots))
     pool = Slots(slots, execute=lambda assignment: None, freed=lambda: None, crashed=lambda error: None)
     table = LeaseTable(lease=of.rules.lease, margin=of.rules.margin)
-    return Claimer(of, table, pool, wake=lambda: None), redis, pool
+    return build(Claimer, of, table, pool, wake=lambda: None), redis, pool
 
 
 def rounds(claimer: Claimer, redis: Scripted) -> list[tuple[set[Lane], int]]:

@@ -19,6 +19,7 @@ from oah.worker.execution import hooks as module
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.state.assignments import Assignment, FinishedAttempt
 from tests.support import eventually
+from tests.support.worker_components import build
 from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 FINE = HookResult(None, "", timedelta(0))
@@ -47,7 +48,7 @@ def hook(name: str, *when: HookTrigger) -> Hook:
 def worker(caller: Caller, *given: Hook, store: Any = None) -> tuple[HookRunner, Assignment]:
     fenced = fence()
     store = store or ScriptedStore(record_hook_notice=[7])
-    hooks = HookRunner(context(store, Scripted(), hooks=lambda profile: given, hook_caller=caller))
+    hooks = build(HookRunner, context(store, Scripted(), hooks=lambda profile: given, hook_caller=caller))
     return hooks, Assignment(started(fenced.session_id, fenced.token), fenced, ReadyClass.INTERACTIVE)
 
 

@@ -18,6 +18,7 @@ from oah.ports.store.agent_messages import InjectionReport, RecordedInjections, 
 from oah.worker.execution import message_delivery as mail
 from oah.worker.execution.message_delivery import MessageDeliverer, NextAction
 from oah.worker.state.assignments import Assignment
+from tests.support.worker_components import build
 from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 F = fence()
@@ -60,7 +61,7 @@ def make_delivery(**answers: Any) -> tuple[MessageDeliverer, Scripted]:
     store = ScriptedStore(
         **{"record_injections": [RecordedInjections((MessageState.ACKED,), 7)], "end_wake": [None], **answers}
     )
-    return MessageDeliverer(context(store, None)), store
+    return build(MessageDeliverer, context(store, None)), store
 
 
 def recorded_injection(store: Scripted) -> InjectionReport:
@@ -214,7 +215,7 @@ def test_unnecessary_wake_starts_no_agent(session: dict[str, Any], warm: bool, n
 
 def test_an_interpreter_is_not_started_for_messages() -> None:
     store = ScriptedStore(dead_letter_pending_messages=[4], end_wake=[None])
-    post = MessageDeliverer(context(store, None, takes_messages=lambda profile: False))
+    post = build(MessageDeliverer, context(store, None, takes_messages=lambda profile: False))
     assert post.skip_wake(assignment(RunKind.WAKE, unsettled=1, wake=WakeMode.EAGER), warm=True)
     assert store.calls[0][2] == {"code": "agent_takes_no_messages"}
 

@@ -27,6 +27,7 @@ from oah.worker.execution.retries import RetryPlanner
 from oah.worker.state.assignments import FinishedAttempt
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
+from tests.support.worker_components import build
 from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, epochs, fence, started
 
 SECOND = timedelta(seconds=1)
@@ -145,7 +146,7 @@ def test_the_agent_stays_warm_across_a_retry() -> None:
     of = context(store, redis)
     table = LeaseTable(lease=30 * SECOND, margin=5 * SECOND)
     parked = WarmAgents(capacity=2, idle=60 * SECOND, clock=of.clock, ended=lambda warm, *, empty: None)
-    settler = Settler(of, table, parked, wake=lambda: None)
+    settler = build(Settler, of, table, parked, wake=lambda: None)
     begun = started(F.session_id, F.token)
     table.record_start(begun, F.token, begun_at=of.clock.boottime())
     agent = WarmAgent()

@@ -20,6 +20,7 @@ from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
 from tests.support.waiting import eventually
+from tests.support.worker_components import build
 from tests.support.worker_doubles import WORKER, Scripted, ScriptedStore, context, fence, started
 
 F = fence()
@@ -42,7 +43,7 @@ class CommandHarness:
         self.hints: list[Any] = []
         slots: Any = SimpleNamespace(working=[self.assignment])
         keeper: Any = SimpleNamespace(evict=self.ended.append)
-        self.errands = RunCommandHandler(context(store, Scripted()), self.table, slots, keeper)
+        self.errands = build(RunCommandHandler, context(store, Scripted()), self.table, slots, keeper)
         self.errands.steering.on_events = self.hints.extend
 
     def command(self, kind: CommandKind, *, attempt: int | None = None, **data: Any) -> WorkerCommand:

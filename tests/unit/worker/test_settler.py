@@ -18,6 +18,7 @@ from oah.worker.state.assignments import OrphanedAttempt
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
 from tests.support.clock import ManualClock
+from tests.support.worker_components import build
 from tests.support.worker_doubles import (
     WORKER,
     Log,
@@ -44,7 +45,7 @@ def settler(of: WorkerContext) -> tuple[Settler, LeaseTable]:
     table.register_claim(F.token)
     table.apply_claim(F.token, [ClaimedSession(F.session_id, F.token, False, ReadyClass.INTERACTIVE)], sent_at=0.0)
     parked = WarmAgents(capacity=2, idle=timedelta(seconds=60), clock=of.clock, ended=lambda warm, *, empty: None)
-    return Settler(of, table, parked, wake=lambda: None), table
+    return build(Settler, of, table, parked, wake=lambda: None), table
 
 
 def frees(double: Scripted) -> list[FreeRequest]:

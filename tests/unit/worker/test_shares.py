@@ -10,13 +10,14 @@ from hypothesis import strategies as st
 
 from oah.core.model.lane import Lane
 from oah.worker.capacity.lane_shares import RESERVE_AFTER_SECONDS, LaneShare, LaneShares
+from tests.support.worker_components import build
 
 LIGHT, HEAVY, HUGE = Lane("default", "light"), Lane("default", "heavy"), Lane("default", "huge")
 WEIGHTS = {"light": 1, "heavy": 6, "huge": 99}
 
 
 def shares(*lanes: Lane, slots: int = 8) -> LaneShares:
-    return LaneShares(lanes, WEIGHTS.__getitem__, slots=slots)
+    return build(LaneShares, lanes, WEIGHTS.__getitem__, slots=slots)
 
 
 def sweep(of: LaneShares, idle: int) -> list[LaneShare]:

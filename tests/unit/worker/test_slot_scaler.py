@@ -20,6 +20,7 @@ from oah.errors import Unavailable
 from oah.ports.broker.types import BrokerQueueStats, LaneDepth
 from oah.worker.capacity.slot_scaler import SlotScaler
 from tests.support.clock import ManualClock
+from tests.support.worker_components import build
 from tests.support.worker_doubles import Scripted, context, started
 
 OWN, OTHER = Lane("default", "noop"), Lane("gpu", "noop")
@@ -39,7 +40,7 @@ class ElasticHarness:
         thresholds = pressure.Rules(memory=0.9, hold=timedelta(seconds=10))
         order = claim_order.Rules(subagent_reserve=reserve)
         self.of = replace(of, rules=rules, pressure=thresholds, claim_rules=order)
-        self.elastic = SlotScaler(self.of, execute=self._nothing, freed=lambda: None, crashed=self._nothing)
+        self.elastic = build(SlotScaler, self.of, execute=self._nothing, freed=lambda: None, crashed=self._nothing)
         self.told: list[Any] = []
         self.elastic.on_pressure = lambda *, under: self.told.append(under)
         self.elastic.on_slots_opened = lambda: self.told.append("opened")

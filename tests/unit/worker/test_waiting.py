@@ -24,6 +24,7 @@ from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns, set_question_number
 from tests.support.clock import ManualClock
 from tests.support.waiting import eventually
+from tests.support.worker_components import build
 from tests.support.worker_doubles import Scripted, ScriptedStore, context, fence, refused, settled, started
 
 QUESTION = Question(name="permission", kind=DialogKind.PERMISSION, text="may I?", choices=(Choice("1", "Yes"),))
@@ -70,14 +71,14 @@ class WaitingHarness:
         self.broker = Scripted(ensure=[[]], free=[[]], claim=[self.claimed])
         self.context = context(self.store, self.broker, clock=self.clock)
         self.request: Any = None
-        self.waiting = WaitingRuns(self.context, self.table)
+        self.waiting = build(WaitingRuns, self.context, self.table)
         self.finished: list[Assignment] = []
         self.hints = 0
         self.waiting.finish = self.finished.append
         self.waiting.on_work_ready = self.hint
         self.assigned: list[Assignment] = []
         slots: Any = SimpleNamespace(idle=2, assign=self.assigned.append)
-        self.claimer = Claimer(self.context, self.table, slots, wake=lambda: None, waiting=self.waiting)
+        self.claimer = build(Claimer, self.context, self.table, slots, wake=lambda: None, waiting=self.waiting)
 
     def hint(self) -> None:
         self.hints += 1

@@ -15,6 +15,7 @@ from oah.worker.dispatch.warm_agent_evictor import MAX_BLOCKED_WINDOWS, WarmAgen
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
 from tests.support.clock import ManualClock
+from tests.support.worker_components import build
 from tests.support.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, fence
 
 CALLED, IDLE = fence(1), fence(2)
@@ -33,8 +34,12 @@ class AffinityHarness:
         slots: Any = SimpleNamespace(idle=0)
         settler: Any = Scripted(ended=[None])
         self.slots = slots
-        self.keeper = WarmAgentEvictor(
-            self.context, LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5)), slots, settler
+        self.keeper = build(
+            WarmAgentEvictor,
+            self.context,
+            LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5)),
+            slots,
+            settler,
         )
         self.ended: list[SessionId] = []
         self.keeper.warm_agents = WarmAgents(
