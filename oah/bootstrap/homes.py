@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import timedelta
 
 from oah.adapters.homes.cleanup import DirectoryCleanup
@@ -23,6 +24,8 @@ def build_home_directories(settings: Settings) -> HomeDirectories:
         work=settings.work_dir or settings.data_dir / "work",
         shared=settings.homes_dir,
         limit=settings.limits.home_bytes,
+        work_limit=settings.limits.work_bytes,
+        work_exclude=settings.work_exclude,
         uid=section.agent_uid,
         gid=section.agent_gid,
         worktrees=GitWorktrees(
@@ -35,27 +38,24 @@ def build_home_directories(settings: Settings) -> HomeDirectories:
     )
 
 
-def build_local_home_cleanup(resources: ProcessResources) -> HomeCleanup:
-    """Build the cleanup service that workers run for host-local directories."""
+def build_local_home_cleanup(resources: ProcessResources) -> Callable[[], int]:
+    """Build a worker's cleanup. It includes shared directories when the leader may lack the agent user's rights."""
     directories = build_home_directories(resources.settings)
-    cleaner = DirectoryCleanup(directories.own, directories.work, directories.worktrees)
-    return HomeCleanup(
-        resources.store.retention,
-        cleaner,
-        resources.telemetry,
-        get_home_retention(build_retention_rules(resources.settings)),
-    )
+    local = _build_cleanup(resources, DirectoryCleanup(directories.own, directories.work, directories.worktrees))
+    shared = None if directories.uid is None else build_shared_home_cleanup(resources)
+    return local if shared is None else lambda: local() + shared()
 
 
 def build_shared_home_cleanup(resources: ProcessResources) -> HomeCleanup | None:
-    """Build the leader's cleanup service for shared directories, or return None if none are configured."""
+    """Build the cleanup service for shared directories, or return None if none are configured."""
     directories = build_home_directories(resources.settings)
     if directories.shared is None or directories.shared_work is None:
         return None
-    cleaner = DirectoryCleanup(directories.shared, directories.shared_work, directories.worktrees)
-    return HomeCleanup(
-        resources.store.retention,
-        cleaner,
-        resources.telemetry,
-        get_home_retention(build_retention_rules(resources.settings)),
+    return _build_cleanup(
+        resources, DirectoryCleanup(directories.shared, directories.shared_work, directories.worktrees)
     )
+
+
+def _build_cleanup(resources: ProcessResources, cleaner: DirectoryCleanup) -> HomeCleanup:
+    retention = get_home_retention(build_retention_rules(resources.settings))
+    return HomeCleanup(resources.store.retention, cleaner, resources.telemetry, retention)

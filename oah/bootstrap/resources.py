@@ -178,7 +178,7 @@ def open_resources(settings: Settings, *, process: str) -> ProcessResources:
         clock=clock,
         ids=ids,
         store=store,
-        blobs=open_blobs(settings),
+        blobs=open_blobs(settings, store),
         broker=broker,
         witness_broker=renewal_broker,
         epochs=EpochTracker(store.recovery, broker, ids, telemetry),

@@ -22,7 +22,7 @@ def open_pruner(settings: Settings) -> Iterator[RetentionPruner]:
     with ExitStack() as stack:
         store = stack.enter_context(closing(open_database(settings)))
         broker = None if settings.in_process else stack.enter_context(closing(open_broker(settings)))
-        blobs = open_blobs(settings)
+        blobs = open_blobs(settings, store)
         rules = build_retention_rules(settings)
         rows = settings.retention.batch_rows
         yield RetentionPruner(store.retention, blobs, broker, NullTelemetry(), rules, window=rows, windows=None)

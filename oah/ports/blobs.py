@@ -6,8 +6,14 @@ start with a dot.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Protocol
+
+from oah.errors import PayloadTooLarge, RequestError
+
+MAX_BYTES = 128 * 1024 * 1024
+_KEY = re.compile(r"(?!.*(?:\A|/)\.)[A-Za-z0-9._-]+(?:/[A-Za-z0-9._-]+)*\Z")
 
 
 class Blobs(Protocol):
@@ -42,3 +48,25 @@ class Blobs(Protocol):
 
     def delete(self, key: str) -> bool:
         """Delete a blob and return whether it existed. Idempotent."""
+
+
+def check_key(key: str) -> None:
+    """Raise `invalid_key` unless every store accepts the key."""
+    if len(key) > 512 or not _KEY.match(key):
+        raise RequestError(f"invalid blob key {key[:80]!r}", code="invalid_key")
+
+
+def check_size(key: str, size: int, limit: int) -> None:
+    """Raise `blob_too_large` if `size` exceeds the limit."""
+    if size > limit:
+        raise PayloadTooLarge(f"blob {key} would have {size} bytes, more than {limit}", code="blob_too_large")
+
+
+def read_up_to(blobs: Blobs, key: str, limit: int | None) -> bytes | None:
+    """Implement `get` with `chunks` and `size`."""
+    data = bytearray()
+    for chunk in blobs.chunks(key):
+        data += chunk
+        if limit is not None and len(data) >= limit:
+            return bytes(data[:limit])
+    return bytes(data) if data or blobs.size(key) is not None else None

@@ -15,6 +15,8 @@ class LimitSettings(Section):
     recording_tail_bytes: int = 16 * 1024 * 1024
     home_bytes: int = Field(default=64 * 1024 * 1024, ge=0)
     """Maximum size of a home archive. A larger home stays on its host."""
+    work_bytes: int = Field(default=2 * 1024**3, ge=0)
+    """Maximum size of an archived working directory. A larger one stays on its host. With 0, none is archived."""
     queued_per_session: int = 1_000
     queued_per_workspace: int = 100_000
     body_bytes: int = 8 * 1024 * 1024

@@ -10,6 +10,7 @@ from pathlib import Path
 from pydantic import Field, SecretStr, field_validator
 from pydantic_settings import BaseSettings, PydanticBaseSettingsSource, SettingsConfigDict, TomlConfigSettingsSource
 
+from oah.settings.blobs import BlobsUrl
 from oah.settings.fleet import KubernetesSettings, ScaleSettings
 from oah.settings.policies import (
     ChildSettings,
@@ -62,6 +63,8 @@ class Settings(BaseSettings):
     jobs_redis_url: SecretStr | None = None
     """Redis URL for the rq job queue. Defaults to `redis_url`. With `memory://`, jobs are read directly from SQL."""
     data_dir: Path = Path(".oah")
+    blobs_url: BlobsUrl = None
+    """Store blobs at `s3://BUCKET/PREFIX?endpoint=URL&region=NAME` or in `database://`. Overrides `OAH_BLOBS_DIR`."""
     blobs_dir: Path | None = None
     """Directory for recordings, long results and home archives.
 
@@ -71,6 +74,8 @@ class Settings(BaseSettings):
     """Directory for `shared` homes, mounted at the same path on all workers. None disables shared homes."""
     work_dir: Path | None = None
     """Parent of default working directories. If None, they are under `data_dir`, or next to shared homes."""
+    work_exclude: tuple[str, ...] = ()
+    """Glob patterns of names to leave out of archived working directories, such as `node_modules`."""
     homes_mode: HomeMode = HomeMode.LOCAL
     """Home mode for profiles that do not set one."""
     home_wait_seconds: float = Field(default=60, gt=0)

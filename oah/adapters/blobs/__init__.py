@@ -1,4 +1,1 @@
-"""Storage backends that implement the `Blobs` port.
-
-They store opaque bytes. Callers decide what a blob contains and how long to keep it.
-"""
+"""Blob stores on a directory and on S3. The database store is in `oah.adapters.sql.blobs`."""

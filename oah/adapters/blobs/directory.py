@@ -1,21 +1,22 @@
 """Store blobs as files in a directory shared by all processes of a deployment.
 
-Replacing a blob is atomic, and keys cannot escape the directory.
+Replacing a blob is atomic, and keys cannot escape the directory. New files take their access from the root directory,
+so that processes with different uids can share it: root hands them to the directory's owner, and a group that can write
+to the directory gets access too. Other users, such as agents, get none.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
-import re
 import secrets
+import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from oah.errors import PayloadTooLarge, RequestError, Unavailable
+from oah.errors import Unavailable
+from oah.ports.blobs import MAX_BYTES, check_key, check_size
 
-MAX_BYTES = 128 * 1024 * 1024
-_KEY = re.compile(r"(?!.*(?:\A|/)\.)[A-Za-z0-9._-]+(?:/[A-Za-z0-9._-]+)*\Z")
 _PARTIAL = ".partial-"
 
 
@@ -29,31 +30,28 @@ class DirectoryBlobs:
     def put(self, key: str, data: bytes) -> None:
         """See ports.blobs.Blobs."""
         path = self._path(key)
-        self._check_size(key, len(data))
+        check_size(key, len(data), self._max_bytes)
         with _translate_errors(key):
-            path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             partial = path.parent / f"{_PARTIAL}{secrets.token_hex(8)}"
             try:
-                partial.write_bytes(data)
-                partial.chmod(0o600)
+                self._create(partial, data)
                 partial.replace(path)
-            finally:
+            except OSError:
                 partial.unlink(missing_ok=True)
+                raise
 
     def append(self, key: str, data: bytes) -> int:
         """See ports.blobs.Blobs."""
         path = self._path(key)
-        size = (self.size(key) or 0) + len(data)
-        self._check_size(key, size)
+        before = self.size(key)
+        size = (before or 0) + len(data)
+        check_size(key, size, self._max_bytes)
         with _translate_errors(key):
-            path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
-            try:
-                view = memoryview(data)
-                while view:
-                    view = view[os.write(fd, view) :]
-            finally:
-                os.close(fd)
+            if before is None:
+                self._create(path, data)
+            else:
+                with open(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW), "ab") as file:
+                    file.write(data)
         return size
 
     def get(self, key: str, *, limit: int | None = None) -> bytes | None:
@@ -103,19 +101,40 @@ class DirectoryBlobs:
             except FileNotFoundError:
                 return False
         with contextlib.suppress(OSError):  # the directory usually still holds other blobs
-            path.parent.rmdir()
+            if key.count("/") > 1:  # the root and top-level directories have concurrent writers
+                path.parent.rmdir()
         return True
 
     def _path(self, key: str) -> Path:
-        if len(key) > 512 or not _KEY.match(key):
-            raise RequestError(f"not a blob key: {key[:80]!r}", code="invalid_key")
+        check_key(key)
         return self._root / key
 
-    def _check_size(self, key: str, size: int) -> None:
-        if size > self._max_bytes:
-            raise PayloadTooLarge(
-                f"blob {key} would have {size} bytes, more than {self._max_bytes}", code="blob_too_large"
-            )
+    def _create(self, path: Path, data: bytes) -> None:
+        try:
+            root = self._root.stat()
+        except FileNotFoundError:
+            self._root.mkdir(parents=True, exist_ok=True, mode=0o700)
+            root = self._root.stat()
+        self._make_directory(path.parent, root)
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            _share(file.fileno(), root, 0o660)
+            file.write(data)
+
+    def _make_directory(self, directory: Path, root: os.stat_result) -> None:
+        if directory != self._root and not directory.is_dir():
+            self._make_directory(directory.parent, root)
+            directory.mkdir(mode=0o700, exist_ok=True)
+            _share(directory, root, 0o770)
+
+
+def _share(target: Path | int, root: os.stat_result, group_mode: int) -> None:
+    """Give the root directory's owner and group their access. Some network file systems map all users to one."""
+    with contextlib.suppress(PermissionError):
+        if root.st_uid != 0 and os.geteuid() == 0:
+            os.chown(target, root.st_uid, -1)
+        if root.st_mode & stat.S_IWGRP:
+            os.chown(target, -1, root.st_gid)
+            os.chmod(target, group_mode)
 
 
 @contextlib.contextmanager
@@ -123,4 +142,5 @@ def _translate_errors(key: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise Unavailable(f"blob {key}: {error.strerror or error}", code="blobs_unavailable") from error
+        hint = "every OAH process needs read and write access to OAH_BLOBS_DIR; see docs/how-to/storage.md"
+        raise Unavailable(f"blob {key}: {error.strerror or error}", code="blobs_unavailable", hint=hint) from error

@@ -79,9 +79,9 @@ class DirectoryCleanup:
             self._kept.pop(session_id, None)
             done = True
         moved = [path for path in (work, home) if path is not None and _try_mark_for_deletion(path)]
-        if home is not None:
+        for directory in filter(None, (work, home)):
             with contextlib.suppress(OSError):
-                home.with_name(f".{home.name}.archive").unlink(missing_ok=True)
+                directory.with_name(f".{directory.name}.archive").unlink(missing_ok=True)
         return done or bool(moved)
 
     def _age(self, session_id: SessionId) -> timedelta:

@@ -1,8 +1,8 @@
 """Manage session homes as directories.
 
 A home is `<data dir>/homes/<workspace>/<session>`. Shared homes use the same layout on a volume that all workers mount.
-A sidecar file records which archive a home corresponds to. Each root directory has a random storage ID in `.mark`:
-hosts with the same ID see the same homes, and a host that loses its disk gets a new ID.
+A sidecar file records which archive a home or working directory corresponds to. Each root directory has a random
+storage ID in `.mark`: hosts with the same ID see the same homes, and a host that loses its disk gets a new ID.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from oah.adapters.homes.archive import ArchiveTooLarge, pack_home, unpack_home
+from oah.adapters.homes.work_archive import WorkArchives
 from oah.adapters.homes.worktree import GitWorktrees, read_worktree_metadata
 from oah.core.model.artifact import home_archive_prefix
 from oah.core.model.home import HomeMode, HomeRules, SessionHome, Worktree
@@ -39,6 +40,8 @@ class HomeDirectories:
         work: Root of working directories for sessions that do not specify one.
         shared: Root of homes on the shared volume, if there is one.
         limit: Maximum size of a home archive, in bytes.
+        work_limit: Maximum size of an archived working directory, in bytes. With 0, only homes are archived.
+        work_exclude: Glob patterns of names left out of working directory archives.
         worktrees: Creates the working directories that are git worktrees.
     """
 
@@ -46,6 +49,8 @@ class HomeDirectories:
     work: Path
     shared: Path | None = None
     limit: int = 64 * 1024 * 1024
+    work_limit: int = 2 * 1024**3
+    work_exclude: tuple[str, ...] = ()
     uid: int | None = None
     gid: int | None = None
     worktrees: GitWorktrees = field(default_factory=GitWorktrees)
@@ -62,6 +67,13 @@ class DirectoryHomes:
     def __init__(self, directories: HomeDirectories, blobs: Blobs, *, host: str | None = None) -> None:
         self._directories = directories
         self._blobs = blobs
+        self._work = WorkArchives(
+            blobs=blobs,
+            limit=directories.work_limit,
+            exclude=directories.work_exclude,
+            uid=directories.uid,
+            gid=directories.gid,
+        )
         self._host = host or socket.gethostname()
         self._storage_ids: dict[Path, str] = {}
 
@@ -77,12 +89,16 @@ class DirectoryHomes:
         try:
             storage_id = self._storage_id(root)
             self._ensure_directory(home.parent)
-            found = self._find_or_restore(home, session, rules, storage_id)
+            work_found = self._find_or_restore_work(Path(cwd), session, storage_id)
+            found = self._find_or_restore(home, session, storage_id) and work_found
         except (OSError, tarfile.TarError, Unavailable) as error:
-            raise AgentError(f"no home for the agent: {error}", code="home_unavailable") from error
-        state = SessionHome(mode=rules.mode, host=self._host, place=storage_id, cwd=cwd)
-        if rules.mode is HomeMode.ARCHIVED and previous is not None and found:
-            state = replace(state, archive=previous.archive, generation=previous.generation)
+            raise AgentError(f"cannot prepare the session's files: {error}", code="home_unavailable") from error
+        generation = 0 if previous is None else previous.generation
+        state = SessionHome(mode=rules.mode, host=self._host, place=storage_id, cwd=cwd, generation=generation)
+        if rules.mode is HomeMode.ARCHIVED and previous is not None:
+            state = replace(
+                state, archive=previous.archive if found else None, work=previous.work if work_found else ()
+            )
         lost = None
         if previous is not None and not found:
             lost = "home_lost"
@@ -95,34 +111,53 @@ class DirectoryHomes:
         state = place.state
         if rules.mode is not HomeMode.ARCHIVED:
             return state
-        home = Path(place.home)
-        generation = max(state.generation, 0 if session.home is None else session.home.generation) + 1
-        key = f"{home_archive_prefix(session.id)}{generation:08d}-{secrets.token_hex(4)}.tar"
+        previous = session.home or state
+        state = replace(
+            state, archive=None, work=previous.work, generation=max(state.generation, previous.generation) + 1
+        )
+        prefix = f"{home_archive_prefix(session.id)}{state.generation:08d}"
+        stored: set[str] = set()
         try:
-            data = pack_home(home, limit=self._directories.limit, exclude=rules.exclude, uid=self._directories.uid)
-            self._blobs.put(key, data)
+            stored.update(self._blobs.keys(home_archive_prefix(session.id)))
+            reusable = previous.work if stored.issuperset(previous.work) else ()
+            state = replace(state, work=self._save_work(Path(place.cwd), session, prefix, reusable))
+            state = replace(state, archive=self._save_home(Path(place.home), rules, prefix))
         except (ArchiveTooLarge, OSError, OahError, ValueError, RecursionError) as error:
-            log.warning("the home of session %s is not archived: %r", session.id, error)
-            _write_archive_key(home, None)
-            return replace(state, archive=None, generation=generation)
-        _write_archive_key(home, key)
-        self._prune_archives(session, key, generation)
-        return replace(state, archive=key, generation=generation)
+            log.warning("session %s could not be archived and stays on this host: %s", session.id, error)
+        _write_archive_key(Path(place.home), state.archive)
+        # The previous archive is needed until this one is settled. Keys of this generation or later also stay, because
+        # another worker may have taken over the session during a slow upload.
+        with contextlib.suppress(OahError):
+            for key in stored - {previous.archive, *previous.work}:
+                if key < prefix:
+                    self._blobs.delete(key)
+        return state
 
     # Archives
 
-    def _find_or_restore(self, home: Path, session: Session, rules: HomeRules, mark: str) -> bool:
+    def _save_home(self, home: Path, rules: HomeRules, prefix: str) -> str:
+        key = f"{prefix}-{secrets.token_hex(4)}.tar"
+        data = pack_home(home, limit=self._directories.limit, exclude=rules.exclude, uid=self._directories.uid)
+        self._blobs.put(key, data)
+        return key
+
+    def _save_work(self, cwd: Path, session: Session, prefix: str, reusable: tuple[str, ...]) -> tuple[str, ...]:
+        """Archive the working directory, unless the session names its own: that one belongs to the user."""
+        if session.cwd is not None or not self._work.limit or not cwd.is_dir():
+            return ()
+        archive = self._work.save(cwd, prefix, reusable)
+        _write_archive_key(cwd, " ".join(archive))
+        return archive
+
+    def _find_or_restore(self, home: Path, session: Session, storage_id: str) -> bool:
         """Return whether the previous run's home is available, restoring it from its archive if needed."""
         previous = session.home
         if previous is None:
             return True
-        is_local = previous.place == mark and home.is_dir()
-        if rules.mode is not HomeMode.ARCHIVED or previous.mode is not HomeMode.ARCHIVED:
-            return is_local
-        if home.is_dir() and previous.archive is not None and _read_archive_key(home) == previous.archive:
-            return True
         if previous.archive is None:
-            return is_local
+            return previous.place == storage_id and home.is_dir()
+        if home.is_dir() and _read_archive_key(home) == previous.archive:
+            return True
         data = self._blobs.get(previous.archive)
         if data is None:
             return False
@@ -130,17 +165,20 @@ class DirectoryHomes:
         _write_archive_key(home, previous.archive)
         return True
 
-    def _prune_archives(self, session: Session, new: str, generation: int) -> None:
-        """Delete superseded archives.
-
-        The archive that the session references is needed until the new one is settled. Archives of this generation or
-        later are also kept, because another worker may have taken over the session during slow archiving.
-        """
-        kept = (new, None if session.home is None else session.home.archive)
-        with contextlib.suppress(OahError, OSError):
-            for key in list(self._blobs.keys(home_archive_prefix(session.id))):
-                if key not in kept and key < f"{home_archive_prefix(session.id)}{generation:08d}":
-                    self._blobs.delete(key)
+    def _find_or_restore_work(self, cwd: Path, session: Session, storage_id: str) -> bool:
+        """Bring the working directory up to date. Return False if its archive is missing."""
+        previous = session.home
+        if previous is None or not previous.work or session.cwd is not None:
+            return True
+        newer_here = previous.archive is None and previous.place == storage_id
+        if cwd.is_dir() and (newer_here or _read_archive_key(cwd) == " ".join(previous.work)):
+            return True
+        self._ensure_directory(cwd.parent)
+        if not self._work.restore(cwd, previous.work):
+            return False
+        self._directories.worktrees.reset_index(cwd)
+        _write_archive_key(cwd, " ".join(previous.work))
+        return True
 
     # Directories
 
@@ -149,7 +187,7 @@ class DirectoryHomes:
             return self._directories.own
         if self._directories.shared is None:
             raise AgentError(
-                "its homes are shared, and this worker has no directory for them",
+                "the profile uses shared homes, but this worker has no shared directory",
                 code="home_unavailable",
                 hint="set OAH_HOMES_DIR to a directory that all workers mount at the same path",
             )
@@ -166,7 +204,7 @@ class DirectoryHomes:
         try:
             self._ensure_directory(directory.parent)
         except OSError as error:
-            raise AgentError(f"no directory for worktrees: {error}", code="home_unavailable") from error
+            raise AgentError(f"cannot create the directory for worktrees: {error}", code="home_unavailable") from error
         self._directories.worktrees.ensure(directory, session.id, worktree)
         return str(directory), False
 

@@ -84,6 +84,14 @@ class GitWorktrees:
         except OSError as error:
             raise AgentError(f"no worktree: {error}", code="worktree_failed") from error
 
+    def reset_index(self, at: Path) -> None:
+        """Match a restored worktree's index to its branch, which another host may have advanced."""
+        if read_worktree_metadata(at) is not None:
+            try:
+                self._git(at, "read-tree", "HEAD")
+            except _GitFailed as error:
+                log.warning("cannot reset the index of %s: %s", at, error)
+
     def remove(self, at: Path) -> str | None:
         """Remove the worktree unless it has unsaved work. Return the reason for keeping it, or None if it was removed.
 

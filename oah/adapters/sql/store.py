@@ -6,6 +6,7 @@ from sqlalchemy import select
 
 from oah.adapters.sql.access import AccessRepository
 from oah.adapters.sql.audit_log import AuditRepository
+from oah.adapters.sql.blobs import SqlBlobs
 from oah.adapters.sql.columns import now, to_us
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.instrumented import InstrumentedDatabase
@@ -57,7 +58,7 @@ from oah.ports.telemetry import NullTelemetry, Telemetry
 class SqlStore:
     """Implementation of the `Store` port on one SQL database."""
 
-    def __init__(self, database: Database, telemetry: Telemetry) -> None:
+    def __init__(self, database: Database, telemetry: Telemetry) -> None:  # noqa: PLR0915 - one per repository
         self._database = database
         self.submissions = SubmissionRepository(database, telemetry)
         self.attempts = AttemptRepository(database, telemetry)
@@ -85,6 +86,7 @@ class SqlStore:
         self.jobs = JobRepository(database, telemetry)
         self.requeues = RequeueRepository(database, telemetry)
         self.dead_letters = DeadLetterRepository(database, telemetry)
+        self.blobs = SqlBlobs(database)
         self.retention = RetentionRepository(database, telemetry)
         self.schedules = ScheduleRepository(database, telemetry)
         self.firings = FiringRepository(database, telemetry)

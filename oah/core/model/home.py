@@ -69,6 +69,7 @@ class SessionHome:
         host: Host name, for display only.
         place: ID of the homes directory, used to compare locations.
         archive: Blob key of the latest archive.
+        work: Blob keys of the working directory's last successful archive. It may be outdated if `archive` is None.
         generation: Sequence number of that archive.
         bound: Whether runs wait for this location. Cleared when it has been unavailable for too long.
     """
@@ -78,6 +79,7 @@ class SessionHome:
     place: str
     cwd: str
     archive: str | None = None
+    work: tuple[str, ...] = ()
     generation: int = 0
     bound: bool = True
 
@@ -89,7 +91,10 @@ class SessionHome:
 
     def to_dict(self) -> dict[str, Any]:
         """Serialize for storage."""
-        return {**asdict(self), "mode": str(self.mode)}
+        document = {**asdict(self), "mode": str(self.mode), "work": list(self.work)}
+        if not self.work:
+            del document["work"]
+        return document
 
 
 def session_home_from_dict(document: Mapping[str, Any] | None) -> SessionHome | None:
@@ -98,6 +103,6 @@ def session_home_from_dict(document: Mapping[str, Any] | None) -> SessionHome | 
         return None
     known = {name: document[name] for name in SessionHome.__slots__ if name in document}
     try:
-        return SessionHome(**{**known, "mode": HomeMode(known["mode"])})
+        return SessionHome(**{**known, "mode": HomeMode(known["mode"]), "work": tuple(known.get("work", ()))})
     except (KeyError, TypeError, ValueError):
         return None

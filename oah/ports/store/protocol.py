@@ -27,6 +27,7 @@ from oah.core.model.session import HoldReason, Session, SessionState
 from oah.core.model.workspace import ApiKey, Scope, Workspace
 from oah.errors import RequestError
 from oah.ports.attach import TerminalAuditStore
+from oah.ports.blobs import Blobs
 from oah.ports.store.agent_messages import AgentMessageStore, MessageRecoveryStore
 from oah.ports.store.audit import AuditStore
 from oah.ports.store.children import ChildRunStore
@@ -431,6 +432,8 @@ class Store(Protocol):
     def requeues(self) -> RequeueStore: ...
     @property
     def dead_letters(self) -> DeadLetterStore: ...
+    @property
+    def blobs(self) -> Blobs: ...
     @property
     def retention(self) -> RetentionStore: ...
     @property

@@ -182,7 +182,7 @@ class RetentionRepository(Repository):
             )
             homes = select(sessions.c.id, sessions.c.home).where(sessions.c.id.in_([row.id for row in window]))
             found = connection.execute(homes).all() if window else []
-        archived = [row.id for row in found if row.home and row.home.get("archive")]
+        archived = [row.id for row in found if row.home and (row.home.get("archive") or row.home.get("generation"))]
         return ExpiredArchiveBatch(tuple(SessionId(each) for each in archived), _next_cursor(window, limit))
 
     def clear_archive_refs(self, sessions_: Sequence[SessionId]) -> None:
@@ -190,7 +190,7 @@ class RetentionRepository(Repository):
         with self._database.write() as connection:
             homes = select(sessions.c.id, sessions.c.home).where(sessions.c.id.in_(sessions_))
             for row in connection.execute(homes.with_for_update()).all():
-                home = {**row.home, "archive": None, "place": ""}
+                home = {**row.home, "archive": None, "work": [], "generation": 0, "place": ""}
                 connection.execute(update(sessions).where(sessions.c.id == row.id).values(home=home))
 
     def find_removable_sessions(self, sessions_: Sequence[SessionId], age: timedelta) -> RemovableSessions:

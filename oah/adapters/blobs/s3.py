@@ -1,0 +1,207 @@
+"""Blobs in an S3-compatible object store.
+
+A blob is the object `<prefix><key>`, so a blob directory can be copied into a bucket as it is. S3 cannot append, so an
+append rewrites the blob's last segment until that holds SEGMENT_BYTES, and then starts a new one. Later segments are
+the objects `<prefix>.segments/<key>/<version>/<offset>`. The version is a random token in the first object's metadata:
+replacing a blob changes it, which atomically detaches the old segments.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import threading
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+import boto3
+from botocore.config import Config
+from botocore.exceptions import BotoCoreError, ClientError
+
+from oah.errors import Unavailable
+from oah.ports.blobs import MAX_BYTES, check_key, check_size, read_up_to
+
+SEGMENT_BYTES = 512 * 1024
+_CACHED_TAILS = 64
+_SEGMENTS = ".segments/"
+_VERSION = "oah-version"
+_HINT = "check OAH_BLOBS_URL, the bucket and the AWS credentials with `oah doctor --direct`"
+
+
+@dataclass(frozen=True, slots=True)
+class _Segment:
+    version: str
+    offset: int
+    size: int
+
+
+@dataclass(frozen=True, slots=True)
+class _Tail:
+    """The segment that the next append extends."""
+
+    version: str
+    offset: int = 0
+    data: bytes = b""
+
+
+class S3Blobs:
+    """Implements ports.blobs.Blobs. Thread-safe. Credentials come from boto3's standard chain."""
+
+    def __init__(
+        self,
+        bucket: str,
+        *,
+        prefix: str = "",
+        endpoint: str | None = None,
+        region: str | None = None,
+        max_bytes: int = MAX_BYTES,
+    ) -> None:
+        self._bucket = bucket
+        self._prefix = f"{prefix}/" if prefix else ""
+        self._endpoint = endpoint
+        self._region = region
+        self._max_bytes = max_bytes
+        self._lock = threading.Lock()
+        # A key has one writer, so its tail can be remembered instead of downloaded for every append.
+        self._tails: dict[str, _Tail] = {}
+
+    @cached_property
+    def _client(self) -> Any:
+        config = Config(
+            connect_timeout=3,
+            read_timeout=20,
+            retries={"mode": "standard", "total_max_attempts": 3},
+            max_pool_connections=32,
+            # Many S3-compatible servers reject the checksum trailers that boto3 otherwise adds.
+            request_checksum_calculation="when_required",
+            response_checksum_validation="when_required",
+        )
+        return boto3.Session().client("s3", endpoint_url=self._endpoint, region_name=self._region, config=config)
+
+    def put(self, key: str, data: bytes) -> None:
+        """See ports.blobs.Blobs."""
+        with self._access(key):
+            self._take_tail(key)
+            self._extend(key, _Tail(secrets.token_hex(8)), data)
+
+    def append(self, key: str, data: bytes) -> int:
+        """See ports.blobs.Blobs."""
+        with self._access(key):
+            return self._extend(key, self._take_tail(key) or self._download_tail(key), data)
+
+    def get(self, key: str, *, limit: int | None = None) -> bytes | None:
+        """See ports.blobs.Blobs."""
+        return read_up_to(self, key, limit)
+
+    def chunks(self, key: str, *, offset: int = 0, size: int = 65536) -> Iterator[bytes]:
+        """See ports.blobs.Blobs."""
+        with self._access(key):
+            for segment in self._segments(key):
+                skip = max(offset - segment.offset, 0)
+                if skip >= segment.size:
+                    continue
+                name = self._name(key, segment.version, segment.offset)
+                response = self._client.get_object(Bucket=self._bucket, Key=name, Range=f"bytes={skip}-")
+                with contextlib.closing(response["Body"]) as body:
+                    yield from body.iter_chunks(size)
+                if _version(response) != segment.version:
+                    return  # the blob was just replaced, and that object was all of the new one
+
+    def size(self, key: str) -> int | None:
+        """See ports.blobs.Blobs."""
+        with self._access(key):
+            segments = self._segments(key)
+        return segments[-1].offset + segments[-1].size if segments else None
+
+    def keys(self, prefix: str = "") -> Iterator[str]:
+        """See ports.blobs.Blobs."""
+        with self._translated(prefix):
+            for name, _ in self._list(self._prefix + prefix):
+                key = name.removeprefix(self._prefix)
+                if key and "/." not in f"/{key}" and not key.endswith("/"):
+                    yield key
+
+    def delete(self, key: str) -> bool:
+        """Delete from the end, so that an interrupted deletion leaves a blob that is still listed."""
+        with self._access(key):
+            self._take_tail(key)
+            existed = self._first_segment(key) is not None
+            for name, _ in sorted(self._list(f"{self._prefix}{_SEGMENTS}{key}/"), reverse=True):
+                self._client.delete_object(Bucket=self._bucket, Key=name)
+            if existed:
+                self._client.delete_object(Bucket=self._bucket, Key=self._prefix + key)
+        return existed
+
+    def _extend(self, key: str, tail: _Tail, data: bytes) -> int:
+        body = tail.data + data
+        end = tail.offset + len(body)
+        check_size(key, end, self._max_bytes)
+        name = self._name(key, tail.version, tail.offset)
+        self._client.put_object(Bucket=self._bucket, Key=name, Body=body, Metadata={_VERSION: tail.version})
+        with self._lock:
+            full = len(body) >= SEGMENT_BYTES
+            self._tails[key] = _Tail(tail.version, end) if full else _Tail(tail.version, tail.offset, body)
+            if len(self._tails) > _CACHED_TAILS:
+                del self._tails[next(iter(self._tails))]
+        return end
+
+    def _take_tail(self, key: str) -> _Tail | None:
+        with self._lock:
+            return self._tails.pop(key, None)
+
+    def _download_tail(self, key: str) -> _Tail:
+        segments = self._segments(key)
+        if not segments:
+            return _Tail(secrets.token_hex(8))
+        last = segments[-1]
+        if last.size >= SEGMENT_BYTES:
+            return _Tail(last.version, last.offset + last.size)
+        return _Tail(last.version, last.offset, b"".join(self.chunks(key, offset=last.offset)))
+
+    def _first_segment(self, key: str) -> _Segment | None:
+        try:
+            head = self._client.head_object(Bucket=self._bucket, Key=self._prefix + key)
+        except ClientError as error:
+            if error.response["ResponseMetadata"]["HTTPStatusCode"] != 404:
+                raise
+            # HEAD also answers 404 for a missing bucket, which must not pass for a deleted blob.
+            self._client.list_objects_v2(Bucket=self._bucket, Prefix=self._prefix + key, MaxKeys=1)
+            return None
+        return _Segment(_version(head), 0, head["ContentLength"])
+
+    def _segments(self, key: str) -> list[_Segment]:
+        first = self._first_segment(key)
+        if first is None:
+            return []
+        folder = self._folder(key, first.version)
+        later = sorted(self._list(folder)) if first.size >= SEGMENT_BYTES else []
+        return [first, *(_Segment(first.version, int(name.removeprefix(folder)), size) for name, size in later)]
+
+    def _list(self, prefix: str) -> Iterator[tuple[str, int]]:
+        for page in self._client.get_paginator("list_objects_v2").paginate(Bucket=self._bucket, Prefix=prefix):
+            yield from ((each["Key"], each["Size"]) for each in page.get("Contents", ()))
+
+    def _folder(self, key: str, version: str) -> str:
+        return f"{self._prefix}{_SEGMENTS}{key}/{version}/"
+
+    def _name(self, key: str, version: str, offset: int) -> str:
+        return f"{self._folder(key, version)}{offset:012d}" if offset else self._prefix + key
+
+    def _access(self, key: str) -> contextlib.AbstractContextManager[None]:
+        check_key(key)
+        return self._translated(key)
+
+    @contextlib.contextmanager
+    def _translated(self, key: str) -> Iterator[None]:
+        try:
+            yield
+        except (BotoCoreError, ClientError, OSError, ValueError) as error:
+            message = f"cannot access s3://{self._bucket}/{self._prefix}{key}: {error}"
+            raise Unavailable(message, code="blobs_unavailable", hint=_HINT) from error
+
+
+def _version(response: Any) -> str:
+    """Objects uploaded by other tools have no version. Servers differ in the case of metadata names."""
+    return next((str(value) for name, value in response["Metadata"].items() if name.lower() == _VERSION), "0")
