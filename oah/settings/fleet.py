@@ -39,10 +39,15 @@ class ScaleSettings(Section):
     pool: PoolName = "default"
     """The pool to scale if `pools` is empty."""
     pools: dict[PoolName, PoolScaleSettings] = Field(default_factory=dict)
-    """Pools to scale, with their overrides."""
+    """Pools to scale, as a JSON object or `[scale.pools.NAME]` tables.
+
+    Each can override `minimum`, `maximum`, `slots`, `per_worker`, `target_wait_seconds`, `drain_seconds`, `drain_then`,
+    `kind`, `workload` and `selector`.
+    """
     minimum: int = Field(default=1, ge=0)
     """Minimum number of workers. Use 0 to scale to zero when idle."""
     maximum: int = Field(default=10, ge=0)
+    """Maximum number of workers."""
     per_worker: int | None = Field(default=None, ge=1)
     """Target number of queued and running runs per worker.
 
@@ -53,6 +58,7 @@ class ScaleSettings(Section):
     busy_ratio: float = Field(default=0.75, ge=0, le=1)
     """Add a worker when this fraction of slots is busy and a run has waited `oldest_wait_seconds`."""
     oldest_wait_seconds: float = Field(default=2, ge=0)
+    """Queue wait after which `busy_ratio` applies."""
     target_wait_seconds: float | None = Field(default=None, gt=0)
     """Target p95 queue wait. None disables it."""
     every_seconds: float = Field(default=5, ge=0.1)
@@ -60,7 +66,9 @@ class ScaleSettings(Section):
     up_window: int = Field(default=2, ge=1)
     """Consecutive samples required to scale up."""
     down_window: int = Field(default=3, ge=1)
+    """Consecutive samples required to scale down."""
     up_cooldown_seconds: float = Field(default=1, ge=0)
+    """Minimum time between scale-ups."""
     down_cooldown_seconds: float = Field(default=15, ge=0)
     """Minimum time between any size change and the next scale-down."""
     memory_seconds: float = Field(default=600, ge=0)
@@ -80,7 +88,7 @@ class ScaleSettings(Section):
             least = self.minimum if overrides.minimum is None else overrides.minimum
             most = self.maximum if overrides.maximum is None else overrides.maximum
             if least > most:
-                raise ValueError(f"of pool {pool} the minimum, {least}, is more than the maximum, {most}")
+                raise ValueError(f"pool {pool}: the minimum ({least}) is greater than the maximum ({most})")
         return self
 
 
@@ -88,10 +96,11 @@ class KubernetesSettings(Section):
     """Kubernetes API settings, used when `scale.target` or `controller.election` is `kubernetes`.
 
     Without `api_url` or `kubeconfig`, OAH tries the pod's service account, then $KUBECONFIG, then ~/.kube/config.
+    Requires `pip install 'oah[kubernetes]'`.
     """
 
     namespace: str | None = None
-    """Defaults to the namespace of the pod or kubeconfig context."""
+    """Namespace of the workload and the Lease. Defaults to that of the pod or kubeconfig context."""
     kind: Literal["Deployment", "StatefulSet"] | None = None
     """Kind of the workload to scale. None detects it."""
     workload: str | None = None
@@ -103,7 +112,12 @@ class KubernetesSettings(Section):
     timeout_seconds: float = Field(default=3, gt=0, le=30)
     """Total timeout for each request, including reading the response."""
     api_url: str | None = None
+    """URL of the Kubernetes API server."""
     token_file: Path | None = None
+    """File with the bearer token for `api_url`. It is read again if the token is rejected."""
     ca_file: Path | None = None
+    """CA certificate for `api_url`."""
     kubeconfig: Path | None = None
+    """Path to a kubeconfig file."""
     context: str | None = None
+    """Context in the kubeconfig file. Defaults to the current one."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+
 from pydantic import Field, field_validator
 
 from oah.settings.section import Section
@@ -11,16 +13,23 @@ class LimitSettings(Section):
     """Limits on input sizes, queue lengths and stored data."""
 
     input_bytes: int = 1024 * 1024
+    """Maximum size of a run's input."""
     recording_head_bytes: int = 64 * 1024 * 1024
+    """Amount kept from the start of a terminal recording."""
     recording_tail_bytes: int = 16 * 1024 * 1024
+    """Amount kept from the end of a terminal recording."""
     home_bytes: int = Field(default=64 * 1024 * 1024, ge=0)
     """Maximum size of a home archive. A larger home stays on its host."""
     work_bytes: int = Field(default=2 * 1024**3, ge=0)
     """Maximum size of an archived working directory. A larger one stays on its host. With 0, none is archived."""
     queued_per_session: int = 1_000
+    """Maximum queued runs per session."""
     queued_per_workspace: int = 100_000
+    """Maximum queued runs per workspace."""
     body_bytes: int = 8 * 1024 * 1024
+    """Maximum size of an HTTP request body."""
     batch_runs: int = 1_000
+    """Maximum runs per batch request."""
     dead_letters: int = Field(default=500, ge=1)
     """Maximum dead letters per workspace and kind. Adding another evicts the oldest."""
 
@@ -44,8 +53,11 @@ class RetrySettings(Section):
     """Default retry settings. Profiles and runs can override them."""
 
     max_retries: int = Field(default=0, ge=0, le=100)
+    """Number of retries after a failed attempt."""
     initial_seconds: float = Field(default=1, ge=0, le=604_800)
+    """Delay before the first retry."""
     factor: float = Field(default=2, ge=1, le=1_000)
+    """Multiplier applied to the delay after each retry."""
     max_seconds: float = Field(default=300, ge=0, le=604_800)
     """Maximum delay between attempts."""
     jitter: float = Field(default=0.2, ge=0, le=1)
@@ -56,21 +68,34 @@ class RetentionSettings(Section):
     """Retention periods for finished records. Use 0 to keep them forever."""
 
     events_days: float = Field(default=14, ge=0)
+    """Applies to run events, which never outlive their run."""
     recordings_days: float = Field(default=14, ge=0)
+    """Applies to terminal recordings."""
     homes_days: float = Field(default=7, ge=0)
-    """Applies to the homes, archives and working directories of closed sessions. Limited by `runs_days`."""
+    """Applies to the homes, archives and working directories of closed sessions.
+
+    They are kept for at most 90% of `runs_days`, even if this is 0.
+    """
     runs_days: float = Field(default=30, ge=0)
     """Applies to runs, their steps and attempts, and closed sessions with no runs left."""
     dead_letters_days: float = Field(default=90, ge=0)
+    """Applies to dead letters."""
     audit_days: float = Field(default=90, ge=0)
+    """Applies to audit records."""
     jobs_days: float = Field(default=7, ge=0)
+    """Applies to finished maintenance jobs and rollouts."""
     webhook_deliveries_days: float = Field(default=14, ge=0)
+    """Applies to webhook delivery records."""
     workers_days: float = Field(default=30, ge=0)
     """Applies to records of exited workers and the commands sent to them."""
     scale_decisions_days: float = Field(default=14, ge=0)
+    """Applies to scaling decisions, except those still in progress."""
     idempotency_hours: float = Field(default=24, ge=24)
+    """Applies to idempotency keys."""
     every_seconds: float = Field(default=60, gt=0)
+    """Interval between pruning passes."""
     batch_rows: int = Field(default=500, ge=1, le=10_000)
+    """Maximum rows deleted per transaction."""
     batches: int = Field(default=8, ge=1)
     """Maximum batches per kind of record in each pass."""
 
@@ -79,8 +104,11 @@ class RedisSettings(Section):
     """Redis connection settings."""
 
     connect_timeout_seconds: float = Field(default=2, gt=0)
+    """Timeout for opening a connection."""
     answer_timeout_seconds: float = Field(default=5, gt=0)
+    """Timeout for the reply to a command."""
     submit_timeout_seconds: float = Field(default=0.05, gt=0)
+    """How long the response to a submit waits for Redis. The run is already stored in SQL."""
     server: str | None = None
     """Server binary for `embedded://`. Defaults to the one from the wheel, then the one on PATH."""
 
@@ -95,9 +123,11 @@ class WebhookSettings(Section):
     timeout_seconds: float = Field(default=10, gt=0, le=30)
     """Default timeout for one delivery attempt."""
     tries: int = Field(default=8, ge=1, le=50)
+    """Delivery attempts before an event becomes a dead letter."""
     retry_seconds: float = Field(default=5, gt=0, le=3_600)
     """Delay after the first failed attempt. It triples after each further failure."""
     longest_retry_seconds: float = Field(default=1_800, gt=0, le=86_400)
+    """Maximum delay between delivery attempts."""
     longest_pause_seconds: float = Field(default=60, gt=0, le=3_600)
     """Maximum backoff for an endpoint whose deliveries keep failing."""
 
@@ -112,10 +142,10 @@ class HookSettings(Section):
     url: str | None = None
     timeout_seconds: float = 10
 
-    @field_validator("when", mode="before")
+    @field_validator("command", mode="before")
     @classmethod
-    def _coerce_to_tuple(cls, value: object) -> object:
-        return (value,) if isinstance(value, str) else value
+    def _split_command(cls, value: object) -> object:
+        return shlex.split(value) if isinstance(value, str) else value
 
 
 class ScheduleSettings(Section):
@@ -139,7 +169,7 @@ class MailSettings(Section):
     max_messages: int = Field(default=10_000, ge=1)
     """Maximum messages per mailbox. Further messages are rejected."""
     max_mailboxes: int = Field(default=100_000, ge=1)
-    """Maximum mailboxes per workspace."""
+    """Maximum mailboxes per workspace, not counting session mailboxes and expired ones."""
     session_messages: int = Field(default=256, ge=1)
     """Maximum unsettled messages per session. Further messages are rejected."""
     message_ttl_seconds: float = Field(default=3_600, gt=0)
@@ -151,8 +181,9 @@ class MailSettings(Section):
     max_attempts: int = Field(default=5, ge=1)
     """Delivery attempts before a message becomes a dead letter."""
     sweep_seconds: float = Field(default=1, gt=0, le=15)
+    """Interval between checks for expired mailboxes, messages and leases."""
     wake_pause_seconds: float = Field(default=5, ge=0)
-    """Minimum interval between wakes that start an agent."""
+    """Minimum interval between wakes that start an agent. It is always 5 after a missed steer, a redrive or a delay."""
     wake_failures: int = Field(default=3, ge=1)
     """Consecutive failures after which a session's automatic wakes are disabled."""
     overdue_seconds: float = Field(default=60, gt=0)

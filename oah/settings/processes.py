@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Literal
 
 from pydantic import Field, SecretStr
 
 from oah.core.model.drain import AtDeadline
-from oah.settings.section import PoolName, Section
+from oah.settings.section import AbsolutePath, PoolName, Section
 
 
 class PressureSettings(Section):
     """Thresholds at which a worker stops accepting runs and opening slots. Use 0 to disable one."""
 
     memory: float = Field(default=0.92, ge=0, le=1)
-    """Fraction of the container's memory limit in use, or of the machine's memory if there is no limit."""
+    """Take no new runs above this fraction of the container's memory limit, or of the machine's memory if it has none.
+
+    Use 0 to disable the check.
+    """
     load: float = Field(default=8, ge=0)
-    """One-minute average of this worker's runnable agent threads per CPU that it may use."""
+    """Take no new runs above this one-minute average of runnable agent threads per CPU. Use 0 to disable the check."""
     disk: float = Field(default=0.95, ge=0, le=1)
-    """Fraction of blocks or inodes in use on the data directory's file system."""
+    """Take no new runs above this fraction of the data directory's disk space or inodes. Use 0 to disable the check."""
     hysteresis: float = Field(default=0.05, ge=0, lt=1)
     """Fraction by which usage must fall below its threshold to end the pressure."""
     hold_seconds: float = Field(default=10, ge=0)
@@ -30,18 +32,22 @@ class ClassWeights(Section):
     """Relative frequency with which claims try each class first. See docs/explanation/fairness.md."""
 
     interactive: int = Field(default=8, ge=1, le=100)
+    """Relative frequency with which a worker tries to claim `interactive` runs first."""
     subagent: int = Field(default=4, ge=1, le=100)
+    """Relative frequency with which a worker tries to claim `subagent` runs first."""
     background: int = Field(default=1, ge=1, le=100)
+    """Relative frequency with which a worker tries to claim `background` runs first."""
 
 
 class WorkerSettings(Section):
     """Settings for a standalone or embedded worker."""
 
     name: str | None = None
-    """Defaults to the host name, with a `-N` suffix for additional workers on the same host."""
+    """Worker name, unique on its host. Defaults to the host name, with a `-N` suffix for additional workers."""
     pool: PoolName = "default"
+    """Pool whose sessions the worker serves."""
     slots: int = Field(default=8, ge=1, le=512)
-    """Maximum number of open slots."""
+    """Maximum number of concurrent runs. Autoscaling counts this as the worker's capacity."""
     slots_min: int | None = Field(default=None, ge=1, le=512)
     """Minimum number of open slots. More open on demand, up to `slots`. None keeps all slots open."""
     slot_idle_seconds: float = Field(default=60, ge=0)
@@ -59,16 +65,25 @@ class WorkerSettings(Section):
     wait_timeout_seconds: float = Field(default=86_400, gt=0)
     """Maximum wait for the answer to an agent's question. Profiles can override it."""
     warm_idle_seconds: float = Field(default=600, gt=0)
+    """How long an idle agent process is kept for its session's next run."""
     affinity_seconds: float = Field(default=2, ge=0)
+    """How long a run waits for the worker that has its session's warm agent."""
     class_weights: ClassWeights = ClassWeights()
     subagent_reserve: int = Field(default=0, ge=0)
     """Slots reserved for subagent runs and runs resuming after an answer. At least one slot stays unreserved."""
     drain_grace_seconds: float = Field(default=60, ge=0)
+    """How long a stopping worker lets its runs finish."""
     drain_then: AtDeadline = AtDeadline.REQUEUE
-    """Action for runs that are still active when the grace period of a drain or shutdown ends."""
+    """Action for runs that are still active when the grace period of a drain or shutdown ends.
+
+    `requeue` returns them to the front of their queues without using a retry. `fail` uses the code `worker_drained`.
+    """
     heartbeat_seconds: float = Field(default=5, gt=0)
+    """Interval between reports to the worker registry."""
     host: str = "127.0.0.1"
+    """Address of the worker's private endpoint for health, metrics and terminals."""
     port: int = Field(default=8789, ge=0, le=65535)
+    """Port of the private endpoint. If it is in use, the system picks a free one, which `oah worker show` prints."""
     advertise: str | None = None
     """Host name or address that API processes use to reach this worker.
 
@@ -84,29 +99,41 @@ class WorkerSettings(Section):
     """
     path: str | None = None
     """PATH for agents. Defaults to the worker's own PATH plus the system directories. A session can override it."""
-    repositories: tuple[Path, ...] = ()
+    repositories: tuple[AbsolutePath, ...] = ()
     """Directories whose git repositories may be used for worktrees. If empty, worktrees are disabled."""
     git_seconds: float = Field(default=120, gt=0)
     """Timeout for each git command."""
     agent_uid: int | None = None
+    """User ID that agents run as. Defaults to the worker's own."""
     agent_gid: int | None = None
+    """Group ID that agents run as."""
 
 
 class ControllerSettings(Section):
     """Settings for the controller, whether standalone or inside an API process with embedded workers."""
 
     host: str = "127.0.0.1"
+    """Address for health checks and metrics."""
     port: int = Field(default=8788, ge=0, le=65535)
+    """Port for health checks and metrics."""
     election: Literal["redis", "kubernetes"] = "redis"
-    """Leader election backend: a Redis lease or a Kubernetes Lease."""
+    """Leader election backend: a Redis lease or a Kubernetes Lease. It must be the same in all controllers."""
     leader_lease_seconds: float = Field(default=15, gt=0)
+    """Duration of the leader's lease."""
     leader_renew_seconds: float = Field(default=5, gt=0)
+    """Interval between renewals of the leader's lease."""
     sweep_seconds: float = Field(default=1, gt=0)
+    """Interval between checks for expired session leases."""
     audit_seconds: float = Field(default=15, gt=0)
+    """Interval between full scans for sessions whose worker is lost."""
     reconcile_seconds: float = Field(default=10, gt=0)
+    """Interval between comparisons of Redis with SQL."""
     tick_seconds: float = Field(default=1, gt=0)
+    """Interval between checks for delayed runs that are due and holds that have expired."""
     relay_seconds: float = Field(default=1, gt=0)
+    """Interval between checks for runs that are stored in SQL but not enqueued in Redis."""
     relay_older_than_seconds: float = Field(default=2, ge=0)
+    """Minimum age of a run before the leader enqueues it in place of the API."""
 
 
 class JobsSettings(Section):
@@ -120,17 +147,21 @@ class GatewaySettings(Section):
     """Settings for the NATS gateway."""
 
     host: str = "127.0.0.1"
+    """Address that the gateway listens on."""
     port: int = Field(default=4222, ge=0, le=65_535)
-    """Use 0 to pick a free port."""
+    """Port for NATS clients. Use 0 to pick a free port."""
     url: str | None = None
     """Gateway URL passed to agents as `OAH_NATS_URL`. If None, the variable is not set."""
     tls_certificate: str | None = None
     """Path to a PEM certificate. If set, all clients must use TLS."""
     tls_key: str | None = None
+    """Path to the PEM private key, unless the certificate file contains it."""
     token: SecretStr | None = None
     """Shared authentication token. Clients may instead send an API key, which also selects their workspace."""
     user: str | None = None
+    """User name that clients must send, together with `password`."""
     password: SecretStr | None = None
+    """Password for `user`."""
     workspace: str = "default"
     """Workspace for clients without an API key.
 
@@ -140,10 +171,12 @@ class GatewaySettings(Section):
     probe_port: int = Field(default=8222, ge=0, le=65_535)
     """Port for health checks and metrics, by default the NATS monitoring port. Use 0 to pick a free port."""
     max_connections: int = Field(default=10_000, ge=1)
+    """Maximum number of concurrent clients."""
     max_subscriptions: int = Field(default=1_000, ge=1)
     """Maximum subscriptions per connection."""
     max_pending_bytes: int = Field(default=67_108_864, ge=65_536)
     """Maximum buffered output per client. A client that exceeds it is disconnected."""
     write_deadline_seconds: float = Field(default=10, gt=0)
+    """A client that reads none of its buffered output for this long is disconnected."""
     ping_seconds: float = Field(default=120, gt=0)
     """Idle time before a client is pinged. It is disconnected after two unanswered pings."""

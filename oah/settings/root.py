@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-import os
 from datetime import timedelta
 from enum import StrEnum
 from pathlib import Path
+from typing import Literal
 
-from pydantic import Field, SecretStr, field_validator
-from pydantic_settings import BaseSettings, PydanticBaseSettingsSource, SettingsConfigDict, TomlConfigSettingsSource
+from pydantic import Field, SecretStr
+from pydantic_settings import (
+    BaseSettings,
+    InitSettingsSource,
+    PydanticBaseSettingsSource,
+    SettingsConfigDict,
+)
 
 from oah.settings.blobs import BlobsUrl
 from oah.settings.fleet import KubernetesSettings, ScaleSettings
@@ -24,6 +29,8 @@ from oah.settings.policies import (
     WebhookSettings,
 )
 from oah.settings.processes import ControllerSettings, GatewaySettings, JobsSettings, WorkerSettings
+from oah.settings.section import AbsolutePath, Section
+from oah.settings.sources import read_sources
 
 MEMORY_URL = "memory://"
 
@@ -51,28 +58,30 @@ class AuthMode(StrEnum):
     OFF = "off"
 
 
-class Settings(BaseSettings):
+class Settings(BaseSettings, Section):
     """All settings for an OAH process."""
 
-    model_config = SettingsConfigDict(
-        env_prefix="OAH_", env_nested_delimiter="__", extra="ignore", frozen=True, toml_file="oah.toml"
-    )
+    model_config = SettingsConfigDict(extra="ignore", frozen=True, hide_input_in_errors=True)
 
     database_url: SecretStr | None = None
+    """`sqlite:///path` or `postgresql://user@host/name`. Defaults to SQLite, in `oah.db` in the data directory."""
     redis_url: SecretStr = SecretStr(MEMORY_URL)
+    """`redis://` or `rediss://` for a server, `embedded://` for a private local server, or `memory://` for one process.
+    """
     jobs_redis_url: SecretStr | None = None
     """Redis URL for the rq job queue. Defaults to `redis_url`. With `memory://`, jobs are read directly from SQL."""
-    data_dir: Path = Path(".oah")
+    data_dir: AbsolutePath = Path(".oah")
+    """Directory for the SQLite database, admin key, profiles, recordings and worker state. Created with mode 0700."""
     blobs_url: BlobsUrl = None
     """Store blobs at `s3://BUCKET/PREFIX?endpoint=URL&region=NAME` or in `database://`. Overrides `OAH_BLOBS_DIR`."""
-    blobs_dir: Path | None = None
+    blobs_dir: AbsolutePath | None = None
     """Directory for recordings, long results and home archives.
 
     All processes must share it. Defaults to a subdirectory of `data_dir`.
     """
-    homes_dir: Path | None = None
+    homes_dir: AbsolutePath | None = None
     """Directory for `shared` homes, mounted at the same path on all workers. None disables shared homes."""
-    work_dir: Path | None = None
+    work_dir: AbsolutePath | None = None
     """Parent of default working directories. If None, they are under `data_dir`, or next to shared homes."""
     work_exclude: tuple[str, ...] = ()
     """Glob patterns of names to leave out of archived working directories, such as `node_modules`."""
@@ -80,23 +89,37 @@ class Settings(BaseSettings):
     """Home mode for profiles that do not set one."""
     home_wait_seconds: float = Field(default=60, gt=0)
     """How long a session waits for a worker on the host of its local home before it starts fresh elsewhere."""
-    secrets_dir: Path | None = None
+    secrets_dir: AbsolutePath | None = None
     """Directory with one file per secret, for agent environments.
 
-    A workspace's own secrets are in a subdirectory named after its ID.
+    A workspace's own secrets are in a subdirectory with its ID or name. They take precedence over the files at the top
+    level, which take precedence over the worker's `OAH_SECRET_NAME` variables.
     """
-    log_level: str = "info"
-    log_format: str = "text"
+    log_level: Literal["debug", "info", "warning", "warn", "error", "critical", "fatal", "notset"] = "info"
+    """Lowest severity to log."""
+    log_format: Literal["text", "json"] = "text"
+    """Format of the log on standard error: `key=value` text, or one JSON object per line."""
     api_host: str = "127.0.0.1"
+    """Address that the API listens on."""
     api_port: int = Field(default=8787, ge=0, le=65535)
+    """Port that the API listens on."""
     api_url: str = "http://127.0.0.1:8787"
+    """URL at which the CLI, the SDK and agents reach the API."""
     api_key: SecretStr | None = None
+    """API key that the CLI and the SDK send."""
     auth: AuthMode = AuthMode.KEYS
+    """Whether requests need an API key. `off` is allowed only on a loopback address."""
     lease_seconds: float = Field(default=30, ge=6)
+    """Duration of a session lease. It must be the same in all processes.
+
+    The renewal interval and the safety margin before a session moves to another worker are each one sixth of it.
+    """
     stale_run_recovery_strategy: RecoveryStrategy | None = None
-    """Defaults to `fail` with `memory://`, and to `requeue_running` otherwise."""
+    """Action for a run whose worker is lost. Defaults to `fail` with `memory://`, and `requeue_running` otherwise."""
     stale_run_recovery_max_attempts: int = Field(default=3, ge=0)
+    """Recoveries of one run before it is quarantined. Use 0 to never requeue."""
     embedded_workers: int = Field(default=1, ge=0)
+    """Number of workers inside `oah-api`. Ignored with `--api-only`."""
     worker: WorkerSettings = WorkerSettings()
     controller: ControllerSettings = ControllerSettings()
     kubernetes: KubernetesSettings = KubernetesSettings()
@@ -107,7 +130,7 @@ class Settings(BaseSettings):
     redis: RedisSettings = RedisSettings()
     retry: RetrySettings = RetrySettings()
     hooks: tuple[HookSettings, ...] = ()
-    """Deployment-wide hooks, called before a profile's hooks."""
+    """Hooks for every run, as a JSON list or `[[hooks]]` tables. They are called before a profile's hooks."""
     jobs: JobsSettings = JobsSettings()
     webhooks: WebhookSettings = WebhookSettings()
     mail: MailSettings = MailSettings()
@@ -115,11 +138,6 @@ class Settings(BaseSettings):
     gateway: GatewaySettings = GatewaySettings()
     gateway_port: int | None = Field(default=None, ge=0, le=65_535)
     """Overrides `gateway.port`. Named for consistency with `api_port`."""
-
-    @field_validator("data_dir", "blobs_dir", "homes_dir", "work_dir", "secrets_dir")
-    @classmethod
-    def _make_absolute(cls, value: Path | None) -> Path | None:
-        return None if value is None else Path(os.path.abspath(os.path.expanduser(value)))
 
     @classmethod
     def settings_customise_sources(
@@ -131,8 +149,7 @@ class Settings(BaseSettings):
         file_secret_settings: PydanticBaseSettingsSource,
     ) -> tuple[PydanticBaseSettingsSource, ...]:
         """Prefer arguments, then the environment, then `oah.toml` or the file named by `OAH_CONFIG`."""
-        toml = TomlConfigSettingsSource(settings_cls, os.environ.get("OAH_CONFIG", "oah.toml"))
-        return init_settings, env_settings, toml
+        return init_settings, *(InitSettingsSource(settings_cls, each.values) for each in read_sources(settings_cls))
 
     @property
     def database(self) -> str:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
 from typing import Annotated
 
-from pydantic import AfterValidator, BaseModel, ConfigDict
+from pydantic import AfterValidator, BaseModel, ConfigDict, ValidationInfo, field_validator
 
 from oah.core.model.lane import NAME_PATTERN
+from oah.settings.coercion import coerce
 
 
 def _validate_pool_name(text: str) -> str:
     if not NAME_PATTERN.match(text):
-        raise ValueError(f"'{text}' is no pool name: lower-case letters, digits, '.', '_', '-'; at most 63 characters")
+        raise ValueError(f"invalid pool name '{text}': use up to 63 lowercase letters, digits, '.', '_' or '-'")
     return text
 
 
@@ -19,7 +22,17 @@ PoolName = Annotated[str, AfterValidator(_validate_pool_name)]
 """A pool name that is valid in a lane."""
 
 
+AbsolutePath = Annotated[Path, AfterValidator(lambda path: Path(os.path.abspath(os.path.expanduser(path))))]
+"""A path that is resolved against the current directory when the settings are loaded."""
+
+
 class Section(BaseModel):
     """Base class for settings sections. Unknown keys are rejected to catch typos."""
 
-    model_config = ConfigDict(extra="forbid", frozen=True)
+    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
+
+    @field_validator("*", mode="before")
+    @classmethod
+    def _parse_text(cls, value: object, info: ValidationInfo) -> object:
+        name = str(info.field_name)
+        return coerce(name, cls.model_fields[name].annotation, value)

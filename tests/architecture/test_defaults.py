@@ -58,6 +58,10 @@ def test_the_page_lists_every_setting_with_its_default(settings: Settings) -> No
     assert listed == there
 
 
+def test_every_setting_has_a_description() -> None:
+    assert re.findall(r"^\| `(OAH_\w+)`.*\|  \|$", PAGE.read_text(), flags=re.M) == []
+
+
 def test_protocol_defaults_are_unchanged(settings: Settings) -> None:
     lease = timedelta(seconds=30)
     assert (settings.lease, settings.period, settings.margin) == (lease, lease / 6, lease / 6)

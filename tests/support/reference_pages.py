@@ -16,6 +16,7 @@ from oah.adapters.redis.keys import KEYS
 from oah.adapters.redis.scripts import load
 from oah.api.app import ROUTERS
 from oah.core.dialogue.config.profile import Kind
+from tests.support.settings_page import settings
 from tests.support.source import PACKAGE, ROOT
 
 REFERENCE = ROOT / "docs" / "reference"
@@ -94,6 +95,7 @@ def agents() -> str:
 
 
 TABLES: dict[str, tuple[Path, Callable[[], str]]] = {
+    "settings": (REFERENCE / "settings.md", settings),
     "metrics": (REFERENCE / "metrics.md", metrics),
     "routes": (REFERENCE / "http.md", routes),
     "agents": (REFERENCE / "agents.md", agents),

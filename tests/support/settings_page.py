@@ -1,0 +1,65 @@
+"""Render the tables of docs/reference/settings.md from the docstrings in oah/settings."""
+
+import ast
+import inspect
+from collections.abc import Iterator
+from functools import cache
+from itertools import pairwise
+
+from pydantic import BaseModel, SecretStr
+from pydantic.fields import FieldInfo
+
+from oah.settings import Settings
+from oah.settings.coercion import base_type, choices, is_section
+from oah.settings.sources import env_name
+
+TITLES = {"scale": "Scaling", "mail": "Mailboxes and messages", "retry": "Retries", "bus": "Event bus"}
+BOUNDS = {"ge": "≥", "gt": ">", "le": "≤", "lt": "<"}
+HEAD = "| Variable | Default | Allowed | Description |\n|---|---|---|---|\n"
+
+
+def settings() -> str:
+    """Render one table for the top-level settings and one for each section."""
+    general, sections = "", ""
+    for name, info in Settings.model_fields.items():
+        rows = "".join(_rows(Settings, (name,)))
+        if is_section(info.annotation):
+            sections += f"\n## {TITLES.get(name, name.title())}\n\n{inspect.getdoc(info.annotation)}\n\n{HEAD}{rows}"
+        else:
+            general += rows
+    return f"## General\n\n{HEAD}{general}{sections}"
+
+
+def _rows(model: type[BaseModel], path: tuple[str, ...]) -> Iterator[str]:
+    info = model.model_fields[path[-1]]
+    if is_section(info.annotation):
+        for name in info.annotation.model_fields:
+            yield from _rows(info.annotation, (*path, name))
+    else:
+        description = _docstrings(model).get(path[-1], "")
+        yield f"| `{env_name(path)}` | `{_default(info)}` | {_allowed(info)} | {description} |\n"
+
+
+@cache
+def _docstrings(model: type[BaseModel]) -> dict[str, str]:
+    return {
+        field.target.id: " ".join(text.value.value.split()).replace("|", "\\|")
+        for field, text in pairwise(ast.parse(inspect.getsource(model)).body[0].body)
+        if isinstance(field, ast.AnnAssign) and isinstance(text, ast.Expr)
+    }
+
+
+def _default(info: FieldInfo) -> str:
+    value = info.get_default(call_default_factory=True)
+    if isinstance(value, SecretStr):
+        return value.get_secret_value()
+    if isinstance(value, float) and value.is_integer():
+        return str(int(value))
+    return "none" if value is None else str(value)
+
+
+def _allowed(info: FieldInfo) -> str:
+    bounds = [
+        f"{sign} {getattr(rule, key)}" for rule in info.metadata for key, sign in BOUNDS.items() if hasattr(rule, key)
+    ]
+    return ", ".join([*bounds, *(f"`{each}`" for each in choices(base_type(info.annotation)))])
