@@ -68,9 +68,11 @@ WORKTREE = Worktree()
 
 
 limit_option = click.option(
-    "--limit", type=click.IntRange(1, 100_000), default=100, show_default=True, help="Items at most."
+    "--limit", type=click.IntRange(1, 100_000), default=100, show_default=True, help="Maximum number of items."
 )
-workspace_option = click.option("--workspace", help="Name or id; only a key of all workspaces needs it.")
+workspace_option = click.option(
+    "--workspace", help="Workspace name or ID. Needed only with a key that can access all workspaces."
+)
 
 
 def read_text(text: str) -> str:

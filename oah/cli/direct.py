@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from oah.ports.store.protocol import Store
     from oah.settings import Settings
 
-direct_option = click.option("--direct", is_flag=True, help="Speak to database and Redis themselves, without an API.")
+direct_option = click.option("--direct", is_flag=True, help="Connect to the database and Redis instead of the API.")
 
 
 @contextmanager
@@ -39,8 +39,8 @@ def direct_broker(settings: Settings) -> Iterator[Broker]:
     """
     if settings.in_process:
         raise InvalidRequest(
-            "memory:// lives inside the API's process and cannot be reached from here",
-            hint="set OAH_REDIS_URL to what the API uses (oah up: embedded://), or leave --direct out",
+            "--direct cannot reach a memory:// broker, which exists only inside the API process",
+            hint="set OAH_REDIS_URL to the API's value (embedded:// for oah up), or omit --direct",
         )
     from oah.bootstrap.resources import open_broker
 

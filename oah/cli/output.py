@@ -34,7 +34,7 @@ STATUS_COLOURS: Mapping[str, str] = {
     "stopping": "yellow",
 }
 
-json_option = click.option("--json", "as_json", is_flag=True, help="Print one JSON document instead.")
+json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 def to_jsonable(value: Any) -> Any:
@@ -121,7 +121,7 @@ Column = tuple[str, Callable[[Document], Any]]
 
 def version_cell(worker: Document) -> str:
     """Format a worker's version, flagging it if it differs from the API's."""
-    return f"{worker.get('version')} (not the API's)" if worker.get("version_skew") else str(worker.get("version"))
+    return f"{worker.get('version')} (differs from API)" if worker.get("version_skew") else str(worker.get("version"))
 
 
 def slots_cell(worker: Document) -> str:
@@ -204,7 +204,7 @@ def print_list(
         return
     print_table(shown, columns)
     if more:
-        click.echo(f"only the first {limit} are shown; --limit shows more", err=True)
+        click.echo(f"only the first {limit} are shown; raise --limit to see more", err=True)
 
 
 def print_item(item: Document, *, as_json: bool, skip: Sequence[str] = ()) -> None:

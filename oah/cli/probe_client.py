@@ -31,4 +31,4 @@ def fetch_json(url: str, *, timeout: float, hint: str) -> Any:
         reason = getattr(error, "reason", None) or error
         raise Unavailable(f"no answer from {url}: {reason}", hint=hint) from error
     except ValueError as error:
-        raise Broken(f"{url} did not answer with JSON", hint=hint) from error
+        raise Broken(f"{url} did not return JSON", hint=hint) from error

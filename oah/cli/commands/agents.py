@@ -28,9 +28,7 @@ def agent() -> None:
 
 
 @agent.command("list")
-@click.option(
-    "--here", is_flag=True, help="Profiles of this machine instead: kind, program, version, and whether it is known."
-)
+@click.option("--here", is_flag=True, help="List this machine's profiles with their programs and versions.")
 @json_option
 @pass_connection
 def list_(connection: Connection, /, *, here: bool, as_json: bool) -> None:
@@ -43,12 +41,23 @@ def list_(connection: Connection, /, *, here: bool, as_json: bool) -> None:
 
 @agent.command()
 @click.argument("names", metavar="[NAME|FILE]...", nargs=-1)
-@click.option("--converse", is_flag=True, help="Hold a conversation of two turns; that needs a model.")
-@click.option("--env", "env", multiple=True, type=PAIR, metavar="NAME=VALUE", help="Environment, as a session's.")
+@click.option("--converse", is_flag=True, help="Also run two turns. This calls the agent's model.")
 @click.option(
-    "--home", type=click.Path(file_okay=False, path_type=Path), help="HOME of the trial; a new one when left out."
+    "--env",
+    "env",
+    multiple=True,
+    type=PAIR,
+    metavar="NAME=VALUE",
+    help="Environment variable for the agent. Repeatable.",
 )
-@click.option("--timeout", type=DURATION, default=90.0, show_default=True, help="For the start, and for each turn.")
+@click.option(
+    "--home",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="HOME directory for the check. Default: a temporary directory.",
+)
+@click.option(
+    "--timeout", type=DURATION, default=90.0, show_default=True, help="Timeout for startup and for each turn."
+)
 @json_option
 @pass_connection
 @click.pass_context
@@ -97,7 +106,7 @@ def _print_results(items: list[dict[str, Any]], reports: list[dict[str, Any]]) -
         turns = ", ".join(f"{turn['status']} in {turn['seconds']:g} s" for turn in report["turns"])
         fields = {
             "agent": report["profile"],
-            "program": report["path"] or report["program"] or "(of OAH)",
+            "program": report["path"] or report["program"] or "(built in)",
             "version": f"{report['version'] or '-'}{' (unknown to the profile)' if report['warning'] else ''}",
             "ready": "-" if report["ready_seconds"] is None else f"after {report['ready_seconds']:g} s",
             "turns": turns or "-",

@@ -41,12 +41,14 @@ _ENTER = "\x1b[?1049h\x1b[2J\x1b[H"
 _LEAVE = "\x1b[?6l\x1b[4l\x1b[r\x1b[m\x1b[?7h\x1b[?25h\x1b[?1049l"
 _RECONNECT_CODES, _NO_TERMINAL, _WRITER_PRESENT = (1001, 1006, 1012), 4404, 4409
 
-_write_option = click.option("--write", is_flag=True, help="Type into it; refused while somebody else does.")
-_takeover_option = click.option(
-    "--takeover", is_flag=True, help="With --write: even if somebody else types; both are told."
+_write_option = click.option(
+    "--write", is_flag=True, help="Send your keystrokes to the agent. Only one viewer can write at a time."
 )
-_once_option = click.option("--once", is_flag=True, help="Print the screen as it is now and leave.")
-_json_option = click.option("--json", "as_json", is_flag=True, help="With --once: the screen as a JSON document.")
+_takeover_option = click.option(
+    "--takeover", is_flag=True, help="With --write, take over from the current writer, who is notified."
+)
+_once_option = click.option("--once", is_flag=True, help="Print the current screen and exit.")
+_json_option = click.option("--json", "as_json", is_flag=True, help="Print the current screen as JSON and exit.")
 
 
 @click.command("attach")
@@ -104,10 +106,10 @@ def attach_session(
 
 def _attach(client: Client, what: dict[str, str], *, write: bool, takeover: bool, once: bool, as_json: bool) -> Exit:
     if takeover and not write:
-        raise click.UsageError("--takeover is for those who --write")
+        raise click.UsageError("--takeover requires --write")
     if as_json or once or not sys.stdout.isatty():
         if write:
-            raise click.UsageError("only a terminal can write")
+            raise click.UsageError("--write requires a terminal and cannot be used with --once or --json")
         _print_screen(client.screen(**what), as_json=as_json)
         return Exit.DONE
     viewer = Viewer(client, what, write=write, takeover=takeover)
@@ -207,7 +209,7 @@ class Viewer:
             lost_at = lost_at or time.monotonic()
             if time.monotonic() - lost_at > RECONNECT_SECONDS:
                 return code, reason
-            self._show_notice(f"{reason or 'the connection is lost'}; connecting again")
+            self._show_notice(f"{reason or 'connection lost'}; reconnecting")
             if self._detached.wait(0.5):
                 return None, ""
 
@@ -286,7 +288,7 @@ class Viewer:
                 self.status = data.get("status") or self.status
             case "writer":
                 self._show_notice(
-                    f"{format_cell(data['by'])} types; Ctrl-] detaches" if data.get("by") else "Ctrl-] detaches"
+                    f"{format_cell(data['by'])} is typing; Ctrl-] detaches" if data.get("by") else "Ctrl-] detaches"
                 )
             case "granted":
                 self._granted = True

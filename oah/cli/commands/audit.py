@@ -13,10 +13,10 @@ from oah.cli.output import field, json_option, print_list
 
 _COLUMNS = (
     ("AT", field("at")),
-    ("WHO", field("actor")),
-    ("DID", field("action")),
-    ("WHAT", field("subject")),
-    ("WHY", lambda item: (item.get("data") or {}).get("reason")),
+    ("ACTOR", field("actor")),
+    ("ACTION", field("action")),
+    ("SUBJECT", field("subject")),
+    ("REASON", lambda item: (item.get("data") or {}).get("reason")),
 )
 
 
@@ -26,10 +26,10 @@ def audit() -> None:
 
 
 @audit.command("list")
-@click.option("--actor", help="Only what this one did, such as key:key_01….")
-@click.option("--action", help='One action, or a kind of them: "run.".')
-@click.option("--subject", help="Only what was done to this run, key, worker, letter, job.")
-@click.option("--since", type=DURATION, help="Only the last 2h, 30m, …")
+@click.option("--actor", help="Filter by actor, such as key:KEY_ID.")
+@click.option("--action", help="Filter by action, or by a prefix such as 'run.'.")
+@click.option("--subject", help="Filter by the ID of the affected run, key, worker, dead letter or job.")
+@click.option("--since", type=DURATION, help="Only records since this date or duration, such as 2026-01-31 or 2h.")
 @workspace_option
 @limit_option
 @json_option

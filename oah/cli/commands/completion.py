@@ -16,5 +16,5 @@ def completion(ctx: click.Context, /, shell: str) -> None:
     """
     kind = get_completion_class(shell)
     if kind is None:
-        raise click.UsageError(f"this click knows no completion for {shell}")
+        raise click.UsageError(f"the installed version of click does not support {shell} completion")
     click.echo(kind(ctx.find_root().command, {}, "oah", "_OAH_COMPLETE").source())

@@ -20,10 +20,10 @@ _COLUMNS = (
     ("REASON", field("reason")),
     ("OUTCOME", field("outcome")),
     ("TARGET", field("target")),
-    ("GOING", lambda item: ", ".join(item.get("going") or ()) or None),
+    ("DRAINING", lambda item: ", ".join(item.get("going") or ()) or None),
     ("READY", lambda item: (item.get("inputs") or {}).get("ready")),
     ("RUNNING", lambda item: (item.get("inputs") or {}).get("running")),
-    ("WHY", lambda item: (item.get("detail") or {}).get("error")),
+    ("ERROR", lambda item: (item.get("detail") or {}).get("error")),
 )
 _RECOVERY_COLUMNS = (
     ("AT", field("at")),
@@ -52,11 +52,11 @@ def show(connection: Connection, /, *, as_json: bool) -> None:
 
 
 @controller.command()
-@click.option("--pool", help="Only of this one.")
+@click.option("--pool", help="Filter by pool.")
 @click.option(
     "--at",
     metavar="HOST:PORT",
-    help="Instead: what the controller whose endpoint this is has recovered, restored and repaired since it began.",
+    help="Instead, list the recoveries and repairs made by the controller at this address since it started.",
 )
 @limit_option
 @json_option
@@ -79,6 +79,6 @@ def _fetch_recovery_decisions(connection: Connection, at: str) -> list[Any]:
     page = fetch_json(
         f"http://{host}:{port or section.port}/decisions",
         timeout=10,
-        hint="an API with embedded workers has no such endpoint: name one of an oah-controller, HOST:PORT",
+        hint="pass the HOST:PORT of an oah-controller process; the API does not have this endpoint",
     )
     return list(page["items"])

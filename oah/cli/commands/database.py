@@ -42,7 +42,7 @@ def current(*, as_json: bool) -> None:
 
 
 @db.command()
-@click.option("--dry-run", is_flag=True, help="Only count what would go.")
+@click.option("--dry-run", is_flag=True, help="Count the expired records without deleting them.")
 @json_option
 def prune(*, dry_run: bool, as_json: bool) -> None:
     """Delete data that is past its retention period.
@@ -59,4 +59,4 @@ def prune(*, dry_run: bool, as_json: bool) -> None:
         emit_json({"dry_run": dry_run, "pruned": {str(kind): count for kind, count in counts.items()}})
         return
     for kind, count in counts.items():
-        click.echo(f"{kind}: {count}{' would go' if dry_run else ''}")
+        click.echo(f"{kind}: {count}{' would be deleted' if dry_run else ''}")

@@ -43,10 +43,12 @@ F = TypeVar("F", bound=Callable[..., Any])
 def _filter_options(command: F) -> F:
     """Add the dead letter filter options to a command."""
     for option in (
-        click.option("--since", type=DURATION, help="Only those that died within this time: 90m, 24h."),
-        click.option("--code", help="Only this code, e.g. worker_lost."),
-        click.option("--session", help="Only of this session."),
-        click.option("--kind", type=click.Choice(KINDS), help="Only this kind."),
+        click.option(
+            "--since", type=DURATION, help="Only failures since this date or duration, such as 2026-01-31 or 24h."
+        ),
+        click.option("--code", help="Filter by error code, such as worker_lost."),
+        click.option("--session", help="Filter by session."),
+        click.option("--kind", type=click.Choice(KINDS), help="Filter by kind."),
         workspace_option,
     ):
         command = option(command)
@@ -71,7 +73,11 @@ def dead_letter() -> None:
 @dead_letter.command("list")
 @_filter_options
 @click.option(
-    "--state", type=click.Choice(["dead", "redriven", "all"]), default="dead", show_default=True, help="Only those."
+    "--state",
+    type=click.Choice(["dead", "redriven", "all"]),
+    default="dead",
+    show_default=True,
+    help="Filter by state.",
 )
 @limit_option
 @json_option
@@ -94,9 +100,9 @@ def show(connection: Connection, /, letter: str, *, as_json: bool) -> None:
 @dead_letter.command()
 @click.argument("letters", metavar="[DEAD_LETTER]...", nargs=-1)
 @_filter_options
-@click.option("--all", "everything", is_flag=True, help="All that are dead.")
-@click.option("--dry-run", is_flag=True, help="Only say what would become of each.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--all", "everything", is_flag=True, help="Redrive all dead letters.")
+@click.option("--dry-run", is_flag=True, help="Show what would happen without changing anything.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @json_option
 @pass_connection
 @click.pass_context
@@ -127,11 +133,15 @@ def redrive(
 @click.argument("letters", metavar="[DEAD_LETTER]...", nargs=-1)
 @_filter_options
 @click.option(
-    "--state", type=click.Choice(["dead", "redriven", "all"]), default="dead", show_default=True, help="Only those."
+    "--state",
+    type=click.Choice(["dead", "redriven", "all"]),
+    default="dead",
+    show_default=True,
+    help="Filter by state.",
 )
-@click.option("--all", "everything", is_flag=True, help="All in that state.")
-@click.option("--dry-run", is_flag=True, help="Only say which would go.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--all", "everything", is_flag=True, help="Purge all dead letters in the selected state.")
+@click.option("--dry-run", is_flag=True, help="Show what would happen without changing anything.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @json_option
 @pass_connection
 @click.pass_context
@@ -165,9 +175,9 @@ def purge(
 def _build_selection(letters: Sequence[str], options: dict[str, Any], *, everything: bool) -> dict[str, Any]:
     selection = _build_filter(options)
     if letters and (selection or everything):
-        raise click.UsageError("give dead letters or a filter, not both")
+        raise click.UsageError("pass dead letter IDs or a filter, not both")
     if not letters and not selection and not everything:
-        raise click.UsageError("which ones? Name them, give a filter, or --all")
+        raise click.UsageError("pass dead letter IDs, a filter, or --all")
     return {"ids": list(letters) or None, **selection}
 
 
@@ -200,11 +210,11 @@ def _print_results(done: Document) -> None:
         else:
             print_error(f"{format_cell(item['id'])}: {item['error']['message']}", hint=item["error"].get("hint"))
     if done["job"] is not None:
-        click.echo(f"{done['job']['id']}: a job handles {done['job']['total']} dead letters")
+        click.echo(f"{done['job']['id']}: job started for {done['job']['total']} dead letters")
     elif not done["items"]:
-        click.echo("no dead letter fits", err=True)
+        click.echo("no dead letters match", err=True)
     if done["more"]:
-        click.echo("there are more: do it again when this is done", err=True)
+        click.echo("more dead letters match; repeat the command when this batch is done", err=True)
 
 
 @click.group()
@@ -217,7 +227,7 @@ def quarantine() -> None:
 
 @quarantine.command("list")
 @workspace_option
-@click.option("--session", help="Only of this session.")
+@click.option("--session", help="Filter by session.")
 @limit_option
 @json_option
 @pass_connection

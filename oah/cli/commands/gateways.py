@@ -30,9 +30,9 @@ gateway.add_command(gateway_run)
 
 
 @gateway.command()
-@click.option("--at", metavar="HOST:PORT", help="The gateway's address; as in its settings when left out.")
-@click.option("--timeout", type=click.FloatRange(0.1, 60), default=3.0, show_default=True, help="Seconds.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--at", metavar="HOST:PORT", help="Gateway address or nats:// URL. Default: from the settings.")
+@click.option("--timeout", type=click.FloatRange(0.1, 60), default=3.0, show_default=True, help="Connection timeout.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def check(*, at: str | None, timeout: float, as_json: bool) -> None:
     """Check that a gateway accepts connections.
 
@@ -43,7 +43,7 @@ def check(*, at: str | None, timeout: float, as_json: bool) -> None:
     try:
         found = _handshake(host.strip("[]"), int(port), settings, timeout)
     except (OSError, ValueError) as error:
-        raise Unavailable(f"no gateway answers at {host}:{port}: {error}", hint="oah gateway run") from error
+        raise Unavailable(f"cannot connect to a gateway at {host}:{port}: {error}", hint="oah gateway run") from error
     print_item(found, as_json=as_json)
 
 
@@ -74,6 +74,8 @@ def _read_line(sock: socket.socket) -> bytes:
     while not found.endswith(b"\r\n"):
         piece = sock.recv(1)
         if not piece or len(found) > _MAX_LINE_BYTES:
-            raise ValueError("it is no NATS server" if not found else found.decode("utf-8", "replace"))
+            raise ValueError(
+                "the server did not send a NATS greeting" if not found else found.decode("utf-8", "replace")
+            )
         found += piece
     return found[:-2]

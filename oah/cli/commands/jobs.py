@@ -25,7 +25,7 @@ _COLUMNS = (
     ("STATE", field("state")),
     ("TOTAL", field("total")),
     ("DONE", field("done")),
-    ("NOT DONE", field("failed")),
+    ("FAILED", field("failed")),
     ("BY", field("created_by")),
     ("AGE", lambda item: format_age(item.get("created_at"))),
 )
@@ -38,8 +38,8 @@ def job() -> None:
 
 
 @job.command("list")
-@click.option("--state", type=click.Choice(_STATES), help="Only these.")
-@click.option("--kind", help="Only these, such as requeue.")
+@click.option("--state", type=click.Choice(_STATES), help="Filter by state.")
+@click.option("--kind", help="Filter by kind, such as requeue.")
 @limit_option
 @json_option
 @pass_connection
@@ -50,7 +50,7 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
 
 @job.command()
 @click.argument("job_id", metavar="JOB")
-@click.option("--items", is_flag=True, help="What became of each subject instead.")
+@click.option("--items", is_flag=True, help="List the outcome of each item instead.")
 @limit_option
 @json_option
 @pass_connection
@@ -68,7 +68,7 @@ def show(connection: Connection, /, job_id: str, *, items: bool, limit: int, as_
 
 @job.command()
 @click.argument("job_id", metavar="JOB")
-@click.option("--timeout", type=DURATION, help="Give up after this; the job goes on.")
+@click.option("--timeout", type=DURATION, help="Stop waiting after this long. The job continues.")
 @json_option
 @pass_connection
 @click.pass_context
@@ -116,10 +116,10 @@ def follow_job(connection: Connection, job_id: str, *, timeout: float | None = N
         with job_progress_bar(job_id) as advance:
             ended = connection.client.wait_job(job_id, timeout=timeout, on_progress=advance)
     except TimeoutError as error:
-        print_error(str(error), hint=f"it goes on: oah job wait {job_id}")
+        print_error(str(error), hint=f"the job continues: oah job wait {job_id}")
         return Exit.FAILED
     except KeyboardInterrupt:
-        click.echo(f"stopped waiting; the job goes on: oah job wait {job_id}", err=True)
+        click.echo(f"stopped waiting; the job continues: oah job wait {job_id}", err=True)
         raise
     return report_job_result(ended, as_json=as_json)
 

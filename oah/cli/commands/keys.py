@@ -35,9 +35,15 @@ def key() -> None:
 
 
 @key.command()
-@click.option("--name", required=True, help="What it is for.")
-@click.option("--scope", "scopes", type=click.Choice(_SCOPES), multiple=True, help="Repeatable; read and run else.")
-@click.option("--expires-in", type=DURATION, help="It ends after this.")
+@click.option("--name", required=True, help="Name that describes the key's purpose.")
+@click.option(
+    "--scope",
+    "scopes",
+    type=click.Choice(_SCOPES),
+    multiple=True,
+    help="Scope to grant. Repeatable. Default: read and run.",
+)
+@click.option("--expires-in", type=DURATION, help="Lifetime of the key, such as 90d. Default: no expiry.")
 @workspace_option
 @direct_option
 @json_option

@@ -44,7 +44,9 @@ _MESSAGE_COLUMNS = (
     ("AGE", lambda item: format_age(item.get("sent_at"))),
 )
 
-group_option = click.option("--group", default="default", show_default=True, help="Whose share it is.")
+group_option = click.option(
+    "--group", default="default", show_default=True, help="Queue group. Each message goes to one member of the group."
+)
 output_option = click.option(
     "-o", "--output", type=click.Path(dir_okay=False, path_type=Path), help="Write the payload into this file."
 )
@@ -57,8 +59,8 @@ def mailbox() -> None:
 
 @mailbox.command()
 @click.argument("address", required=False)
-@click.option("--ttl", type=DURATION, help="How long it lives: 90m, 24h; a day when left out.")
-@click.option("--description", help="What it is for.")
+@click.option("--ttl", type=DURATION, help="Lifetime of the mailbox, such as 90m. Default: 24h.")
+@click.option("--description", help="Description of the mailbox's purpose.")
 @workspace_option
 @json_option
 @pass_connection
@@ -73,12 +75,12 @@ def create(connection: Connection, /, address: str | None, *, as_json: bool, **o
         emit_json(created)
         return
     if not created["new"]:
-        click.echo("it was there already, and stays as it is", err=True)
+        click.echo("the mailbox already exists and was not changed", err=True)
     click.echo(created["address"])
 
 
 @mailbox.command("list")
-@click.option("--private", is_flag=True, help="Those with secret addresses and those of sessions, too (operators).")
+@click.option("--private", is_flag=True, help="Include private and session mailboxes. Requires the operate scope.")
 @workspace_option
 @limit_option
 @json_option
@@ -103,13 +105,17 @@ def show(connection: Connection, /, address: str, *, workspace: str | None, as_j
 @click.argument("address")
 @click.argument("text", metavar="[TEXT|-]", required=False)
 @click.option("--file", "path", type=click.Path(exists=True, dir_okay=False, path_type=Path), help="Send this file.")
-@click.option("--priority", type=click.Choice(PRIORITIES), help="Higher ones are read first; normal when left out.")
-@click.option("--ttl", type=DURATION, help="It expires if nobody had it for so long.")
-@click.option("--delay", type=DURATION, help="Nobody sees it before.")
-@click.option("--key", help="Only the newest message of a key stays.")
-@click.option("--tag", "tags", multiple=True, help="For those who look for it; repeatable.")
-@click.option("--header", "headers", type=PAIR, multiple=True, help="NAME=VALUE that goes along; repeatable.")
-@click.option("--idempotency-key", help="Sent again under the same key it is the same message; made up when left out.")
+@click.option(
+    "--priority", type=click.Choice(PRIORITIES), help="Higher priorities are delivered first. Default: normal."
+)
+@click.option("--ttl", type=DURATION, help="Time after which the message expires.")
+@click.option("--delay", type=DURATION, help="Hide the message from readers for this long.")
+@click.option("--key", help="Replace any earlier message that has this key.")
+@click.option("--tag", "tags", multiple=True, help="Tag that readers can filter by. Repeatable.")
+@click.option("--header", "headers", type=PAIR, multiple=True, help="Message header. Repeatable.")
+@click.option(
+    "--idempotency-key", help="Key that makes a repeated send return the original message. Default: generated."
+)
 @workspace_option
 @json_option
 @pass_connection
@@ -129,7 +135,7 @@ def send(
     The payload is TEXT, a file, or standard input for -. Its bytes are sent unchanged.
     """
     if (text is None) == (path is None):
-        raise click.UsageError("give TEXT (or - for standard input), or --file")
+        raise click.UsageError("pass exactly one of TEXT, - for standard input, or --file")
     message_headers: dict[str, list[str]] = {}
     for name, value in headers:
         message_headers.setdefault(name, []).append(value)
@@ -155,8 +161,8 @@ def _read_payload(text: str | None, path: Path | None) -> bytes:
 @mailbox.command()
 @click.argument("address")
 @click.argument("seq", type=click.IntRange(1), required=False)
-@click.option("--key", help="Of the list: only those of this key.")
-@click.option("--tag", help="Of the list: only those with this tag.")
+@click.option("--key", help="Filter the list by key.")
+@click.option("--tag", help="Filter the list by tag.")
 @output_option
 @limit_option
 @workspace_option
@@ -192,8 +198,8 @@ def read(
 @mailbox.command()
 @click.argument("address")
 @group_option
-@click.option("--wait", type=DURATION, default=0.0, help="Wait so long for a message; do not when left out.")
-@click.option("--ack", is_flag=True, help="Acknowledge it as soon as it is printed.")
+@click.option("--wait", type=DURATION, default=0.0, help="How long to wait for a message. Default: return immediately.")
+@click.option("--ack", is_flag=True, help="Acknowledge the message after printing it.")
 @output_option
 @workspace_option
 @json_option
@@ -215,14 +221,14 @@ def receive(
     """Lease a group's next message and print its payload.
 
     The lease ID goes to standard error. Acknowledge it with `oah mailbox ack LEASE` or --ack before it expires, or the
-    message is redelivered. Exits with 1 if there is no message.
+    message is redelivered. Exits with 1 if no message is available.
     """
     client, scope = connection.client, omit_unset(workspace=workspace)
     found = client.receive_messages(address, group=group, wait=wait, **scope)
     if not found:
         if as_json:
             emit_json({"items": []})
-        click.echo("there is no message", err=True)
+        click.echo("no message is available", err=True)
         ctx.exit(Exit.FAILED)
     [message] = found
     if not ack:
@@ -237,11 +243,13 @@ def receive(
 
 @mailbox.command()
 @click.argument("address")
-@click.option("--priority", "priorities", type=click.Choice(PRIORITIES), multiple=True, help="Only these; repeatable.")
-@click.option("--after", metavar="POSITION", help="Go on after the position of a message (see --json).")
-@click.option("--timeout", type=DURATION, help="Stop after so long.")
+@click.option(
+    "--priority", "priorities", type=click.Choice(PRIORITIES), multiple=True, help="Filter by priority. Repeatable."
+)
+@click.option("--after", metavar="POSITION", help="Resume after this message position, as printed by --json.")
+@click.option("--timeout", type=DURATION, help="Stop watching after this long.")
 @workspace_option
-@click.option("--json", "as_json", is_flag=True, help="One JSON document a line.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 @pass_connection
 def watch(
     connection: Connection,
@@ -271,7 +279,7 @@ def watch(
                 )
     except TimeoutError:
         return
-    click.echo("the mailbox is gone", err=True)
+    click.echo("the mailbox expired or was deleted", err=True)
 
 
 @mailbox.command()
@@ -288,20 +296,22 @@ def ack(connection: Connection, /, lease: str, *, as_json: bool) -> None:
 
 @mailbox.command()
 @click.argument("lease")
-@click.option("--delay", type=DURATION, help="Not before; at once when left out.")
+@click.option("--delay", type=DURATION, help="Delay before redelivery. Default: none.")
 @json_option
 @pass_connection
 def nack(connection: Connection, /, lease: str, *, delay: float | None, as_json: bool) -> None:
     """Return a leased message to its group."""
     _print_result(
-        connection.client.nack_message(lease, **omit_unset(delay=delay)), f"{lease} given back", as_json=as_json
+        connection.client.nack_message(lease, **omit_unset(delay=delay)),
+        f"{lease} returned to the group",
+        as_json=as_json,
     )
 
 
 @mailbox.command()
 @click.argument("address")
 @click.argument("seq", type=click.IntRange(1), required=False)
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @workspace_option
 @json_option
 @pass_connection
@@ -330,14 +340,14 @@ def delete(
             click.confirm(f"delete {address} and its {count} message(s)?", abort=True, err=True)
         deleted = client.delete_mailbox(address, **scope)
     subject = address if seq is None else f"{address} {seq}"
-    _print_result({"deleted": deleted}, f"{subject} {'deleted' if deleted else 'was not there'}", as_json=as_json)
+    _print_result({"deleted": deleted}, f"{subject} {'deleted' if deleted else 'does not exist'}", as_json=as_json)
     if not deleted:
         ctx.exit(Exit.NOT_FOUND)
 
 
 @mailbox.command()
 @click.argument("address")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @workspace_option
 @json_option
 @pass_connection

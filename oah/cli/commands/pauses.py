@@ -26,13 +26,13 @@ _CAP_COLUMNS = (
 
 def _validate_target(kind: str, name: str | None) -> None:
     if (kind == "all") == bool(name):
-        raise click.UsageError("all has no name" if name else f"which {kind}?")
+        raise click.UsageError("'all' does not take a NAME" if name else f"missing NAME of the {kind}")
 
 
 @click.command()
 @click.argument("kind", metavar="KIND", type=_KINDS)
 @click.argument("name", required=False)
-@click.option("--reason", help="Shown to whoever asks why runs wait.")
+@click.option("--reason", help="Explanation to show in the wait reason of affected runs.")
 @json_option
 @pass_connection
 def pause(connection: Connection, /, kind: str, name: str | None, *, reason: str | None, as_json: bool) -> None:
@@ -43,7 +43,7 @@ def pause(connection: Connection, /, kind: str, name: str | None, *, reason: str
     _validate_target(kind, name)
     if kind == "session":
         if reason is not None:
-            raise click.UsageError("a session is paused without a reason")
+            raise click.UsageError("--reason is not supported for sessions")
         result = connection.client.pause_session(name or "")
     else:
         result = connection.client.pause(kind, name, reason=reason)
@@ -107,9 +107,11 @@ def set_(connection: Connection, /, kind: str, name_and_most: tuple[str, ...], *
     """
     *names, word = name_and_most or ("",)
     if len(names) != (kind != "all"):
-        raise click.UsageError("oah cap set all RUNS" if kind == "all" else f"oah cap set {kind} NAME RUNS")
+        raise click.UsageError(
+            "expected: oah cap set all RUNS" if kind == "all" else f"expected: oah cap set {kind} NAME RUNS"
+        )
     if word != "none" and not (word.isascii() and word.isdigit() and int(word) > 0):
-        raise click.UsageError(f"{word!r} is no number of runs; 1 or more, or none")
+        raise click.UsageError(f"{word!r} is not a valid limit: expected a positive integer or 'none'")
     limit = None if word == "none" else int(word)
     client = connection.client
     if kind == "workspace":

@@ -32,7 +32,7 @@ POOL_COLUMNS = (
     ("OLDEST", seconds_cell("oldest_wait_seconds")),
     ("P50", seconds_cell("wait_p50_seconds")),
     ("P95", seconds_cell("wait_p95_seconds")),
-    ("SURE", field("sure")),
+    ("RELIABLE", field("sure")),
 )
 _WORKER_COLUMNS = (
     ("WORKER", field("id")),
@@ -52,7 +52,7 @@ _DECISION_COLUMNS = (
     ("REASON", field("reason")),
     ("OUTCOME", field("outcome")),
     ("TARGET", field("target")),
-    ("GOING", lambda item: ", ".join(item.get("going") or ()) or None),
+    ("DRAINING", lambda item: ", ".join(item.get("going") or ()) or None),
 )
 
 

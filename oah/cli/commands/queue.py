@@ -122,8 +122,8 @@ def _inspect_directly(settings: Settings, session_id: str) -> dict[str, Any]:
 
 
 @queue.command()
-@click.option("--dry-run", is_flag=True, help="Only say what is wrong; exit 1 when something is.")
-@click.option("--reconcile", is_flag=True, help="Tell the broker once more of every session with queued runs.")
+@click.option("--dry-run", is_flag=True, help="Report faults without repairing them. Exits with 1 if there are any.")
+@click.option("--reconcile", is_flag=True, help="Also re-enqueue every session that has queued runs.")
 @direct_option
 @json_option
 @pass_connection
@@ -139,7 +139,7 @@ def repair(
     Only the leader repairs ownership faults. Exits with 1 if faults remain.
     """
     if dry_run and reconcile:
-        raise click.UsageError("--dry-run changes nothing: leave --reconcile out")
+        raise click.UsageError("--dry-run and --reconcile cannot be used together")
     pages = (
         _scan_directly(connection.settings, dry_run=dry_run, reconcile=reconcile)
         if direct
@@ -226,7 +226,7 @@ class _RepairSummary:
         from oah.core.policy.ready_faults import FAULT_DESCRIPTIONS, Fault
 
         sessions, owners, entries = (self.scanned[part] for part in ("sessions", "owners", "ready"))
-        yield f"{sessions} session(s) with queued runs, {owners} owner(s), {entries} ready entries looked at"
+        yield f"{sessions} session(s) with queued runs, {owners} owner(s), {entries} ready entries checked"
         for fault, names in self.faults.items():
             named = ", ".join(format_cell(name) for name in names[:_MAX_LISTED]) + (
                 " …" if len(names) > _MAX_LISTED else ""

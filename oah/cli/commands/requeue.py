@@ -34,18 +34,25 @@ _SAMPLE_COLUMNS = (
 @click.command()
 @click.argument("run_ids", metavar="[RUN]...", nargs=-1)
 @click.option(
-    "--status", type=click.Choice(_REQUEUEABLE_STATUSES), multiple=True, help="Repeatable; failed and timed_out else."
+    "--status",
+    type=click.Choice(_REQUEUEABLE_STATUSES),
+    multiple=True,
+    help="Filter by status. Repeatable. Default: failed and timed_out.",
 )
-@click.option("--error-code", help="Only runs that failed with this code.")
-@click.option("--recovery-state", type=click.Choice(["requeued", "failed", "quarantined"]), help="Only these.")
-@click.option("--agent", help="Only runs of this agent.")
-@click.option("--session", help="Only runs of this session.")
-@click.option("--since", type=DURATION, help="Only runs that ended within the last 2h, 30m, …")
+@click.option("--error-code", help="Filter by error code.")
+@click.option(
+    "--recovery-state", type=click.Choice(["requeued", "failed", "quarantined"]), help="Filter by recovery state."
+)
+@click.option("--agent", help="Filter by agent.")
+@click.option("--session", help="Filter by session.")
+@click.option(
+    "--since", type=DURATION, help="Only runs that ended since this date or duration, such as 2026-01-31 or 2h."
+)
 @workspace_option
-@click.option("--dry-run", is_flag=True, help="Say what would be requeued.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--reason", help="Why, for the audit.")
-@click.option("--wait", is_flag=True, help="Wait until all of them are done, with the progress.")
+@click.option("--dry-run", is_flag=True, help="Show the matching runs without requeuing them.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
+@click.option("--reason", help="Reason to record in the audit log.")
+@click.option("--wait", is_flag=True, help="Show progress and wait until all runs have been requeued.")
 @direct_option
 @json_option
 @pass_connection
@@ -71,7 +78,7 @@ def requeue(
     """
     filters = _collect_filters(**options)
     if bool(run_ids) == bool(filters):
-        raise click.UsageError("name runs, or say which: --status, --error-code, --recovery-state, …")
+        raise click.UsageError("pass either run IDs or filters such as --status and --error-code")
     backend = _DirectBackend(connection.settings) if direct else _ApiBackend(connection)
     if run_ids:
         ctx.exit(_requeue_by_id(backend, run_ids, dry_run=dry_run, reason=reason, wait=wait, as_json=as_json))
@@ -178,7 +185,7 @@ class _ApiBackend:
             emit_json(asked)
         else:
             click.echo(asked["id"])
-            click.echo(f"a job does it: oah job wait {asked['id']}", err=True)
+            click.echo(f"requeuing in the background; follow with: oah job wait {asked['id']}", err=True)
         return Exit.DONE
 
 

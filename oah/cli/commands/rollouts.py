@@ -45,13 +45,17 @@ def rollout() -> None:
 
 @rollout.command()
 @click.argument("pool")
-@click.option("--batch", type=click.IntRange(1, 1000), help="So many workers at once; 1 when left out.")
+@click.option("--batch", type=click.IntRange(1, 1000), help="Number of workers to restart at once. Default: 1.")
 @drain_options
-@click.option("--settle", "settle_seconds", type=DURATION, help="A successor must serve for so long; 5s.")
-@click.option("--health", "health_seconds", type=DURATION, help="A healthy successor must be there within this; 2m.")
-@click.option("--version", help="Successors must be of this version.")
-@click.option("--reason", help="Why; shown with it.")
-@click.option("--wait", is_flag=True, help="Wait for its end; exit 1 unless it completed.")
+@click.option(
+    "--settle", "settle_seconds", type=DURATION, help="How long a replacement worker must stay healthy. Default: 5s."
+)
+@click.option(
+    "--health", "health_seconds", type=DURATION, help="Maximum wait for a healthy replacement worker. Default: 2m."
+)
+@click.option("--version", help="Version that the replacement workers must have.")
+@click.option("--reason", help="Reason to show with the rollout.")
+@click.option("--wait", is_flag=True, help="Wait for the rollout to finish. Exits with 1 unless it completes.")
 @json_option
 @pass_connection
 @click.pass_context
@@ -72,7 +76,7 @@ def restart(
 
 
 @rollout.command("list")
-@click.option("--pool", help="Only of this one.")
+@click.option("--pool", help="Filter by pool.")
 @limit_option
 @json_option
 @pass_connection
@@ -98,7 +102,7 @@ def status(connection: Connection, /, rollout_id: str, *, as_json: bool) -> None
 
 @rollout.command()
 @click.argument("rollout_id", metavar="ROLLOUT")
-@click.option("--timeout", type=DURATION, help="Give up after this; the rollout goes on.")
+@click.option("--timeout", type=DURATION, help="Stop waiting after this long. The rollout continues.")
 @json_option
 @pass_connection
 @click.pass_context
@@ -148,7 +152,7 @@ def _build_progress_printer() -> Callable[[Document], None]:
     """Return a callback that prints each worker's stage changes to stderr."""
     last: dict[str, str] = {}
 
-    def told(found: Document) -> None:
+    def print_progress(found: Document) -> None:
         for member in found["members"]:
             who, stage = f"{member['name']} on {member['host']}", str(member["stage"])
             if last.get(member["worker_id"]) != stage and stage != "pending":
@@ -156,4 +160,4 @@ def _build_progress_printer() -> Callable[[Document], None]:
                 click.echo(f"{who} {stage}{reason}", err=True)
             last[member["worker_id"]] = stage
 
-    return told
+    return print_progress

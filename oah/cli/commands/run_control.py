@@ -13,8 +13,8 @@ from oah.errors import OahError
 
 @click.command()
 @click.argument("run_ids", metavar="RUN...", nargs=-1, required=True)
-@click.option("--force", is_flag=True, help="Kill the agent at once, without asking it.")
-@click.option("--grace", type=DURATION, help="Kill the agent if it has not ended after this.")
+@click.option("--force", is_flag=True, help="Kill the agent immediately instead of interrupting it first.")
+@click.option("--grace", type=DURATION, help="Kill the agent if it has not stopped after this long.")
 @json_option
 @pass_connection
 @click.pass_context
@@ -34,7 +34,7 @@ def cancel(
     already finished).
     """
     if force and grace is not None:
-        raise click.UsageError("--force and --grace exclude each other")
+        raise click.UsageError("--force and --grace cannot be used together")
     if len(run_ids) == 1:
         response = connection.client.cancel(run_ids[0], grace=grace, force=force)
         emit_json(response) if as_json else click.echo(
@@ -61,7 +61,7 @@ def cancel(
 @click.command()
 @click.argument("session_id", metavar="SESSION")
 @click.argument("text", metavar="TEXT|-")
-@click.option("--idempotency-key", help="The same key and text again are said once.")
+@click.option("--idempotency-key", help="Key that prevents a repeated request from sending the text twice.")
 @json_option
 @pass_connection
 def steer(connection: Connection, /, session_id: str, text: str, *, idempotency_key: str | None, as_json: bool) -> None:

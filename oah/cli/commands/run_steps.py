@@ -13,8 +13,8 @@ from oah.errors import Conflict
 @click.command("input")
 @click.argument("run_id", metavar="RUN")
 @click.argument("text", metavar="[TEXT|-]", required=False)
-@click.option("--choice", metavar="KEY", help="One of the choices of its question, by key, instead of TEXT.")
-@click.option("--question", type=click.IntRange(1), help="Only if it still asks this one, by number.")
+@click.option("--choice", metavar="KEY", help="Answer with the choice that has this key, instead of TEXT.")
+@click.option("--question", type=click.IntRange(1), help="Answer only if the pending question has this number.")
 @json_option
 @pass_connection
 def give_input(
@@ -32,7 +32,7 @@ def give_input(
     Pass TEXT, - for standard input, or --choice. Without any of these, the pending question and its choices are shown.
     """
     if text is not None and choice is not None:
-        raise click.UsageError("TEXT and --choice exclude each other")
+        raise click.UsageError("TEXT and --choice cannot be used together")
     if text is None and choice is None:
         _show_question(connection.client.run(run_id), as_json=as_json)
         return
@@ -48,11 +48,11 @@ def _show_question(run: Document, *, as_json: bool) -> None:
     """Print the run's question or wait reason. Raises `Conflict` if the run is not waiting."""
     question, reason = run.get("question"), run.get("wait_reason") or {}
     if run["status"] != "waiting_tool":
-        raise Conflict(f"the run is {run['status']}, it does not wait for input", code="run_not_waiting")
+        raise Conflict(f"the run is {run['status']} and is not waiting for input", code="run_not_waiting")
     if as_json:
         emit_json({"id": run["id"], "status": run["status"], "question": question, "wait_reason": reason or None})
     elif question is None:
-        click.echo(format_cell(reason.get("asked") or "it waits, and has not said for what"))
+        click.echo(format_cell(reason.get("asked") or "the run is waiting but has not asked a question"))
     else:
         click.echo("\n".join(format_question(question)))
 
@@ -69,7 +69,7 @@ def format_question(question: Document) -> list[str]:
 
 
 @click.command("wait-children")
-@click.option("--timeout", type=DURATION, help="End this run (wait_timeout) when they take longer.")
+@click.option("--timeout", type=DURATION, help="End this run with wait_timeout if the children take longer.")
 def wait_children(*, timeout: float | None) -> None:
     """Wait for the current run's children to finish.
 

@@ -47,7 +47,7 @@ _COLUMNS = (
     ("CLASS", field("class")),
     ("ATTEMPT", field("attempt")),
     ("ERROR", lambda item: (item.get("error") or {}).get("code")),
-    ("WAITS FOR", lambda item: (item.get("wait_reason") or {}).get("code")),
+    ("WAIT REASON", lambda item: (item.get("wait_reason") or {}).get("code")),
     ("AGE", lambda item: format_age(item.get("created_at"))),
     ("INPUT", lambda item: "(messages)" if item.get("kind") == "wake" else item.get("input")),
 )
@@ -69,27 +69,39 @@ run.add_command(attach_run)
 @run.command()
 @click.argument("session_id", metavar="SESSION")
 @click.argument("text", metavar="TEXT|-")
-@click.option("--wait", is_flag=True, help="Wait for the end and print the answer; exit 1 unless it completed.")
-@click.option("--follow", is_flag=True, help="Print output as it comes; exit 1 unless the run completed.")
-@click.option("--class", "run_class", type=click.Choice(CLASSES), help="How urgent; interactive when left out.")
-@click.option("--delay", type=DURATION, help="Not before this has passed.")
-@click.option("--idempotency-key", help="The same key and text again answer with the first run.")
-@click.option("--on-busy", type=click.Choice(ON_BUSY), help="What to do when the session is busy; enqueue by default.")
-@click.option("--timeout", type=DURATION, help="End an attempt that takes longer.")
-@click.option("--start-timeout", type=DURATION, help="End it unless it is started within this.")
-@click.option("--idle-timeout", type=DURATION, help="End an attempt that makes no progress for so long.")
-@click.option("--step-timeout", type=DURATION, help="End an attempt when a step in it takes longer.")
-@click.option("--max-retries", type=click.IntRange(0, 100), help="Further attempts after a failed one.")
-@click.option("--retry-initial", type=DURATION, help="The pause before the first of them; it doubles each time.")
-@click.option("--retry-factor", type=click.FloatRange(1, 1_000), help="By how much the pause grows instead.")
-@click.option("--retry-max", type=DURATION, help="No pause is longer.")
-@click.option("--retry-on", multiple=True, metavar="CODE", help="Only after this error; repeatable.")
-@click.option("--parent", "parent_run_id", metavar="RUN", help="The run that starts it; its class is subagent then.")
-@click.option("--priority", type=click.IntRange(-100, 100), help="Higher ones first, within class and workspace.")
-@click.option("--order", type=click.Choice(ORDERS), help="While it waits: hold the session (strict) or go on.")
-@click.option("--command", is_flag=True, help="TEXT may be a command of the agent's program, like /compact.")
-@click.option("--recovery-strategy", type=click.Choice(STRATEGIES), help="When its worker is lost.")
-@click.option("--recovery-max-attempts", type=click.IntRange(0, 1_000), help="Requeues by recovery at most.")
+@click.option("--wait", is_flag=True, help="Wait for the run and print its result. Exits with 1 unless it completes.")
+@click.option("--follow", is_flag=True, help="Stream the run's output. Exits with 1 unless it completes.")
+@click.option("--class", "run_class", type=click.Choice(CLASSES), help="Scheduling class. Default: interactive.")
+@click.option("--delay", type=DURATION, help="Wait this long before starting the run.")
+@click.option("--idempotency-key", help="Key that makes a repeated submit return the original run.")
+@click.option("--on-busy", type=click.Choice(ON_BUSY), help="Action if the session is busy. Default: enqueue.")
+@click.option("--timeout", type=DURATION, help="Maximum duration of one attempt.")
+@click.option("--start-timeout", type=DURATION, help="Maximum wait before the first attempt starts.")
+@click.option("--idle-timeout", type=DURATION, help="End an attempt that makes no progress for this long.")
+@click.option("--step-timeout", type=DURATION, help="Maximum duration of one step.")
+@click.option("--max-retries", type=click.IntRange(0, 100), help="Number of retries after a failed attempt.")
+@click.option("--retry-initial", type=DURATION, help="Delay before the first retry.")
+@click.option(
+    "--retry-factor",
+    type=click.FloatRange(1, 1_000),
+    help="Multiplier applied to the delay after each retry. Default: 2.",
+)
+@click.option("--retry-max", type=DURATION, help="Maximum delay between retries.")
+@click.option("--retry-on", multiple=True, metavar="CODE", help="Retry only after this error code. Repeatable.")
+@click.option("--parent", "parent_run_id", metavar="RUN", help="Submit as a child of this run, in the subagent class.")
+@click.option(
+    "--priority", type=click.IntRange(-100, 100), help="Higher priorities start first within a class and workspace."
+)
+@click.option(
+    "--order",
+    type=click.Choice(ORDERS),
+    help="Whether later runs in the session wait for a retry (strict) or overtake it.",
+)
+@click.option("--command", is_flag=True, help="Allow TEXT to be a command for the agent program, such as /compact.")
+@click.option("--recovery-strategy", type=click.Choice(STRATEGIES), help="Action if the run's worker is lost.")
+@click.option(
+    "--recovery-max-attempts", type=click.IntRange(0, 1_000), help="Maximum number of requeues after losing a worker."
+)
 @json_option
 @pass_connection
 @click.pass_context
@@ -110,7 +122,7 @@ def submit(
     Pass the input as TEXT, or - to read standard input.
     """
     if follow and as_json:
-        raise click.UsageError("--follow and --json exclude each other; use --wait --json")
+        raise click.UsageError("--follow and --json cannot be used together; use --wait --json")
     client = connection.client
     policies = {"retry": _pop_retry_options(options) or None, "recovery": _pop_recovery_options(options) or None}
     accepted = client.submit(session_id, read_text(text), **omit_unset(**options, **policies))
@@ -125,7 +137,7 @@ def submit(
             _print_output(client.stream(accepted["id"]))
         ended = client.wait(accepted["id"])
     except KeyboardInterrupt:
-        click.echo(f"stopped waiting; the run goes on: oah run show {accepted['id']}", err=True)
+        click.echo(f"stopped waiting; the run continues: oah run show {accepted['id']}", err=True)
         raise
     result = client.result(accepted["id"])
     if as_json:
@@ -174,12 +186,14 @@ def _print_output(events: Iterable[Event]) -> None:
 
 
 @run.command("list")
-@click.option("--session", help="Only runs of this session.")
-@click.option("--parent", metavar="RUN", help="Only children of this run.")
-@click.option("--status", type=click.Choice(STATUSES), multiple=True, help="Only these; repeatable.")
-@click.option("--error-code", help="Only runs that failed with this code.")
-@click.option("--recovery-state", type=click.Choice(["requeued", "failed", "quarantined"]), help="Only these.")
-@click.option("--class", "run_class", type=click.Choice(CLASSES), help="Only this class.")
+@click.option("--session", help="Filter by session.")
+@click.option("--parent", metavar="RUN", help="Filter by parent run.")
+@click.option("--status", type=click.Choice(STATUSES), multiple=True, help="Filter by status. Repeatable.")
+@click.option("--error-code", help="Filter by error code.")
+@click.option(
+    "--recovery-state", type=click.Choice(["requeued", "failed", "quarantined"]), help="Filter by recovery state."
+)
+@click.option("--class", "run_class", type=click.Choice(CLASSES), help="Filter by scheduling class.")
 @workspace_option
 @limit_option
 @json_option
@@ -211,10 +225,10 @@ def show(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
 
 @run.command()
 @click.argument("run_id", metavar="RUN")
-@click.option("--follow", is_flag=True, help="Stay until the run has ended.")
-@click.option("--events", is_flag=True, help="Every event in a line instead of the output alone.")
-@click.option("--after", type=int, default=0, help="Only events with a higher number.")
-@click.option("--json", "as_json", is_flag=True, help="Events as JSON: one document, with --follow one a line.")
+@click.option("--follow", is_flag=True, help="Keep streaming until the run finishes.")
+@click.option("--events", is_flag=True, help="Print one line per event instead of the output.")
+@click.option("--after", type=int, default=0, help="Skip events up to and including this number.")
+@click.option("--json", "as_json", is_flag=True, help="Print events as JSON. With --follow, print one object per line.")
 @pass_connection
 def logs(connection: Connection, /, run_id: str, *, follow: bool, events: bool, after: int, as_json: bool) -> None:
     """Print a run's output or events."""
@@ -288,7 +302,7 @@ def attempts(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
         ("REASON", field("reason")),
         ("WORKER", field("worker_id")),
         ("AGENT", field("agent")),
-        ("BECAUSE", field("agent_reason")),
+        ("AGENT REASON", field("agent_reason")),
         ("HOME", field("home")),
         ("STARTED", field("started_at")),
         ("ENDED", field("ended_at")),
@@ -299,9 +313,9 @@ def attempts(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
 
 @run.command()
 @click.argument("run_id", metavar="RUN")
-@click.option("--attempt", type=click.IntRange(1), help="Which start; the last one when left out.")
+@click.option("--attempt", type=click.IntRange(1), help="Attempt number. Default: the latest.")
 @click.option("--output", "-o", type=click.Path(dir_okay=False, writable=True), help="Write to this file.")
-@click.option("--text", is_flag=True, help="What it showed, as plain text.")
+@click.option("--text", is_flag=True, help="Convert the recording to plain text.")
 @pass_connection
 def recording(connection: Connection, /, run_id: str, *, attempt: int | None, output: str | None, text: bool) -> None:
     """Download an attempt's terminal recording.

@@ -15,7 +15,7 @@ _COLUMNS = (
     ("CRON", field("cron")),
     ("ZONE", field("timezone")),
     ("OVERLAP", field("overlap")),
-    ("TO", lambda item: item.get("session_id") or f"new {(item.get('session') or {}).get('agent', '')}"),
+    ("SESSION", lambda item: item.get("session_id") or f"new {(item.get('session') or {}).get('agent', '')}"),
     ("NEXT", lambda item: "paused" if item.get("paused") else item.get("next_at") or "never"),
     ("LAST", lambda item: format_age(item.get("last_at"))),
 )
@@ -38,16 +38,16 @@ def schedule() -> None:
 @click.argument("name")
 @click.argument("cron")
 @click.argument("text", metavar="INPUT")
-@click.option("--session", "session_id", metavar="SESSION", help="All runs go to this session.")
-@click.option("--agent", help="Each run gets a session of its own with this agent.")
-@click.option("--pool", help="Pool of those sessions.")
-@click.option("--cwd", help="Working directory of those sessions.")
-@click.option("--timezone", "-z", help="IANA name, such as Europe/Berlin; UTC when left out.")
-@click.option("--overlap", type=_OVERLAPS, help="While the run before has not ended; skip when left out.")
-@click.option("--class", "run_class", type=_CLASSES, help="background when left out.")
-@click.option("--priority", type=click.IntRange(-100, 100), help="Higher ones start first; 0 when left out.")
-@click.option("--timeout", type=DURATION, help="Of each run.")
-@click.option("--paused", is_flag=True, help="It does not fire before `oah schedule resume`.")
+@click.option("--session", "session_id", metavar="SESSION", help="Submit every run to this session.")
+@click.option("--agent", help="Create a new session with this agent for each run.")
+@click.option("--pool", help="Pool of the sessions created with --agent.")
+@click.option("--cwd", help="Working directory of the sessions created with --agent.")
+@click.option("--timezone", "-z", help="Time zone, such as Europe/Berlin. Default: UTC.")
+@click.option("--overlap", type=_OVERLAPS, help="Action if the previous run has not finished. Default: skip.")
+@click.option("--class", "run_class", type=_CLASSES, help="Scheduling class. Default: background.")
+@click.option("--priority", type=click.IntRange(-100, 100), help="Higher priorities start first. Default: 0.")
+@click.option("--timeout", type=DURATION, help="Maximum duration of one attempt.")
+@click.option("--paused", is_flag=True, help="Create the schedule paused. Start it with `oah schedule resume`.")
 @workspace_option
 @json_option
 @pass_connection
@@ -75,7 +75,7 @@ def create(
     first. @hourly, @daily, @weekly and @monthly are also accepted.
     """
     if (session_id is None) == (agent is None):
-        raise click.UsageError("say --session SESSION, or --agent AGENT for a session of its own for each run")
+        raise click.UsageError("pass either --session SESSION, or --agent AGENT to create a session for each run")
     run = {
         "input": read_text(text),
         **omit_unset(**{"class": run_class, "priority": priority, "timeout_seconds": timeout}),
@@ -113,12 +113,12 @@ def show(connection: Connection, /, name: str, *, as_json: bool) -> None:
 
 @schedule.command()
 @click.argument("name", metavar="SCHEDULE")
-@click.option("--cron", help="Other times.")
-@click.option("--timezone", "-z", help="Another time zone.")
-@click.option("--overlap", type=_OVERLAPS, help="Another overlap.")
-@click.option("--name", "renamed", help="Another name.")
-@click.option("--session", "session_id", metavar="SESSION", help="Its runs go to this session from now on.")
-@click.option("--input", "text", help="Another input, - for standard input.")
+@click.option("--cron", help="New cron expression.")
+@click.option("--timezone", "-z", help="New time zone.")
+@click.option("--overlap", type=_OVERLAPS, help="Action if the previous run has not finished.")
+@click.option("--name", "renamed", help="New name.")
+@click.option("--session", "session_id", metavar="SESSION", help="Submit every run to this session.")
+@click.option("--input", "text", help="New input, or - to read standard input.")
 @json_option
 @pass_connection
 def update(
@@ -129,7 +129,7 @@ def update(
     if text is not None:
         changes["run"] = {**connection.client.schedule(name)["run"], "input": read_text(text)}
     if not changes:
-        raise click.UsageError("nothing to change: see --help")
+        raise click.UsageError("nothing to change: pass at least one option")
     print_item(connection.client.update_schedule(name, **changes), as_json=as_json)
 
 
@@ -189,8 +189,10 @@ def firings(connection: Connection, /, name: str, *, limit: int, as_json: bool) 
 
 @schedule.command()
 @click.argument("cron")
-@click.option("--timezone", "-z", help="IANA name; UTC when left out.")
-@click.option("--count", type=click.IntRange(1, 100), default=5, show_default=True, help="Fire times shown.")
+@click.option("--timezone", "-z", help="Time zone, such as Europe/Berlin. Default: UTC.")
+@click.option(
+    "--count", type=click.IntRange(1, 100), default=5, show_default=True, help="Number of fire times to list."
+)
 @json_option
 @pass_connection
 def preview(connection: Connection, /, cron: str, *, timezone: str | None, count: int, as_json: bool) -> None:

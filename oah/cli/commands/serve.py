@@ -21,9 +21,9 @@ class ServeCommand(OneLineErrors):
 
 
 @click.command("api", cls=ServeCommand)
-@click.option("--api-only", is_flag=True, help="No embedded workers, no leader duties: workers are elsewhere.")
+@click.option("--api-only", is_flag=True, help="Run without embedded workers or leader tasks.")
 @click.option("--host", "api_host", help="Address to bind.")
-@click.option("--port", "api_port", type=_PORT, help="Port to bind; 8787 when nothing says otherwise.")
+@click.option("--port", "api_port", type=_PORT, help="Port to bind. Default: 8787.")
 @click.pass_context
 def api_run(ctx: click.Context, /, *, api_only: bool, **options: Any) -> None:
     """Run the HTTP API.
@@ -38,10 +38,10 @@ def api_run(ctx: click.Context, /, *, api_only: bool, **options: Any) -> None:
 
 
 @click.command("run", cls=ServeCommand)
-@click.option("--slots", type=click.IntRange(1, 512), help="Runs at once, at most.")
-@click.option("--slots-min", type=click.IntRange(1, 512), help="Slots that are always open; more open when needed.")
-@click.option("--pool", help="The pool whose lanes it serves.")
-@click.option("--name", help="Its name on this host; the host's name when nothing says otherwise.")
+@click.option("--slots", type=click.IntRange(1, 512), help="Maximum number of concurrent runs.")
+@click.option("--slots-min", type=click.IntRange(1, 512), help="Minimum number of open slots. More open on demand.")
+@click.option("--pool", help="Pool to serve.")
+@click.option("--name", help="Worker name, unique on this host. Default: the host name.")
 @click.pass_context
 def worker_run(ctx: click.Context, /, **options: Any) -> None:
     """Run a worker that claims sessions and executes runs."""
@@ -68,7 +68,7 @@ def controller_run(ctx: click.Context, /) -> None:
 
 @click.command("run", cls=ServeCommand)
 @click.option("--host", help="Address to bind.")
-@click.option("--port", "gateway_port", type=_PORT, help="Port to bind; 4222 when nothing says otherwise.")
+@click.option("--port", "gateway_port", type=_PORT, help="Port to bind. Default: 4222.")
 @click.pass_context
 def gateway_run(ctx: click.Context, /, *, host: str | None, gateway_port: int | None) -> None:
     """Run the gateway that serves mailboxes over NATS."""

@@ -26,13 +26,17 @@ _MESSAGE_COLUMNS = (
 @click.command()
 @click.argument("session_id", metavar="SESSION")
 @click.argument("text", metavar="TEXT|-")
-@click.option("--steer", "mode", flag_value="steer", help="Into the live turn, if there is one.")
-@click.option("--run", "mode", flag_value="run", help="As a run of the session.")
-@click.option("--priority", type=click.Choice(["normal", "urgent", "critical"]), help="Of the mailbox.")
-@click.option("--ttl", type=DURATION, help="How long it may wait (1h30m).")
-@click.option("--delay", type=DURATION, help="Not before.")
-@click.option("--callback", help="A webhook that is told of each later change.")
-@click.option("--idempotency-key", help="The same key within the window finds the first message.")
+@click.option("--steer", "mode", flag_value="steer", help="Deliver during the current turn, if there is one.")
+@click.option("--run", "mode", flag_value="run", help="Deliver as a new run in the session.")
+@click.option(
+    "--priority",
+    type=click.Choice(["normal", "urgent", "critical"]),
+    help="Higher priorities are delivered first. Default: normal.",
+)
+@click.option("--ttl", type=DURATION, help="Time after which an undelivered message expires, such as 1h30m.")
+@click.option("--delay", type=DURATION, help="Wait this long before delivering the message.")
+@click.option("--callback", help="Webhook to notify when the message's state changes.")
+@click.option("--idempotency-key", help="Key that makes a repeated send return the original message.")
 @json_option
 @pass_connection
 def send(
@@ -52,7 +56,9 @@ def send(
 
 @click.command()
 @click.argument("session_id", metavar="SESSION")
-@click.option("--state", type=click.Choice(["queued", "delivered", "acked", "expired", "dead"]), help="Only these.")
+@click.option(
+    "--state", type=click.Choice(["queued", "delivered", "acked", "expired", "dead"]), help="Filter by state."
+)
 @limit_option
 @json_option
 @pass_connection

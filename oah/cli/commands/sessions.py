@@ -35,18 +35,25 @@ for command in (send, messages, wake):
 
 
 @session.command()
-@click.option("--agent", required=True, help="The profile to drive: shell, python, exec … (oah agent list).")
-@click.option("--pool", help="Workers of which pool serve it.")
-@click.option("--title", help="What people see.")
-@click.option("--wake", type=click.Choice(["eager", "lazy"]), help="Whether a message starts its agent.")
-@click.option("--cwd", help="Working directory of the agent.")
-@click.option("--worktree", type=WORKTREE, help="Make it a git worktree of this repository of the workers.")
-@click.option("--env", type=PAIR, multiple=True, help="Environment of the agent; repeatable.")
+@click.option("--agent", required=True, help="Agent profile, such as shell or claude-code. See `oah agent list`.")
+@click.option("--pool", help="Worker pool that serves the session.")
+@click.option("--title", help="Title to show in listings.")
 @click.option(
-    "--secret", type=PAIR, multiple=True, help="VARIABLE=NAME of a secret that the worker knows, for --env; repeatable."
+    "--wake",
+    type=click.Choice(["eager", "lazy"]),
+    help="Whether a message starts the agent (eager) or waits for the next run (lazy).",
 )
-@click.option("--label", type=PAIR, multiple=True, help="Label to select by; repeatable.")
-@click.option("--idempotency-key", help="Inside a run: finds the session that the run has opened under it before.")
+@click.option("--cwd", help="Working directory of the agent.")
+@click.option("--worktree", type=WORKTREE, help="Work in a new git worktree of this repository on the worker.")
+@click.option("--env", type=PAIR, multiple=True, help="Environment variable for the agent. Repeatable.")
+@click.option(
+    "--secret",
+    type=PAIR,
+    multiple=True,
+    help="Set VARIABLE from a secret stored on the worker. Pass the secret's name, not its value. Repeatable.",
+)
+@click.option("--label", type=PAIR, multiple=True, help="Label that sessions and runs can be filtered by. Repeatable.")
+@click.option("--idempotency-key", help="Key that makes a repeated request return the original session.")
 @workspace_option
 @json_option
 @pass_connection
@@ -76,7 +83,7 @@ def create(
 
 
 @session.command("list")
-@click.option("--state", type=click.Choice(["open", "closing", "closed"]), help="Only these.")
+@click.option("--state", type=click.Choice(["open", "closing", "closed"]), help="Filter by state.")
 @workspace_option
 @limit_option
 @json_option
@@ -108,7 +115,7 @@ def queue(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
         ("STATUS", field("status")),
         ("CLASS", field("class")),
         ("POSITION", field("position")),
-        ("WAITS FOR", lambda item: (item.get("wait_reason") or {}).get("message")),
+        ("WAIT REASON", lambda item: (item.get("wait_reason") or {}).get("message")),
         ("INPUT", field("input")),
     )
     print_list(connection.client.session_queue(session_id), columns, as_json=as_json)
@@ -116,7 +123,9 @@ def queue(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
 
 @session.command()
 @click.argument("session_id", metavar="SESSION")
-@click.option("--cancel", is_flag=True, help="Cancel what runs or waits; without it an active run is a conflict.")
+@click.option(
+    "--cancel", is_flag=True, help="Cancel active and queued runs. Otherwise, an active run prevents closing."
+)
 @json_option
 @pass_connection
 def close(connection: Connection, /, session_id: str, *, cancel: bool, as_json: bool) -> None:
@@ -138,7 +147,11 @@ def pause(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
 
 @session.command()
 @click.argument("session_id", metavar="SESSION")
-@click.option("--unkillable", is_flag=True, help="Also the hold for a process that could not be killed: it is gone.")
+@click.option(
+    "--unkillable",
+    is_flag=True,
+    help="Also release the hold caused by an unkillable process. Confirm first that the process has exited.",
+)
 @json_option
 @pass_connection
 def resume(connection: Connection, /, session_id: str, *, unkillable: bool, as_json: bool) -> None:

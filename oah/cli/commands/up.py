@@ -31,7 +31,7 @@ from oah.cli.supervisor.worker_pool import LocalWorkerPool, WorkerRange, WorkerR
 if TYPE_CHECKING:
     from oah.settings import Settings
 
-_GATEWAY_HINT = "a NATS server, another oah up? choose one with --gateway-port, or go without: --no-gateway"
+_GATEWAY_HINT = "choose another port with --gateway-port, or pass --no-gateway"
 _MAX_STARTUP_FAILURES = 3
 """Number of consecutive exits of one child after which startup is abandoned."""
 
@@ -42,13 +42,17 @@ _MAX_STARTUP_FAILURES = 3
     type=WorkerRangeParam(most=64),
     default="2",
     show_default=True,
-    help="Worker processes; MIN..MAX: as many as the load asks for.",
+    help="Number of worker processes, or MIN..MAX to scale with the load.",
 )
-@click.option("--slots", type=click.IntRange(1, 512), help="Runs at once per worker; 8 when nothing says otherwise.")
-@click.option("--data-dir", type=click.Path(file_okay=False, path_type=Path), help="Database, keys, recordings.")
-@click.option("--port", "api_port", type=click.IntRange(1, 65535), help="Port of the API; 8787 when left out.")
-@click.option("--gateway/--no-gateway", default=True, show_default=True, help="Mailboxes for NATS clients.")
-@click.option("--gateway-port", type=click.IntRange(1, 65535), help="Port for NATS clients; 4222 when left out.")
+@click.option("--slots", type=click.IntRange(1, 512), help="Concurrent runs per worker. Default: 8.")
+@click.option(
+    "--data-dir",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Directory for the database, keys and recordings. Default: .oah.",
+)
+@click.option("--port", "api_port", type=click.IntRange(1, 65535), help="API port. Default: 8787.")
+@click.option("--gateway/--no-gateway", default=True, show_default=True, help="Run the gateway for NATS clients.")
+@click.option("--gateway-port", type=click.IntRange(1, 65535), help="Port for NATS clients. Default: 4222.")
 @click.pass_context
 def up(ctx: click.Context, /, *, workers: WorkerRange, slots: int | None, gateway: bool, **options: Any) -> None:
     """Run a complete OAH stack on this machine.
@@ -107,10 +111,10 @@ def _supervise(
 def check_startup_failure(child_exit: ChildExit) -> Exit | None:
     """Report a fatal startup failure and return its exit code, or return None to keep retrying."""
     if child_exit.exit_code == Exit.USAGE:
-        print_error(f"{child_exit.name} cannot run with these settings", hint="its last lines are above")
+        print_error(f"{child_exit.name} cannot run with these settings", hint="see its output above")
         return Exit.USAGE
     if child_exit.in_a_row >= _MAX_STARTUP_FAILURES:
-        print_error(f"{child_exit.name} does not come up", hint="its last lines are above")
+        print_error(f"{child_exit.name} failed to start", hint="see its output above")
         return Exit.UNAVAILABLE
     return None
 
@@ -119,8 +123,10 @@ def _print_ready_banner(stack: LocalStack, lines: LogOutput) -> None:
     plan = stack.plan
     lines.log(f"ready: {plan.url}", bold=True)
     key = key_path(plan.data_dir)
-    lines.log(f"key:   {key}" if key.exists() else "key:   one of those that this database has (oah key list --direct)")
+    lines.log(
+        f"key:   {key}" if key.exists() else "key:   use an existing key of this database (oah key list --direct)"
+    )
     lines.log(f"in another terminal: {shell_hint(plan)} ; oah session create --agent shell")
     if plan.gateway_port is not None:
         lines.log(f"NATS:  nats://{plan.host}:{plan.gateway_port}")
-    lines.log("Ctrl-C stops all; twice: at once")
+    lines.log("press Ctrl-C to stop, or twice to stop without waiting for runs")

@@ -25,7 +25,7 @@ _COLUMNS = (
     ("URL", field("url")),
     ("EVENTS", field("events")),
     ("ACTIVE", field("active")),
-    ("OFF", field("off_reason")),
+    ("DISABLED BY", field("off_reason")),
     ("FAILURES", field("failures")),
     ("AGE", lambda item: format_age(item.get("created_at"))),
 )
@@ -48,10 +48,15 @@ def webhook() -> None:
 
 @webhook.command()
 @click.argument("url")
-@click.option("--event", "events", multiple=True, help='A type or a group ("run.*"); repeatable. Ends of runs else.')
-@click.option("--description", help="What it is for.")
-@click.option("--timeout", type=DURATION, help="How long the receiver may take; 10s when left out.")
-@click.option("--secret", help="A secret to sign with; generated when left out.")
+@click.option(
+    "--event",
+    "events",
+    multiple=True,
+    help='Event type or pattern, such as "run.*". Repeatable. Default: finished runs.',
+)
+@click.option("--description", help="Description of the webhook's purpose.")
+@click.option("--timeout", type=DURATION, help="Timeout for each delivery attempt. Default: 10s.")
+@click.option("--secret", help="Signing secret. Default: generated.")
 @workspace_option
 @json_option
 @pass_connection
@@ -102,12 +107,12 @@ def show(connection: Connection, /, webhook_id: str, *, as_json: bool) -> None:
 
 @webhook.command()
 @click.argument("webhook_id", metavar="WEBHOOK")
-@click.option("--url", help="Another address.")
-@click.option("--event", "events", multiple=True, help="Other events; repeatable.")
-@click.option("--description", help="Another description.")
-@click.option("--timeout", type=DURATION, help="Another time-out.")
-@click.option("--secret", help="Another secret.")
-@click.option("--on/--off", "active", default=None, help="Switch it on or off.")
+@click.option("--url", help="New receiver URL.")
+@click.option("--event", "events", multiple=True, help="Replace the event types. Repeatable.")
+@click.option("--description", help="Description of the webhook's purpose.")
+@click.option("--timeout", type=DURATION, help="New timeout for each delivery attempt.")
+@click.option("--secret", help="New signing secret.")
+@click.option("--on/--off", "active", default=None, help="Enable or disable the webhook.")
 @json_option
 @pass_connection
 def update(
@@ -126,7 +131,7 @@ def update(
     """
     changes = omit_unset(timeout_seconds=timeout, events=list(events) or None, **options)
     if not changes:
-        raise click.UsageError("say what is to change")
+        raise click.UsageError("nothing to change: pass at least one option")
     print_item(connection.client.update_webhook(webhook_id, **changes), as_json=as_json)
 
 
@@ -145,7 +150,7 @@ def delete(connection: Connection, /, webhook_id: str, *, as_json: bool) -> None
 
 @webhook.command()
 @click.argument("webhook_id", metavar="WEBHOOK")
-@click.option("--no-wait", is_flag=True, help="Do not wait for the answer.")
+@click.option("--no-wait", is_flag=True, help="Do not wait for the delivery result.")
 @json_option
 @pass_connection
 def test(connection: Connection, /, webhook_id: str, *, no_wait: bool, as_json: bool) -> None:
@@ -170,8 +175,8 @@ def test(connection: Connection, /, webhook_id: str, *, no_wait: bool, as_json: 
 
 @webhook.command()
 @click.argument("webhook_id", metavar="WEBHOOK")
-@click.option("--state", type=click.Choice(("pending", "delivered", "failed")), help="Only those.")
-@click.option("--limit", type=click.IntRange(1), default=50, show_default=True, help="The newest.")
+@click.option("--state", type=click.Choice(("pending", "delivered", "failed")), help="Filter by state.")
+@click.option("--limit", type=click.IntRange(1), default=50, show_default=True, help="Maximum number of items.")
 @json_option
 @pass_connection
 def deliveries(connection: Connection, /, webhook_id: str, *, state: str | None, limit: int, as_json: bool) -> None:

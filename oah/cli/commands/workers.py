@@ -66,7 +66,7 @@ _F = TypeVar("_F", bound=Callable[..., Any])
 
 def _worker_selector(command: _F) -> _F:
     """Add parameters that select workers by ID, name or pool."""
-    option = click.option("--pool", help="Every worker of this pool that is alive now.")
+    option = click.option("--pool", help="Select every live worker in this pool.")
     return option(click.argument("worker_ids", metavar="[WORKER]...", nargs=-1)(command))
 
 
@@ -76,12 +76,12 @@ def drain_options(command: _F) -> _F:
         "--deadline",
         "deadline_seconds",
         type=DURATION,
-        help="How long runs may go on; as the worker's settings have it when left out.",
+        help="Time allowed for active runs to finish. Default: the worker's setting.",
     )
     then = click.option(
         "--then",
         type=click.Choice(["wait", "requeue", "fail"]),
-        help="What becomes of runs at the deadline: go on, back to the head of their queue with nothing counted, fail.",
+        help="Action for runs still active at the deadline. Requeued runs keep their position and retries.",
     )
     return deadline(then(command))
 
@@ -114,7 +114,7 @@ def show(connection: Connection, /, worker_id: str, *, as_json: bool) -> None:
 
 @worker.command()
 @_worker_selector
-@click.option("--for", "for_seconds", type=DURATION, help="How long; until it is uncordoned when left out.")
+@click.option("--for", "for_seconds", type=DURATION, help="Duration of the cordon. Default: until uncordoned.")
 @json_option
 @pass_connection
 def cordon(
@@ -162,19 +162,26 @@ def uncordon(connection: Connection, /, worker_ids: tuple[str, ...], pool: str |
 @worker.command()
 @_worker_selector
 @drain_options
-@click.option("--stay", is_flag=True, help="Take nothing, and do not end.")
-@click.option("--wait", is_flag=True, help="Wait until they are gone, or empty.")
+@click.option("--stay", is_flag=True, help="Keep the worker process running after it has drained.")
+@click.option("--wait", is_flag=True, help="Wait until the workers have drained.")
 @json_option
 @pass_connection
 def drain(
-    connection: Connection, /, worker_ids: tuple[str, ...], pool: str | None, *, wait: bool, as_json: bool, **wish: Any
+    connection: Connection,
+    /,
+    worker_ids: tuple[str, ...],
+    pool: str | None,
+    *,
+    wait: bool,
+    as_json: bool,
+    **options: Any,
 ) -> None:
     """Let workers finish their current runs and stop.
 
     With --pool, all workers drain at once. Use `oah rollout restart` to drain in batches.
     """
     client = connection.client
-    for_worker, for_pool = partial(client.drain, **wish), partial(client.drain_pool, **wish)
+    for_worker, for_pool = partial(client.drain, **options), partial(client.drain_pool, **options)
     target_ids = _send_command(worker_ids, pool, "drain", for_worker, for_pool, as_json=as_json)
     if wait:
         client.wait_drained(target_ids)
@@ -185,15 +192,15 @@ def _send_command(
     pool: str | None,
     verb: str,
     for_worker: Callable[[str], Any],
-    whole: Callable[[str], Any],
+    for_pool: Callable[[str], Any],
     *,
     as_json: bool,
 ) -> list[str]:
     """Send a command to workers or a pool, print the responses and return the affected worker IDs."""
     if bool(worker_ids) == (pool is not None):
-        raise click.UsageError("say which workers, or --pool POOL")
+        raise click.UsageError("pass either worker IDs or --pool POOL")
     if pool is not None:
-        responses = [whole(pool)]
+        responses = [for_pool(pool)]
         target_ids = [str(each) for each in responses[0]["workers"]]
         shown = [*target_ids, *map(str, responses[0].get("gone", ()))]
     else:
@@ -203,5 +210,5 @@ def _send_command(
         emit_json(responses[0] if len(responses) == 1 else responses)
     else:
         for each in shown:
-            click.echo(f"{each} {verb} asked for")
+            click.echo(f"{each} {verb} requested")
     return target_ids

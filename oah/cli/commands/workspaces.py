@@ -40,13 +40,26 @@ _STRATEGIES = ("fail", "requeue_running", "requeue_all")
 
 @workspace.command()
 @click.argument("name")
-@click.option("--weight", type=click.IntRange(1), help="Share under load; 1 when left out.")
-@click.option("--max-active-runs", type=click.IntRange(1), help="Runs at once.")
-@click.option("--max-queued-runs", type=click.IntRange(1), help="Runs that may wait.")
-@click.option("--rate", "runs_per_minute", type=click.IntRange(1), help="Runs that may be submitted per minute.")
-@click.option("--burst", "runs_burst", type=click.IntRange(1), help="So many of them at once; a minute's worth.")
-@click.option("--recovery-strategy", type=click.Choice(_STRATEGIES), help="For runs whose worker is lost.")
-@click.option("--recovery-max-attempts", type=click.IntRange(0, 1_000), help="Requeues by recovery at most.")
+@click.option("--weight", type=click.IntRange(1), help="Relative share of capacity under load. New workspaces have 1.")
+@click.option("--max-active-runs", type=click.IntRange(1), help="Maximum number of concurrent runs.")
+@click.option("--max-queued-runs", type=click.IntRange(1), help="Maximum number of queued runs.")
+@click.option("--rate", "runs_per_minute", type=click.IntRange(1), help="Maximum runs submitted per minute.")
+@click.option(
+    "--burst",
+    "runs_burst",
+    type=click.IntRange(1),
+    help="Maximum runs submitted in a burst. If unset, equal to --rate.",
+)
+@click.option(
+    "--recovery-strategy",
+    type=click.Choice(_STRATEGIES),
+    help="Action if a run's worker is lost. If unset, the deployment's setting applies.",
+)
+@click.option(
+    "--recovery-max-attempts",
+    type=click.IntRange(0, 1_000),
+    help="Maximum requeues after losing a worker. If unset, the deployment's setting applies.",
+)
 @json_option
 @pass_connection
 def create(connection: Connection, /, name: str, *, as_json: bool, **options: Any) -> None:
@@ -74,7 +87,7 @@ def _load_answer_rules(file: Any) -> list[Any]:
     except ValueError as error:
         raise click.BadParameter(f"no JSON: {error}", param_hint="--answers") from None
     if not isinstance(rules, list):
-        raise click.BadParameter("a list of rules is wanted", param_hint="--answers")
+        raise click.BadParameter("expected a JSON list of rules", param_hint="--answers")
     return rules
 
 
@@ -105,31 +118,36 @@ CLEARED = object()
 
 @workspace.command()
 @click.argument("workspace")
-@click.option("--weight", type=click.IntRange(1), help="Share under load.")
-@click.option("--max-active-runs", type=_OrNone(click.IntRange(1)), help="Runs at once.")
-@click.option("--max-queued-runs", type=_OrNone(click.IntRange(1)), help="Runs that may wait.")
-@click.option("--rate", "runs_per_minute", type=_OrNone(click.IntRange(1)), help="Runs submitted per minute.")
-@click.option("--burst", "runs_burst", type=_OrNone(click.IntRange(1)), help="So many of them at once.")
+@click.option("--weight", type=click.IntRange(1), help="Relative share of capacity under load. New workspaces have 1.")
+@click.option("--max-active-runs", type=_OrNone(click.IntRange(1)), help="Maximum number of concurrent runs.")
+@click.option("--max-queued-runs", type=_OrNone(click.IntRange(1)), help="Maximum number of queued runs.")
+@click.option("--rate", "runs_per_minute", type=_OrNone(click.IntRange(1)), help="Maximum runs submitted per minute.")
+@click.option(
+    "--burst",
+    "runs_burst",
+    type=_OrNone(click.IntRange(1)),
+    help="Maximum runs submitted in a burst. If unset, equal to --rate.",
+)
 @click.option(
     "--recovery-strategy",
     type=_OrNone(click.Choice(_STRATEGIES)),
-    help="For runs whose worker is lost; none leaves it to the deployment.",
+    help="Action if a run's worker is lost. If unset, the deployment's setting applies.",
 )
 @click.option(
     "--recovery-max-attempts",
     type=_OrNone(click.IntRange(0, 1_000)),
-    help="Requeues by recovery at most; none leaves it to the deployment.",
+    help="Maximum requeues after losing a worker. If unset, the deployment's setting applies.",
 )
 @click.option(
     "--answers",
     type=_OrNone(click.File("r")),
     metavar="FILE|-|none",
-    help="Which questions of agents a rule answers: a JSON list; none: a person is asked.",
+    help="JSON list of rules that answer agents' questions. Pass none to remove the rules.",
 )
 @click.option(
     "--worktree",
     type=_OrNone(WORKTREE),
-    help="Sessions that name no working directory work in a git worktree of this repository.",
+    help="Give sessions without a working directory a git worktree of this repository.",
 )
 @json_option
 @pass_connection
@@ -142,6 +160,6 @@ def update(connection: Connection, /, workspace: str, *, as_json: bool, **option
         options["answers"] = CLEARED
     changes = {name: None if value is CLEARED else value for name, value in omit_unset(**options).items()}
     if not changes:
-        raise click.UsageError("nothing to change; see --help")
+        raise click.UsageError("nothing to change: pass at least one option")
     changed = connection.client.update_workspace(workspace, **changes)
     print_item(changed, as_json=as_json)

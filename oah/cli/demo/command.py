@@ -78,7 +78,7 @@ def _wait(probe: Callable[[], bool], *, within: float, what: str) -> None:
     deadline = time.monotonic() + within
     while not probe():
         if time.monotonic() > deadline:
-            raise Unavailable(f"not within {within:g} s: {what}")
+            raise Unavailable(f"timed out after {within:g} s waiting for {what}")
         time.sleep(POLL_SECONDS)
 
 
@@ -122,7 +122,7 @@ def advance_scenario(stack: LocalStack, client: Client, state: DemoState, say: M
     elif state.recovered_after is not None and not state.restarted:
         state.restarted = True
         stack.start_one(state.killed_worker)
-        say(f"{state.killed_worker} is started again")
+        say(f"{state.killed_worker} restarted")
 
 
 def _kill_worker(stack: LocalStack, client: Client, state: DemoState, victim: Json, say: MessageSink) -> None:
@@ -138,7 +138,7 @@ def _kill_worker(stack: LocalStack, client: Client, state: DemoState, victim: Js
         pid = stack.kill(name)
         state.killed_at = time.monotonic()
         state.killed_worker, state.killed_id = name, victim["worker_id"]
-        say(f"kill -9 {pid}: {name} dies while it drives {state.victim}")
+        say(f"kill -9 {pid}: {name} is killed while executing {state.victim}")
 
 
 def find_failures(client: Client, state: DemoState) -> list[str]:
@@ -154,9 +154,9 @@ def find_failures(client: Client, state: DemoState) -> list[str]:
     if len(attempts) < 2 or attempts[0]["worker_id"] != state.killed_id:
         failures.append("the run of the killed worker was not recovered")
     elif attempts[-1]["worker_id"] == state.killed_id:
-        failures.append("the last attempt names the dead worker")
+        failures.append("the last attempt is attributed to the killed worker")
     if "survived" not in str(client.result(state.victim).get("output")):
-        failures.append("the recovered run did not give its answer")
+        failures.append("the recovered run did not produce the expected output")
     return failures
 
 
@@ -167,7 +167,7 @@ def run_demo(stack: LocalStack, state: DemoState, show: Callable[[DemoState, str
     stack.start()
     stack.wait_ready(within=START_SECONDS)
     with Client(stack.plan.url, read_admin_key(state.data_dir)) as client:
-        _wait(lambda: len(client.workers()) == WORKERS, within=START_SECONDS, what="two workers report")
+        _wait(lambda: len(client.workers()) == WORKERS, within=START_SECONDS, what="both workers to start")
         show(state, f"ready: {stack.plan.url}, {WORKERS} workers with {SLOTS} slots each")
         submit_all(client, state)
         show(state, f"submitted {len(state.runs)} runs to {len(state.sessions)} sessions")
@@ -188,7 +188,11 @@ class DemoCommand(OneLineErrors):
 
 
 @click.command(cls=DemoCommand)
-@click.option("--data-dir", type=click.Path(file_okay=False, path_type=Path), help="Kept; a new temporary one else.")
+@click.option(
+    "--data-dir",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Directory for the demo's data, which is kept. Default: a new temporary directory.",
+)
 @click.pass_context
 def demo(ctx: click.Context, /, *, data_dir: Path | None) -> None:
     """Run a local demo that recovers from a worker crash."""
@@ -209,5 +213,5 @@ def demo(ctx: click.Context, /, *, data_dir: Path | None) -> None:
     for line in format_summary(state, took=time.monotonic() - started_at):
         click.echo(line)
     for line in failures:
-        print_error(line, hint=f"the processes' lines are in {log_path}")
+        print_error(line, hint=f"the process logs are in {log_path}")
     ctx.exit(Exit.FAILED if failures else Exit.DONE)

@@ -99,17 +99,17 @@ def format_summary(state: DemoState, *, took: float) -> Iterator[str]:
     counts = state.counts()
     yield ""
     yield f"{len(state.runs)} runs in {len(state.sessions)} sessions: " + (
-        ", ".join(f"{number} {status}" for status, number in sorted(counts.items())) or "nothing was seen"
+        ", ".join(f"{number} {status}" for status, number in sorted(counts.items())) or "no status available"
     )
     waits = sorted(_wait_seconds(run) for run in state.seen.values() if run.get("started_at"))
     if waits:
-        yield f"waited for their start: median {median(waits):.2f} s, longest {waits[-1]:.2f} s"
+        yield f"queue wait: median {median(waits):.2f} s, longest {waits[-1]:.2f} s"
     recovered = [run for run in state.seen.values() if run["attempt"] > 1]
     if state.killed_worker is not None:
         after = f"{state.recovered_after:.1f} s" if state.recovered_after is not None else "never"
-        yield f"{state.killed_worker} was killed; {len(recovered)} run(s) recovered, the watched one after {after}"
+        yield f"{state.killed_worker} was killed; {len(recovered)} run(s) recovered, the target run after {after}"
     casts = sorted(state.data_dir.rglob("*.cast"))
-    yield f"recordings: {len(casts)} below {state.data_dir}"
+    yield f"recordings: {len(casts)} in {state.data_dir}"
     best = [cast for cast in casts if state.victim in str(cast)] or casts
     if best:
         yield f"play one:   asciinema play {best[-1]}"

@@ -75,11 +75,11 @@ def _print_finding(finding: Finding) -> None:
     click.echo(f"{mark}  {finding.check:<16} {finding.message}{hint}")
 
 
-def run_check(check: str, look: Callable[[], Iterator[Finding]]) -> list[Finding]:
+def run_check(check: str, probe: Callable[[], Iterator[Finding]]) -> list[Finding]:
     """Run one check, turning an `OahError` into a finding so that the other checks still run."""
     found: list[Finding] = []
     try:
-        found.extend(look())
+        found.extend(probe())
     except OahError as error:
         found.append(fail(check, error.message, error.hint))
     return found
@@ -98,7 +98,7 @@ def examine_api(connection: Connection) -> list[Finding]:
 
     def ready() -> Iterator[Finding]:
         client.ready()
-        yield ok("ready", "database and broker answer")
+        yield ok("ready", "the database and broker are reachable")
 
     def fleet() -> Iterator[Finding]:
         yield from check_workers(client.workers())
@@ -125,15 +125,19 @@ def check_workers(workers: list[dict[str, Any]]) -> Iterator[Finding]:
     """Check that workers can take runs and that all use this release."""
     accepting = [worker for worker in workers if not (worker.get("cordoned") or worker.get("draining"))]
     if not workers:
-        yield fail("workers", "no worker reports: runs wait", "start oah-worker")
+        yield fail("workers", "no workers are running, so runs cannot start", "start oah-worker")
     elif not accepting:
-        yield fail("workers", f"all {len(workers)} workers are cordoned or draining: runs wait", "oah worker uncordon")
+        yield fail(
+            "workers",
+            f"all {len(workers)} workers are cordoned or draining, so runs cannot start",
+            "oah worker uncordon",
+        )
     else:
         yield from _check_capacity(accepting, len(workers))
     versions = Counter(str(worker.get("version")) for worker in workers)
     if set(versions) - {__version__}:
         found = ", ".join(f"{count} of {version}" for version, count in sorted(versions.items()))
-        yield warn("versions", f"workers of other releases: {found}; this is {__version__}", "oah rollout restart POOL")
+        yield warn("versions", f"worker versions differ: {found}; the CLI is {__version__}", "oah rollout restart POOL")
 
 
 def check_cordons(cordons: list[dict[str, Any]]) -> Iterator[Finding]:
@@ -146,9 +150,7 @@ def check_cordons(cordons: list[dict[str, Any]]) -> Iterator[Finding]:
         if alive:
             yield ok("cordons", f"{len(names)} worker(s) cordoned by an operator: {some}")
         else:
-            message = (
-                f"{len(names)} cordoned worker(s) are gone, whoever follows under their names takes nothing: {some}"
-            )
+            message = f"{len(names)} cordoned worker(s) have exited, and their replacements will take no runs: {some}"
             yield warn("cordons", message, "oah worker cordons, oah worker uncordon NAME")
 
 
@@ -158,12 +160,12 @@ def _check_capacity(accepting: list[dict[str, Any]], workers: int) -> Iterator[F
     healthy = [worker for worker in accepting if not worker.get("pressure")]
     slots = sum(int(worker.get("slots_max") or worker.get("slots") or 0) for worker in healthy)
     if healthy:
-        yield ok("workers", f"{len(healthy)} of {workers} take runs, {slots} slots")
+        yield ok("workers", f"{len(healthy)} of {workers} accepting runs, {slots} slots")
     if under_pressure:
         resources = sorted({str(each) for worker in under_pressure for each in worker["pressure"]})
-        message = f"{len(under_pressure)} of {workers} workers take nothing, short of {', '.join(resources)}"
-        hint = "see oah worker list; more machines, fewer slots, or other thresholds (OAH_WORKER__PRESSURE__…)"
-        yield warn("pressure", message, hint) if healthy else fail("pressure", f"{message}: runs wait", hint)
+        message = f"{len(under_pressure)} of {workers} workers accept no runs ({', '.join(resources)} too high)"
+        hint = "see oah worker list; add machines, reduce slots, or raise the OAH_WORKER__PRESSURE__* thresholds"
+        yield warn("pressure", message, hint) if healthy else fail("pressure", message, hint)
 
 
 def check_leader(controller: dict[str, Any]) -> Iterator[Finding]:
@@ -172,7 +174,7 @@ def check_leader(controller: dict[str, Any]) -> Iterator[Finding]:
     if leader:
         yield ok("leader", str(leader))
     else:
-        yield fail("leader", "nobody leads: runs of lost workers are not recovered", "start oah-controller")
+        yield fail("leader", "there is no leader, so runs of lost workers are not recovered", "start oah-controller")
 
 
 def check_queue(queue: dict[str, Any]) -> Iterator[Finding]:
@@ -188,7 +190,11 @@ def check_queue(queue: dict[str, Any]) -> Iterator[Finding]:
         yield ok("queue", f"{waiting} ready session(s)")
     stale = queue.get("staleReadySessionCount") or 0
     if stale:
-        yield warn("stale_ready", f"{stale} session(s) are ready with nothing to start", "normal for a moment")
+        yield warn(
+            "stale_ready",
+            f"{stale} session(s) are ready with nothing to start",
+            "if this persists, run oah queue repair",
+        )
 
 
 # Direct checks of the database and Redis
@@ -224,7 +230,9 @@ def _check_schema(store: Store) -> Iterator[Finding]:
     if has == wants:
         yield ok("schema", str(has))
     else:
-        yield fail("schema", f"the database is at {has or 'nothing'}, this release wants {wants}", "oah db upgrade")
+        yield fail(
+            "schema", f"the schema version is {has or 'missing'}, but this release requires {wants}", "oah db upgrade"
+        )
 
 
 def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
@@ -251,7 +259,9 @@ def check_poison(broker: Broker) -> Iterator[Finding]:
     if found:
         names = ", ".join(sorted({key for key, _ in found})[:5])
         yield warn(
-            "poison", f"{len(found)} unreadable value(s) were set aside, under {names}", "who else writes there?"
+            "poison",
+            f"{len(found)} unreadable value(s) were set aside, under {names}",
+            "check whether another application writes to this Redis database",
         )
 
 

@@ -36,13 +36,13 @@ class ConsistencyReport:
     def findings(self) -> Iterator[Finding]:
         """Yield the report as `oah doctor` findings."""
         scanned = f"{self.queued} session(s) with queued runs, {self.owners} owner(s), {self.entries} ready entries"
-        yield ok("audit", f"{scanned} looked at")
+        yield ok("audit", f"{scanned} checked")
         for fault, sessions in self.faults.items():
             named = ", ".join(sessions[:_MAX_LISTED]) + (" …" if len(sessions) > _MAX_LISTED else "")
             yield fail(
                 f"audit_{fault}",
                 f"{len(sessions)} {FAULT_DESCRIPTIONS[fault]}: {named}",
-                "the leader repairs this within a minute; is there one? oah controller show",
+                "the leader repairs this within a minute; check it with oah controller show",
             )
 
 
@@ -68,13 +68,17 @@ def check_epoch(store: Store, broker: Broker) -> Iterator[Finding]:
     expected, view = store.recovery.current_epoch(), broker.read_epoch()
     if expected is None:
         yield warn(
-            "epoch", "SQL has none yet: no leader has ever run", "start oah-controller, or oah-api without --api-only"
+            "epoch",
+            "the database has no epoch because no leader has run yet",
+            "start oah-controller, or oah-api without --api-only",
         )
     elif view.id is None:
         yield fail(
-            "epoch", "the broker is empty; a leader rebuilds it from SQL", "is there a leader? oah controller show"
+            "epoch", "the broker is empty; a leader rebuilds it from SQL", "check the leader with oah controller show"
         )
     elif view.id != expected:
-        yield fail("epoch", f"SQL is at {expected}, the broker at {view.id}", "is there a leader? oah controller show")
+        yield fail(
+            "epoch", f"SQL is at {expected}, the broker at {view.id}", "check the leader with oah controller show"
+        )
     else:
         yield ok("epoch", f"{expected} {view.state}")

@@ -74,7 +74,7 @@ def check_settings(settings: Settings, unknown: Sequence[str]) -> Iterator[Findi
     found += [
         warn("settings", f"{name} means nothing", "a typing error? oah config show lists the names") for name in unknown
     ]
-    yield from found or [ok("settings", "no contradictions")]
+    yield from found or [ok("settings", "no conflicts")]
 
 
 def _check_storage_settings(settings: Settings) -> Iterator[Finding]:
@@ -83,19 +83,19 @@ def _check_storage_settings(settings: Settings) -> Iterator[Finding]:
     if settings.in_process and settings.embedded_workers == 0:
         yield fail(
             "settings",
-            "memory:// lives in the API's process, which has no workers (OAH_EMBEDDED_WORKERS=0): runs wait for ever",
+            "runs can never start: memory:// requires workers inside the API, but OAH_EMBEDDED_WORKERS=0",
             "OAH_REDIS_URL=embedded:// or redis://…",
         )
     if settings.in_process and not sqlite:
         yield warn(
             "settings",
-            "memory:// beside a shared database: a second API would dispatch the same runs from a queue of its own",
+            "memory:// is used with a shared database, so a second API process would dispatch the same runs",
             "OAH_REDIS_URL=redis://…",
         )
     if sqlite and not local:
         yield warn(
             "settings",
-            "SQLite is for one host; this Redis can be reached from others",
+            "SQLite is used with an external Redis, so all processes must run on this host",
             "OAH_DATABASE_URL=postgresql://…",
         )
 
@@ -103,23 +103,29 @@ def _check_storage_settings(settings: Settings) -> Iterator[Finding]:
 def _check_policy_settings(settings: Settings) -> Iterator[Finding]:
     strategy = str(settings.recovery_strategy)
     if settings.auth == "off" and settings.api_host not in _LOOPBACK:
-        yield fail("settings", f"OAH_AUTH=off on {settings.api_host}: everybody may do everything", "OAH_AUTH=keys")
+        yield fail(
+            "settings", f"OAH_AUTH=off on {settings.api_host} would give every client full access", "OAH_AUTH=keys"
+        )
     if strategy.startswith("requeue") and settings.stale_run_recovery_max_attempts == 0:
         yield warn(
             "settings",
-            f"recovery is {strategy}, but with 0 attempts no lost run is ever queued again",
+            f"recovery is {strategy}, but with 0 attempts lost runs are never requeued",
             "OAH_STALE_RUN_RECOVERY_MAX_ATTEMPTS=3",
         )
     if settings.worker.drain_then is AtDeadline.WAIT:
         yield warn(
             "settings",
-            "a worker that is told to stop waits for its runs as long as they take: its supervisor kills it first",
-            "OAH_WORKER__DRAIN_THEN=requeue, or a supervisor that waits as long",
+            "a stopping worker waits indefinitely for its runs, so its supervisor may kill it first",
+            "OAH_WORKER__DRAIN_THEN=requeue, or raise the supervisor's stop timeout",
         )
     if settings.limits.queued_per_session > settings.limits.queued_per_workspace:
-        yield warn("settings", "a session may queue more than its workspace", "OAH_LIMITS__QUEUED_PER_WORKSPACE")
+        yield warn(
+            "settings",
+            "the queue limit per session exceeds the limit per workspace",
+            "OAH_LIMITS__QUEUED_PER_WORKSPACE",
+        )
     if settings.limits.input_bytes >= settings.limits.body_bytes:
-        yield warn("settings", "an input of the allowed size does not fit into a request", "OAH_LIMITS__BODY_BYTES")
+        yield warn("settings", "the input size limit is not below the request size limit", "OAH_LIMITS__BODY_BYTES")
 
 
 def _check_timing_settings(settings: Settings) -> Iterator[Finding]:
@@ -127,24 +133,26 @@ def _check_timing_settings(settings: Settings) -> Iterator[Finding]:
     if controller.leader_renew_seconds * 2 > controller.leader_lease_seconds:
         yield fail(
             "settings",
-            f"the leader renews every {controller.leader_renew_seconds:g} s a lease of "
+            f"the leader renews every {controller.leader_renew_seconds:g} s and its lease lasts "
             f"{controller.leader_lease_seconds:g} s: one late renewal ends its leadership",
-            "OAH_CONTROLLER__LEADER_RENEW_SECONDS: a third of the lease",
+            "OAH_CONTROLLER__LEADER_RENEW_SECONDS should be a third of the lease",
         )
     if controller.sweep_seconds > settings.period.total_seconds():
         yield warn(
             "settings",
-            f"leases of {lease:g} s are looked at every {controller.sweep_seconds:g} s only: recovery is late",
+            f"leases of {lease:g} s are checked only every {controller.sweep_seconds:g} s, which delays recovery",
             "OAH_CONTROLLER__SWEEP_SECONDS=1",
         )
     if settings.redis.answer_timeout_seconds > lease:
         yield warn(
             "settings",
-            f"an answer of Redis may take {settings.redis.answer_timeout_seconds:g} s, a lease lasts {lease:g} s",
+            f"the Redis timeout ({settings.redis.answer_timeout_seconds:g} s) is longer than the lease ({lease:g} s)",
             "OAH_REDIS__ANSWER_TIMEOUT_SECONDS",
         )
     if settings.worker.heartbeat_seconds > lease:
-        yield warn("settings", "workers report more rarely than their leases end", "OAH_WORKER__HEARTBEAT_SECONDS=5")
+        yield warn(
+            "settings", "the worker heartbeat interval is longer than the lease", "OAH_WORKER__HEARTBEAT_SECONDS=5"
+        )
 
 
 def check_platform(settings: Settings) -> Iterator[Finding]:
@@ -152,8 +160,8 @@ def check_platform(settings: Settings) -> Iterator[Finding]:
     if sys.platform != "linux":
         yield warn(
             "platform",
-            "the deadman's last rung (finding strays by /proc) is Linux only",
-            "develop here, deploy on Linux",
+            "detached agent processes can be found and killed only on Linux",
+            "use Linux in production",
         )
     directory = settings.data_dir
     if not directory.exists():
@@ -164,7 +172,7 @@ def check_platform(settings: Settings) -> Iterator[Finding]:
     if mode & 0o077 & ~allowed:
         yield warn("data_dir", f"{directory} is open to other users ({mode:o})", f"chmod 700 {directory}")
     elif not os.access(directory, os.W_OK):
-        yield fail("data_dir", f"{directory} cannot be written")
+        yield fail("data_dir", f"{directory} is not writable")
     else:
         yield ok("data_dir", str(directory))
 
@@ -180,7 +188,7 @@ def check_broker(facts: Mapping[str, str]) -> Iterator[Finding]:
     )
     policy = facts.get("maxmemory_policy")
     if policy is None:
-        yield warn("eviction", "the server does not tell its eviction policy", "it must be noeviction")
+        yield warn("eviction", "the server does not report its eviction policy", "it must be noeviction")
     elif policy == "noeviction":
         yield ok("eviction", policy)
     else:
@@ -191,7 +199,11 @@ def check_broker(facts: Mapping[str, str]) -> Iterator[Finding]:
     if facts.get("aof_enabled") == "1":
         yield ok("persistence", "append-only file")
     elif facts.get("rdb_last_bgsave_status") not in (None, "ok"):
-        yield warn("persistence", "the last snapshot failed", "disk full? queues are rebuilt from SQL after a restart")
+        yield warn(
+            "persistence",
+            "the last snapshot failed",
+            "check the disk space; queues are rebuilt from SQL after a restart",
+        )
     else:
         yield ok("persistence", "snapshots or none: after a restart queues are rebuilt from SQL")
 
@@ -202,13 +214,15 @@ def check_store(facts: Mapping[str, str]) -> Iterator[Finding]:
     if facts.get("dialect") == "postgresql":
         off = [f"{name}=off" for name in ("fsync", "synchronous_commit") if facts.get(name) == "off"]
         if off:
-            yield fail("durability", f"{', '.join(off)}: an accepted run may be lost with the machine", "switch it on")
+            yield fail(
+                "durability",
+                f"{', '.join(off)}: a machine crash can lose accepted runs",
+                "enable the setting in PostgreSQL",
+            )
         else:
             yield ok("durability", f"synchronous_commit={facts.get('synchronous_commit')}")
     elif facts.get("synchronous") not in ("FULL", "EXTRA"):
-        yield fail(
-            "durability", f"synchronous={facts.get('synchronous')}: an accepted run may be lost with the machine"
-        )
+        yield fail("durability", f"synchronous={facts.get('synchronous')}: a machine crash can lose accepted runs")
     else:
         yield ok("durability", f"synchronous={facts['synchronous']}, journal {facts.get('journal_mode')}")
 
@@ -263,10 +277,12 @@ def check_clocks(readings: Sequence[ClockReading], *, steps: Mapping[str, float]
         if abs(step) > margin:
             yield fail(
                 f"clock_{reading.name}",
-                f"it has just stepped by {step:+.3f} s; recovery is on hold for a lease after each step",
-                "let the clock be slewed, not stepped",
+                f"the clock jumped by {step:+.3f} s; each jump suspends recovery for one lease period",
+                "configure NTP to slew the clock instead of stepping it",
             )
         elif abs(reading.offset) > _CLOCKS_WARN_AT_SECONDS:
-            yield warn(f"clock_{reading.name}", f"{reading.offset:+.3f} s from this machine", "run a time service")
+            yield warn(
+                f"clock_{reading.name}", f"{reading.offset:+.3f} s from this machine", "synchronize the clocks with NTP"
+            )
         else:
             yield ok(f"clock_{reading.name}", f"{reading.offset:+.3f} s from this machine")

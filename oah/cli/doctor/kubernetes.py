@@ -33,7 +33,7 @@ def check_election(settings: Settings) -> Iterator[Finding]:
     if section.election == "kubernetes" and section.leader_renew_seconds + 2 * timeout > section.leader_lease_seconds:
         yield warn(
             "settings",
-            f"two requests that hang for {timeout:g} s end a leadership of {section.leader_lease_seconds:g} s that is "
+            f"two request timeouts of {timeout:g} s outlast the {section.leader_lease_seconds:g} s leader lease, "
             f"renewed every {section.leader_renew_seconds:g} s",
             "OAH_KUBERNETES__TIMEOUT_SECONDS",
         )
@@ -43,11 +43,19 @@ def check_cluster(facts: ClusterDiagnostics, settings: Settings) -> Iterator[Fin
     """Check RBAC permissions, the leader Lease and every scaled workload."""
     yield ok("kubernetes", f"namespace {facts.namespace} at {facts.server}")
     for right in facts.missing:
-        yield fail("rbac", f"no right to {right}", "the role of the controller; see docs/explanation/kubernetes.md")
+        yield fail(
+            "rbac",
+            f"missing permission to {right}",
+            "add it to the controller's Role; see docs/explanation/kubernetes.md",
+        )
     if not facts.missing:
-        yield ok("rbac", "every right that is needed")
+        yield ok("rbac", "all required permissions are granted")
     if facts.elects:
-        yield ok("lease", facts.holder) if facts.holder else warn("lease", "nobody holds it", "start oah-controller")
+        yield (
+            ok("lease", facts.holder)
+            if facts.holder
+            else warn("lease", "no controller holds the Lease", "start oah-controller")
+        )
     for each in facts.workloads:
         yield from check_workload(each, settings)
 
@@ -58,7 +66,7 @@ def check_workload(facts: WorkloadDiagnostics, settings: Settings) -> Iterator[F
     if facts.trouble is not None or facts.template is None:
         yield fail(check, str(facts.trouble), "OAH_KUBERNETES__WORKLOAD, OAH_KUBERNETES__KIND")
         return
-    yield ok(check, f"{facts.kind} {facts.name}: {facts.size} asked for, {facts.ready} ready")
+    yield ok(check, f"{facts.kind} {facts.name}: {facts.size} desired, {facts.ready} ready")
     drain = settings.worker.drain_grace_seconds
     yield from check_pod_template(facts.template, drain=drain, then=str(settings.worker.drain_then))
 
@@ -78,13 +86,13 @@ def check_pod_template(template: Mapping[str, Any], *, drain: float, then: str) 
     if name is not None and path != "metadata.name":
         yield fail(
             "worker_name",
-            f"{_WORKER_NAME_ENV} is not the name of the pod: who is empty and who goes cannot be told",
+            f"{_WORKER_NAME_ENV} is not the pod name, so scale-down cannot match workers to pods",
             "valueFrom: fieldRef: fieldPath: metadata.name",
         )
     if template.get("automountServiceAccountToken") is not False:
         yield warn(
             "agents_token",
-            "agents can read a token of the cluster, unless the service account of workers says otherwise",
+            "agents can read a Kubernetes API token, unless the workers' service account disables its mount",
             "automountServiceAccountToken: false",
         )
 
@@ -98,11 +106,11 @@ def _check_grace_period(
     if then == "wait":
         return warn(
             "stop_grace",
-            f"runs may take as long as they need, and Kubernetes kills them after {grace} s",
+            f"workers wait indefinitely for runs, but Kubernetes kills them after {grace} s",
             f"{_DRAIN_THEN_ENV}=requeue",
         )
     needed = pre_stop + drain + AFTER_DRAIN_SECONDS
-    parts = f"a drain of {drain:g} s, {AFTER_DRAIN_SECONDS} s behind it" + (
+    parts = f"a drain of {drain:g} s, {AFTER_DRAIN_SECONDS} s for shutdown" + (
         f", preStop {pre_stop:g} s" if pre_stop else ""
     )
     if grace < needed:

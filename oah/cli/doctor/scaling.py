@@ -29,27 +29,29 @@ def check_scaling(
         for pool, decision in sorted(last.items())
         for finding in _check_pool(pool, decision, ready.get(pool, 0), now or datetime.now(UTC))
     ]
-    yield from found or [ok("scaling", f"{len(last)} pool(s) were decided about")]
+    yield from found or [ok("scaling", f"{len(last)} pool(s) checked")]
 
 
 def _check_pool(pool: str, decision: Mapping[str, Any], ready: int, now: datetime) -> Iterator[Finding]:
     detail, inputs = decision.get("detail") or {}, decision.get("inputs") or {}
     outcome, target = decision.get("outcome"), decision.get("target")
     if outcome == "failed":
-        error = detail.get("error") or "it did not do what it was asked"
+        error = detail.get("error") or "the requested size was not applied"
         yield fail("scaling", f"pool {pool}: {target} failed {format_age(decision['at'], now=now)} ago: {error}", _HINT)
     since = [str(each["since"]) for each in (decision.get("going") or {}).values()]
     if since and now - datetime.fromisoformat(min(since).replace("Z", "+00:00")) > SLOW_DRAIN_THRESHOLD:
         names = ", ".join(sorted(decision["going"])[:5])
         yield warn(
-            "scaling", f"pool {pool}: {names} drain for {format_age(min(since), now=now)}", "OAH_SCALE__DRAIN_SECONDS"
+            "scaling",
+            f"pool {pool}: {names} draining for {format_age(min(since), now=now)}",
+            "OAH_SCALE__DRAIN_SECONDS",
         )
     expected_slots, capacities = inputs.get("slots_per_unit"), inputs.get("capacities") or ()
     if target != "none" and any(each != expected_slots for each in capacities):
         message = (
             f"pool {pool}: workers have {', '.join(map(str, capacities))} slots, "
-            f"the controller counts on {expected_slots}"
+            f"but the controller expects {expected_slots}"
         )
-        yield warn("scaling", message, "OAH_WORKER__SLOTS has to be the same for controllers and workers")
+        yield warn("scaling", message, "OAH_WORKER__SLOTS must be the same for controllers and workers")
     if ready and target != "none" and "maximum" in inputs and decision.get("desired") == inputs["maximum"]:
-        yield warn("scaling", f"pool {pool} is at its maximum, and {ready} slot(s) more are wanted", _MAXIMUM_HINT)
+        yield warn("scaling", f"pool {pool} is at its maximum, and {ready} more slot(s) are needed", _MAXIMUM_HINT)

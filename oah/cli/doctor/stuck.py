@@ -13,16 +13,16 @@ _MAX_LISTED = 5
 
 _ERROR_MESSAGES = {
     "silent": (
-        "owner(s) have marked nothing for more than a lease and are not recovered",
-        "is there a leader? oah controller show; what it did: oah controller decisions --at HOST:PORT",
+        "session(s) have had no worker heartbeat for over a lease period and have not been recovered",
+        "check the leader with oah controller show and oah controller decisions --at HOST:PORT",
     ),
     "unheeded": (
-        "run(s) were asked to stop longer ago than killing takes",
-        "is their worker alive? oah worker list; a dead one is recovered within a lease",
+        "run(s) are still active after their stop deadline",
+        "check oah worker list; runs of a dead worker are recovered within a lease period",
     ),
     "unkillable": (
-        "session(s) are held: a process of theirs could not be killed",
-        "look at the host of the worker, then oah session resume --unkillable",
+        "session(s) are held because a process could not be killed",
+        "end the process on the worker's host, then run oah session resume --unkillable",
     ),
 }
 
@@ -44,9 +44,9 @@ def check_diagnosis(document: Mapping[str, Any]) -> Iterator[Finding]:
         found.append(
             warn(
                 "stuck_unplaced",
-                f"{len(unplaced)} session(s) with waiting runs have no place in "
+                f"{len(unplaced)} session(s) with waiting runs are missing from "
                 f"the broker: {_join_truncated(unplaced)}",
-                "a leader puts that right within a minute; now: oah queue repair",
+                "the leader repairs this within a minute, or run oah queue repair",
             )
         )
     found += [
@@ -54,7 +54,7 @@ def check_diagnosis(document: Mapping[str, Any]) -> Iterator[Finding]:
         *_check_undelivered_messages(document, truncated),
         *_check_unserved_lanes(document),
     ]
-    yield from found or [ok("stuck", "everything that should move moves")]
+    yield from found or [ok("stuck", "no stalled work")]
 
 
 def _check_waiting_runs(document: Mapping[str, Any], cut: set[str]) -> Iterator[Finding]:
@@ -66,9 +66,9 @@ def _check_waiting_runs(document: Mapping[str, Any], cut: set[str]) -> Iterator[
     oldest = format_duration(float(document.get("oldest_waiting_seconds") or 0))
     yield warn(
         "stuck_waiting",
-        f"{_format_count(waiting, cut, 'waiting')} eligible run(s) have waited for long, up to {oldest} ({main}):"
+        f"{_format_count(waiting, cut, 'waiting')} eligible run(s) have been waiting for up to {oldest} ({main}):"
         f" {_format_items(waiting)}",
-        "oah run show RUN says why each waits",
+        "oah run show RUN prints the wait reason",
     )
 
 
@@ -78,8 +78,8 @@ def _check_undelivered_messages(document: Mapping[str, Any], cut: set[str]) -> I
         yield warn(
             "stuck_messages",
             f"{_format_count(waiting, cut, 'undelivered')} session(s) with messages "
-            f"that nobody delivers: {_format_items(waiting)}",
-            "oah session show SESSION says under wake why; oah session wake SESSION tries again",
+            f"that are not being delivered: {_format_items(waiting)}",
+            "oah session show SESSION prints the cause under 'wake'; retry with oah session wake SESSION",
         )
 
 
@@ -92,8 +92,8 @@ def _check_unserved_lanes(document: Mapping[str, Any]) -> Iterator[Finding]:
         )
         yield fail(
             "stuck_lanes",
-            f"{len(lanes)} lane(s) with ready sessions and nobody to take them: {message}",
-            "start a worker for that pool and profile, or uncordon one; why one does not serve it: oah worker show",
+            f"{len(lanes)} lane(s) with ready sessions and no available worker: {message}",
+            "start a worker for that pool and profile, or uncordon one; oah worker show lists disabled profiles",
         )
 
 
@@ -103,7 +103,7 @@ def _format_count(items: Sequence[Any], cut: set[str], name: str) -> str:
 
 def _format_items(items: Sequence[Mapping[str, Any]]) -> str:
     return _join_truncated(
-        [f"{each.get('run_id') or each['session_id']} (since {format_duration(each['seconds'])})" for each in items]
+        [f"{each.get('run_id') or each['session_id']} (for {format_duration(each['seconds'])})" for each in items]
     )
 
 

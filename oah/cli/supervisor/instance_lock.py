@@ -24,9 +24,9 @@ def instance_lock(data_dir: Path) -> Iterator[None]:
         except BlockingIOError:
             holder = os.read(descriptor, 32).decode("ascii", "replace").strip() or "unknown"
             raise Conflict(
-                f"oah up runs on {data_dir} already (pid {holder})",
+                f"oah up is already running on {data_dir} (pid {holder})",
                 code="already_up",
-                hint="use that one, or name another directory with --data-dir",
+                hint="use that instance, or choose another directory with --data-dir",
             ) from None
         os.ftruncate(descriptor, 0)
         os.write(descriptor, f"{os.getpid()}\n".encode())

@@ -66,11 +66,11 @@ def report_child_exit(child_exit: ChildExit, lines: LogOutput) -> None:
     """Report a child's exit, with its last output lines if it keeps exiting."""
     lines.log(
         f"{child_exit.name} ended with {describe_exit(child_exit.exit_code)}; "
-        f"starting it again in {child_exit.restart_in:g} s"
-        + (f" (death {child_exit.in_a_row} in a row)" if child_exit.in_a_row > 1 else "")
+        f"restarting in {child_exit.restart_in:g} s"
+        + (f" ({child_exit.in_a_row} consecutive exits)" if child_exit.in_a_row > 1 else "")
     )
     if child_exit.in_a_row > 1:
-        lines.log(f"its last lines, once more ({len(child_exit.last_lines)}):")
+        lines.log(f"last output of {child_exit.name}:")
         for line in child_exit.last_lines[-15:]:
             lines(child_exit.name, f"  {line}")
 
@@ -81,5 +81,5 @@ def stop_stack(stack: LocalStack, lines: LogOutput, interrupts: InterruptCounter
     lines.log("stopping: " + ", ".join(stack.running()))
     killed = stack.stop(grace=grace, hurry=lambda: interrupts.count > seen)
     if killed:
-        lines.log("had to be killed: " + ", ".join(killed))
+        lines.log("killed after the grace period: " + ", ".join(killed))
     lines.log("stopped")

@@ -108,7 +108,7 @@ class SupervisedProcess:
 
     def start(self) -> None:
         """Start or restart the process. It must not be running."""
-        assert not self.running, f"{self.name} runs already"
+        assert not self.running, f"{self.name} is already running"
         self._drop_lifeline()
         self.last_lines.clear()
         watched, self._lifeline = os.pipe()

@@ -56,7 +56,7 @@ class WorkerRangeParam(click.ParamType[WorkerRange]):
         except ValueError:
             self.fail(f"'{value}' is neither N nor MIN..MAX", param, ctx)
         if not 0 <= found.least <= found.most <= self._maximum:
-            self.fail(f"'{value}' is not between 0 and {self._maximum}, the smaller first", param, ctx)
+            self.fail(f"'{value}' must be between 0 and {self._maximum}, with MIN no greater than MAX", param, ctx)
         return found
 
 
@@ -124,9 +124,9 @@ class _WorkersOnlyPlan(StackPlan):
 
 
 @click.command()
-@click.option("--workers", type=click.IntRange(0, 512), default=1, show_default=True, help="How many to begin with.")
-@click.option("--pool", help="The pool whose lanes they serve.")
-@click.option("--slots", type=click.IntRange(1, 512), help="Runs at once per worker.")
+@click.option("--workers", type=click.IntRange(0, 512), default=1, show_default=True, help="Initial number of workers.")
+@click.option("--pool", help="Pool to serve.")
+@click.option("--slots", type=click.IntRange(1, 512), help="Concurrent runs per worker.")
 @click.pass_context
 def supervise(ctx: click.Context, /, *, workers: int, slots: int | None, **options: Any) -> None:
     """Supervise an autoscaled pool of local workers.

@@ -78,15 +78,15 @@ def test_doctor_checks_exactly_required_permissions(kube: KubeApi) -> None:
     found = doctor()
     assert of(found, "kubernetes", "rbac", "lease", "workload_default", "stop_grace") == [
         ("kubernetes", "ok", f"namespace fleet at {kube.url}"),
-        ("rbac", "ok", "every right that is needed"),
+        ("rbac", "ok", "all required permissions are granted"),
         ("lease", "ok", "c.1"),
-        ("workload_default", "ok", "Deployment oah-worker: 3 asked for, 4 ready"),
-        ("stop_grace", "ok", "90 s for a drain of 60 s, 30 s behind it"),
+        ("workload_default", "ok", "Deployment oah-worker: 3 desired, 4 ready"),
+        ("stop_grace", "ok", "90 s for a drain of 60 s, 30 s for shutdown"),
     ]
     kube.rights["controller"] -= {"patch pods", "update leases.coordination.k8s.io"}
     assert of(doctor(), "rbac") == [
-        ("rbac", "error", "no right to update leases.coordination.k8s.io oah-controller"),
-        ("rbac", "error", "no right to patch pods"),
+        ("rbac", "error", "missing permission to update leases.coordination.k8s.io oah-controller"),
+        ("rbac", "error", "missing permission to patch pods"),
     ]
 
 

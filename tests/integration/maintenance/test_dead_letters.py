@@ -219,7 +219,7 @@ def test_cli_manages_quarantine_and_dead_letters(api: Deployment, call: Any) -> 
     again = call("dead-letter", "redrive", name)
     assert again.exit_code == 4 and "was redriven by" in again.stderr
 
-    assert "no dead letter fits" in call("dead-letter", "purge", "--all", "--yes").stderr
+    assert "no dead letters match" in call("dead-letter", "purge", "--all", "--yes").stderr
     asked = call("dead-letter", "purge", name, stdin="n\n")
     assert asked.exit_code != 0 and client.dead_letter(name)
     gone = call("dead-letter", "purge", "--state", "all", "--all", "--yes", "--json")

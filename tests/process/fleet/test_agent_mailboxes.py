@@ -66,7 +66,7 @@ def box() -> str:
 def test_make_list_and_show() -> None:
     assert good("mailbox", "create", "team.reviews", "--ttl", "1h", "--description", "work") == "team.reviews"
     again = call("mailbox", "create", "team.reviews", "--ttl", "2h")
-    assert (again.exit_code, again.stdout) == (0, "team.reviews\n") and "there already" in again.stderr
+    assert (again.exit_code, again.stdout) == (0, "team.reviews\n") and "already exists" in again.stderr
     private = document("mailbox", "create")
     assert private["new"] and private["address"].startswith("m-")
     assert [one["address"] for one in document("mailbox", "list")["items"]] == ["team.reviews"]
@@ -115,7 +115,7 @@ def test_receive_nack_and_ack(box: str) -> None:
     assert taken.stdout == "work"
     lease = re.search(r"lease (\w+)", taken.stderr)[1]
     assert call("mailbox", "receive", box).exit_code == 1
-    assert good("mailbox", "nack", lease) == f"{lease} given back"
+    assert good("mailbox", "nack", lease) == f"{lease} returned to the group"
     late = call("mailbox", "ack", lease)
     assert late.exit_code in (3, 4) and "error:" in late.stderr
     [again] = document("mailbox", "receive", box)["items"]
@@ -136,7 +136,7 @@ def test_watch_shows_stored_and_live_messages(box: str) -> None:
     seen = [watching.stdout.readline(), watching.stdout.readline()]
     good("mailbox", "delete", box, "--yes")
     out, err = watching.communicate(timeout=30)
-    assert (watching.returncode, err) == (0, "the mailbox is gone\n")
+    assert (watching.returncode, err) == (0, "the mailbox expired or was deleted\n")
     assert sorted(json.loads(line)["payload"] for line in [*seen, *out.splitlines()]) == [
         "first\x1b[31m\nline",
         "second",

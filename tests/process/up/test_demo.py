@@ -24,7 +24,7 @@ def test_the_demo_kills_a_worker_and_every_run_completes(short_tmp: Path) -> Non
     )
     log = (data_dir / "fleet.log").read_text()
     assert done.returncode == 0, done.stdout + done.stderr + log[-3000:]
-    assert re.search(r"kill -9 \d+: worker-\d dies while it drives run_", done.stdout)
+    assert re.search(r"kill -9 \d+: worker-\d is killed while executing run_", done.stdout)
     assert re.search(r"recovered: attempt 2 of the run began \d+\.\d s after the kill", done.stdout)
     assert "19 runs in 6 sessions: 19 completed" in done.stdout
     assert "\x1b" not in done.stdout

@@ -162,7 +162,7 @@ def test_up_serves_runs_and_cleans_up_on_ctrl_c(start: Start, short_tmp: Path) -
     eventually(lambda: _gone(before), within=15, what="all processes gone")
     eventually(lambda: not _mentioning(up.data_dir), within=15, what="the private server and its keeper are gone")
     assert up.said("stopped")
-    assert not up.said("had to be killed")
+    assert not up.said("killed after the grace period")
 
 
 SCALES = {
@@ -260,7 +260,7 @@ def test_invalid_settings_fail_without_restart(start: Start, short_tmp: Path) ->
     up = start("--workers", "0", env={"OAH_DATABASE_URL": "mysql://nonsense"})
     assert up.process.wait(60) == 2
     assert up.said("cannot run with these settings") and up.said("'mysql' is no database we know")
-    assert not up.said("starting it again"), "it would be refused again"
+    assert not up.said("restarting in"), "it would be refused again"
 
 
 def run_in_shell(up, command):
@@ -294,5 +294,5 @@ def test_up_is_not_ready_while_workers_crash(start, tmp_path):
     (tmp_path / "sitecustomize.py").write_text("import os\nos.pidfd_open = None\n")
     up = start("--workers", "1", env={"PYTHONPATH": str(tmp_path)})
     assert up.process.wait(180) != 0
-    up.wait_for("worker-1 does not come up")
+    up.wait_for("worker-1 failed to start")
     assert not up.said("ready: http")

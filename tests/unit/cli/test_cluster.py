@@ -33,7 +33,7 @@ def pod_findings(spec: dict[str, Any], *, then: str = "requeue") -> dict[str, tu
 @pytest.mark.parametrize(
     ("spec", "level", "words"),
     [
-        (template(90), "ok", "90 s for a drain of 60 s, 30 s behind it"),
+        (template(90), "ok", "90 s for a drain of 60 s, 30 s for shutdown"),
         (template(89), "error", "it needs 90 s"),
         (template(None), "error", "killed 30 s after it was asked to stop"),
         (template(120, env=(drain("120"),)), "error", "it needs 150 s (a drain of 120 s"),

@@ -357,7 +357,7 @@ def test_workers(call: Oah, monkeypatch: pytest.MonkeyPatch) -> None:
     assert json.loads(result.stdout) == worker
     for verb in ("drain", "cordon", "uncordon"):
         result, _ = call("worker", verb, "w.1", routes=routes)
-        assert (result.exit_code, result.stdout) == (0, f"w.1 {verb} asked for\n")
+        assert (result.exit_code, result.stdout) == (0, f"w.1 {verb} requested\n")
     result, api = call("worker", "cordon", "w.1", "--for", "2h", routes=routes)
     assert (result.exit_code, api.body()) == (0, {"for_seconds": 7200.0})
     kept = {"by": "key:1", "at": "2030-01-01T00:00:00.000000Z", "until": "2030-01-01T02:00:00.000000Z"}
@@ -377,7 +377,7 @@ def test_workers(call: Oah, monkeypatch: pytest.MonkeyPatch) -> None:
         assert result.exit_code == code and next(pages, None) is None, "until it was empty, or serves again"
     wish = ("--deadline", "90", "--then", "wait", "--stay")
     result, api = call("worker", "drain", "--pool", "gpu", *wish, routes=routes)
-    assert result.stdout == "w.1 drain asked for\nw.2 drain asked for\n"
+    assert result.stdout == "w.1 drain requested\nw.2 drain requested\n"
     assert api.body() == {"deadline_seconds": 90.0, "then": "wait", "stay": True}
     for neither_or_both in ((), ("w.1", "--pool", "gpu")):
         result, _ = call("worker", "cordon", *neither_or_both, routes=routes)
@@ -465,8 +465,8 @@ def test_controller_decisions_lists_scaling_decisions(call: Oah) -> None:
     result, api = call("controller", "decisions", "--pool", "gpu", "--limit", "1", routes=routes)
     head, line = (each.split() for each in result.stdout.splitlines())
     shown = dict(zip(head, line, strict=True))
-    assert (shown["FROM"], shown["TO"], shown["GOING"], shown["WHY"]) == ("3", "1", "worker-2", "quota")
-    assert "--limit shows more" in result.stderr
+    assert (shown["FROM"], shown["TO"], shown["DRAINING"], shown["ERROR"]) == ("3", "1", "worker-2", "quota")
+    assert "raise --limit" in result.stderr
     assert dict(api.asked[0].url.params) == {"pool": "gpu", "limit": "2"}
     result, _ = call("controller", "decisions", "--json", routes=routes)
     assert json.loads(result.stdout) == {"items": [decision, decision], "more": False}

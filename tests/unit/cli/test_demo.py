@@ -74,8 +74,8 @@ def test_successful_demo_has_no_faults() -> None:
     [
         (Client(GOOD[:1]), "not recovered"),
         (Client([{"worker_id": "worker-2.b"}, {"worker_id": "worker-2.b"}]), "not recovered"),
-        (Client([GOOD[0], GOOD[0]]), "the dead worker"),
-        (Client(GOOD, output="working"), "did not give its answer"),
+        (Client([GOOD[0], GOOD[0]]), "attributed to the killed worker"),
+        (Client(GOOD, output="working"), "did not produce the expected output"),
     ],
 )
 def test_a_kill_without_a_recovery_fails_the_demo(client: Client, words: str) -> None:
@@ -124,5 +124,5 @@ def test_summary_reports_counts_and_timings() -> None:
     text = "\n".join(format_summary(_story(**KILLED, recovered_after=6.4), took=19.4))
     assert "2 runs in 1 sessions: 2 completed" in text
     assert "median 1.00 s" in text
-    assert "worker-1 was killed; 1 run(s) recovered, the watched one after 6.4 s" in text
+    assert "worker-1 was killed; 1 run(s) recovered, the target run after 6.4 s" in text
     assert "took 19 s" in text

@@ -38,27 +38,31 @@ def _bad(findings) -> list[tuple[str, str]]:
 
 
 def test_the_defaults_do_not_contradict_each_other() -> None:
-    assert list(check_settings(Settings(), [])) == [Finding("settings", Level.OK, "no contradictions")]
+    assert list(check_settings(Settings(), [])) == [Finding("settings", Level.OK, "no conflicts")]
 
 
 @pytest.mark.parametrize(
     ("settings", "level", "words"),
     [
-        ({"embedded_workers": 0}, "error", "runs wait for ever"),
-        ({"database_url": "postgresql://db/oah"}, "warning", "queue of its own"),
-        ({"redis_url": "redis://there"}, "warning", "SQLite is for one host"),
-        ({"auth": "off", "api_host": "0.0.0.0"}, "error", "everybody may do everything"),
+        ({"embedded_workers": 0}, "error", "runs can never start"),
+        ({"database_url": "postgresql://db/oah"}, "warning", "dispatch the same runs"),
+        ({"redis_url": "redis://there"}, "warning", "must run on this host"),
+        ({"auth": "off", "api_host": "0.0.0.0"}, "error", "every client full access"),
         (
             {"stale_run_recovery_strategy": "requeue_running", "stale_run_recovery_max_attempts": 0},
             "warning",
-            "ever queued again",
+            "never requeued",
         ),
-        ({"limits": {"queued_per_session": 10, "queued_per_workspace": 5}}, "warning", "more than its workspace"),
-        ({"limits": {"input_bytes": 9 * 2**20}}, "warning", "does not fit"),
+        (
+            {"limits": {"queued_per_session": 10, "queued_per_workspace": 5}},
+            "warning",
+            "exceeds the limit per workspace",
+        ),
+        ({"limits": {"input_bytes": 9 * 2**20}}, "warning", "request size limit"),
         ({"controller": {"leader_renew_seconds": 10}}, "error", "one late renewal"),
-        ({"controller": {"sweep_seconds": 20}}, "warning", "recovery is late"),
-        ({"lease_seconds": 6, "redis": {"answer_timeout_seconds": 10}}, "warning", "an answer of Redis"),
-        ({"worker": {"heartbeat_seconds": 60}}, "warning", "more rarely"),
+        ({"controller": {"sweep_seconds": 20}}, "warning", "delays recovery"),
+        ({"lease_seconds": 6, "redis": {"answer_timeout_seconds": 10}}, "warning", "the Redis timeout"),
+        ({"worker": {"heartbeat_seconds": 60}}, "warning", "heartbeat interval"),
     ],
 )
 def test_contradicting_settings(settings: dict, level: str, words: str) -> None:
@@ -192,15 +196,15 @@ NOW = datetime(2026, 1, 2, 12, tzinfo=UTC)
     [
         ({}, None, ""),
         ({"outcome": "failed", "detail": {"error": "forbidden"}}, "error", "kubernetes failed 2h ago: forbidden"),
-        ({"outcome": "failed", "detail": {"size": 4}}, "error", "it did not do what it was asked"),
-        ({"going": {"w-2": {"since": "2026-01-02T10:30:00Z"}}}, "warning", "w-2 drain for 90m"),
+        ({"outcome": "failed", "detail": {"size": 4}}, "error", "size was not applied"),
+        ({"going": {"w-2": {"since": "2026-01-02T10:30:00Z"}}}, "warning", "w-2 draining for 90m"),
         ({"going": {"w-2": {"since": "2026-01-02T11:30:00Z"}}}, None, ""),
-        ({"desired": 8}, "warning", "at its maximum, and 5 slot(s) more"),
+        ({"desired": 8}, "warning", "at its maximum, and 5 more slot(s)"),
         ({"desired": 8, "target": "none"}, None, ""),
         (
             {"inputs": {"slots_per_unit": 8, "capacities": [4, 8]}},
             "warning",
-            "have 4, 8 slots, the controller counts on 8",
+            "have 4, 8 slots, but the controller expects 8",
         ),
         ({"inputs": {"slots_per_unit": 8, "capacities": [8]}}, None, ""),
     ],

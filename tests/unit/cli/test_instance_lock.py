@@ -30,7 +30,7 @@ def test_second_instance_is_rejected_with_holder_pid(tmp_path: Path) -> None:
     with instance_lock(at):
         result = CliRunner().invoke(oah, ["up", "--data-dir", str(at)])
         assert result.exit_code == 4
-        assert f"oah up runs on {at} already (pid {os.getpid()})" in result.stderr
+        assert f"oah up is already running on {at} (pid {os.getpid()})" in result.stderr
         assert "--data-dir" in result.stderr
         assert sorted(os.listdir(at)) == ["up.lock"], "nothing was started"
     with instance_lock(at), instance_lock(tmp_path / "other"):

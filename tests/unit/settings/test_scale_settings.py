@@ -55,7 +55,7 @@ def test_pool_settings_override_defaults(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_minimum_above_maximum_is_rejected() -> None:
     with pytest.raises(ValidationError, match=r"pool default: the minimum \(3\) is greater than the maximum \(2\)"):
         Settings(scale={"minimum": 3, "maximum": 2})
-    with pytest.raises(ValidationError, match="of pool gpu"):
+    with pytest.raises(ValidationError, match="pool gpu: the minimum"):
         Settings(scale={"pools": {"gpu": {"minimum": 11}}})
 
 
@@ -63,7 +63,7 @@ def test_minimum_above_maximum_is_rejected() -> None:
     "said", [{"worker": {"pool": "a b"}}, {"scale": {"pool": ""}}, {"scale": {"pools": {"A": {}}}}]
 )
 def test_invalid_pool_name_is_rejected(said: dict[str, Any]) -> None:
-    with pytest.raises(ValidationError, match="invalid pool name .* lowercase letters"):
+    with pytest.raises(ValidationError, match=r"invalid pool name .* lowercase letters"):
         Settings(**said)
 
 
