@@ -1,6 +1,6 @@
 """Interfaces for agent terminals and the host process that owns the agents.
 
-Adapters must keep reading output even if nothing consumes it; their bounded buffers drop and count the oldest bytes.
+Output buffers are bounded. A full buffer blocks the program in lossless mode, and otherwise drops its oldest bytes.
 Writes must not block past their deadline. An agent's process tree must be dead by its deadline, and is reported dead
 only after verification.
 
@@ -28,6 +28,7 @@ class SpawnSpec:
         env: The complete environment. Only the four OAH_* variables that tag the tree are added.
         deadline_boottime: When the deadman kills the tree, unless extended. Must be in the future.
         limits: Resource limits, named as in `oah/core/dialogue/config/home_and_limits.py`.
+        lossless: Block the program while its output buffer is full, instead of dropping output.
     """
 
     agent_id: str
@@ -44,6 +45,7 @@ class SpawnSpec:
     uid: int | None = None
     gid: int | None = None
     limits: Mapping[str, int] = field(default_factory=dict)
+    lossless: bool = False
 
 
 class ExitCause(StrEnum):

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import oah
 from oah.adapters.pty.drivers import agent_files as scratch
+from oah.adapters.pty.drivers.input_hint import InputHint
 from oah.adapters.pty.drivers.output_collector import OutputCollector
 from oah.adapters.pty.drivers.resume import Conversation
 from oah.adapters.pty.drivers.steering_queue import SteeringQueue
@@ -40,6 +41,8 @@ from oah.ports.terminal import ExitCause, SpawnSpec
 DRAIN_SECONDS = 2.0
 """Maximum time spent reading the remaining output after the process exits."""
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_KERNEL_BUFFER_BYTES = 128 * 1024
+"""Upper bound on the unread output that the kernel holds for one terminal."""
 _MAX_RECORDED_INPUT = 65536
 
 
@@ -109,8 +112,10 @@ class PtyAgent:
         """Write a scratch file that only the agent can read. Raises AgentError `scratch_unwritable`."""
         scratch.write_private_file(self.scratch / name, text, uid=self.spec.uid)
 
-    def spawn(self, argv: tuple[str, ...], own: Mapping[str, str] | None = None) -> PtyProcess:
-        """Start the process and attach the recording. `run_env` holds environment variables for the current run."""
+    def spawn(
+        self, argv: tuple[str, ...], own: Mapping[str, str] | None = None, *, lossless: bool = False
+    ) -> PtyProcess:
+        """Start the process and attach the recording. `own` holds environment variables for the current run."""
         spec, profile = self.spec, self.profile
         values = {
             "{python}": sys.executable,
@@ -146,6 +151,7 @@ class PtyAgent:
                 uid=spec.uid,
                 gid=spec.gid,
                 limits=parse_resource_limits(profile.tables),
+                lossless=lossless,
             )
         )
         self.process = process
@@ -248,10 +254,20 @@ class PtyAgent:
 
         return OutputCollector(control.on_output, self.context.blobs, key, heard=on_text)
 
+    def create_input_hint(self, collector: OutputCollector) -> InputHint:
+        """Create the hint for a script that blocks on terminal input."""
+        session = self.spec.session_id if self.profile.steer else None
+        return InputHint(self.started_process.terminal, collector, steer_session=session)
+
     def drain(self, matcher: Matcher) -> None:
-        """Read the output left after the process exits, until EOF or `DRAIN_SECONDS`."""
+        """Read the output left after the process exits, until EOF or `DRAIN_SECONDS`.
+
+        The time limit applies to surviving processes. Output that was already written is read however long that takes.
+        """
+        terminal = self.started_process.terminal
+        written = terminal.end + _KERNEL_BUFFER_BYTES
         end = time.monotonic() + DRAIN_SECONDS
-        while time.monotonic() < end:
+        while time.monotonic() < end or terminal.position < min(terminal.end, written):
             if isinstance(matcher.expect([]), TerminalEof):
                 return
 
@@ -261,7 +277,7 @@ class PtyAgent:
         notice = process.poll() if process is not None else None
         outcome = determine_outcome(facts, failed_code=self.profile.failed_code)
         recording = None if self._attempt_continues and outcome.keep_warm else self.finish_recording()
-        output, blob = collector.finish()
+        output = collector.finish()
         watch.raise_if_fenced()
         dropped = self._take_dropped_count(process)
         empty = bool(process is not None and process.empty) and notice is not None
@@ -269,8 +285,9 @@ class PtyAgent:
             self.release_resources()
         return TurnResult(
             status=TurnStatus(outcome.verdict.value),
-            output=output,
-            output_blob=blob,
+            output=output.text,
+            output_blob=output.blob,
+            output_cut=output.cut,
             exit_code=outcome.exit_code,
             error_code=outcome.error_code,
             error_message=outcome.error_message,
@@ -321,8 +338,8 @@ class PtyAgent:
         )
 
     def resume(self, request: TurnRequest, answer: str | None, control: TurnControl) -> TurnResult:
-        """Raise Conflict `not_waiting`: only screen drivers can suspend a turn for a question."""
-        raise Conflict("no turn of this agent waits", code="not_waiting")
+        """Raise Conflict `not_waiting`: this driver never suspends a turn for a question."""
+        raise Conflict("the agent has no waiting turn", code="not_waiting")
 
     def has_pending_question(self) -> bool:
         """See ports.agent.Agent."""

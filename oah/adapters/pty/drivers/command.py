@@ -41,17 +41,19 @@ class CommandAgent(PtyAgent):
         self.record_input(request.input)
         try:
             self.write_scratch_file("input", request.input)
-            process = self.spawn(self._build_argv(request.input), request.env)
+            process = self.spawn(self._build_argv(request.input), request.env, lossless=True)
         except (AgentError, Unavailable) as error:
             return self.fail_turn(error)
         monitor = self.create_monitor(process, request, control)
         collector = self.create_collector(request, control, monitor)
         matcher = Matcher(process.terminal)
         matcher.set_listener(collector)
+        input_hint = self.create_input_hint(collector)
         self.steering.begin()
         while not monitor.poll_finished():
             if isinstance(matcher.expect([]), TerminalEof):
                 process.wait(timedelta(seconds=SLICE_SECONDS))
+            input_hint.poll()
             collector.tick()
             self.steering.write_pending(process.terminal)
         self.drain(matcher)
@@ -63,9 +65,16 @@ class CommandAgent(PtyAgent):
         is_shell = argv[0] in _SHELLS and argv[-2:] == ("-c", "{input}")
         if is_shell and (arguments := _parse_json_argv(text)):
             return arguments
+        if is_shell and (interpreter := _parse_shebang(text)):
+            return (*interpreter, str(self.scratch / "input"))
         if is_shell and len(text.encode()) > _MAX_ARGUMENT_BYTES:
             text = '. "$OAH_SCRATCH/input"'
         return tuple(part.replace("{input}", text) if "{input}" in part else part for part in argv)
+
+
+def _parse_shebang(text: str) -> list[str]:
+    """Return the interpreter and its optional argument from a `#!` line, split as Linux does."""
+    return text[2:].partition("\n")[0].strip().split(maxsplit=1) if text.startswith("#!") else []
 
 
 def _parse_json_argv(text: str) -> tuple[str, ...]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from datetime import timedelta
 
@@ -37,6 +37,7 @@ _KEY_QUIET_SECONDS = 0.2
 
 If the user sent several lines, or a line and Ctrl-C, the latest prompt may acknowledge only the first of them.
 """
+_EXITED_NOTE = "the interpreter exited, so the next run starts a new one in the session's initial directory"
 _EXIT_TIMEOUT = timedelta(seconds=2)
 _ERROR_EXCERPT_CHARACTERS = 500
 """Characters of output to include in a startup error."""
@@ -138,11 +139,10 @@ class MarkerAgent(PtyAgent):
         monitor = self.create_monitor(process, request, control)
         collector = self.create_collector(request, control, monitor)
         try:
-            self._inject(request, monitor)
-            try:
+            with ExitStack() as turn:
+                turn.callback(self.steering.end)
+                self._inject(request, monitor, turn)
                 facts = self._read_until_marker(monitor, collector, request)
-            finally:
-                self.steering.end()
         except AgentError as error:
             monitor.raise_if_fenced()
             if error.code == _PROMPT_BUSY_CODE and process.poll() is None and not monitor.killed:
@@ -154,6 +154,8 @@ class MarkerAgent(PtyAgent):
             else:
                 facts = self.collect_facts(monitor)
         result = self.finish_turn(monitor, collector, facts)
+        if facts.exited and result.error_code == "exit_nonzero":
+            result = replace(result, error_message=f"{result.error_message}; {_EXITED_NOTE}")
         if self.steering.may_have_unread_input:  # unread steering text would leak into the next run
             result = replace(result, keep_warm=False)
         self._idle = result.keep_warm
@@ -172,7 +174,8 @@ class MarkerAgent(PtyAgent):
             recording=recording,
         )
 
-    def _inject(self, request: TurnRequest, watch: TurnMonitor) -> None:
+    def _inject(self, request: TurnRequest, watch: TurnMonitor, turn: ExitStack) -> None:
+        """Type the line that starts the turn. No output is dropped from then until `turn` closes."""
         process = self.started_process
         text = request.input if request.input.endswith("\n") else request.input + "\n"
         self.write_scratch_file("input", text)
@@ -187,6 +190,7 @@ class MarkerAgent(PtyAgent):
             attempt=request.attempt,
         )
         with self._lock_idle_prompt(watch):
+            turn.enter_context(process.terminal.lossless())
             process.terminal.set_echo(on=False)
             process.terminal.write(line.encode() + b"\n", _WRITE_TIMEOUT)
 
@@ -215,9 +219,13 @@ class MarkerAgent(PtyAgent):
             compile_re2(end_pattern(self.nonce, self._turn)),
         )
         patterns = [end, begin]
+        input_hint = self.create_input_hint(collector)
         self._matcher.set_listener(None)
-        while not watch.poll_finished():
+        # A script that exits immediately can do so before its start marker has been read.
+        while not watch.poll_finished() or (begin in patterns and self.started_process.empty):
             seen = self._matcher.expect(patterns)
+            if seen is None and begin in patterns and watch.poll_finished():
+                break
             if isinstance(seen, TerminalEof):
                 self._handle_eof(watch)
                 break
@@ -231,6 +239,7 @@ class MarkerAgent(PtyAgent):
                 self._status = mark.status
                 self._matcher.set_listener(None)
                 return self.collect_facts(watch, status=mark.status, message=mark.message)
+            input_hint.poll()
             collector.tick()
             self.steering.write_pending(self.started_process.terminal)
         self.drain(self._matcher)

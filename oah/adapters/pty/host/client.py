@@ -172,7 +172,7 @@ class PtyHostClient:
         """Register a spawned process. This runs in the reader thread, so it precedes the process's exit message."""
         if answer[0] == "refused":
             raise build_spawn_error(spec, str(answer[2]), int(answer[3]))
-        terminal = PtyTerminal(fds[0], buffer_bytes=self._buffer_bytes)
+        terminal = PtyTerminal(fds[0], buffer_bytes=self._buffer_bytes, lossless=spec.lossless)
         process = PtyProcess(spec.agent_id, Tree(answer[2], answer[3], tag), terminal)
         with self._lock:
             self._processes[spec.agent_id] = process

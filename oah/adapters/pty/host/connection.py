@@ -88,7 +88,7 @@ class Connection:
             raise Unavailable(
                 f"the PTY host did not start (exit status {self._process.returncode})",
                 code="host_lost",
-                hint="run it by hand: python -m oah.adapters.pty.hostside.main",
+                hint="look for the host's error in the worker's standard error output",
             )
         self.acknowledged = boottime()
         self.opened = True

@@ -1,8 +1,10 @@
 """Worker-side PTY I/O, with one thread that reads all terminals.
 
-Reading never waits for a consumer. Each terminal has a bounded buffer that drops and counts its oldest bytes. Writes
-are non-blocking, chunked and subject to a deadline. Descriptors are read, written and closed only under the terminal's
-lock, so a reused descriptor number is never accessed by mistake.
+The reader never waits for a consumer. When a terminal's buffer is full, it drops and counts the oldest bytes. In
+lossless mode it stops reading that terminal instead, so the kernel blocks the program until the consumer catches up.
+
+Writes are non-blocking, chunked and subject to a deadline. Descriptors are read, written and closed only under the
+terminal's lock, so a reused descriptor number is never accessed by mistake.
 """
 
 from __future__ import annotations
@@ -17,7 +19,8 @@ import termios
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import timedelta
 
 from oah.core.dialogue.terminal.ring_buffer import RingBuffer
@@ -34,6 +37,8 @@ _PROMPT_BYTES = 4096
 """Upper bound on the length of a prompt."""
 _MAX_READS_PER_EVENT = 16
 _POLL_SECONDS = 0.05
+_TIOCGPTPEER = 0x5441
+"""Linux ioctl that opens the program's side of a PTY from its master."""
 
 _log = logging.getLogger(__name__)
 
@@ -41,7 +46,7 @@ _log = logging.getLogger(__name__)
 class PtyTerminal:
     """`Terminal` implementation over a PTY master."""
 
-    def __init__(self, fd: int, *, buffer_bytes: int = BUFFER_BYTES) -> None:
+    def __init__(self, fd: int, *, buffer_bytes: int = BUFFER_BYTES, lossless: bool = False) -> None:
         os.set_blocking(fd, False)
         self.fd = fd
         self._cap = buffer_bytes
@@ -67,7 +72,9 @@ class PtyTerminal:
         self._closed = False
         self._sink: OutputSink | None = None
         self._on_output: Callable[[], None] | None = None
-        self._on_close: Callable[[PtyTerminal], None] = lambda _: None
+        self._lossless = lossless
+        self._paused = False
+        self._reader: TerminalReader | None = None
 
     # Consumer
 
@@ -93,7 +100,29 @@ class PtyTerminal:
             size -= len(chunk)
             self._size -= len(chunk)
         self.position = self._replay_buffer.end - self._size
+        if self._size <= self._cap // 2:
+            self._set_paused(paused=False)
         return b"".join(taken)
+
+    @contextmanager
+    def lossless(self) -> Iterator[None]:
+        """Apply back-pressure instead of dropping output. The caller must keep reading meanwhile."""
+        self._lossless = True
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._lossless = False
+                self._set_paused(paused=False)
+
+    def _set_paused(self, *, paused: bool) -> None:
+        if paused == self._paused or self._ended or self._reader is None:
+            return
+        self._paused = paused
+        if paused:
+            self._reader.remove(self)
+        else:
+            self._reader.add(self)
 
     @property
     def awaiting_prompt(self) -> bool:
@@ -175,6 +204,16 @@ class PtyTerminal:
 
     # Viewers
 
+    def display(self, text: str) -> None:
+        """Show text to viewers and in the recording. The program and the consumer do not receive it."""
+        data = text.replace("\n", "\r\n").encode(errors="replace")
+        with self._filled:
+            if self._sink is not None:
+                self._sink.feed(data)
+            self._replay_buffer.append(data)
+            self.position += len(data)
+            self._filled.notify_all()
+
     @property
     def end(self) -> int:
         """Offset of the next output byte."""
@@ -243,6 +282,24 @@ class PtyTerminal:
             except termios.error:
                 return 0
 
+    def has_blocked_reader(self) -> bool:
+        """Return whether a process is blocked reading the terminal, or False if that cannot be determined.
+
+        A blocked reader holds the kernel's read lock, so a non-blocking read of zero bytes fails with EAGAIN.
+        """
+        with self._lock:
+            if self._closed:
+                return False
+            try:
+                peer = fcntl.ioctl(self.fd, _TIOCGPTPEER, os.O_RDONLY | os.O_NOCTTY | os.O_NONBLOCK | os.O_CLOEXEC)
+                try:
+                    os.read(peer, 0)
+                finally:
+                    os.close(peer)
+            except OSError as error:
+                return isinstance(error, BlockingIOError)
+            return False
+
     def foreground_group(self) -> int:
         """Return the terminal's foreground process group, or 0 if there is none."""
         with self._lock:
@@ -259,7 +316,8 @@ class PtyTerminal:
             if self._closed:
                 return
             self._closed = self._ended = True
-            self._on_close(self)
+            if self._reader is not None:
+                self._reader.remove(self)
             os.close(self.fd)
             self._filled.notify_all()
 
@@ -275,15 +333,18 @@ class PtyTerminal:
 
     # Reader thread
 
-    def attach(self, on_close: Callable[[PtyTerminal], None]) -> None:
-        """Set the reader's callback, which runs before the descriptor is closed."""
-        self._on_close = on_close
+    def attach(self, reader: TerminalReader) -> None:
+        """Set the reader, from which the terminal removes itself when it pauses or closes."""
+        self._reader = reader
 
     def fill_buffer(self) -> bool:
         """Read a bounded amount of available output into the buffer. Return False at EOF."""
         for _ in range(_MAX_READS_PER_EVENT):
             with self._filled:
                 if self._closed:
+                    return True
+                if self._lossless and self._size >= self._cap:
+                    self._set_paused(paused=True)
                     return True
                 try:
                     data = os.read(self.fd, _READ_SIZE)
@@ -312,7 +373,7 @@ class PtyTerminal:
         self._detect_prompt(len(data))
         self._chunks.append(data)
         self._size += len(data)
-        while self._size > self._cap:
+        while self._size > self._cap and not self._lossless:
             dropped = self._chunks.popleft()
             self._size -= len(dropped)
             self._dropped += len(dropped)
@@ -352,10 +413,11 @@ class TerminalReader:
 
     def add(self, terminal: PtyTerminal) -> None:
         """Register a terminal to be read until EOF."""
-        terminal.attach(self._unregister)
+        terminal.attach(self)
         with self._lock:
-            self._terminals[terminal.fd] = terminal
-            self._epoll.register(terminal.fd, select.EPOLLIN)
+            if not self._stopping:
+                self._terminals[terminal.fd] = terminal
+                self._epoll.register(terminal.fd, select.EPOLLIN)
 
     def watch(self, fd: int, call: Callable[[], None]) -> None:
         """Run `callback` in the reader thread whenever the descriptor is readable."""
@@ -369,7 +431,8 @@ class TerminalReader:
             if self._watched.pop(fd, None) is not None:
                 self._epoll.unregister(fd)
 
-    def _unregister(self, terminal: PtyTerminal) -> None:
+    def remove(self, terminal: PtyTerminal) -> None:
+        """Stop reading a terminal. Idempotent."""
         with self._lock:
             if self._terminals.get(terminal.fd) is terminal:
                 del self._terminals[terminal.fd]
@@ -383,7 +446,7 @@ class TerminalReader:
                 terminal = self._terminals.get(fd)
                 if terminal is not None:
                     if not terminal.fill_buffer():
-                        self._unregister(terminal)
+                        self.remove(terminal)
                     continue
                 callback = self._watched.get(fd)
                 if callback is not None:

@@ -24,6 +24,7 @@ TAIL_BYTES = 16 * 1024 * 1024
 FLUSH_SECONDS = 2.0
 _EARLY_FLUSH_BYTES = 1024 * 1024
 _PENDING_BYTES = 16 * 1024 * 1024
+_CUT_LABEL = "cut: {} bytes left out"
 
 _log = logging.getLogger(__name__)
 
@@ -123,7 +124,19 @@ class Recording:
                 events, self._pending, size = self._pending, deque(), self._pending_bytes
                 self._pending_bytes = 0
                 self._written += size
+                self._take_backlog(events)
             self._write(events)
+
+    def _take_backlog(self, events: deque[tuple[float, str, bytes | str]]) -> None:
+        """Move events that are in the tail only because uploads were slow, so that normal recording resumes."""
+        while self._tail and self._written < self._caps[0]:
+            at, kind, data = self._tail.popleft()
+            if self._missing:
+                events.append((at, "m", _CUT_LABEL.format(self._missing)))
+                self._missing = 0
+            events.append((at, kind, data))
+            self._tail_bytes -= len(data)
+            self._written += len(data)
 
     def finish(self) -> str | None:
         """Upload all remaining events and return the blob key, or None if storage failed. Idempotent."""
@@ -135,7 +148,7 @@ class Recording:
                 self._closed = True
                 tail, self._tail = self._tail, deque()
             if self._missing:
-                label = f"cut: {self._missing} bytes left out"
+                label = _CUT_LABEL.format(self._missing)
                 self._decoder.reset()
                 tail.appendleft((tail[0][0] if tail else 0.0, "m", label))
             self._write(tail, last=True)

@@ -46,6 +46,35 @@ def _last_written(line: str) -> str:
     return parts[-1] if parts else ""
 
 
+def _find_unfinished(text: str) -> int:
+    """Return where a trailing incomplete escape sequence or line ending starts, or the length of the text."""
+    unfinished = _UNFINISHED.search(text, max(0, len(text) - _MAX_PENDING_CHARS))
+    cut = len(text) if unfinished is None else unfinished.start()
+    while cut > 0 and text[cut - 1] == "\r":
+        cut -= 1
+    return len(text) if len(text) - cut > _MAX_PENDING_CHARS else cut
+
+
+class LineCleaner:
+    """Applies `strip_escapes` to a stream. The last line is held back, because it may still be overwritten."""
+
+    def __init__(self) -> None:
+        self._pending = ""
+
+    def feed(self, text: str) -> str:
+        """Process a chunk and return the cleaned text that can no longer change."""
+        self._pending += text
+        end = len(self._pending) if len(self._pending) > MAX_RESULT_BYTES else self._pending.rfind("\n") + 1
+        cut = _find_unfinished(self._pending[:end])
+        ready, self._pending = self._pending[:cut], self._pending[cut:]
+        return strip_escapes(ready)
+
+    def finish(self) -> str:
+        """Return the cleaned text that was held back."""
+        rest, self._pending = self._pending, ""
+        return strip_escapes(rest)
+
+
 class StreamCleaner:
     """Cleans streamed output for progress events, buffering incomplete escape sequences and line endings."""
 
@@ -55,14 +84,7 @@ class StreamCleaner:
     def feed(self, text: str) -> str:
         """Process a chunk and return the text that is ready to display."""
         text = self._pending + text
-        cut = len(text)
-        unfinished = _UNFINISHED.search(text, max(0, cut - _MAX_PENDING_CHARS))
-        if unfinished is not None:
-            cut = unfinished.start()
-        while cut > 0 and text[cut - 1] == "\r":
-            cut -= 1
-        if len(text) - cut > _MAX_PENDING_CHARS:
-            cut = len(text)
+        cut = _find_unfinished(text)
         self._pending = text[cut:]
         return _strip_controls(text[:cut]).replace("\r", "\n")
 
@@ -123,5 +145,9 @@ def truncate_middle(head: str, tail: str = "", *, dropped: int = 0, limit: int =
     front = first[:room] if dropped else both[:room]
     back = (both[max(len(both) - room, len(front)) :]) if room else b""
     missing = len(both) - len(front) - len(back) + dropped
-    middle = f"\n[... about {missing} bytes left out ...]\n"
-    return front.decode(errors="ignore") + middle + back.decode(errors="ignore")
+    return front.decode(errors="ignore") + format_gap(missing) + back.decode(errors="ignore")
+
+
+def format_gap(size: int) -> str:
+    """Return the line that stands in for `size` omitted bytes."""
+    return f"\n[... about {size} bytes left out ...]\n"

@@ -1,0 +1,135 @@
+"""Test that ordinary scripts end, return all of their output and do not affect the session's next run."""
+
+from collections.abc import Iterator
+from datetime import timedelta
+
+import pytest
+
+from oah.adapters.pty.drivers import input_hint
+from oah.adapters.pty.terminal.io import BUFFER_BYTES
+from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
+from oah.ports.agent import TurnStatus
+from oah.testing.turns import HeldTurn
+from tests.support import eventually
+from tests.support.terminals import Bench, bench
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
+    with bench(tmp_path_factory.mktemp("scripts")) as made:
+        yield made
+
+
+@pytest.fixture
+def desk(shared: Bench) -> Iterator[Bench]:
+    yield shared
+    shared.close_agents()
+
+
+@pytest.mark.parametrize("profile", ["shell", "exec"])
+def test_slow_consumer_loses_no_output(desk: Bench, profile: str) -> None:
+    agent = desk.open(profile)
+
+    class StallsUntilBufferIsFull(HeldTurn):
+        def on_output(self, text: str) -> None:
+            terminal = agent.started_process.terminal
+            if not self.shown:
+                eventually(lambda: terminal.end - terminal.position >= BUFFER_BYTES // 2, within=60)
+                terminal.wait_for_output(4 * BUFFER_BYTES, lambda: False, timedelta(seconds=0.5))
+            super().on_output(text)
+
+    control = StallsUntilBufferIsFull()
+    result = desk.turn(agent, "echo; seq -f %099g 1 100000", control=control, timeout=120)
+    assert (result.status, result.dropped_bytes, result.output_cut) == (TurnStatus.COMPLETED, 0, False)
+    assert desk.blobs.get(result.output_blob) == b"\n" + b"".join(b"%099d\n" % n for n in range(1, 100_001))
+    assert control.text.count(LIMIT_NOTICE) == 1
+    assert control.text.endswith("0100000\n")
+
+
+def test_background_job_is_not_blocked_between_runs(desk: Bench) -> None:
+    agent = desk.open("shell")
+    desk.turn(agent, "mkfifo gate; (read < gate; seq -f %099g 1 40000; touch flooded) &")
+    (desk.directory / "gate").write_text("\n")
+    eventually((desk.directory / "flooded").exists, within=60)
+    assert desk.turn(agent, "echo mine").output.startswith("mine\n")
+
+
+@pytest.mark.parametrize(
+    ("script", "output", "code"),
+    [
+        ("exec >log.txt 2>&1; echo a", "", 0),
+        ("exec </dev/null; cat", "", 0),
+        ("exec >&- 2>&-", "", 0),
+        ("exec > >(sort) 2>&1; echo b; echo a", "a\nb\n", 0),
+        ("set -euo pipefail; IFS=$'\\n\\t'; echo strict", "strict\n", 0),
+        ("set -x; echo traced", "++ echo traced\ntraced\n", 0),
+        ("set -v", "", 0),
+        ("trap 'echo ERR' ERR; false", "ERR\n", 1),
+        ("set -E; trap 'echo ERR' ERR; (exit 3)", "ERR\n", 3),
+        ("printf() { :; }; read() { :; }; readonly status=1; PATH=", "", 0),
+    ],
+)
+def test_shell_settings_last_for_one_run(desk: Bench, script: str, output: str, code: int) -> None:
+    agent = desk.open("shell")
+    result = desk.turn(agent, f"kept=yes; {script}")
+    assert (result.output, result.exit_code, result.keep_warm) == (output, code, True)
+    result = desk.turn(agent, "false; echo $kept$unset; echo err >&2; false | true")
+    assert (result.output, result.exit_code) == ("yes\nerr\n", 0)
+
+
+@pytest.mark.parametrize("ending", ["true", "exec >log.txt; sh -c 'echo $((6 * 7)) >&2; exec sleep 60'"])
+def test_tracing_does_not_reveal_the_run_key(desk: Bench, ending: str) -> None:
+    agent, env = desk.open("shell"), {"OAH_RUN_KEY": "dummy-run-key"}
+    first = desk.turn(agent, f"set -x; {ending}", env=env, control=HeldTurn(cancel_when="42"))
+    second = desk.turn(agent, "echo ${#OAH_RUN_KEY}", env=env)
+    assert second.output == "13\n"
+    for result in (first, second):
+        recording = desk.blobs.get(result.recording)
+        assert b"dummy-run-key" not in recording
+        assert b"__oah" not in recording
+
+
+def test_failure_under_errexit_reports_that_the_shell_exited(desk: Bench) -> None:
+    result = desk.turn(desk.open("shell"), "set -e; echo before; false; echo after")
+    assert (result.output, result.exit_code, result.keep_warm) == ("before\n", 1, False)
+    assert "the next run starts a new one" in result.error_message
+
+
+@pytest.mark.parametrize(
+    ("profile", "script", "hint"),
+    [("shell", "read x", "steer ses_1"), ("python", "input()", "steer ses_1"), ("exec", "cat", "attach --write")],
+)
+def test_script_that_waits_for_input_says_so(
+    desk: Bench, monkeypatch: pytest.MonkeyPatch, profile: str, script: str, hint: str
+) -> None:
+    monkeypatch.setattr(input_hint, "QUIET_SECONDS", 0.0)
+    result = desk.turn(desk.open(profile), script, control=HeldTurn(cancel_when=hint))
+    assert result.status is TurnStatus.CANCELLED
+    assert hint not in result.output
+
+
+def test_silent_script_gets_no_input_hint(desk: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(input_hint, "QUIET_SECONDS", 0.0)
+    control = HeldTurn()
+    assert desk.once("sleep 60", control=control, timeout=1).status is TurnStatus.TIMED_OUT
+    assert control.text == ""
+
+
+@pytest.mark.parametrize(
+    ("script", "output"),
+    [
+        ("from __future__ import annotations\ndef f(x: Later): ...\nf.__annotations__", "{'x': 'Later'}\n"),
+        ("for word in ('a', 'b'):\n    len(word)\nword", "'b'\n"),
+        ("import os\n_ = os.dup2(os.open(os.devnull, os.O_WRONLY), 1)\nprint('hidden')", ""),
+        ("import sys\nsys.stdout.close()", ""),
+    ],
+)
+def test_python_runs_scripts(desk: Bench, script: str, output: str) -> None:
+    result = desk.turn(desk.open("python"), script)
+    assert (result.status, result.output) == (TurnStatus.COMPLETED, output)
+
+
+@pytest.mark.parametrize("line", ["#!/bin/bash", "#! /usr/bin/env bash", "#!/bin/bash -eu "])
+def test_exec_uses_the_interpreter_of_the_shebang_line(desk: Bench, line: str) -> None:
+    result = desk.once(f"{line}\nset -o pipefail\nwords=(a b)\necho ${{words[1]}}")
+    assert (result.status, result.output) == (TurnStatus.COMPLETED, "b\n")
