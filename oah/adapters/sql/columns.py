@@ -18,6 +18,8 @@ from sqlalchemy.sql.expression import FunctionElement
 from sqlalchemy.types import TypeDecorator, TypeEngine
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+EARLIEST = datetime.min.replace(tzinfo=UTC)
+LATEST = datetime.max.replace(tzinfo=UTC)
 MICROSECOND = timedelta(microseconds=1)
 
 Json = JSON().with_variant(JSONB(), "postgresql")
@@ -29,8 +31,11 @@ def to_us(timestamp: datetime) -> int:
 
 
 def from_us(us: int) -> datetime:
-    """Convert microseconds since the Unix epoch to a UTC datetime."""
-    return EPOCH + timedelta(microseconds=us)
+    """Convert microseconds since the Unix epoch to a UTC datetime, clamped to Python's range."""
+    try:
+        return EPOCH + timedelta(microseconds=us)
+    except OverflowError:
+        return LATEST if us > 0 else EARLIEST
 
 
 class Timestamp(TypeDecorator[datetime]):

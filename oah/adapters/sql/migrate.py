@@ -1,6 +1,9 @@
 """Check and upgrade the database schema.
 
 Every process checks the schema at startup, so Alembic is imported only when an upgrade is needed.
+
+The revision is kept in OAH's own table, because `alembic_version` may belong to another application. Release 0.1.0 kept
+it there. That row is adopted and never changed, so processes of 0.1.0 can still start on an upgraded database.
 """
 
 from __future__ import annotations
@@ -11,19 +14,32 @@ from typing import TYPE_CHECKING
 from sqlalchemy import Connection, inspect, text
 
 from oah.adapters.sql.db.database import Database
-from oah.errors import Broken
+from oah.adapters.sql.db.errors import is_lock_conflict
+from oah.errors import Broken, Unavailable
 
 if TYPE_CHECKING:
     from alembic.config import Config
 
 MIGRATIONS = Path(__file__).with_name("migrations")
-_VERSION_TABLE = "alembic_version"
+VERSION_TABLE = "oah_schema_version"
+_LEGACY_VERSION_TABLE = "alembic_version"
+_LOCK_RETRIES = 5
 
 
 def migrate(database: Database) -> None:
     """Upgrade the schema to the latest revision if needed. Raises `Broken` if it is from a newer release."""
+    for _ in range(_LOCK_RETRIES):
+        try:
+            return _migrate_once(database)
+        except Unavailable as error:
+            if not is_lock_conflict(error):
+                raise
+    return _migrate_once(database)
+
+
+def _migrate_once(database: Database) -> None:
     with database.migration_transaction() as connection:
-        if not check_schema_current(connection):
+        if not check_schema_current(connection) or not inspect(connection).has_table(VERSION_TABLE):
             _upgrade(connection)
 
 
@@ -54,9 +70,14 @@ def list_revisions() -> tuple[str, ...]:
 
 
 def _read_current_revision(connection: Connection) -> str | None:
-    if not inspect(connection).has_table(_VERSION_TABLE):
+    has_table = inspect(connection).has_table
+    if has_table(VERSION_TABLE):
+        table = VERSION_TABLE
+    elif has_table("dispatch_epochs") and has_table(_LEGACY_VERSION_TABLE):
+        table = _LEGACY_VERSION_TABLE
+    else:
         return None
-    found = connection.execute(text(f"SELECT version_num FROM {_VERSION_TABLE}")).scalar()
+    found = connection.execute(text(f"SELECT version_num FROM {table}")).scalar()
     return None if found is None else str(found)
 
 
@@ -65,6 +86,8 @@ def _upgrade(connection: Connection) -> None:
 
     configuration = alembic_configuration()
     configuration.attributes["connection"] = connection
+    if (current := _read_current_revision(connection)) is not None:
+        command.stamp(configuration, current)
     command.upgrade(configuration, "head")
 
 

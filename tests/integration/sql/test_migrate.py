@@ -67,20 +67,23 @@ def test_migrations_match_table_metadata(store_url: str) -> None:
     store = open_store(store_url)
     with store._database.read() as connection, warnings.catch_warnings():  # type: ignore[attr-defined]
         warnings.simplefilter("error")
-        context = MigrationContext.configure(connection, opts={"compare_type": True, "compare_server_default": True})
+        context = MigrationContext.configure(
+            connection,
+            opts={"version_table": "oah_schema_version", "compare_type": True, "compare_server_default": True},
+        )
         assert compare_metadata(context, metadata) == []
     store.close()
 
 
 def test_a_newer_schema_is_refused(store_url: str) -> None:
     clerk = StoreDriver(open_store(store_url), store_url)
-    clerk.behind.query("UPDATE alembic_version SET version_num = '9999'")
+    clerk.behind.query("UPDATE oah_schema_version SET version_num = '9999'")
     try:
         with pytest.raises(Broken) as error:
             clerk.store.migrate()
         assert error.value.code == "schema_too_new"
     finally:
-        clerk.behind.query("UPDATE alembic_version SET version_num = '0001'")
+        clerk.behind.query(f"UPDATE oah_schema_version SET version_num = '{list_revisions()[-1]}'")
         clerk.store.close()
 
 
@@ -177,4 +180,32 @@ def test_migration_backfills_mailbox_counters(empty_url: str) -> None:
     behind = StoreDriver(store, empty_url).behind
     assert behind.query("SELECT id FROM mailboxes WHERE counted") == [("lives",)]
     assert behind.query("SELECT workspace_id, mailboxes FROM mailbox_counters") == [("default", 1)]
+    store.close()
+
+
+@pytest.mark.parametrize("revision", ["ae1027a6acf", "0003"])
+def test_another_applications_alembic_table_is_ignored(empty_url: str, revision: str) -> None:
+    store = open_store(empty_url)
+    with store._database.migration_transaction() as connection:
+        connection.execute(text(f"CREATE TABLE alembic_version AS SELECT '{revision}' AS version_num"))
+    store.migrate()
+    driver = StoreDriver(store, empty_url)
+    driver.session()
+    assert driver.submit().id == driver.start().run.id
+    assert driver.behind.query("SELECT version_num FROM alembic_version") == [(revision,)]
+    store.close()
+
+
+def test_released_version_table_is_adopted_and_left_unchanged(empty_url: str) -> None:
+    store = open_store(empty_url)
+    with store._database.migration_transaction() as connection:
+        configuration = alembic_configuration()
+        configuration.attributes["connection"] = connection
+        command.upgrade(configuration, "0005")
+        connection.execute(text("CREATE TABLE alembic_version AS SELECT * FROM oah_schema_version"))
+        connection.execute(text("DROP TABLE oah_schema_version"))
+    assert store.server_info()["schema"] == "0005"
+    store.migrate()
+    query = StoreDriver(store, empty_url).behind.query
+    assert query("SELECT * FROM alembic_version, oah_schema_version") == [("0005", list_revisions()[-1])]
     store.close()

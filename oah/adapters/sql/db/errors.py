@@ -40,7 +40,9 @@ def _from_postgres(error: psycopg.Error) -> OahError:
     message = f"PostgreSQL: {type(error).__name__}: {error}".strip()
     if isinstance(error, psycopg.errors.UndefinedTable | psycopg.errors.UndefinedColumn):
         return Unavailable(f"{NOT_MIGRATED}: {message}", code="not_migrated", hint=MIGRATE_HINT)
-    if isinstance(error, psycopg.DataError):
+    if isinstance(error, psycopg.errors.DuplicateTable):
+        return Broken(message, hint="give OAH its own schema: add ?options=-csearch_path%3Doah to the database URL")
+    if isinstance(error, psycopg.DataError) or "number of parameters must be between" in message:
         return InvalidRequest(message)
     if isinstance(error, psycopg.IntegrityError):
         return Conflict(message)
@@ -55,13 +57,20 @@ def _from_sqlite(error: sqlite3.Error) -> OahError:
     message = f"SQLite: {type(error).__name__}: {error}"
     if isinstance(error, sqlite3.IntegrityError):
         return Conflict(message)
-    if isinstance(error, sqlite3.DataError | OverflowError):
+    if isinstance(error, sqlite3.DataError | OverflowError) or "too many SQL variables" in message:
         return InvalidRequest(message)
     if isinstance(error, sqlite3.OperationalError):
         if "no such table" in message or "no such column" in message or "has no column" in message:
             return Unavailable(f"{NOT_MIGRATED}: {message}", code="not_migrated", hint=MIGRATE_HINT)
         return Broken(message) if "syntax error" in message else Unavailable(message)
     return Broken(message)
+
+
+def is_lock_conflict(error: OahError) -> bool:
+    """Return whether a translated error was a PostgreSQL deadlock or lock timeout."""
+    cause = error.__cause__
+    original = cause.orig if isinstance(cause, exc.DBAPIError) else cause
+    return isinstance(original, psycopg.errors.DeadlockDetected | psycopg.errors.LockNotAvailable)
 
 
 @contextmanager

@@ -3,6 +3,9 @@
 Hot-path connections prepare every statement on first use and restrict the planner, so that plans made on empty tables
 remain efficient during a burst. The server aborts idle transactions, so a suspended process cannot keep its session
 locks. The client times out if the server does not respond.
+
+Behind a pooler such as PgBouncer, consecutive transactions may run in different server sessions. There, settings are
+sent with every BEGIN and statements are not prepared.
 """
 
 from __future__ import annotations
@@ -10,25 +13,34 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
 import psycopg
-from psycopg.abc import PQGen
+from psycopg import generators, sql
+from psycopg.abc import AdaptContext, Buffer, PQGen
+from psycopg.adapt import Loader
 from psycopg.conninfo import conninfo_to_dict
+from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.types.string import TextLoader
 
+from oah.adapters.sql.columns import EARLIEST, LATEST
 from oah.adapters.sql.db.database import MarkedOwners, RunSignal
 from oah.adapters.sql.db.errors import translate_sql_errors
+from oah.adapters.sql.postgres.options import TIMEOUTS, split_options, timeout_seconds
 from oah.errors import InvalidRequest, Unavailable
 
 RV = TypeVar("RV")
 
 CONNECT_SECONDS = 2
-RESPONSE_TIMEOUT = timedelta(seconds=15)
-"""Client-side response timeout. The server's timeouts are shorter, so they fire first while it is responsive."""
+RESPONSE_MARGIN_SECONDS = 5
+"""How much longer the client waits than `statement_timeout`, so that a responsive server times out first."""
+UNLIMITED_SECONDS = 86_400
+BEGIN = b"BEGIN ISOLATION LEVEL READ COMMITTED; SHOW transaction_read_only"
 SERVER_SETTINGS = {
     "timezone": "UTC",
+    "datestyle": "ISO",
+    "default_transaction_isolation": "read committed",
     "statement_timeout": "10s",
     "lock_timeout": "8s",
     "idle_in_transaction_session_timeout": "5s",
@@ -77,16 +89,72 @@ WHERE r.claim_token = c.token
 class BoundedConnection(psycopg.Connection[Any]):
     """Connection that closes itself when a response times out."""
 
-    answer_within: float = RESPONSE_TIMEOUT.total_seconds()
+    answer_within: float = CONNECT_SECONDS
+    settings: dict[str, str]
+    behind_pooler = False
+    reused = False
+    """Whether a transaction was begun before, so that the connection may have gone stale since."""
+    _begin_query = BEGIN
+
+    def configure(self, settings: dict[str, str]) -> None:
+        """Apply settings to the session or, behind a pooler, to each future transaction.
+
+        A pooler reveals itself by announcing a process ID that is not the server's.
+        """
+        self.settings = settings
+        is_direct = f" WHERE pg_backend_pid() = {self.info.backend_pid}".encode()
+        self.behind_pooler = not self._query(self._render_settings(settings, local=False) + is_direct)[0]
+        if self.behind_pooler:
+            self.prepare_threshold = None
+            self._begin_query = BEGIN + b"; " + self._render_settings(settings, local=True)
+
+    def begin(self, timeout: float | None = None) -> None:
+        """Begin a transaction in one round trip. Raises `OperationalError` unless the server accepts writes."""
+        self.reused = True
+        if self._query(self._begin_query, timeout)[1] == b"on":
+            raise psycopg.OperationalError(f"the server at {self.info.host} is read-only, and OAH needs the primary")
+
+    def _render_settings(self, settings: dict[str, str], *, local: bool) -> bytes:
+        calls = [sql.SQL("set_config({}, {}, {})").format(name, value, local) for name, value in settings.items()]
+        return b"SELECT " + sql.SQL(", ").join(calls).as_bytes(self)
+
+    def _query(self, statements: bytes, timeout: float | None = None) -> list[bytes | None]:
+        """Send statements without psycopg's implicit BEGIN, and return the first value of each result."""
+        self.pgconn.send_query(statements)
+        results = self.wait(generators.execute(self.pgconn), timeout=timeout)
+        if results[-1].status == ExecStatus.FATAL_ERROR:
+            raise psycopg.OperationalError(results[-1].get_error_message())
+        return [result.get_value(0, 0) if result.ntuples else None for result in results]
 
     def wait(self, gen: PQGen[RV], interval: float = 0.1, timeout: float | None = None) -> RV:
         """Wait for a response, raising `OperationalError` on timeout."""
         limit = self.answer_within if timeout is None else timeout
         try:
             return super().wait(gen, interval, limit)
-        except psycopg.errors._WaitTimeout as error:
-            self.close()
-            raise psycopg.OperationalError(f"no answer within {limit:.3g} s") from error
+        except psycopg.OperationalError as error:
+            if error.sqlstate is not None or self.closed:
+                raise
+            if self.pgconn.transaction_status != TransactionStatus.ACTIVE:
+                raise
+            self.close()  # the reply is still outstanding
+            raise psycopg.OperationalError(f"no answer within {limit:.3g} s: {error}") from error
+
+
+class ClampingTimestampLoader(Loader):
+    """Loads a timestamp outside Python's range as the nearest one, instead of failing the whole result."""
+
+    def __init__(self, oid: int, context: AdaptContext | None = None) -> None:
+        super().__init__(oid, context)
+        default = psycopg.adapters.get_loader(oid, self.format)
+        assert default is not None  # built into psycopg
+        self._load: Callable[[Buffer], datetime] = default(oid, context).load
+
+    def load(self, data: Buffer) -> datetime:
+        """Parse a `timestamptz` value."""
+        try:
+            return self._load(data)
+        except psycopg.DataError:
+            return EARLIEST if bytes(data).endswith((b"-infinity", b"BC")) else LATEST
 
 
 class Connector:
@@ -97,41 +165,58 @@ class Connector:
             self._info = conninfo_to_dict(url.replace("postgresql+psycopg://", "postgresql://", 1))
         except psycopg.ProgrammingError as error:
             raise InvalidRequest(f"no PostgreSQL address: {error}", hint="postgresql://user@host/database") from error
+        self._overrides, self._info["options"] = split_options(str(self._info.get("options") or ""))
+        hosts = str(self._info.get("host") or "")
+        # A single host may be a pooler, which can announce an outdated role. BEGIN checks the role in any case.
+        if not hosts or "," in hosts:
+            self._info.setdefault("target_session_attrs", "read-write")
 
-    def open(self, settings: dict[str, str], *, autocommit: bool = False, prepare: int | None = 5) -> BoundedConnection:
-        """Open a connection with the given server settings.
+    def open(
+        self,
+        settings: dict[str, str],
+        *,
+        autocommit: bool = False,
+        prepare: int | None = None,
+        answer_within: float | None = None,
+    ) -> BoundedConnection:
+        """Open a connection. `settings` take precedence over the URL's, and those over `SERVER_SETTINGS`.
 
         `prepare` is the number of executions before a statement is prepared.
         """
-        given = str(self._info.get("options") or "")
-        options = " ".join([given, *(f"-c {name}={value}" for name, value in settings.items())]).strip()
+        settings = {**SERVER_SETTINGS, **self._overrides, **settings}
         parameters: dict[str, Any] = {
             "connect_timeout": CONNECT_SECONDS,
             "application_name": "oah",
             **KEEPALIVE_SETTINGS,
             **self._info,
-            "options": options,
         }
-        return BoundedConnection.connect(**parameters, autocommit=autocommit, prepare_threshold=prepare)
+        limit = timeout_seconds("statement_timeout", settings["statement_timeout"]) or UNLIMITED_SECONDS
+        connection = BoundedConnection.connect(**parameters, autocommit=autocommit, prepare_threshold=prepare)
+        connection.answer_within = answer_within or limit + RESPONSE_MARGIN_SECONDS
+        connection.adapters.register_loader("timestamptz", ClampingTimestampLoader)
+        try:
+            connection.configure(settings)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
 
     def open_default(self) -> BoundedConnection:
         """Open a connection for SQLAlchemy Core.
 
         Statements are not prepared, because cached plans go stale as tables grow.
         """
-        return self.open(SERVER_SETTINGS, prepare=None)
+        return self.open({})
 
     def open_hot(self) -> BoundedConnection:
         """Open a connection for the hot-path statements."""
-        connection = self.open({**SERVER_SETTINGS, **PLANNER_SETTINGS}, prepare=0)
+        connection = self.open(PLANNER_SETTINGS, prepare=0)
         connection.adapters.register_loader("jsonb", TextLoader)  # usually empty, so parsed only when needed
         return connection
 
     def open_for_migration(self) -> BoundedConnection:
         """Open a connection for migrations, without server-side timeouts."""
-        connection = self.open({"timezone": "UTC", "statement_timeout": "0", "lock_timeout": "0"})
-        connection.answer_within = timedelta(days=1).total_seconds()
-        return connection
+        return self.open(dict.fromkeys(TIMEOUTS, "0"))
 
 
 class MarkConnection:
@@ -154,7 +239,7 @@ class MarkConnection:
             raise Unavailable("the mark's connection is busy")
         try:
             with translate_sql_errors():
-                return self._mark_owners(worker, table, lambda: deadline - time.monotonic(), timeout)
+                return self._mark_or_reconnect(worker, table, lambda: deadline - time.monotonic(), timeout)
         except BaseException:
             self._disconnect()
             raise
@@ -166,6 +251,19 @@ class MarkConnection:
         with self._lock:
             self._disconnect()
 
+    def _mark_or_reconnect(
+        self, worker: str, table: Sequence[tuple[str, str]], left: Callable[[], float], timeout: timedelta
+    ) -> MarkedOwners:
+        """Repeat the mark, which is idempotent, on a new connection if the existing one is stale."""
+        if self._connection is not None:
+            try:
+                return self._mark_owners(worker, table, left, timeout)
+            except (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction):
+                if left() <= 0:
+                    raise
+                self._disconnect()
+        return self._mark_owners(worker, table, left, timeout)
+
     def _mark_owners(
         self, worker: str, table: Sequence[tuple[str, str]], left: Callable[[], float], timeout: timedelta
     ) -> MarkedOwners:
@@ -174,9 +272,18 @@ class MarkConnection:
 
         def execute(statement: str, given: dict[str, Any]) -> psycopg.Cursor[Any]:
             if (limit := left()) <= 0:
-                raise Unavailable("the mark's time is over")
+                raise Unavailable("the liveness mark timed out")
             connection.answer_within = limit
-            return connection.execute(statement, given)
+            if not connection.behind_pooler:
+                return connection.execute(statement, given)
+            connection.begin()
+            try:
+                connection.answer_within = max(0.001, left())
+                return connection.execute(statement, given)
+            finally:
+                if not connection.closed:
+                    connection.answer_within = max(0.001, left())
+                    connection.commit()  # rolls back after an error
 
         marked = {row[0] for row in execute(MARK, arguments)}
         unread: frozenset[str] = frozenset()
@@ -195,15 +302,15 @@ class MarkConnection:
 
     def _ensure_connection(self, timeout: timedelta, left: float) -> BoundedConnection:
         limit_ms = max(1, timeout // timedelta(milliseconds=1))
+        timeouts = {"statement_timeout": str(limit_ms), "lock_timeout": str(max(1, limit_ms // 4))}
         if self._connection is None or self._connection.closed:
-            self._connection = self._connector.open({"timezone": "UTC", **PLANNER_SETTINGS}, autocommit=True, prepare=0)
-            self._limit_ms = 0
-        self._connection.answer_within = max(0.001, left)
-        if self._limit_ms != limit_ms:
-            self._connection.execute(
-                f"SET statement_timeout = {limit_ms}; SET lock_timeout = {max(1, limit_ms // 4)}", prepare=False
+            self._connection = self._connector.open(
+                PLANNER_SETTINGS | timeouts, autocommit=True, prepare=0, answer_within=max(0.001, left)
             )
-            self._limit_ms = limit_ms
+        elif self._limit_ms != limit_ms:
+            self._connection.answer_within = max(0.001, left)
+            self._connection.configure(self._connection.settings | timeouts)
+        self._limit_ms = limit_ms
         return self._connection
 
     def _disconnect(self) -> None:

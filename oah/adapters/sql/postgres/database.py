@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any
 
+import psycopg
 from psycopg import Cursor
-from sqlalchemy import Connection, PoolProxiedConnection, create_engine, text
+from sqlalchemy import Connection, Engine, PoolProxiedConnection, create_engine, event, exc, text
 from sqlalchemy.pool import NullPool, QueuePool
 
 from oah.adapters.sql.db.database import Database, MarkedOwners, commit_or_raise
 from oah.adapters.sql.db.errors import translate_sql_error, translate_sql_errors
 from oah.adapters.sql.postgres.connections import BoundedConnection, Connector, MarkConnection
+from oah.adapters.sql.postgres.diagnostics import read_server_facts
 from oah.adapters.sql.postgres.execution import PostgresExecution
 from oah.adapters.sql.postgres.outbox import PostgresOutbox
 from oah.adapters.sql.postgres.submit import PostgresSubmit
 
 COUNTER_SHARDS = 8
+STALE_AFTER_SECONDS = 2
+"""A pooled connection that does not answer BEGIN within this time is replaced."""
 MIGRATION_LOCK = 0x0A4_5C4E
 """Key of the advisory lock under which migrations run."""
 
@@ -33,28 +37,17 @@ class PostgresStatements(PostgresSubmit, PostgresExecution, PostgresOutbox):
 
 
 class PostgresDatabase(Database):
-    """A PostgreSQL database. `pool` is the size of each connection pool; further callers wait for a connection."""
+    """A PostgreSQL database. Callers wait for a connection when their pool is exhausted."""
 
     dialect = "postgresql"
 
-    def __init__(self, url: str, *, pool: int = 8) -> None:
+    def __init__(self, url: str, *, pool: int = 8, dispatch_pool: int | None = None) -> None:
         self.url = url
         self.part = os.getpid() % COUNTER_SHARDS
         connector = Connector(url)
-        scheme = "postgresql+psycopg://"
-        self._hot_engine = create_engine(
-            scheme, creator=connector.open_hot, poolclass=QueuePool, pool_size=pool, max_overflow=0, pool_timeout=10
-        )
-        self._default_engine = create_engine(
-            scheme,
-            creator=connector.open_default,
-            poolclass=QueuePool,
-            pool_size=pool,
-            max_overflow=0,
-            pool_timeout=10,
-            pool_pre_ping=True,
-        )
-        self._migration_engine = create_engine(scheme, creator=connector.open_for_migration, poolclass=NullPool)
+        self._hot_engine = _create_engine(connector.open_hot, dispatch_pool or pool)
+        self._default_engine = _create_engine(connector.open_default, pool)
+        self._migration_engine = _create_engine(connector.open_for_migration, None)
         self._mark_connection = MarkConnection(connector)
 
     @contextmanager
@@ -81,7 +74,6 @@ class PostgresDatabase(Database):
             connection.rollback()
         if connection.closed:
             proxied.invalidate()
-            self._hot_engine.dispose()  # the other pooled connections use the same server
 
     @contextmanager
     def write(self) -> Iterator[Connection]:
@@ -118,21 +110,49 @@ class PostgresDatabase(Database):
         """Open a migration transaction that holds an advisory lock until it ends."""
         with translate_sql_errors(), self._migration_engine.connect() as connection:
             connection.execute(text("SELECT pg_advisory_xact_lock(:key)"), {"key": MIGRATION_LOCK})
+            # While DDL waits for a table lock, all other statements on that table wait behind it.
+            connection.exec_driver_sql("SET LOCAL lock_timeout = '2s'")
             yield connection
             commit_or_raise(connection.commit, lambda: _is_closed(connection))
 
     def describe(self) -> dict[str, str]:
-        """Return the server's version and durability settings."""
+        """Return the server's version, settings and oldest snapshot."""
         with self.read() as connection:
-            names = ("server_version", "fsync", "synchronous_commit", "max_connections")
-            rows = {name: str(connection.execute(text(f"SHOW {name}")).scalar()) for name in names}
-        return {"dialect": self.dialect, **rows}
+            driver = connection.connection.driver_connection
+            assert isinstance(driver, BoundedConnection)  # created by Connector
+            route = "pooler" if driver.behind_pooler else "direct"
+            return {"dialect": self.dialect, "connection": route, **read_server_facts(connection)}
 
     def close(self) -> None:
         """Close every connection."""
         self._mark_connection.close()
         self._hot_engine.dispose()
         self._default_engine.dispose()
+
+
+def _create_engine(connect: Callable[[], BoundedConnection], pool_size: int | None) -> Engine:
+    """Create an engine whose connections are handed out with their transaction already begun."""
+    pooling: dict[str, Any] = {"poolclass": NullPool}
+    if pool_size is not None:
+        pooling = {"poolclass": QueuePool, "pool_size": pool_size, "max_overflow": 0, "pool_timeout": 10}
+    engine = create_engine("postgresql+psycopg://", creator=connect, **pooling)
+    event.listen(engine, "checkout", _begin_on_checkout)
+    return engine
+
+
+def _begin_on_checkout(connection: BoundedConnection, *_: object) -> None:
+    """Use BEGIN as the health check, which costs no extra round trip and is safe to repeat.
+
+    If the connection is closed, silent or on a demoted server, the pool discards all its connections and tries again.
+    """
+    reused = connection.reused
+    try:
+        connection.begin(STALE_AFTER_SECONDS if reused else None)
+    except psycopg.Error as error:
+        connection.close()
+        if reused:
+            raise exc.InvalidatePoolError(str(error)) from error
+        raise
 
 
 def _is_closed(connection: Connection) -> bool:
