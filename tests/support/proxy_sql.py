@@ -65,7 +65,7 @@ class CommitProxy:
     def _to_server(self, client: socket.socket, server: socket.socket) -> None:
         with suppress(OSError):
             while data := client.recv(65536):
-                if b"COMMIT" in data and self.at_commit is not AtCommit.PASS:
+                if b"COMMIT\0" in data and self.at_commit is not AtCommit.PASS:
                     self._meddle(data, client, server)
                     return
                 server.sendall(data)

@@ -12,11 +12,12 @@ from oah.adapters.redis.epochs import RedisEpochs
 from oah.adapters.redis.notifications import RedisNotifications
 from oah.adapters.redis.ready import RedisReady
 from oah.adapters.redis.registry import RedisRegistry
+from oah.adapters.redis.scripts import list_script_commands
 from oah.core.model.group import Group
 from oah.core.model.ids import SessionId
 from oah.core.model.lane import Lane
 from oah.core.model.run import ReadyClass
-from oah.errors import InvalidRequest
+from oah.errors import InvalidRequest, Unavailable
 from oah.ports.broker.protocol import BrokerQueueStats, LaneDepth
 
 _INFO_FIELDS = (
@@ -78,7 +79,7 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry):
         found: list[list[SessionId]] = []
         for chunk in chunks(groups):
             for members in self._execute_reads(
-                [["SMEMBERS", keys.ACTIVE.build(encode_group(group))] for group in chunk]
+                [["SMEMBERS", self._connection.keys.name(keys.ACTIVE, encode_group(group))] for group in chunk]
             ):
                 found.append([SessionId(member.decode("utf-8", "surrogateescape")) for member in members])
         return found
@@ -87,11 +88,23 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry):
         """Return the server time in seconds."""
         return _parse_time(self._execute_reads([["TIME"]])[0])
 
+    def check(self) -> None:
+        """Raise `Unavailable` unless the server is a primary that allows every command needed for dispatch."""
+        if self._connection.endpoint.in_process:
+            return
+        call = ScriptCall("permissions", groups={"command": [(name,) for name in (*list_script_commands(), "BLPOP")]})
+        if forbidden := self._connection.run_scripts(None, [call])[0][1:]:
+            raise Unavailable(
+                f"Redis at {self._connection.endpoint.address} does not allow this user to run {', '.join(forbidden)}",
+                code="redis_refused",
+                hint="grant +@all -@dangerous +info",
+            )
+
     def server_info(self) -> dict[str, str]:
         """Return the connection mode and the INFO fields for version, memory, eviction and persistence."""
         if self._connection.endpoint.in_process:
             return {"mode": "in-process", "address": self._connection.endpoint.address}
-        found = self._connection.parse_info(self._execute_reads([["INFO"]])[0])
+        found = self._connection.describe_server()
         info = {name: found[name] for name in _INFO_FIELDS if name in found}
         return {"mode": "server", "address": self._connection.endpoint.address, **info}
 
@@ -104,7 +117,9 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry):
         try:
             return Lane.parse(name)
         except InvalidRequest:
-            self._connection.save_poison(keys.LANES.build(), name.encode("utf-8", "surrogateescape"))
+            self._connection.save_poison(
+                self._connection.keys.name(keys.LANES), name.encode("utf-8", "surrogateescape")
+            )
             return None
 
 

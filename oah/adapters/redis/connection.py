@@ -23,10 +23,15 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from oah.adapters.redis import errors as failures
+from oah.adapters.redis.discovery import PrimaryTracker
+from oah.adapters.redis.keys import KeySpace
 from oah.adapters.redis.scripts import Script, Value, load
 from oah.errors import Broken, InvalidRequest, Unavailable
 from oah.ports.broker.protocol import BrokerOptions
 from oah.ports.telemetry import Telemetry
+
+MINIMUM_VERSION = 7
+"""The first major version that accepts flags in scripts."""
 
 CommandArg = str | bytes | int
 Verify = Callable[[], None]
@@ -66,7 +71,17 @@ class ScriptCall:
 class RedisConnection:
     """Connection pools for one server: normal calls, short-timeout calls for user requests, and blocking reads."""
 
-    def __init__(self, endpoint: RedisEndpoint, options: BrokerOptions, telemetry: Telemetry) -> None:
+    def __init__(
+        self,
+        endpoint: RedisEndpoint,
+        options: BrokerOptions,
+        telemetry: Telemetry,
+        *,
+        keys: KeySpace,
+        tracker: PrimaryTracker | None,
+    ) -> None:
+        self.keys = keys
+        self._tracker = tracker
         self.endpoint = endpoint
         self.telemetry = telemetry
         self.needs_verification = not endpoint.in_process
@@ -150,9 +165,10 @@ class RedisConnection:
                 return found[name]
         return None
 
-    def parse_info(self, answer: RedisReply) -> dict[str, str]:
-        """Parse an INFO reply into its fields."""
-        return _parse_info(answer)
+    def describe_server(self) -> dict[str, str]:
+        """Return the fields of INFO, or only the version, mode and role if this user may not run it."""
+        info, hello = self.execute([["INFO"], ["HELLO", 2]])
+        return _parse_hello(hello) | _parse_info(info)
 
     def evaluate(self, name: str, key: str, words: Sequence[CommandArg]) -> RedisReply:
         """Run an infrequent, epoch-free script with EVAL under the hash tag of `key`.
@@ -167,12 +183,14 @@ class RedisConnection:
     def save_poison(self, key: str, value: bytes) -> None:
         """Save an unreadable value for operators to inspect, ignoring any error reply."""
         script = load("set_aside")
-        self.execute([["EVAL", self._script_source(script), 1, script.key, key, value]])
+        self.execute([["EVAL", self._script_source(script), 1, self.keys.localize(script.key), key, value]])
 
     def close(self) -> None:
         """Close all connections. Reads in progress on other threads raise `Unavailable`."""
         for pool in (self._default_pool, self._quick_pool, self._blocking_pool):
             pool.disconnect()
+        if self._tracker is not None:
+            self._tracker.close()
 
     def _acquire_connection(self, pool: redis.ConnectionPool, verify: Verify | None) -> Any:
         """Get a pooled connection, first verifying the server if it may have changed."""
@@ -211,7 +229,13 @@ class RedisConnection:
             ]
         except UnicodeEncodeError as error:
             raise InvalidRequest("an id holds characters that have no encoding") from error
-        return ["EVALSHA", script.sha(shebang=not self.endpoint.in_process), 1, script.key, *arguments]
+        return [
+            "EVALSHA",
+            script.sha(shebang=not self.endpoint.in_process),
+            1,
+            self.keys.localize(script.key),
+            *arguments,
+        ]
 
     def _script_source(self, script: Script) -> str:
         return script.text(shebang=not self.endpoint.in_process)
@@ -227,6 +251,7 @@ class RedisConnection:
             if demoted:  # drop idle connections so that the next call reaches the new primary
                 self._default_pool.disconnect(inuse_connections=False)
                 self._quick_pool.disconnect(inuse_connections=False)
+                self._blocking_pool.disconnect(inuse_connections=False)
 
     def _record_failure(self, error: Exception) -> Exception:
         self.telemetry.count("oah_redis_errors_total", kind=failures.classify_error(error))
@@ -244,20 +269,43 @@ class RedisConnection:
             settings["connection_class"] = self.endpoint.connection_class
         if not self.endpoint.in_process:
             settings["redis_connect_func"] = self._on_connect
+        if self._tracker is not None:
+            settings |= self._tracker.pool_settings()
         return redis.ConnectionPool(**settings)
 
     def _on_connect(self, connection: Any) -> None:
-        """Authenticate a new connection and check whether the server's run ID has changed."""
+        """Authenticate a new connection, and check the server's version, mode and run ID."""
         connection.on_connect()
         connection.send_command("INFO", "server")
-        try:
-            run_id = self.parse_run_id(connection.read_response())
-        except foreign.ResponseError:
-            run_id = None  # this user may not run INFO
+        info = _read_reply(connection)
+        facts = _parse_info(info)
+        if not facts:  # this user may not run INFO
+            connection.send_command("HELLO", 2)
+            facts = _parse_hello(_read_reply(connection))
+        _require_supported(facts, cluster=self.keys.cluster)
+        run_id = self.parse_run_id(info)
         with self._lock:
             if run_id != self._run_id:
                 self._run_id = run_id
                 self.needs_verification = True
+
+
+def _require_supported(facts: Mapping[str, str], *, cluster: bool) -> None:
+    version, mode = facts.get("redis_version", ""), facts.get("redis_mode") or facts.get("server_mode")
+    major = version.partition(".")[0]
+    if major.isdigit() and int(major) < MINIMUM_VERSION:
+        raise failures.UnsupportedServer(
+            f"is version {version}: OAH needs Redis {MINIMUM_VERSION}.0 or later, or Valkey"
+        )
+    if mode == "sentinel" or (mode == "cluster" and not cluster):
+        raise failures.UnsupportedServer(f"runs in {mode} mode: use a redis+{mode}:// or rediss+{mode}:// URL")
+
+
+def _parse_hello(answer: RedisReply) -> dict[str, str]:
+    """Return the fields of a HELLO reply under the names that INFO uses."""
+    fields = dict(zip(answer[::2], answer[1::2], strict=True)) if isinstance(answer, list) else {}
+    names = {b"version": "redis_version", b"mode": "redis_mode", b"role": "role"}
+    return {name: fields[source].decode() for source, name in names.items() if source in fields}
 
 
 def _read_reply(connection: Any) -> RedisReply:

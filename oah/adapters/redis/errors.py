@@ -23,6 +23,28 @@ _UNAVAILABLE_CODES = {
     "UNBLOCKED": "other",
 }
 """Error codes that are transient or need operator action, mapped to their metric labels."""
+_STRIPPED_CODES = (  # subclasses come before their base classes
+    (foreign.ReadOnlyError, "READONLY"),
+    (foreign.OutOfMemoryError, "OOM"),
+    (foreign.NoPermissionError, "NOPERM"),
+    (foreign.MovedError, "MOVED"),
+    (foreign.AskError, "ASK"),
+    (foreign.TryAgainError, "TRYAGAIN"),
+    (foreign.MasterDownError, "MASTERDOWN"),
+    (foreign.ClusterDownError, "CLUSTERDOWN"),
+)
+_SCRIPT_REFUSALS = {
+    "The user executing the script": "NOPERM",
+    "ACL failure in script": "NOPERM",
+    "non local key": "MOVED",
+    "hash slot is being migrated": "TRYAGAIN",
+    "while the cluster is down": "CLUSTERDOWN",
+}
+"""Phrases of errors that arise inside a script, where they have no code of their own."""
+
+
+class UnsupportedServer(foreign.ConnectionError):
+    """The server's version or mode does not fit. Raised while connecting, so that redis-py closes the socket."""
 
 
 def classify_error(error: Exception) -> str:
@@ -42,12 +64,12 @@ def classify_error(error: Exception) -> str:
 
 def get_error_code(error: Exception) -> str:
     """Return an error reply's code, restoring it where redis-py strips it for a dedicated exception class."""
-    if isinstance(error, foreign.ReadOnlyError):
-        return "READONLY"
-    if isinstance(error, foreign.OutOfMemoryError):
-        return "OOM"
-    if isinstance(error, foreign.NoPermissionError):
-        return "NOPERM"
+    for kind, code in _STRIPPED_CODES:
+        if isinstance(error, kind):
+            return code
+    for phrase, code in _SCRIPT_REFUSALS.items():
+        if phrase in str(error):
+            return code
     return str(error).split(" ", 1)[0].rstrip(":")
 
 
@@ -62,6 +84,8 @@ def translate(error: Exception, *, address: str) -> OahError:
         return error
     if isinstance(error, foreign.OutOfMemoryError):
         return Backpressure("Redis is over maxmemory", hint="raise maxmemory or let the workers finish; it is repeated")
+    if isinstance(error, UnsupportedServer):
+        return Unavailable(f"Redis at {address} {error}", code="redis_unsupported")
     if isinstance(error, foreign.AuthenticationError):
         return Unavailable(f"Redis at {address} refuses the credentials: {error}", code="redis_refused")
     if isinstance(error, foreign.TimeoutError):

@@ -35,9 +35,31 @@ class Key:
         return tuple(field for _, field, _, _ in Formatter().parse(self.pattern) if field)
 
     def build(self, *parts: str, shard: int | None = 0) -> str:
-        """Build the full key name. Pass `shard=None` for the global hash tag."""
+        """Build the name under the default prefix. Pass `shard=None` for the global hash tag."""
         tag = GLOBAL if self.shared or shard is None else str(shard)
         return f"{PREFIX}:{{{tag}}}:{self.pattern.format(**dict(zip(self.parts, parts, strict=True)))}"
+
+
+@dataclass(frozen=True, slots=True)
+class KeySpace:
+    """The key names of one deployment.
+
+    On a cluster, global keys carry the shard's hash tag first, as in `oah:{0}{g}:leader`. All keys then share one slot,
+    so a worker can wait on its control list and the wake lists with one command.
+    """
+
+    prefix: str = PREFIX
+    cluster: bool = False
+
+    def name(self, key: Key, *parts: str, shard: int | None = 0) -> str:
+        """Build a key's full name in this deployment."""
+        return self.localize(key.build(*parts, shard=shard))
+
+    def localize(self, name: str) -> str:
+        """Convert a name from `Key.build` to its name in this deployment."""
+        tagged = name.removeprefix(f"{PREFIX}:")
+        slot = "{0}" if self.cluster and tagged.startswith(f"{{{GLOBAL}}}") else ""
+        return f"{self.prefix}:{slot}{tagged}"
 
 
 EPOCH = Key("epoch", "epoch", "hash", "id, run_id, schema, state, opened_at, ticked_at", "the leader mints it")
@@ -84,6 +106,9 @@ SERVED = Key(
     "served", "served", "zset", "lane of a host → last report of a worker that serves it", "the worker", shared=True
 )
 LEADER = Key("leader", "leader", "string", "leader lease", "expires", shared=True)
+DEPLOYMENT = Key(
+    "deployment", "deployment", "hash", "reservation of the key prefix, expires", "every process", shared=True
+)
 EVENTS = Key("events", "events", "channel", "hints of new events", "tailers read SQL every second", shared=True)
 MAIL = Key("mail", "mail", "channel", "hints of new messages", "readers ask SQL every two seconds", shared=True)
 

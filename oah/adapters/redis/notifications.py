@@ -30,8 +30,8 @@ class RedisNotifications:
 
         Raises `Unavailable` on connection failure.
         """
-        control = keys.CONTROL.build(worker_id)
-        names = [control, *(keys.WAKE.build(str(lane)) for lane in lanes)]
+        control = self._connection.keys.name(keys.CONTROL, worker_id)
+        names = [control, *(self._connection.keys.name(keys.WAKE, str(lane)) for lane in lanes)]
         deadline = time.monotonic() + timeout.total_seconds()
         while True:
             remaining = deadline - time.monotonic()
@@ -85,7 +85,7 @@ class RedisNotifications:
         if not failures.is_wrong_type(error):
             raise failures.translate(error, address=self._connection.endpoint.address)
         worker = names[0].rsplit(":", 1)[1]
-        lanes = [(name.split("wake:", 1)[1],) for name in names[1:]]
+        lanes = [(name.split("}:wake:", 1)[1],) for name in names[1:]]
         self._connection.run_scripts(None, [ScriptCall("look", groups={"worker": [(worker,)]})])
         if lanes:
             self._connection.run_scripts(None, [ScriptCall("wake", groups={"lane": lanes})])

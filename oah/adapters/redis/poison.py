@@ -38,14 +38,14 @@ class RedisPoison:
         for value in values:
             arguments: list[CommandArg] = [value.number, value.turn, int(not value.complete)]
             reply = self._connection.evaluate(
-                "drop_poison", keys.POISON.build(shard=None if value.shared else 0), arguments
+                "drop_poison", self._connection.keys.name(keys.POISON, shard=None if value.shared else 0), arguments
             )
             dropped += reply[1] == b"1"
         return dropped
 
     def _iter_poison(self) -> Iterator[PoisonValue]:
         for shard in SHARDS:
-            fields = self._execute_reads([["HGETALL", keys.POISON.build(shard=shard)]])[0]
+            fields = self._execute_reads([["HGETALL", self._connection.keys.name(keys.POISON, shard=shard)]])[0]
             names = dict(zip(fields[::2], fields[1::2], strict=True))
             turn = names.pop(b"next", b"0")
             for slot, name in names.items():
@@ -53,7 +53,7 @@ class RedisPoison:
                     yield self._read_poison_value(int(slot), name, turn=int(turn), shared=shard is None)
 
     def _read_poison_value(self, number: int, name: bytes, *, turn: int, shared: bool) -> PoisonValue:
-        key = keys.POISONED.build(str(number), shard=None if shared else 0)
+        key = self._connection.keys.name(keys.POISONED, str(number), shard=None if shared else 0)
         data, size = self._connection.execute([["GETRANGE", key, 0, MAX_EXPORT_BYTES - 1], ["STRLEN", key]])
         dumped = isinstance(data, foreign.ResponseError)
         if dumped:

@@ -24,7 +24,7 @@ class PubSubChannel:
 
     def __init__(self, connection: RedisConnection, key: keys.Key) -> None:
         self._connection = connection
-        self._name = key.build()
+        self._name = connection.keys.name(key)
         self._subscriber: Any = None
         self._lock = threading.Lock()
 

@@ -21,16 +21,27 @@ class RedisReady(RedisDispatch, RedisPoison):
 
     def list_ready_sets(self, workspaces: Sequence[WorkspaceId] = ()) -> list[ReadySet]:
         """List the non-empty ready sets in three round trips, whose size grows with the lanes and workspaces."""
-        lanes, capped = self._read_members([["SMEMBERS", keys.LANES.build()], ["SMEMBERS", keys.CAPPED.build()]])
+        lanes, capped = self._read_members(
+            [
+                ["SMEMBERS", self._connection.keys.name(keys.LANES)],
+                ["SMEMBERS", self._connection.keys.name(keys.CAPPED)],
+            ]
+        )
         pairs = [(lane, ready_class) for text in lanes if (lane := _try_parse_lane(text)) for ready_class in ReadyClass]
-        rings = self._read_members([["ZRANGE", keys.RING.build(str(lane), cls.value), 0, -1] for lane, cls in pairs])
+        rings = self._read_members(
+            [["ZRANGE", self._connection.keys.name(keys.RING, str(lane), cls.value), 0, -1] for lane, cls in pairs]
+        )
         extra_workspaces = {*workspaces, *capped}
         sets = [
             ReadySet(lane, ready_class, WorkspaceId(ws))
             for (lane, ready_class), ring in zip(pairs, rings, strict=True)
             for ws in ("", *sorted({*ring, *extra_workspaces} - {""}))
         ]
-        sizes = self._execute_reads([["ZCARD", _ready_set_key(each)] for each in sets]) if sets else []
+        sizes = (
+            self._execute_reads([["ZCARD", _ready_set_key(self._connection.keys, each)] for each in sets])
+            if sets
+            else []
+        )
         return sorted(each for each, size in zip(sets, sizes, strict=True) if size)
 
     def list_ready_entries(self, epoch: EpochId, where: ReadySet, *, first: int, limit: int) -> list[ReadyEntry]:
@@ -58,11 +69,11 @@ class RedisReady(RedisDispatch, RedisPoison):
         ]
 
 
-def _ready_set_key(where: ReadySet) -> str:
+def _ready_set_key(space: keys.KeySpace, where: ReadySet) -> str:
     lane, ready_class = str(where.lane), where.ready_class.value
     if where.workspace_id:
-        return keys.READY.build(lane, ready_class, where.workspace_id)
-    return keys.SINCE.build(lane, ready_class)
+        return space.name(keys.READY, lane, ready_class, where.workspace_id)
+    return space.name(keys.SINCE, lane, ready_class)
 
 
 def _encode_ready_set(where: ReadySet) -> tuple[str, str, str | None]:

@@ -61,7 +61,16 @@ class RedisRegistry:
 
     def leader(self) -> str | None:
         """Return the holder of the leader lease, if any."""
-        reply = self._connection.execute([["GET", keys.LEADER.build()]])[0]
+        reply = self._connection.execute([["GET", self._connection.keys.name(keys.LEADER)]])[0]
+        return reply.decode("utf-8", "replace") if isinstance(reply, bytes) else None
+
+    def reserve(self, deployment: str, *, held: timedelta, ttl: timedelta) -> str:
+        """Reserve the key prefix and return the deployment that holds it afterwards."""
+        return self._connection.run_scripts(None, [ScriptCall("reserve", [deployment, as_ms(held), as_ms(ttl)])])[0][1]
+
+    def reserved_by(self) -> str | None:
+        """Return the deployment that has reserved the key prefix, if any."""
+        reply = self._connection.execute([["HGET", self._connection.keys.name(keys.DEPLOYMENT), "id"]])[0]
         return reply.decode("utf-8", "replace") if isinstance(reply, bytes) else None
 
     def _iter_reports(self) -> Iterator[tuple[WorkerId, WorkerReport | None]]:
@@ -73,7 +82,9 @@ class RedisRegistry:
             try:
                 yield WorkerId(worker), _decode(json.loads(text), seen_ms=int(seen or 0))
             except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
-                self._connection.save_poison(keys.WORKER.build(worker), text.encode("utf-8", "surrogateescape"))
+                self._connection.save_poison(
+                    self._connection.keys.name(keys.WORKER, worker), text.encode("utf-8", "surrogateescape")
+                )
                 self._connection.run_scripts(None, [ScriptCall("forget", [worker])])
 
 

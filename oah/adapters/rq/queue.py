@@ -16,7 +16,7 @@ from oah.errors import Unavailable
 from oah.ports.store.jobs import TaskHandlers
 
 QUEUE = "oah"
-"""The queue name, as shown by `rq info`."""
+"""The default queue name, as shown by `rq info`."""
 FUNCTION = "oah.adapters.rq.queue.perform"
 TIMEOUT = timedelta(minutes=3)
 """Timeout for one handler call. It only catches hangs, because handlers normally yield much sooner."""
@@ -49,10 +49,10 @@ class TaskJob(Job):
 class RqJobQueue:
     """`JobQueue` implementation on rq. `client` is a connection to the Redis server that holds the queue."""
 
-    def __init__(self, client: Any, *, address: str = "the Redis of jobs") -> None:
+    def __init__(self, client: Any, *, name: str = QUEUE, address: str = "the Redis of jobs") -> None:
         self.address = address
         self.queue = Queue(
-            QUEUE,
+            name,
             connection=client,
             default_timeout=round(TIMEOUT.total_seconds()),
             job_class=TaskJob,

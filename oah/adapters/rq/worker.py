@@ -59,7 +59,7 @@ class TaskWorker(SimpleWorker):
     @property
     def stopping(self) -> bool:
         """Whether a stop was requested, in which case long tasks should yield."""
-        return bool(self._stop_requested)
+        return self.stop_signalled.is_set()
 
     def request_stop(self, signum: Any, frame: Any) -> None:
         """Handle the first stop signal. rq interrupts an idle wait, or stops after the current task."""
@@ -160,7 +160,7 @@ class Scheduler(threading.Thread):
                     registered = True
                 self._enqueue_due()
             except RedisError as error:
-                log.warning("what is due waits: %s", error)
+                log.warning("cannot enqueue due tasks: %s", error)
                 registered = False
         with suppress(RedisError):
             self._scheduler.stop()

@@ -103,6 +103,7 @@ class BrokerOptions:
     submit_timeout: timedelta = timedelta(milliseconds=50)
     longest_block: timedelta = timedelta(seconds=5)
     """Maximum duration of one blocking read. Longer waits are split so that an unresponsive server is detected."""
+    key_prefix: str = "oah"
     extra: dict[str, str] = field(default_factory=dict)
 
 
@@ -308,6 +309,18 @@ class Broker(BrokerDispatch, BrokerEpochs, BrokerNotifications, WorkerRegistry, 
     def queue_stats(self) -> BrokerQueueStats: ...
     def now(self) -> float:
         """Return the broker's Unix time in seconds. Use it only to compare clocks, never for lease decisions."""
+        ...
+
+    def check(self) -> None:
+        """Raise `Unavailable` unless the server is a primary that allows every command needed for dispatch."""
+        ...
+
+    def reserve(self, deployment: str, *, held: timedelta, ttl: timedelta) -> str:
+        """Reserve the key prefix and return its holder. The deployment that has `held` it for longer wins."""
+        ...
+
+    def reserved_by(self) -> str | None:
+        """Return the deployment that has reserved the key prefix, if any."""
         ...
 
     def server_info(self) -> dict[str, str]:

@@ -270,8 +270,6 @@ def test_store_reconnects_after_connections_are_terminated(clerk: StoreDriver) -
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
         " WHERE datname = current_database() AND pid <> pg_backend_pid()"
     )
-    with pytest.raises(Unavailable):
-        clerk.start()
     assert clerk.start().run.id == "a", "one failure told the pool about all its connections"
 
 

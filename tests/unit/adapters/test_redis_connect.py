@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 from redis import exceptions as foreign
+from redis._parsers import BaseParser
 
 from oah.adapters.redis import errors as failures
 from oah.adapters.redis.codec import as_ms, chunks, from_ms, maybe_from_ms
-from oah.adapters.redis.factory import mask_redis_url, open_broker
+from oah.adapters.redis.factory import open_broker
+from oah.adapters.redis.urls import parse_endpoint
 from oah.errors import Backpressure, Broken, InvalidRequest, Rebuilding, Unavailable
 from tests.support.servers_redis import FakeServer
 
@@ -17,8 +19,15 @@ from tests.support.servers_redis import FakeServer
     [
         "memory://",
         "embedded://",
-        "redis+sentinel://a,b/main",
-        "redis+cluster://a:1",
+        "redis+sentinel://:secret@a,b",
+        "redis+sentinel://a,,b/main",
+        "redis+sentinel://a/main/x",
+        "redis+cluster://a:1/3",
+        "redis://:secret/x@a",
+        "redis://:1/secret@a",
+        "redis://a?password=secret&colour=red",
+        "redis://a?ssl_ca_certs=/ca.pem",
+        "rediss://a?ssl_cert_reqs=maybe",
         "http://localhost",
         "",
         "redis://localhost:port/0",
@@ -37,6 +46,9 @@ def test_invalid_urls_are_rejected(url: str) -> None:
         "redis://localhost:6379/3",
         "rediss://user:secret@redis.example:6380/0",
         "unix:///tmp/some.sock",
+        "redis://a?ssl=true&ssl_cert_reqs=CERT_NONE",
+        "rediss+sentinel://a,b/main",
+        "redis+cluster://a:1,b/0",
         "redis://localhost/0?socket_timeout=9&max_connections=3",
     ],
 )
@@ -45,8 +57,6 @@ def test_valid_urls_connect_lazily(url: str) -> None:
 
 
 def test_secrets_are_masked() -> None:
-    assert mask_redis_url("rediss://user:secret@host:1/0") == "rediss://user:***@host:1/0"
-    assert mask_redis_url("redis://host") == "redis://host"
     broker = open_broker("redis://:secret@127.0.0.1:1/0")
     with pytest.raises(Unavailable) as caught:
         broker.now()
@@ -94,3 +104,20 @@ def test_durations() -> None:
     assert maybe_from_ms("-1") is None
     assert [len(chunk) for chunk in chunks(range(600))] == [256, 256, 88]
     assert list(chunks([])) == []
+
+
+def test_sentinel_url_separates_the_two_sets_of_credentials() -> None:
+    endpoint = parse_endpoint(
+        "redis+sentinel://me:p%40ss@a,[::1]:5/main/2?sentinel_password=hunter2&decode_responses=1"
+    )
+    assert (endpoint.seeds, endpoint.service) == ((("a", 26379), ("::1", 5)), "main")
+    assert endpoint.settings == {"username": "me", "password": "p@ss", "db": 2}
+    assert endpoint.sentinel_credentials == {"username": None, "password": "hunter2"}
+    assert "hunter2" not in endpoint.address and "p%40ss" not in endpoint.address
+
+
+@pytest.mark.parametrize("reply", ["MOVED 1 a:1", "ASK 1 a:1", "TRYAGAIN x", "CLUSTERDOWN x", "MASTERDOWN x"])
+def test_cluster_errors_are_transient_after_parsing(reply: str) -> None:
+    error = BaseParser.parse_error(reply)
+    assert failures.get_error_code(error) == reply.split(maxsplit=1)[0]
+    assert type(failures.translate(error, address="x")) is Unavailable

@@ -28,6 +28,7 @@ from oah.adapters.sql.columns import EARLIEST, LATEST
 from oah.adapters.sql.db.database import MarkedOwners, RunSignal
 from oah.adapters.sql.db.errors import translate_sql_errors
 from oah.adapters.sql.postgres.options import TIMEOUTS, split_options, timeout_seconds
+from oah.core.parsing.masking import mask_url
 from oah.errors import InvalidRequest, Unavailable
 
 RV = TypeVar("RV")
@@ -157,14 +158,29 @@ class ClampingTimestampLoader(Loader):
             return EARLIEST if bytes(data).endswith((b"-infinity", b"BC")) else LATEST
 
 
+def _parse_url(url: str) -> dict[str, Any]:
+    """Parse a URL. libpq's own messages are dropped, because they can quote part of the password."""
+    invalid = InvalidRequest(
+        f"'{mask_url(url)}' is not a valid PostgreSQL URL",
+        hint="write postgresql://user:password@host/database with valid options, and percent-encode special characters",
+    )
+    try:
+        info = conninfo_to_dict(url.replace("postgresql+psycopg://", "postgresql://", 1))
+    except (psycopg.ProgrammingError, UnicodeError):
+        raise invalid from None
+    # An unencoded @ or / in the password moves part of it into the host, the port or the database name.
+    path = url.partition("://")[2].partition("?")[0].partition("/")[2]
+    host, port = str(info.get("host") or ""), str(info.get("port") or "")
+    if "@" in path or ("@" in host[1:] and not host.startswith("/")) or port.strip("0123456789,"):
+        raise invalid
+    return info
+
+
 class Connector:
     """Factory for the different kinds of connection to one server."""
 
     def __init__(self, url: str) -> None:
-        try:
-            self._info = conninfo_to_dict(url.replace("postgresql+psycopg://", "postgresql://", 1))
-        except psycopg.ProgrammingError as error:
-            raise InvalidRequest(f"no PostgreSQL address: {error}", hint="postgresql://user@host/database") from error
+        self._info = _parse_url(url)
         self._overrides, self._info["options"] = split_options(str(self._info.get("options") or ""))
         hosts = str(self._info.get("host") or "")
         # A single host may be a pooler, which can announce an outdated role. BEGIN checks the role in any case.

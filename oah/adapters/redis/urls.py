@@ -1,0 +1,129 @@
+"""Parse and validate the URL of a Redis server, a Sentinel group or a cluster."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal
+from urllib.parse import SplitResult, unquote, urlsplit
+
+import redis
+from redis import connection
+
+from oah.core.parsing.masking import mask_url
+from oah.errors import InvalidRequest
+
+Address = tuple[str, int]
+Topology = Literal["single", "sentinel", "cluster"]
+
+_TOPOLOGIES: dict[str, Topology] = {
+    "redis": "single",
+    "rediss": "single",
+    "unix": "single",
+    "redis+sentinel": "sentinel",
+    "rediss+sentinel": "sentinel",
+    "redis+cluster": "cluster",
+    "rediss+cluster": "cluster",
+}
+_EXAMPLES = {
+    "single": "redis://host:6379/0",
+    "sentinel": "redis+sentinel://host1:26379,host2:26379/mymaster/0",
+    "cluster": "redis+cluster://host1:6379,host2:6379",
+}
+_IGNORED_OPTIONS = ("decode_responses", "encoding", "encoding_errors", "retry_on_timeout", "retry_on_error")
+"""Options that other applications put in a shared URL. OAH needs raw replies and decides itself when to retry."""
+
+
+@dataclass(frozen=True, slots=True)
+class UrlEndpoint:
+    """Connection settings parsed from a Redis URL. `seeds` are the Sentinels or cluster nodes to ask."""
+
+    address: str
+    settings: Mapping[str, Any] = field(default_factory=dict)
+    in_process: bool = False
+    connection_class: type[Any] | None = None
+    topology: Topology = "single"
+    seeds: tuple[Address, ...] = ()
+    service: str = ""
+    sentinel_credentials: Mapping[str, str | None] = field(default_factory=dict)
+
+
+def parse_endpoint(url: str) -> UrlEndpoint:
+    """Parse a URL without connecting. Raises `InvalidRequest`, whose message never contains the password."""
+    scheme, address = url.partition("://")[0], mask_url(url)
+    if scheme in ("memory", "embedded"):
+        raise InvalidRequest(f"{scheme}:// needs a server that this process starts", hint="pass `server`")
+    if scheme not in _TOPOLOGIES:
+        raise InvalidRequest(f"'{address}' is not a valid Redis URL", hint=" or ".join(_EXAMPLES.values()))
+    topology = _TOPOLOGIES[scheme]
+    try:
+        single, seeds, service = (url, (), "") if topology == "single" else _split_seeds(url, topology)
+        settings = _parse_single(single)
+    except ValueError:
+        raise InvalidRequest(
+            f"'{address}' has an invalid host, port, path or option value",
+            hint=f"write it like {_EXAMPLES[topology]}, and percent-encode special characters in the password",
+        ) from None  # the cause may quote part of the password
+    if topology == "cluster" and settings.pop("db", 0):
+        raise InvalidRequest(f"'{address}': a cluster has only database 0", hint="use OAH_REDIS__KEY_PREFIX instead")
+    names = ("username", "password") if topology == "sentinel" else ()
+    credentials = {name: settings.pop(f"sentinel_{name}", None) for name in names}
+    connection_class = settings.pop("connection_class", connection.Connection)
+    _check_options(address, connection_class, settings)
+    return UrlEndpoint(
+        address,
+        settings,
+        connection_class=connection_class,
+        topology=topology,
+        seeds=seeds,
+        service=service,
+        sentinel_credentials=credentials,
+    )
+
+
+def _split_seeds(url: str, topology: Topology) -> tuple[str, tuple[Address, ...], str]:
+    """Return a single-server URL without a host, the seed addresses and the Sentinel service name."""
+    parts = re.fullmatch(r"(\w+)\+\w+://([^/?]*@)?([^/?]*)/?([^?@]*)(\?.*)?", url)
+    if parts is None:
+        raise ValueError("malformed URL")
+    scheme, credentials, hosts, database, query = parts.groups("")
+    service = ""
+    if topology == "sentinel":
+        service, _, database = database.partition("/")
+        if not service:
+            raise ValueError("no service name")
+    seeds = tuple(_to_address(urlsplit(f"//{host}"), 26379 if service else 6379) for host in hosts.split(","))
+    return f"{scheme}://{credentials}/{int(database.rstrip('/') or 0)}{query}", seeds, unquote(service)
+
+
+def _to_address(parts: SplitResult, default_port: int) -> Address:
+    if not parts.hostname:
+        raise ValueError("no host")
+    return parts.hostname, parts.port or default_port
+
+
+def _parse_single(url: str) -> dict[str, Any]:
+    library: Any = connection
+    settings = {name: value for name, value in library.parse_url(url).items() if name not in _IGNORED_OPTIONS}
+    if not url.startswith("unix:"):
+        if "@" in urlsplit(url).path:
+            raise ValueError("unencoded / in the password")
+        if library.to_bool(settings.pop("ssl", None)):
+            settings["connection_class"] = connection.SSLConnection
+    if "ssl_cert_reqs" in settings:
+        settings["ssl_cert_reqs"] = settings["ssl_cert_reqs"].lower().removeprefix("cert_")
+    return settings
+
+
+def _check_options(address: str, connection_class: type[Any], settings: Mapping[str, Any]) -> None:
+    """Let redis-py validate each option now, rather than on the first connection."""
+    for name, value in settings.items():
+        try:
+            redis.ConnectionPool(connection_class=connection_class, **{name: value}).make_connection()
+        except (TypeError, ValueError, AttributeError, redis.RedisError) as error:
+            needs_tls = name.startswith("ssl_") and connection_class is not connection.SSLConnection
+            raise InvalidRequest(
+                f"'{address}': option '{name}' is unknown or has an invalid value",
+                hint="TLS options need rediss://" if needs_tls else "see docs/how-to/redis.md",
+            ) from error
